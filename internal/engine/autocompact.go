@@ -55,7 +55,8 @@ func (p *Process) CompactByAge(period time.Duration) {
 func (p *Process) CompactByCount(n int64) {
 	p.stopper.Spawn(func() {
 		for syncutil.Pause(p.stopper.Context(), revisionInterval) == nil {
-			p.autoCompact(p.Now().Feeds.Known() - n)
+			e := p.Now()
+			p.autoCompact(e.record.Before(e.Feeds.Known(), n))
 		}
 	})
 }

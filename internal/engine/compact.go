@@ -91,7 +91,11 @@ func (e *Engine) planFromLog(ctx context.Context, f *feed.Feed, rev, current int
 		return c, rpctypes.ErrGRPCFutureRev
 	}
 	c = compaction{rev: rev, memberRevs: make([]int64, len(e.Members))}
-	for i := range e.Members {
+	for i, m := range e.Members {
+		if rev <= m.Cut.Since { // Nobody can read what precedes the cut.
+			c.memberRevs[i] = m.Cut.Start
+			continue
+		}
 		c.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
 			return f.Lo(ctx, i, rev-1)
 		})

@@ -30,7 +30,7 @@ func (e *Engine) departed(m format.TopologyMember) bool {
 		return false
 	}
 	return !slices.ContainsFunc(state.Past, func(p format.PastPeriod) bool {
-		return p.Last >= e.Feeds.Compacted.Load() && p.Layout.Number(m.Name) == m.Number
+		return p.Last >= e.Feeds.Compacted.Load() && p.Layout.Number(m.Name) == m.Number && !e.record.CutOff(p, m.Name)
 	})
 }
 

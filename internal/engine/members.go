@@ -170,6 +170,7 @@ func (e *Engine) memberConfig(conn *connection, name string, index int, strays *
 		Watches:     conn.Watches,
 		Version:     conn.Version,
 		Strays:      strays,
+		Cut:         e.record.State().Cuts[name],
 		Stopper:     e.Stopper,
 		Timeout:     e.Process.timeout,
 		AwayTimeout: e.Process.cfg.AwayTimeout,

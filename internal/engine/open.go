@@ -190,6 +190,7 @@ func (e *Engine) wire() {
 		Period:        e.record.State().Period,
 		OnSuperseded:  func(next format.TopologyRecord) { e.supersede(&next) },
 		Past:          e.pastView,
+		Cuts:          feed.CutsOf(e.record, topology.LayoutRing),
 	}
 }
 

@@ -53,6 +53,10 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 	defer cancel()
 	var members []*member.Member
 	for i, name := range ring.Names() {
+		if e.record.CutOff(period, name) {
+			members = append(members, nil)
+			continue
+		}
 		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
 		if err != nil {
 			return nil, err

@@ -27,6 +27,27 @@ type Cut struct {
 // or 0 if it was never cut.
 func (t TopologyRecord) Since(name string) int64 { return t.State().Cuts[name].Since }
 
+// CutOff reports whether the named member cannot be read in a past period, because
+// it has been cut since.
+func (t TopologyRecord) CutOff(p PastPeriod, name string) bool { return p.First < t.Since(name) }
+
+// Before returns the revision that lies n before rev, not counting those that the
+// members' latest cuts have left unused.
+func (t TopologyRecord) Before(rev, n int64) int64 {
+	var ends []int64
+	for _, cut := range t.State().Cuts {
+		ends = append(ends, cut.Since)
+	}
+	slices.Sort(ends)
+	before := rev - n
+	for _, since := range slices.Backward(slices.Compact(ends)) {
+		if before < since && since <= rev {
+			before -= CutGap
+		}
+	}
+	return before
+}
+
 // CutSpec describes a cut.
 type CutSpec struct {
 	// Members are those to cut, by name. They must be in the current layout. The

@@ -95,3 +95,13 @@ func TestImpossibleCuts(t *testing.T) {
 	_, err = ParseTopology([]byte(strings.Replace(string(cut.Encode()), `"format":6`, `"format":5`, 1)))
 	require.ErrorIs(t, err, ErrMalformed)
 }
+
+// Automatic compaction keeps a number of revisions, and must not count the gaps.
+func TestCountingBackAcrossCuts(t *testing.T) {
+	cut := afterCut(t, twoMembers(), CutSpec{Members: map[string]*Replacement{"a": nil}}, boundaryAt(20))
+	cut = afterCut(t, cut, CutSpec{Members: map[string]*Replacement{"b": nil}}, boundaryAt(CutGap+30))
+	for n, want := range map[int64]int64{9: 2*CutGap + 31, 10: CutGap + 30, 19: CutGap + 21, 20: 20, 40: 0} {
+		require.Equal(t, want, cut.Before(2*CutGap+40, n), n)
+	}
+	require.EqualValues(t, 10, cut.Before(20, 10))
+}

@@ -142,7 +142,9 @@ func (l *Lessor) succeed(old *Lessor) {
 	l.ended, l.succeeds = old.ended, true
 	l.cfg.Predecessor = nil // or the process would retain every Lessor
 	for i, m := range l.cfg.Members {
-		if was := slices.IndexFunc(old.cfg.Members, func(o *member.Member) bool { return o.Name == m.Name }); was >= 0 {
+		// After a cut, the member may be another etcd, with revisions of its own.
+		same := func(o *member.Member) bool { return o.Name == m.Name && o.Cut == m.Cut }
+		if was := slices.IndexFunc(old.cfg.Members, same); was >= 0 {
 			l.cache.inherit(i, old.cache, was)
 		}
 	}

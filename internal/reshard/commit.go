@@ -32,6 +32,8 @@ type step struct {
 	// any more. A rehearsal calls frozen with the epoch 0. Both may be nil.
 	prepare func(ctx context.Context) error
 	frozen  func(ctx context.Context, epoch int64) error
+	// advance, if set, derives the next version in place of next and Advance.
+	advance func(format.Boundary) (format.TopologyRecord, error)
 	// spareTrips is how many round trips more than its own must fit into a freeze.
 	spareTrips int
 }
@@ -98,8 +100,14 @@ func (m *Mover) freezeAndCommit(
 	within, cancel := context.WithTimeout(ctx, 2*clock.FreezeTimeout)
 	defer cancel()
 	b, err := finishPeriod(within, v, freeze, s, members)
-	if err == nil {
+	switch {
+	case err != nil:
+	case s.advance != nil:
+		next, err = s.advance(b)
+	default:
 		next = v.Advance(next, b)
+	}
+	if err == nil {
 		err = putTopology(within, members[v.Home()], freeze.Epoch, next)
 	}
 	freeze.Thaw(ctx)

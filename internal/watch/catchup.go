@@ -84,7 +84,7 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 		return false, nil
 	}
 	from := w.sender.cursor
-	if compacted := s.hub.source().CompactedRevision(); from < compacted {
+	if compacted := s.hub.source().CompactedRevision(); from < compacted || s.isCut(w) {
 		s.behind.remove(w)
 		return true, s.cancelCompacted(w, compacted)
 	}
@@ -197,8 +197,15 @@ func (s *stream) report() {
 	}
 }
 
-// cancelCompacted cancels a watcher that compaction has overtaken. As in etcd,
-// its id stays in use until the client cancels it, and the header has no
+// isCut reports whether a watcher that is behind needs a member's events from
+// before that member's cut.
+func (s *stream) isCut(w *watcher) bool {
+	return s.hub.source().CutAbove(w.keys(), w.sender.cursor) > 0
+}
+
+// cancelCompacted cancels a watcher that a compaction or a cut has overtaken. It
+// reports a revision that neither prevents the next watcher from starting at. As
+// in etcd, the id stays in use until the client cancels it, and the header has no
 // revision.
 func (s *stream) cancelCompacted(w *watcher, compacted int64) error {
 	if !w.sender.created || w.sender.dead || w.canceled.Load() {
@@ -210,6 +217,6 @@ func (s *stream) cancelCompacted(w *watcher, compacted int64) error {
 		Header:          s.hub.header(0),
 		WatchId:         w.id,
 		Canceled:        true,
-		CompactRevision: compacted,
+		CompactRevision: max(compacted, s.hub.source().CutAbove(w.keys(), max(w.sender.cursor, compacted))),
 	})
 }

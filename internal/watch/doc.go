@@ -51,6 +51,8 @@
 //     position is queued or sent. When it leaves, an item in its stream's queue
 //     records the revision from which it is behind. So no event is lost or
 //     duplicated.
+//   - A watcher that needs a member's events from before its cut is canceled
+//     before its cursor moves, once. No other watcher is.
 //   - One goroutine sends all responses of a stream, in queue order. The events
 //     of one revision are in one response, or in consecutive fragments.
 //   - The revision passed to Log.Needs is at or below every event that the

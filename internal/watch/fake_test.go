@@ -3,6 +3,7 @@ package watch
 import (
 	"bytes"
 	"context"
+	"slices"
 	"sort"
 	"sync"
 
@@ -43,6 +44,7 @@ type fakeSource struct {
 	covered    int64                          // the log is complete above it
 	sinceCalls int
 	ahead      map[int]int64 // closed revisions by member in degraded mode, or nil
+	cut        int64         // member 0 cannot be read below it
 	groupFloor int64         // SinceFor fails below it
 	pause      chan struct{} // If set, the dispatcher blocks on pause after each read.
 }
@@ -191,6 +193,13 @@ func (f *fakeSource) Advanced() <-chan struct{} {
 }
 
 func (f *fakeSource) Moved() <-chan struct{} { return f.Advanced() }
+
+func (f *fakeSource) CutAbove(keys keyspace.Range, from int64) int64 {
+	if from >= f.cut || slices.Equal(f.MembersOf(keys), []int{1}) {
+		return 0
+	}
+	return f.cut
+}
 
 // MembersOf places keys below "c" on member 0 and the others on member 1.
 func (f *fakeSource) MembersOf(keys keyspace.Range) []int {

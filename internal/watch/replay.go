@@ -338,6 +338,14 @@ func (rs *replays) sendChunk(p chunk) error {
 // handleChunk processes a chunk of a replay in the sender.
 func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
+	// The present source knows every cut that the chunk's source knew.
+	for _, w := range r.watchers {
+		if s.isCut(w) {
+			if err := s.cancelCompacted(w, s.hub.source().CompactedRevision()); err != nil {
+				return err
+			}
+		}
+	}
 	if p.stalled {
 		s.replays.release(r)
 		return nil
@@ -349,7 +357,7 @@ func (s *stream) handleChunk(p chunk) error {
 		w.sender.replay = nil
 		r.index.remove(w)
 		switch {
-		case w.canceled.Load():
+		case w.canceled.Load(), w.sender.dead:
 			continue
 		case p.fallback: // replay it with the ranges instead
 			s.replays.rangeWaiters = append(s.replays.rangeWaiters, w)

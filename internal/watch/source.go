@@ -52,6 +52,11 @@ type History interface {
 	// key's changes. It returns false, without calling fn, if the key cannot be
 	// replayed this way.
 	ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error)
+	// CutAbove returns the revision at which a watch of the keys can begin if a
+	// member's cut keeps it from beginning at from, and otherwise 0. Replay leaves
+	// out that member's events, because other watchers may share it. So the hub
+	// must ask for each watcher before it moves its cursor.
+	CutAbove(keys keyspace.Range, from int64) int64
 }
 
 // Members fills the log, and learns from the hub what the watchers need.

@@ -82,3 +82,27 @@ func TestMembersOfAnEarlierVersionCountAsAll(t *testing.T) {
 		require.Equal(t, closed+1, next)
 	}
 }
+
+// A replay that began before a cut continues on the next source, which leaves out
+// the events of the member that was cut.
+func TestACutOvertakesASharedReplay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := setup(t, Options{})
+		first := f.src.commit(put("a", "1"))
+		last := f.src.commit(put("d", "1"))
+		f.src.set(func(f *fakeSource) { f.floor, f.replay = last+1, func(int64) error { return errBoom } })
+		c := f.open()
+		cut := c.watch(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), StartRevision: first}).WatchId
+		c.watch(&pb.WatchCreateRequest{Key: []byte("d"), RangeEnd: []byte("e"), StartRevision: first})
+		time.Sleep(100 * time.Millisecond) // The replay is retrying.
+
+		next := f.src.successor()
+		next.cut = next.commit(put("d", "2"))
+		f.hub.Attach(t.Context(), next.source())
+		canceled := c.recv()
+		require.Equal(t, cut, canceled.WatchId)
+		require.Equal(t, next.cut, canceled.CompactRevision)
+		require.Equal(t, []string{"PUT d=1", "PUT d=2"}, c.events(2))
+		require.Equal(t, next.cut, c.progress())
+	})
+}

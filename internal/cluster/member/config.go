@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -60,6 +61,8 @@ type Config struct {
 
 	// Strays is set while keys are moving.
 	Strays *Strays
+	// Cut is the member's latest cut, if any. Its history begins there.
+	Cut format.Cut
 	// Epoch returns the clock's epoch, for RaiseCompacted. It may be nil.
 	Epoch func() int64
 
@@ -88,7 +91,7 @@ func New(cfg Config) *Member {
 
 // History returns a reader for the member's history.
 func (m *Member) History() history.Member {
-	h := history.NewMember(m.KV, m.Watches(), m.ReadPoint)
+	h := history.From(history.NewMember(m.KV, m.Watches(), m.ReadPoint), m.Cut.Start)
 	if m.Strays != nil {
 		return ownHistory{h, m.Strays}
 	}

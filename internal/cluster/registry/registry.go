@@ -49,6 +49,8 @@ type Process struct {
 	// ReadsAuthCopy is set unless its release looks for the users and roles on the
 	// members alone.
 	ReadsAuthCopy bool `json:"reads_auth_copy,omitempty"`
+	// FollowsCuts is set unless its release stops at topology format 6.
+	FollowsCuts bool `json:"follows_cuts,omitempty"`
 }
 
 func (p Process) String() string { return fmt.Sprintf("process %d on %q", p.PID, p.Host) }
@@ -98,7 +100,7 @@ func New(coordinator func() Coordinator) *Registration {
 	host, _ := os.Hostname() // empty if unknown
 	return &Registration{
 		coordinator: coordinator, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
-		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true},
+		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true, FollowsCuts: true},
 	}
 }
 

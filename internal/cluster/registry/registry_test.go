@@ -123,7 +123,7 @@ func TestProcessesAreListedWhileTheyRun(t *testing.T) {
 		c := newCoordinator(t)
 		host, err := os.Hostname()
 		require.NoError(t, err)
-		first := Process{Host: host, PID: os.Getpid(), Release: release(), Version: 1, ReadsAuthCopy: true}
+		first := Process{Host: host, PID: os.Getpid(), Release: release(), Version: 1, ReadsAuthCopy: true, FollowsCuts: true}
 		second := first
 		second.Version = 2
 

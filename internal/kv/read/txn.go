@@ -166,18 +166,29 @@ func (r *Reader) CheckReads(ctx context.Context, f *feed.Feed, run *translate.Ru
 			if err := r.checkRevision(ctx, f, ns, s.Range.Revision); err != nil {
 				return WrapIfRequested(err, true)
 			}
+			if ns.isCut(f, s.Range.Revision) {
+				return WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
+			}
 		}
 	}
 	return nil
 }
 
+// isCut reports whether a cut keeps some of the ranges from being read at rev.
+func (ns readSet) isCut(f *feed.Feed, rev int64) bool {
+	return slices.ContainsFunc(ns, func(n memberRange) bool { return f.IsCut(n.keys, rev) })
+}
+
 // Readable reports whether all revisions that a run's reads name are known to
-// be closed and not compacted. If not, the caller must call CheckReads before
+// be closed, and neither compacted nor cut. If not, the caller must call CheckReads before
 // it commits.
 func (r *Reader) Readable(f *feed.Feed, run *translate.Run) bool {
 	return !slices.ContainsFunc(run.Steps, func(s translate.Step) bool {
-		return s.Range != nil && r.NamesRevision(s.Range) && (s.Range.Revision < r.cfg.Feeds.Compacted.Load() ||
-			s.Range.Revision > r.readSetOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd)).closed(f))
+		if s.Range == nil || !r.NamesRevision(s.Range) {
+			return false
+		}
+		ns, rev := r.readSetOf(keyspace.RangeOf(s.Range.Key, s.Range.RangeEnd)), s.Range.Revision
+		return rev < r.cfg.Feeds.Compacted.Load() || rev > ns.closed(f) || ns.isCut(f, rev)
 	})
 }
 

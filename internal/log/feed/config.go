@@ -38,6 +38,7 @@ type Config struct {
 	// revision before it, or etcd's ErrCompacted.
 	Period format.Period
 	Past   func(rev int64) (*View, error)
+	Cuts   Cuts
 	// OnSuperseded receives a later version of the topology. It must stop
 	// Stopper with the cause clock.ErrSuperseded.
 	OnSuperseded func(next format.TopologyRecord)

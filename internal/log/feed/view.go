@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -15,10 +17,14 @@ import (
 
 // Layout says where the keys are during one period.
 type Layout struct {
-	Members []*member.Member // sorted by name
+	// Members are sorted by name. In a past period, one that has been cut since is
+	// nil.
+	Members []*member.Member
 	Ring    *keyspace.Ring
 	Cache   *member.StateCache // of the keys on these members
 }
+
+func (l Layout) isCut(member int) bool { return l.Members[member] == nil }
 
 // View reads the closed revisions of one period, present or past. It is safe for
 // concurrent use.
@@ -32,18 +38,25 @@ type View struct {
 }
 
 func (c *Config) newView(period format.Period, l Layout, log *mergedlog.Log) *View {
+	readable := slices.DeleteFunc(slices.Clone(l.Members), func(m *member.Member) bool { return m == nil })
 	h := history.Config{
-		Log:       log,
-		SlotOf:    l.Ring.Slot,
-		MembersOf: l.Ring.MembersOf,
+		Log:    log,
+		SlotOf: l.Ring.Slot,
+		// A replay skips the members that are cut; see watch.History.
+		MembersOf: func(key, end []byte) []int {
+			return slices.DeleteFunc(slices.Clone(l.Ring.MembersOf(key, end)), l.isCut)
+		},
 		Version:   period.Version,
 		Compacted: c.Feeds.Compacted.Load,
 		ReadCompacted: func(ctx context.Context) (int64, error) {
-			return member.CompactedBound(ctx, c.Home, l.Members)
+			return member.CompactedBound(ctx, c.Home, readable)
 		},
 	}
 	for i, m := range l.Members {
-		h.Members = append(h.Members, m.History())
+		h.Members = append(h.Members, nil)
+		if m != nil {
+			h.Members[i] = m.History()
+		}
 		if period.Start != nil {
 			h.Start = append(h.Start, period.Start[l.Ring.Number(i)])
 		}
@@ -81,10 +94,14 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 
 // Snapshot returns each member's base and tail at revision r, from memory or
 // from the members' histories. r must be closed for the range. members must be
-// ascending, and the result has the same order.
+// ascending, and the result has the same order. Snapshot fails with etcd's
+// ErrCompacted if one of them has been cut since.
 func (v *View) Snapshot(
 	ctx context.Context, r int64, members []int, key, end []byte,
 ) ([]mergedlog.MemberSnapshot, error) {
+	if v.Past && slices.ContainsFunc(members, v.isCut) {
+		return nil, rpctypes.ErrGRPCCompacted
+	}
 	snaps, err := v.Log.Snapshot(r, members, key, end)
 	switch {
 	case err != nil && !errors.Is(err, mergedlog.ErrEvicted):

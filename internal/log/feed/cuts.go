@@ -1,0 +1,68 @@
+package feed
+
+import (
+	"math"
+	"slices"
+	"sync"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// Cuts lists the past periods in which some member cannot be read, because it has
+// been cut since. The zero value has none. It is safe for concurrent use.
+type Cuts []cutPeriod
+
+type cutPeriod struct {
+	first, last int64
+	since       []int64                        // by member index; 0 for a member that can be read
+	ring        func() (*keyspace.Ring, error) // built on demand, since requests wait for a new engine
+}
+
+// CutsOf returns the cuts of a topology, given the function that builds rings.
+func CutsOf(t format.TopologyRecord, ringOf func(format.Layout) (*keyspace.Ring, error)) (cuts Cuts) {
+	for _, p := range t.State().Past {
+		names := p.Layout.Names()
+		since := make([]int64, len(names))
+		for i, name := range names {
+			if t.CutOff(p, name) {
+				since[i] = t.Since(name)
+			}
+		}
+		if slices.ContainsFunc(since, func(rev int64) bool { return rev > 0 }) {
+			ring := sync.OnceValues(func() (*keyspace.Ring, error) { return ringOf(p.Layout) })
+			cuts = append(cuts, cutPeriod{p.First, p.Last, since, ring})
+		}
+	}
+	return cuts
+}
+
+// latest returns the latest cut of any member that may have held some of the keys
+// at a revision in [from, to] and cannot be read there, or 0.
+func (c Cuts) latest(keys keyspace.Range, from, to int64) (since int64) {
+	for _, p := range c {
+		if p.last < from || p.first > to {
+			continue
+		}
+		ring, err := p.ring()
+		if err != nil { // Nobody can read such a period.
+			since = max(since, slices.Max(p.since))
+			continue
+		}
+		for _, m := range ring.MembersOf(keys.Key, keys.End) {
+			since = max(since, p.since[m])
+		}
+	}
+	return since
+}
+
+// IsCut reports whether a cut keeps a range from being read at rev.
+func (f *Feed) IsCut(keys keyspace.Range, rev int64) bool {
+	return f.cfg.Cuts.latest(keys, rev, rev) > 0
+}
+
+// CutAbove returns the first revision above from at which a watch of a range can
+// begin if a cut keeps it from beginning at from, and otherwise 0.
+func (f *Feed) CutAbove(keys keyspace.Range, from int64) int64 {
+	return f.cfg.Cuts.latest(keys, from, math.MaxInt64)
+}
