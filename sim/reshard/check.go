@@ -1,6 +1,9 @@
 package main
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // History is what the checks know and no process does.
 type History struct {
@@ -11,6 +14,11 @@ type History struct {
 	returned  int               // the highest revision that a caller may have seen
 	expected  [keys]int         // the keys' values on a single store
 
+	replaced []*Member // the etcds that are no members any more, wherever they run
+	// dropped is set if a replacer has freed a lock whose primary is lost, and torn
+	// if a decided part will never be applied. A cut resets both.
+	dropped, torn bool
+
 	violation string // the first one
 	Counts
 }
@@ -18,6 +26,8 @@ type History struct {
 // Counts shows what runs have covered.
 type Counts struct {
 	writes, rebuilds, switches, aborts, homeMoves int
+
+	cuts, hiddenVersions, tornTxns int
 }
 
 func (c *Counts) add(o Counts) {
@@ -26,6 +36,9 @@ func (c *Counts) add(o Counts) {
 	c.switches += o.switches
 	c.aborts += o.aborts
 	c.homeMoves += o.homeMoves
+	c.cuts += o.cuts
+	c.hiddenVersions += o.hiddenVersions
+	c.tornTxns += o.tornTxns
 }
 
 func (h *History) fail(format string, args ...any) {
@@ -35,11 +48,14 @@ func (h *History) fail(format string, args ...any) {
 }
 
 // checkCommit is called when a write commits. Its caller may learn that at any
-// time, so it counts as acknowledged.
-func (h *History) checkCommit(s Stamp) {
+// time, so it counts as acknowledged. It returns false if the write is lost,
+// because its member has been replaced.
+func (h *History) checkCommit(m *Member, s Stamp) (kept bool) {
+	kept = !slices.Contains(h.replaced, m)
 	switch {
 	case h.committed[s.n]:
 		h.fail("stamp: %d commits twice", s.n)
+	case !kept:
 	case s.topology != h.clocks[s.epoch], s.topology != h.current:
 		h.fail("layout: stamp %d of epoch %d commits with version %d in the period of version %d", s.n, s.epoch, s.topology.version, h.current.version)
 	case s.n <= h.current.first:
@@ -47,6 +63,7 @@ func (h *History) checkCommit(s Stamp) {
 	}
 	h.committed[s.n], h.returned = true, max(h.returned, s.n)
 	h.writes++
+	return kept
 }
 
 // checkClock is called when a clock is created.
@@ -58,6 +75,8 @@ func (h *History) checkClock(epoch, start int, t *Topology) {
 		h.fail("epoch: %d has a clock after %d", epoch, h.lastEpoch)
 	case t != h.current:
 		h.fail("layout: epoch %d has version %d after version %d has committed", epoch, t.version, h.current.version)
+	case h.torn:
+		h.fail("torn: version %d gets a clock after a replacer has dropped a decided part", t.version)
 	case start < h.returned:
 		h.fail("revision: the clock goes back from %d to %d", h.returned, start)
 	}
@@ -73,10 +92,12 @@ func (p *Process) checkRaise(m *Member, epoch int) {
 	}
 }
 
-// checkTopology is called when a topology commits.
-func (h *History) checkTopology(t *Topology) {
+// checkTopology is called when a mover commits the version after from.
+func (h *History) checkTopology(from, t *Topology) {
 	switch {
-	case t.version != h.current.version+1:
+	case slices.Contains(h.replaced, from.home) && t.version < h.current.version:
+		return // It is on an etcd that is no member, and checkClock allows it no clock.
+	case from != h.current:
 		h.fail("layout: version %d commits after version %d", t.version, h.current.version)
 	case t.first <= h.returned:
 		h.fail("revision: a period begins at %d after %d was returned", t.first, h.returned)
@@ -91,13 +112,40 @@ func (h *History) checkTopology(t *Topology) {
 	h.current = t
 }
 
+// checkCut is called when a replacer commits the version after from. It may skip
+// one that the lost member has committed, if that has had no clock.
+func (h *History) checkCut(from, t *Topology, in Intent) {
+	switch {
+	case t.version <= h.current.version, from != h.current && h.clocks[h.lastEpoch] == h.current:
+		h.fail("layout: version %d, a cut of version %d, commits after version %d", t.version, from.version, h.current.version)
+	case t.first <= h.returned:
+		h.fail("revision: a cut begins at %d after %d was returned", t.first, h.returned)
+	case from != h.current:
+		h.hiddenVersions++
+	case h.torn:
+		h.tornTxns++
+	}
+	for key, m := range t.layout {
+		if m == in.next {
+			h.expected[key] = in.claim.loaded[key]
+		}
+	}
+	h.current, h.replaced, h.dropped, h.torn = t, append(h.replaced, in.lost), false, false
+	h.cuts++
+}
+
 // checkKeys is called after every request. Each key must be right on its owner,
 // unless a decided part is still to be applied there. Without a move, no
 // other member of the layout has it.
 func (w *World) checkKeys() {
 	t := w.current
 	for key, m := range t.layout {
-		if m.values[key] != w.expected[key] && (m.lock == nil || m.lock.stamp == 0) {
+		switch {
+		case m.values[key] == w.expected[key], m.lock != nil && m.lock.stamp != 0:
+		case m == t.added && m.topology == nil && m.claim.run != t.run: // It is lost again.
+		case w.dropped:
+			w.expected[key], w.torn = m.values[key], true
+		default:
 			w.fail("data: key %d is %d on its owner %v, want %d", key, m.values[key], m, w.expected[key])
 		}
 		if t.stage != settled {
@@ -112,10 +160,18 @@ func (w *World) checkKeys() {
 }
 
 // checkRecovery runs once faults have stopped. A process that knows only the
-// first topology must get a clock, finish the move, and write every key.
+// first topology must get a clock, finish the move, and write every key. A lost
+// member is replaced first, and returns only if that is not possible.
 func (w *World) checkRecovery() {
 	p := w.newProcess("last", w.original)
-	for range 3*w.current.version + 20 {
+	if w.losses {
+		p.topology = w.clocks[w.lastEpoch] // The members of the first may be gone.
+	}
+	for round := range 3*w.current.version + 20 {
+		if w.victim != nil {
+			p.attempt(p.replace)
+			w.victim.down = w.victim.down && (round < 5 || slices.Contains(w.replaced, w.victim))
+		}
 		p.attempt(func() {
 			for _, m := range p.members() {
 				p.resolve(m)

@@ -41,7 +41,7 @@ func (p *Process) change(stage Stage, layout, other Layout, frozen func(epoch in
 	}
 	p.call(from.home, "commit", func() {
 		if from.home.epoch == epoch || !p.enabled(guardsCommit) {
-			p.checkTopology(next)
+			p.checkTopology(from, next)
 			from.home.topology = next
 			if layout.has(p.spare) {
 				p.spare = p.newMember()

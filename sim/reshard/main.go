@@ -1,6 +1,6 @@
 // Command reshard is a randomized simulator of the resharding protocol: freeze,
-// commit, copy and purge. Each rule can be disabled to show why it is needed.
-// See ../README.md.
+// commit, copy and purge, and the replacement of a lost member. Each rule can be
+// disabled to show why it is needed. See ../README.md.
 package main
 
 import (
@@ -18,10 +18,11 @@ func main() {
 	disable := flag.String("f", "", "comma-separated rules to disable (-rules lists them)")
 	each := flag.Bool("each", false, "disable each rule in turn, and print the first seed with a violation")
 	list := flag.Bool("rules", false, "list the rules that -f can disable")
+	losses := flag.Bool("lose", false, "lose members and replace them")
 	verbose := flag.Bool("v", false, "print every request, and the store's state after it")
 	flag.Parse()
 
-	var s Settings
+	s := Settings{losses: *losses}
 	for name := range strings.FieldsFuncSeq(*disable, func(r rune) bool { return r == ',' }) {
 		if rules[name] == nil {
 			fmt.Fprintf(os.Stderr, "unknown rule %q; -rules lists the rules\n", name)
@@ -40,7 +41,7 @@ func main() {
 		}
 	case *each:
 		for _, name := range names {
-			without := Settings{disabled: append(slices.Clip(s.disabled), rules[name])}
+			without := Settings{disabled: append(slices.Clip(s.disabled), rules[name]), losses: s.losses}
 			fmt.Printf("%-14s%v\n", name, search(*first, *n, without))
 		}
 	default:

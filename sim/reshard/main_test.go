@@ -15,6 +15,16 @@ func TestReshardingHolds(t *testing.T) {
 	}
 }
 
+func TestReplacementHolds(t *testing.T) {
+	r := search(1, 600, Settings{losses: true})
+	if r.violation != "" {
+		t.Fatal(r)
+	}
+	if c := r.counts; min(c.writes, c.cuts) < 500 || min(c.switches, c.hiddenVersions, c.tornTxns) < 10 {
+		t.Fatalf("the runs cover too little: %+v", c)
+	}
+}
+
 // violations has, for each rule that random schedules show to be needed, the kind
 // of invariant that breaks without it.
 var violations = map[string]string{
@@ -39,7 +49,23 @@ var violations = map[string]string{
 	"unlockEpoch":  "data",
 }
 
+// violationsWithLosses is like violations, for runs that lose members.
+var violationsWithLosses = map[string]string{
+	"cutGap":     "revision",
+	"cutVersion": "layout",
+	"endAny":     "liveness",
+	"ownFreeze":  "layout",
+	"run":        "data",
+	"swapEpoch":  "layout",
+	"voidIntent": "void",
+}
+
 func TestRulesAreNeeded(t *testing.T) {
+	testRules(t, violations, false)
+	testRules(t, violationsWithLosses, true)
+}
+
+func testRules(t *testing.T, violations map[string]string, losses bool) {
 	for name, want := range violations {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && rules[name] == guardsEpoch {
@@ -47,7 +73,8 @@ func TestRulesAreNeeded(t *testing.T) {
 			}
 			const seeds = 10000
 			for seed := range uint64(seeds) {
-				if v := run(seed+1, Settings{disabled: []*Rule{rules[name]}}).violation; strings.HasPrefix(v, want) {
+				s := Settings{disabled: []*Rule{rules[name]}, losses: losses}
+				if v := run(seed+1, s).violation; strings.HasPrefix(v, want) {
 					t.Logf("seed %d: %s", seed+1, v)
 					return
 				}
@@ -61,7 +88,7 @@ func TestRulesAreNeeded(t *testing.T) {
 // members would reject its requests anyway.
 func TestEveryRuleIsTested(t *testing.T) {
 	for name, r := range rules {
-		if _, scripted := races[r]; violations[name] == "" && !scripted && r != marksClock {
+		if _, scripted := races[r]; violations[name]+violationsWithLosses[name] == "" && !scripted && r != marksClock {
 			t.Errorf("no test disables the rule %s", name)
 		}
 	}

@@ -85,7 +85,7 @@ func require(ok bool) {
 func (p *Process) call(to *Member, kind string, exec func()) {
 	r := request{p.name, to, kind, exec}
 	p.yield(r)
-	if p.lost {
+	if p.lost || to != coordinator && to.down {
 		p.lost = false
 		panic(abandoned{})
 	}

@@ -65,6 +65,51 @@ var races = map[*Rule]struct {
 		s.do((*Process).move) // switch
 		sleeper.proceed()
 	}},
+
+	// The home commits a switch that retires it, after a replacer has read it.
+	comparesTopology: {"layout", func(s script) {
+		s.do(s.begin)
+		mover := s.spawn("mover", (*Process).move)
+		s.runTo(mover, "commit")
+		replacer := s.replacer(1)
+		s.runTo(replacer, "record intent")
+		mover.proceed()
+		rebuilder := s.spawn("rebuilder", (*Process).sync)
+		replacer.runToEnd()
+		s.victim.down = false
+		rebuilder.runToEnd()
+	}},
+
+	// A replacer gives up a decided part and dies, the coordinator loses its intent,
+	// and the lost member returns.
+	barsVersion: {"torn", func(s script) {
+		s.do(putAllKeys)
+		s.dieAt(s.spawn("writer", deleteAll), "abort")
+		s.dieAt(s.replacer(0), "commit")
+		s.coord, s.victim.down = Coordinator{}, false
+		s.do((*Process).sync)
+	}},
+
+	// A replacer sleeps until another process has finished its work, and then takes a
+	// decision of the next version for one whose part is lost.
+	dropsInFreeze: {"data", func(s script) {
+		replacer := s.replacer(0)
+		s.runTo(replacer, "read decisions")
+		s.do((*Process).sync)
+		s.do(putAllKeys)
+		s.dieAt(s.spawn("writer", deleteAll), "abort")
+		replacer.runToEnd()
+		s.do(s.begin)
+	}},
+
+	// The command dies in its freeze, and no one runs it again.
+	finishesIntent: {"liveness", func(s script) {
+		s.dieAt(s.replacer(0), "commit")
+		s.do((*Process).sync)
+		if s.do(putAllKeys); s.writes == 0 {
+			s.fail("liveness: no writes after the command has died")
+		}
+	}},
 }
 
 // Each race must be harmless with its rule, and break an invariant without it.
@@ -121,6 +166,20 @@ func (s script) runTo(p *Process, kind string) {
 	}
 }
 
+// dieAt runs a process up to a request, which it never sends.
+func (s script) dieAt(p *Process, kind string) {
+	s.t.Helper()
+	s.runTo(p, kind)
+	p.lose()
+}
+
+// replacer loses the owner of a key, and starts the command.
+func (s script) replacer(key int) *Process {
+	s.losses, s.victim = true, s.current.layout[key]
+	s.victim.down = true
+	return s.spawn("replacer", (*Process).replace)
+}
+
 // begin begins to move the first key to a joining member.
 func (s script) begin(p *Process) {
 	next := p.topology.layout
@@ -131,6 +190,13 @@ func (s script) begin(p *Process) {
 func putFirstKey(p *Process) {
 	p.sync()
 	p.put(0)
+}
+
+func putAllKeys(p *Process) {
+	p.sync()
+	for key := range keys {
+		p.put(key)
+	}
 }
 
 func deleteAll(p *Process) {

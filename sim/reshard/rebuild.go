@@ -61,6 +61,8 @@ func (p *Process) rebuild() (c Coordinator) {
 	}
 	incarnation, t := c.incarnation, p.topology
 	p.awaitThaw()
+	p.finishReplacement()
+	require(p.topology == t)
 	if p.enabled(checksBefore) {
 		p.prepare()
 	}
@@ -83,6 +85,9 @@ func (p *Process) rebuild() (c Coordinator) {
 		if p.coord.incarnation == incarnation && p.coord.epoch == 0 {
 			p.checkClock(epoch, start, t)
 			p.coord.epoch, p.coord.clock, p.coord.topology = epoch, start, t
+			if p.enabled(voidsIntent) {
+				p.coord.intent = nil
+			}
 		}
 		c = p.coord
 		return c.epoch != 0
@@ -114,18 +119,23 @@ func (p *Process) prepare() {
 	for _, m := range p.members() {
 		now := p.read(m, "read topology")
 		p.follow(now.topology)
+		require(p.admitted(m, t) && (now.barred != t || !p.enabled(barsVersion)))
 		if now.topology != t || now.fence < t.first {
 			incomplete = append(incomplete, m)
 		}
 	}
 	for _, m := range incomplete {
-		p.call(m, "put topology", func() {
+		p.try(m, "put topology", func() bool {
+			if !p.admitted(m, t) {
+				return false
+			}
 			if m.topology == nil || m.topology.version < t.version || !p.enabled(neverDowngrades) {
 				m.topology = t
 			}
 			if p.enabled(fencesFirst) {
 				m.fence = max(m.fence, t.first)
 			}
+			return true
 		})
 	}
 }

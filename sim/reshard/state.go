@@ -22,6 +22,10 @@ type Member struct {
 	lock      *Txn
 	decisions []*Txn
 	move      MoveRecord
+
+	claim  Claim     // of the run that has loaded it
+	barred *Topology // the version in which a replacer has frozen it
+	down   bool      // no request reaches it
 }
 
 // MoveRecord names the mover that may change strays on a member.
@@ -53,6 +57,7 @@ type Coordinator struct {
 	topology    *Topology
 	clock       int
 	note        bool // a freezer asks other processes to wait
+	intent      *Intent
 }
 
 // Layout gives each key's owner.
@@ -88,6 +93,9 @@ type Topology struct {
 	layout, other Layout
 	home          *Member
 	first         int // the first revision of its period
+
+	added *Member // the etcd that has replaced a member in this version, or nil
+	run   int     // of the claim on it
 }
 
 // strayHolders returns the members that may hold strays.

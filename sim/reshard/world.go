@@ -12,6 +12,7 @@ import (
 type Settings struct {
 	disabled []*Rule
 	trace    io.Writer // nil: none
+	losses   bool      // members are lost and replaced
 }
 
 func (s *Settings) enabled(r *Rule) bool { return !slices.Contains(s.disabled, r) }
@@ -28,6 +29,9 @@ type World struct {
 	spare     *Member   // the member that the next move may add
 	memberIDs int
 	nonces    int
+	victim    *Member     // the member that is being lost, or nil
+	flip      func() bool // reports when it goes down or returns
+	claimed   *Member     // the etcd that a replacer has last chosen
 
 	step     int
 	executed map[string]int // requests, by kind
@@ -84,15 +88,22 @@ func (w *World) newMember() *Member {
 	return &Member{id: w.memberIDs}
 }
 
-// startProcesses starts two movers and three other processes, which repeat
-// their work until faults stop.
+// startProcesses starts two movers, three other processes and, with losses, two
+// replacers. They repeat their work until faults stop.
 func (w *World) startProcesses() {
-	for _, name := range []string{"mover1", "mover2", "p1", "p2", "released"} {
+	names := []string{"mover1", "mover2", "p1", "p2", "released"}
+	if w.losses {
+		names = append(names, "replacer1", "replacer2")
+	}
+	for _, name := range names {
 		p := w.newProcess(name, w.original)
 		p.released = name == "released"
 		work := p.serve
-		if strings.HasPrefix(name, "mover") {
+		switch {
+		case strings.HasPrefix(name, "mover"):
 			work = p.move
+		case strings.HasPrefix(name, "replacer"):
+			work = p.replace
 		}
 		p.start(func() {
 			for !w.quiet {
@@ -110,6 +121,9 @@ func (w *World) schedule(steps int) {
 		w.deliverLate()
 		if w.chance(w.wipeOdds) {
 			w.execute(request{"fault", coordinator, "wipe", func() { w.coord = Coordinator{} }}, "")
+		}
+		if w.losses {
+			w.lose()
 		}
 		if turn.wake != nil || w.chance(w.turnOdds) {
 			turn = pick(w, w.processes...)
@@ -176,6 +190,9 @@ func (w *World) deliverLate() {
 
 // execute lets a request take effect.
 func (w *World) execute(r request, remark string) {
+	if r.to != coordinator && r.to.down {
+		return
+	}
 	r.exec()
 	w.executed[r.kind]++
 	if w.trace != nil && w.violation == "" {

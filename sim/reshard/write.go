@@ -55,8 +55,10 @@ func (p *Process) put(key int) {
 	s, m := p.allocate(1), p.topology.layout[key]
 	p.call(m, "put", func() {
 		if p.admits(m, s.epoch) && m.lock == nil && s.n > max(m.fence, m.highest) {
-			p.checkCommit(s)
-			p.expected[key], m.highest = s.n, s.n
+			if p.checkCommit(m, s) {
+				p.expected[key] = s.n
+			}
+			m.highest = s.n
 			m.set(key, s.n)
 		}
 	})
@@ -96,8 +98,10 @@ func (p *Process) deleteRange() {
 	s, primary := p.allocate(1), t.members[0]
 	p.call(primary, "decide", func() {
 		if p.admits(primary, epoch) && primary.lock == t && s.n > primary.fence {
-			p.checkCommit(s)
-			p.expected, t.stamp = [keys]int{}, s.n
+			if p.checkCommit(primary, s) {
+				p.expected = [keys]int{}
+			}
+			t.stamp = s.n
 			primary.decisions = append(slices.Clip(primary.decisions), t)
 			primary.release(t)
 		}
