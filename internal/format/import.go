@@ -18,8 +18,22 @@ type ImportRecord struct {
 	Revision int64 `json:"revision,omitempty"`
 	// Run identifies the importer that may write. A later run takes over.
 	Run string `json:"run"`
-	// Topology is that of the new meta cluster, without the member's name.
+	// Topology is that of the new meta cluster, without the member's name. If
+	// Replaces is set, it is the one by which the keys were placed.
 	Topology TopologyRecord `json:"topology"`
+	// Replaces is set if the etcd is to replace a member of a running meta cluster.
+	Replaces *Replaces `json:"replaces,omitempty"`
+}
+
+// Replaces says which member an etcd is claimed for. It is that member once a cut
+// names the record's run.
+type Replaces struct {
+	Member string `json:"member"`
+	// AsIs is set if the etcd keeps the member's data that it has.
+	AsIs bool `json:"as_is,omitempty"`
+	// Runs are those that this one supersedes: the member's own, and those from
+	// which it has taken the etcd.
+	Runs []string `json:"runs,omitempty"`
 }
 
 // Encode encodes r. Equal records have equal bytes.

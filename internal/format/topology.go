@@ -74,6 +74,11 @@ type TopologyRecord struct {
 	// check no users reject the unknown field. The next version of the topology
 	// drops it, because its format keeps them out.
 	NeedsAuth bool `json:"needs_auth_support,omitempty"`
+
+	// Replacing names the members that a freeze has given up. It may have dropped
+	// their parts of transactions, so this version gets no clock any more, even if
+	// they return. The cut that replaces them drops the field.
+	Replacing []string `json:"replacing,omitempty"`
 }
 
 // TopologyRule is a placement rule; see keyspace.Rule.
