@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -33,8 +34,8 @@ type Member struct {
 	newest     syncutil.Watermark // the highest member revision seen
 	rolledBack atomic.Bool        // see RolledBack
 
-	mu        sync.Mutex
-	scanStart []byte // where ScanForeignKeys resumes; nil means the first key
+	mu   sync.Mutex
+	scan topology.Scan // where ScanForeignKeys resumes; zero means the first key
 }
 
 // Config configures a Member. It must not change after New.

@@ -19,33 +19,33 @@ import (
 // key. owned reports whether a key belongs on this member.
 func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) bool, limit int64) error {
 	m.mu.Lock()
-	from := m.scanStart
+	scan := m.scan
 	m.mu.Unlock()
-	if from == nil {
-		from = []byte(format.FirstUserKey)
+	if scan.From == nil {
+		scan.From = []byte(format.FirstUserKey)
 	}
 	expected := func(key []byte) bool { return owned(key) || m.Strays.Is(key) }
-	foreign, next, err := topology.FindForeignKey(ctx, m.stored, expected, from, limit)
-	m.setScanStart(next)
+	foreign, next, err := scan.Next(ctx, m.stored, expected, limit)
+	if err == nil {
+		m.setScan(next)
+	}
 	if foreign != nil {
 		return &ForeignKeyError{Member: m.Name, Key: foreign}
 	}
 	return wire.WithMember(m.Name, err)
 }
 
-// setScanStart sets the key at which ScanForeignKeys resumes. It ignores nil.
-func (m *Member) setScanStart(key []byte) {
+// setScan sets where ScanForeignKeys resumes.
+func (m *Member) setScan(scan topology.Scan) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if key != nil {
-		m.scanStart = key
-	}
+	m.scan = scan
 }
 
 // ReportForeign returns the error for a read that found a value without a
 // header. The next ScanForeignKeys starts at its key.
 func (m *Member) ReportForeign(key []byte) error {
-	m.setScanStart(key)
+	m.setScan(topology.Scan{From: key})
 	return &ForeignKeyError{Member: m.Name, Key: key}
 }
 

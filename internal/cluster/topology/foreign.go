@@ -21,31 +21,63 @@ import (
 func FindForeignKey(
 	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64,
 ) (foreign, next []byte, err error) {
+	foreign, s, err := Scan{From: from, end: allKeysEnd}.Next(ctx, kv, owned, n)
+	return foreign, s.From, err
+}
+
+// allKeysEnd is the range end that stands for no upper bound.
+var allKeysEnd = []byte{0}
+
+// lookAhead is the number of a Scan's steps that one unbounded request serves.
+// With half a million keys, that request blocks a member's writes for over
+// 100 ms (bench/fleet).
+const lookAhead = 32
+
+// Scan is a position in a repeated search for foreign keys.
+//
+// etcd counts all keys of a range, whatever its limit, and takes no writes
+// meanwhile. So a step that knows no bound finds one for those that follow.
+type Scan struct {
+	From []byte
+	end  []byte // the bound, or nil
+}
+
+// Next is like [FindForeignKey], but checks fewer than n keys if it reaches the
+// bound.
+func (s Scan) Next(
+	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, n int64,
+) (foreign []byte, next Scan, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	resp, err := kv.Range(ctx, &pb.RangeRequest{
-		Key:          from,
-		RangeEnd:     []byte{0},
-		KeysOnly:     true,
-		Limit:        n,
-		Serializable: true,
-	})
-	if err != nil {
-		return nil, nil, err
+	req := &pb.RangeRequest{Key: s.From, RangeEnd: s.end, KeysOnly: true, Limit: n, Serializable: true}
+	if s.end == nil {
+		req.RangeEnd, req.Limit = allKeysEnd, lookAhead*n
 	}
-	for _, k := range resp.Kvs {
+	resp, err := kv.Range(ctx, req)
+	if err != nil {
+		return nil, s, err
+	}
+	if s.end == nil && resp.More {
+		s.end = after(resp.Kvs[len(resp.Kvs)-1].Key)
+	} else {
+		s.end = req.RangeEnd
+	}
+	kvs := resp.Kvs[:min(int64(len(resp.Kvs)), n)]
+	for _, k := range kvs {
 		if !owned(k.Key) {
-			return k.Key, from, nil
+			return k.Key, s, nil
 		}
 	}
-	if foreign, err = findHeaderless(ctx, kv, resp.Kvs); foreign != nil || err != nil {
-		return foreign, from, err
+	if foreign, err = findHeaderless(ctx, kv, kvs); foreign != nil || err != nil {
+		return foreign, s, err
 	}
-	next = []byte(format.FirstUserKey)
-	if resp.More {
-		next = after(resp.Kvs[len(resp.Kvs)-1].Key)
+	switch {
+	case resp.More || len(kvs) < len(resp.Kvs):
+		return nil, Scan{From: after(kvs[len(kvs)-1].Key), end: s.end}, nil
+	case bytes.Equal(s.end, allKeysEnd):
+		return nil, Scan{From: []byte(format.FirstUserKey)}, nil
 	}
-	return nil, next, nil
+	return nil, Scan{From: s.end}, nil
 }
 
 // findHeaderless bisects consecutive keys for one whose value has no header. It

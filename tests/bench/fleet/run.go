@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	starts = 5
+	starts       = 5
+	healthChecks = 32
 	// joinTime is the time for the watching processes to start under load.
 	joinTime = 3 * time.Second
 )
@@ -25,7 +26,7 @@ const (
 // result is what one side has measured. Its marks 0 and 1 enclose the time
 // with only the writing processes, and 2 and 3 that with the watching ones too.
 type result struct {
-	startSmall, start, list time.Duration
+	startSmall, start, list, health time.Duration
 
 	window             time.Duration // between two marks
 	renewers           []report
@@ -64,6 +65,7 @@ func (o *options) run(ctx context.Context, side string) (_ *result, err error) {
 		{"start processes", func() error { return r.measureStart(&r.startSmall) }},
 		{"create the other keys", func() error { return r.fill(ctx, leases, o.leases, objects, o.objects) }},
 		{"start processes", func() error { return r.measureStart(&r.start) }},
+		{"check health", func() error { return r.measureHealth(ctx) }},
 		{"list", func() error { return r.measureList(ctx) }},
 		{"renew", func() error { return r.measureRenewals(ctx) }},
 	} {
@@ -112,6 +114,18 @@ func (r *run) measureStart(median *time.Duration) error {
 	slices.Sort(times)
 	*median = times[starts/2]
 	return nil
+}
+
+// measureHealth finds the mean time of Client.Health, which probes call often.
+func (r *run) measureHealth(ctx context.Context) error {
+	if r.side == rig.Plain {
+		return nil
+	}
+	return r.with(ctx, func(side *rig.Side) error {
+		began := time.Now()
+		defer func() { r.health = time.Since(began) / healthChecks }()
+		return load.Each(ctx, 1, healthChecks, func(ctx context.Context, _ int) error { return side.Meta.Health(ctx) })
+	})
 }
 
 func (r *run) measureList(ctx context.Context) error {

@@ -49,6 +49,7 @@ func (r *result) figures() []figure {
 		{"  busy processors", r.busy, ""},
 		{"new process until its first write, ms", r.start.Seconds() * 1000, "at most 3 s"},
 		{"  with a tenth of the keys", r.startSmall.Seconds() * 1000, ""},
+		{"check of all clusters' health, ms", r.health.Seconds() * 1000, ""},
 		{"list of all objects, s", r.list.Seconds(), "at most 1.5"},
 		{"largest live heap of a renewing process, MiB", float64(heap) / (1 << 20), ""},
 		{"µs of the renewing processes per renewal", each(alone.CPU, alone.Renewals), ""},
