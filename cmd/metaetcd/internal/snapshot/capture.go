@@ -148,15 +148,16 @@ func (c *capture) add(key []byte, sequence uint64, kv *mvccpb.KeyValue) error {
 	if err != nil {
 		return err
 	}
-	// The length keeps the records of one key together.
-	order := append(binary.BigEndian.AppendUint32(nil, uint32(len(key))), key...)
+	// The escaping and the terminator keep the records of one key together, and
+	// the keys in order.
+	order := append(bytes.ReplaceAll(key, []byte{0}, []byte{0, 0xff}), 0, 0)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.records.add(binary.BigEndian.AppendUint64(order, sequence), stored)
 }
 
-// pairs yields the keys at c.revision in no useful order, and frees their disk
-// space at the end. It can be used once.
+// pairs yields the keys at c.revision in order, and frees their disk space at
+// the end. It can be used once.
 func (c *capture) pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		defer c.close()

@@ -72,12 +72,36 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, snap.Close()) }()
-	if err := snap.saveAs(path); err != nil {
+	return snap.finish(path, out)
+}
+
+// Save writes r to path as a snapshot, and tells out. Temporary files go in the
+// same directory.
+func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err error) {
+	c := contents{metaCluster: r.MetaCluster, pairs: Pairs(ctx, r, 0)}
+	if r.Auth.Enabled || len(r.Auth.Users)+len(r.Auth.Roles) > 0 {
+		c.auth = &r.Auth
+	}
+	if c.revision, err = CurrentRevision(ctx, r); err != nil {
+		return err
+	}
+	if c.leases, err = Leases(ctx, r, nil); err != nil {
+		return err
+	}
+	snap, err := build(ctx, c, r, filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return snap.finish(path, out)
+}
+
+// finish saves s at path, tells out, and closes s.
+func (s *Snapshot) finish(path string, out io.Writer) error {
+	if err := errors.Join(s.saveAs(path), s.Close()); err != nil {
 		return err
 	}
 	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",
-		path, snap.Keys, snap.Revision, humanize.Bytes(uint64(snap.Size())))
+		path, s.Keys, s.Revision, humanize.Bytes(uint64(s.Size())))
 	return nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 
 	bolt "go.etcd.io/bbolt"
@@ -34,7 +35,7 @@ type RestoreOptions struct {
 // cluster version restrict nothing, and its leases do not count down.
 type Restored struct {
 	Sum     string          // prefix of the database's checksum
-	Backend backend.Backend // has all of etcd's buckets; valid until Close
+	Backend backend.Backend // has all of etcd's buckets; valid until Close; nil after Assemble
 
 	// MetaCluster is the ID of the meta cluster that was saved. It is 0 if an
 	// etcd, or a release up to 4716c5da, has written the snapshot.
@@ -49,6 +50,7 @@ type Restored struct {
 
 	path   string // of the copy
 	store  mvcc.KV
+	table  io.Closer // instead of store, after Assemble
 	kv     clientv3.KV
 	leases map[clientv3.LeaseID]Lease
 }
@@ -127,6 +129,9 @@ func (r *Restored) Close() error {
 	var err error
 	if r.Backend != nil {
 		err = errors.Join(r.store.Close(), r.Backend.Close())
+	}
+	if r.table != nil {
+		err = r.table.Close()
 	}
 	_ = os.Remove(r.path) // if open has not
 	return err

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"os"
 	"slices"
@@ -16,6 +17,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 )
 
 // Snapshot is a meta cluster at one revision, in a private temporary file.
@@ -30,8 +33,38 @@ type Snapshot struct {
 // Take reads everything at one revision, which was current at some time during
 // the call, and the users and roles. Clients may write and compact meanwhile. dir
 // is for temporary files, including the snapshot itself, which Close removes.
-func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (_ *Snapshot, err error) {
-	s := &Snapshot{}
+func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (*Snapshot, error) {
+	keys, err := newCapture(ctx, from, dir)
+	if err != nil {
+		return nil, err
+	}
+	defer keys.close()
+	c := contents{revision: keys.revision, metaCluster: keys.metaCluster, pairs: keys.pairs(ctx)}
+	// Leases have no revisions, so they are read as soon after the keys as
+	// possible, before the sorting.
+	if c.leases, err = Leases(ctx, from, nil); err != nil {
+		return nil, err
+	}
+	// Users have none either. Reading them last keeps every revocation that
+	// preceded a saved key.
+	if c.auth, err = loadAuth(ctx, users); err != nil {
+		return nil, err
+	}
+	return build(ctx, c, from, dir)
+}
+
+// contents is what a snapshot is to have.
+type contents struct {
+	revision    int64
+	metaCluster uint64
+	pairs       iter.Seq2[*mvccpb.KeyValue, error] // in any order
+	leases      []Lease
+	auth        *authstate.State // may be nil
+}
+
+// build returns a snapshot of c. It asks from about the leases that c lacks.
+func build(ctx context.Context, c contents, from Source, dir string) (*Snapshot, error) {
+	s := &Snapshot{Revision: c.revision}
 	f, err := os.CreateTemp(dir, "metaetcd-snapshot-*")
 	if err != nil {
 		return nil, err
@@ -40,7 +73,7 @@ func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (_ *Sn
 	if err := f.Close(); err != nil {
 		return nil, err
 	}
-	if err := s.fill(ctx, from, users, f.Name(), dir); err != nil {
+	if err := s.fill(ctx, c, from, f.Name(), dir); err != nil {
 		return nil, err
 	}
 	if s.file, err = os.Open(f.Name()); err != nil {
@@ -76,25 +109,7 @@ func (s *Snapshot) Close() error {
 }
 
 // fill writes the database.
-func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path, dir string) error {
-	keys, err := newCapture(ctx, from, dir)
-	if err != nil {
-		return err
-	}
-	defer keys.close()
-	s.Revision = keys.revision
-	// Leases have no revisions, so they are read as soon after the keys as
-	// possible, before the sorting.
-	leases, err := Leases(ctx, from, nil)
-	if err != nil {
-		return err
-	}
-	// Users have none either. Reading them last keeps every revocation that
-	// preceded a saved key.
-	auth, err := loadAuth(ctx, users)
-	if err != nil {
-		return err
-	}
+func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path, dir string) error {
 	// No sync is needed, because an incomplete file is never read or kept.
 	db, err := bolt.Open(path, 0o600, &bolt.Options{
 		NoSync:         true,
@@ -110,7 +125,7 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path
 	defer w.rollback()
 	attached := map[int64]bool{}
 	pairs := func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range keys.pairs(ctx) {
+		for kv, err := range c.pairs {
 			if err == nil {
 				s.Keys++
 				if kv.Lease != 0 {
@@ -136,22 +151,22 @@ func (s *Snapshot) fill(ctx context.Context, from Cluster, users AuthStore, path
 	if err := w.revision(s.Revision); err != nil {
 		return err
 	}
-	if err := w.origin(keys.metaCluster, s.Revision); err != nil {
+	if err := w.origin(c.metaCluster, s.Revision); err != nil {
 		return err
 	}
-	for _, l := range leases {
+	for _, l := range c.leases {
 		delete(attached, l.ID)
 	}
 	ended, err := describeLeases(ctx, from, slices.Sorted(maps.Keys(attached)), attached)
 	if err != nil {
 		return err
 	}
-	for _, l := range append(leases, ended...) {
+	for _, l := range append(c.leases, ended...) {
 		if err := w.lease(l); err != nil {
 			return err
 		}
 	}
-	if err := w.auth(auth); err != nil {
+	if err := w.auth(c.auth); err != nil {
 		return err
 	}
 	if err := w.tx.Commit(); err != nil {
