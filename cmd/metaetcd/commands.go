@@ -3,6 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
@@ -27,6 +28,7 @@ func commands() []*cobra.Command {
 		placement.Command(),
 		importer.Command(),
 		snapshot.Command(),
+		backup.Command(),
 		check.Command(),
 		upgrade.Command(),
 		buildinfo.Command(),

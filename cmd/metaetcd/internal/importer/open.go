@@ -4,9 +4,14 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 
 	"github.com/spf13/pflag"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
@@ -14,16 +19,40 @@ import (
 type BackupFlags struct {
 	tempDir       string
 	skipHashCheck bool
+	point         backup.Point
 }
 
-// AddBackupFlags adds --temp-dir and --skip-hash-check.
+// AddBackupFlags adds --temp-dir, --skip-hash-check, --to-revision and --to-time.
 func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	f := &BackupFlags{}
 	fs.BoolVar(&f.skipHashCheck, "skip-hash-check", false,
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.tempDir, "temp-dir", "",
 		"`directory` for temporary files, which are as large as the source (default: the system's)")
+	f.point.AddFlags(fs)
 	return f
+}
+
+// Check validates the flags for the backup at path. An empty path means that the
+// command reads no backup.
+func (f *BackupFlags) Check(path string) error {
+	continuous := isContinuous(path)
+	if _, err := os.Stat(path); !continuous && path != "" && err != nil {
+		return err
+	}
+	switch {
+	case continuous && f.skipHashCheck:
+		return cli.Usagef("--skip-hash-check is for a snapshot: a continuous backup is always checked")
+	case !continuous && !f.point.IsZero():
+		return cli.Usagef("--to-revision and --to-time need --from with the directory of `metaetcd backup run`")
+	}
+	return f.point.Check()
+}
+
+// isContinuous reports whether path names a continuous backup. An etcd's data
+// directory is none, and snapshot.Restore says what to import instead.
+func isContinuous(path string) bool {
+	return store.Is(path) && !store.Is(filepath.Join(path, "member", "snap"))
 }
 
 // Backup is an open backup. Its keys do not change.
@@ -38,15 +67,33 @@ type Backup struct {
 	tempDir string
 }
 
-// Open verifies the whole backup at path, and opens it. It prints warnings to
-// out.
-func (f *BackupFlags) Open(_ context.Context, path string, out io.Writer) (*Backup, error) {
+// Open verifies and opens a snapshot, or one state of a continuous backup. It
+// prints warnings to out.
+func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Backup, error) {
+	if err := f.Check(path); err != nil {
+		return nil, err
+	}
+	if isContinuous(path) {
+		return f.openContinuous(ctx, path, out)
+	}
 	r, err := snapshot.Restore(path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.skipHashCheck})
 	if err != nil {
 		return nil, err
 	}
 	warnAbout(out, r)
 	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.tempDir}, nil
+}
+
+func (f *BackupFlags) openContinuous(ctx context.Context, location string, out io.Writer) (*Backup, error) {
+	s, err := store.Open(location)
+	if err != nil {
+		return nil, err
+	}
+	r, err := backup.Restore(ctx, s, f.point, f.tempDir, out)
+	if err != nil {
+		return nil, err
+	}
+	return &Backup{Source: r, Name: "backup " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.tempDir}, nil
 }
 
 // warnAbout prints what an import does not carry over from a snapshot as it is.

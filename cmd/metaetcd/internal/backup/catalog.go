@@ -1,0 +1,196 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+)
+
+// head is the one file that a run rewrites. Without it, the loss of a chain's
+// last segments would go unnoticed.
+type head struct {
+	Segment  string `json:"segment"`            // the run's last
+	Snapshot string `json:"snapshot,omitempty"` // the newest that leads to it
+	// Current is a time by which the segment had every acknowledged write. It
+	// advances without new segments while nothing is written.
+	Current time.Time `json:"current,omitzero"`
+}
+
+// chain describes the files in one directory of a backup.
+type chain struct {
+	name        string
+	metaCluster uint64
+	files       []*file         // sorted by position; includes those with flaws
+	heads       map[string]head // by name; the zero value if it is damaged
+	flaws       map[*file]error // errMissing or errDamaged
+	sizes       map[*file]int64
+}
+
+// catalog describes a backup.
+type catalog struct {
+	store     store.Store
+	chains    []*chain // sorted by name
+	abandoned []string // names of incomplete files
+}
+
+// load lists a backup, and finds the files that are missing. Runs may write and
+// delete meanwhile.
+func load(ctx context.Context, s store.Store) (*catalog, error) {
+	c, err := loadOnce(ctx, s)
+	if err == nil && slices.ContainsFunc(c.chains, func(ch *chain) bool { return len(ch.flaws) > 0 }) {
+		// Retention may have overtaken the listing. It deletes what refers to a
+		// segment before the segment, so the next listing has neither.
+		return loadOnce(ctx, s)
+	}
+	return c, err
+}
+
+func loadOnce(ctx context.Context, s store.Store) (*catalog, error) {
+	listed, err := s.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c, chains := &catalog{store: s}, map[string]*chain{}
+	for _, stored := range listed {
+		m := inChain.FindStringSubmatch(stored.Name)
+		if m == nil {
+			continue
+		}
+		ch := chains[m[1]]
+		if ch == nil {
+			ch = &chain{name: m[1], heads: map[string]head{}, flaws: map[*file]error{}, sizes: map[*file]int64{}}
+			ch.metaCluster, _ = strconv.ParseUint(m[2], 16, 64)
+			chains[ch.name] = ch
+		}
+		switch f := parseFile(ch.name, m[3]); {
+		case f != nil:
+			ch.files, ch.sizes[f] = append(ch.files, f), stored.Size
+		case stored.Abandoned:
+			c.abandoned = append(c.abandoned, stored.Name)
+		case strings.HasSuffix(stored.Name, "."+kindHead):
+			if err := ch.readHead(ctx, s, stored.Name); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(chains)) {
+		ch := chains[name]
+		if len(c.chains) > 0 && ch.metaCluster != c.chains[0].metaCluster {
+			return nil, fmt.Errorf("%s has backups of two meta clusters, in %s and %s: give each its own directory",
+				s, c.chains[0].name, name)
+		}
+		if err := ch.findMissing(ctx, s); err != nil {
+			return nil, err
+		}
+		slices.SortStableFunc(ch.files, func(a, b *file) int { return a.compare(b.position) })
+		c.chains = append(c.chains, ch)
+	}
+	return c, nil
+}
+
+func (ch *chain) readHead(ctx context.Context, s store.Store, name string) error {
+	stored, err := s.Open(ctx, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer func() { _ = stored.Close() }()
+	const maxHeadBytes = 64 << 10
+	text, err := io.ReadAll(io.LimitReader(stored, maxHeadBytes))
+	if err != nil {
+		return fmt.Errorf("reading %s: %w", name, err)
+	}
+	var h head
+	if json.Unmarshal(text, &h) != nil || parseFile(ch.name, h.Segment) == nil {
+		h = head{}
+	}
+	ch.heads[name] = h
+	return nil
+}
+
+// findMissing adds the files that a head or another segment refers to. They are
+// flaws, unless they were only written too late for the listing.
+func (ch *chain) findMissing(ctx context.Context, s store.Store) error {
+	known := map[string]bool{noParent: true}
+	for _, f := range ch.files {
+		known[f.sum] = true
+	}
+	add := func(base string) error {
+		f := parseFile(ch.name, base)
+		if f == nil || known[f.sum] {
+			return nil
+		}
+		known[f.sum], ch.files = true, append(ch.files, f)
+		stored, err := s.Open(ctx, f.name())
+		if errors.Is(err, fs.ErrNotExist) {
+			ch.flaws[f] = errMissing
+			return nil
+		} else if err != nil {
+			return err
+		}
+		return stored.Close()
+	}
+	// Retention deletes a snapshot only if the chain keeps a later one.
+	_, hasSnapshot := ch.start()
+	for _, h := range ch.heads {
+		err := add(h.Segment)
+		if err == nil && !hasSnapshot {
+			err = add(h.Snapshot)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	start, hasSnapshot := ch.start()
+	for i := 0; hasSnapshot && i < len(ch.files); i++ { // add appends
+		f := ch.files[i]
+		if f.kind != kindSegment || known[f.parent] || f.from < start || ch.flaws[f] != nil {
+			continue
+		}
+		var parent string // only the header has its whole name
+		err := read(ctx, s, f, func(r record) error {
+			if r.kind == recordHeader {
+				parent = r.header.Parent
+			}
+			return nil
+		})
+		if isFlaw(err) {
+			ch.flaws[f] = err
+			continue
+		}
+		if err == nil {
+			err = add(parent)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// start returns the revision of the first segment that a snapshot follows.
+// Retention has deleted no segment that ends there or later.
+func (ch *chain) start() (revision int64, hasSnapshot bool) {
+	for _, f := range ch.files {
+		if f.kind == kindSnapshot && (!hasSnapshot || f.from < revision) {
+			revision, hasSnapshot = f.from, true
+		}
+	}
+	return revision, hasSnapshot
+}
+
+// flawed returns the files that have flaws, in order.
+func (ch *chain) flawed() []*file {
+	return slices.DeleteFunc(slices.Clone(ch.files), func(f *file) bool { return ch.flaws[f] == nil })
+}

@@ -1,0 +1,283 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Config configures a run. All fields but TempDir are required.
+type Config struct {
+	// Open opens the meta cluster. The run closes each client that it gets.
+	Open  func(ctx context.Context) (*metaetcd.Client, error)
+	Store store.Store
+
+	Interval         time.Duration // between segments
+	SnapshotInterval time.Duration
+	Keep             time.Duration // how far back every moment stays restorable
+	Timeout          time.Duration // for a request to the meta cluster, and for stopping
+
+	TempDir string // empty means the system's temporary directory
+	Logger  *zap.Logger
+	Metrics prometheus.Registerer
+}
+
+// runner holds what outlasts a client and a watch.
+type runner struct {
+	Config
+	metrics *metrics
+	failing map[string]*syncutil.Outage // by step
+	opened  bool                        // the meta cluster has been open
+	written atomic.Bool                 // the target has taken a file
+}
+
+// fatalError is a failure that repeating does not cure.
+type fatalError struct{ error }
+
+// Unwrap returns the cause.
+func (e fatalError) Unwrap() error { return e.error }
+
+// Run records the meta cluster until ctx ends, and then writes a last segment.
+// It outlasts the outages of the clusters and of the target. It fails if the
+// target or the configuration is wrong.
+func Run(ctx context.Context, cfg Config) error {
+	r := &runner{Config: cfg, metrics: newMetrics(cfg.Metrics), failing: map[string]*syncutil.Outage{}}
+	for _, step := range steps {
+		r.failing[step] = &syncutil.Outage{}
+	}
+	listing, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	c, err := load(listing, r.Store)
+	if err != nil {
+		return unlessEnded(ctx, err)
+	}
+	for _, s := range c.spans() {
+		r.metrics.restorable(s.last())
+		r.metrics.snapshot(s.baseFor(Point{}).time)
+	}
+	for ctx.Err() == nil {
+		err := r.useClient(ctx)
+		if fatal, ok := errors.AsType[fatalError](err); ok {
+			return unlessEnded(ctx, fatal.error)
+		}
+		if ctx.Err() == nil {
+			r.report(stepWatch, err)
+		} else if err != nil {
+			r.Logger.Warn("stopped without a last segment", zap.Error(err))
+		}
+		_ = syncutil.Pause(ctx, r.Interval)
+	}
+	return nil
+}
+
+// unlessEnded returns nil for an error that a stop has caused.
+func unlessEnded(ctx context.Context, err error) error {
+	if isClosed(ctx.Done()) {
+		return nil
+	}
+	return err
+}
+
+// useClient opens the meta cluster, and records until ctx ends or the client
+// fails.
+func (r *runner) useClient(ctx context.Context) error {
+	meta, err := r.Open(ctx)
+	if err != nil && !r.opened && !errors.Is(err, context.DeadlineExceeded) {
+		return fatalError{err}
+	} else if err != nil {
+		return err
+	}
+	defer meta.Close()
+	r.opened = true
+	for resume := true; ; resume = false {
+		rec, err := r.prepare(ctx, meta, resume)
+		if err != nil {
+			return err
+		}
+		err = rec.run(ctx)
+		if _, fatal := errors.AsType[fatalError](err); fatal || ctx.Err() != nil || !errors.Is(err, rpctypes.ErrCompacted) {
+			return err
+		}
+		r.metrics.breaks.Inc()
+		r.Logger.Warn("a compaction or a replaced member has broken the watch; the backup continues from a new snapshot",
+			zap.Int64("lastRevision", rec.received.revision))
+	}
+}
+
+// run records and takes snapshots. After ctx has ended, it may take Timeout for
+// the last segment.
+func (r *recorder) run(ctx context.Context) error {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	recording, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	tasks.Go(func() {
+		r.maintain(ctx)
+		_ = syncutil.Pause(recording, r.Timeout)
+		abort()
+	})
+	return r.record(recording, ctx.Done())
+}
+
+// prepare checks that the backup is that of meta. The recorder continues its
+// newest span if resume is set, and if that is possible.
+func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool) (*recorder, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	c, err := load(ctx, r.Store)
+	if err != nil {
+		return nil, err
+	}
+	asking, cancel := context.WithTimeout(ctx, r.Timeout)
+	defer cancel()
+	resp, err := meta.Get(asking, format.FirstUserKey, clientv3.WithKeysOnly())
+	if err != nil {
+		return nil, err
+	}
+	id := resp.Header.ClusterId
+	if len(c.chains) > 0 && c.chains[0].metaCluster != id {
+		return nil, fatalError{fmt.Errorf("%s has the backup of meta cluster %x, and this is %x: choose another directory",
+			r.Store, c.chains[0].metaCluster, id)}
+	}
+	revision, err := meta.Revision(asking)
+	if err != nil {
+		return nil, err
+	}
+	if all := c.spans(); len(all) > 0 && all[len(all)-1].end().revision > revision {
+		return nil, fatalError{fmt.Errorf("the meta cluster has gone back to revision %d, and %s has revision %d: "+
+			"choose another directory", revision, r.Store, all[len(all)-1].end().revision)}
+	}
+	var from *span
+	if resume {
+		if from, err = r.continuable(ctx, meta, c); err != nil {
+			return nil, err
+		}
+	}
+	rec := r.newRecorder(meta, from, id, revision)
+	r.Logger.Info("recording", zap.String("directory", r.Store.String()+"/"+rec.chain),
+		zap.Int64("after", rec.received.revision))
+	return rec, nil
+}
+
+// continuable returns the newest span that ends with an intact segment, or nil.
+// It also returns nil if the meta cluster no longer has the span's history, as
+// after its members were restored from their own snapshots.
+func (r *runner) continuable(ctx context.Context, meta *metaetcd.Client, c *catalog) (*span, error) {
+	for {
+		all := slices.DeleteFunc(c.spans(), func(s *span) bool { return s.tip() == nil })
+		if len(all) == 0 {
+			return nil, nil
+		}
+		s := all[len(all)-1]
+		put, failed, err := lastPut(ctx, r.Store, s)
+		if isFlaw(err) {
+			s.chain.flaws[failed] = err
+			r.Logger.Error(c.describeFlaw(s.chain, failed))
+			continue
+		}
+		if err != nil || put == nil {
+			return s, err
+		}
+		asking, cancel := context.WithTimeout(ctx, r.Timeout)
+		resp, err := meta.Get(asking, string(put.Key), clientv3.WithRev(put.ModRevision))
+		cancel()
+		switch {
+		case errors.Is(err, rpctypes.ErrCompacted): // the watch shows whether later revisions are too
+			return s, nil
+		case err != nil:
+			return nil, err
+		case len(resp.Kvs) == 0 || !proto.Equal(resp.Kvs[0], put):
+			r.metrics.breaks.Inc()
+			r.Logger.Warn("the meta cluster's history is not that of the backup, which continues from a new snapshot",
+				zap.Int64("revision", put.ModRevision))
+			return nil, nil
+		}
+		return s, nil
+	}
+}
+
+// lastPut returns the last put after a span's newest snapshot, if there is one.
+// With an error, it returns the file that it was reading.
+func lastPut(ctx context.Context, from store.Store, s *span) (put *mvccpb.KeyValue, failed *file, err error) {
+	for _, f := range slices.Backward(s.segments[max(0, s.baseFor(Point{}).next-1):]) {
+		err := read(ctx, from, f, func(r record) error {
+			if r.kind == recordPut {
+				put = r.pair
+			}
+			return nil
+		})
+		if err != nil || put != nil {
+			return put, f, err
+		}
+	}
+	return nil, nil, nil
+}
+
+// The limits of one attempt to store a file.
+const (
+	putTimeout     = 30 * time.Second
+	putTimePerByte = 10 * time.Microsecond // 100 kB/s
+)
+
+// put stores a file, and repeats that until it succeeds or ctx ends. After each
+// failure it calls makeRoom, unless that is nil.
+func (r *runner) put(
+	ctx context.Context, step, name string, content io.ReaderAt, size int64, makeRoom func(context.Context),
+) error {
+	for pause := r.Interval / 8; ; pause = min(2*pause, 2*r.Interval) {
+		attempt, cancel := context.WithTimeout(ctx, putTimeout+time.Duration(size)*putTimePerByte)
+		err := r.Store.Put(attempt, name, io.NewSectionReader(content, 0, size))
+		cancel()
+		switch {
+		case err == nil:
+			r.written.Store(true)
+			r.metrics.bytes.Add(float64(size))
+			r.report(step, nil)
+			return nil
+		case store.IsDenied(err) && !r.written.Load():
+			return fatalError{err}
+		case ctx.Err() != nil, errors.Is(err, context.Canceled):
+			return err
+		}
+		if r.report(step, err); makeRoom != nil {
+			makeRoom(ctx)
+		}
+		if syncutil.Pause(ctx, pause) != nil {
+			return err
+		}
+	}
+}
+
+// report counts a failure of a step. It logs the first of a series, and the
+// success that ends it.
+func (r *runner) report(step string, err error) {
+	if err == nil {
+		if r.failing[step].End() {
+			r.Logger.Info("the backup works again", zap.String("step", step))
+		}
+		return
+	}
+	r.metrics.failures.WithLabelValues(step).Inc()
+	if r.failing[step].Begin() {
+		r.Logger.Warn("the backup has failed; retrying", zap.String("step", step), zap.Error(err))
+	}
+}

@@ -1,0 +1,178 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const (
+	// checkInterval is how often a run lists its target, at the least.
+	checkInterval = 5 * time.Minute
+	// listTimeout limits a listing with its deletions. The next continues them.
+	listTimeout = 10 * time.Minute
+)
+
+// maintain takes the snapshots of a recorder and deletes what has expired, until
+// ctx ends. It goes by what the target has, so it also replaces a snapshot that
+// somebody has deleted, and takes one after a segment that has gone missing.
+func (r *recorder) maintain(ctx context.Context) {
+	r.prune(ctx) // the first segment may need the space
+	select {
+	case <-r.caughtUp:
+	case <-ctx.Done():
+	}
+	for retry := r.Interval; ctx.Err() == nil; {
+		due, err := r.snapshotIfDue(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if r.report(stepSnapshot, err); err != nil {
+			due, retry = time.Now().Add(retry), min(2*retry, checkInterval)
+		} else {
+			retry = r.Interval
+		}
+		r.prune(ctx)
+		_ = syncutil.Pause(ctx, min(time.Until(due), checkInterval))
+	}
+}
+
+// snapshotIfDue returns when the next snapshot is due.
+func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
+	tip := r.durable.Load()
+	listing, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	c, err := load(listing, r.Store)
+	if err != nil {
+		return time.Time{}, err
+	}
+	base := c.snapshotBefore(tip)
+	r.base.Store(base)
+	if base == nil || time.Since(base.time) >= r.SnapshotInterval {
+		if base, err = r.takeSnapshot(ctx, r.durable.Load()); err != nil {
+			return time.Time{}, err
+		}
+		r.base.Store(base)
+	}
+	r.metrics.snapshot(base.time)
+	return base.time.Add(r.SnapshotInterval), nil
+}
+
+// snapshotBefore returns the newest snapshot from which intact segments lead to
+// tip, or nil. Its revision may be above that of tip.
+func (c *catalog) snapshotBefore(tip *file) *file {
+	i := slices.IndexFunc(c.chains, func(ch *chain) bool { return ch.name == tip.chain })
+	if i < 0 {
+		return nil
+	}
+	ch := c.chains[i]
+	parents := map[string]string{}
+	for _, f := range ch.files {
+		if f.kind == kindSegment && ch.flaws[f] == nil {
+			parents[f.sum] = f.parent
+		}
+	}
+	path := map[string]bool{}
+	for sum := tip.sum; sum != "" && !path[sum]; sum = parents[sum] {
+		path[sum] = true
+	}
+	for _, f := range slices.Backward(ch.files) {
+		if f.kind == kindSnapshot && ch.flaws[f] == nil && path[f.parent] {
+			return f
+		}
+	}
+	return nil
+}
+
+// takeSnapshot saves the current state, which is at or after the segment tip.
+func (r *recorder) takeSnapshot(ctx context.Context, tip *file) (*file, error) {
+	temp, err := os.CreateTemp(r.TempDir, "metaetcd-backup-*")
+	if err != nil {
+		return nil, err
+	}
+	_ = os.Remove(temp.Name()) // so that a killed process leaves nothing
+	defer func() {
+		_ = temp.Close()
+		_ = os.Remove(temp.Name()) // for systems that cannot unlink an open file
+	}()
+	begun := time.Now()
+	f, err := r.writeSnapshot(ctx, temp, tip)
+	if err != nil {
+		return nil, err
+	}
+	size, err := temp.Seek(0, io.SeekCurrent)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.put(ctx, stepSnapshot, f.name(), temp, size, r.prune); err != nil {
+		return nil, err
+	}
+	r.metrics.restorable(position{f.revision, begun})
+	r.Logger.Info("saved a snapshot", zap.Int64("revision", f.revision), zap.Int64("bytes", size),
+		zap.Duration("took", time.Since(begun)))
+	return f, nil
+}
+
+func (r *recorder) writeSnapshot(ctx context.Context, w io.Writer, tip *file) (*file, error) {
+	keys, revision, err := snapshot.Capture(ctx, r.meta, r.TempDir)
+	if err != nil {
+		return nil, err
+	}
+	defer keys.Close()
+	leases, err := snapshot.Leases(ctx, r.meta, nil)
+	if err != nil {
+		return nil, err
+	}
+	var buffer records
+	for _, l := range leases {
+		buffer.addNumbers(recordLease, l.ID, l.TTL)
+	}
+	if err := newObserver(r.meta).addUsers(ctx, &buffer); err != nil {
+		return nil, err
+	}
+	return encode(w, tip.child(kindSnapshot, position{revision, now()}), func(w io.Writer) error {
+		for kv, err := range keys.Pairs(ctx) {
+			if err == nil {
+				_, err = w.Write(buffer)
+			}
+			if buffer = buffer[:0]; err == nil {
+				err = buffer.addPair(recordPut, kv)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		_, err := w.Write(buffer)
+		return err
+	})
+}
+
+// prune deletes the files that have expired.
+func (r *runner) prune(ctx context.Context) {
+	limited, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	if err := r.deleteExpired(limited); ctx.Err() == nil {
+		r.report(stepRetention, err)
+	}
+}
+
+func (r *runner) deleteExpired(ctx context.Context) error {
+	c, err := load(ctx, r.Store)
+	if err != nil {
+		return err
+	}
+	for _, name := range c.expired(time.Now().Add(-r.Keep)) {
+		if err := r.Store.Delete(ctx, name); err != nil {
+			return fmt.Errorf("deleting what has expired: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,126 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+)
+
+// directory is a Store. Only their owner can read what it creates.
+type directory string
+
+const (
+	partPattern = ".metaetcd-*.part"
+	// abandonedAfter is how long a Put may go without writing before List takes
+	// its process for dead.
+	abandonedAfter = 10 * time.Minute
+)
+
+// String implements Store.
+func (d directory) String() string { return string(d) }
+
+func (d directory) path(name string) string {
+	return filepath.Join(string(d), filepath.FromSlash(name))
+}
+
+// List implements Store.
+func (d directory) List(context.Context) ([]File, error) {
+	dirs, err := os.ReadDir(string(d))
+	if err != nil {
+		return nil, err
+	}
+	var files []File
+	for _, dir := range dirs {
+		// The root of a file system has lost+found, which only root can read.
+		if !dir.IsDir() || dir.Name() == "lost+found" {
+			continue
+		}
+		entries, err := os.ReadDir(d.path(dir.Name()))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		for _, entry := range entries {
+			info, err := entry.Info()
+			if errors.Is(err, fs.ErrNotExist) {
+				continue
+			} else if err != nil {
+				return nil, err
+			}
+			part, _ := filepath.Match(partPattern, entry.Name())
+			files = append(files, File{
+				Name:      dir.Name() + "/" + entry.Name(),
+				Size:      info.Size(),
+				Abandoned: part && time.Since(info.ModTime()) > abandonedAfter,
+			})
+		}
+	}
+	return files, nil
+}
+
+// Open implements Store.
+func (d directory) Open(_ context.Context, name string) (io.ReadCloser, error) {
+	return os.Open(d.path(name))
+}
+
+// Put implements Store.
+func (d directory) Put(_ context.Context, name string, content *io.SectionReader) error {
+	dir := filepath.Dir(d.path(name))
+	if err := makeDirectory(dir); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(dir, partPattern)
+	if err != nil {
+		return err
+	}
+	if _, err = io.Copy(f, io.NewSectionReader(content, 0, content.Size())); err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), d.path(name))
+	}
+	if err != nil {
+		_ = os.Remove(f.Name())
+		return err
+	}
+	return syncDirectory(dir)
+}
+
+// Delete implements Store.
+func (d directory) Delete(_ context.Context, name string) error {
+	if err := os.Remove(d.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	_ = os.Remove(filepath.Dir(d.path(name))) // succeeds once it is empty
+	return nil
+}
+
+// makeDirectory creates a directory and its parents durably.
+func makeDirectory(dir string) error {
+	dir = filepath.Clean(dir)
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
+		return err
+	}
+	if err := makeDirectory(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDirectory(filepath.Dir(dir))
+}
+
+func syncDirectory(dir string) error {
+	if runtime.GOOS == "windows" { // it cannot sync a directory
+		return nil
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}

@@ -1,0 +1,82 @@
+// Package store keeps the files of a backup in a directory or an S3 bucket.
+//
+// Names are slash-separated, and have exactly one directory.
+package store
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"regexp"
+	"strings"
+	"syscall"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/configfile"
+)
+
+// Store holds files. It is safe for concurrent use, also by several processes.
+type Store interface {
+	// List returns all files in no particular order. It may miss those that are
+	// written or deleted meanwhile.
+	List(ctx context.Context) ([]File, error)
+	// Open reads a file. The error wraps fs.ErrNotExist if there is none.
+	Open(ctx context.Context, name string) (io.ReadCloser, error)
+	// Put creates or replaces a file, atomically and durably.
+	Put(ctx context.Context, name string, content *io.SectionReader) error
+	// Delete removes a file if it exists.
+	Delete(ctx context.Context, name string) error
+	// String returns the location, which has no secrets.
+	String() string
+}
+
+// File describes a stored file.
+type File struct {
+	Name string
+	Size int64
+	// Abandoned marks what a killed process has left of a Put.
+	Abandoned bool
+}
+
+var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://`)
+
+// IsS3 reports whether a location names a bucket.
+func IsS3(location string) bool { return strings.EqualFold(scheme.FindString(location), "s3://") }
+
+// Is reports whether a location names a bucket or an existing directory.
+func Is(location string) bool {
+	info, err := os.Stat(configfile.ExpandHome(location))
+	return IsS3(location) || err == nil && info.IsDir()
+}
+
+// Open returns the store at a location: a directory, or s3://BUCKET/PREFIX. It
+// sends no request.
+func Open(location string) (Store, error) {
+	switch {
+	case IsS3(location):
+		return openBucket(location[len("s3://"):])
+	case location == "":
+		return nil, cli.Usagef("the name of the backup's directory is empty")
+	case scheme.MatchString(location):
+		return nil, cli.Usagef("%s is not supported: a backup is in a directory, or at s3://BUCKET/PREFIX",
+			scheme.FindString(location))
+	}
+	return directory(configfile.ExpandHome(location)), nil
+}
+
+// Create is like Open, but first creates a directory that does not exist.
+func Create(location string) (Store, error) {
+	s, err := Open(location)
+	if dir, ok := s.(directory); ok {
+		err = makeDirectory(string(dir))
+	}
+	return s, err
+}
+
+// IsDenied reports whether a store has rejected a request for lack of
+// permission.
+func IsDenied(err error) bool {
+	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
+}

@@ -1,0 +1,89 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// stream is a watch of all keys. It uses the Watch service directly, because
+// clientv3 buffers without limit while its caller waits for a slow target.
+type stream struct {
+	watch     pb.Watch_WatchClient
+	cancel    context.CancelFunc
+	responses chan *pb.WatchResponse // closed once err is set
+	err       error
+}
+
+// openStream watches the revisions after one.
+func openStream(ctx context.Context, meta *metaetcd.Client, after int64) (*stream, error) {
+	var services registrar
+	meta.Register(&services)
+	ctx, cancel := context.WithCancel(ctx)
+	watch, err := bridge.WatchClient(services.watch).Watch(ctx)
+	if err != nil {
+		cancel()
+		return nil, err
+	}
+	s := &stream{watch: watch, cancel: cancel, responses: make(chan *pb.WatchResponse)}
+	all := &pb.WatchCreateRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, StartRevision: after + 1}
+	s.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}})
+	go func() {
+		defer close(s.responses)
+		s.err = fmt.Errorf("watching the keys: %w", s.receive(ctx))
+	}()
+	return s, nil
+}
+
+func (s *stream) receive(ctx context.Context) error {
+	for {
+		resp, err := s.watch.Recv()
+		switch {
+		case err != nil:
+			return err
+		case resp.CompactRevision != 0:
+			return rpctypes.ErrCompacted
+		case resp.Canceled:
+			return errors.New(resp.CancelReason)
+		case resp.Created: // its revision says nothing about the events
+			continue
+		}
+		select {
+		case s.responses <- resp:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// send ignores errors, because Recv reports them with their cause.
+func (s *stream) send(req *pb.WatchRequest) { _ = s.watch.Send(req) }
+
+func (s *stream) requestProgress() {
+	s.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+}
+
+func (s *stream) close() {
+	s.cancel()
+	for open := true; open; {
+		_, open = <-s.responses
+	}
+}
+
+// registrar receives a client's Watch service.
+type registrar struct{ watch pb.WatchServer }
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r *registrar) RegisterService(_ *grpc.ServiceDesc, service any) {
+	if watch, ok := service.(pb.WatchServer); ok {
+		r.watch = watch
+	}
+}
