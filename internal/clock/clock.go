@@ -154,7 +154,8 @@ type Clock struct {
 	recovery chan struct{}
 
 	hold         responseGate
-	prover       atomic.Uint32 // selects the member that proves holds
+	prover       atomic.Uint32                        // selects the member that proves holds
+	epochReads   []*syncutil.Batcher[struct{}, int64] // by member; see proveOn
 	singleWriter singleWriterDetector
 
 	wakeAlloc, wakeRead, wakeOwnership chan struct{}
@@ -195,6 +196,9 @@ func New(cfg Config) *Clock {
 		wakeOwnership: make(chan struct{}, 1),
 		changed:       notify.NewNotifier(),
 		trust:         newTrust(),
+	}
+	for _, m := range cfg.Members {
+		c.epochReads = append(c.epochReads, c.newEpochReads(m))
 	}
 	c.stopper.Spawn(func() { c.serve(c.wakeAlloc, c.nextAlloc) })
 	c.stopper.Spawn(func() { c.serve(c.wakeRead, c.nextRead) })
@@ -245,8 +249,9 @@ func (c *Clock) Read(ctx context.Context) (now, epoch int64, err error) {
 
 // Reading is a Read in progress.
 type Reading struct {
-	c *Clock
-	b *batch
+	c  *Clock
+	b  *batch         // nil if of has the result
+	of *memberReading // see StartReadOf
 }
 
 // StartRead begins a Read without waiting for it. The read continues if ctx
@@ -254,11 +259,14 @@ type Reading struct {
 func (c *Clock) StartRead(ctx context.Context) Reading {
 	b, _ := c.join(ctx, &c.reads, 0)
 	syncutil.Wake(c.wakeRead)
-	return Reading{c, b}
+	return Reading{c: c, b: b}
 }
 
 // Wait returns the result of the read. It must be called at most once.
 func (r Reading) Wait(ctx context.Context) (now, epoch int64, err error) {
+	if r.of != nil {
+		return r.waitOf(ctx)
+	}
 	if err := r.c.await(ctx, r.b, span{}); err != nil {
 		return 0, 0, err
 	}

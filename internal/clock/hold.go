@@ -111,6 +111,14 @@ func (h *responseGate) end(epoch int64) {
 	}
 }
 
+// nextRelease returns a channel that is closed when the current hold has ended, or
+// nil if there is none.
+func (h *responseGate) nextRelease() <-chan struct{} {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.released
+}
+
 // awaitRelease returns a channel that is closed when this process's hold with
 // the given nonce has ended. It returns nil if the hold is another process's or
 // has already ended.

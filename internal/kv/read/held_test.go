@@ -210,6 +210,39 @@ func TestListWithLeaderlessMember(t *testing.T) {
 	})
 }
 
+// An etcd that has been replaced stays in the holder's epoch for good. It must not
+// vouch for reads of the other members, which have moved on.
+func TestHoldIsProvedOnAMemberThatTheReadUses(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		w.acquireClock()
+		key := w.Key(1, 0)
+		var proofs [2]atomic.Int32
+		for i := range proofs {
+			w.Gates[i].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == format.KeyFence {
+					proofs[i].Add(1)
+				}
+				return do()
+			})
+		}
+		list := &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte(key + "z")}
+		require.Empty(t, (<-w.startRange(list)).Kvs)
+		require.Positive(t, proofs[1].Load())
+
+		// The holder's stream does not show that member 1 leaves the epoch.
+		held, survivor := w.Engine.Clock.Epoch(), w.Cluster.Members[1]
+		survivor.ShowUntil(survivor.Revision())
+		_, fence, err := format.ParsePair(survivor.Get(format.KeyFence))
+		require.NoError(t, err)
+		etcdfake.Seed(t, survivor, format.KeyFence, format.Pair(held+1, fence))
+		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		_, _ = w.Reads.Range(ctx, list) // It may wait for the stream.
+		require.Greater(t, w.Engine.Clock.Epoch(), held)
+		survivor.ShowUntil(0)
+	})
+}
+
 // The member returns its current state, which may be newer than the response's
 // revision.
 func TestGetIsConsistentWithConcurrentWrite(t *testing.T) {

@@ -46,7 +46,7 @@ func (r *Reader) readCurrent(
 	if resp != nil || err != nil {
 		return resp, err
 	}
-	target, epoch, err := r.cfg.Clock.Read(ctx)
+	target, epoch, err := r.startClock(ctx, ns).Wait(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func (r *Reader) readCurrent(
 func (r *Reader) readSpeculatively(
 	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, closed int64,
 ) (*pb.RangeResponse, error) {
-	reading := r.cfg.Clock.StartRead(ctx)
+	reading := r.startClock(ctx, ns)
 	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // readWhenClosed reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
 	if err == nil {

@@ -88,6 +88,18 @@ func (r *Reader) readSetOfRun(run *translate.Run) readSet {
 	return r.readSetOf(ranges...)
 }
 
+// members returns the members that the ranges need, each once.
+func (ns readSet) members() (all []int) {
+	if len(ns) == 1 {
+		return ns[0].members
+	}
+	for _, n := range ns {
+		all = append(all, n.members...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
 // closed returns the highest revision that is closed for all ranges.
 func (ns readSet) closed(f *feed.Feed) int64 {
 	rev := int64(0)

@@ -72,10 +72,15 @@ func (r *Reader) catchUp(ctx context.Context, known int64) error {
 	return syncutil.Pause(ctx, member.MaxReadRetryDelay)
 }
 
+// startClock begins to read the clock for a response that depends on ns.
+func (r *Reader) startClock(ctx context.Context, ns readSet) clock.Reading {
+	return r.cfg.Clock.StartReadOf(ctx, ns.members())
+}
+
 // linearize returns a revision that covers every write acknowledged before the
 // call, once it is closed for ns.
 func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
-	return r.linearizeFrom(ctx, f, ns, r.cfg.Clock.StartRead(ctx))
+	return r.linearizeFrom(ctx, f, ns, r.startClock(ctx, ns))
 }
 
 // linearizeFrom is like linearize, but covers the writes acknowledged before
@@ -173,7 +178,7 @@ func (r *Reader) readRevision(
 func (r *Reader) startHeaderRevision(
 	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest,
 ) headerRevision {
-	reading := r.cfg.Clock.StartRead(ctx)
+	reading := r.startClock(ctx, ns)
 	return func(ctx context.Context) (int64, error) {
 		w, err := r.linearizeFrom(ctx, f, ns, reading)
 		if err != nil {

@@ -1,0 +1,121 @@
+package clock
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// An etcd that has been replaced as a member was never raised to the next epoch. A
+// holder that still reaches it would take its response as proof of the hold, and read
+// the other members at an old revision. So a read of some members has one of those
+// prove it. If that is the replaced one, the read could not be current anyway.
+
+// StartReadOf is StartRead for a caller that will read from the members with the
+// given indexes. nil stands for any. The proof of a hold ends with ctx.
+func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
+	if len(members) == 0 || len(members) == len(c.cfg.Members) {
+		return c.StartRead(ctx)
+	}
+	uses, _, _ := c.hold.used()
+	released := c.hold.nextRelease()
+	now, epoch, held := c.hold.count(0)
+	if !held {
+		r := c.StartRead(ctx)
+		r.of = &memberReading{members: members, uses: uses}
+		return r
+	}
+	of := &memberReading{members: members, now: now, epoch: epoch, proved: make(chan error, 1), released: released}
+	if !c.stopper.Spawn(func() { of.proved <- c.proveOn(ctx, members, epoch) }) {
+		of.proved <- ErrClosed
+	}
+	return Reading{c: c, of: of}
+}
+
+// memberReading is the part of a Reading that StartReadOf adds.
+type memberReading struct {
+	members []int
+	uses    int64 // of the hold before a shared read began
+
+	// These are set if the process held the clock instead.
+	now, epoch int64
+	proved     chan error
+	released   <-chan struct{}
+}
+
+// waitOf is Wait for a Reading of some members. It reads again unless the result is
+// the coordinator's, or one of those members has proved it.
+func (r Reading) waitOf(ctx context.Context) (now, epoch int64, err error) {
+	c := r.c
+	for retry := (syncutil.Backoff{}); ; r = c.StartReadOf(ctx, r.of.members) {
+		if r.b != nil {
+			if err := c.await(ctx, r.b, span{}); err != nil {
+				return 0, 0, err
+			}
+			if uses, _, _ := c.hold.used(); uses == r.of.uses { // No hold has begun meanwhile.
+				return r.b.clock, r.b.epoch, nil
+			}
+			continue
+		}
+		select {
+		case err = <-r.of.proved:
+		case <-r.of.released: // The member may be unable to give a proof, and none is needed now.
+			continue
+		case <-ctx.Done():
+			return 0, 0, ctx.Err()
+		}
+		switch {
+		case err == nil:
+			return r.of.now, r.of.epoch, nil
+		case c.stopper.Stopped():
+			return 0, 0, ErrClosed
+		case permanent(err), !retry.Wait(ctx):
+			return 0, 0, err
+		}
+	}
+}
+
+// proveOn is prove for some members. It fails with errStartOver if the epoch has
+// ended.
+func (c *Clock) proveOn(ctx context.Context, members []int, epoch int64) error {
+	ctx, cancel := c.stopper.WithContext(ctx)
+	defer cancel()
+	found, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, n int) (int64, error) {
+		return c.epochReads[members[n]].Do(ctx, struct{}{})
+	})
+	switch {
+	case len(failures) > 0:
+		return failures[0]
+	case found == epoch:
+		return nil
+	}
+	in := c.epoch.Load()
+	c.hold.end(epoch)
+	return cmp.Or(c.verify(ctx, in), errStartOver)
+}
+
+// newEpochReads returns a Batcher in which concurrent calls share a read of a
+// member's epoch.
+func (c *Clock) newEpochReads(m Member) *syncutil.Batcher[struct{}, int64] {
+	read := func(ctx context.Context, _ struct{}) (int64, error) {
+		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		defer cancel()
+		now, err := readFence(ctx, m)
+		return now.epoch, wire.WithMember(m.Name, err)
+	}
+	return syncutil.NewBatcher(syncutil.BatcherConfig[struct{}, int64]{
+		Stopper:     c.stopper,
+		Timeout:     rpcTimeout,
+		MaxInFlight: 1,
+		MaxCalls:    math.MaxInt32,
+		SendOne:     read,
+		SendBatch: func(ctx context.Context, calls []struct{}) ([]int64, error) {
+			epoch, err := read(ctx, struct{}{})
+			return slices.Repeat([]int64{epoch}, len(calls)), err
+		},
+	})
+}
