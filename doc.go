@@ -102,7 +102,7 @@
 //   - [*MemberError]: one cluster is out of space, denies permission or does
 //     not respond. The error names the cluster and wraps etcd's error. Callers
 //     that use [Client.Install] or [Client.Register] get only etcd's error.
-//   - [*ForeignKeyError]: a read found a key that metaetcd did not write.
+//   - [*ForeignKeyError]: another client has written directly to a member.
 //   - [*WrongCoordinatorError], [*ForeignCoordinatorError]: the coordinator is
 //     not the one that the meta cluster was created with, or it serves another
 //     meta cluster.

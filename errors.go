@@ -28,7 +28,7 @@ var ErrClosed error = commit.ErrClosed
 // ErrUnknownOutcome reports that a write may or may not have committed, and
 // that this process can no longer find out. Either the client was closed while
 // the write was in flight, or the response was lost and the member has since
-// compacted every trace of the write.
+// compacted every trace of the write, or is damaged.
 //
 // A write that did commit also fails with it if data for its response, such as
 // previous values, was compacted before it could be read. The message then says
@@ -104,7 +104,7 @@ var (
 	// ErrForeignMember means that the member belongs to another meta cluster.
 	ErrForeignMember error = topology.ErrForeignMember
 	// ErrLostMember means that the member is empty although the meta cluster is
-	// not new.
+	// not new, that it has gone back, or that it lacks records.
 	ErrLostMember error = topology.ErrLostMember
 	// ErrNotEmpty means that a member or the coordinator holds data that
 	// metaetcd did not write.
@@ -185,12 +185,13 @@ func (e *MemberError) Unwrap() []error { return (*wire.Error)(e).Unwrap() }
 // GRPCStatus returns the status of the cluster's error.
 func (e *MemberError) GRPCStatus() *status.Status { return (*wire.Error)(e).GRPCStatus() }
 
-// ForeignKeyError reports that a member holds a key that metaetcd did not
-// write. Health returns it, as do reads and range deletes whose range includes
-// the key.
+// ForeignKeyError reports that another client has put or deleted a key directly
+// on a member. The member counts as unavailable once that is noticed. Health
+// returns the error, as do requests that have waited for the member in vain, and
+// reads that come across such a key.
 //
-// To recover, stop all clients, delete the key directly on the member, and make
-// sure that only metaetcd can write there.
+// To recover, run `metaetcd repair`, and make sure that only metaetcd can write
+// there.
 type ForeignKeyError struct {
 	Member string // the member's name
 	Key    []byte

@@ -250,8 +250,8 @@ func ExampleMemberError() {
 	// Output: ash true
 }
 
-// Another program writes directly to a member while no client is running. New
-// detects most such keys, and reads detect the rest.
+// Another program writes directly to a member while no client is running. The
+// member is unavailable until `metaetcd repair` has undone that.
 func ExampleForeignKeyError() {
 	ash := dial("127.0.0.1:3379")
 	cfg := metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}}
@@ -264,11 +264,10 @@ func ExampleForeignKeyError() {
 	c, err = metaetcd.New(ctx, cfg)
 	check(err)
 	defer c.Close()
-	_, err = c.Get(ctx, "/counter")
-	if foreign, ok := errors.AsType[*metaetcd.ForeignKeyError](err); ok {
-		fmt.Printf("delete %s on %s\n", foreign.Key, foreign.Member)
+	if foreign, ok := errors.AsType[*metaetcd.ForeignKeyError](c.Health(ctx)); ok {
+		fmt.Printf("repair %s on %s\n", foreign.Key, foreign.Member)
 	}
-	// Output: delete /counter on ash
+	// Output: repair /counter on ash
 }
 
 // The coordinator's endpoints now lead to a different etcd cluster.

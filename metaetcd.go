@@ -53,8 +53,8 @@ type authHandle = authstore.Handle
 // New needs the coordinator and, to create a meta cluster, every member. It
 // waits for them until ctx ends, and the error then names the unavailable
 // cluster. An existing meta cluster is opened even if some members do not
-// respond within a few seconds. Requests that need those members wait, and all
-// others are served.
+// respond within a few seconds, or are damaged; see [Client.Health]. Requests that
+// need those members wait, and all others are served.
 //
 // New checks everything before it writes anything. It fails at once with a
 // [*TopologyError] for an invalid Config, a missing, swapped, renamed or
@@ -150,8 +150,10 @@ func (c *Client) Register(s grpc.ServiceRegistrar) {
 //     or rpctypes.ErrCorrupt. The etcd user needs permission to read alarms.
 //   - A member's address leads to another etcd, or to an empty one: a
 //     [*MemberError] that names the endpoint and what is there.
-//   - A member has been rolled back since New. This is reported until the
-//     client is closed.
+//   - A member is damaged, and counts as unavailable: a [*MemberError] that names
+//     the cause and the command to run. It wraps a [*ForeignKeyError] if another
+//     client has written there, and [ErrLostMember] if the member is empty, has
+//     gone back or lacks records.
 //   - A member holds a key that metaetcd did not write: a [*ForeignKeyError].
 //     Each call checks the next 1,000 keys of each member.
 //   - The warnings [ErrOutdatedServer] and [ErrWrongEndpoint], reported only if

@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -127,12 +129,12 @@ func TestProbesWithoutACoordinator(t *testing.T) {
 	require.Zero(t, <-code)
 }
 
-// A foreign write on a member makes the server exit with an error.
-func TestForeignWrite(t *testing.T) {
+// A server whose client has stopped exits with an error.
+func TestStoppedClientEndsTheServer(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{"serve", "--listen-client-urls=http://127.0.0.1:0"}, flagsOf(cluster)...)...)
-	_, err := cluster.Members[0].Client(t).Put(t.Context(), "/foreign", "")
+	_, err := pb.NewKVClient(cluster.Members[0].Client(t).ActiveConnection()).Txn(t.Context(), kvtest.LateCommit())
 	require.NoError(t, err)
 	select {
 	case <-server.ended:

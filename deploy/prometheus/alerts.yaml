@@ -18,7 +18,7 @@ groups:
           summary: "{{ or $labels.instance \"Every process\" }} of {{ $labels.job }} is down"
           description: >-
             The process is dead, cannot be scraped, or is still waiting for its clusters. Its log
-            has the cause. A server exits after a foreign write, and may be killed for its memory.
+            has the cause. A server may be killed for its memory.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
       - alert: MetaetcdClientStopped
         expr: metaetcd_up == 0
@@ -27,10 +27,21 @@ groups:
         annotations:
           summary: The metaetcd client of {{ $labels.instance }} has stopped
           description: >-
-            Every request of this process fails; its log has the cause. If a member has a foreign
-            write, stop all processes, delete the key and start them again. Otherwise find out what
-            changed a member or the coordinator, and restart the process.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#remove-a-foreign-write
+            Every request of this process fails; its log has the cause. Find out what changed a
+            member or the coordinator, and restart the process.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
+      - alert: MetaetcdMemberDamaged
+        expr: max by (job, member, cause) (metaetcd_member_damaged) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Member {{ $labels.member }} of {{ $labels.job }} is damaged: {{ $labels.cause }}"
+          description: >-
+            Requests for its keys wait, and the other members are served. `metaetcd status` names
+            the keys. After foreign_write or bad_records, run `metaetcd repair`. After gone_back or
+            empty, check the address, and run `metaetcd member replace {{ $labels.member }}` with
+            --empty, --from BACKUP or --as-is.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
       - alert: MetaetcdCanaryRefused
         expr: metaetcd_canary_refusals_total > 0
         labels:
@@ -44,7 +55,7 @@ groups:
             report it.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#logs
       - alert: MetaetcdMemberAway
-        expr: max by (job, member) (metaetcd_member_up) == 0
+        expr: max by (job, member) (metaetcd_member_up) == 0 unless max by (job, member) (metaetcd_member_damaged) == 1
         for: 1m
         labels:
           severity: critical

@@ -55,6 +55,7 @@ func (p *Process) Close() {
 		p.following.Wait()
 		if e := p.Now(); e != nil {
 			e.shutDown()
+			e.flushWitnesses()
 		}
 		p.stopper.Wait() // also for superseded engines, which shut down there
 		p.conns.close()
@@ -75,7 +76,8 @@ func (p *Process) Close() {
 //     the write queues.
 //  5. The write queues stop once every batch in flight has an outcome, from the
 //     member's response or from the feed.
-//  6. The feed stops, with its resolvers and streams.
+//  6. The feed stops, with its resolvers and streams. If the process is closing,
+//     they first deliver its last writes, for the witnesses.
 //  7. The clock stops. Until now, any step might have needed the epoch.
 //
 // A superseded engine has no further use for stamps, so its clock stops first.
@@ -120,6 +122,7 @@ func (e *Engine) shutDown() {
 	}
 	if e.Feeds != nil {
 		if f := e.Feeds.Now(); f != nil {
+			e.awaitStreams(f)
 			f.Close()
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -38,6 +39,7 @@ func (c *connection) endpoints() []string { return wire.Endpoints(c.client) }
 type connections struct {
 	stopper    *syncutil.Stopper
 	logger     *zap.Logger
+	monitor    *damage.Monitor // has the members' identities
 	dial       func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
 	configured map[string]*connection // by member name
 	// configuredCoordinator may have been replaced; see Engine.coordinator.
@@ -76,6 +78,7 @@ func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
 	c := &connections{
 		stopper:    stopper,
 		logger:     cfg.Logger,
+		monitor:    damage.NewMonitor(cfg.Logger, cfg.Repairing),
 		dial:       cfg.Dial,
 		configured: map[string]*connection{},
 		added:      map[memberID]addedMember{},
@@ -150,7 +153,7 @@ func (c *connections) member(
 	if err != nil {
 		return nil, err
 	}
-	return conn.only(topology.IdentityOf(t, m)), nil
+	return conn.only(c.monitor.Identity(t, m)), nil
 }
 
 func (c *connections) knownOrDialed(

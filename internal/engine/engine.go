@@ -10,6 +10,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/lease"
@@ -38,6 +40,7 @@ func (e *Engine) commitConfig() commit.Config {
 			Txn:      m.Send,
 			States:   m.States,
 			Revision: m.Revision,
+			Damage:   e.guards[m.Index].Err,
 			RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
 				r, err := m.Raise(ctx, epoch, stamp)
 				if err == nil {
@@ -58,11 +61,17 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		Watches:      pb.NewWatchClient(e.clusters[coordinatorName].Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {
-			return e.Leases.Restore(ctx, lifecycle)
+			return e.Leases.Restore(damage.RecordsOnly(ctx), lifecycle)
 		},
 	}
 	for _, m := range e.Members {
-		cfg.Members = append(cfg.Members, clock.Member{Name: m.Name, KV: m.KV, Highest: m.HighestStamp})
+		cfg.Members = append(cfg.Members, clock.Member{
+			Name: m.Name,
+			KV:   damage.ForRecords(m.KV),
+			Highest: func(ctx context.Context, rev int64, clock format.ClockRecord) (int64, error) {
+				return m.HighestStamp(damage.RecordsOnly(ctx), rev, clock)
+			},
+		})
 	}
 	cfg.Hooks = e.Process.Metrics.ClockHooks()
 	return cfg
@@ -134,7 +143,7 @@ const reopenDelay = time.Second
 // reopen opens a feed, retrying until it succeeds or the process stops.
 func (e *Engine) reopen() (*feed.Feed, error) {
 	for first := true; ; first = false {
-		f, err := feed.Open(e.Stopper.Context(), &e.feedCfg)
+		f, err := e.openFeed(e.Stopper.Context())
 		switch {
 		case err == nil:
 			return f, nil
@@ -157,7 +166,7 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 // openFirst opens the first feed, retrying if a compaction overtakes it.
 func (e *Engine) openFirst(ctx context.Context) (*feed.Feed, error) {
 	for {
-		f, err := feed.Open(ctx, &e.feedCfg)
+		f, err := e.openFeed(ctx)
 		if err == nil || !errors.Is(err, mergedlog.ErrOverrun) || ctx.Err() != nil {
 			return f, err
 		}

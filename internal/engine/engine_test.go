@@ -16,7 +16,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
@@ -57,26 +56,27 @@ func TestAFeedThatWasOvertakenIsReplaced(t *testing.T) {
 	})
 }
 
-// A write that bypasses metaetcd has no stamp, so it stops the process.
-func TestForeignWriteStopsTheProcess(t *testing.T) {
+// A commit at a closed revision may be the coordinator's fault, so it stops the process.
+func TestLateCommitStopsTheProcess(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		c, e := w.Cluster, w.Engine
 		key := c.Key(0, 0)
 		fakemeta.Put(t, e, key, "v")
-		etcdfake.Seed(t, c.Members[0], "stray", []byte("x"))
+		_, err := c.Members[0].Client(nil).Txn(t.Context(), kvtest.LateCommit())
+		require.NoError(t, err)
 		<-e.Stopper.Context().Done()
-		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
+		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrClockBroken)
 		synctest.Wait()
 
 		sent := m0Revision(c)
-		_, err := e.Writes.Do(t.Context(), kvtest.PutTxn(key, ""))
-		require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
+		_, err = e.Writes.Do(t.Context(), kvtest.PutTxn(key, ""))
+		require.ErrorIs(t, err, mergedlog.ErrClockBroken)
 		_, err = e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
-		require.ErrorIs(t, err, mergedlog.ErrForeignWrite)
+		require.ErrorIs(t, err, mergedlog.ErrClockBroken)
 		time.Sleep(time.Minute)
 		require.Equal(t, sent, m0Revision(c), "nothing is sent any more")
 		e.Process.Close()
-		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrForeignWrite)
+		require.ErrorIs(t, e.Stopper.Cause(), mergedlog.ErrClockBroken)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -12,7 +13,7 @@ import (
 type Gauges struct {
 	p atomic.Pointer[Process] // nil until the process is open
 
-	up, coordinatorUp, memberUp, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
+	up, coordinatorUp, memberUp, damaged, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
 
 // NewGauges returns gauges that report nothing until Observe is called.
@@ -26,6 +27,7 @@ func NewGauges() *Gauges {
 			"1 if the coordinator responded to this process's last request, otherwise 0."),
 		memberUp: desc("member_up", "1 while this process's watch stream to the member is up, otherwise 0.",
 			"member"),
+		damaged: desc("member_damaged", "1 for the cause of the member's damage, otherwise 0.", "member", "cause"),
 		closed:  desc("closed_revision", "Revision up to which this process knows the outcome of every write."),
 		highest: desc("highest_stamp", "Highest stamp seen on any member."),
 		lag: desc("member_behind_stamps",
@@ -57,7 +59,7 @@ func (s *Gauges) Observe(p *Process) { s.p.Store(p) }
 
 // Describe implements prometheus.Collector.
 func (s *Gauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
+	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.damaged, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
 		ch <- d
 	}
 }
@@ -88,6 +90,10 @@ func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
 	boolGauge(s.coordinatorUp, e.Clock.Available())
 	for _, m := range e.Members {
 		boolGauge(s.memberUp, m.Up(), m.Name)
+		d := e.guards[m.Index].Damage()
+		for _, kind := range damage.Kinds {
+			boolGauge(s.damaged, d != nil && d.Kind == kind, m.Name, string(kind))
+		}
 	}
 	f := e.Feeds.Now()
 	if f == nil {

@@ -5,10 +5,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // A stopped client reports only metaetcd_up. Stale values would look current,
@@ -28,7 +28,7 @@ func TestStoppedClientReportsOnlyUp(t *testing.T) {
 			return values
 		}
 		require.Subset(t, shown(), map[string]float64{"metaetcd_up": 1, "metaetcd_member_up": 1})
-		_, err := w.Cluster.Members[0].Client(nil).Put(t.Context(), &pb.PutRequest{Key: []byte("stray")})
+		_, err := w.Cluster.Members[0].Client(nil).Txn(t.Context(), kvtest.LateCommit())
 		require.NoError(t, err)
 		<-w.Stopper.Context().Done()
 		require.Equal(t, map[string]float64{"metaetcd_up": 0}, shown())

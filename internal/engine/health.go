@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
@@ -40,12 +40,15 @@ func (e *Engine) Health(ctx context.Context) error {
 	errs[len(e.Members)] = e.coordinatorHealth(within)
 	wg.Wait()
 	for i, m := range e.Members {
-		if wire.IsTransient(errs[i]) {
+		switch guard := e.guards[i]; {
+		case guard.Damage().Lasting():
+			errs[i] = errors.Join(guard.Err(), e.refusals(m.Name))
+		case wire.IsTransient(errs[i]):
 			errs[i] = cmp.Or(e.refusals(m.Name), errs[i])
 		}
 	}
 	if errors.As(errors.Join(errs...), new(*member.ForeignKeyError)) {
-		_ = e.confirm(ctx) // The key may be a stray of a later version; then e stops.
+		_ = e.confirm(ctx) // A later version may have made the key a stray, or repaired it; then e stops.
 	}
 	if e.Stopper.Stopped() {
 		return e.Stopper.Cause()
@@ -81,8 +84,9 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 		}, foreignScanKeys)
 	})
 	wg.Wait()
-	if m.RolledBack() {
-		return fmt.Errorf("metaetcd: member %s has lost data or was rolled back: stop all processes and restore its data", m.Name)
+	if m.RolledBack() { // within a connection, where no guard looks
+		d := &damage.Error{Member: m.Name, Kind: damage.GoneBack, Detail: "has gone back to an earlier revision"}
+		return wire.WithMember(m.Name, d.Refusal())
 	}
 	if records == nil && !m.Up() && e.clusters[m.Name].Proxied() {
 		return wire.WithMember(m.Name, wire.ErrProxy)

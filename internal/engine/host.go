@@ -55,7 +55,14 @@ func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string)
 		id.Joining = t.State().EtcdIDs[name]
 		conn = conn.only(id)
 	}
-	return h.member(ctx, name, conn), nil
+	m := h.member(ctx, name, conn)
+	if guard := h.conns.monitor.Guard(t.Layout().Number(name)); guard != nil {
+		if guard.Damage().Lasting() {
+			return nil, guard.Err()
+		}
+		m.KV = guard.KV(m.KV, nil)
+	}
+	return m, nil
 }
 
 func (h host) Wrap(ctx context.Context, name string, cli *clientv3.Client) *reshard.Member {

@@ -12,7 +12,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 )
 
@@ -40,13 +39,11 @@ func (c *connection) topologyMember(name string) topology.Member {
 	}
 }
 
-// identify restricts the engine's connections to the clusters that t records.
+// identify restricts the engine's connections to the recorded clusters.
 // The first engine learns them only by opening the topology.
-func (e *Engine) identify(t format.TopologyRecord) {
-	for _, m := range t.Members {
-		e.clusters[m.Name] = e.clusters[m.Name].only(topology.IdentityOf(t, m))
-	}
-	e.clusters[coordinatorName] = e.coordinator().only(topology.CoordinatorOf(t))
+func (e *Engine) identify(ctx context.Context, id topology.Info) error {
+	e.clusters[coordinatorName] = e.coordinator().only(topology.CoordinatorOf(id.Record))
+	return e.guard(ctx, id)
 }
 
 // refusals returns an error for each endpoint of a cluster that is known to be
@@ -70,7 +67,7 @@ func (e *Engine) wrongEndpoints() (warnings []error) {
 }
 
 // explain replaces the error of a request that has waited in vain for a member
-// whose address is wrong.
+// that is damaged, or whose address is wrong.
 func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
 	if err == nil || ctx.Err() == nil || errors.Is(err, commit.ErrUnknown) {
 		return err
@@ -80,6 +77,9 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 	}
 	members, _ := e.needs(req)
 	for _, i := range members {
+		if err := e.guards[i].Err(); err != nil {
+			return err
+		}
 		if m := e.Members[i]; !m.Up() {
 			for _, r := range e.clusters[m.Name].Refusals() {
 				return wire.WithMember(m.Name, r)

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -42,7 +43,11 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	e.inDoubt = mergedlog.NewInDoubtWrites(len(e.id.Names), ring.Slot)
 	for i, name := range e.id.Names {
 		cfg := e.memberConfig(e.clusters[name], name, i, member.NewStrays(ring, other, i))
-		cfg.KV, cfg.OnRevision, cfg.Epoch = e.gateUntilChecked(i, cfg.KV), e.inDoubt.Reached, func() int64 { return e.Clock.Epoch() }
+		cfg.KV, cfg.Epoch = e.guards[i].KV(cfg.KV, e.unchecked[i]), func() int64 { return e.Clock.Epoch() }
+		cfg.OnRevision = func(member int, rev int64) {
+			e.inDoubt.Reached(member, rev)
+			e.guards[member].Reached(rev)
+		}
 		e.Members = append(e.Members, member.New(cfg))
 	}
 	for _, i := range e.id.Missing {
@@ -149,7 +154,7 @@ func (e *Engine) clockLayout() clock.Layout {
 	}
 	var members []topology.Member
 	for _, m := range e.Members {
-		members = append(members, topology.Member{Name: m.Name, KV: m.KV})
+		members = append(members, topology.Member{Name: m.Name, KV: damage.ForRecords(m.KV)})
 	}
 	l.Prepare = func(ctx context.Context) error {
 		err := topology.Install(ctx, members, e.record)

@@ -8,65 +8,21 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
-
-// gatedKV blocks requests to a member until its records and its limits have been
-// checked.
-type gatedKV struct {
-	pb.KVClient
-	await func(ctx context.Context) error
-}
-
-// Range implements pb.KVClient.
-func (c gatedKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	if err := c.await(ctx); err != nil {
-		return nil, err
-	}
-	return c.KVClient.Range(ctx, r, opts...)
-}
-
-// Txn implements pb.KVClient.
-func (c gatedKV) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if err := c.await(ctx); err != nil {
-		return nil, err
-	}
-	return c.KVClient.Txn(ctx, r, opts...)
-}
-
-// Compact implements pb.KVClient.
-func (c gatedKV) Compact(
-	ctx context.Context, r *pb.CompactionRequest, opts ...grpc.CallOption,
-) (*pb.CompactionResponse, error) {
-	if err := c.await(ctx); err != nil {
-		return nil, err
-	}
-	return c.KVClient.Compact(ctx, r, opts...)
-}
-
-// gateUntilChecked wraps kv in a gatedKV if the member was unavailable during
-// Open.
-func (e *Engine) gateUntilChecked(member int, kv pb.KVClient) pb.KVClient {
-	if done := e.unchecked[member]; done != nil {
-		return gatedKV{kv, func(ctx context.Context) error {
-			return status.FromContextError(syncutil.Await(ctx, done)).Err()
-		}}
-	}
-	return kv
-}
 
 // checkMissing checks each member that was unavailable during Open as soon as
 // it responds. A mismatch stops the process. Another etcd at the member's address
 // is one only during Open, which may be waiting for that member.
 func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
-		e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
-			zap.String("member", e.id.Names[i]))
+		if e.guards[i].Damage() == nil {
+			e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
+				zap.String("member", e.id.Names[i]))
+		}
 		e.Stopper.Spawn(func() {
 			if e.check(e.Stopper.Context(), i) {
 				close(e.unchecked[i])
@@ -85,20 +41,19 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	conn := e.clusters[name]
 	own, whichever := conn.PlainKV(), conn.Only(nil).PlainKV()
 	for {
-		_, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-			ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
-			defer cancel()
+		err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(ctx, func(ctx context.Context) error {
 			kv := own
-			if e.Process.Now() == nil {
+			if e.Process.Now() == nil && e.guards[i].Damage() == nil {
 				kv = whichever
 			}
-			return kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
+			return e.ping(ctx, i, kv)
 		})
 		var id topology.Info
 		if err == nil {
 			id, err = e.topology(ctx)
 		}
 		if err == nil && !slices.Contains(id.Missing, i) {
+			e.guards[i].ForeignKey(id.Foreign[i])
 			err = e.checkTxnOps(ctx, name)
 		}
 		switch later, superseded := errors.AsType[*topology.LaterVersionError](err); {
@@ -118,4 +73,13 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		}
 		_ = syncutil.Pause(ctx, recheckDelay)
 	}
+}
+
+// ping sends member i a read, which shows whether its servers are refused.
+func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient) error {
+	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+	defer cancel()
+	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
+	e.guards[i].Observe(err)
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -41,6 +42,7 @@ type Engine struct {
 	// unchecked has a channel for each member that was unavailable when the
 	// engine opened. It is closed once the member has been checked.
 	unchecked map[int]chan struct{}
+	guards    []*damage.Guard // parallel to Members
 	ring      *keyspace.Ring
 	clusters  map[string]*connection // by member name or coordinatorName
 	maxTxnOps int
@@ -83,7 +85,7 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 	e.checkMissing()  //nolint:contextcheck // it continues after open
 	ctx, done := syncutil.Until(ctx, e.Stopper.Context())
 	defer func() { err = done(err) }()
-	if err := e.Clock.Open(ctx); err != nil {
+	if err := e.despiteDamage(ctx, e.Clock.Open); err != nil {
 		return err
 	}
 	f, err := e.openFirst(ctx)
@@ -171,6 +173,7 @@ func (e *Engine) wire() {
 		Stopper:       e.Stopper,
 		Feeds:         e.Feeds,
 		Members:       e.Members,
+		Guards:        e.guards,
 		Home:          e.home(),
 		Ring:          e.ring,
 		Clock:         e.Clock,

@@ -68,6 +68,7 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 	if p.registration != nil {
 		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
 	}
+	p.stopper.Spawn(func() { p.conns.monitor.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
 	if cfg.Dial != nil {
 		p.stopper.Spawn(p.closeDeparted)
 	}

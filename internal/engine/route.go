@@ -29,7 +29,13 @@ func (p *Process) Serve(
 ) error {
 	// The errors of WithLeader itself are final: its write may have been applied.
 	return p.again(ctx, func(e *Engine) error {
-		return e.WithLeader(ctx, req, func(ctx context.Context) error { return e.RequestError(ctx, serve(ctx, e)) })
+		return e.WithLeader(ctx, req, func(ctx context.Context) error {
+			err := e.awaitUndamaged(ctx, req)
+			if err == nil {
+				err = serve(ctx, e)
+			}
+			return e.RequestError(ctx, err)
+		})
 	})
 }
 

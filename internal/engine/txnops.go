@@ -31,7 +31,9 @@ func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) 
 	if err != nil {
 		return id, err
 	}
-	e.identify(id.Record)
+	if err := e.identify(ctx, id); err != nil {
+		return id, err
+	}
 	var missing []string
 	for _, i := range id.Missing {
 		missing = append(missing, id.Names[i])

@@ -59,6 +59,9 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 		return err
 	}
 	defer committer.Close()
+	if err := committer.Now().Damage(); err != nil {
+		return err
+	}
 	return committer.NewMover().UpdateEndpoints(ctx, endpoints)
 }
 

@@ -229,10 +229,11 @@ func TestMetricsOfFailures(t *testing.T) {
 	cluster.Members[0].Start()
 	awaitMetric(1, "metaetcd_member_up", "member=member-0")
 
-	require.EqualValues(t, 1, value(t, reg, "metaetcd_up"))
 	_, err = cluster.Members[0].DirectClient(t).Put(within(t, waitTimeout), "stray", "")
 	require.NoError(t, err)
-	awaitMetric(0, "metaetcd_up")
+	awaitMetric(1, "metaetcd_member_damaged", "member=member-0", "cause=foreign_write")
+	awaitMetric(0, "metaetcd_member_up", "member=member-0")
+	require.EqualValues(t, 1, value(t, reg, "metaetcd_up"))
 }
 
 // loseStamp allocates one stamp and never uses it.

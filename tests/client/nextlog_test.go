@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // TestRequestsWaitForTheNextLog checks that requests wait, rather than fail,
@@ -128,7 +129,7 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 	}()
 	<-held
 	members := [2]*clientv3.Client{cluster.Members[0].DirectClient(t), cluster.Members[1].DirectClient(t)}
-	_, err := members[0].Put(within(t, waitTimeout), "foreign", "v")
+	_, err := pb.NewKVClient(members[0].ActiveConnection()).Txn(within(t, waitTimeout), kvtest.LateCommit())
 	require.NoError(t, err)
 	require.Eventually(t, func() bool {
 		_, err := cli.Get(within(t, waitTimeout), keys[1], clientv3.WithSerializable())

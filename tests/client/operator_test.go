@@ -106,9 +106,9 @@ func TestAlarms(t *testing.T) {
 	put(t, cli, key, "v")
 }
 
-// TestForeignKeys checks that New rejects a member on which it finds a key that
-// metaetcd did not write, and that Health reports such keys. Both name the
-// member.
+// TestForeignKeys checks that a key that metaetcd did not write is found even if
+// the member's history no longer shows the write: by New among the first keys, and
+// otherwise by Health and by reads. All name the member.
 func TestForeignKeys(t *testing.T) {
 	t.Parallel()
 	cluster := newCluster(t, 2)
@@ -117,18 +117,23 @@ func TestForeignKeys(t *testing.T) {
 	fill(t, first, "k", 2500, 10)
 	require.NoError(t, first.Close())
 	name, etcd := cluster.Members[1].Name(), cluster.Members[1].DirectClient(t)
-	for _, foreign := range []string{"a", "k", "k0001x"} {
-		_, err = etcd.Put(within(t, waitTimeout), foreign, "what somebody wrote")
+	unseen := func(op clientv3.Op) {
+		resp, err := etcd.Txn(within(t, waitTimeout)).Then(op).Commit()
 		require.NoError(t, err)
-		_, err = metaetcd.New(within(t, waitTimeout), cluster.Config())
+		_, err = etcd.Compact(within(t, waitTimeout), resp.Header.Revision)
+		require.NoError(t, err)
+	}
+	for _, foreign := range []string{"a", "k", "k0001x"} {
+		unseen(clientv3.OpPut(foreign, "what somebody wrote"))
+		cli := open(t, cluster.Config())
+		err = cli.Health(within(t, waitTimeout))
 		require.ErrorIs(t, err, metaetcd.ErrNotEmpty)
 		require.ErrorContains(t, err, name)
 		require.ErrorContains(t, err, fmt.Sprintf("%q", foreign))
-		_, err = etcd.Delete(within(t, waitTimeout), foreign)
-		require.NoError(t, err)
+		require.NoError(t, cli.Close())
+		unseen(clientv3.OpDelete(foreign))
 	}
-	_, err = etcd.Put(within(t, waitTimeout), "z", "") // beyond the keys that New checks
-	require.NoError(t, err)
+	unseen(clientv3.OpPut("z", "")) // beyond the keys that New checks
 	cli := open(t, cluster.Config())
 	var reported *metaetcd.ForeignKeyError
 	for range 3 { // Health checks a thousand keys per call.

@@ -87,11 +87,6 @@ var topologyCases = []topologyCase{
 		kind:   topology.ErrForeignMember, member: "member-0",
 	},
 	{
-		name:   "empty etcd in place of a member",
-		change: func(e *etcds, cfg *metaetcd.Config) { cfg.Members[2].Client = e.blank },
-		kind:   topology.ErrLostMember, member: "member-2",
-	},
-	{
 		name:   "one etcd as two members",
 		change: func(_ *etcds, cfg *metaetcd.Config) { cfg.Members[2].Client = cfg.Members[1].Client },
 		kind:   topology.ErrSameCluster, member: "member-2", contains: []string{"as member member-1"},

@@ -34,6 +34,7 @@ var healthy = []string{
 	`metaetcd_up{job="m",instance="q"} 1x20`,
 	`metaetcd_member_up{job="m",instance="p",member="ash"} 1x20`,
 	`metaetcd_member_up{job="m",instance="q",member="ash"} 1x20`,
+	`metaetcd_member_damaged{job="m",instance="p",member="ash",cause="empty"} 0x20`,
 	`metaetcd_coordinator_up{job="m",instance="p"} 1x20`,
 	`metaetcd_clock_rebuilds_total{job="m",instance="p"} 1x20`,
 	`metaetcd_canary_refusals_total{job="m",instance="p"} 0x20`,
@@ -62,6 +63,10 @@ var healthy = []string{
 // symptoms lists the series that trigger each alert. They replace the healthy
 // series with the same labels, or are added.
 var symptoms = map[string][]string{
+	"MetaetcdMemberDamaged": {
+		`metaetcd_member_damaged{job="m",instance="p",member="ash",cause="empty"} 1x20`,
+		`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`,
+	},
 	"MetaetcdProcessDown":         {`up{job="m",instance="p"} 1x10 0x9`, `metaetcd_up{job="m",instance="p"} 1x10`},
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
 	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},

@@ -22,7 +22,7 @@
 //   - A witness never decreases, and its revision is one up to which every
 //     uncompacted revision since the first witness has been judged.
 //   - Once a member is known to be damaged, a Guard's KV sends it nothing. The
-//     exception is a request for records, if only user keys were touched.
+//     exception is a request for records, if those are in order.
 //   - A starting process sends a member nothing but requests for records until it
 //     has judged the latest revisions since the witness.
 package damage

@@ -84,6 +84,8 @@ func (e *Error) Remedy() string {
 	switch e.Kind {
 	case Foreign:
 		return "run `metaetcd repair`"
+	case BadRecords:
+		return "run `metaetcd repair` or, if that cannot restore the records, " + replace
 	case Empty:
 		return "unless the endpoint is wrong, run " + replace + " with --empty or --from BACKUP"
 	}

@@ -13,11 +13,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// ForeignWrites calls fn with the events of each member revision in (after, to]
-// that metaetcd did not write. It skips revisions that are compacted, and returns
-// the last of those, or 0. m must not hide strays.
-func ForeignWrites(
-	ctx context.Context, m history.Member, after, to int64, fn func(rev int64, evs []*mvccpb.Event) error,
+// Revisions calls fn with each member revision in (after, to], and with whether
+// another client wrote it. It skips revisions that are compacted, and returns the
+// last of those, or 0. m must not hide strays.
+func Revisions(
+	ctx context.Context, m history.Member, after, to int64, fn func(r mergedlog.MemberRevision, foreign bool) error,
 ) (compacted int64, err error) {
 	parser := mergedlog.NewParser(0)
 	for after < to {
@@ -27,11 +27,10 @@ func ForeignWrites(
 			if r.Rev <= after {
 				return true, nil
 			}
-			after = r.Rev
-			if r.Rev <= to && isForeign(parser, r) {
-				return after < to, fn(r.Rev, r.Events)
+			if after = r.Rev; after > to {
+				return false, nil
 			}
-			return after < to, nil
+			return after < to, fn(r, isForeign(parser, r))
 		})
 		gone, ok := errors.AsType[*history.MemberCompactedError](err)
 		if !ok {
@@ -45,11 +44,11 @@ func ForeignWrites(
 // isForeign judges a whole revision by its manifests, as a stream does. Values
 // prove nothing, because any may happen to parse as a header.
 func isForeign(parser *mergedlog.Parser, r mergedlog.MemberRevision) bool {
-	if BreaksRecords(r.Events) {
-		return true
-	}
-	if ByMover(r.Events) {
+	switch {
+	case ByMover(r.Events):
 		return false
+	case BreaksRecords(r.Events):
+		return true
 	}
 	// The parser converts the pairs in place.
 	events := make([]*mvccpb.Event, len(r.Events))
@@ -74,8 +73,8 @@ func ByMover(evs []*mvccpb.Event) bool {
 	})
 }
 
-// BreaksRecords reports whether a revision deletes or garbles one of the records
-// that the merged log does not parse.
+// BreaksRecords reports whether a revision deletes or garbles a record in a way that
+// the merged log would accept.
 func BreaksRecords(evs []*mvccpb.Event) bool {
 	return slices.ContainsFunc(evs, func(ev *mvccpb.Event) bool {
 		switch string(ev.Kv.Key) { // A delete has an empty value.
@@ -84,9 +83,11 @@ func BreaksRecords(evs []*mvccpb.Event) bool {
 		case format.KeyCompacted:
 			_, err := format.ParseNumber(ev.Kv.Value)
 			return err != nil
+		case format.KeyLock, format.KeyAuth:
+			return ev.Type == mvccpb.Event_DELETE
 		}
 		return false
-	})
+	}) && !ByMover(evs)
 }
 
 // foreignWrite describes a member revision that is known to be foreign.
@@ -115,8 +116,10 @@ func foreignWrite(member string, rev int64, evs []*mvccpb.Event) *Error {
 
 // search returns the foreign writes in (after, to] as one Error, or nil.
 func search(ctx context.Context, m history.Member, member string, after, to int64) (found *Error, err error) {
-	_, err = ForeignWrites(ctx, m, after, to, func(rev int64, evs []*mvccpb.Event) error {
-		found = combine(found, foreignWrite(member, rev, evs))
+	_, err = Revisions(ctx, m, after, to, func(r mergedlog.MemberRevision, foreign bool) error {
+		if foreign {
+			found = combine(found, foreignWrite(member, r.Rev, r.Events))
+		}
 		return nil
 	})
 	return found, err

@@ -11,10 +11,25 @@ import (
 type recordsOnlyKey struct{}
 
 // RecordsOnly marks the requests of a context as concerning no user keys. They
-// reach a member on which another client has touched only those. So such a member
-// does not keep the clock from being rebuilt for the others.
+// reach a member with foreign writes as long as its records are in order. So such a
+// member does not keep the clock from being rebuilt for the others.
 func RecordsOnly(ctx context.Context) context.Context {
 	return context.WithValue(ctx, recordsOnlyKey{}, true)
+}
+
+// ForRecords returns a KV service whose reads and transactions are RecordsOnly.
+func ForRecords(kv pb.KVClient) pb.KVClient { return recordsKV{kv} }
+
+type recordsKV struct{ pb.KVClient }
+
+// Range implements pb.KVClient.
+func (k recordsKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+	return k.KVClient.Range(RecordsOnly(ctx), r, opts...)
+}
+
+// Txn implements pb.KVClient.
+func (k recordsKV) Txn(ctx context.Context, r *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	return k.KVClient.Txn(RecordsOnly(ctx), r, opts...)
 }
 
 // KV returns the member's KV service behind a gate. Requests fail as those to an
@@ -59,12 +74,29 @@ func pass[Req, Resp any](
 		}
 	}
 	// Other damage is left to the connections, which notice when it ends.
-	if d := g.Damage(); d.Lasting() && (d.Kind != Foreign || !recordsOnly(ctx)) {
+	switch d := g.Damage(); {
+	case !d.Lasting():
+	case !recordsOnly(ctx):
 		return nil, d.Refusal()
+	case d.Kind == BadRecords: // They may have changed since the connection was admitted.
+		if err := k.examine(ctx); err != nil {
+			return nil, err
+		}
 	}
 	resp, err := send(ctx, req, opts...)
 	g.Observe(err)
 	return resp, err
+}
+
+// examine fails unless the member's records are in order.
+func (k gatedKV) examine(ctx context.Context) error {
+	wrong, err := k.guard.examine(ctx, func(ctx context.Context, key []byte) (*pb.RangeResponse, error) {
+		return k.KVClient.Range(ctx, &pb.RangeRequest{Key: key})
+	})
+	if wrong != nil {
+		return wrong
+	}
+	return err
 }
 
 func recordsOnly(ctx context.Context) bool { return ctx.Value(recordsOnlyKey{}) != nil }

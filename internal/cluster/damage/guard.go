@@ -54,6 +54,13 @@ func (g *Guard) Err() error {
 	return nil
 }
 
+// HasRecords reports whether the member's records can be used, as far as is known.
+func (g *Guard) HasRecords() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.refused == nil
+}
+
 // UntilHarmed returns a context that ends, with an *Error as its cause, when the
 // member is next found to have a kind of damage that it does not have now.
 func (g *Guard) UntilHarmed() context.Context {
@@ -129,8 +136,9 @@ func (g *Guard) ForeignWrite(rev int64, evs []*mvccpb.Event) {
 
 // ForeignKey records a key that metaetcd did not write, and whose revision nobody
 // has seen. It is not stored in the witness: each process finds it when it starts.
+// A nil key is ignored.
 func (g *Guard) ForeignKey(key []byte) {
-	if !g.monitor.repairing {
+	if key != nil && !g.monitor.repairing {
 		found := Error{Member: g.name, Kind: Foreign}.withKey(key)
 		g.record(&found)
 	}

@@ -26,9 +26,9 @@ func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	case wrong == nil:
 		return nil
 	case errors.Is(wrong, topology.ErrLostMember):
-		return id.refusal(Empty, "%s", wrong.Finding)
+		return id.guard.refusal(Empty, "%s", wrong.Finding)
 	case errors.Is(wrong, format.ErrMalformed):
-		return id.refusal(BadRecords, "%s", wrong.Finding)
+		return id.guard.refusal(BadRecords, "%s", wrong.Finding)
 	default:
 		return wrong
 	}
@@ -39,8 +39,13 @@ var records = [...]string{format.KeyFence, format.KeyClock, format.KeyCompacted,
 
 // Examine implements wire.Examiner.
 func (id identity) Examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
+	return id.guard.examine(ctx, read)
+}
+
+// examine refuses a server whose records are missing, malformed or behind.
+func (g *Guard) examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
 	// Take the figures before the reads. The member moves on meanwhile.
-	least := id.guard.least(ctx)
+	least := g.least(ctx)
 	var found [len(records)]*pb.RangeResponse
 	err := syncutil.FanOut(ctx, len(records), func(ctx context.Context, i int) (err error) {
 		found[i], err = read(ctx, []byte(records[i]))
@@ -51,7 +56,7 @@ func (id identity) Examine(ctx context.Context, read wire.ReadKey) (*wire.Refuse
 	}
 	for i, resp := range found {
 		if len(resp.Kvs) == 0 {
-			return id.refusal(BadRecords, "has lost its record %q", records[i]), nil
+			return g.refusal(BadRecords, "has lost its record %q", records[i]), nil
 		}
 	}
 	epoch, fence, fenceErr := format.ParsePair(found[0].Kvs[0].Value)
@@ -60,24 +65,24 @@ func (id identity) Examine(ctx context.Context, read wire.ReadKey) (*wire.Refuse
 	_, _, lockErr := format.ParseHolder(found[3].Kvs[0].Value)
 	for i, err := range []error{fenceErr, clockErr, compactedErr, lockErr} {
 		if err != nil {
-			return id.refusal(BadRecords, "has a malformed record %q", records[i]), nil
+			return g.refusal(BadRecords, "has a malformed record %q", records[i]), nil
 		}
 	}
 	const goneBack = "has gone back, as if restored from a snapshot: its %s is %d, and was %d"
 	// The fence also covers a clock record that release 087d858 has lowered.
 	switch rev, highest := found[0].Header.GetRevision(), max(fence, clock.Highest); {
 	case rev < least.Revision:
-		return id.refusal(GoneBack, goneBack, "own revision", rev, least.Revision), nil
+		return g.refusal(GoneBack, goneBack, "own revision", rev, least.Revision), nil
 	case epoch < least.Epoch:
-		return id.refusal(GoneBack, goneBack, "epoch", epoch, least.Epoch), nil
+		return g.refusal(GoneBack, goneBack, "epoch", epoch, least.Epoch), nil
 	case highest < least.Highest:
-		return id.refusal(GoneBack, goneBack, "highest stamp", highest, least.Highest), nil
+		return g.refusal(GoneBack, goneBack, "highest stamp", highest, least.Highest), nil
 	}
 	return nil, nil
 }
 
-func (id identity) refusal(kind Kind, detail string, args ...any) *wire.RefusedError {
-	return (&Error{Member: id.Name, Kind: kind, Detail: fmt.Sprintf(detail, args...)}).Refusal()
+func (g *Guard) refusal(kind Kind, detail string, args ...any) *wire.RefusedError {
+	return (&Error{Member: g.name, Kind: kind, Detail: fmt.Sprintf(detail, args...)}).Refusal()
 }
 
 // refusedFor returns the damage for which a connection was refused, or nil if err

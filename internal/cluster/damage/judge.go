@@ -40,8 +40,12 @@ func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.Topo
 	defer servers.Close()
 	defer stopper.Wait()
 	defer stopper.Stop(nil)
-	d, err := monitor.Guard(member.Number).judge(ctx, servers.Only(monitor.Identity(t, member)))
+	g := monitor.Guard(member.Number)
+	d, err := g.judge(ctx, servers.Only(monitor.Identity(t, member)))
 	if refused := refusedFor(err); refused != nil {
+		if known := g.Damage(); known != nil && known.Kind == BadRecords && refused.Kind != GoneBack {
+			return known, nil // It says who removed the records.
+		}
 		return refused, nil
 	}
 	return d, wire.WithMember(name, err)
@@ -64,8 +68,6 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error
 	}
 	anywhere := func([]byte) bool { return true }
 	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, []byte(format.FirstUserKey), scannedKeys)
-	if key != nil {
-		g.ForeignKey(key)
-	}
+	g.ForeignKey(key)
 	return g.Damage(), err
 }

@@ -201,6 +201,8 @@ func (o *opener) checkEmpty(v *view) error {
 	for i, m := range v.members {
 		switch {
 		case m.topo != nil, m.missing != nil:
+		case o.allowMissing && v.known():
+			o.lose(v, i)
 		case m.importing != nil && o.importing:
 		case m.importing != nil:
 			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.importing.Source+" that has not finished: run `metaetcd import` again, or wipe the members")
@@ -211,6 +213,13 @@ func (o *opener) checkEmpty(v *view) error {
 		}
 	}
 	return nil
+}
+
+// lose goes on without a member that has no topology record, although the meta
+// cluster is complete.
+func (o *opener) lose(v *view, member int) {
+	v.members[member].missing = o.mismatch(ErrLostMember, member, "", "")
+	o.missing, o.lost = append(o.missing, member), append(o.lost, member)
 }
 
 func (o *opener) mismatch(kind error, member int, want, got string) error {

@@ -100,6 +100,10 @@ func TestTheFormatIsKept(t *testing.T) {
 			w.etcds["a"].SetDown(false)
 
 			etcdfake.Seed(t, w.etcds[foreign], key, value)
+			info, err = open()
+			require.NoError(t, err)
+			require.Len(t, info.Foreign, 1)
+			spec.AllowMissing = false
 			_, err = open()
 			require.ErrorIs(t, err, topology.ErrNotEmpty)
 		})

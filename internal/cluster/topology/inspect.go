@@ -39,7 +39,8 @@ type memberView struct {
 	// It is only looked for if topo and importing are nil.
 	foreign   []byte
 	importing *format.ImportRecord // nil without an import
-	missing   error                // set if the member did not respond
+	missing   error                // set if the member did not respond, or is damaged
+	malformed bool                 // its records cannot be read
 }
 
 // memberWait is how long Open waits for unresponsive members if others have the
@@ -92,7 +93,9 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 		}
 		select {
 		case a := <-results:
-			if a.err != nil && !transient(a.err) {
+			if o.allowMissing && errors.Is(a.err, format.ErrMalformed) {
+				a.view = memberView{malformed: true}
+			} else if a.err != nil && !transient(a.err) {
 				return a.err
 			}
 			// Later checks would complain about the members, or advise resuming the
@@ -154,15 +157,18 @@ func (v *view) known() bool {
 // recordMissing records the missing members. It fails if none may be missing,
 // or if memberWait has not passed yet.
 func (o *opener) recordMissing(v *view) error {
-	o.missing = nil
+	o.missing, o.lost = nil, nil
 	for i, m := range v.members {
 		if m.missing == nil {
 			continue
 		}
-		if !o.allowMissing || !v.known() || time.Since(o.begun) < memberWait {
+		if !o.allowMissing || !v.known() || !m.malformed && time.Since(o.begun) < memberWait {
 			return m.missing
 		}
 		o.missing = append(o.missing, i)
+		if m.malformed {
+			o.lost = append(o.lost, i)
+		}
 	}
 	return nil
 }

@@ -73,8 +73,8 @@ type Spec struct {
 	CoordinatorVersion Version // nil skips the check
 
 	// AllowMissing lets an existing meta cluster be opened while some members
-	// do not respond, as long as another provides the topology. The missing
-	// members are not checked.
+	// do not respond or are damaged, as long as another provides the topology. The
+	// missing members are not checked.
 	AllowMissing bool
 }
 
@@ -104,6 +104,10 @@ type Info struct {
 	Record        format.TopologyRecord // without Member
 	Fresh         bool                  // this call created some of the records
 	Missing       []int                 // indexes of unchecked members; see Spec.AllowMissing
+	// With Spec.AllowMissing, Lost has the missing members whose records are absent
+	// or malformed. Foreign has, by index, a key that metaetcd did not write.
+	Lost    []int
+	Foreign map[int][]byte
 }
 
 // Open creates the records of a new meta cluster, or checks those of an
@@ -163,7 +167,9 @@ type opener struct {
 	lastMismatch error         // the mismatch that the last inspection found, or nil
 	allowMissing bool          // see Spec.AllowMissing
 	begun        time.Time
-	missing      []int // member indexes
+	missing      []int          // member indexes
+	lost         []int          // see Info.Lost
+	foreign      map[int][]byte // see Info.Foreign
 }
 
 func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, error) {
@@ -251,7 +257,8 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 			return err
 		}
 	}
-	return syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
+	found := make([][]byte, len(v.members))
+	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
 		if v.members[i].topo == nil || o.skipScan {
 			return nil
 		}
@@ -269,11 +276,26 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 			if err = cmp.Or(err, o.later(&now, o.want.ClusterID)); err != nil {
 				return err
 			}
+			if o.allowMissing && v.known() {
+				found[i] = foreign
+				return nil
+			}
 			return o.mismatch(ErrNotEmpty, i, "",
 				fmt.Sprintf("the key %q: delete it there, and allow only metaetcd to write to members", foreign))
 		}
 		return wire.WithMember(o.names[i], err)
 	})
+	o.foreign = nil
+	for i, key := range found {
+		if key == nil {
+			continue
+		}
+		if o.foreign == nil {
+			o.foreign = map[int][]byte{}
+		}
+		o.foreign[i] = key
+	}
+	return err
 }
 
 func (o *opener) info() Info {
@@ -288,6 +310,8 @@ func (o *opener) info() Info {
 		Record:        o.want,
 		Fresh:         o.fresh,
 		Missing:       o.missing,
+		Lost:          o.lost,
+		Foreign:       o.foreign,
 	}
 	for _, m := range o.want.Members {
 		i := slices.Index(o.names, m.Name)

@@ -68,6 +68,8 @@ func (o *opener) checkAgainstRecord(v *view) error {
 	for i, m := range v.members {
 		switch {
 		case m.missing != nil:
+		case m.topo == nil && o.allowMissing && v.known():
+			o.lose(v, i)
 		case m.topo == nil:
 			return o.mismatch(ErrLostMember, i, "", "")
 		case !format.KnowsFormat(m.topo.Format):

@@ -44,6 +44,9 @@ type Member struct {
 	// RaiseFence raises the member's fence to stamp in epoch, so that the log
 	// shows that an uncommitted stamp can no longer commit.
 	RaiseFence func(ctx context.Context, epoch, stamp int64) error
+	// Damage returns an error while the member is damaged, so that its log will
+	// show no outcomes. It may be nil.
+	Damage func() error
 }
 
 // Config configures a Pipeline. The hooks may be nil.

@@ -80,6 +80,9 @@ func (b *batch) currentOutcome(stamp int64) (mergedlog.Outcome, error) {
 		if err == nil || isPermanent(err) || syncutil.Pause(b.q.p.ctx, resendAfter) != nil {
 			return out, err
 		}
+		if err := b.damage(); err != nil {
+			return out, err
+		}
 	}
 }
 
@@ -99,6 +102,14 @@ func (b *batch) readOutcome(stamp int64) (mergedlog.Outcome, error) {
 // isPermanent reports whether the InDoubtTracker would return err again.
 func isPermanent(err error) bool {
 	return errors.Is(err, mergedlog.ErrUntracked) || errors.Is(err, mergedlog.ErrForgotten)
+}
+
+// damage returns an error if the batch's member is damaged.
+func (b *batch) damage() error {
+	if b.q.member.Damage == nil {
+		return nil
+	}
+	return b.q.member.Damage()
 }
 
 // stampsOf returns the stamps of ops.
@@ -188,6 +199,9 @@ func (b *batch) awaitOutcome(stamp, high int64) (mergedlog.Outcome, error) {
 		out, err := p.cfg.InDoubt.Outcome(ctx, b.q.index, b.epoch, stamp)
 		cancel()
 		if err == nil || isPermanent(err) || p.ctx.Err() != nil {
+			return out, err
+		}
+		if err := b.damage(); err != nil {
 			return out, err
 		}
 		rctx, rcancel := context.WithTimeout(b.callersContext(), p.cfg.Timeout)

@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -21,6 +22,7 @@ type Config struct {
 	Stopper  *syncutil.Stopper // of the process
 	Feeds    *Current
 	Members  []*member.Member // sorted by name
+	Guards   []*damage.Guard  // parallel to Members
 	Home     *member.Member   // has the authoritative `compacted` record
 	Ring     *keyspace.Ring
 	Clock    *clock.Clock // must be open

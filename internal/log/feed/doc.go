@@ -20,6 +20,8 @@
 //     acknowledged before Open began.
 //   - A feed serves one version of the topology. Each stream stops before the
 //     revision that records the next, and the next engine opens its own feed.
+//   - A stream ends before a foreign revision, and the feed goes on without that
+//     member.
 //   - A feed ends once, with a cause. Before anything observes the end, the log
 //     has failed with that cause or an error that it wraps.
 //   - When Close returns, the feed's goroutines have exited. Its log remains

@@ -115,7 +115,7 @@ func TestEnd(t *testing.T) {
 // because the feed can be reopened.
 func TestErrorsOfTheLog(t *testing.T) {
 	for err, fatal := range map[error]bool{
-		mergedlog.ErrForeignWrite: true, mergedlog.ErrClockBroken: true, mergedlog.ErrOutOfOrder: true, mergedlog.ErrOverrun: false,
+		mergedlog.ErrClockBroken: true, mergedlog.ErrOutOfOrder: true, mergedlog.ErrOverrun: false,
 	} {
 		got := logError(fmt.Errorf("more: %w", err))
 		require.ErrorIs(t, got, err)

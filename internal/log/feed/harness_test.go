@@ -20,6 +20,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -68,7 +69,11 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 	w.cfg.Watchers = w.hub
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
 	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop()}
+	topology, monitor := format.TopologyRecord{}, damage.NewMonitor(zap.NewNop(), false)
 	for i, name := range r.Names() {
+		topology.Members = append(topology.Members, format.TopologyMember{Number: i + 1, Name: name})
+		monitor.Follow(topology, clocks.Coordinator)
+		w.cfg.Guards = append(w.cfg.Guards, monitor.Guard(i+1))
 		s := etcdfake.New(uint64(i + 1))
 		st := &streams{member: s.WatchServer(), broken: make(chan struct{}), opened: func() { _ = w.step("stream " + name) }}
 		w.members, w.streams = append(w.members, s), append(w.streams, st)

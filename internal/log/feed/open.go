@@ -3,6 +3,7 @@ package feed
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -10,8 +11,10 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -20,6 +23,9 @@ import (
 // revision. It retries requests that get no response until ctx is done. On
 // error it stops everything that it started. After ErrFatal the process must
 // stop; after mergedlog.ErrOverrun another attempt may succeed.
+//
+// Open does not wait for a member that is known to be damaged. If one turns out to
+// be, the caller must cancel ctx and call Open again.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
 	numbers := make([]int, len(cfg.Members))
@@ -43,6 +49,9 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f.view = cfg.newView(cfg.Period, Layout{cfg.Members, cfg.Ring, cfg.Cache}, f.Log)
 	for _, m := range cfg.Members {
 		f.streams = append(f.streams, newStream(f, m))
+		if cfg.Guards[m.Index].Damage() != nil {
+			m.MarkDown()
+		}
 	}
 	if err := f.start(ctx); err != nil {
 		f.Close()
@@ -85,7 +94,7 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 	for missing := len(f.cfg.Members); missing > 0; missing-- {
 		var late <-chan time.Time
 		switch {
-		case missing == len(f.cfg.Members):
+		case missing == len(f.cfg.Members) && !slices.ContainsFunc(f.cfg.Guards, hasForeignWrites):
 		case missing == f.knownUnavailable():
 			late = time.After(0)
 		default:
@@ -113,6 +122,8 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 	}
 	return err
 }
+
+func hasForeignWrites(g *damage.Guard) bool { return g.Damage().Lasting() }
 
 // knownUnavailable counts the unopened members that were already known to be
 // unavailable.
@@ -143,7 +154,7 @@ func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
 func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 	r, err := member.RetryTransient(ctx, func(ctx context.Context) (member.Records, error) {
 		asked := time.Now()
-		r, err := m.ReadRecordsAndLocks(ctx)
+		r, err := m.ReadRecordsAndLocks(damage.RecordsOnly(ctx))
 		if err == nil {
 			f.slowestRequest.Raise(int64(time.Since(asked)))
 		}
@@ -152,12 +163,35 @@ func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 	if err != nil {
 		return err
 	}
+	if err := f.verify(ctx, m, r.MemberState); err != nil {
+		return err
+	}
 	f.cfg.Feeds.Compacted.Raise(r.Compacted)
 	if err := f.cfg.Leases.Load(ctx, m.Index); err != nil {
 		return err
 	}
 	f.Log.Open(m.Index, r.MemberState, r.Held...)
+	f.streams[m.Index].from = r.Rev
 	f.stopper.Spawn(f.streams[m.Index].run)
+	return nil
+}
+
+// verify looks for foreign writes before the position at which a member's stream
+// will begin. If it finds one, it waits until ctx ends: only a cut helps, and
+// another feed follows that.
+func (f *Feed) verify(ctx context.Context, m *member.Member, at mergedlog.MemberState) error {
+	guard := f.cfg.Guards[m.Index]
+	rest, err := guard.Verify(ctx, history.NewMember(m.KV, m.Watches(), nil), at.Rev)
+	switch {
+	case err != nil:
+		return err
+	case hasForeignWrites(guard):
+		<-ctx.Done()
+		return guard.Err()
+	case rest != nil:
+		f.Go(func(ctx context.Context) { _ = f.retryStep(ctx, rest) }) //nolint:contextcheck // bound to the feed, not to the call
+	}
+	guard.Followed(at.Rev, at)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -42,8 +44,10 @@ var (
 // stream appends one member's revisions to the log. Its scope decides which
 // watchers it opens.
 type stream struct {
-	f *Feed
-	m *member.Member
+	f     *Feed
+	m     *member.Member
+	guard *damage.Guard
+	from  int64 // the member revision after which the stream began; set before run
 
 	mu        sync.Mutex
 	scope     *streamScope
@@ -55,15 +59,24 @@ type stream struct {
 }
 
 func newStream(f *Feed, m *member.Member) *stream {
-	return &stream{f: f, m: m, scope: newScope(), changed: notify.NewNotifier()}
+	return &stream{f: f, m: m, guard: f.cfg.Guards[m.Index], scope: newScope(), changed: notify.NewNotifier()}
 }
 
-// run keeps the stream open until the feed ends, reopening it when it breaks.
+// run keeps the stream open until the feed ends, reopening it when it breaks. A
+// foreign write ends it for good, and the member is unavailable from there on.
 func (s *stream) run() {
 	f, m := s.f, s.m
 	ctx, watches := f.stopper.Context(), m.Watches()
 	for ctx.Err() == nil {
-		err := s.follow(ctx, watches)
+		unharmed, cancel := syncutil.Join(ctx, s.guard.UntilHarmed())
+		if s.guard.Damage().Lasting() {
+			cancel()
+			m.MarkDown()
+			return
+		}
+		err := s.follow(unharmed, watches)
+		cancel()
+		s.guard.Observe(err)
 		if errors.Is(err, errLog) {
 			if errors.Is(err, mergedlog.ErrOverrun) {
 				f.learnCompacted()
@@ -74,10 +87,14 @@ func (s *stream) run() {
 		if ctx.Err() != nil || errors.Is(err, clock.ErrSuperseded) {
 			return
 		}
+		if errors.Is(err, mergedlog.ErrForeignWrite) { // even if a later version has undone it
+			m.MarkDown()
+			return
+		}
 		if errors.Is(err, errRevisionSkipped) {
 			continue // the next stream delivers the skipped revision
 		}
-		if m.MarkDown() {
+		if m.MarkDown() && s.guard.Damage() == nil {
 			f.cfg.Logger.Warn("a member's stream broke; retrying", zap.String("member", m.Name), zap.Error(err))
 		}
 		_ = syncutil.Pause(ctx, streamRetry)
@@ -91,16 +108,20 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 	reliable := s.m.HasReliableProgress(ctx)
 	return wire.Follow(ctx, watches, func(w *wire.Stream) { s.begin(w, reliable) }, func(a wire.WatchResponse) error {
 		revs, err := s.handle(a)
-		if err == nil && s.m.MarkUp() {
+		if err != nil {
+			return err
+		}
+		s.guard.Responded()
+		if s.m.MarkUp() {
 			s.f.cfg.Logger.Info("a member's stream has recovered", zap.String("member", s.m.Name))
 		}
-		if err != nil || len(revs) == 0 {
-			return err
+		if len(revs) == 0 {
+			return nil
 		}
 		s.m.RecordStreamRevision(revs[len(revs)-1].Rev)
 		revs, next := s.untilNextVersion(revs)
-		if err := s.f.Log.Append(s.m.Index, revs); err != nil {
-			return logError(err)
+		if err := s.append(revs); err != nil {
+			return err
 		}
 		if next != nil {
 			s.f.cfg.OnSuperseded(*next)
@@ -110,6 +131,44 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 		s.f.locks.Kick()
 		return nil
 	})
+}
+
+// append adds revisions to the log, up to a foreign one. It reports that to the
+// guard, and returns mergedlog.ErrForeignWrite.
+func (s *stream) append(revs []mergedlog.MemberRevision) error {
+	for i := range revs {
+		revs[i].Events = s.withoutMoves(revs[i].Events)
+	}
+	sound := revs
+	if i := slices.IndexFunc(revs, func(r mergedlog.MemberRevision) bool { return damage.BreaksRecords(r.Events) }); i >= 0 {
+		sound = revs[:i]
+	}
+	err := s.f.Log.Append(s.m.Index, sound)
+	if err != nil && !errors.Is(err, mergedlog.ErrForeignWrite) {
+		return logError(err)
+	}
+	at := s.f.Log.Position(s.m.Index)
+	s.guard.Followed(s.from, at)
+	for _, r := range revs {
+		if r.Rev > at.Rev {
+			s.guard.ForeignWrite(r.Rev, r.Events)
+			return mergedlog.ErrForeignWrite
+		}
+	}
+	return nil
+}
+
+// withoutMoves removes the events of a revision that no user may see: all that a
+// mover or a repair wrote, and those of strays that a range delete removed. A
+// foreign write to a stray stays, because the stray may become a key.
+func (s *stream) withoutMoves(evs []*mvccpb.Event) []*mvccpb.Event {
+	switch {
+	case damage.ByMover(evs):
+		return slices.DeleteFunc(evs, func(ev *mvccpb.Event) bool { return format.KindOf(ev.Kv.Key) == format.KindUser })
+	case s.m.Strays != nil && slices.ContainsFunc(evs, func(ev *mvccpb.Event) bool { return format.Followed(ev.Kv.Key) }):
+		return s.m.Strays.DropEvents(evs)
+	}
+	return evs
 }
 
 // untilNextVersion returns the revisions before the one that gives the member a
@@ -167,7 +226,7 @@ func (s *stream) handle(a wire.WatchResponse) (revs []mergedlog.MemberRevision, 
 	case a.Watcher == clientv3.InvalidWatchID:
 		revs, err = s.scope.Progress(a.Rev)
 	case len(a.Events) > 0:
-		revs, err = s.scope.Events(a.Watcher, s.m.Strays.DropEvents(a.Events))
+		revs, err = s.scope.Events(a.Watcher, a.Events)
 	}
 	if errors.Is(err, errWatcherLost) {
 		err = status.Error(codes.FailedPrecondition, a.Reason)
@@ -274,7 +333,7 @@ func (s *stream) covered(ctx context.Context, keys keyspace.Range) (above int64,
 
 // logError wraps an error of the log as an error of the feed.
 func logError(err error) error {
-	for _, fatal := range []error{mergedlog.ErrForeignWrite, mergedlog.ErrClockBroken, mergedlog.ErrOutOfOrder} {
+	for _, fatal := range []error{mergedlog.ErrClockBroken, mergedlog.ErrOutOfOrder} {
 		if errors.Is(err, fatal) {
 			return fmt.Errorf("%w: %w", ErrFatal, err)
 		}

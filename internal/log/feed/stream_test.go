@@ -35,10 +35,10 @@ func TestSkippedRevisionRevealsForeignWrite(t *testing.T) {
 				if more {
 					w.write(0, "l")
 				}
-				<-f.Done()
-				require.ErrorIs(t, f.Err(), ErrFatal)
-				require.ErrorIs(t, f.Err(), mergedlog.ErrForeignWrite)
-				require.ErrorContains(t, f.Err(), "stray")
+				<-w.cfg.Members[0].UpContext().Done()
+				require.ErrorIs(t, w.cfg.Guards[0].Err(), mergedlog.ErrForeignWrite)
+				require.ErrorContains(t, w.cfg.Guards[0].Err(), "stray")
+				require.NoError(t, f.Err())
 			})
 		})
 	}

@@ -1,13 +1,16 @@
 package mergedlog
 
 import (
+	"errors"
 	"fmt"
 
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Append adds the next revisions of a member's stream. It takes ownership of
-// revs and converts their user events in place. Any error fails the log.
+// revs and converts their user events in place. After ErrForeignWrite the log
+// has the revisions before the foreign one, and the member's stream must end. Any
+// other error fails the log.
 func (l *Log) Append(member int, revs []MemberRevision) error {
 	m := l.members[member]
 	m.append.Lock()
@@ -26,7 +29,9 @@ func (l *Log) Append(member int, revs []MemberRevision) error {
 			err = l.integrateLocked(m)
 		}
 		if err != nil {
-			l.failLocked(err)
+			if !errors.Is(err, ErrForeignWrite) {
+				l.failLocked(err)
+			}
 			l.mu.Unlock()
 			return err
 		}
@@ -47,6 +52,10 @@ func (l *Log) integrateLocked(m *member) error {
 		}
 		return fmt.Errorf("%w: revision %d after %d", ErrOutOfOrder, p.rev, m.Rev)
 	}
+	if p.fenced && (p.epoch < m.Epoch || p.fence < m.Fence) { // Every write of metaetcd compares it.
+		return fmt.Errorf("%w: fence went from %d in epoch %d back to %d in epoch %d at revision %d",
+			ErrForeignWrite, m.Fence, m.Epoch, p.fence, p.epoch, p.rev)
+	}
 	m.Rev = p.rev
 	if p.highest > m.Clock {
 		l.noteClockLocked(m, p.highest)
@@ -59,10 +68,6 @@ func (l *Log) integrateLocked(m *member) error {
 		return err
 	}
 	if p.fenced {
-		if p.epoch < m.Epoch || p.fence < m.Fence {
-			return fmt.Errorf("%w: fence went from %d in epoch %d back to %d in epoch %d at revision %d",
-				ErrClockBroken, m.Fence, m.Epoch, p.fence, p.epoch, p.rev)
-		}
 		l.noteFenceLocked(m, p.epoch, p.fence)
 		if p.exclusive == p.fence {
 			m.ordered = p.fence

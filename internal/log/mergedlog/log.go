@@ -19,8 +19,8 @@ import (
 var (
 	// ErrForeignWrite reports a change on a member that metaetcd did not write.
 	ErrForeignWrite = errors.New("metaetcd: a member holds a write that is not metaetcd's")
-	// ErrClockBroken reports a write at or below a closed revision, or a fence
-	// or clock that went back.
+	// ErrClockBroken reports a write at or below a closed revision, or a clock
+	// that went back.
 	ErrClockBroken = errors.New("metaetcd: the clock is broken")
 	// ErrOutOfOrder reports a stream that repeated or split a member revision.
 	ErrOutOfOrder = errors.New("metaetcd: a member's stream is out of order")

@@ -2,6 +2,7 @@ package mergedlog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"testing"
@@ -175,8 +176,8 @@ func TestAppendErrors(t *testing.T) {
 		{"malformed fence", at(11, rec([]byte(format.KeyFence), format.Number(6))), ErrForeignWrite},
 		{"put of a closed stamp", at(11, put("a", 11, 11, 5)), ErrClockBroken},
 		{"delete of a closed stamp", at(11, slotRec(5), with(del("a", 11), put("a", 3, 3, 3))), ErrClockBroken},
-		{"fence that falls", at(11, fenceRec(1, 4)), ErrClockBroken},
-		{"epoch that falls", at(11, fenceRec(0, 9)), ErrClockBroken},
+		{"fence that falls", at(11, fenceRec(1, 4)), ErrForeignWrite},
+		{"epoch that falls", at(11, fenceRec(0, 9)), ErrForeignWrite},
 		{"update without previous value", at(11, put("a", 11, 3, 6)), ErrOverrun},
 		{"delete without previous value", at(11, slotRec(6), del("a", 11)), ErrOverrun},
 		{"revision twice", append(at(11, put("a", 11, 11, 6)), at(11, put("b", 11, 11, 7))...), ErrOutOfOrder},
@@ -201,6 +202,11 @@ func TestAppendErrors(t *testing.T) {
 				return
 			}
 			require.ErrorIs(t, err, c.want)
+			if errors.Is(err, ErrForeignWrite) {
+				require.NoError(t, l.Err(), "the other members go on")
+				require.Equal(t, int64(10), l.Position(0).Rev)
+				return
+			}
 			require.ErrorIs(t, l.Err(), c.want, "the log has failed")
 			require.ErrorIs(t, l.Append(0, at(20)), c.want, "the failure is permanent")
 			require.ErrorIs(t, l.WaitClosed(context.Background(), 100), c.want)

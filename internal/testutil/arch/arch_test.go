@@ -53,13 +53,13 @@ var layers = []layer{
 	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
 	{name: "cluster/damage", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
 	{name: "lease", imports: "clock cluster/member cluster/wire kv/translate"},
-	{name: "log/feed", imports: "clock cluster/member cluster/wire lease log/history log/mergedlog"},
+	{name: "log/feed", imports: "clock cluster/damage cluster/member cluster/wire lease log/history log/mergedlog"},
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
 	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "authstore", imports: "clock cluster/member cluster/registry cluster/wire lease"},
 	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
-	{name: "engine", imports: "authstore bridge clock cluster/member cluster/registry cluster/topology cluster/wire " +
+	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/member cluster/registry cluster/topology cluster/wire " +
 		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog reshard watch"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
 	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate reshard service"},

@@ -84,6 +84,15 @@ func (s *Server) Restore(from Snapshot) {
 	}
 }
 
+// Bump raises the revision and marks it compacted, as etcdutl does when it restores
+// a snapshot with --bump-revision.
+func (s *Server) Bump(by int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rev += by
+	s.compacted, s.history = s.rev, newHistory(s)
+}
+
 // SetVersion sets the version that Status reports. The default is empty.
 func (s *Server) SetVersion(version string) { s.version.Store(version) }
 

@@ -67,12 +67,12 @@ func (s *Server) checkRevision(rev int64) error {
 	switch {
 	case rev <= 0:
 		return nil
+	case rev < s.compacted:
+		return rpctypes.ErrGRPCCompacted
 	case s.history == nil || rev < s.history.first:
 		return status.Error(codes.Unimplemented, "etcdfake: no history")
 	case rev > s.rev:
 		return rpctypes.ErrGRPCFutureRev
-	case rev < s.compacted:
-		return rpctypes.ErrGRPCCompacted
 	}
 	return nil
 }

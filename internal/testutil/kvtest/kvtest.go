@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -42,6 +43,14 @@ func LeasedPutTxn(key, value string, lease int64) *pb.TxnRequest {
 
 // DeleteTxn returns a transaction of one delete.
 func DeleteTxn(key, end string) *pb.TxnRequest { return Txn(Delete(key, end)) }
+
+// LateCommit returns a transaction that commits a key at revision 1, which is closed.
+// Sent directly to a member, it stops every running process.
+func LateCommit() *pb.TxnRequest {
+	name := format.Name{Touch: format.TouchPut, Key: []byte("late")}
+	mark := format.Mark{Stamp: 1, Kind: format.MarkCommitted, Names: []format.Name{name}}
+	return Txn(Put(name.Key, format.Header{Stamp: 1, Create: 1}.Value(nil)), Put(format.KeyManifest, format.EncodeManifest(mark)))
+}
 
 // KeyOn returns the first key that KeysOn finds.
 func KeyOn(r *keyspace.Ring, member int, pattern string) string {
