@@ -19,6 +19,6 @@ func TestCheck(t *testing.T) {
 	require.NoError(t, err)
 	o := call(t, args...)
 	require.Equal(t, 1, o.code)
-	require.Contains(t, o.stdout, "member-0, has reserved keys that metaetcd does not write: \"\\x00mine\", delete it there")
+	require.Contains(t, o.stdout, "member-0, has reserved keys that metaetcd does not write: \"\\x00mine\", they do no harm")
 	require.Contains(t, o.stderr, "metaetcd: problems found: 1\n")
 }

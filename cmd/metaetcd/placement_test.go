@@ -146,7 +146,7 @@ func TestCommandsUnderRules(t *testing.T) {
 		require.NoError(t, err)
 		_, err = cluster.Members[1].Client(t).Put(t.Context(), "/r/nodes/a", string(stored.Kvs[0].Value))
 		require.NoError(t, err)
-		require.Regexp(t, `^member-1, has keys that belong on other members: "/r/nodes/a", .*\n$`, fails(t, with("check")...).stdout)
+		require.Regexp(t, `(?m)^member-1, has keys that belong on other members: "/r/nodes/a", .*\n$`, fails(t, with("check")...).stdout)
 		report.Members[1].Strays = placement.Size{Keys: 1, Bytes: 20}
 		require.Equal(t, report, printed[placement.Report](t, 0, with("placement")...))
 	})

@@ -144,6 +144,9 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		}
 		r.Findings = append(r.Findings, stalled...)
 	}
+	if r.Findings, err = c.withDamage(ctx, r.Findings); err != nil {
+		return nil, err
+	}
 	return r, nil
 }
 

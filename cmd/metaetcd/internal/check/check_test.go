@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
@@ -55,6 +56,9 @@ func newFixture(t *testing.T) *fixture {
 	_, err = cli.Txn(t.Context()).Then(clientv3.OpPut("/a", ""), clientv3.OpPut("/b", ""), clientv3.OpPut("/c", ""), clientv3.OpDelete("/k/7")).Commit()
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
+	// With witnesses, the tests' direct writes would be findings of their own.
+	_, err = target.Coordinator.Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
+	require.NoError(t, err)
 
 	w := &fixture{t: t, lease: int64(lease.ID), cfg: check.Config{Coordinator: target.Coordinator, Members: target.Members, Timeout: time.Minute, RecheckDelay: time.Millisecond}}
 	var names []string

@@ -152,8 +152,9 @@ func (r *records) lock(value []byte) error {
 }
 
 const (
-	restore = "stop all processes and restore the member, or import a snapshot into new clusters"
-	foreign = "delete it there, and allow only metaetcd to write to a member"
+	restore  = "run `metaetcd repair` or, if the finding remains, `metaetcd member replace`"
+	foreign  = "run `metaetcd repair`, and allow only metaetcd to write to a member"
+	harmless = "they do no harm, but allow only metaetcd to write to a member"
 )
 
 // damage reports missing, malformed and unknown records. repair is the remedy for
@@ -167,7 +168,7 @@ func (r *records) damage(member, repair string) (found []Finding) {
 	}
 	if len(r.unknown) > 0 {
 		found = append(found,
-			Finding{member, summarize("has reserved keys that metaetcd does not write:", r.unknown), foreign})
+			Finding{member, summarize("has reserved keys that metaetcd does not write:", r.unknown), harmless})
 	}
 	return found
 }
@@ -241,7 +242,7 @@ func (c *checker) slots(i int, r *records, start int64) (found []Finding) {
 			Finding{name, summarize("has clocks above every revision that it has seen, for the slots", high), restore})
 	}
 	if len(others) > 0 {
-		found = append(found, Finding{name, summarize("has clocks of other members' slots:", others), foreign})
+		found = append(found, Finding{name, summarize("has clocks of other members' slots:", others), harmless})
 	}
 	return found
 }

@@ -31,6 +31,15 @@ type Status struct {
 	Servers []Server `json:"servers"`
 
 	Topology *reshard.Topology `json:"topology,omitempty"` // nil like Meta
+	Damaged  []Damage          `json:"damaged,omitempty"`
+}
+
+// Damage describes a damaged member.
+type Damage struct {
+	Member string `json:"member"`
+	Kind   string `json:"kind"` // as in the metric metaetcd_member_damaged
+	Cause  string `json:"cause"`
+	Remedy string `json:"remedy"`
 }
 
 // Meta describes the meta cluster as a new process sees it.
@@ -78,7 +87,8 @@ leader and sizes only to the role root; other users see ? in their place.
 
 Then come the running processes and, if the layout has ever changed, the members' states and the move under way.
 
-A server's state is up, down, unauthenticated (it needs another --user) or tls-error (check the certificates and the URL's scheme).
+A server's state is up, down, damaged (the error says why, and what to run), unauthenticated (it needs another --user)
+or tls-error (check the certificates and the URL's scheme).
 
 The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
 or if the meta cluster cannot be opened.`,
@@ -109,9 +119,12 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Wr
 func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error {
 	servers, topology, err := ask(ctx, clusters)
 	if err == nil {
-		markWrong(ctx, clusters, servers, topology)
+		s.Damaged = markWrong(ctx, clusters, servers, topology)
 	}
 	var problems []error
+	for _, d := range s.Damaged {
+		problems = append(problems, fmt.Errorf("member %s is damaged: %s; %s", d.Member, d.Cause, d.Remedy))
+	}
 	coordinatorUp := false
 	for _, server := range servers {
 		one := Server{
@@ -143,15 +156,18 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error 
 }
 
 // markWrong adds an error to the status of each server that belongs to another
-// cluster than it is configured for.
-func markWrong(ctx context.Context, clusters *connect.Clusters, servers []survey.Server, t format.TopologyRecord) {
+// cluster than it is configured for, and returns the members that are damaged.
+func markWrong(
+	ctx context.Context, clusters *connect.Clusters, servers []survey.Server, t format.TopologyRecord,
+) (damaged []Damage) {
 	var members []metaetcd.Member
 	for _, s := range servers {
 		if s.Member != "" && s.Err == nil {
 			members = append(members, metaetcd.Member{Name: s.Member, Client: s.Client})
 		}
 	}
-	wrong, _ := survey.Identify(ctx, clusters, slices.Compact(members), t)
+	members = slices.Compact(members)
+	wrong, _ := survey.Identify(ctx, clusters, members, t)
 	for _, w := range wrong {
 		for _, s := range servers {
 			if s.Cluster == w.Cluster && s.Endpoint == w.Endpoint && s.Err == nil {
@@ -159,6 +175,16 @@ func markWrong(ctx context.Context, clusters *connect.Clusters, servers []survey
 			}
 		}
 	}
+	if !slices.ContainsFunc(servers, func(s survey.Server) bool { return s.Member == "" && s.Err == nil }) {
+		return nil // The witnesses are on the coordinator.
+	}
+	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
+	defer cancel()
+	found, _ := survey.Damaged(ctx, clusters.Coordinator, members, t) // The servers' errors say why it fails.
+	for _, d := range found {
+		damaged = append(damaged, Damage{d.Member, string(d.Kind), d.Cause(), d.Remedy()})
+	}
+	return damaged
 }
 
 // ask queries the servers of the coordinator, and of the current and joining
@@ -292,6 +318,8 @@ func (s *Status) tables() []cli.Table {
 			state = string(server.Denied)
 		case !server.Up:
 			state = "down"
+		case slices.ContainsFunc(s.Damaged, func(d Damage) bool { return d.Member == server.Cluster }):
+			state = "damaged"
 		}
 		reported := []string{
 			server.Version,

@@ -1,0 +1,28 @@
+package check
+
+import (
+	"context"
+	"slices"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+)
+
+// withDamage puts the members' damage before the other findings. Those of a member
+// that is empty or has gone back would only be its consequences, and are dropped.
+func (c *checker) withDamage(ctx context.Context, others []Finding) (found []Finding, err error) {
+	// The search for foreign writes retries forever, and may read a long history.
+	ctx, cancel := context.WithTimeout(ctx, 30*c.Timeout)
+	defer cancel()
+	damaged, err := survey.Damaged(ctx, c.Coordinator, c.Members, c.Topology)
+	for _, d := range damaged {
+		switch {
+		case d.Kind == damage.Empty, d.Kind == damage.GoneBack:
+			others = slices.DeleteFunc(others, func(f Finding) bool { return f.Cluster == d.Member })
+		case d.Revision == 0: // The other findings name that key or record, and any further ones.
+			continue
+		}
+		found = append(found, Finding{d.Member, "is damaged: " + d.Cause(), d.Remedy()})
+	}
+	return append(found, others...), err
+}
