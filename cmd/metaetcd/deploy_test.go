@@ -67,7 +67,7 @@ func etcdConfig(t *testing.T, environment map[string]string) *embed.Config {
 // etcds as compose.yaml does.
 func TestUnits(t *testing.T) {
 	of := services(t)
-	for name, cluster := range map[string]string{"metaetcd-coordinator": "coordinator", "metaetcd-member@": "ash", "metaetcd": "metaetcd"} {
+	for name, cluster := range map[string]string{"metaetcd-coordinator": "coordinator", "metaetcd-member@": "ash", "metaetcd": "metaetcd", "metaetcd-backup": ""} {
 		text, err := os.ReadFile(filepath.Join(deployment, "systemd", name+".service"))
 		require.NoError(t, err)
 		options, err := unit.DeserializeOptions(strings.NewReader(strings.NewReplacer("%i", cluster, "%H", cluster).Replace(string(text))))
@@ -87,6 +87,10 @@ func TestUnits(t *testing.T) {
 			cmd, flags, err := newRoot(func() {}).Find(command[1:])
 			require.NoError(t, err)
 			require.NoError(t, cmd.ParseFlags(flags))
+			for variable, value := range environment {
+				flag := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "METAETCD_"), "_", "-"))
+				require.NoError(t, cmd.Flags().Set(flag, value), variable)
+			}
 			continue
 		}
 		etcdConfig(t, environment)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -69,7 +70,7 @@ func TestS3(t *testing.T) {
 		require.NoError(t, err)
 		large := strings.Repeat(rand.Text(), 1<<20) // takes several parts
 		require.NoError(t, s.Put(t.Context(), "d/large", io.NewSectionReader(strings.NewReader(large), 0, int64(len(large)))))
-		listed, err := s.List(t.Context())
+		listed, err := s.List(t.Context(), regexp.MustCompile(`^d$`))
 		require.NoError(t, err)
 		require.Equal(t, []store.File{{Name: "d/large", Size: int64(len(large))}}, listed)
 		r, err := s.Open(t.Context(), "d/large")

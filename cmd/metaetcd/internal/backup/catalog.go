@@ -56,23 +56,21 @@ func load(ctx context.Context, s store.Store) (*catalog, error) {
 }
 
 func loadOnce(ctx context.Context, s store.Store) (*catalog, error) {
-	listed, err := s.List(ctx)
+	listed, err := s.List(ctx, chainDir)
 	if err != nil {
 		return nil, err
 	}
 	c, chains := &catalog{store: s}, map[string]*chain{}
 	for _, stored := range listed {
-		m := inChain.FindStringSubmatch(stored.Name)
-		if m == nil {
-			continue
-		}
-		ch := chains[m[1]]
+		dir, base, _ := strings.Cut(stored.Name, "/")
+		ch := chains[dir]
 		if ch == nil {
-			ch = &chain{name: m[1], heads: map[string]head{}, flaws: map[*file]error{}, sizes: map[*file]int64{}}
-			ch.metaCluster, _ = strconv.ParseUint(m[2], 16, 64)
+			_, id, _ := strings.Cut(dir, "-")
+			ch = &chain{name: dir, heads: map[string]head{}, flaws: map[*file]error{}, sizes: map[*file]int64{}}
+			ch.metaCluster, _ = strconv.ParseUint(id, 16, 64)
 			chains[ch.name] = ch
 		}
-		switch f := parseFile(ch.name, m[3]); {
+		switch f := parseFile(ch.name, base); {
 		case f != nil:
 			ch.files, ch.sizes[f] = append(ch.files, f), stored.Size
 		case stored.Abandoned:

@@ -23,8 +23,7 @@ const (
 )
 
 var (
-	// inChain matches the names of the files in a chain's directory.
-	inChain  = regexp.MustCompile(`^(` + timeText + `-([0-9a-f]{16}))/([^/]+)$`)
+	chainDir = regexp.MustCompile(`^` + timeText + `-[0-9a-f]{16}$`)
 	fileName = regexp.MustCompile(
 		`^(` + timeText + `)-(\d+)-(\d+)-([0-9a-f]{16})-([0-9a-f]{16})\.(segment|snapshot)$`)
 )

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -317,11 +318,11 @@ func TestGoldenBackup(t *testing.T) {
 		require.True(t, newest.Auth.Enabled)
 		require.EqualValues(t, 0xabc, newest.MetaCluster)
 	}
-	listed, err := golden.List(t.Context())
+	// This release writes the same head, apart from the sums, which depend on zstd.
+	name, sums := fresh.names(kindHead)[0], regexp.MustCompile(`-[0-9a-f]{16}`)
+	stored, err := os.ReadFile(filepath.Join(dir, name))
 	require.NoError(t, err)
-	require.Len(t, listed, len(fresh.files))
-	_, err = os.Stat(filepath.Join(dir, "20260102T000000.000Z-0000000000000abc", "first.head"))
-	require.NoError(t, err)
+	require.Equal(t, sums.ReplaceAllString(string(stored), ""), sums.ReplaceAllString(string(fresh.files[name]), ""))
 }
 
 // writeSample writes a backup that has every kind of record.

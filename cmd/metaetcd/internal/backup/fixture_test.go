@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -59,7 +60,7 @@ func (m *memory) names(kind string) []string {
 	})
 }
 
-func (m *memory) List(context.Context) (files []store.File, _ error) {
+func (m *memory) List(context.Context, *regexp.Regexp) (files []store.File, _ error) {
 	for name, content := range m.clone().files {
 		files = append(files, store.File{Name: name, Size: int64(len(content))})
 	}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"time"
 )
@@ -29,15 +30,14 @@ func (d directory) path(name string) string {
 }
 
 // List implements Store.
-func (d directory) List(context.Context) ([]File, error) {
-	dirs, err := os.ReadDir(string(d))
+func (d directory) List(_ context.Context, dirs *regexp.Regexp) ([]File, error) {
+	all, err := os.ReadDir(string(d))
 	if err != nil {
 		return nil, err
 	}
 	var files []File
-	for _, dir := range dirs {
-		// The root of a file system has lost+found, which only root can read.
-		if !dir.IsDir() || dir.Name() == "lost+found" {
+	for _, dir := range all {
+		if dir.Type().IsRegular() || !dirs.MatchString(dir.Name()) {
 			continue
 		}
 		entries, err := os.ReadDir(d.path(dir.Name()))

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -98,13 +99,15 @@ func newTransport(secure bool) (*http.Transport, error) {
 func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }
 
 // List implements Store.
-func (b *bucket) List(ctx context.Context) ([]File, error) {
+func (b *bucket) List(ctx context.Context, dirs *regexp.Regexp) ([]File, error) {
 	var files []File
-	for object := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true}) {
+	all := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true}
+	for object := range b.client.ListObjectsIter(ctx, b.name, all) {
 		if object.Err != nil {
 			return nil, b.failed("list", "", object.Err)
 		}
-		if name := strings.TrimPrefix(object.Key, b.prefix); strings.Count(name, "/") == 1 {
+		name := strings.TrimPrefix(object.Key, b.prefix)
+		if dir, _, _ := strings.Cut(name, "/"); strings.Count(name, "/") == 1 && dirs.MatchString(dir) {
 			files = append(files, File{Name: name, Size: object.Size})
 		}
 	}

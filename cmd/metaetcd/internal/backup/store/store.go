@@ -19,9 +19,9 @@ import (
 
 // Store holds files. It is safe for concurrent use, also by several processes.
 type Store interface {
-	// List returns all files in no particular order. It may miss those that are
-	// written or deleted meanwhile.
-	List(ctx context.Context) ([]File, error)
+	// List returns the files of the directories that match, in no particular
+	// order. It may miss those that are written or deleted meanwhile.
+	List(ctx context.Context, dirs *regexp.Regexp) ([]File, error)
 	// Open reads a file. The error wraps fs.ErrNotExist if there is none.
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
 	// Put creates or replaces a file, atomically and durably.

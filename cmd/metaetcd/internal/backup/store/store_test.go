@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -31,10 +32,11 @@ func TestDirectory(t *testing.T) {
 	s, err := store.Create(dir + "/")
 	require.NoError(t, err)
 	list := func() []store.File {
-		files, err := s.List(t.Context())
+		files, err := s.List(t.Context(), regexp.MustCompile(`^d$`))
 		require.NoError(t, err)
 		return files
 	}
+	require.NoError(t, s.Put(t.Context(), "other/f", content("")))
 	require.NoError(t, s.Put(t.Context(), "d/f", content("first")))
 	require.NoError(t, s.Put(t.Context(), "d/f", content("second")))
 	require.Error(t, s.Put(t.Context(), "d/f", io.NewSectionReader(unreadable{}, 0, 1)))
