@@ -85,7 +85,7 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
 	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), root.read("usr/share/metaetcd/prometheus/alerts.yaml"))
 
-	for _, unit := range []string{"metaetcd.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
+	for _, unit := range []string{"metaetcd.service", "metaetcd-backup.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
 		text := root.read("usr/lib/systemd/system/" + unit)
 		require.Equal(t, here.read("deploy/systemd/"+unit), text)
 		require.Regexp(t, `(?m)^ExecStart=\w+( |$)`, text, "systemd must search for the program, which may be in /usr/bin or /usr/local/bin")
