@@ -102,6 +102,12 @@ test-kube-integration: ## Kubernetes' own integration tests on `metaetcd dev` (K
 	go build -o bin/metaetcd ./cmd/metaetcd
 	go run ./tests/kubernetes/integration $(KUBE)
 
+.PHONY: test-s3
+test-s3: ## continuous backup on a real S3 server on loopback (RCLONE=path)
+	@command -v "$(or $(RCLONE),rclone)" >/dev/null || { echo "rclone is missing. Install it, and name it:"; \
+		echo "  micromamba create -p DIR -c conda-forge rclone"; echo "  make $@ RCLONE=DIR/bin/rclone"; exit 1; } >&2
+	$(TEST) ./cmd/metaetcd -run '^TestS3$$' -rclone "$(if $(RCLONE),$(abspath $(RCLONE)),rclone)"
+
 .PHONY: vet
 vet: ## type-check all modules with go vet
 	go vet $(patsubst %,./%/...,$(MODULES))
@@ -239,6 +245,10 @@ bench-neighbour: ## requests to one member while another is slow, against two et
 .PHONY: bench-reshard
 bench-reshard: ## adding members under load: pauses, throughput, bytes and memory (RESHARD=-help)
 	@cd tests && go run ./bench/reshard $(RESHARD)
+
+.PHONY: bench-backup
+bench-backup: ## continuous backup: its age, its cost to writers, and memory (Linux; BACKUP=-help)
+	@cd tests && go run ./bench/backup $(BACKUP)
 
 .PHONY: bench-serve
 bench-serve: ## `metaetcd serve` against the library and one etcd (SERVE=-help)

@@ -1,0 +1,105 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
+)
+
+const pollInterval = 50 * time.Millisecond
+
+// command is a running metaetcd.
+type command struct {
+	cmd  *exec.Cmd
+	done chan struct{} // closed once err and peak are set
+	err  error
+	peak int64 // resident bytes
+}
+
+var highWaterMark = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
+
+// start runs a command against a meta cluster.
+func (o *options) start(ctx context.Context, on rig.Target, args ...string) (*command, error) {
+	args = append(args, "--temp-dir", o.work, "--dial-timeout=1m", "--coordinator", "http://"+on.Coordinator)
+	for _, m := range on.Members {
+		args = append(args, "--member", m.Name+"=http://"+m.Endpoint)
+	}
+	c := &command{cmd: exec.CommandContext(ctx, o.binary, args...), done: make(chan struct{})}
+	var log bytes.Buffer
+	c.cmd.Stderr = &log
+	if err := c.cmd.Start(); err != nil {
+		return nil, err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- c.cmd.Wait() }()
+	go func() {
+		defer close(c.done)
+		for { // the peak of getrusage would include that of this process
+			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.cmd.Process.Pid))
+			if m := highWaterMark.FindSubmatch(status); m != nil {
+				kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
+				c.peak = kB << 10
+			}
+			select {
+			case err := <-ended:
+				if err != nil {
+					c.err = fmt.Errorf("metaetcd %s: %w: %s", args[0], err, &log)
+				}
+				return
+			case <-time.After(pollInterval):
+			}
+		}
+	}()
+	return c, nil
+}
+
+func (c *command) wait() error {
+	<-c.done
+	return c.err
+}
+
+func (c *command) stop() error {
+	_ = c.cmd.Process.Signal(syscall.SIGTERM) // wait reports an earlier end
+	return c.wait()
+}
+
+// startBackup starts a new backup, and waits for its first snapshot.
+func (o *options) startBackup(ctx context.Context, of rig.Target) (c *command, dir string, err error) {
+	if dir, err = os.MkdirTemp(o.work, "backup-"); err != nil {
+		return nil, "", err
+	}
+	if c, err = o.start(ctx, of, "backup", "run", "--to", dir); err != nil {
+		return nil, "", err
+	}
+	for newest(dir, "snapshot") == 0 {
+		select {
+		case <-c.done:
+			return nil, "", errors.Join(errors.New("the backup has ended"), c.err)
+		case <-time.After(pollInterval):
+		}
+	}
+	return c, dir, nil
+}
+
+// newest returns the highest revision among a backup's files of one kind, or 0.
+func newest(dir, kind string) (revision int64) {
+	files, _ := filepath.Glob(filepath.Join(dir, "*", "*."+kind))
+	for _, name := range files {
+		r, _ := strconv.ParseInt(strings.Split(filepath.Base(name), "-")[2], 10, 64)
+		revision = max(revision, r)
+	}
+	return revision
+}

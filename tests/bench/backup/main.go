@@ -1,0 +1,119 @@
+//go:build linux
+
+// Command backup measures `metaetcd backup run` and `metaetcd import --from DIR`,
+// with random values of 2 KiB. Each etcd and each command runs in its own process.
+// The three writing "processes" are clients in this one.
+//
+//	make bench-backup
+//	make bench-backup BACKUP='-run memory -keys 100000'
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
+)
+
+const (
+	members    = 3
+	valueBytes = 2 << 10
+
+	floorAge        = 5 * time.Second
+	floorThroughput = 0.85
+)
+
+type options struct {
+	run    *regexp.Regexp
+	rate   int
+	rounds int
+	length time.Duration
+	commit time.Duration
+	keys   []int
+	binary string
+	layout rig.Layout
+	work   string // a directory for backups and temporary files
+}
+
+func main() { rig.Main(nil, measure) }
+
+func parse(args []string) (*options, error) {
+	o := &options{layout: rig.Layout{Start: rig.Process}}
+	fs := flag.NewFlagSet("backup", flag.ContinueOnError)
+	run := fs.String("run", ".", "a regular expression that chooses among age, throughput and memory")
+	keys := fs.String("keys", "100000,1000000", "numbers of keys for memory, comma-separated")
+	fs.IntVar(&o.rate, "rate", 2000, "writes per second for age")
+	fs.IntVar(&o.rounds, "rounds", 3, "pairs of measurements for throughput")
+	fs.DurationVar(&o.length, "for", 5*time.Second, "time of each measurement; age takes four times as long")
+	fs.DurationVar(&o.commit, "commit", 10*time.Millisecond, "time that a slow disk adds to each commit")
+	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
+	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and backups keep their data: a disk")
+	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	if err := rig.ParseArgs(fs, args); err != nil {
+		return nil, err
+	}
+	for text := range strings.SplitSeq(*keys, ",") {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < keysPerTxn {
+			return nil, fmt.Errorf("-keys must be numbers of at least %d", keysPerTxn)
+		}
+		o.keys = append(o.keys, n)
+	}
+	if o.rate < 1 || o.rounds < 1 || o.length <= 0 || o.commit < 0 {
+		return nil, errors.New("-rate, -rounds and -for must be positive, and -commit not negative")
+	}
+	var err error
+	o.run, err = regexp.Compile(*run)
+	return o, err
+}
+
+func measure(ctx context.Context, args []string) (err error) {
+	o, err := parse(args)
+	if err != nil {
+		return err
+	}
+	if o.work, err = os.MkdirTemp(o.layout.Dir, "metaetcd-bench-"); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(o.work)) }()
+	if o.binary == "" {
+		if o.binary, err = served.Build(ctx, o.work); err != nil {
+			return err
+		}
+	}
+	for _, m := range []struct {
+		name string
+		run  func(context.Context) error
+	}{{"age", o.age}, {"throughput", o.throughput}, {"memory", o.memory}} {
+		if !o.run.MatchString(m.name) {
+			continue
+		}
+		if err := m.run(ctx); err != nil {
+			return fmt.Errorf("%s: %w", m.name, err)
+		}
+	}
+	return nil
+}
+
+// value returns a value that does not compress.
+func value() string {
+	b := make([]byte, valueBytes)
+	_, _ = rand.Read(b) // it never fails
+	return string(b)
+}
+
+func verdict(met bool) string {
+	if met {
+		return "met"
+	}
+	return "MISSED"
+}

@@ -1,0 +1,8 @@
+//go:build !linux
+
+// Command backup needs Linux, where it reads the memory of a process.
+package main
+
+import "fmt"
+
+func main() { fmt.Println("skipped: the memory of a process can only be read on Linux") }
