@@ -393,6 +393,29 @@ func TestNoMoveBesideDamage(t *testing.T) {
 	})
 }
 
+// Replacing a coordinator that still runs loses no evidence, even without processes.
+func TestWitnessesOutlastTheCoordinator(t *testing.T) {
+	for name, replaced := range map[string]bool{"delete": true, "restored with a bumped revision": false} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				p := s.newPair("ours", 1)
+				c := p.open()
+				earlier := p.withHistory(c)
+				require.NoError(t, c.Close())
+				harms[name].do(p, earlier)
+				s.start(101, "next")
+				_, err := p.replaceCoordinator("next")
+				if replaced {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, "metaetcd member replace a")
+				}
+				p.requireAlone(p.observe(), harms[name])
+			})
+		})
+	}
+}
+
 // Nothing that is part of normal operation counts as damage, for a process that runs
 // meanwhile or for one that has only the witnesses from before.
 func TestNoFalseAlarm(t *testing.T) {

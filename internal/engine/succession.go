@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -219,8 +220,12 @@ func (s *succession) commit(ctx context.Context, e *Engine) error {
 	}
 	defer handover.Thaw(ctx)
 	old, err := s.conns.findCoordinator(ctx, t, false)
+	var witnesses *damage.Monitor
 	if err == nil {
 		handover.Old = old.PlainKV()
+		if witnesses, err = e.judgeByWitnesses(ctx, handover.Old); err != nil {
+			return err
+		}
 	}
 	next := reshard.Succession{Handover: handover, EtcdID: s.change.To, Endpoints: s.next.endpoints()}
 	for _, m := range e.Members {
@@ -240,6 +245,7 @@ func (s *succession) commit(ctx context.Context, e *Engine) error {
 	}
 	s.change.MoveAborted = committed.State().Stage == format.StageAborting
 	if handover.Old != nil {
+		s.carryOver(ctx, witnesses, committed, handover.New)
 		s.change.OldStopped = s.stopTimers(ctx, e, old, t.CoordinatorID) && handover.Ended()
 	}
 	return nil
