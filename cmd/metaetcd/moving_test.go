@@ -21,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -288,17 +289,20 @@ func (w *moving) requireDamageFound(t *testing.T, on *metaetcdtest.Node, misplac
 // if want is empty.
 func (w *moving) requireFound(t *testing.T, on *metaetcdtest.Node, key string, value []byte, want string) {
 	t.Helper()
+	// With witnesses, the direct writes would be damage of their own.
+	_, err := w.cluster.Coordinator.Client(t).Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
+	require.NoError(t, err)
 	cli := on.Client(t)
 	before, err := cli.Get(t.Context(), key)
 	require.NoError(t, err)
-	damage, undo := clientv3.OpPut(key, string(value)), clientv3.OpDelete(key)
+	harm, undo := clientv3.OpPut(key, string(value)), clientv3.OpDelete(key)
 	if value == nil {
-		damage = clientv3.OpDelete(key)
+		harm = clientv3.OpDelete(key)
 	}
 	for _, kv := range before.Kvs {
 		undo = clientv3.OpPut(key, string(kv.Value))
 	}
-	_, err = cli.Do(t.Context(), damage)
+	_, err = cli.Do(t.Context(), harm)
 	require.NoError(t, err)
 	if args := w.with("check", "--patience=1ms", "--history=0"); want == "" {
 		succeed(t, args...)

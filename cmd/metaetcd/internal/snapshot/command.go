@@ -17,9 +17,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -60,6 +62,9 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
+	if err := requireIntact(ctx, meta); err != nil {
+		return err
+	}
 	// longer, so that meta can first name an unavailable member
 	from := timeoutSource{meta, 2 * flags.Timeout()}
 	count, err := from.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
@@ -102,6 +107,18 @@ func (s *Snapshot) finish(path string, out io.Writer) error {
 	}
 	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",
 		path, s.Keys, s.Revision, humanize.Bytes(uint64(s.Size())))
+	return nil
+}
+
+// requireIntact fails at once if a member is damaged, where a read would wait. Opening
+// has found the damage, so it does not wait for slow members.
+func requireIntact(ctx context.Context, meta *connect.Meta) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	err := meta.Health(ctx)
+	if errors.As(err, new(*damage.Error)) && !errors.Is(err, metaetcd.ErrWrongEndpoint) { // that is only a warning
+		return err
+	}
 	return nil
 }
 
