@@ -179,7 +179,7 @@ func (w *moving) disagreeing(t *testing.T) {
 		change(recorded.Resharding)
 		return recorded.Encode()
 	}
-	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.Version-- }), "still has version 6, stop all processes and restore")
+	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.Version-- }), "still has version 6, run `metaetcd repair`")
 	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.Version -= 2 }), "has version 5, and the meta cluster has version 7")
 	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.First++ }), "differs from that of member member-1")
 }
