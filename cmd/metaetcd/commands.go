@@ -6,6 +6,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
@@ -24,6 +25,7 @@ func commands() []*cobra.Command {
 		serve.Command(),
 		status.Command(),
 		member.Command(),
+		coordinator.Command(),
 		reshard.Command(),
 		placement.Command(),
 		importer.Command(),

@@ -41,9 +41,9 @@ Nothing is written, and the meta cluster may be in use or in any stage of a move
 // RunCurrent is Run with the clusters, the topology and the timeout of clusters.
 // It starts over if the topology changes.
 func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (report *Report, err error) {
-	cfg.Coordinator, cfg.Timeout = clusters.Coordinator, clusters.Timeout()
+	cfg.Timeout = clusters.Timeout()
 	err = survey.AtOneVersion(ctx, clusters, func(t format.TopologyRecord, members []metaetcd.Member) (err error) {
-		cfg.Topology, cfg.Members = t, members
+		cfg.Topology, cfg.Coordinator, cfg.Members = t, clusters.Coordinator, members
 		if report, err = Run(ctx, cfg); err != nil {
 			return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), err)
 		}

@@ -262,7 +262,7 @@ func (c *checker) checkCoordinator(s *view) []Finding {
 		return []Finding{{
 			coordinator, fmt.Sprintf("is the etcd cluster %x, and the recorded one is %x",
 				s.clock.EtcdID, c.Topology.CoordinatorID),
-			"start it with the --initial-cluster-token and the peer URLs that it had before",
+			"configure the right coordinator; " + clock.ReplaceHint,
 		}}
 	}
 	for i, r := range s.members {

@@ -87,6 +87,7 @@ func (c *Clusters) ClusterID(ctx context.Context, client *clientv3.Client) (uint
 // has never had, so that Open accepts it. It needs the coordinator, because a
 // candidate may belong to another meta cluster.
 func (c *Clusters) OmitCandidates(ctx context.Context) error {
+	c.followAgreedCoordinator(ctx)
 	id, err := c.ClusterID(ctx, c.Coordinator)
 	if err != nil {
 		return wire.WithMember("", err)

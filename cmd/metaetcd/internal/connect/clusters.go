@@ -22,7 +22,7 @@ import (
 
 // Clusters holds a plain etcd client for each cluster of a meta cluster.
 type Clusters struct {
-	Coordinator *clientv3.Client
+	Coordinator *clientv3.Client  // as configured until Follow
 	Members     []metaetcd.Member // sorted by name; as configured until Follow
 
 	listed  []metaetcd.Member // the configured members, sorted by name

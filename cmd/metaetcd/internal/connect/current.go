@@ -23,8 +23,8 @@ import (
 // layout has changed. The member may have left and been switched off.
 const grace = time.Second
 
-// Follow is like [Clusters.Topology], and also sets c.Members to the members of
-// the layout in force. It fails if the configuration names a member that the
+// Follow is like [Clusters.Topology], and also sets c.Members and c.Coordinator
+// to those in force. It fails if the configuration names a member that the
 // meta cluster never had. If the layout has never changed, c.Members stays as
 // configured. Follow is not safe for concurrent use.
 func (c *Clusters) Follow(ctx context.Context) (format.TopologyRecord, error) {
@@ -35,6 +35,7 @@ func (c *Clusters) Follow(ctx context.Context) (format.TopologyRecord, error) {
 	if _, err := topology.CheckConfig(t, names(c.listed), topology.Spec{}); err != nil {
 		return t, err
 	}
+	c.FollowCoordinator(ctx, t)
 	members, err := c.MembersOf(ctx, t, t.Layout().Names())
 	if err == nil {
 		c.Members = members
@@ -113,7 +114,7 @@ func (c *Clusters) DialRecorded(ctx context.Context, name string, endpoints []st
 // coordinatorCopy returns the topology that the coordinator has noted, which may
 // be outdated. It returns ErrNoMetaCluster if the layout has never changed.
 func (c *Clusters) coordinatorCopy(ctx context.Context) (format.TopologyRecord, error) {
-	kv := wire.KV(c.Coordinator)
+	kv := wire.KV(c.dialed.Config.Coordinator) // Follow may change c.Coordinator meanwhile
 	stored, err := member.RetryTransient(ctx, func(ctx context.Context) ([]byte, error) {
 		return clock.ReadLayout(ctx, kv)
 	})

@@ -123,7 +123,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
 	return serve.Serve(ctx, c.server, ports, server.Config{
-		Meta: meta, Clusters: serve.Clusters(etcds.coordinator, meta), Metrics: registry, Logger: lg,
+		Meta: meta, Clusters: serve.Clusters(meta), Metrics: registry, Logger: lg,
 	})
 }
 

@@ -13,7 +13,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.opentelemetry.io/otel"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.uber.org/zap"
@@ -123,16 +122,16 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	return Serve(ctx, c.server, ports, server.Config{
 		Meta:     meta.Client,
-		Clusters: Clusters(meta.Coordinator, meta.Client),
+		Clusters: Clusters(meta.Client),
 		Metrics:  registry,
 		Logger:   lg,
 		Tracing:  spans,
 	})
 }
 
-// Clusters returns a server.Config.Clusters that follows moves.
-func Clusters(coordinator *clientv3.Client, meta *metaetcd.Client) func() []survey.Cluster {
-	return func() []survey.Cluster { return survey.Clusters(coordinator, meta.MemberClients()) }
+// Clusters returns a server.Config.Clusters that follows the topology.
+func Clusters(meta *metaetcd.Client) func() []survey.Cluster {
+	return func() []survey.Cluster { return survey.Clusters(meta.CoordinatorClient(), meta.MemberClients()) }
 }
 
 // shutDown flushes the remaining spans if the collector is reachable.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -111,8 +112,8 @@ func (s *Server) mismatch(resp *pb.RangeResponse, recorded format.TopologyRecord
 		case s.Member == "" && isCoordinator:
 			return ""
 		case s.Member == "":
-			return fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x",
-				resp.Header.ClusterId, recorded.CoordinatorID)
+			return fmt.Sprintf("is the etcd cluster %x, and the recorded coordinator is %x (%s)",
+				resp.Header.ClusterId, recorded.CoordinatorID, clock.ReplaceHint)
 		case isCoordinator:
 			return "is the coordinator"
 		}
