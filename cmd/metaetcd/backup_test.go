@@ -76,7 +76,7 @@ func TestBackupErrors(t *testing.T) {
 		code int
 		want string
 	}{
-		{[]string{"snapshot", "status", garbage}, 1, "is not a complete snapshot"},
+		{[]string{"snapshot", "status", garbage}, 1, "is not a snapshot of an etcd: it is text"},
 		{[]string{"snapshot", "status", filepath.Join(dir, "none")}, 1, "no such file"},
 		{[]string{"snapshot", "status"}, 2, "accepts 1 arg"},
 		{append(nowhere, "snapshot", "save", filepath.Join(dir, "none", "file")), 1, "no such file or directory"},

@@ -20,12 +20,31 @@ import (
 // whether it ends with a checksum.
 const sector = 512
 
-// Verify checks that path is a complete snapshot, taken by etcd or metaetcd.
+// Verify checks that path is a complete snapshot, taken by etcd or metaetcd. It
+// unpacks a packed one to a temporary file.
 func Verify(path string) error {
-	if _, err := extract(io.Discard, path, false); err != nil {
+	f, err := os.Open(path)
+	if err != nil {
 		return err
 	}
-	return verifyDatabase(path, path)
+	defer func() { _ = f.Close() }()
+	c, err := unpack(f)
+	if err != nil {
+		return err
+	}
+	to, database := io.Discard, path
+	if c.packed {
+		temp, err := os.CreateTemp("", "metaetcd-verify-")
+		if err != nil {
+			return err
+		}
+		defer func() { _ = errors.Join(temp.Close(), os.Remove(temp.Name())) }()
+		to, database = temp, temp.Name()
+	}
+	if _, err := c.copyTo(to, path, false); err != nil {
+		return err
+	}
+	return verifyDatabase(database, path)
 }
 
 // extract copies the database in the file at path to w, and returns its
@@ -36,35 +55,59 @@ func extract(w io.Writer, path string, skipHashCheck bool) (sha []byte, err erro
 		return nil, err
 	}
 	defer func() { _ = f.Close() }()
-	info, err := f.Stat()
+	c, err := unpack(f)
 	if err != nil {
 		return nil, err
 	}
-	if info.IsDir() {
-		return nil, fmt.Errorf("%s is a directory, not a snapshot; a data directory has its database in member/snap/db",
-			path)
+	return c.copyTo(w, path, skipHashCheck)
+}
+
+// copyTo implements extract.
+func (c unpacked) copyTo(w io.Writer, path string, skipHashCheck bool) (sha []byte, err error) {
+	summed := func(size int64) bool { return size > sha256.Size && size%sector == sha256.Size }
+	if err := c.checkFormat(path, skipHashCheck || summed(c.size)); err != nil {
+		return nil, err
 	}
-	size := info.Size()
-	if size > sha256.Size && size%sector == sha256.Size {
-		size -= sha256.Size
-	} else if !skipHashCheck {
-		return nil, fmt.Errorf("%s is not a complete snapshot: it has no checksum at its end; take one with `etcdctl snapshot save` or `metaetcd snapshot save`, "+
-			"or import a data directory's snap/db with --skip-hash-check", path)
+	noChecksum := fmt.Errorf("%s is not a complete snapshot: it has no checksum at its end; take one with "+
+		"`etcdctl snapshot save` or `metaetcd snapshot save`, or import a data directory's snap/db with --skip-hash-check", path)
+	if c.size >= 0 && !summed(c.size) && !skipHashCheck {
+		return nil, noChecksum
 	}
-	sum, want := sha256.New(), make([]byte, sha256.Size)
-	if _, err := io.CopyN(io.MultiWriter(w, sum), f, size); err != nil {
+	// Only whole sectors are copied until the end shows what the rest is.
+	sum := sha256.New()
+	sectors := &sectorWriter{to: io.MultiWriter(w, sum)}
+	size, err := io.CopyBuffer(sectors, struct{ io.Reader }{c}, make([]byte, 1<<20))
+	switch {
+	case sectors.err != nil:
 		return nil, fmt.Errorf("copying %s: %w", path, err)
+	case err != nil:
+		return nil, fmt.Errorf("%s is damaged or cut short: %w", path, err)
+	case skipHashCheck && !summed(size):
+		_, err = sectors.to.Write(sectors.rest)
+	case skipHashCheck:
+	case !summed(size):
+		err = noChecksum
+	case !bytes.Equal(sum.Sum(nil), sectors.rest):
+		err = fmt.Errorf("%s is damaged: checksum mismatch; copy it again, or take a new snapshot", path)
 	}
-	if skipHashCheck {
-		return sum.Sum(nil), nil
+	return sum.Sum(nil), err
+}
+
+// sectorWriter passes whole sectors on, and keeps the rest.
+type sectorWriter struct {
+	to   io.Writer
+	rest []byte
+	err  error
+}
+
+func (s *sectorWriter) Write(b []byte) (int, error) {
+	s.rest = append(s.rest, b...)
+	whole := len(s.rest) / sector * sector
+	if _, s.err = s.to.Write(s.rest[:whole]); s.err != nil {
+		return 0, s.err
 	}
-	if _, err := io.ReadFull(f, want); err != nil {
-		return nil, fmt.Errorf("reading the checksum of %s: %w", path, err)
-	}
-	if !bytes.Equal(sum.Sum(nil), want) {
-		return nil, fmt.Errorf("%s is damaged: checksum mismatch; copy it again, or take a new snapshot", path)
-	}
-	return want, nil
+	s.rest = append(s.rest[:0], s.rest[whole:]...)
+	return len(b), nil
 }
 
 // verifyDatabase reads the whole database at path, because etcd's packages end

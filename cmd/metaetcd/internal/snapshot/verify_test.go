@@ -30,7 +30,7 @@ func TestVerify(t *testing.T) {
 		file []byte
 		want string
 	}{
-		"empty":              {nil, "no checksum at its end"},
+		"empty":              {nil, "it is empty"},
 		"a copy of the data": {database, "no checksum at its end"},
 		"cut short":          {summed(database)[:9000], "no checksum at its end"},
 		"damaged":            {damaged, "is damaged"},

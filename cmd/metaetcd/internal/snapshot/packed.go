@@ -1,0 +1,146 @@
+package snapshot
+
+import (
+	"archive/zip"
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"strings"
+)
+
+// unpacked is the database in a file, with its checksum if it has one.
+type unpacked struct {
+	*bufio.Reader
+	size   int64 // -1 if only its end tells
+	packed bool
+}
+
+// unpack returns the contents of f, which may be packed with gzip or zip. They
+// can be read until f is closed.
+func unpack(f *os.File) (unpacked, error) {
+	info, err := f.Stat()
+	if err != nil {
+		return unpacked{}, err
+	}
+	if info.IsDir() {
+		return unpacked{}, fmt.Errorf(
+			"%s is a directory, not a snapshot; a data directory has its database in member/snap/db", f.Name())
+	}
+	c := unpacked{Reader: bufio.NewReader(f), size: info.Size()}
+	if !info.Mode().IsRegular() {
+		c.size = -1
+	}
+	switch head, _ := c.Peek(sector); { // a later read repeats an error
+	case bytes.HasPrefix(head, []byte("\x1f\x8b")):
+		r, err := gzip.NewReader(c.Reader)
+		if err != nil {
+			return c, fmt.Errorf("%s is damaged: %w", f.Name(), err)
+		}
+		return unpacked{bufio.NewReader(r), -1, true}, nil
+	case bytes.HasPrefix(head, []byte("PK\x03\x04")), bytes.HasPrefix(head, []byte("PK\x05\x06")):
+		return unzip(f, info.Size())
+	}
+	return c, nil
+}
+
+// unzip returns the one database in an archive. RKE puts other files beside it.
+func unzip(f *os.File, size int64) (unpacked, error) {
+	archive, err := zip.NewReader(f, size)
+	if err != nil {
+		return unpacked{}, fmt.Errorf("%s is damaged or cut short: %w", f.Name(), err)
+	}
+	var found unpacked
+	var databases, others []string
+	for _, entry := range archive.File {
+		r, err := entry.Open() // its Close does not close f
+		if err != nil {
+			return found, fmt.Errorf("%s: %.200q: %w", f.Name(), entry.Name, err)
+		}
+		c := unpacked{bufio.NewReader(r), int64(entry.UncompressedSize64), true}
+		switch head, _ := c.Peek(sector); {
+		case isDatabase(head):
+			found, databases = c, append(databases, entry.Name)
+		case len(others) < maxNamed && len(head) > 0:
+			others = append(others, fmt.Sprintf("%.200q (%s)", entry.Name, formatOf(head)))
+		}
+	}
+	switch len(databases) {
+	case 0:
+		return found, fmt.Errorf("%s is a zip archive without a snapshot of an etcd: it has [%s]",
+			f.Name(), strings.Join(others, ", "))
+	case 1:
+		return found, nil
+	}
+	return found, fmt.Errorf("%s has %d snapshots, such as %.200q: unpack the one that you want",
+		f.Name(), len(databases), databases[:2])
+}
+
+// maxNamed limits the files of an archive that an error names.
+const maxNamed = 3
+
+// isDatabase reports whether a file begins with bbolt's magic number, in either
+// byte order.
+func isDatabase(head []byte) bool {
+	return hasAt(head, 16, "\xed\xda\x0c\xed") || hasAt(head, 16, "\xed\x0c\xda\xed")
+}
+
+func hasAt(head []byte, offset int, magic string) bool {
+	return len(head) > offset && bytes.HasPrefix(head[offset:], []byte(magic))
+}
+
+// otherFormats are those that are mistaken for snapshots, or hold them.
+var otherFormats = []struct {
+	offset      int
+	magic, name string
+}{
+	{0, "SQLite format 3\x00", "an SQLite database, such as kine's"},
+	{257, "ustar", "a tar archive"},
+	{0, "\x28\xb5\x2f\xfd", "packed with zstd"},
+	{0, "\xfd7zXZ\x00", "packed with xz"},
+	{0, "BZh", "packed with bzip2"},
+	{0, "\x04\x22\x4d\x18", "packed with lz4"},
+	{0, "7z\xbc\xaf\x27\x1c", "a 7-Zip archive"},
+	{0, "\x1f\x8b", "packed with gzip"},
+	{0, "PK\x03\x04", "a zip archive"},
+	{0, "age-encryption.org/", "encrypted with age"},
+	{0, "Salted__", "encrypted with OpenSSL"},
+}
+
+const unknownFormat = "of an unknown format"
+
+// formatOf says what a file is that does not begin like a database.
+func formatOf(head []byte) string {
+	for _, f := range otherFormats {
+		if hasAt(head, f.offset, f.magic) {
+			return f.name
+		}
+	}
+	if strings.HasPrefix(http.DetectContentType(head), "text/") {
+		return "text"
+	}
+	return unknownFormat
+}
+
+// checkFormat rejects contents that are not a database. An unknown format passes
+// if damaged is true: the first page of a database may be lost.
+func (c unpacked) checkFormat(path string, damaged bool) error {
+	head, err := c.Peek(sector)
+	if err != nil && err != io.EOF {
+		return fmt.Errorf("%s is damaged or cut short: %w", path, err)
+	}
+	if len(head) == 0 {
+		return fmt.Errorf("%s is not a snapshot of an etcd: it is empty", path)
+	}
+	format, subject := formatOf(head), "it"
+	if c.packed {
+		subject = "what it unpacks to"
+	}
+	if isDatabase(head) || damaged && format == unknownFormat {
+		return nil
+	}
+	return fmt.Errorf("%s is not a snapshot of an etcd: %s is %s", path, subject, format)
+}
