@@ -16,6 +16,9 @@ type ImportRecord struct {
 	// Revision is the first revision of the meta cluster, or 0 while keys are
 	// still being copied.
 	Revision int64 `json:"revision,omitempty"`
+	// Cuts has the revision of each source that was imported, if there are several.
+	// It is set together with Revision.
+	Cuts []int64 `json:"cuts,omitempty"`
 	// Run identifies the importer that may write. A later run takes over.
 	Run string `json:"run"`
 	// Topology is that of the new meta cluster, without the member's name. If

@@ -37,6 +37,9 @@ type Import struct {
 	// NeedsAuth is for the caller to set before Complete; see
 	// format.TopologyRecord.
 	NeedsAuth bool
+	// Cuts is format.ImportRecord.Cuts. The caller sets it before Complete, unless
+	// an earlier run has sealed the import.
+	Cuts []int64
 
 	o   *opener
 	rec format.ImportRecord
@@ -111,7 +114,7 @@ func (f *Import) claim(ctx context.Context, v *view) (again bool, err error) {
 
 // adopt takes over the decisions of earlier runs.
 func (f *Import) adopt(v *view) error {
-	f.Begun, f.Sealed, f.Done = false, 0, true
+	f.Begun, f.Sealed, f.Cuts, f.Done = false, 0, nil, true
 	for i, m := range v.members {
 		f.Done = f.Done && m.topo != nil
 		if m.importing == nil || m.topo != nil && m.topo.Resharding != nil {
@@ -124,7 +127,10 @@ func (f *Import) adopt(v *view) error {
 			return f.o.mismatch(ErrNotEmpty, i, "",
 				fmt.Sprintf("an import from %s: resume it, or wipe the members", m.importing.Source))
 		}
-		f.Begun, f.Sealed = true, max(f.Sealed, m.importing.Revision)
+		f.Begun = true
+		if m.importing.Revision > f.Sealed {
+			f.Sealed, f.Cuts = m.importing.Revision, m.importing.Cuts
+		}
 		f.o.want.ClusterID = m.importing.Topology.ClusterID
 		if got := m.importing.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
 			return f.o.mismatch(ErrNotEmpty, i, "",
@@ -134,7 +140,7 @@ func (f *Import) adopt(v *view) error {
 	if f.o.want.ClusterID == 0 {
 		f.o.want.ClusterID = randomID()
 	}
-	f.rec.Revision, f.rec.Topology = f.Sealed, f.o.want
+	f.rec.Revision, f.rec.Cuts, f.rec.Topology = f.Sealed, f.Cuts, f.o.want
 	return nil
 }
 
@@ -178,7 +184,7 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 			return false, err
 		}
 		sealed := f.rec
-		sealed.Revision = revision
+		sealed.Revision, sealed.Cuts = revision, f.Cuts
 		for i, m := range v.members {
 			if m.topo != nil && (m.importing == nil || m.importing.Revision != revision) {
 				return false, ErrTakenOver // the other run has completed

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,14 +21,22 @@ import (
 
 // Source names the plain etcd or the snapshot file to import.
 type Source struct {
+	Prefixes []string // those that it supplies; none for --from
+
+	flag    string // names it in errors
 	from    []string
 	cluster configfile.Cluster // Check sets the endpoints
+
+	prefixFlags []string
+	further     []*Source // Check parses them
 }
 
 // AddSourceFlags adds --from and the related flags.
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
-	s := &Source{}
+	s := &Source{flag: "--from"}
 	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
+	fs.StringArrayVar(&s.prefixFlags, "from-prefix", nil,
+		"`PREFIX=SOURCE`: take the keys below PREFIX from another etcd or snapshot, with the same credentials; repeatable")
 	fs.StringVar(&s.cluster.CACert, "from-cacert", "",
 		"`file` with the CA certificates to verify the source (default: the system's)")
 	fs.StringVar(&s.cluster.Cert, "from-cert", "", "`file` with the client certificate for the source")
@@ -57,17 +66,28 @@ func (s *Source) Check() error {
 	if len(configfile.SplitList(s.from...)) == 0 {
 		return cli.Usagef("nothing to import: name an etcd or a snapshot with --from")
 	}
-	if s.File() != "" {
-		if s.cluster.HasFiles() || s.cluster.User != "" {
-			return cli.Usagef("--from-cacert, --from-cert, --from-key and --from-user are for an etcd, and %s is a file", s.File())
+	if s.File() == "" {
+		if slices.ContainsFunc(s.from, func(from string) bool { return !address.MatchString(from) && exists(from) }) {
+			return cli.Usagef("--from takes one snapshot: name each other source with --from-prefix PREFIX=FILE")
 		}
-		return nil
+		s.cluster.Endpoints = s.from
+		if err := s.cluster.Resolve(configfile.Credentials{}); err != nil {
+			return cli.Usagef("--from: %w", err)
+		}
 	}
-	s.cluster.Endpoints = s.from
-	if err := s.cluster.Resolve(configfile.Credentials{}); err != nil {
-		return cli.Usagef("--from: %w", err)
+	if err := s.parsePrefixes(); err != nil {
+		return err
+	}
+	live := slices.ContainsFunc(s.All(), func(s *Source) bool { return s.File() == "" })
+	if !live && (s.cluster.HasFiles() || s.cluster.User != "") {
+		return cli.Usagef("--from-cacert, --from-cert, --from-key and --from-user are for an etcd, and %s is a file", s.File())
 	}
 	return nil
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(configfile.ExpandHome(path))
+	return err == nil
 }
 
 // Dial connects to the etcd, which must respond within timeout. id identifies
@@ -77,16 +97,19 @@ func (s *Source) Dial(
 ) (client *clientv3.Client, id string, err error) {
 	client, err = configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}.Dial(ctx, s.cluster)
 	if err != nil {
-		return nil, "", fmt.Errorf("--from: %w", err)
+		return nil, "", fmt.Errorf("%s: %w", s.flag, err)
 	}
 	once, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	resp, err := client.Get(once, format.FirstUserKey, clientv3.WithKeysOnly())
+	switch {
+	case err == nil:
+		err = s.checkOneCluster(ctx, client)
+	case errors.Is(err, context.DeadlineExceeded):
+		err = fmt.Errorf("no response from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
+	}
 	if err != nil {
-		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("no response from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
-		}
-		return nil, "", errors.Join(fmt.Errorf("--from: %w", err), client.Close())
+		return nil, "", errors.Join(fmt.Errorf("%s: %w", s.flag, err), client.Close())
 	}
 	return client, fmt.Sprintf("etcd cluster %x", resp.Header.ClusterId), nil
 }

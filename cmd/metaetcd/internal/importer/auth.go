@@ -58,6 +58,34 @@ func (j *job) surveyAuth(ctx context.Context) error {
 	return nil
 }
 
+// surveyOtherAuth fails if the import would leave keys unprotected that a further
+// source protects. Call it after surveyAuth.
+func (j *job) surveyOtherAuth(ctx context.Context) error {
+	if j.SkipAuth {
+		return nil
+	}
+	for _, s := range j.sources.list[1:] {
+		var enabled bool
+		var err error
+		if file, isFile := s.Source.(*snapshot.Restored); isFile {
+			enabled = file.Auth.Enabled
+		} else if s.etcd != nil {
+			enabled, _, err = authStatus(ctx, s.etcd)
+		}
+		switch {
+		case err != nil && !errors.Is(err, rpctypes.ErrPermissionDenied):
+			return fmt.Errorf("%v: %w", s, err)
+		case err == nil && !enabled:
+		case j.authEnabled:
+			j.printf("warning: the users and roles of %v are not imported; those of --from apply to its keys", s)
+		default:
+			return fmt.Errorf("%v has authentication enabled, and users and roles are imported only from --from, "+
+				"which has not: enable it there, or use %s", s, skipAuthAdvice)
+		}
+	}
+	return nil
+}
+
 // importAuth gives every member the source's current users and roles. No process
 // can open the meta cluster yet, so none ever serves it without them.
 func (j *job) importAuth(ctx context.Context) error {

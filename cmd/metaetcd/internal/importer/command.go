@@ -44,6 +44,9 @@ func Command() *cobra.Command {
 Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
 there. To resume an interrupted import, run it again.
 
+With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
+cluster continues after the highest revision. A snapshot may be packed with zip or gzip.
+
 Users and roles are copied, and authentication stays enabled. Only a snapshot has their password hashes: a running etcd with users needs
 --skip-passwords or --skip-auth.
 
@@ -51,7 +54,8 @@ With --follow, the source may take writes until you cut over with Enter or SIGUS
 all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
 source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
 		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
-  metaetcd import --from backup.db --config cluster.yaml`,
+  metaetcd import --from backup.db --config cluster.yaml
+  metaetcd import --from http://main:2379 --from-prefix /registry/events/=http://events:2379 --config cluster.yaml --follow`,
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
@@ -86,10 +90,16 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if err := c.from.Check(); err != nil {
 		return err
 	}
-	if c.follow && c.from.File() != "" {
-		return cli.Usagef("--follow needs an etcd, but %s is a file", c.from.File())
+	var files []string
+	for _, from := range c.from.All() {
+		if from.File() != "" {
+			files = append(files, from.File())
+		}
 	}
-	if c.backup.skipHashCheck && c.from.File() == "" {
+	if c.follow && len(files) > 0 {
+		return cli.Usagef("--follow needs an etcd, but %s is a file", files[0])
+	}
+	if c.backup.skipHashCheck && len(files) == 0 {
 		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
 	}
 	if c.skipPasswords && c.from.File() != "" {
@@ -114,22 +124,17 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err
 	}
-	if file := c.from.File(); file != "" {
-		backup, err := c.backup.Open(ctx, file, out)
-		if err != nil {
-			return err
+	var sources []Prefixed
+	for _, from := range c.from.All() {
+		s, closer, openErr := c.open(ctx, from, out)
+		if openErr != nil {
+			return openErr
 		}
-		defer func() { _ = backup.Close() }()
-		cfg.Source, cfg.Name = backup.Source, backup.Name
-		return Run(ctx, cfg)
+		defer func() { err = errors.Join(err, closer.Close()) }()
+		sources = append(sources, s)
 	}
-	etcd, name, err := c.from.Dial(ctx, cfg.Timeout, zap.NewNop())
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, etcd.Close()) }()
-	cfg.Source, cfg.Name = etcd, name
-	if c.bump != 0 { // a resumed import derives the cutover revision from the bump
+	cfg.Source, cfg.Name, cfg.Prefixed = sources[0].Source, sources[0].Name, sources[1:]
+	if c.bump != 0 && c.from.File() == "" { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
 	if c.follow && !c.dryRun {
@@ -138,6 +143,19 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		cfg.CutOver = cut
 	}
 	return Run(ctx, cfg)
+}
+
+// open opens a backup, or connects to an etcd.
+func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer) (Prefixed, io.Closer, error) {
+	if from.File() == "" {
+		etcd, name, err := from.Dial(ctx, c.clusters.Timeout(), zap.NewNop())
+		return Prefixed{etcd, name, from.Prefixes}, etcd, err
+	}
+	backup, err := c.backup.Open(ctx, from.File(), out)
+	if err != nil {
+		return Prefixed{}, nil, err
+	}
+	return Prefixed{backup.Source, backup.Name, from.Prefixes}, backup, nil
 }
 
 // cutOver returns a channel that is closed when in yields a line or the cutover

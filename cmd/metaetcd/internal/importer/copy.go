@@ -7,14 +7,12 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
-// differences yields the changes that make the members match the source at
-// revision. It skips keys that already match, so an interrupted import resumes
+// differences yields the changes that make the members match the sources at
+// a position. It skips keys that already match, so an interrupted import resumes
 // where it stopped.
-func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change, error] {
+func (j *job) differences(ctx context.Context, at position) iter.Seq2[change, error] {
 	return func(yield func(change, error) bool) {
 		theirs := make([]*cursor, len(j.target.members))
 		for i := range theirs {
@@ -35,7 +33,7 @@ func (j *job) differences(ctx context.Context, revision int64) iter.Seq2[change,
 			}
 			return c.err == nil || yield(change{}, c.err)
 		}
-		for kv, err := range snapshot.Pairs(ctx, j.Source, revision) {
+		for kv, err := range j.sources.pairs(ctx, at) {
 			if err != nil {
 				yield(change{}, err)
 				return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -11,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -19,12 +21,12 @@ const (
 	maxPendingChanges = 10_000
 )
 
-// follow applies the source's changes after revision at to the members, until
-// the user has cut over and the source is idle. It returns the source's
-// revision, but does not prove that the members match it: a watch can lag or
-// omit events, and some versions of etcd report progress ahead of events.
-func (j *job) follow(ctx context.Context, at int64) (int64, error) {
-	watch, stop := j.watchSince(ctx, at)
+// follow applies the sources' changes after a position to the members, until the
+// user has cut over and all sources are idle. It returns their position, but does
+// not prove that the members match it: a watch can lag or omit events, and some
+// versions of etcd report progress ahead of events.
+func (j *job) follow(ctx context.Context, from position) (position, error) {
+	responses, stop := j.sources.watchSince(ctx, from)
 	defer stop()
 	j.progress = cli.NewProgress(j.Out, "changes followed", 0)
 	defer j.progress.Done()
@@ -34,21 +36,21 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 	if j.cutting {
 		cut = nil
 	}
-	var seen int64                // the source's revision
+	at := slices.Clone(from)
+	var seen position             // of the sources
 	var written, active time.Time // when it last changed, and when the last event was applied
 	for {
 		select {
-		case resp, open := <-watch:
-			if !open {
-				return 0, errors.Join(errors.New("the source's watch has ended"), ctx.Err())
+		case resp := <-responses:
+			before := slices.Clone(at)
+			if err := j.applyResponses(ctx, resp, responses, at); err != nil {
+				return nil, err
 			}
-			reached, err := j.applyResponses(ctx, resp, watch)
-			if err != nil {
-				return 0, err
+			if !slices.Equal(at, before) {
+				active = time.Now()
 			}
-			if reached > at {
-				at, active = reached, time.Now()
-			}
+		case <-ctx.Done():
+			return nil, ctx.Err()
 		case <-cut:
 			cut, j.cutting = nil, true
 			j.printf("cutting over: stop writing to the source; waiting until it is idle")
@@ -56,26 +58,26 @@ func (j *job) follow(ctx context.Context, at int64) (int64, error) {
 			if !j.cutting {
 				continue
 			}
-			now, err := j.revision(ctx)
+			now, err := j.sources.position(ctx)
 			if err != nil {
-				return 0, err
+				return nil, err
 			}
-			if now != seen {
+			if !slices.Equal(now, seen) {
 				seen, written = now, time.Now()
 			}
-			// If the source is a meta cluster, its last revision may have no event.
-			if time.Since(written) >= idleTime && (at >= now || time.Since(active) >= idleTime) {
+			// If a source is a meta cluster, its last revision may have no event.
+			if time.Since(written) >= idleTime && (slices.Equal(at, now) || time.Since(active) >= idleTime) {
 				return now, nil
 			}
 		}
 	}
 }
 
-// watchSince watches all of the source's changes after since, until the caller
+// watchSince watches all of a source's changes after since, until the caller
 // calls stop.
-func (j *job) watchSince(ctx context.Context, since int64) (watch clientv3.WatchChan, stop func()) {
+func (s *source) watchSince(ctx context.Context, since int64) (watch clientv3.WatchChan, stop func()) {
 	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	watcher := wire.Watcher(j.etcd)
+	watcher := wire.Watcher(s.etcd)
 	watch = watcher.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1),
 		clientv3.WithPrevKV())
 	return watch, func() {
@@ -84,31 +86,65 @@ func (j *job) watchSince(ctx context.Context, since int64) (watch clientv3.Watch
 	}
 }
 
-// applyResponses applies resp and any responses queued behind it. It returns
-// the revision of the last event, or 0.
-func (j *job) applyResponses(
-	ctx context.Context, resp clientv3.WatchResponse, watch clientv3.WatchChan,
-) (reached int64, err error) {
-	todo := map[string]change{}
-	for {
-		if err := resp.Err(); err != nil {
-			return 0, fmt.Errorf("following the source: %w", err)
-		}
-		for _, e := range resp.Events {
-			reached = e.Kv.ModRevision
-			collect(todo, e)
-		}
-		if len(todo) < maxPendingChanges {
-			select {
-			case next, open := <-watch:
-				resp = next
-				if open {
-					continue
+// response is what the watch of a source, by index, has delivered.
+type response struct {
+	source int
+	events []*clientv3.Event
+	err    error
+}
+
+// queuedResponses is how many responses may wait to be applied together.
+const queuedResponses = 1024
+
+// watchSince is source.watchSince for all sources. The end of a watch is an error.
+func (all *sources) watchSince(ctx context.Context, since position) (_ <-chan response, stop func()) {
+	responses, watching := make(chan response, queuedResponses), syncutil.NewStopper(ctx)
+	for i, s := range all.list {
+		watching.Spawn(func() {
+			ctx := watching.Context()
+			watch, stop := s.watchSince(ctx, since[i])
+			defer stop()
+			for open := true; open; {
+				var resp clientv3.WatchResponse
+				resp, open = <-watch
+				r := response{i, resp.Events, resp.Err()}
+				if !open {
+					r.err = errors.Join(errors.New("its watch has ended"), ctx.Err())
 				}
-			default:
+				select {
+				case responses <- r:
+				case <-ctx.Done():
+					return
+				}
+			}
+		})
+	}
+	return responses, func() {
+		watching.Stop(context.Canceled)
+		watching.Wait()
+	}
+}
+
+// applyResponses applies resp and any responses queued behind it, and advances at
+// to their last events.
+func (j *job) applyResponses(ctx context.Context, resp response, queued <-chan response, at position) error {
+	todo := map[string]change{}
+	for more := true; more; {
+		s := j.sources.list[resp.source]
+		if resp.err != nil {
+			return fmt.Errorf("following %v: %w", s, resp.err)
+		}
+		for _, e := range resp.events {
+			at[resp.source] = e.Kv.ModRevision
+			if supplied, err := s.changes(e); err != nil {
+				return err
+			} else if supplied {
+				collect(todo, e, func(id int64) int64 { return j.sources.leases.of(resp.source, id) })
 			}
 		}
-		break
+		if more = len(todo) < maxPendingChanges && len(queued) > 0; more {
+			resp = <-queued
+		}
 	}
 	changes := func(yield func(change, error) bool) {
 		for _, c := range todo {
@@ -118,19 +154,28 @@ func (j *job) applyResponses(
 		}
 	}
 	j.progress.Add(int64(len(todo)))
-	return reached, j.target.apply(ctx, changes)
+	return j.target.apply(ctx, changes)
+}
+
+// changes is supplies for an event. Any key may be deleted.
+func (s *source) changes(e *clientv3.Event) (bool, error) {
+	supplied, err := s.supplies(e.Kv.Key)
+	if e.Type == clientv3.EventTypeDelete {
+		err = nil
+	}
+	return supplied, err
 }
 
 // collect records the change that e makes to its key, replacing any earlier
-// one.
-func collect(todo map[string]change, e *clientv3.Event) {
+// one. leaseID converts the source's lease IDs.
+func collect(todo map[string]change, e *clientv3.Event, leaseID func(int64) int64) {
 	c, again := todo[string(e.Kv.Key)]
 	if !again {
-		c = change{key: e.Kv.Key, exists: !e.IsCreate(), lease: e.PrevKv.GetLease()}
+		c = change{key: e.Kv.Key, exists: !e.IsCreate(), lease: leaseID(e.PrevKv.GetLease())}
 	}
-	c.now = e.Kv
-	if e.Type == clientv3.EventTypeDelete {
-		c.now = nil
+	c.now = nil
+	if e.Type == clientv3.EventTypePut {
+		c.now, e.Kv.Lease = e.Kv, leaseID(e.Kv.Lease)
 	}
 	todo[string(e.Kv.Key)] = c
 }

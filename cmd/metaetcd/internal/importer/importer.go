@@ -1,6 +1,6 @@
-// Package importer copies an etcd into a new meta cluster. Every key keeps its
-// revisions, version and lease, and the clock continues above the source's
-// revision.
+// Package importer copies an etcd, or several, into a new meta cluster. Every key
+// keeps its revisions, version and lease, and the clock continues above the
+// source's revision.
 //
 // The importer fills the members before they become a meta cluster (see
 // topology.Import), so it is their only writer. After an interruption, the
@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,7 +24,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -32,6 +32,10 @@ type Config struct {
 	Source snapshot.Source // a *clientv3.Client if CutOver is set
 	Name   string          // identifies the source; must match to resume
 	Target metaetcd.Config // the meta cluster to create
+
+	// Prefixed replace Source for the keys below their prefixes, which must be
+	// distinct and not empty. Users and roles come from Source alone.
+	Prefixed []Prefixed
 
 	// CutOver, if not nil, makes the importer follow the source until the
 	// channel is readable. Otherwise the importer copies a single revision.
@@ -63,6 +67,7 @@ type Config struct {
 type job struct {
 	Config
 	etcd     *clientv3.Client // Source, if it can be watched
+	sources  *sources
 	filling  *topology.Import
 	target   *target
 	progress *cli.Progress
@@ -74,8 +79,8 @@ type job struct {
 func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
 
 // Run imports the source. On success, the meta cluster has the same keys, and
-// its revision is the source's plus 1 plus Bump. No process can open the meta
-// cluster before the members have been compared with the source.
+// its revision is the highest source's plus 1 plus Bump. No process can open the
+// meta cluster before the members have been compared with the source.
 // If ctx ends, the error wraps the context's.
 func Run(ctx context.Context, cfg Config) error {
 	err := runJob(ctx, cfg)
@@ -86,8 +91,9 @@ func Run(ctx context.Context, cfg Config) error {
 }
 
 func runJob(ctx context.Context, cfg Config) error {
-	j := &job{Config: cfg}
-	if j.etcd, _ = cfg.Source.(*clientv3.Client); j.etcd == nil && cfg.CutOver != nil {
+	j := &job{Config: cfg, sources: newSources(cfg)}
+	j.etcd, j.Name = j.sources.list[0].etcd, j.sources.name()
+	if cfg.CutOver != nil && slices.ContainsFunc(j.sources.list, func(s *source) bool { return s.etcd == nil }) {
 		return errors.New("only a running etcd can be followed")
 	}
 	if err := j.survey(ctx); err != nil {
@@ -96,11 +102,14 @@ func runJob(ctx context.Context, cfg Config) error {
 	if err := j.surveyAuth(ctx); err != nil {
 		return err
 	}
+	if err := j.surveyOtherAuth(ctx); err != nil {
+		return err
+	}
 	if err := j.prepare(ctx, topology.CheckImport); err != nil {
 		return err
 	}
 	if !j.filling.Done && j.filling.Sealed == 0 {
-		if err := j.target.checkSizes(ctx, snapshot.Pairs(ctx, j.Source, 0), j.Timeout); err != nil {
+		if err := j.target.checkSizes(ctx, j.sources.pairs(ctx, nil), j.Timeout); err != nil {
 			return err
 		}
 	}
@@ -119,16 +128,18 @@ func runJob(ctx context.Context, cfg Config) error {
 		}
 	}
 	if j.filling.Done {
-		j.printf("the import from %s is already complete", cfg.Name)
+		j.printf("the import from %s is already complete", j.sources.name())
 		return nil
 	}
 	if begin == 0 {
-		revision, err := j.sync(ctx)
+		at, err := j.sync(ctx)
 		if err != nil {
 			return err
 		}
-		begin = revision + 1 + j.Bump
-	} else if j.CutOver != nil {
+		if begin = slices.Max(at) + 1 + j.Bump; len(at) > 1 {
+			j.filling.Cuts = at
+		}
+	} else if j.CutOver != nil && len(j.Prefixed) == 0 {
 		// The earlier run may be of a version that cut over before it compared.
 		if err := j.compare(ctx, j.cutAt(begin)); err != nil {
 			return fmt.Errorf("checking the interrupted cutover: %w; wipe the members and the coordinator, and import again", err)
@@ -138,48 +149,6 @@ func runJob(ctx context.Context, cfg Config) error {
 		return err
 	}
 	return j.open(ctx, begin)
-}
-
-// survey prints the size of the source and rejects reserved keys.
-func (j *job) survey(ctx context.Context) error {
-	count, err := j.Source.Get(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
-	if err != nil {
-		return fmt.Errorf("the source does not respond: %w", err)
-	}
-	leases, err := j.Source.Leases(ctx)
-	if err != nil {
-		return fmt.Errorf("listing the source's leases: %w", err)
-	}
-	j.printf("source: %s, %d keys and %d leases at revision %d",
-		j.Name, count.Count, len(leases.Leases), count.Header.Revision)
-	// a range, because `metaetcd serve` rejects a request for one reserved key
-	member, err := j.Source.Get(ctx, format.KeyTopology, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	if err != nil {
-		return fmt.Errorf("the source does not respond: %w", err)
-	}
-	if member.Count > 0 {
-		return errors.New("the source is one member of a meta cluster: import from `metaetcd serve`, or from a file of `metaetcd snapshot save`")
-	}
-	skipped, err := j.checkReserved(ctx)
-	if skipped > 0 {
-		j.printf("skipping %d keys that begin with byte 0", skipped)
-	}
-	return err
-}
-
-// checkReserved fails if the source has keys that a meta cluster cannot hold.
-// With SkipReserved, it returns their number instead.
-func (j *job) checkReserved(ctx context.Context) (skipped int64, err error) {
-	reserved, err := j.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1),
-		clientv3.WithKeysOnly())
-	if err != nil {
-		return 0, fmt.Errorf("the source does not respond: %w", err)
-	}
-	if len(reserved.Kvs) > 0 && !j.SkipReserved {
-		return 0, fmt.Errorf("the source has the key %.200q: keys that begin with byte 0 are reserved in a meta cluster; "+
-			"delete them there, or omit them with --skip-reserved-keys", reserved.Kvs[0].Key)
-	}
-	return reserved.Count, nil
 }
 
 // opener is topology.BeginImport, which reserves the members for an import, or

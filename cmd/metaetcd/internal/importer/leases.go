@@ -8,7 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
@@ -25,9 +24,12 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	leases, err := snapshot.Leases(ctx, j.Source, attached)
+	leases, renumbered, err := j.sources.liveLeases(ctx, attached)
 	if err != nil {
 		return 0, err
+	}
+	if renumbered > 0 {
+		j.printf("%d leases get new IDs, because another source uses theirs", renumbered)
 	}
 	todo := make([]lease.Imported, len(leases))
 	for i, l := range leases {

@@ -30,7 +30,7 @@ func (t *target) checkSizes(
 	largest, sizes := make([]change, len(t.members)), make([]int, len(t.members))
 	for kv, err := range pairs {
 		if err != nil {
-			return fmt.Errorf("the source: %w", err)
+			return err
 		}
 		size := 2*len(kv.Key) + len(kv.Value) // the guard repeats the key
 		if kv.Lease != 0 {

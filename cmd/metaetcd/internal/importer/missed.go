@@ -12,11 +12,17 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// cutAt returns the source's revision at cutover, given the meta cluster's
+// cutAt returns the sources' position at cutover, given the meta cluster's
 // first revision.
-func (j *job) cutAt(begin int64) int64 { return begin - 1 - j.Bump }
+func (j *job) cutAt(begin int64) position {
+	if len(j.Prefixed) > 0 {
+		return j.filling.Cuts
+	}
+	return position{begin - 1 - j.Bump}
+}
 
 // checkNothingMissed fails if the source was written to after cutover, because
 // the meta cluster lacks those writes. Without CutOver, later writes are
@@ -26,6 +32,9 @@ func (j *job) checkNothingMissed(ctx context.Context, begin int64) error {
 		return nil
 	}
 	cut := j.cutAt(begin)
+	if len(cut) != len(j.sources.list) {
+		return fmt.Errorf("%w: the import record has %v for %d sources", format.ErrMalformed, cut, len(j.sources.list))
+	}
 	missed, err := j.missed(ctx, cut)
 	if errors.Is(err, rpctypes.ErrCompacted) {
 		missed, err = "the changes have been compacted", nil
@@ -33,36 +42,45 @@ func (j *job) checkNothingMissed(ctx context.Context, begin int64) error {
 	if err != nil || missed == "" {
 		return err
 	}
-	return fmt.Errorf("the source has changed since it was cut over at revision %d, and the meta cluster lacks the change: %s. "+
+	return fmt.Errorf("the source has changed since it was cut over at %v, and the meta cluster lacks the change: %s. "+
 		"If no client has switched yet, wipe the members and the coordinator, and import again. To ignore the later writes, run it without --follow", cut, missed)
 }
 
-// missed describes a write to the source after since, or returns "" if there is
+// missed describes a write to a source after since, or returns "" if there is
 // none. A deletion by the end of a lease does not count, because the lease also
-// expires in the meta cluster.
-func (j *job) missed(ctx context.Context, since int64) (string, error) {
-	now, err := j.revision(ctx)
+// expires in the meta cluster. Nor does a write to a key that is not imported.
+func (j *job) missed(ctx context.Context, since position) (string, error) {
+	for i, revision := range since {
+		if missed, err := j.missedOn(ctx, j.sources.list[i], revision); missed != "" || err != nil {
+			return missed, err
+		}
+	}
+	return "", nil
+}
+
+func (j *job) missedOn(ctx context.Context, s *source, since int64) (string, error) {
+	now, err := s.revision(ctx)
 	switch {
 	case err != nil || now == since:
 		return "", err
 	case now < since:
-		return "", fmt.Errorf("the source has gone back from revision %d to %d", since, now)
+		return "", fmt.Errorf("%v has gone back from revision %d to %d", s, since, now)
 	}
-	if _, err := j.checkReserved(ctx); err != nil {
+	if _, err := j.checkReserved(ctx, s); err != nil {
 		return "", err
 	}
-	missed, complete, err := j.missedInEvents(ctx, since, now)
+	missed, complete, err := s.missedInEvents(ctx, since, now)
 	if err != nil || complete {
 		return missed, err
 	}
-	return j.missedInKeys(ctx, since, now)
+	return s.missedInKeys(ctx, since, now)
 }
 
 // missedInEvents is the fast way to find a missed write, as it reads only the
 // changes. Its result is complete if it has found a write, or has seen events
 // of every revision up to now. It trusts nothing else that the watch says.
-func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed string, complete bool, err error) {
-	watch, stop := j.watchSince(ctx, since)
+func (s *source) missedInEvents(ctx context.Context, since, now int64) (missed string, complete bool, err error) {
+	watch, stop := s.watchSince(ctx, since)
 	defer stop()
 	ended := endedLeases{}
 	silence := time.NewTimer(idleTime)
@@ -77,13 +95,15 @@ func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed stri
 				if e.Kv.ModRevision > since+1 {
 					return "", false, nil
 				}
+				supplied, err := s.changes(e)
 				expired := false
-				if e.Type == clientv3.EventTypeDelete {
-					if expired, err = ended.has(ctx, j.Source, e.PrevKv.GetLease()); err != nil {
-						return "", false, err
-					}
+				if supplied && e.Type == clientv3.EventTypeDelete {
+					expired, err = ended.has(ctx, s.Source, e.PrevKv.GetLease())
 				}
-				if !expired {
+				if err != nil {
+					return "", false, err
+				}
+				if supplied && !expired {
 					return fmt.Sprintf("%s of the key %.200q at revision %d",
 						e.Type, e.Kv.Key, e.Kv.ModRevision), true, nil
 				}
@@ -99,11 +119,11 @@ func (j *job) missedInEvents(ctx context.Context, since, now int64) (missed stri
 
 // missedInKeys finds a missed write by comparing the source's keys at since
 // with those at now.
-func (j *job) missedInKeys(ctx context.Context, since, now int64) (string, error) {
+func (s *source) missedInKeys(ctx context.Context, since, now int64) (string, error) {
 	// The older keys are read whole, because a key-only read omits the leases.
-	before, stopBefore := newCursor(snapshot.Pairs(ctx, j.Source, since))
+	before, stopBefore := newCursor(s.pairs(ctx, since))
 	defer stopBefore()
-	after, stopAfter := newCursor(snapshot.Pairs(ctx, j.Source, now, clientv3.WithKeysOnly()))
+	after, stopAfter := newCursor(s.pairs(ctx, now, clientv3.WithKeysOnly()))
 	defer stopAfter()
 	ended := endedLeases{}
 	for ; ; before.next() {
@@ -118,7 +138,7 @@ func (j *job) missedInKeys(ctx context.Context, since, now int64) (string, error
 		case bytes.Equal(before.kv.Key, after.kv.GetKey()):
 			after.next()
 		default:
-			expired, err := ended.has(ctx, j.Source, before.kv.Lease)
+			expired, err := ended.has(ctx, s.Source, before.kv.Lease)
 			if err != nil {
 				return "", err
 			}

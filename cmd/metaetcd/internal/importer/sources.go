@@ -1,0 +1,215 @@
+package importer
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// Each key of an import comes from one source: that of the longest prefix which it
+// has, or else the main one. The sources number their revisions independently, so
+// unrelated keys may have equal ones. That does no harm: all are below the meta
+// cluster's first revision, which has no history before it.
+
+// Prefixed is a further source, which supplies the keys below its prefixes.
+type Prefixed struct {
+	Source   snapshot.Source
+	Name     string // as in Config
+	Prefixes []string
+}
+
+// source is one etcd or snapshot of an import. The main one has no prefixes.
+type source struct {
+	Prefixed
+	etcd *clientv3.Client // Source, if it can be watched
+	all  *sources
+}
+
+// sources are those of one import, the main one first.
+type sources struct {
+	list    []*source
+	leases  leaseIDs
+	omitted int64 // keys that the survey has found not to be imported
+}
+
+// position has a revision of each source.
+type position []int64
+
+func (p position) String() string {
+	if len(p) == 1 {
+		return fmt.Sprint("revision ", p[0])
+	}
+	return fmt.Sprint("the revisions ", []int64(p))
+}
+
+// newSources orders the sources by their prefixes, so that a resumed import may
+// name them in another order.
+func newSources(cfg Config) *sources {
+	all := &sources{}
+	for _, p := range append([]Prefixed{{Source: cfg.Source, Name: cfg.Name}}, cfg.Prefixed...) {
+		p.Prefixes = slices.Sorted(slices.Values(p.Prefixes))
+		etcd, _ := p.Source.(*clientv3.Client)
+		all.list = append(all.list, &source{p, etcd, all})
+	}
+	slices.SortFunc(all.list, func(a, b *source) int { return slices.Compare(a.Prefixes, b.Prefixes) })
+	return all
+}
+
+// name identifies the sources and their prefixes.
+func (all *sources) name() string {
+	name := all.list[0].Name
+	for _, s := range all.list[1:] {
+		name += fmt.Sprintf(", and %s from %s", quoted(s.Prefixes), s.Name)
+	}
+	return name
+}
+
+func quoted(texts []string) string { return strings.Trim(fmt.Sprintf("%.200q", texts), "[]") }
+
+// String names s in messages.
+func (s *source) String() string {
+	if len(s.Prefixes) == 0 {
+		return "the source"
+	}
+	return "the source of " + quoted(s.Prefixes)
+}
+
+// owner returns the source of a key, and the prefix that makes it so.
+func (all *sources) owner(key []byte) (owner *source, prefix string) {
+	owner = all.list[0]
+	for _, s := range all.list {
+		for _, p := range s.Prefixes {
+			if len(p) > len(prefix) && bytes.HasPrefix(key, []byte(p)) {
+				owner, prefix = s, p
+			}
+		}
+	}
+	return owner, prefix
+}
+
+// compactionKey is the key that Kubernetes' API servers keep in each of their etcds.
+const compactionKey = "compact_rev_key"
+
+// covers reports whether a key is below one of s's prefixes. The main source covers
+// every key.
+func (s *source) covers(key []byte) bool {
+	return len(s.Prefixes) == 0 || slices.ContainsFunc(s.Prefixes, func(p string) bool {
+		return bytes.HasPrefix(key, []byte(p))
+	})
+}
+
+// supplies reports whether a key that s has is to be imported. It fails for one
+// that would be lost: a key that s does not cover is no stale copy.
+func (s *source) supplies(key []byte) (bool, error) {
+	if !s.covers(key) && string(key) != compactionKey {
+		return false, s.otherKeysError(1, []string{string(key)})
+	}
+	owner, _ := s.all.owner(key)
+	return owner == s, nil
+}
+
+func (s *source) otherKeysError(n int64, examples []string) error {
+	return fmt.Errorf("%v has %d other keys, such as %s: delete them there, or give their prefix to "+
+		"--from-prefix with the same source", s, n, quoted(examples))
+}
+
+// pairs yields the pairs that s supplies, with its own lease IDs; see
+// snapshot.Pairs.
+func (s *source) pairs(ctx context.Context, revision int64, opts ...clientv3.OpOption) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		for kv, err := range snapshot.Pairs(ctx, s.Source, revision, opts...) {
+			supplied := false
+			if err != nil {
+				err = fmt.Errorf("%v: %w", s, err)
+			} else {
+				supplied, err = s.supplies(kv.Key)
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			if supplied && !yield(kv, nil) {
+				return
+			}
+		}
+	}
+}
+
+// pairs yields the pairs to import, in key order. If at is nil, they are the
+// current ones.
+func (all *sources) pairs(ctx context.Context, at position) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		cursors := make([]*cursor, len(all.list))
+		for i, s := range all.list {
+			var revision int64
+			if at != nil {
+				revision = at[i]
+			}
+			c, stop := newCursor(s.pairs(ctx, revision))
+			defer stop()
+			cursors[i] = c
+		}
+		for {
+			first := -1
+			for i, c := range cursors {
+				if c.err != nil {
+					yield(nil, c.err)
+					return
+				}
+				if c.kv != nil && (first < 0 || bytes.Compare(c.kv.Key, cursors[first].kv.Key) < 0) {
+					first = i
+				}
+			}
+			if first < 0 {
+				return
+			}
+			kv := cursors[first].kv
+			if kv.Lease = all.leases.of(first, kv.Lease); !yield(kv, nil) {
+				return
+			}
+			cursors[first].next()
+		}
+	}
+}
+
+// position returns the sources' current revisions.
+func (all *sources) position(ctx context.Context) (at position, err error) {
+	at = make(position, len(all.list))
+	for i, s := range all.list {
+		if at[i], err = s.revision(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return at, nil
+}
+
+func (s *source) revision(ctx context.Context) (int64, error) {
+	revision, err := snapshot.CurrentRevision(ctx, s.Source)
+	if err != nil {
+		return 0, fmt.Errorf("%v: %w", s, err)
+	}
+	return revision, nil
+}
+
+// count returns the number of keys to import, unless some have changed since the
+// survey.
+func (all *sources) count(ctx context.Context, at position) (n int64, err error) {
+	for i, s := range all.list {
+		resp, err := s.Source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(),
+			clientv3.WithRev(at[i]))
+		if err != nil {
+			return 0, fmt.Errorf("reading %v at revision %d: %w", s, at[i], err)
+		}
+		n += resp.Count
+	}
+	return max(n-all.omitted, 0), nil
+}
