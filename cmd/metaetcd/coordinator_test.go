@@ -107,7 +107,7 @@ func TestCoordinatorReplace(t *testing.T) {
 	if long {
 		replace(cluster.Spare(), second.Stop, "switch it off")
 	}
-	for _, command := range [][]string{{"check"}, {"reshard", "status"}} {
+	for _, command := range [][]string{{"status"}, {"check"}, {"reshard", "status"}} {
 		succeed(t, with(command...)...)
 	}
 }

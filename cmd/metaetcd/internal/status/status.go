@@ -218,6 +218,7 @@ func ask(ctx context.Context, clusters *connect.Clusters) ([]survey.Server, form
 	}
 	cancel()
 	<-configured
+	clusters.FollowCoordinator(ctx, t)
 	return serversOf(ctx, members), t, nil
 }
 
