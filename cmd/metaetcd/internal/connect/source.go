@@ -55,6 +55,9 @@ func (s *Source) File() string {
 		return ""
 	}
 	file := configfile.ExpandHome(s.from[0])
+	if strings.HasPrefix(strings.ToLower(file), "s3://") {
+		return file
+	}
 	if _, err := os.Stat(file); err != nil && address.MatchString(file) {
 		return ""
 	}

@@ -90,6 +90,9 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if err := c.from.Check(); err != nil {
 		return err
 	}
+	if err := c.backup.Check(c.from.File()); err != nil {
+		return err
+	}
 	var files []string
 	for _, from := range c.from.All() {
 		if from.File() != "" {
