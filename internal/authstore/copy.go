@@ -65,6 +65,21 @@ func (v View) readCopy(ctx context.Context, state bool) (c copyReading, err erro
 	return c, wire.WithMember("", err)
 }
 
+// ReadCopy returns the coordinator's copy of a meta cluster's users and roles. It
+// needs no clock.
+func ReadCopy(ctx context.Context, coordinator pb.KVClient, cluster uint64) (format.Auth, error) {
+	v := View{Coordinator: coordinator, ClusterID: cluster}
+	resp, err := v.onCoordinator(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
+		request.Range(&pb.RangeRequest{Key: v.copyKey(copyVersion)}),
+		request.Range(&pb.RangeRequest{Key: v.copyKey(copyState)}),
+	}})
+	if err != nil {
+		return format.Auth{}, err
+	}
+	a, err := request.ParseAuth(resp.Responses)
+	return a, wire.WithMember("", err)
+}
+
 // unlessCopyHas returns a transaction that runs ops unless the copy has a
 // generation or a later one. Its compare holds in that case.
 func (v View) unlessCopyHas(generation int64, ops ...*pb.RequestOp) *pb.TxnRequest {

@@ -42,6 +42,9 @@ type Layout struct {
 	Prepare func(ctx context.Context) error
 	// OnSuperseded is called before a call fails with ErrSuperseded.
 	OnSuperseded func()
+	// Finish is called by a rebuild that finds the intent of a Suspension after its
+	// freeze has expired. It returns true once the intent is gone. It may be nil.
+	Finish func(ctx context.Context) bool
 }
 
 const (

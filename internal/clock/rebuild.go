@@ -44,10 +44,18 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	if err := found.check(c.cfg.ClusterID); err != nil {
 		return err
 	}
-	incarnation := found.incarnationRaw
 	if err := c.awaitThaw(ctx); err != nil {
 		return err
 	}
+	if len(found.intent) > 0 && c.cfg.Layout.Finish != nil && c.cfg.Layout.Finish(ctx) {
+		return errStartOver
+	}
+	return c.rebuildIn(ctx, found)
+}
+
+// rebuildIn is rebuild from step 2 on, in the incarnation that was found.
+func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
+	incarnation := found.incarnationRaw
 	// A process with an outdated layout does not know all members, so it must
 	// not claim an epoch.
 	if err := c.prepareLayout(ctx); err != nil {

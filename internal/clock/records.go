@@ -33,7 +33,7 @@ const (
 	keyEpoch       = clockPrefix + "epoch"
 	keyOwnership   = clockPrefix + "hand"
 	// keyRevoked names the epoch that a revocation or a freeze ended, until the next clock
-	// exists.
+	// exists. The intent of a Suspension may follow, after intentMark.
 	keyRevoked = clockPrefix + "ended"
 	// keyWanted holds the nonce of a hold whose end a process has requested.
 	keyWanted = clockPrefix + "wanted"
@@ -139,6 +139,7 @@ type records struct {
 	wanted            string
 	revoked           bool
 	revokedRaw        []byte
+	intent            []byte
 	sum               int64 // weighted sum of the digits
 	damaged           bool  // the epoch exists, but a digit or the ownership record does not
 }
@@ -152,11 +153,17 @@ func (r *records) clock() int64 { return r.epoch.Start + r.ownership.Ahead + r.s
 // wipe removes the record of that, and in a restored snapshot the record names
 // an older epoch. Earlier releases leave the record's value empty.
 func (r *records) intact(claim int64) bool {
-	ended, err := parseClaim(r.revokedRaw)
+	ended, err := r.ended()
 	if err != nil {
 		return r.revoked && len(r.revokedRaw) == 0
 	}
 	return claim == format.NextEpoch(ended) || claim == format.NextEpoch(format.FreezeEpoch(ended))
+}
+
+// ended returns the epoch that keyRevoked names.
+func (r *records) ended() (int64, error) {
+	epoch, _, _ := bytes.Cut(r.revokedRaw, []byte(intentMark))
+	return parseClaim(epoch)
 }
 
 // cluster returns the meta cluster that owns the records, or 0 if there are
@@ -190,6 +197,7 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			r.ownershipRevision = kv.ModRevision
 		case keyRevoked:
 			r.revoked, r.revokedRaw = true, kv.Value
+			_, r.intent, _ = bytes.Cut(kv.Value, []byte(intentMark))
 		case keyWanted:
 			r.wanted = string(kv.Value)
 		case keyClaim:

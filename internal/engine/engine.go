@@ -40,7 +40,7 @@ func (e *Engine) commitConfig() commit.Config {
 			Txn:      m.Send,
 			States:   m.States,
 			Revision: m.Revision,
-			Damage:   e.guards[m.Index].Err,
+			Damage:   func() error { return e.writtenOff(m.Index) },
 			RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
 				r, err := m.Raise(ctx, epoch, stamp)
 				if err == nil {

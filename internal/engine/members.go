@@ -69,6 +69,7 @@ func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err err
 	if err := e.connectMembers(ctx, *t); err != nil {
 		return err
 	}
+	e.seekUnreached() //nolint:contextcheck // it continues after open
 	e.clusters[coordinatorName], err = e.connectCoordinator(ctx)
 	return err
 }
@@ -76,7 +77,13 @@ func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err err
 // connectMembers sets e.record, and its members in e.clusters.
 func (e *Engine) connectMembers(ctx context.Context, t format.TopologyRecord) (err error) {
 	e.record, e.clusters = t, map[string]*connection{}
+	if err := e.connectReplaced(ctx); err != nil {
+		return err
+	}
 	for _, m := range t.Members {
+		if e.clusters[m.Name] != nil {
+			continue
+		}
 		if e.clusters[m.Name], err = e.Process.conns.member(ctx, t, m); err != nil {
 			return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
 		}
@@ -124,6 +131,9 @@ func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	if serving := e.Process.Now(); serving != nil {
 		spec.Serving = serving.id.ClusterID
 	}
+	if e.Members == nil { // The engine is opening.
+		spec.Unreached = e.unreached
+	}
 	if e.record.Resharding != nil {
 		// Requests wait while the engine is replaced, and Health scans anyway.
 		spec.Record, spec.SkipScan = &e.record, e.Process.Now() != nil
@@ -148,7 +158,7 @@ func (e *Engine) checkConfig() error {
 
 // clockLayout ties the clock to the engine's version of the topology.
 func (e *Engine) clockLayout() clock.Layout {
-	l := clock.Layout{Version: e.record.Version(), OnSuperseded: func() { e.supersede(nil) }}
+	l := clock.Layout{Version: e.record.Version(), OnSuperseded: func() { e.supersede(nil) }, Finish: e.finishReplacement}
 	if e.record.Resharding != nil {
 		l.Record = e.record.Encode()
 	}

@@ -42,6 +42,7 @@ type Engine struct {
 	// unchecked has a channel for each member that was unavailable when the
 	// engine opened. It is closed once the member has been checked.
 	unchecked map[int]chan struct{}
+	unreached []string        // the members whose replacements did not respond when the engine opened
 	guards    []*damage.Guard // parallel to Members
 	ring      *keyspace.Ring
 	clusters  map[string]*connection // by member name or coordinatorName
@@ -55,6 +56,7 @@ type Engine struct {
 	feedCfg feed.Config
 	past    pastViews
 
+	unfinished       syncutil.Outage // see finishReplacement
 	stopping         atomic.Bool
 	detach           func() bool  // keeps the process from retaining a stopped engine
 	pendingCompacted atomic.Int64 // see raiseHomeLater

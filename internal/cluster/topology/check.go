@@ -78,7 +78,7 @@ func (o *opener) checkFormats(v *view) error {
 			return o.mismatch(ErrFormat, i, format.KnownFormats, got)
 		case m.topo != nil:
 			o.adoptFrom(*m.topo)
-		case m.importing != nil:
+		case m.importing != nil && m.importing.Replaces == nil:
 			o.adoptFrom(m.importing.Topology)
 		}
 	}
@@ -203,6 +203,8 @@ func (o *opener) checkEmpty(v *view) error {
 		case m.topo != nil, m.missing != nil:
 		case o.allowMissing && v.known():
 			o.lose(v, i)
+		case m.importing != nil && m.importing.Replaces != nil:
+			return o.mismatch(ErrLostMember, i, "", "a replacement that has not finished: run `metaetcd member replace` again")
 		case m.importing != nil && o.importing:
 		case m.importing != nil:
 			return o.mismatch(ErrNotEmpty, i, "", "an import from "+m.importing.Source+" that has not finished: run `metaetcd import` again, or wipe the members")

@@ -78,6 +78,19 @@ func memberRecords() [][]byte {
 	}
 }
 
+// InitialRecords returns the records with which a member of the given slots begins,
+// by key, apart from its topology.
+func InitialRecords(slots []int) map[string][]byte {
+	keys, records := memberRecords(), map[string][]byte{}
+	for _, slot := range slots {
+		keys = append(keys, format.SlotKey(slot))
+	}
+	for _, key := range keys {
+		records[string(key)], _ = initialValue(format.KindOf(key), 1)
+	}
+	return records
+}
+
 // createMember writes a member's records, the topology record last.
 func (o *opener) createMember(ctx context.Context, i int) (again bool, err error) {
 	keys := memberRecords()

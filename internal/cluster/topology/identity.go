@@ -16,20 +16,19 @@ import (
 type Identity struct {
 	ClusterID uint64 // of the meta cluster
 	Name      string
-	// Number is set for a member that a move has added. An abort frees its name
-	// for another etcd.
+	// Number tells the member from other etcds that have had its name: one that it
+	// has replaced, or that was joining in an aborted move. 0 admits any.
 	Number int
+	// Run is set for an etcd that has replaced a member. Its import record
+	// identifies it, because it has no topology record until the cut has committed.
+	Run string
 	// Joining is the etcd cluster ID, in hex, of a member that receives copies.
 	Joining string
 }
 
 // IdentityOf returns the identity of a member that t names.
 func IdentityOf(t format.TopologyRecord, m format.TopologyMember) Identity {
-	id := Identity{ClusterID: t.ClusterID, Name: m.Name}
-	if t.State().EtcdIDs[m.Name] != "" {
-		id.Number = m.Number
-	}
-	return id
+	return Identity{ClusterID: t.ClusterID, Name: m.Name, Number: m.Number, Run: t.State().Cuts[m.Name].Run}
 }
 
 // IdentityByName is IdentityOf for a member of t's current or other layout.
@@ -38,11 +37,23 @@ func IdentityByName(t format.TopologyRecord, name string) Identity {
 }
 
 // Probe implements wire.Identity.
-func (Identity) Probe() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte(format.KeyTopology)} }
+func (id Identity) Probe() *pb.RangeRequest {
+	if id.Run != "" {
+		return &pb.RangeRequest{Key: []byte(format.KeyImport)}
+	}
+	return &pb.RangeRequest{Key: []byte(format.KeyTopology)}
+}
 
 // Check implements wire.Identity.
 func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	etcd := hex(resp.Header.GetClusterId())
+	if id.Run != "" {
+		if len(resp.Kvs) > 0 && claimedBy(resp.Kvs[0].Value, id.Run) {
+			return nil
+		}
+		return refusal(ErrLostMember,
+			"is the etcd cluster %s, which lacks the data with which the member was last replaced", etcd)
+	}
 	if len(resp.Kvs) == 0 && etcd == id.Joining {
 		r := refusal(ErrLostMember, "has lost data during the move: start the move again to copy it anew")
 		r.Final = true
@@ -63,10 +74,22 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	case has.Member != id.Name:
 		return refusal(ErrSwappedMember, "is the member %q", has.Member)
 	case id.Number != 0 && has.NumberOf(id.Name) != id.Number:
-		return refusal(ErrSwappedMember, "is an etcd that was joining as %q in another move", has.Member)
+		return refusal(ErrSwappedMember, "is another etcd named %q, with the number %d instead of %d",
+			has.Member, has.NumberOf(id.Name), id.Number)
 	}
 	return nil
 }
+
+// claimedBy reports whether an import record is that of a run.
+func claimedBy(record []byte, run string) bool {
+	var has struct {
+		Run string `json:"run"`
+	}
+	return json.Unmarshal(record, &has) == nil && has.Run == run
+}
+
+// EtcdIdentity returns the wire.Identity of an etcd that is not a member yet.
+func EtcdIdentity(etcdID uint64) wire.Identity { return etcdIdentity(hex(etcdID)) }
 
 // etcdIdentity is the wire.Identity of an etcd that has no topology record yet:
 // its cluster ID, in hex. The writes that make it a member have compares that

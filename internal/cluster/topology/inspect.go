@@ -86,10 +86,14 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 	// earlier ones, and the others need time to respond again.
 	timer := time.NewTimer(memberWait)
 	defer timer.Stop()
+	awaited := len(o.members) - len(o.unreached)
 	for range o.members {
 		var late <-chan time.Time
 		if o.allowMissing && v.known() {
 			late = timer.C
+			if awaited == 0 {
+				return o.recordMissing(v)
+			}
 		}
 		select {
 		case a := <-results:
@@ -106,6 +110,9 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 			}
 			if err := o.later(a.view.topo, v.coordinator.Cluster); err != nil {
 				return err
+			}
+			if !slices.Contains(o.unreached, o.names[a.member]) {
+				awaited--
 			}
 			v.members[a.member] = a.view
 			v.members[a.member].missing = a.err
@@ -136,8 +143,13 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 		view, err = inspectMember(ctx, m.only(nil).KV)
 	default:
 		view, err = inspectMember(ctx, m.only(id).KV)
-		if errors.As(err, new(*wire.RefusedError)) && o.serving == 0 {
+		// The etcd that a member was replaced with may have its predecessor's address.
+		if errors.As(err, new(*wire.RefusedError)) && o.serving == 0 && id.Run == "" {
 			view, err = inspectMember(ctx, m.only(nil).KV)
+		}
+		if view.topo == nil && view.importing != nil && id.Run != "" && view.importing.Run == id.Run {
+			installed := *o.record // The next rebuild of the clock stores it.
+			installed.Member, view.topo = m.Name, &installed
 		}
 	}
 	if err == nil && o.serving != 0 {
@@ -162,7 +174,8 @@ func (o *opener) recordMissing(v *view) error {
 		if m.missing == nil {
 			continue
 		}
-		if !o.allowMissing || !v.known() || !m.malformed && time.Since(o.begun) < memberWait {
+		settled := m.malformed || slices.Contains(o.unreached, o.names[i])
+		if !o.allowMissing || !v.known() || !settled && time.Since(o.begun) < memberWait {
 			return m.missing
 		}
 		o.missing = append(o.missing, i)

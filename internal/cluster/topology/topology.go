@@ -76,6 +76,9 @@ type Spec struct {
 	// do not respond or are damaged, as long as another provides the topology. The
 	// missing members are not checked.
 	AllowMissing bool
+	// Unreached names members that the caller has just waited for in vain. With
+	// AllowMissing, Open does not wait for them again.
+	Unreached []string
 }
 
 // Member is a configured member.
@@ -166,6 +169,7 @@ type opener struct {
 	begin        int64         // the clock's first revision
 	lastMismatch error         // the mismatch that the last inspection found, or nil
 	allowMissing bool          // see Spec.AllowMissing
+	unreached    []string      // see Spec.Unreached
 	begun        time.Time
 	missing      []int          // member indexes
 	lost         []int          // see Info.Lost
@@ -181,6 +185,7 @@ func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, e
 		guard:        unclaimed,
 		begin:        1,
 		allowMissing: spec.AllowMissing,
+		unreached:    spec.Unreached,
 		begun:        time.Now(),
 	}
 	if spec.MaxTxnOps > 0 {

@@ -4,8 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
@@ -20,6 +25,19 @@ var minVersion = struct{ major, minor int }{3, 5}
 // directTimeout limits the search for a proxy. One that escapes it shows in the
 // member's stream.
 const directTimeout = time.Second
+
+// CheckSupported returns an *Error if an etcd cannot be a member.
+func CheckSupported(ctx context.Context, m Member) error {
+	if err := requireSupported(ctx, m); err != nil {
+		return err
+	}
+	_, err := m.KV.Txn(ctx,
+		&pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{request.Absent(anyKey, nil)}, MinTxnOps)})
+	if errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
+		return &Error{Kind: ErrConfig, Member: m.Name, Got: fmt.Sprintf("its --max-txn-ops is below %d", MinTxnOps)}
+	}
+	return wire.WithMember(m.Name, err)
+}
 
 // requireSupported rejects a member that is too old, or behind etcd's gRPC proxy.
 func requireSupported(ctx context.Context, m Member) error {

@@ -126,8 +126,9 @@ func CheckConfig(t format.TopologyRecord, names []string, spec Spec) (outdated b
 
 // Install completes a version of the topology on the members: each gets the
 // record, the compacted revision, and a fence at the version's first revision. It
-// returns a *LaterVersionError if a member has a later version. Any process may
-// call it at any time, and it writes nothing if the members are complete.
+// returns a *LaterVersionError if a member has a later version, and fails on an etcd
+// that t does not name; see checkInstallable. Any process may call it at any time, and
+// it writes nothing if the members are complete.
 func Install(ctx context.Context, members []Member, t format.TopologyRecord) error {
 	return syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
 		for {
@@ -141,26 +142,21 @@ func Install(ctx context.Context, members []Member, t format.TopologyRecord) err
 // install returns false if the member's records have changed meanwhile.
 func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool, err error) {
 	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology)},
-		&pb.RangeRequest{Key: []byte(format.KeyFence)})
+		&pb.RangeRequest{Key: []byte(format.KeyFence)}, &pb.RangeRequest{Key: []byte(format.KeyImport)})
 	if err != nil {
 		return false, err
 	}
-	stored, fences := resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs
-	if len(stored) == 0 || len(fences) == 0 {
-		return false, fmt.Errorf("%w: a record of the member is missing", format.ErrMalformed)
-	}
-	has, err := format.ParseTopology(stored[0].Value)
+	stored, fenced, claim := firstOf(resp.Responses[0]), firstOf(resp.Responses[1]), firstOf(resp.Responses[2])
+	version, err := checkInstallable(t, m.Name, stored, claim)
 	if err != nil {
 		return false, err
 	}
-	epoch, fence, err := format.ParsePair(fences[0].Value)
+	epoch, fence, err := format.ParsePair(fenced.GetValue())
 	state := t.State()
 	switch {
 	case err != nil:
 		return false, err
-	case has.Version() > state.Version:
-		return false, &LaterVersionError{has}
-	case has.Version() == state.Version && fence >= state.First:
+	case version == state.Version && fence >= state.First:
 		return true, nil
 	}
 	t.Member = m.Name
@@ -169,11 +165,13 @@ func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool,
 	defer cancel()
 	resp, err = m.KV.Txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{
-			request.ModIs(stored[0].Key, stored[0].ModRevision), request.ValueIs(fences[0].Key, fences[0].Value),
+			request.ModIs([]byte(format.KeyTopology), stored.GetModRevision()),
+			request.ModIs([]byte(format.KeyImport), claim.GetModRevision()),
+			request.ValueIs(fenced.Key, fenced.Value),
 		},
 		Success: []*pb.RequestOp{
-			put(stored[0].Key, t.Encode()),
-			put(fences[0].Key, format.Pair(epoch, max(fence, state.First))),
+			put([]byte(format.KeyTopology), t.Encode()),
+			put(fenced.Key, format.Pair(epoch, max(fence, state.First))),
 			request.Txn(&pb.TxnRequest{
 				Compare: []*pb.Compare{request.ValueBelow([]byte(format.KeyCompacted), compacted)},
 				Success: []*pb.RequestOp{put([]byte(format.KeyCompacted), compacted)},

@@ -45,6 +45,76 @@ func (r *Runner) Drain(ctx context.Context, epoch int64, start func() (int64, er
 	if err := g.Wait(); err != nil {
 		return false, err
 	}
+	return r.unlockMembers(ctx, records, epoch, start)
+}
+
+// Loss is what DrainSurvivors has given up.
+type Loss struct {
+	Parts int // of decided transactions, for members whose data is lost
+	Locks int // transactions that held locks, and whose decision may be lost
+}
+
+// DrainSurvivors is Drain for a freeze that replaces members. Their new etcds
+// take their places in cfg.Members. kept reports whether the member of a number
+// still has its data, and replaced whether it may have lost some. Parts for all
+// others are dropped. Only the Stopper, Members, Ring, MaxTxnOps, Timeout and
+// Logger of cfg are used.
+func DrainSurvivors(
+	ctx context.Context, cfg Config, epoch, start int64, kept, replaced func(number int) bool,
+) (loss Loss, drained bool, err error) {
+	r := New(cfg)
+	records := make([]member.Records, len(cfg.Members))
+	decided := make([]map[format.TxnID]format.Decision, len(cfg.Members))
+	err = r.eachMember(ctx, func(ctx context.Context, m *member.Member) (err error) {
+		// The epoch is read last. The parts of a later decision must not be dropped.
+		if decided[m.Index], err = m.ReadDecided(ctx); err == nil {
+			records[m.Index], err = m.ReadRecordsAndLocks(ctx)
+		}
+		return wire.WithMember(m.Name, err)
+	})
+	if err != nil || slices.ContainsFunc(records, func(r member.Records) bool { return r.Epoch != epoch }) {
+		return loss, false, err
+	}
+	orphans := map[format.TxnID]bool{}
+	for _, r := range records {
+		for _, l := range r.Held {
+			if replaced(l.Primary) {
+				orphans[l.ID] = true
+			}
+		}
+	}
+	keep := func(id format.TxnID, parts []format.DecidedPart) []format.DecidedPart {
+		delete(orphans, id)
+		all := len(parts)
+		parts = slices.DeleteFunc(parts, func(p format.DecidedPart) bool { return !kept(p.Member) })
+		loss.Parts += all - len(parts)
+		return parts
+	}
+	g, gctx := errgroup.WithContext(ctx)
+	for primary, decisions := range decided {
+		for id, d := range decisions {
+			if d.Aborted {
+				continue
+			}
+			d.Parts = keep(id, d.Parts)
+			for i, t := range d.With {
+				d.With[i].Parts = keep(t.ID, t.Parts)
+			}
+			g.Go(func() error { return r.rollForward(gctx, primary, id, d) })
+		}
+	}
+	if err := g.Wait(); err != nil {
+		return Loss{}, false, err
+	}
+	loss.Locks = len(orphans)
+	drained, err = r.unlockMembers(ctx, records, epoch, func() (int64, error) { return start, nil })
+	return loss, drained, err
+}
+
+// unlockMembers calls unlockAll for all members.
+func (r *Runner) unlockMembers(
+	ctx context.Context, records []member.Records, epoch int64, start func() (int64, error),
+) (bool, error) {
 	unlocked := make([]bool, len(r.cfg.Members))
 	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) (err error) {
 		unlocked[m.Index], err = r.unlockAll(ctx, m, records[m.Index], epoch, start)

@@ -59,8 +59,10 @@ var layers = []layer{
 	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "authstore", imports: "clock cluster/member cluster/registry cluster/wire lease"},
 	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
+	{name: "replace", imports: "authstore clock cluster/damage cluster/member cluster/topology cluster/wire " +
+		"kv/crosstxn lease"},
 	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/member cluster/registry cluster/topology cluster/wire " +
-		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog reshard watch"},
+		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog replace reshard watch"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
 	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate reshard service"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},

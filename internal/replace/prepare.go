@@ -1,0 +1,385 @@
+package replace
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// The ways in which a replacement ends early. Another is topology.ErrTakenOver.
+var (
+	// ErrIntact means that a member would lose data that it still has.
+	ErrIntact = errors.New("the member is intact")
+	// ErrChanged means that a move has changed which keys belong to the targets.
+	// Begin again with Prepare.
+	ErrChanged = errors.New("metaetcd: the layout has changed during the replacement")
+)
+
+// Config describes a replacement. The caller closes all clients.
+type Config struct {
+	Coordinator *clientv3.Client
+	Members     map[string]*clientv3.Client // the configured clients, by name
+	// Dial returns a client for a member's recorded endpoints. It may be nil, and
+	// must be safe for concurrent use.
+	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
+
+	// Targets has the etcd that is to become each member, by name. Its client's
+	// endpoints are recorded.
+	Targets map[string]*clientv3.Client
+	// AsIs makes the targets keep the members' data that they have. Otherwise all
+	// but those in Keep must be empty.
+	AsIs bool
+	Keep []string
+
+	Logger *zap.Logger // nil disables logging
+}
+
+func (cfg Config) asIs(name string) bool { return cfg.AsIs || slices.Contains(cfg.Keep, name) }
+
+// Replacement is one run of a replacement. Only KV, Guard and Renew are safe for
+// concurrent use.
+type Replacement struct {
+	Topology format.TopologyRecord // the one that the cut is to follow
+	Ring     *keyspace.Ring        // of its layout
+	Names    []string              // sorted, as Ring indexes them
+	// Resumed is true if an earlier run has loaded the same targets, and died in its
+	// freeze. Nothing is left to claim or to load then, and Commit finishes that run.
+	Resumed bool
+
+	*surveyor
+	members []*etcd // parallel to Names
+	claims  map[string]format.ImportRecord
+	intent  intent
+	report  Report
+}
+
+// Prepare checks a replacement, and writes nothing. It returns ErrIntact, or a
+// *topology.Error for other bad input. It waits for unavailable clusters until ctx
+// ends.
+func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
+	cfg.Logger = cmp.Or(cfg.Logger, zap.NewNop())
+	if len(cfg.Targets) == 0 {
+		return nil, invalid("", "no member is named")
+	}
+	r := &Replacement{surveyor: newSurveyor(cfg), claims: map[string]format.ImportRecord{}}
+	held, err := r.connectTargets(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.discover(ctx, held); err != nil {
+		return nil, err
+	}
+	// A misspelled name must not make the survey wait for the member that is lost.
+	if err := r.checkNames(baseFor(r.newest, held)); err != nil {
+		return nil, err
+	}
+	v, err := r.awaitSurvey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r.Topology, r.Names, r.members = v.base, v.base.Layout().Names(), v.members
+	if r.Ring, err = topology.RingOf(v.base); err != nil {
+		return nil, err
+	}
+	if r.intent, r.Resumed = r.unfinished(v); r.Resumed {
+		return r, nil
+	}
+	if err := cmp.Or(r.checkDistinct(v), r.checkCompetitors(v)); err != nil {
+		return nil, err
+	}
+	err = syncutil.FanOut(ctx, len(r.Names), func(ctx context.Context, i int) error {
+		name := r.Names[i]
+		if r.targets[name] == nil {
+			return r.checkSurvivor(ctx, r.members[i])
+		}
+		return cmp.Or(r.checkLost(ctx, name), r.checkTarget(name, held[name]))
+	})
+	if err != nil {
+		return nil, err
+	}
+	run := rand.Text()
+	r.intent = intent{Targets: map[string]intendedEtcd{}, Endpoints: map[string][]string{}}
+	for _, m := range r.members {
+		if r.targets[m.name] == nil {
+			r.intent.Endpoints[m.name] = wire.Endpoints(m.client)
+			continue
+		}
+		// Each claim has a run of its own, so that it identifies one etcd.
+		r.claims[m.name] = r.newClaim(m.name, run+"/"+m.name, held[m.name])
+		r.intent.Targets[m.name] = intendedEtcd{Run: r.claims[m.name].Run, Endpoints: wire.Endpoints(m.client)}
+	}
+	return r, nil
+}
+
+// Replaces reports whether the member at an index of Names has a target that the
+// caller may load.
+func (r *Replacement) Replaces(member int) bool {
+	name := r.Names[member]
+	return !r.Resumed && r.targets[name] != nil && !r.cfg.asIs(name)
+}
+
+// Client returns the client of a survivor or a target.
+func (r *Replacement) Client(member int) *clientv3.Client { return r.members[member].client }
+
+// connectTargets sets r.targets, and returns what each holds.
+func (r *Replacement) connectTargets(ctx context.Context) (map[string]state, error) {
+	held := map[string]state{}
+	for _, name := range slices.Sorted(maps.Keys(r.cfg.Targets)) {
+		cli := r.cfg.Targets[name]
+		e := &etcd{name: name, client: cli, kv: wire.KV(cli)}
+		s, err := e.peek(ctx)
+		if err != nil {
+			return nil, err
+		}
+		e.kv = wire.KVOf(cli, topology.EtcdIdentity(s.etcdID))
+		err = persist.Do(ctx, func(ctx context.Context) error {
+			return topology.CheckSupported(ctx, topology.Member{
+				Name:        name,
+				KV:          e.kv,
+				Version:     wire.Version(cli),
+				CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, cli) },
+			})
+		})
+		if err != nil {
+			return nil, err
+		}
+		r.targets[name], held[name] = e, s
+	}
+	return held, nil
+}
+
+// discover finds the meta cluster, and the newest version of its topology that any
+// cluster has. Configured members may have left, so it does not wait for all.
+func (r *Replacement) discover(ctx context.Context, held map[string]state) error {
+	standing, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (clock.Standing, error) {
+		return clock.ReadStanding(ctx, r.coordinator)
+	})
+	if err != nil {
+		return err
+	}
+	var records []*format.TopologyRecord
+	for retry := (syncutil.Backoff{}); len(records) == 0; {
+		var silent error
+		records, silent = r.askMembers(ctx, r.cfg.Members)
+		records = append(records, copyIn(standing))
+		for _, name := range slices.Sorted(maps.Keys(held)) { // They come last, because they may be wrong.
+			records = append(records, held[name].known())
+		}
+		records = slices.DeleteFunc(records, func(t *format.TopologyRecord) bool { return t == nil })
+		switch {
+		case len(records) > 0:
+		case silent == nil:
+			return invalid("", "no member has the topology any more: restore a backup with `metaetcd import`")
+		case !retry.Wait(ctx):
+			return silent
+		}
+	}
+	// The coordinator decides between meta clusters, if it can.
+	served := slices.IndexFunc(records, func(t *format.TopologyRecord) bool { return t.ClusterID == standing.Cluster })
+	r.newest = *records[max(served, 0)]
+	for _, t := range records {
+		r.learn(t)
+	}
+	r.askJoining(ctx)
+	switch t := r.newest; {
+	case standing.EtcdID != t.CoordinatorID:
+		return &topology.Error{Kind: topology.ErrWrongCoordinator, Want: hex(t.CoordinatorID), Got: hex(standing.EtcdID)}
+	case standing.Cluster != 0 && standing.Cluster != t.ClusterID:
+		return &topology.Error{Kind: topology.ErrForeignCoordinator, Want: hex(t.ClusterID), Got: hex(standing.Cluster)}
+	}
+	r.follow(r.newest)
+	return nil
+}
+
+// askMembers returns the records of those that respond soon and are no targets, and
+// the error of one that does not.
+func (r *Replacement) askMembers(
+	ctx context.Context, clients map[string]*clientv3.Client,
+) ([]*format.TopologyRecord, error) {
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(clients)), func(name string) bool { return r.targets[name] != nil })
+	records := make([]*format.TopologyRecord, len(names))
+	err := syncutil.FanOutAll(len(names), func(i int) error {
+		cli := clients[names[i]]
+		s, err := (&etcd{name: names[i], client: cli, kv: wire.KV(cli)}).peek(ctx)
+		records[i] = s.topology
+		return cmp.Or(err, wire.WithMember(names[i], s.unreadable))
+	})
+	return records, err
+}
+
+// askJoining learns of a switch that a lost home has committed, and that has only
+// reached joining members.
+func (r *Replacement) askJoining(ctx context.Context) {
+	t, joining := r.newest, map[string]*clientv3.Client{}
+	if r.targets[t.Home()] == nil || r.cfg.Dial == nil {
+		return
+	}
+	for _, name := range t.Joining() {
+		if cli, err := r.cfg.Dial(ctx, name, t.State().Endpoints[name]); err == nil {
+			joining[name] = cli
+		}
+	}
+	records, _ := r.askMembers(ctx, joining) // They may be lost too.
+	for _, t := range records {
+		r.learn(t)
+	}
+}
+
+// awaitSurvey repeats the survey while a cluster is unavailable.
+func (r *Replacement) awaitSurvey(ctx context.Context) (*view, error) {
+	policy := persist
+	policy.Retryable = func(err error) bool { return wire.IsTransient(err) && !errors.As(err, new(*wire.RefusedError)) }
+	v, err := syncutil.Retry(ctx, policy, r.survey)
+	failed, named := errors.AsType[*wire.Error](err)
+	if !named || failed.Member == "" || r.targets[failed.Member] != nil || !wire.IsTransient(err) {
+		return v, err
+	}
+	if refused, ok := errors.AsType[*wire.RefusedError](err); ok {
+		return nil, &topology.Error{Kind: refused.Cause, Member: failed.Member, Got: refused.Error() + nameItToo}
+	}
+	return nil, fmt.Errorf("%w%s", err, nameItToo)
+}
+
+const nameItToo = "; a replacement needs all other members, so if it is lost too, name it too"
+
+// unfinished returns the intent of an earlier run that has left the meta cluster
+// without a clock, if it has loaded exactly these targets. A target that is taken
+// as it is may have been restored again since, so that run never counts.
+func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
+	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.standing.Version != 0 {
+		return in, false
+	}
+	recorded, _ := parseIntent(v.standing.Intent)
+	in.Targets = map[string]intendedEtcd{}
+	for i, m := range v.members {
+		if r.targets[m.name] != nil {
+			in.Targets[m.name] = intendedEtcd{Run: v.states[i].run()}
+		}
+	}
+	if sameTargets(recorded, in) {
+		return recorded, true
+	}
+	// After a commit, the coordinator may have lost the intent.
+	return in, in.committedIn(r.newest) && slices.ContainsFunc(v.states, func(s state) bool { return s.topology == nil })
+}
+
+// checkDistinct rejects a target whose etcd is given twice.
+func (r *Replacement) checkDistinct(v *view) error {
+	for i, m := range v.members {
+		id, other := v.states[i].etcdID, ""
+		if id == v.standing.EtcdID {
+			other = "the coordinator"
+		}
+		for j, s := range v.states {
+			if j != i && s.etcdID == id {
+				other = "member " + v.members[j].name
+			}
+		}
+		if other != "" && r.targets[m.name] != nil {
+			return &topology.Error{Kind: topology.ErrSameCluster, Member: m.name, Got: hex(id) + ", as " + other}
+		}
+	}
+	return nil
+}
+
+// checkSurvivor rejects a member that has lost data. The cut would hide that. Its
+// foreign writes can be repaired afterwards.
+func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
+	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
+		func(ctx context.Context) (*damage.Error, error) {
+			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.newest, e.name)
+		})
+	if d != nil && d.Kind != damage.Foreign {
+		return &topology.Error{Kind: topology.ErrLostMember, Member: e.name, Got: d.Cause() + nameItToo}
+	}
+	return err
+}
+
+// checkLost returns ErrIntact if a member that is to lose its data still serves it.
+func (r *Replacement) checkLost(ctx context.Context, name string) error {
+	if r.cfg.asIs(name) {
+		return nil
+	}
+	clients := append(r.clients(name, r.newest.State().Endpoints[name]),
+		func(context.Context) (*clientv3.Client, error) { return r.targets[name].client, nil })
+	id := topology.IdentityByName(r.newest, name)
+	return syncutil.FanOut(ctx, len(clients), func(ctx context.Context, n int) error {
+		soon, cancel := context.WithTimeout(ctx, silenceTimeout)
+		defer cancel()
+		cli, err := clients[n](soon)
+		if err == nil {
+			err = persist.Do(soon, func(ctx context.Context) error {
+				_, err := wire.KVOf(cli, id).Range(ctx, id.Probe())
+				if errors.As(err, new(*wire.RefusedError)) {
+					cancel()
+				}
+				return err
+			})
+		}
+		if err != nil {
+			if transient := wire.IsTransient(err) || soon.Err() != nil; transient || cli == nil {
+				return ctx.Err()
+			}
+			return wire.WithMember(name, err) // It responds, so it may well be intact.
+		}
+		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.newest, name)
+		if d == nil && err == nil {
+			return fmt.Errorf("metaetcd: member %s: %w, at %q", name, ErrIntact, wire.Endpoints(cli))
+		}
+		return err
+	})
+}
+
+// checkTarget rejects an etcd that holds anything but what the member is to keep, or
+// what an unfinished run has loaded for it.
+func (r *Replacement) checkTarget(name string, s state) error {
+	t, own := r.newest, s.known()
+	holds := ""
+	switch {
+	case own != nil && s.topology != nil:
+		holds = s.topology.Member
+	case own != nil:
+		holds = s.claim.Replaces.Member
+	}
+	// What a run has loaded is the member's data only if a cut names the run.
+	isData := s.topology != nil || s.claim != nil && (s.claim.Replaces.AsIs || s.run() == t.State().Cuts[name].Run)
+	kind, got := topology.ErrNotEmpty, ""
+	switch asIs := r.cfg.asIs(name); {
+	case s.unreadable != nil:
+		got = "a topology record that cannot be read: " + s.unreadable.Error()
+	case s.first == nil && asIs:
+		kind, got = topology.ErrLostMember, "an empty etcd, so there is nothing to take as it is"
+	case s.first == nil:
+		return nil
+	case own == nil:
+		got = fmt.Sprintf("the key %q, and no topology record", s.first)
+	case own.ClusterID != t.ClusterID:
+		kind, got = topology.ErrForeignMember, fmt.Sprintf("the member %q of the meta cluster %x", holds, own.ClusterID)
+	case holds != name:
+		kind, got = topology.ErrSwappedMember, fmt.Sprintf("the data of the member %q", holds)
+	case isData && !asIs:
+		got = "data of this member: wipe the etcd first, or take it as it is"
+	case !isData && asIs:
+		got = "the keys of a load that has not finished: load them again"
+	default:
+		return nil
+	}
+	return &topology.Error{Kind: kind, Member: name, Got: got}
+}

@@ -1,0 +1,227 @@
+package replace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// surveyor finds the newest topology, and reads its members.
+type surveyor struct {
+	cfg         Config
+	coordinator pb.KVClient
+	newest      format.TopologyRecord
+	targets     map[string]*etcd
+
+	mu      sync.Mutex
+	reached map[topology.Identity]*etcd
+}
+
+// view is the state of all clusters. The coordinator was read first.
+type view struct {
+	standing clock.Standing
+	base     format.TopologyRecord // the topology that the cut follows; see baseFor
+	members  []*etcd               // of base, sorted by name, with the targets in their places
+	states   []state               // parallel to members
+}
+
+func newSurveyor(cfg Config) *surveyor {
+	return &surveyor{
+		cfg:         cfg,
+		coordinator: wire.KV(cfg.Coordinator),
+		targets:     map[string]*etcd{},
+		reached:     map[topology.Identity]*etcd{},
+	}
+}
+
+// learn adopts a record if it is a later version of the topology.
+func (s *surveyor) learn(t *format.TopologyRecord) (later bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	later = t != nil && t.ClusterID == s.newest.ClusterID && t.Version() > s.newest.Version()
+	if later {
+		s.newest = *t
+	}
+	return later
+}
+
+// follow restricts the surveyor to the meta cluster of a record.
+func (s *surveyor) follow(t format.TopologyRecord) {
+	s.newest, s.coordinator = t, wire.KVOf(s.cfg.Coordinator, topology.CoordinatorOf(t))
+}
+
+// copyIn returns the coordinator's copy of the topology, or nil.
+func copyIn(standing clock.Standing) *format.TopologyRecord {
+	if t, err := format.ParseTopology(standing.Layout); err == nil {
+		return &t
+	}
+	return nil
+}
+
+// errLater restarts a survey that has found a later version.
+var errLater = errors.New("the topology has a later version")
+
+// survey reads the coordinator, and then the targets and the survivors of the newest
+// topology. It does not wait for unavailable clusters.
+func (s *surveyor) survey(ctx context.Context) (*view, error) {
+	for {
+		standing, err := clock.ReadStanding(ctx, s.coordinator)
+		if err != nil {
+			return nil, err
+		}
+		s.learn(copyIn(standing))
+		if v, err := s.surveyMembers(ctx, standing); !errors.Is(err, errLater) {
+			return v, err
+		}
+	}
+}
+
+func (s *surveyor) surveyMembers(ctx context.Context, standing clock.Standing) (*view, error) {
+	t := s.newest
+	names := append(t.Layout().Names(), slices.Collect(maps.Keys(s.targets))...)
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	v := &view{standing: standing, base: t, members: make([]*etcd, len(names)), states: make([]state, len(names))}
+	err := syncutil.FanOut(ctx, len(names), func(ctx context.Context, i int) (err error) {
+		if v.members[i] = s.targets[names[i]]; v.members[i] == nil {
+			if v.members[i], err = s.reach(ctx, t, names[i]); err != nil {
+				return err
+			}
+		}
+		if v.states[i], err = v.members[i].read(ctx); err == nil && s.learn(v.states[i].known()) {
+			return errLater
+		}
+		return err
+	})
+	if s.newest.Version() > t.Version() { // That also explains any error.
+		return nil, errLater
+	}
+	if err != nil {
+		return nil, err
+	}
+	held := map[string]state{}
+	for i, name := range names {
+		if s.targets[name] != nil {
+			held[name] = v.states[i]
+		}
+	}
+	v.base = baseFor(t, held)
+	return v, s.checkNames(v.base)
+}
+
+// baseFor returns the topology to cut, given the newest and what the targets hold. That
+// is the newest, unless all members are restored from their own snapshots, and those
+// are older than a move. The layout must then be theirs again, or the keys that have
+// moved would count as strays.
+func baseFor(t format.TopologyRecord, held map[string]state) format.TopologyRecord {
+	names := slices.Sorted(maps.Keys(held))
+	if slices.ContainsFunc(t.Members, func(m format.TopologyMember) bool { return !slices.Contains(names, m.Name) }) {
+		return t
+	}
+	var restored *format.TopologyRecord
+	for _, s := range held {
+		asIs := s.topology != nil || s.claim != nil && s.claim.Replaces.AsIs
+		if !asIs || s.known().ClusterID != t.ClusterID {
+			return t
+		}
+		if restored == nil || s.known().Version() > restored.Version() {
+			restored = s.known()
+		}
+	}
+	if restored.Layout().SameAs(t.Layout()) || !slices.Equal(restored.Layout().Names(), names) {
+		return t
+	}
+	base, was, now := *restored, restored.State(), t.State()
+	was.Version, was.First, was.LastNumber = now.Version, now.First, now.LastNumber
+	// Configurations of the versions in between must remain valid.
+	was.Digests = append(slices.Clip(now.Digests), t.Layout().Digest())
+	was.Removed = slices.DeleteFunc(slices.Clone(now.Removed), func(name string) bool { return base.NumberOf(name) != 0 })
+	base.Format, base.Resharding, base.CoordinatorID = t.Format, &was, t.CoordinatorID
+	return base
+}
+
+// checkNames rejects a target whose name is not that of a member of t's layout.
+func (s *surveyor) checkNames(t format.TopologyRecord) error {
+	for _, name := range slices.Sorted(maps.Keys(s.targets)) {
+		switch {
+		case t.Layout().Number(name) != 0:
+		case t.NumberOf(name) != 0 && t.State().Stage != format.StagePurging:
+			return invalid(name, "it has not joined, and holds only copies: run `metaetcd reshard abort`")
+		case slices.Contains(t.State().Removed, name):
+			return invalid(name, "it has left, and holds only past revisions: compact those")
+		default:
+			return &topology.Error{
+				Kind:   topology.ErrUnknownMember,
+				Member: name,
+				Want:   fmt.Sprintf("one of %q", t.Layout().Names()),
+			}
+		}
+	}
+	return nil
+}
+
+// clients returns functions for the clients that may lead to a member: the
+// configured one, and one for its recorded endpoints.
+func (s *surveyor) clients(name string, recorded []string) (all []func(context.Context) (*clientv3.Client, error)) {
+	configured := s.cfg.Members[name]
+	if configured != nil {
+		all = append(all, func(context.Context) (*clientv3.Client, error) { return configured, nil })
+	}
+	if s.cfg.Dial != nil && len(recorded) > 0 && (configured == nil || !slices.Equal(wire.Endpoints(configured), recorded)) {
+		all = append(all, func(ctx context.Context) (*clientv3.Client, error) { return s.cfg.Dial(ctx, name, recorded) })
+	}
+	return all
+}
+
+// reach returns a member that t names.
+func (s *surveyor) reach(ctx context.Context, t format.TopologyRecord, name string) (*etcd, error) {
+	return s.find(ctx, topology.IdentityByName(t, name), t.State().Endpoints[name])
+}
+
+// find returns the etcd with an identity, through the first client that leads to it.
+func (s *surveyor) find(ctx context.Context, id topology.Identity, recorded []string) (*etcd, error) {
+	s.mu.Lock()
+	e := s.reached[id]
+	s.mu.Unlock()
+	if e != nil {
+		return e, nil
+	}
+	clients := s.clients(id.Name, recorded)
+	if len(clients) == 0 {
+		return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: id.Name}
+	}
+	e, failures := syncutil.Quickest(ctx, len(clients), func(ctx context.Context, n int) (*etcd, error) {
+		cli, err := clients[n](ctx)
+		if err != nil {
+			return nil, err
+		}
+		e := &etcd{name: id.Name, client: cli, kv: wire.KVOf(cli, id)}
+		_, err = e.kv.Range(ctx, id.Probe())
+		return e, err
+	})
+	if len(failures) > 0 {
+		return nil, wire.WithMember(id.Name, failures[len(failures)-1])
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reached[id] = e
+	return e, nil
+}
+
+func invalid(member, problem string, args ...any) error {
+	return &topology.Error{Kind: topology.ErrConfig, Member: member, Got: fmt.Sprintf(problem, args...)}
+}
+
+func hex(id uint64) string { return strconv.FormatUint(id, 16) }
