@@ -45,6 +45,9 @@ type Config struct {
 	// and New fails with [ErrMissingMember] afterwards. Dial is called again after
 	// an error, and should not wait for the member. metaetcd closes the clients.
 	//
+	// Dial is also called for a member that `metaetcd member replace` has given
+	// other endpoints. Without a client for them, only that member is unavailable.
+	//
 	// After [ReplaceCoordinator], Dial is called with an empty name for the new
 	// coordinator, unless Coordinator has its endpoints. Without a client for it,
 	// requests fail with [ErrWrongCoordinator].

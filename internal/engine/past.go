@@ -57,7 +57,14 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 			members = append(members, nil)
 			continue
 		}
-		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{Number: ring.Number(i), Name: name})
+		m := format.TopologyMember{Number: ring.Number(i), Name: name}
+		// The engine has not looked for the replacement of a member that has left since.
+		if e.record.State().Cuts[name].Run != "" && e.clusters[name] == nil {
+			if _, err := e.Process.conns.findReplacement(ctx, e.record, m, e.Process.timeout); err != nil {
+				return nil, err
+			}
+		}
+		conn, err := e.Process.conns.member(ctx, e.record, m)
 		if err != nil {
 			return nil, err
 		}

@@ -16,8 +16,10 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -30,6 +32,7 @@ import (
 type replacing struct {
 	targets  map[string]string // hosts, by member
 	asIs     bool
+	keep     []string
 	backup   map[string]format.Header // keys to load, with the value "restored"
 	revision int64                    // of the backup
 	opts     []grpc.DialOption        // for all of its clients
@@ -46,6 +49,7 @@ func (p *pair) replaceConfig(r replacing) replace.Config {
 		Members:     map[string]*clientv3.Client{},
 		Targets:     map[string]*clientv3.Client{},
 		AsIs:        r.asIs,
+		Keep:        r.keep,
 		Dial: func(_ context.Context, _ string, endpoints []string) (*clientv3.Client, error) {
 			return p.clientWith(strings.TrimSuffix(strings.TrimPrefix(endpoints[0], "http://"), ":2379"), r.opts...), nil
 		},
@@ -115,6 +119,12 @@ func (p *pair) restart(cluster string, etcd *etcdfake.Server, from etcdfake.Snap
 func (p *pair) wipeCoordinator() {
 	p.coordinator = etcdfake.New(100)
 	p.Replace(p.host("c")+":2379", p.coordinator)
+}
+
+// deleteOnCoordinator deletes those of metaetcd's keys that have a prefix.
+func (p *pair) deleteOnCoordinator(prefix string) {
+	_, err := p.client(p.host("c")).Delete(p.within(time.Minute), clock.Prefix+prefix, clientv3.WithPrefix())
+	require.NoError(p.t, err)
 }
 
 func (s *site) requireAbsent(c *metaetcd.Client, key string) {
@@ -410,8 +420,7 @@ func TestRestoreAllMembersReusesNoRevision(t *testing.T) {
 				for _, prefix := range map[string][]string{
 					"clock": {"seen/", "topology"}, "witnesses": {"clock/", "topology"},
 				}[left] {
-					_, err := s.client(p.host("c")).Delete(s.within(time.Minute), "\x00metaetcd/"+prefix, clientv3.WithPrefix())
-					require.NoError(t, err)
+					p.deleteOnCoordinator(prefix)
 				}
 				if left == "nothing" {
 					p.wipeCoordinator()
@@ -430,4 +439,64 @@ func TestRestoreAllMembersReusesNoRevision(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestReplaceOneMemberAndKeepAnother(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		c := p.open()
+		s.put(c, "b/k", "saved")
+		saved := p.b.Save()
+		s.put(c, "b/k", "later")
+		last := s.put(c, "a/k", "lost")
+		p.lose("a")
+		p.restart("b", p.b, saved)
+		s.start(7, "new")
+		p.replace(replacing{targets: map[string]string{"a": "new", "b": p.host("b")}, keep: []string{"b"}})
+		s.requireValue(c, "b/k", "saved")
+		s.requireAbsent(c, "a/k")
+		s.requireWhole(last, c)
+	})
+}
+
+// The configuration still has the address of the etcd that was replaced.
+func TestPastOfAReplacementThatHasLeft(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		c := p.open()
+		p.lose("a")
+		s.start(7, "new")
+		p.replace(onto("a", "new"))
+		past := s.put(c, "a/k", "past")
+		alone := metaetcd.Layout{Members: []metaetcd.Member{{Name: "b"}}}
+		require.NoError(t, c.Reshard(s.within(time.Minute), alone, metaetcd.Rebalance{}))
+		s.put(c, "a/k", "now")
+		s.requireValue(p.open(), "a/k", "past", clientv3.WithRev(past))
+	})
+}
+
+// A write that was in flight when its member was lost has no outcome to wait for.
+func TestWriteInFlightToAReplacedMember(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		var armed atomic.Bool
+		c := s.openWith(p.configWith(onUnary(func(req proto.Message, send func() error) error {
+			if strings.Contains(fmt.Sprint(req), "in flight") && !armed.Swap(true) {
+				p.lose("a")
+				return errKilled
+			}
+			return send()
+		})))
+		failed := make(chan error, 1)
+		go func() {
+			_, err := c.Put(s.within(30*time.Second), "a/k", "in flight")
+			failed <- err
+		}()
+		time.Sleep(time.Second)
+		s.start(7, "new")
+		p.replace(onto("a", "new"))
+		err := <-failed
+		require.ErrorIs(t, err, metaetcd.ErrUnknownOutcome)
+		require.ErrorContains(t, err, "it has been replaced")
+	})
 }
