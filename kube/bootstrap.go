@@ -90,7 +90,7 @@ func (b *bootstrap) await(ctx context.Context, name string) error {
 	return wait.PollUntilContextCancel(ctx, retryInterval, true, func(ctx context.Context) (bool, error) {
 		resources, known := hookResources[name]
 		if !known {
-			return b.store.health.check() == nil, nil
+			return b.store.health.check(ctx) == nil, nil
 		}
 		for _, resource := range resources {
 			prefix := path.Join(b.store.prefix, resource) + "/"

@@ -64,26 +64,27 @@ func (k kv) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*cl
 	if errors.Is(err, rpctypes.ErrCompacted) {
 		return nil, rpctypes.ErrCompacted // the server compares it with ==
 	}
-	return resp, k.store.explain(err)
+	return resp, k.store.explain(ctx, err)
 }
 
 // Txn implements clientv3.KV. The server writes only through transactions.
-func (k kv) Txn(ctx context.Context) clientv3.Txn { return txn{k.KV.Txn(ctx), k.store} }
+func (k kv) Txn(ctx context.Context) clientv3.Txn { return txn{ctx, k.KV.Txn(ctx), k.store} }
 
 // txn is a transaction of the server.
 type txn struct {
+	ctx   context.Context
 	next  clientv3.Txn
 	store *Store
 }
 
 // If implements clientv3.Txn.
-func (t txn) If(cs ...clientv3.Cmp) clientv3.Txn { return txn{t.next.If(cs...), t.store} }
+func (t txn) If(cs ...clientv3.Cmp) clientv3.Txn { return txn{t.ctx, t.next.If(cs...), t.store} }
 
 // Then implements clientv3.Txn.
-func (t txn) Then(ops ...clientv3.Op) clientv3.Txn { return txn{t.next.Then(ops...), t.store} }
+func (t txn) Then(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Then(ops...), t.store} }
 
 // Else implements clientv3.Txn.
-func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.next.Else(ops...), t.store} }
+func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.Else(ops...), t.store} }
 
 // Commit implements clientv3.Txn.
 func (t txn) Commit() (*clientv3.TxnResponse, error) {
@@ -93,7 +94,7 @@ func (t txn) Commit() (*clientv3.TxnResponse, error) {
 		// value, or after the limit of its own etcd client.
 		return nil, rpctypes.ErrRequestTooLarge
 	}
-	return resp, t.store.explain(err)
+	return resp, t.store.explain(t.ctx, err)
 }
 
 // exceedsTransport reports whether gRPC or a proxy has rejected a write for its
@@ -105,11 +106,11 @@ func exceedsTransport(err error) bool {
 // explain adds the problems of the clusters to a timeout that names none, as
 // that of a queued write. The server has already responded to its client by
 // then, so the check delays only the log entry.
-func (s *Store) explain(err error) error {
+func (s *Store) explain(ctx context.Context, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*metaetcd.MemberError)) {
 		return err
 	}
-	if problems := s.health.check(); problems != nil {
+	if problems := s.health.check(ctx); problems != nil {
 		return fmt.Errorf("%w (%s)", err, problems.Error())
 	}
 	return err
@@ -124,7 +125,7 @@ type lease struct {
 // Grant is the only method that the server calls.
 func (l lease) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	resp, err := l.store.meta.Grant(ctx, ttl)
-	return resp, l.store.explain(err)
+	return resp, l.store.explain(ctx, err)
 }
 
 // maintenance is the Maintenance interface of the server's clients.

@@ -21,7 +21,6 @@ const (
 
 // clusterHealth checks all clusters, and logs when the result changes.
 type clusterHealth struct {
-	ctx     context.Context // ends when the store is closed
 	health  func(context.Context) error
 	timeout time.Duration
 	logger  *zap.Logger
@@ -31,18 +30,19 @@ type clusterHealth struct {
 	err     error
 }
 
-// check returns the problems of the clusters. Callers share a result.
-func (h *clusterHealth) check() error {
+// check returns the problems of the clusters. Callers share a result, so the
+// end of ctx does not interrupt the check.
+func (h *clusterHealth) check(ctx context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if time.Now().Before(h.expires) {
 		return h.err
 	}
-	ctx, cancel := context.WithTimeout(h.ctx, h.timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), h.timeout)
 	defer cancel()
 	err := h.health(ctx)
-	if h.ctx.Err() != nil {
-		return metaetcd.ErrClosed
+	if errors.Is(err, metaetcd.ErrClosed) {
+		return err
 	}
 	if errors.Is(err, metaetcd.ErrOutdatedServer) || errors.Is(err, metaetcd.ErrWrongEndpoint) {
 		err = nil // the library has logged a warning
@@ -57,15 +57,15 @@ func (h *clusterHealth) check() error {
 	return err
 }
 
-// monitor checks the clusters until the store is closed, so that the log names
-// a problem although no probe asks for it.
-func (h *clusterHealth) monitor() {
+// monitor checks the clusters until ctx ends, so that the log names a problem
+// although no probe asks for it.
+func (h *clusterHealth) monitor(ctx context.Context) {
 	for {
 		select {
-		case <-h.ctx.Done():
+		case <-ctx.Done():
 			return
 		case <-time.After(healthInterval):
-			_ = h.check()
+			_ = h.check(ctx)
 		}
 	}
 }

@@ -19,25 +19,25 @@ func TestClusterHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, log := observer.New(zap.InfoLevel)
 		calls, result := 0, fmt.Errorf("member ash: %w", metaetcd.ErrOutdatedServer)
-		h := &clusterHealth{ctx: t.Context(), timeout: time.Minute, logger: zap.New(core)}
+		h := &clusterHealth{timeout: time.Minute, logger: zap.New(core)}
 		h.health = func(context.Context) error {
 			calls++
 			return result
 		}
-		require.NoError(t, h.check(), "an outdated server is no failure")
+		require.NoError(t, h.check(t.Context()), "an outdated server is no failure")
 
 		result = errors.New("member ash is unavailable")
-		require.NoError(t, h.check())
+		require.NoError(t, h.check(t.Context()))
 		require.Equal(t, 1, calls, "a recent result is reused")
 
-		go h.monitor()
+		go h.monitor(t.Context())
 		time.Sleep(5*healthInterval + healthInterval/2)
 		require.Equal(t, 1, log.Len(), "an outage is logged once, although nobody asks")
-		require.ErrorIs(t, h.check(), result)
+		require.ErrorIs(t, h.check(t.Context()), result)
 
 		result = nil
 		time.Sleep(healthMaxAge)
-		require.NoError(t, h.check())
+		require.NoError(t, h.check(t.Context()))
 		require.Equal(t, 2, log.Len())
 	})
 }

@@ -49,7 +49,7 @@ func (sizeCollector) Collect(ch chan<- prometheus.Metric) {
 	if s == nil {
 		return
 	}
-	clusters := map[string]*clientv3.Client{"coordinator": s.coordinator}
+	clusters := map[string]*clientv3.Client{"coordinator": s.meta.CoordinatorClient()}
 	for _, m := range s.meta.MemberClients() {
 		clusters[m.Name] = m.Client
 	}

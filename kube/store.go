@@ -39,7 +39,6 @@ const (
 // use. The methods of a nil Store do nothing.
 type Store struct {
 	meta        *metaetcd.Client
-	coordinator *clientv3.Client
 	clusters    io.Closer // nil if the caller owns the etcd clients
 	endpoint    string
 	prefix      string // of the server's keys
@@ -90,27 +89,25 @@ func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Confi
 	if t, err := meta.Topology(opening); err == nil && len(t.Members) > 1 && len(t.Placement) == 0 && t.Sharding.Segments == 0 {
 		cfg.Logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
 	}
-	lasting, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Store{
-		meta:        meta,
-		coordinator: cfg.Coordinator,
-		endpoint:    storage.Transport.ServerList[0],
-		prefix:      path.Join("/", storage.Prefix),
+		meta:     meta,
+		endpoint: storage.Transport.ServerList[0],
+		prefix:   path.Join("/", storage.Prefix),
 		health: &clusterHealth{
-			ctx:     lasting,
 			health:  meta.Health,
 			timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout),
 			logger:  cfg.Logger,
 		},
 	}
+	lasting, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var monitoring sync.WaitGroup
-	monitoring.Go(s.health.monitor)
+	monitoring.Go(func() { s.health.monitor(lasting) })
 	s.stopMonitor = func() {
 		stop()
 		monitoring.Wait()
 	}
 	s.removeRoute = addRoute(s.endpoint, s.newClient)
-	s.startedDegraded = sync.OnceValue(func() bool { return s.health.check() != nil })
+	s.startedDegraded = sync.OnceValue(func() bool { return s.health.check(ctx) != nil })
 	s.close = sync.OnceValue(s.shutDown)
 	return s, nil
 }
@@ -151,7 +148,7 @@ func (s *Store) withHealth(api http.Handler) http.Handler {
 			api.ServeHTTP(w, r)
 			return
 		}
-		if err := s.health.check(); err != nil {
+		if err := s.health.check(r.Context()); err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
@@ -164,7 +161,7 @@ func (s *Store) ready(ctx context.Context) error {
 	if err := s.stopped(ctx); err != nil {
 		return err
 	}
-	if _, err := s.coordinator.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
+	if _, err := s.meta.CoordinatorClient().Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
 		return &metaetcd.MemberError{Err: err}
 	}
 	return nil
@@ -193,9 +190,9 @@ func (s *Store) Close() error {
 
 func (s *Store) shutDown() error {
 	s.removeRoute()
-	s.stopMonitor()
 	sized.CompareAndSwap(s, nil)
-	err := s.meta.Close()
+	err := s.meta.Close() // ends a check of the monitor
+	s.stopMonitor()
 	if s.clusters != nil {
 		err = errors.Join(err, s.clusters.Close())
 	}
