@@ -7,16 +7,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
 // A server leaves the Service default/kubernetes when it stops, and joins it
 // only once its whole /readyz has passed. A rolling restart must not empty the
-// Service while the member of events is full or stopped.
+// Service while the member of events is full, stopped or damaged.
 func TestRollingRestart(t *testing.T) {
 	isolate(t, func(t *testing.T) {
 		ips := []string{"192.0.2.1", "192.0.2.2"}
@@ -46,25 +46,46 @@ func TestRollingRestart(t *testing.T) {
 			require.Contains(t, string(body), problem)
 		}
 		step(t, "the member of events is full", func(t *testing.T) {
-			w.raiseNoSpace(t, "birch")
+			w.setNoSpace(t, pb.AlarmRequest_ACTIVATE)
+			defer w.setNoSpace(t, pb.AlarmRequest_DEACTIVATE)
 			restart(t, 0, "database space exceeded")
 			restart(t, 1, "database space exceeded")
 		})
 		step(t, "the member of events is stopped", func(t *testing.T) {
 			w.memberOf(t, events.prefix).Stop()
 			restart(t, 0, "member birch")
+			w.memberOf(t, events.prefix).Start()
+		})
+		step(t, "the member of events is damaged", func(t *testing.T) {
+			w.withEventsMember(t, func(member *clientv3.Client) {
+				_, err := member.Put(t.Context(), events.prefix+"default/foreign", "value")
+				require.NoError(t, err)
+			})
+			restart(t, 1, "metaetcd repair")
 		})
 		step(t, "a large ConfigMap", w.writeLargeObject)
 	})
 }
 
-// raiseNoSpace makes a member reject writes, as at its quota.
-func (s *site) raiseNoSpace(t *testing.T, member string) {
+// withEventsMember connects straight to the member of events.
+func (s *site) withEventsMember(t *testing.T, use func(*clientv3.Client)) {
 	t.Helper()
-	s.withStore(t, func(_ *metaetcd.Client, cfg metaetcd.Config) {
-		i := slices.IndexFunc(cfg.Members, func(m metaetcd.Member) bool { return m.Name == member })
-		alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1}
-		_, err := pb.NewMaintenanceClient(cfg.Members[i].Client.ActiveConnection()).Alarm(t.Context(), alarm)
+	clusters, err := s.file(t).Connect(t.Context(), nil)
+	require.NoError(t, err)
+	defer func() { _ = clusters.Close() }()
+	for _, m := range clusters.Config.Members {
+		if s.etcds[m.Name] == s.memberOf(t, events.prefix) {
+			use(m.Client)
+		}
+	}
+}
+
+// setNoSpace raises or disarms the alarm of a full etcd on the member of events.
+func (s *site) setNoSpace(t *testing.T, action pb.AlarmRequest_AlarmAction) {
+	t.Helper()
+	s.withEventsMember(t, func(member *clientv3.Client) {
+		alarm := &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE, MemberID: 1}
+		_, err := pb.NewMaintenanceClient(member.ActiveConnection()).Alarm(t.Context(), alarm)
 		require.NoError(t, err)
 	})
 }
