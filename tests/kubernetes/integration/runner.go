@@ -16,7 +16,7 @@ import (
 type runner struct {
 	module  string
 	dir     string // for temporary files
-	modFile string
+	goFlags string
 }
 
 // newRunner copies the module's go.mod and go.sum into dir, where the go command
@@ -31,7 +31,7 @@ func newRunner(module, dir string) (*runner, error) {
 			return nil, err
 		}
 	}
-	return &runner{module: module, dir: dir, modFile: filepath.Join(dir, "go.mod")}, nil
+	return &runner{module: module, dir: dir, goFlags: "-vet=off -mod=mod -modfile=" + filepath.Join(dir, "go.mod")}, nil
 }
 
 // compare runs a package on meta, and the tests that failed there on plain.
@@ -64,6 +64,10 @@ func (r *runner) test(ctx context.Context, pkg, only string, start store) (*upst
 		return nil, 0, err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
+	script, err := r.checkOut(ctx, pkg, dir)
+	if err != nil {
+		return nil, 0, err
+	}
 	address, stop, err := start(ctx, dir)
 	if err != nil {
 		return nil, 0, err
@@ -74,7 +78,7 @@ func (r *runner) test(ctx context.Context, pkg, only string, start store) (*upst
 		return nil, 0, err
 	}
 	outcomes, err := upstream.GoTest(ctx, r.module, "off", only, pkg,
-		"GOFLAGS=-vet=off -mod=mod -modfile="+r.modFile, "TMPDIR="+dir, "KUBE_INTEGRATION_ETCD_URL=http://"+address)
+		"GOFLAGS="+r.goFlags+" -exec="+script, "TMPDIR="+dir, "KUBE_INTEGRATION_ETCD_URL=http://"+address)
 	if err != nil {
 		return nil, 0, err
 	}
