@@ -113,11 +113,9 @@ func (c *Clusters) OmitCandidates(ctx context.Context) error {
 // returns their clients. They keep the configuration's credentials.
 func (c *Clusters) Readdress(ctx context.Context, to []configfile.Member) (members []metaetcd.Member, err error) {
 	for _, given := range to {
-		cluster := c.Listed(given.Name).Cluster
-		cluster.Endpoints = given.Endpoints
 		m := metaetcd.Member{Name: given.Name}
-		if m.Client, err = c.DialCluster(ctx, cluster, configfile.Credentials{}); err != nil {
-			return nil, fmt.Errorf("member %s: %w", m.Name, err)
+		if m.Client, err = c.DialMember(ctx, given); err != nil {
+			return nil, err
 		}
 		others := slices.DeleteFunc(slices.Clone(c.listed), func(o metaetcd.Member) bool { return o.Name == m.Name })
 		c.listed, members = append(others, m), append(members, m)

@@ -3,33 +3,37 @@ package connect
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// NewEtcd returns a client for the etcd that is to replace a member, with the
-// member's configured credentials. Without endpoints, that etcd is at the
-// member's configured address, or else at its recorded one. Close closes the
-// client.
-func (c *Clusters) NewEtcd(ctx context.Context, m configfile.Member) (*clientv3.Client, error) {
-	if len(m.Endpoints) == 0 {
-		if client := c.configured(m.Name); client != nil {
-			return client, nil
-		}
-		t, err := c.Topology(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if t.NumberOf(m.Name) == 0 {
-			return nil, fmt.Errorf("there is no member %q: want one of %q", m.Name, t.Layout().Names())
-		}
-		if m.Endpoints = t.State().Endpoints[m.Name]; len(m.Endpoints) == 0 {
-			return nil, cli.Usagef("the configuration does not list the member %q: give it as NAME=URL", m.Name)
-		}
+// AtOwnAddress returns a client for whatever etcd is at a member's configured
+// address, or else at the one that t records. t is zero if there is no topology.
+func (c *Clusters) AtOwnAddress(ctx context.Context, t format.TopologyRecord, name string) (*clientv3.Client, error) {
+	client, recorded := c.configured(name), t.State().Endpoints[name]
+	switch {
+	case client != nil && c.outdated(ctx, t, name):
+		// The configuration may be behind or ahead, and the etcd there may be a predecessor.
+		return nil, fmt.Errorf("member %s was last replaced at %s, but the configuration has %s: name its new etcd with NAME=URL",
+			name, strings.Join(recorded, ","), strings.Join(client.Endpoints(), ","))
+	case client != nil:
+		return client, nil
+	case t.ClusterID != 0 && t.NumberOf(name) == 0:
+		return nil, fmt.Errorf("there is no member %q: want one of %q", name, t.Layout().Names())
+	case len(recorded) == 0:
+		return nil, cli.Usagef("the configuration does not list the member %q: give it as NAME=URL", name)
 	}
+	return c.DialRecorded(ctx, name, recorded)
+}
+
+// DialMember creates a client for m's endpoints, with the credentials that the
+// configuration gives the member of that name. Close closes it.
+func (c *Clusters) DialMember(ctx context.Context, m configfile.Member) (*clientv3.Client, error) {
 	to := c.Listed(m.Name).Cluster
 	to.Endpoints = m.Endpoints
 	client, err := c.DialCluster(ctx, to, configfile.Credentials{})

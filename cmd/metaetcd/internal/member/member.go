@@ -19,8 +19,8 @@ import (
 
 // Command returns `metaetcd member` and its subcommands.
 func Command() *cobra.Command {
-	cmd := &cobra.Command{Use: "member", Short: "List, add, update and remove the members of a meta cluster"}
-	cmd.AddCommand(listCommand(), reshard.AddCommand(), reshard.UpdateCommand(), reshard.RemoveCommand())
+	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove the members of a meta cluster"}
+	cmd.AddCommand(listCommand(), reshard.AddCommand(), reshard.UpdateCommand(), replaceCommand(), reshard.RemoveCommand())
 	return cmd
 }
 
