@@ -20,7 +20,8 @@ import (
 // Compact discards the history below a revision. It first raises the record of
 // the compacted revision by compare-and-swap, so that every process rejects
 // older reads, and then compacts each member. It works even if clusters are out
-// of space. Repeating it at the same revision finishes an interrupted call.
+// of space. It leaves out a damaged member, and then returns that one's error.
+// Repeating it at the same revision finishes an interrupted call.
 //
 // Compact returns once all members have responded, with a header that covers
 // the current revision. Errors are ErrCompacted, ErrFutureRev, or name the
@@ -79,6 +80,9 @@ type compaction struct {
 	// rev. A watch may start at rev, so later member revisions must stay.
 	memberRevs []int64
 	epoch      int64 // the highest that was read from a member directly
+	// damaged has the errors of the members that are left out, by index. A repair
+	// needs their history.
+	damaged map[int]error
 }
 
 // planFromLog plans a compaction at rev, given the current revision, which must
@@ -123,6 +127,9 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, r *pb.
 		if i == len(e.Members) {
 			return e.compactFullCoordinator(ctx, r.Physical)
 		}
+		if err := c.damaged[i]; err != nil {
+			return err
+		}
 		return e.Members[i].Compact(ctx, c.memberRevs[i], r.Physical)
 	})
 }
@@ -130,6 +137,9 @@ func (e *Engine) compact(ctx context.Context, f *feed.Feed, c compaction, r *pb.
 // recordCompacted stores the compacted revision. It returns ErrCompacted if the
 // record is already at or above rev.
 func (e *Engine) recordCompacted(ctx context.Context, rev int64) error {
+	if e.isDamaged(e.id.Home) {
+		return e.recordCompactedElsewhere(ctx, rev)
+	}
 	err := e.home().RaiseCompacted(ctx, rev)
 	if wire.IsFull(err) {
 		return e.recordCompactedElsewhere(ctx, rev)
@@ -157,7 +167,7 @@ func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted i
 				return e.compactFullCoordinator(ctx, physical)
 			}
 			m := e.Members[i]
-			if !m.Up() {
+			if !m.Up() || c.damaged[i] != nil {
 				return nil
 			}
 			if m == e.home() {

@@ -42,7 +42,7 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 	}
 	for i, number := range id.Numbers {
 		e.guards = append(e.guards, monitor.Guard(number))
-		e.guards[i].ForeignKey(id.Foreign[i])
+		e.confirmForeignKey(ctx, id, i)
 	}
 	for _, i := range id.Lost {
 		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV()) // The guard learns the cause.
@@ -50,11 +50,69 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 	return nil
 }
 
+// confirmForeignKey passes a key that topology.Open has found on member i to its
+// guard, unless the server that showed it was lagging or a copy: the key may have been
+// a stray, or repaired. If the member does not respond, Health's scan finds the key.
+func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int) {
+	key, name := id.Foreign[i], id.Names[i]
+	if key == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+	defer cancel()
+	m := e.clusters[name].topologyMember(name)
+	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: key})
+	if err != nil || len(resp.Kvs) == 0 {
+		return
+	}
+	ring, other, err := ringsOf(id.Record.Layout(), id.Record.State().Other)
+	if err != nil {
+		return
+	}
+	_, _, bare := format.ParseHeader(resp.Kvs[0].Value)
+	if bare == nil && (ring.MemberOf(key) == i || member.NewStrays(ring, other, i).Is(key)) {
+		return
+	}
+	// A later version may have made it a stray.
+	if t, err := topology.Read(ctx, m, id.Record, 0); err == nil && t.Version() <= id.Record.Version() {
+		e.guards[i].ForeignKey(key)
+	}
+}
+
+// recheckDamaged notices when a member with foreign writes is restored or wiped, until
+// the engine stops. No stream or request would.
+func (e *Engine) recheckDamaged() {
+	ctx := e.Stopper.Context()
+	for syncutil.Pause(ctx, recheckDelay) == nil {
+		for i, g := range e.guards {
+			if g.Damage().Lasting() && e.ping(ctx, i, e.clusters[e.id.Names[i]].PlainKV()) == nil {
+				g.Responded()
+			}
+		}
+	}
+}
+
+// witnessJoining implements reshard.View.Witness.
+func (e *Engine) witnessJoining(ctx context.Context, name string, rev int64) error {
+	policy := syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: e.Process.timeout}
+	return policy.Do(ctx, func(ctx context.Context) error {
+		return damage.Joining(ctx, e.coordinator().PlainKV(), e.id.ClusterID, e.record.NumberOf(name), rev)
+	})
+}
+
+// isDamaged reports whether member i is known to be damaged.
+func (e *Engine) isDamaged(i int) bool { return e.guards[i].Damage() != nil }
+
+// anyDamaged reports whether any member is.
+func (e *Engine) anyDamaged() bool {
+	return slices.ContainsFunc(e.guards, func(g *damage.Guard) bool { return g.Damage() != nil })
+}
+
 // Damage returns the errors of the members that are known to be damaged, joined.
 func (e *Engine) Damage() error {
 	errs := make([]error, len(e.guards))
 	for i, g := range e.guards {
-		errs[i] = g.Err()
+		errs[i] = g.ErrWithKeys()
 	}
 	return errors.Join(errs...)
 }
@@ -104,7 +162,7 @@ const damagePollInterval = 100 * time.Millisecond
 // damaged. A write that had gone further could only end in ErrUnknown, and this one
 // is routed again after a cut.
 func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err error) {
-	if !slices.ContainsFunc(e.guards, func(g *damage.Guard) bool { return g.Damage() != nil }) {
+	if !e.anyDamaged() {
 		return nil
 	}
 	switch r := req.(type) {
@@ -119,7 +177,7 @@ func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err err
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
 	members, _ := e.needs(req)
-	for slices.ContainsFunc(members, func(i int) bool { return e.guards[i].Damage() != nil }) {
+	for slices.ContainsFunc(members, e.isDamaged) {
 		if syncutil.Pause(ctx, damagePollInterval) != nil {
 			return ctx.Err()
 		}

@@ -3,6 +3,7 @@ package engine_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -164,16 +166,19 @@ func (p *pair) requireAlone(o observed, h harm) {
 		named := new(metaetcd.MemberError)
 		require.ErrorAs(t, err, &named)
 		require.Equal(t, "a", named.Member)
-		for _, text := range h.texts {
-			require.ErrorContains(t, err, text)
-		}
+		require.ErrorContains(t, err, h.texts[len(h.texts)-1])
+		require.NotContains(t, err.Error(), `"a/`, "the user may have no right to the key")
 	}
 	requireNamed(o.Get(p.within(time.Second), "a/k"))
 	requireNamed(o.Get(p.within(time.Second), "a/k", clientv3.WithSerializable()))
 	requireNamed(o.Get(p.within(time.Second), "", clientv3.WithPrefix()))
 	requireNamed(o.Put(p.within(time.Second), "a/k", "lost"))
 	requireNamed(o.Txn(p.within(time.Second)).Then(clientv3.OpPut("a/k", "lost"), clientv3.OpPut("b/k", "lost")).Commit())
-	requireNamed(nil, o.Health(p.within(time.Second)))
+	health := o.Health(p.within(time.Second))
+	require.ErrorIs(t, health, h.is)
+	for _, text := range h.texts {
+		require.ErrorContains(t, health, text)
+	}
 	require.Equal(t, []string{"a " + string(h.kind)}, o.causes(t))
 	require.NotEmpty(t, o.alarms())
 	require.Contains(t, fmt.Sprint(o.alarms()[0].ContextMap()), h.texts[len(h.texts)-1])
@@ -297,7 +302,7 @@ func TestWriteInDoubtOnDamagedMember(t *testing.T) {
 		armed.Store(true)
 		_, err := c.Put(t.Context(), "a/k", "v")
 		require.ErrorIs(t, err, metaetcd.ErrUnknownOutcome)
-		require.ErrorContains(t, err, `"a/junk"`)
+		require.ErrorContains(t, err, "metaetcd repair")
 	})
 }
 
@@ -325,9 +330,9 @@ func TestRebuildingTheClockBesideDamage(t *testing.T) {
 					p.requireAlone(p.observe(), harms[name])
 					return
 				}
-				_, err := c.Put(s.within(time.Minute), "b/k", "v")
+				_, err := c.Put(s.within(5*time.Second), "b/k", "v")
 				require.Error(t, err)
-				_, err = metaetcd.New(s.within(time.Minute), p.config())
+				_, err = metaetcd.New(s.within(5*time.Second), p.config())
 				require.Error(t, err)
 				found, err := clock.Inspect(t.Context(), p.coordinator.Client(nil), 0)
 				require.NoError(t, err)
@@ -414,6 +419,101 @@ func TestWitnessesOutlastTheCoordinator(t *testing.T) {
 			})
 		})
 	}
+}
+
+// An operator restores the member after a foreign delete. A repair cannot help then.
+func TestRestoreAfterForeignWrite(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		o := p.observe()
+		earlier := p.withHistory(o.Client)
+		for _, name := range []string{"delete", "restored"} {
+			harms[name].do(p, earlier)
+			time.Sleep(5 * time.Second)
+			h := harms[name]
+			require.ErrorContains(t, o.Health(s.within(time.Second)), h.texts[len(h.texts)-1])
+			require.Equal(t, []string{"a " + string(h.kind)}, o.causes(t))
+			require.Equal(t, h.kind, p.judge("a").Kind)
+		}
+	})
+}
+
+// The other members do not fill up beside a damaged one, which keeps the history that a
+// repair needs.
+func TestCompactionBesideDamage(t *testing.T) {
+	for _, name := range []string{"delete", "empty"} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				p, h := s.newPair("ours", 1), harms[name]
+				c := p.open()
+				h.do(p, p.withHistory(c))
+				time.Sleep(5 * time.Second)
+				untouched := s.untouched(p.a)
+				first, last := s.put(c, "b/k", "1"), s.put(c, "b/k", "2")
+				s.put(c, "b/k", "3")
+				_, err := c.Compact(t.Context(), last)
+				require.ErrorIs(t, err, h.is)
+				require.Positive(t, p.b.Compacted())
+				for _, c := range []*metaetcd.Client{c, p.open()} {
+					_, err = c.Get(t.Context(), "b/k", clientv3.WithRev(first))
+					require.ErrorIs(t, err, rpctypes.ErrCompacted)
+					s.requireValue(c, "b/k", "2", clientv3.WithRev(last))
+				}
+				untouched()
+			})
+		})
+	}
+}
+
+// No stream follows a joining member. A copy that is deleted there after the mover has
+// compared it would be lost with the purge.
+func TestForeignDeleteOnJoiningMember(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p, joining := s.newPair("ours", 1), s.start(3, "ours-d0")
+		c := p.open()
+		for i := range 20 {
+			s.put(c, fmt.Sprint("k", i), "v")
+		}
+		// The first change of its topology record after the copies is the switch.
+		var deleted atomic.Bool
+		s.Intercept(joining, func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			txn, _ := req.(*pb.TxnRequest)
+			copies := slices.DeleteFunc(joining.Keys(), func(key string) bool { return key[0] != 'k' })
+			for _, op := range txn.GetSuccess() {
+				if string(op.GetRequestPut().GetKey()) == format.KeyTopology && len(copies) > 0 && !deleted.Swap(true) {
+					s.direct(joining, kvtest.Delete(copies[0], ""))
+				}
+			}
+			return do()
+		})
+		added := metaetcd.Member{Name: "d", Client: s.client("ours-d0")}
+		_ = c.AddMember(s.within(time.Minute), added, metaetcd.Rebalance{}) // It may end before the damage is found.
+		require.True(t, deleted.Load())
+		time.Sleep(5 * time.Second)
+		require.ErrorContains(t, c.Health(s.within(time.Second)), "member d: it is damaged: another client has written")
+	})
+}
+
+// A follower that lags may still show a starting process the strays of a move.
+func TestStraysOnALaggingFollowerAreNoDamage(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		require.NoError(t, p.open().Close())
+		stale := p.restored(p.a.Save())
+		s.direct(stale, kvtest.Put("b/stray", format.Header{Stamp: 1, Create: 1}.Value(nil)))
+		var lagging atomic.Bool
+		lagging.Store(true)
+		s.Intercept(p.a, func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if r, ok := req.(*pb.RangeRequest); ok && r.Serializable && r.Revision == 0 && lagging.Load() {
+				return stale.Client(nil).Range(ctx, r)
+			}
+			return do()
+		})
+		o := p.observe()
+		lagging.Store(false)
+		s.put(o.Client, "a/k", "v")
+		require.Empty(t, o.alarms())
+	})
 }
 
 // Nothing that is part of normal operation counts as damage, for a process that runs

@@ -90,7 +90,7 @@ func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
 	boolGauge(s.coordinatorUp, e.Clock.Available())
 	for _, m := range e.Members {
 		boolGauge(s.memberUp, m.Up(), m.Name)
-		d := e.guards[m.Index].Damage()
+		d := e.guards[m.Index].Reported()
 		for _, kind := range damage.Kinds {
 			boolGauge(s.damaged, d != nil && d.Kind == kind, m.Name, string(kind))
 		}

@@ -42,7 +42,7 @@ func (e *Engine) Health(ctx context.Context) error {
 	for i, m := range e.Members {
 		switch guard := e.guards[i]; {
 		case guard.Damage().Lasting():
-			errs[i] = errors.Join(guard.Err(), e.refusals(m.Name))
+			errs[i] = guard.ErrWithKeys()
 		case wire.IsTransient(errs[i]):
 			errs[i] = cmp.Or(e.refusals(m.Name), errs[i])
 		}

@@ -30,6 +30,7 @@ func (h host) View(ctx context.Context) (v *reshard.View, err error) {
 			Clock:          e.Clock,
 			Drain:          e.cross.Drain,
 			CompleteLease:  e.Leases.Complete,
+			Witness:        e.witnessJoining,
 			Context:        e.Stopper.Context(),
 		}
 		return e.confirm(ctx)
@@ -58,7 +59,7 @@ func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string)
 	m := h.member(ctx, name, conn)
 	if guard := h.conns.monitor.Guard(t.Layout().Number(name)); guard != nil {
 		if guard.Damage().Lasting() {
-			return nil, guard.Err()
+			return nil, guard.ErrWithKeys()
 		}
 		m.KV = guard.KV(m.KV, nil)
 	}

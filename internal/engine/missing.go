@@ -17,7 +17,9 @@ import (
 // checkMissing checks each member that was unavailable during Open as soon as
 // it responds. A mismatch stops the process. Another etcd at the member's address
 // is one only during Open, which may be waiting for that member.
+// It also keeps checking the members that have foreign writes.
 func (e *Engine) checkMissing() {
+	e.Stopper.Spawn(e.recheckDamaged)
 	for _, i := range e.id.Missing {
 		if e.guards[i].Damage() == nil {
 			e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
@@ -53,7 +55,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 			id, err = e.topology(ctx)
 		}
 		if err == nil && !slices.Contains(id.Missing, i) {
-			e.guards[i].ForeignKey(id.Foreign[i])
+			e.confirmForeignKey(ctx, id, i)
 			err = e.checkTxnOps(ctx, name)
 		}
 		switch later, superseded := errors.AsType[*topology.LaterVersionError](err); {

@@ -17,23 +17,27 @@ import (
 
 // This file lets Compact work while clusters are out of space. A full etcd
 // accepts compactions but no puts, so it takes neither the fence that closes a
-// revision nor the record of the compacted revision.
+// revision nor the record of the compacted revision. A damaged member takes
+// neither, and the others must not fill up until somebody has repaired it.
 
 // spaceCheckInterval is how often a compaction checks whether a member is full,
 // or has space again.
 const spaceCheckInterval = 500 * time.Millisecond
 
-var errMemberFull = errors.New("metaetcd: a full member holds up the closed revision")
+var errMemberFull = errors.New("metaetcd: a full or damaged member holds up the closed revision")
 
 // currentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
-// has to wait while a member is full.
+// has to wait while a member is full, or if one is damaged.
 func (e *Engine) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
+	if rev > 0 && e.anyDamaged() {
+		return 0, errMemberFull
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var checks sync.WaitGroup
 	for _, m := range e.Members {
 		checks.Go(func() {
 			for syncutil.Pause(ctx, spaceCheckInterval) == nil {
-				if m.Full(ctx) {
+				if e.isDamaged(m.Index) || m.Full(ctx) {
 					cancel(errMemberFull)
 				}
 			}
@@ -56,14 +60,21 @@ func (e *Engine) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64)
 // above it are empty, and a rebuilt clock may allocate them again.
 func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, err error) {
 	var highest int64
-	c.memberRevs = make([]int64, len(e.Members))
+	c.memberRevs, c.damaged = make([]int64, len(e.Members)), map[int]error{}
 	for i, m := range e.Members {
+		if err := e.guards[i].Err(); err != nil {
+			c.damaged[i] = err
+			continue
+		}
 		r, err := member.RetryTransient(ctx, m.ReadRecords)
 		if err != nil {
 			return c, err
 		}
 		highest, c.memberRevs[i], c.epoch = max(highest, r.Clock, r.Fence), r.Rev, max(c.epoch, r.Epoch)
 		e.Feeds.Compacted.Raise(r.Compacted)
+	}
+	if len(c.damaged) == len(e.Members) {
+		return c, c.damaged[0]
 	}
 	if rev > max(highest, e.Feeds.Known()) {
 		now, _, err := e.Clock.Read(ctx)
@@ -76,20 +87,23 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 	}
 	c.rev = min(rev, highest)
 	return c, syncutil.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
+		if c.damaged[i] != nil {
+			return nil
+		}
 		c.memberRevs[i], err = e.Members[i].LastRevisionUpTo(ctx, c.rev-1, c.memberRevs[i])
 		return err
 	})
 }
 
 // recordCompactedElsewhere records the compacted revision while the member that
-// keeps it is full: on the first other member that has space, because processes
+// keeps it is full or damaged: on the first other member that has space, because processes
 // follow the highest record of all members. If all are full, other processes
 // learn of the compaction only when a member rejects their reads.
 //
 // Either way the home member's record is raised in the background once it has space.
 func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
 	for _, m := range e.Members {
-		if m == e.home() || !m.Up() {
+		if m == e.home() || !m.Up() || e.isDamaged(m.Index) {
 			continue
 		}
 		err := m.RaiseCompacted(ctx, rev)

@@ -195,6 +195,9 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 	defer mv.follower.stop()
 	for _, w := range mv.targets {
 		if w.joining() {
+			if err := mv.view.Witness(ctx, w.Name, w.storedAt); err != nil {
+				return err
+			}
 			w.compactor = newCompactor(mv.follower.stopper, w.Member, mv.Logger) //nolint:contextcheck // the stopper's context derives from ctx
 		}
 	}

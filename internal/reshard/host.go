@@ -49,6 +49,8 @@ type View struct {
 	Drain func(ctx context.Context, epoch int64, start func() (int64, error)) (bool, error)
 	// CompleteLease is lease.Lessor.Complete.
 	CompleteLease func(ctx context.Context, id int64) error
+	// Witness is damage.Joining for a member of the next layout.
+	Witness func(ctx context.Context, name string, rev int64) error
 	// Context ends when the host has left the version. Its cause is
 	// clock.ErrSuperseded, unless the host has stopped.
 	Context context.Context

@@ -124,6 +124,22 @@ func TestCutEndsEarlierForeignWrites(t *testing.T) {
 		process(t, coordinator, version(2, 30)).Guard(1).Damage())
 }
 
+// Requests that have waited for a cut must not see a foreign write that followed it.
+// Only the pause of a move is not prolonged by the search.
+func TestSearchIsAwaitedExceptInAMove(t *testing.T) {
+	for cut, awaited := range map[int64]bool{0: false, 10: true} {
+		coordinator := etcdfake.New(100)
+		m := process(t, coordinator, version(1, 0))
+		_, err := m.Guard(1).Verify(t.Context(), fenceRaises{}, 10)
+		require.NoError(t, err)
+		m.running.Store(true)
+		m.Follow(version(2, cut), coordinator.Client(nil))
+		_, err = m.Guard(1).Verify(t.Context(), fenceRaises{foreign: 11}, 12)
+		require.NoError(t, err)
+		require.Equal(t, awaited, m.Guard(1).Damage() != nil)
+	}
+}
+
 // fenceRaises is a history in which only one revision is not a raise of the fence.
 type fenceRaises struct {
 	history.Member

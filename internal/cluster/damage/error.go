@@ -55,27 +55,30 @@ func (e *Error) Error() string {
 
 // Cause says what is wrong.
 func (e *Error) Cause() string {
+	quoted := make([]string, len(e.Keys))
+	for i, key := range e.Keys {
+		quoted[i] = fmt.Sprintf("%q", string(key))
+	}
+	keys := ": " + strings.Join(quoted, ", ")
+	if e.More {
+		keys += " and more"
+	}
+	return e.cause(keys)
+}
+
+// cause is Cause with the given text in place of the keys.
+func (e *Error) cause(keys string) string {
 	switch {
 	case !e.Lasting() && e.Endpoint != "":
 		return e.Endpoint + " " + e.Detail
 	case !e.Lasting():
 		return "it " + e.Detail
-	}
-	quoted := make([]string, len(e.Keys))
-	for i, key := range e.Keys {
-		quoted[i] = fmt.Sprintf("%q", string(key))
-	}
-	keys := strings.Join(quoted, ", ")
-	if e.More {
-		keys += " and more"
-	}
-	switch {
 	case e.Kind == BadRecords:
-		return fmt.Sprintf("another client has changed metaetcd's records, from its revision %d on: %s", e.Revision, keys)
+		return fmt.Sprintf("another client has changed metaetcd's records, from its revision %d on%s", e.Revision, keys)
 	case e.Revision == 0:
-		return "it holds a key that metaetcd did not write: " + keys
+		return "it holds a key that metaetcd did not write" + keys
 	}
-	return fmt.Sprintf("another client has written to it directly, from its revision %d on: %s", e.Revision, keys)
+	return fmt.Sprintf("another client has written to it directly, from its revision %d on%s", e.Revision, keys)
 }
 
 // Remedy names the command to run.
@@ -108,12 +111,29 @@ func (e *Error) Unwrap() []error {
 }
 
 // Refusal returns the error of a request that was not sent because of the damage.
-// Callers treat it as that of an unavailable member, and add the member's name.
-func (e *Error) Refusal() *wire.RefusedError {
+// Callers treat it as that of an unavailable member, and add the member's name. Its
+// text names no keys, because the request's user may have no right to know them.
+func (e *Error) Refusal() *wire.RefusedError { return e.refusal(e.cause("")) }
+
+func (e *Error) refusal(cause string) *wire.RefusedError {
 	if e.Lasting() {
-		return &wire.RefusedError{Cause: e, Finding: "is damaged: " + e.Cause() + "; " + e.Remedy()}
+		return &wire.RefusedError{Cause: e, Finding: "is damaged: " + cause + "; " + e.Remedy()}
 	}
 	return &wire.RefusedError{Cause: e, Endpoint: e.Endpoint, Finding: e.Detail + "; " + e.Remedy()}
+}
+
+// prevailing returns the damage to report for a member with foreign writes whose
+// servers are refused too. Either may be nil.
+func prevailing(foreign, refused *Error) *Error {
+	switch {
+	case foreign == nil:
+		return refused
+	case refused == nil:
+		return foreign
+	case foreign.Kind == BadRecords && refused.Kind != GoneBack: // It says who removed the records.
+		return foreign
+	}
+	return refused
 }
 
 const (

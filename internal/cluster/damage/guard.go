@@ -1,6 +1,7 @@
 package damage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -25,12 +26,14 @@ type Guard struct {
 
 	reached  syncutil.Watermark    // the highest member revision in any response
 	damage   atomic.Pointer[Error] // seen.Foreign, or else refused
+	reported atomic.Pointer[Error] // see Reported
 	verified chan struct{}         // closed once the member may be used; see Verify
 	admit    func()                // closes verified
 
 	mu      sync.Mutex
 	seen    Witness // the process's own memory, raised by the coordinator's witness
 	cut     int64   // foreign writes up to this member revision are undone
+	inMove  bool    // requests are waiting for the next stream because of a move
 	refused *Error  // why the member's servers are refused, or nil
 	next    context.Context
 	harm    context.CancelCauseFunc // ends next
@@ -46,10 +49,22 @@ func newGuard(monitor *Monitor, m format.TopologyMember) *Guard {
 // Damage returns the member's damage, or nil if none is known.
 func (g *Guard) Damage() *Error { return g.damage.Load() }
 
-// Err returns Damage as the error of a request, or nil.
+// Reported is Damage for operators. A member with foreign writes may have been
+// restored or wiped since, and then a repair cannot help.
+func (g *Guard) Reported() *Error { return g.reported.Load() }
+
+// Err returns Reported as the error of a request, or nil.
 func (g *Guard) Err() error {
-	if d := g.Damage(); d != nil {
+	if d := g.Reported(); d != nil {
 		return wire.WithMember(g.name, d.Refusal())
+	}
+	return nil
+}
+
+// ErrWithKeys is Err for operators.
+func (g *Guard) ErrWithKeys() error {
+	if d := g.Reported(); d != nil {
+		return wire.WithMember(g.name, d.refusal(d.Cause()))
 	}
 	return nil
 }
@@ -74,20 +89,25 @@ func (g *Guard) update(change func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change()
-	now := g.seen.Foreign
-	if now == nil {
-		now = g.refused
-	}
-	switch was := g.damage.Swap(now); {
-	case now == nil && was != nil:
-		g.monitor.logger.Info("a member no longer counts as damaged", zap.String("member", g.name))
-	case now != nil && (was == nil || was.Kind != now.Kind || was.Lasting() != now.Lasting()):
-		g.monitor.logger.Error("a member is damaged, and counts as unavailable",
-			zap.String("member", g.name), zap.String("cause", now.Cause()), zap.String("remedy", now.Remedy()))
-		g.harm(now)
+	now := prevailing(g.seen.Foreign, g.refused)
+	was := g.reported.Swap(now)
+	if d := cmp.Or(g.seen.Foreign, g.refused); differs(g.damage.Swap(d), d) {
+		g.harm(d)
 		g.next, g.harm = context.WithCancelCause(context.Background())
 		syncutil.Wake(g.monitor.woken)
 	}
+	switch {
+	case now == nil && was != nil:
+		g.monitor.logger.Info("a member no longer counts as damaged", zap.String("member", g.name))
+	case differs(was, now):
+		g.monitor.logger.Error("a member is damaged, and counts as unavailable",
+			zap.String("member", g.name), zap.String("cause", now.Cause()), zap.String("remedy", now.Remedy()))
+	}
+}
+
+// differs reports whether now is another kind of damage than was.
+func differs(was, now *Error) bool {
+	return now != nil && (was == nil || was.Kind != now.Kind || was.Lasting() != now.Lasting())
 }
 
 // Observe learns from the error of a request or a stream whether the member's
@@ -103,7 +123,7 @@ func (g *Guard) Observe(err error) {
 	}
 }
 
-// Responded records that a stream has reached an intact server.
+// Responded records that a server of the member was admitted.
 func (g *Guard) Responded() {
 	if g.Damage() != nil {
 		g.update(func() { g.refused = nil })
@@ -153,9 +173,10 @@ func (g *Guard) record(d *Error) {
 	})
 }
 
-// follow adopts the member's latest cut.
+// follow adopts the member's latest cut, in a new version of the topology.
 func (g *Guard) follow(cut format.Cut) {
 	g.update(func() {
+		g.inMove = g.monitor.running.Load() && cut.Start <= g.cut
 		if cut.Start <= g.cut {
 			return
 		}
@@ -192,21 +213,24 @@ func (g *Guard) least(ctx context.Context) Witness {
 	return g.memory().raise(Witness{Revision: g.reached.Load()})
 }
 
-// maxAwaited limits the revisions that a starting process judges before it uses a
-// member. More than a second's worth follow a witness only if processes of earlier
+// maxAwaited limits the revisions that a process judges before it uses a member.
+// More than a second's worth follow a witness only if processes of earlier
 // releases have run alone. Those stop at a foreign write, so the latest matter most.
 const maxAwaited = 10_000
 
 // Verify looks for foreign writes in the revisions that no stream has followed, up
-// to the one after which a new stream begins. A starting process waits for the
-// latest of them, and may use the member afterwards. The caller must run rest in the
-// background, unless that is nil.
+// to the one after which a new stream begins. It waits for the latest of them, except
+// in the pause of a move, and the member may be used afterwards. The caller must run
+// rest in the background, unless that is nil.
 func (g *Guard) Verify(ctx context.Context, m history.Member, to int64) (rest func(context.Context) error, err error) {
-	from, unawaited := g.memory().Revision, to
+	g.mu.Lock()
+	from, unawaited, inMove := cmp.Or(g.seen.Revision, g.seen.Joined), to, g.inMove
+	g.inMove = false
+	g.mu.Unlock()
 	if from == 0 || g.monitor.repairing { // Nothing says how old a foreign write would be.
 		from = to
 	}
-	if !isClosed(g.verified) && from < to {
+	if (!inMove || !isClosed(g.verified)) && from < to {
 		unawaited = max(from, to-maxAwaited)
 		if err := g.verify(ctx, m, unawaited, to); err != nil {
 			return nil, err

@@ -1,6 +1,7 @@
 package damage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -43,10 +44,7 @@ func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.Topo
 	g := monitor.Guard(member.Number)
 	d, err := g.judge(ctx, servers.Only(monitor.Identity(t, member)))
 	if refused := refusedFor(err); refused != nil {
-		if known := g.Damage(); known != nil && known.Kind == BadRecords && refused.Kind != GoneBack {
-			return known, nil // It says who removed the records.
-		}
-		return refused, nil
+		return prevailing(g.Damage(), refused), nil
 	}
 	return d, wire.WithMember(name, err)
 }
@@ -57,6 +55,7 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error
 	if err != nil {
 		return nil, err
 	}
+	seen.Revision = cmp.Or(seen.Revision, seen.Joined)
 	if seen.Foreign != nil && (seen.Revision == 0 || seen.Foreign.Revision <= seen.Revision) {
 		seen.Revision = seen.Foreign.Revision - 1
 	}

@@ -29,6 +29,9 @@ type Witness struct {
 	// snapshot that was restored with etcdutl's --bump-revision.
 	Highest int64  `json:"highest"`
 	Foreign *Error `json:"foreign,omitempty"`
+	// Joined stands in for Revision until a process has followed the member. It is no
+	// lower bound, because a joining member may be wiped and copied again.
+	Joined int64 `json:"joined,omitempty"`
 
 	modRevision int64 // on the coordinator; 0 if it has none
 }
@@ -36,6 +39,7 @@ type Witness struct {
 // raise returns w with the higher figures of o.
 func (w Witness) raise(o Witness) Witness {
 	w.Revision, w.Epoch, w.Highest = max(w.Revision, o.Revision), max(w.Epoch, o.Epoch), max(w.Highest, o.Highest)
+	w.Joined = max(w.Joined, o.Joined)
 	return w
 }
 
@@ -65,6 +69,18 @@ func ReadWitnesses(ctx context.Context, coordinator pb.KVClient, cluster uint64)
 		all[number] = w
 	}
 	return all, nil
+}
+
+// Joining records the revision of a joining member from which its copies are final.
+// No stream follows it yet, so the processes search from there after the switch.
+func Joining(ctx context.Context, coordinator pb.KVClient, cluster uint64, number int, rev int64) error {
+	stored, err := ReadWitnesses(ctx, coordinator, cluster)
+	if err != nil || stored[number].Revision != 0 { // Another mover has switched.
+		return err
+	}
+	w := Witness{Joined: rev, modRevision: stored[number].modRevision}
+	_, err = coordinator.Txn(ctx, request.Only(w.swap(cluster, number)))
+	return wire.WithMember("", err)
 }
 
 // swap returns an operation that stores w unless another process has replaced

@@ -37,7 +37,7 @@ func TestSkippedRevisionRevealsForeignWrite(t *testing.T) {
 				}
 				<-w.cfg.Members[0].UpContext().Done()
 				require.ErrorIs(t, w.cfg.Guards[0].Err(), mergedlog.ErrForeignWrite)
-				require.ErrorContains(t, w.cfg.Guards[0].Err(), "stray")
+				require.ErrorContains(t, w.cfg.Guards[0].ErrWithKeys(), "stray")
 				require.NoError(t, f.Err())
 			})
 		})
