@@ -29,16 +29,17 @@ type Handover struct {
 }
 
 // CheckVacant returns a *ForeignCoordinatorError unless an etcd is empty, but for
-// what a Handover of the meta cluster has left there.
-func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64) error {
+// what a Handover of the meta cluster has left there or, if suspended is set, a
+// Suspension.
+func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, suspended bool) error {
 	if _, err := Inspect(ctx, etcd, cluster); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	resp, err := etcd.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true, Limit: 3})
+	resp, err := etcd.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true, Limit: 4})
 	for _, kv := range resp.GetKvs() {
-		if key := string(kv.Key); key != keyIncarnation && key != keyFrozen {
+		if key := string(kv.Key); key != keyIncarnation && key != keyFrozen && (!suspended || key != keyRevoked) {
 			return &ForeignCoordinatorError{Key: kv.Key}
 		}
 	}

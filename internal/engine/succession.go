@@ -32,6 +32,9 @@ import (
 var ErrCoordinatorInUse = errors.New("metaetcd: other processes keep ending the freeze; if they use the old " +
 	"coordinator, configure an address at which it responds, or switch it off")
 
+const lostTooHint = "all members are needed, so if it is lost too, " +
+	"replace both with `metaetcd member replace --new-coordinator URL`"
+
 // maxSeizures is how many freezes ReplaceCoordinator attempts.
 const maxSeizures = 4
 
@@ -137,8 +140,11 @@ func (anyEtcd) Check(*pb.RangeResponse) *wire.RefusedError { return nil }
 func (s *succession) attempt(ctx context.Context, t format.TopologyRecord) (frozen bool, err error) {
 	// A competitor may adopt the same etcd. The members show that if they are read
 	// afterwards.
-	unfit := topology.CheckSuccessor(ctx, s.next.topologyMember(coordinatorName), t.ClusterID)
+	unfit := topology.CheckSuccessor(ctx, s.next.topologyMember(coordinatorName), t.ClusterID, false)
 	e, err := s.withMembers(ctx, t)
+	if ctx.Err() == nil && (wire.IsTransient(err) || errors.Is(err, topology.ErrLostMember)) {
+		return false, fmt.Errorf("%w; %s", err, lostTooHint)
+	}
 	if err != nil {
 		return false, err
 	}

@@ -94,6 +94,9 @@ func (c *cutter) attempt(ctx context.Context) error {
 		return err
 	}
 	v, err := c.survey(ctx)
+	if err == nil {
+		err = c.checkCoordinator(v)
+	}
 	switch {
 	case err != nil:
 		return err
@@ -168,6 +171,11 @@ func (c *cutter) cut(ctx context.Context, stopper *syncutil.Stopper, v *view, ep
 	if err != nil {
 		return err
 	}
+	if c.adopting() { // The old coordinator may still have a clock.
+		if err := syncutil.Pause(ctx, clock.DistrustWait); err != nil {
+			return err
+		}
+	}
 	var users format.Auth
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.drain(gctx, stopper, v, epoch) })
@@ -186,6 +194,9 @@ func (c *cutter) cut(ctx context.Context, stopper *syncutil.Stopper, v *view, ep
 	next, err := v.base.AfterCut(c.spec(v, epoch, v.members[home].name), b)
 	if err != nil {
 		return err
+	}
+	if c.adopting() {
+		next = next.WithCoordinator(c.adoption.to, wire.Endpoints(c.cfg.Coordinator))
 	}
 	next.Member, next.Replacing = v.members[home].name, nil
 	resp, err := v.members[home].txn(ctx, &pb.TxnRequest{

@@ -33,7 +33,9 @@ var (
 // Config describes a replacement. The caller closes all clients.
 type Config struct {
 	Coordinator *clientv3.Client
-	Members     map[string]*clientv3.Client // the configured clients, by name
+	// NewCoordinator makes Coordinator, an empty etcd, replace the recorded one.
+	NewCoordinator bool
+	Members        map[string]*clientv3.Client // the configured clients, by name
 	// Dial returns a client for a member's recorded endpoints. It may be nil, and
 	// must be safe for concurrent use.
 	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
@@ -196,7 +198,12 @@ func (r *Replacement) discover(ctx context.Context, held map[string]state) error
 		r.learn(t)
 	}
 	r.askJoining(ctx)
-	switch t := r.newest; {
+	if r.cfg.NewCoordinator {
+		if err := r.adopt(ctx, standing); err != nil {
+			return err
+		}
+	}
+	switch t := r.withOwnCoordinator(); {
 	case standing.EtcdID != t.CoordinatorID:
 		return &topology.Error{Kind: topology.ErrWrongCoordinator, Want: hex(t.CoordinatorID), Got: hex(standing.EtcdID)}
 	case standing.Cluster != 0 && standing.Cluster != t.ClusterID:
@@ -304,7 +311,7 @@ func (r *Replacement) checkDistinct(v *view) error {
 func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
 		func(ctx context.Context) (*damage.Error, error) {
-			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.newest, e.name)
+			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.name)
 		})
 	if d != nil && d.Kind != damage.Foreign {
 		return &topology.Error{Kind: topology.ErrLostMember, Member: e.name, Got: d.Cause() + nameItToo}
@@ -339,7 +346,7 @@ func (r *Replacement) checkLost(ctx context.Context, name string) error {
 			}
 			return wire.WithMember(name, err) // It responds, so it may well be intact.
 		}
-		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.newest, name)
+		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), name)
 		if d == nil && err == nil {
 			return fmt.Errorf("metaetcd: member %s: %w, at %q", name, ErrIntact, wire.Endpoints(cli))
 		}

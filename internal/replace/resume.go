@@ -16,7 +16,7 @@ func (s *surveyor) clockConfig() clock.Config {
 	return clock.Config{
 		Coordinator:   s.coordinator,
 		ClusterID:     s.newest.ClusterID,
-		CoordinatorID: s.newest.CoordinatorID,
+		CoordinatorID: s.withOwnCoordinator().CoordinatorID,
 		Logger:        s.cfg.Logger,
 	}
 }

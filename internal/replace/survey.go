@@ -25,6 +25,7 @@ type surveyor struct {
 	coordinator pb.KVClient
 	newest      format.TopologyRecord
 	targets     map[string]*etcd
+	adoption    adoption
 
 	mu      sync.Mutex
 	reached map[topology.Identity]*etcd
@@ -60,7 +61,8 @@ func (s *surveyor) learn(t *format.TopologyRecord) (later bool) {
 
 // follow restricts the surveyor to the meta cluster of a record.
 func (s *surveyor) follow(t format.TopologyRecord) {
-	s.newest, s.coordinator = t, wire.KVOf(s.cfg.Coordinator, topology.CoordinatorOf(t))
+	s.newest = t
+	s.coordinator = wire.KVOf(s.cfg.Coordinator, topology.CoordinatorOf(s.withOwnCoordinator()))
 }
 
 // copyIn returns the coordinator's copy of the topology, or nil.
@@ -149,6 +151,9 @@ func baseFor(t format.TopologyRecord, held map[string]state) format.TopologyReco
 	was.Digests = append(slices.Clip(now.Digests), t.Layout().Digest())
 	was.Removed = slices.DeleteFunc(slices.Clone(now.Removed), func(name string) bool { return base.NumberOf(name) != 0 })
 	base.Format, base.Resharding, base.CoordinatorID = t.Format, &was, t.CoordinatorID
+	if endpoints := t.CoordinatorEndpoints(); endpoints != nil {
+		base = base.WithCoordinator(t.CoordinatorID, endpoints)
+	}
 	return base
 }
 

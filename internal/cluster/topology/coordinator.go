@@ -107,12 +107,12 @@ func Stored(ctx context.Context, m Member) (format.TopologyRecord, error) {
 }
 
 // CheckSuccessor returns an *Error unless an etcd can become the coordinator of a
-// meta cluster. It has no name.
-func CheckSuccessor(ctx context.Context, etcd Member, cluster uint64) error {
+// meta cluster. It has no name. For suspended, see clock.CheckVacant.
+func CheckSuccessor(ctx context.Context, etcd Member, cluster uint64, suspended bool) error {
 	if err := requireSupported(ctx, etcd); err != nil {
 		return err
 	}
-	err := clock.CheckVacant(ctx, etcd.KV, cluster)
+	err := clock.CheckVacant(ctx, etcd.KV, cluster, suspended)
 	foreign, ok := errors.AsType[*clock.ForeignCoordinatorError](err)
 	switch {
 	case !ok:
