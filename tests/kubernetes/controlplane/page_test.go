@@ -63,7 +63,7 @@ func localize(text string, urls map[string]string) (_ string, err error) {
 // This test needs no binaries, so CI notices when the page loses a block that
 // the other tests run, or gains one that they do not.
 func TestPageHasTheTestedBlocks(t *testing.T) {
-	want := []string{"prepare", "import", "check", "reshard", stock.serve}
+	want := []string{"prepare", "import", "import-overrides", "check", "reshard", stock.serve}
 	for _, p := range []procedure{linked, stock} {
 		want = append(want, p.server, p.probes)
 		probes(t, p.probes)
