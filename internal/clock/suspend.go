@@ -79,14 +79,17 @@ func (s Standing) freezeAbove(members int64) int64 {
 	return format.FreezeEpoch(format.NextEpoch(max(members, s.found.epoch.Epoch, s.found.claim, ended+1)))
 }
 
-// intact reports whether the coordinator has lost nothing since the members were
-// raised to an epoch.
-func (s Standing) intact(members int64) bool {
-	if s.found.epochRaw != nil {
-		return !s.found.damaged && s.found.epoch.Epoch >= members
+// Shown is the highest epoch, and the highest stamp or fence, that members have shown.
+type Shown struct{ Epoch, Stamp int64 }
+
+// keepsUpWith reports whether records prove that the coordinator has lost nothing. They
+// must have been read after the members. A held clock stands still, and proves nothing.
+func (r *records) keepsUpWith(members Shown) bool {
+	if r.epochRaw != nil {
+		return !r.damaged && !r.ownership.Held && r.epoch.Epoch >= members.Epoch && r.clock() >= members.Stamp
 	}
-	ended, err := s.found.ended()
-	return err == nil && ended > 0 && members <= max(ended, format.FreezeEpoch(ended), s.found.claim)
+	ended, err := r.ended()
+	return err == nil && ended > 0 && members.Epoch <= max(format.FreezeEpoch(ended), r.claim)
 }
 
 // AwaitThaw waits until no freezer asks the others to wait. It ends the freeze of
@@ -107,12 +110,17 @@ type Suspension struct {
 
 // Suspend ends any clock and any rebuild, and records an intent. It fails with
 // ErrOvertaken if the coordinator is frozen, or has changed since s was read.
-// highest is the members' highest epoch, and margin how many more freezes to skip.
-// The caller must call Thaw on the result.
-func (c *Clock) Suspend(ctx context.Context, s Standing, highest, margin int64, intent []byte) (*Suspension, error) {
-	f := &Suspension{Epoch: s.freezeAbove(highest) + 2*margin, c: c, note: rand.Text()}
+// margin is how many more freezes to skip. The caller must call Thaw on the result.
+func (c *Clock) Suspend(
+	ctx context.Context, s Standing, members Shown, margin int64, intent []byte,
+) (*Suspension, error) {
+	now, err := c.readRecords(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f := &Suspension{Epoch: s.freezeAbove(members.Epoch) + 2*margin, c: c, note: rand.Text()}
 	var ended int64 // 0 makes the next rebuild call Config.Restore
-	if s.intact(highest) {
+	if now.keepsUpWith(members) {
 		ended = f.Epoch - 1
 	}
 	record := fmt.Appendf(encodeClaim(ended), "%s%s", intentMark, intent)

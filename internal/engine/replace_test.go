@@ -32,6 +32,7 @@ import (
 type replacing struct {
 	targets  map[string]string // hosts, by member
 	asIs     bool
+	force    bool
 	keep     []string
 	backup   map[string]format.Header // keys to load, with the value "restored"
 	revision int64                    // of the backup
@@ -49,6 +50,8 @@ func (p *pair) replaceConfig(r replacing) replace.Config {
 		Members:     map[string]*clientv3.Client{},
 		Targets:     map[string]*clientv3.Client{},
 		AsIs:        r.asIs,
+		Force:       r.force,
+		Source:      fmt.Sprint(len(r.backup), " keys"),
 		Keep:        r.keep,
 		Dial: func(_ context.Context, _ string, endpoints []string) (*clientv3.Client, error) {
 			return p.clientWith(strings.TrimSuffix(strings.TrimPrefix(endpoints[0], "http://"), ":2379"), r.opts...), nil

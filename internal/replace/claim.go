@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -18,13 +19,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// source is the ImportRecord.Source of a claim.
-const source = "metaetcd member replace"
+// source returns the ImportRecord.Source of the claims.
+func (cfg Config) source() string { return strings.TrimSpace("metaetcd member replace " + cfg.Source) }
 
 // newClaim returns the claim for a target that holds s.
 func (r *Replacement) newClaim(name, run string, s state) format.ImportRecord {
 	replaces := &format.Replaces{Member: name, AsIs: r.cfg.asIs(name)}
-	claim := format.ImportRecord{Source: source, Run: run, Topology: r.Topology, Replaces: replaces}
+	claim := format.ImportRecord{Source: r.cfg.source(), Run: run, Topology: r.Topology, Replaces: replaces}
 	if replaces.AsIs {
 		claim.Topology = *s.known()
 	}

@@ -108,15 +108,13 @@ func (c *cutter) attempt(ctx context.Context) error {
 	if err := c.check(v); err != nil {
 		return err
 	}
-	epoch, margin := c.intent.Epoch, int64(blindMargin)
-	for i, s := range v.states {
-		if epoch = max(epoch, s.epoch); c.survives(v, i) {
-			margin = 0
-		}
+	var margin int64
+	if len(c.targets) == len(v.members) {
+		margin = blindMargin
 	}
 	c.intent.Floor = max(c.intent.Floor, v.highest())
 	began := time.Now()
-	freeze, err := coordinator.Suspend(ctx, v.standing, epoch, margin, c.intent.encode())
+	freeze, err := coordinator.Suspend(ctx, v.standing, v.shown(), margin, c.intent.encode())
 	if err != nil {
 		return err
 	}
@@ -131,14 +129,19 @@ func (c *cutter) attempt(ctx context.Context) error {
 	return c.resume(ctx, stopper, v)
 }
 
-// highest returns the highest revision that any cluster shows.
-func (v *view) highest() int64 {
-	highest := max(v.standing.Now, v.base.State().First)
+// shown returns what the members show, or have shown to their witnesses.
+func (v *view) shown() (all clock.Shown) {
 	for _, s := range v.states {
-		highest = max(highest, s.highest)
+		all.Epoch, all.Stamp = max(all.Epoch, s.epoch), max(all.Stamp, s.highest)
 	}
-	return highest
+	for _, w := range v.witnesses {
+		all.Epoch, all.Stamp = max(all.Epoch, w.Epoch), max(all.Stamp, w.Highest)
+	}
+	return all
 }
+
+// highest returns the highest revision that any cluster knows of.
+func (v *view) highest() int64 { return max(v.standing.Now, v.base.State().First, v.shown().Stamp) }
 
 func (c *cutter) survives(v *view, member int) bool { return c.targets[v.members[member].name] == nil }
 
@@ -147,8 +150,6 @@ func (c *cutter) check(v *view) error {
 	for i, m := range v.members {
 		s, current := v.states[i], c.newest.State().Cuts[m.name].Run
 		switch {
-		case c.survives(v, i) && s.fenceRaw == nil:
-			return &topology.Error{Kind: topology.ErrLostMember, Member: m.name, Got: "no fence" + nameItToo}
 		case c.survives(v, i):
 		case s.run() != c.intent.Targets[m.name].Run, s.topologyRev != 0,
 			current != "" && !slices.Contains(s.claim.Replaces.Runs, current):
@@ -161,7 +162,7 @@ func (c *cutter) check(v *view) error {
 	if recorded, _ := parseIntent(v.standing.Intent); c.finishing && !sameTargets(recorded, c.intent) {
 		return clock.ErrOvertaken
 	}
-	return c.checkCompetitors(v)
+	return cmp.Or(c.checkSurvivors(v), c.checkCompetitors(v))
 }
 
 // cut freezes the members and commits the next version. Each step needs the earlier

@@ -2,6 +2,7 @@ package replace
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -25,6 +26,12 @@ const (
 // persist repeats an idempotent request while an etcd is unavailable.
 var persist = syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: requestTimeout}
 
+// unlessRefused is persist, but gives up on an address that leads to another etcd.
+var unlessRefused = syncutil.RetryPolicy{
+	Retryable:      func(err error) bool { return wire.IsTransient(err) && !errors.As(err, new(*wire.RefusedError)) },
+	AttemptTimeout: requestTimeout,
+}
+
 // etcd is a survivor or a target.
 type etcd struct {
 	name   string
@@ -35,8 +42,9 @@ type etcd struct {
 // state is an etcd's records at one revision. A record that is missing or malformed
 // has its zero value.
 type state struct {
-	etcdID uint64
-	first  []byte // its lowest key, or nil if it is empty
+	etcdID   uint64
+	revision int64
+	first    []byte // its lowest key, or nil if it is empty
 
 	topology    *format.TopologyRecord
 	unreadable  error // why a topology record that exists is nil above
@@ -77,7 +85,7 @@ func found(r *pb.ResponseOp) *mvccpb.KeyValue {
 }
 
 func parseState(resp *pb.TxnResponse) state {
-	s := state{etcdID: resp.Header.GetClusterId()}
+	s := state{etcdID: resp.Header.GetClusterId(), revision: resp.Header.GetRevision()}
 	if kv := found(resp.Responses[0]); kv != nil {
 		t, err := format.ParseTopology(kv.Value)
 		if s.topologyRev, s.unreadable = kv.ModRevision, err; err == nil {

@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -31,9 +29,7 @@ func (r *Replacement) furnish(ctx context.Context) error {
 		return ErrChanged
 	}
 	r.intent.Placement = r.placementIn(v)
-	if err := r.raiseFloor(ctx, v); err != nil {
-		return err
-	}
+	r.intent.Floor = max(r.intent.Floor, v.highest())
 	survivors := map[string]pb.KVClient{}
 	for _, m := range v.members {
 		if r.targets[m.name] == nil {
@@ -44,8 +40,7 @@ func (r *Replacement) furnish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// No revision that was in use can be this far above those that are known.
-	limit := r.intent.Floor + format.CutGap
+	limit := v.limit()
 	for i, name := range r.Names {
 		if r.targets[name] == nil {
 			continue
@@ -75,19 +70,6 @@ func (r *Replacement) furnish(ctx context.Context) error {
 	return nil
 }
 
-// raiseFloor makes the cut begin above all that the coordinator has seen of the
-// members, and all that they show.
-func (r *Replacement) raiseFloor(ctx context.Context, v *view) error {
-	r.intent.Floor = max(r.intent.Floor, v.highest())
-	return persist.Do(ctx, func(ctx context.Context) error {
-		witnesses, err := damage.ReadWitnesses(ctx, r.coordinator, v.base.ClusterID)
-		for _, w := range witnesses {
-			r.intent.Floor, r.intent.Epoch = max(r.intent.Floor, w.Highest), max(r.intent.Epoch, w.Epoch)
-		}
-		return err
-	})
-}
-
 // dropHistory compacts what an etcd has held before. An etcd user that may not
 // compact can still replace a member, because no reader looks below the cut.
 func dropHistory(ctx context.Context, w editor) error {
@@ -99,38 +81,6 @@ func dropHistory(ctx context.Context, w editor) error {
 		return nil
 	}
 	return wire.WithMember(w.name, err)
-}
-
-// clean deletes the keys of a target that metaetcd did not write, and those that
-// belong to other members. During a move it keeps strays, which the switch may yet
-// make the member's own. It detaches keys from etcd leases.
-func (r *Replacement) clean(ctx context.Context, w editor, t format.TopologyRecord, limit int64) error {
-	owns := func(key []byte) bool { return r.Names[r.Ring.MemberOf(key)] == w.name }
-	mayHold := owns
-	if l := t.State().Other; l != nil {
-		other, err := topology.LayoutRing(*l)
-		if err != nil {
-			return err
-		}
-		index := slices.Index(other.Names(), w.name)
-		mayHold = func(key []byte) bool { return owns(key) || other.MemberOf(key) == index }
-	}
-	return w.scan(ctx, []byte(format.FirstUserKey), anyKey, func(page []*mvccpb.KeyValue) error {
-		var ops []*pb.RequestOp
-		for _, kv := range page {
-			h, _, err := format.ParseHeader(kv.Value)
-			if err != nil || h.Stamp > limit || !mayHold(kv.Key) {
-				ops = append(ops, unlessChanged(kv, remove(kv.Key, nil)))
-				r.report.DeletedKeys++
-				continue
-			}
-			r.intent.Floor = max(r.intent.Floor, h.Stamp)
-			if kv.Lease != 0 {
-				ops = append(ops, unlessChanged(kv, request.Put(&pb.PutRequest{Key: kv.Key, IgnoreValue: true})))
-			}
-		}
-		return w.apply(ctx, ops)
-	})
 }
 
 // writeRecords creates the records that a target lacks. It resets or deletes those

@@ -21,10 +21,9 @@ type intent struct {
 	Endpoints map[string][]string `json:"endpoints,omitempty"`
 	// Placement is the result of placementIn for which the targets hold their keys.
 	Placement string `json:"placement"`
-	// Floor and Epoch are the highest revision and epoch that are known to have been
-	// in use. The members may show lower ones.
+	// Floor is the highest revision that is known to have been in use. The members
+	// may show lower ones.
 	Floor int64 `json:"floor"`
-	Epoch int64 `json:"epoch"`
 }
 
 type intendedEtcd struct {

@@ -13,7 +13,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -47,6 +46,12 @@ type Config struct {
 	// but those in Keep must be empty.
 	AsIs bool
 	Keep []string
+	// Force lets such a target lose keys that have moved to another target since its
+	// snapshot, although it has their only copies.
+	Force bool
+	// Source names what the other targets are loaded from, without any secret. A run
+	// resumes only one with the same.
+	Source string
 
 	Logger *zap.Logger // nil disables logging
 }
@@ -62,6 +67,9 @@ type Replacement struct {
 	// Resumed is true if an earlier run has loaded the same targets, and died in its
 	// freeze. Nothing is left to claim or to load then, and Commit finishes that run.
 	Resumed bool
+	// Deletions says how many keys each target that is taken as it is will lose, by
+	// name: those that metaetcd did not write, and those of other members.
+	Deletions map[string]int
 
 	*surveyor
 	members []*etcd // parallel to Names
@@ -109,9 +117,12 @@ func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
 		if r.targets[name] == nil {
 			return r.checkSurvivor(ctx, r.members[i])
 		}
-		return cmp.Or(r.checkLost(ctx, name), r.checkTarget(name, held[name]))
+		return cmp.Or(r.checkLost(ctx, r.members[i]), r.checkTarget(name, held[name]))
 	})
 	if err != nil {
+		return nil, err
+	}
+	if err := r.countDeletions(ctx, v); err != nil {
 		return nil, err
 	}
 	run := rand.Text()
@@ -251,9 +262,7 @@ func (r *Replacement) askJoining(ctx context.Context) {
 
 // awaitSurvey repeats the survey while a cluster is unavailable.
 func (r *Replacement) awaitSurvey(ctx context.Context) (*view, error) {
-	policy := persist
-	policy.Retryable = func(err error) bool { return wire.IsTransient(err) && !errors.As(err, new(*wire.RefusedError)) }
-	v, err := syncutil.Retry(ctx, policy, r.survey)
+	v, err := syncutil.Retry(ctx, unlessRefused, r.survey)
 	failed, named := errors.AsType[*wire.Error](err)
 	if !named || failed.Member == "" || r.targets[failed.Member] != nil || !wire.IsTransient(err) {
 		return v, err
@@ -267,8 +276,9 @@ func (r *Replacement) awaitSurvey(ctx context.Context) (*view, error) {
 const nameItToo = "; a replacement needs all other members, so if it is lost too, name it too"
 
 // unfinished returns the intent of an earlier run that has left the meta cluster
-// without a clock, if it has loaded exactly these targets. A target that is taken
-// as it is may have been restored again since, so that run never counts.
+// without a clock, if it has loaded these targets from the same source and can still
+// be finished. A target that is taken as it is may have been restored again since, so
+// that run never counts.
 func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
 	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.standing.Version != 0 {
 		return in, false
@@ -276,117 +286,19 @@ func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
 	recorded, _ := parseIntent(v.standing.Intent)
 	in.Targets = map[string]intendedEtcd{}
 	for i, m := range v.members {
-		if r.targets[m.name] != nil {
-			in.Targets[m.name] = intendedEtcd{Run: v.states[i].run()}
+		if r.targets[m.name] == nil {
+			continue
 		}
+		claim := v.states[i].claim
+		if claim == nil || claim.Source != r.cfg.source() {
+			return in, false
+		}
+		in.Targets[m.name] = intendedEtcd{Run: claim.Run}
 	}
 	if sameTargets(recorded, in) {
-		return recorded, true
+		earlier := cutter{surveyor: r.surveyor, intent: recorded}
+		return recorded, recorded.committedIn(r.newest) || earlier.check(v) == nil
 	}
 	// After a commit, the coordinator may have lost the intent.
 	return in, in.committedIn(r.newest) && slices.ContainsFunc(v.states, func(s state) bool { return s.topology == nil })
-}
-
-// checkDistinct rejects a target whose etcd is given twice.
-func (r *Replacement) checkDistinct(v *view) error {
-	for i, m := range v.members {
-		id, other := v.states[i].etcdID, ""
-		if id == v.standing.EtcdID {
-			other = "the coordinator"
-		}
-		for j, s := range v.states {
-			if j != i && s.etcdID == id {
-				other = "member " + v.members[j].name
-			}
-		}
-		if other != "" && r.targets[m.name] != nil {
-			return &topology.Error{Kind: topology.ErrSameCluster, Member: m.name, Got: hex(id) + ", as " + other}
-		}
-	}
-	return nil
-}
-
-// checkSurvivor rejects a member that has lost data. The cut would hide that. Its
-// foreign writes can be repaired afterwards.
-func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
-	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
-		func(ctx context.Context) (*damage.Error, error) {
-			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.name)
-		})
-	if d != nil && d.Kind != damage.Foreign {
-		return &topology.Error{Kind: topology.ErrLostMember, Member: e.name, Got: d.Cause() + nameItToo}
-	}
-	return err
-}
-
-// checkLost returns ErrIntact if a member that is to lose its data still serves it.
-func (r *Replacement) checkLost(ctx context.Context, name string) error {
-	if r.cfg.asIs(name) {
-		return nil
-	}
-	clients := append(r.clients(name, r.newest.State().Endpoints[name]),
-		func(context.Context) (*clientv3.Client, error) { return r.targets[name].client, nil })
-	id := topology.IdentityByName(r.newest, name)
-	return syncutil.FanOut(ctx, len(clients), func(ctx context.Context, n int) error {
-		soon, cancel := context.WithTimeout(ctx, silenceTimeout)
-		defer cancel()
-		cli, err := clients[n](soon)
-		if err == nil {
-			err = persist.Do(soon, func(ctx context.Context) error {
-				_, err := wire.KVOf(cli, id).Range(ctx, id.Probe())
-				if errors.As(err, new(*wire.RefusedError)) {
-					cancel()
-				}
-				return err
-			})
-		}
-		if err != nil {
-			if transient := wire.IsTransient(err) || soon.Err() != nil; transient || cli == nil {
-				return ctx.Err()
-			}
-			return wire.WithMember(name, err) // It responds, so it may well be intact.
-		}
-		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), name)
-		if d == nil && err == nil {
-			return fmt.Errorf("metaetcd: member %s: %w, at %q", name, ErrIntact, wire.Endpoints(cli))
-		}
-		return err
-	})
-}
-
-// checkTarget rejects an etcd that holds anything but what the member is to keep, or
-// what an unfinished run has loaded for it.
-func (r *Replacement) checkTarget(name string, s state) error {
-	t, own := r.newest, s.known()
-	holds := ""
-	switch {
-	case own != nil && s.topology != nil:
-		holds = s.topology.Member
-	case own != nil:
-		holds = s.claim.Replaces.Member
-	}
-	// What a run has loaded is the member's data only if a cut names the run.
-	isData := s.topology != nil || s.claim != nil && (s.claim.Replaces.AsIs || s.run() == t.State().Cuts[name].Run)
-	kind, got := topology.ErrNotEmpty, ""
-	switch asIs := r.cfg.asIs(name); {
-	case s.unreadable != nil:
-		got = "a topology record that cannot be read: " + s.unreadable.Error()
-	case s.first == nil && asIs:
-		kind, got = topology.ErrLostMember, "an empty etcd, so there is nothing to take as it is"
-	case s.first == nil:
-		return nil
-	case own == nil:
-		got = fmt.Sprintf("the key %q, and no topology record", s.first)
-	case own.ClusterID != t.ClusterID:
-		kind, got = topology.ErrForeignMember, fmt.Sprintf("the member %q of the meta cluster %x", holds, own.ClusterID)
-	case holds != name:
-		kind, got = topology.ErrSwappedMember, fmt.Sprintf("the data of the member %q", holds)
-	case isData && !asIs:
-		got = "data of this member: wipe the etcd first, or take it as it is"
-	case !isData && asIs:
-		got = "the keys of a load that has not finished: load them again"
-	default:
-		return nil
-	}
-	return &topology.Error{Kind: kind, Member: name, Got: got}
 }

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -33,10 +34,11 @@ type surveyor struct {
 
 // view is the state of all clusters. The coordinator was read first.
 type view struct {
-	standing clock.Standing
-	base     format.TopologyRecord // the topology that the cut follows; see baseFor
-	members  []*etcd               // of base, sorted by name, with the targets in their places
-	states   []state               // parallel to members
+	standing  clock.Standing
+	witnesses map[int]damage.Witness // by member number
+	base      format.TopologyRecord  // the topology that the cut follows; see baseFor
+	members   []*etcd                // of base, sorted by name, with the targets in their places
+	states    []state                // parallel to members
 }
 
 func newSurveyor(cfg Config) *surveyor {
@@ -85,17 +87,22 @@ func (s *surveyor) survey(ctx context.Context) (*view, error) {
 			return nil, err
 		}
 		s.learn(copyIn(standing))
-		if v, err := s.surveyMembers(ctx, standing); !errors.Is(err, errLater) {
+		witnesses, err := damage.ReadWitnesses(ctx, s.coordinator, s.newest.ClusterID)
+		if err != nil {
+			return nil, err
+		}
+		v := &view{standing: standing, witnesses: witnesses}
+		if err := s.surveyMembers(ctx, v); !errors.Is(err, errLater) {
 			return v, err
 		}
 	}
 }
 
-func (s *surveyor) surveyMembers(ctx context.Context, standing clock.Standing) (*view, error) {
+func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 	t := s.newest
 	names := append(t.Layout().Names(), slices.Collect(maps.Keys(s.targets))...)
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	v := &view{standing: standing, base: t, members: make([]*etcd, len(names)), states: make([]state, len(names))}
+	v.members, v.states = make([]*etcd, len(names)), make([]state, len(names))
 	err := syncutil.FanOut(ctx, len(names), func(ctx context.Context, i int) (err error) {
 		if v.members[i] = s.targets[names[i]]; v.members[i] == nil {
 			if v.members[i], err = s.reach(ctx, t, names[i]); err != nil {
@@ -108,10 +115,10 @@ func (s *surveyor) surveyMembers(ctx context.Context, standing clock.Standing) (
 		return err
 	})
 	if s.newest.Version() > t.Version() { // That also explains any error.
-		return nil, errLater
+		return errLater
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	held := map[string]state{}
 	for i, name := range names {
@@ -120,7 +127,7 @@ func (s *surveyor) surveyMembers(ctx context.Context, standing clock.Standing) (
 		}
 	}
 	v.base = baseFor(t, held)
-	return v, s.checkNames(v.base)
+	return s.checkNames(v.base)
 }
 
 // baseFor returns the topology to cut, given the newest and what the targets hold. That
@@ -173,6 +180,29 @@ func (s *surveyor) checkNames(t format.TopologyRecord) error {
 				Want:   fmt.Sprintf("one of %q", t.Layout().Names()),
 			}
 		}
+	}
+	return nil
+}
+
+// checkSurvivors rejects a survivor that has lost data, which the cut would hide for
+// good, or that another run has claimed.
+func (s *surveyor) checkSurvivors(v *view) error {
+	for i, m := range v.members {
+		has, run := v.states[i], v.base.State().Cuts[m.name].Run
+		seen, got := v.witnesses[v.base.Layout().Number(m.name)], ""
+		switch {
+		case s.targets[m.name] != nil:
+			continue
+		case run != "" && has.run() != run, run == "" && has.topology == nil:
+			got = "an etcd that has been emptied, or claimed by another replacement"
+		case has.fenceRaw == nil:
+			got = "an etcd without a fence"
+		case has.revision < seen.Revision, has.epoch < seen.Epoch, has.highest < seen.Highest:
+			got = "an etcd that has gone back, as if restored from a snapshot"
+		default:
+			continue
+		}
+		return &topology.Error{Kind: topology.ErrLostMember, Member: m.name, Got: got + nameItToo}
 	}
 	return nil
 }

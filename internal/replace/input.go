@@ -1,0 +1,136 @@
+package replace
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file has the checks with which Prepare rejects bad input.
+
+// checkDistinct rejects a target whose etcd is given twice.
+func (r *Replacement) checkDistinct(v *view) error {
+	for i, m := range v.members {
+		id, other := v.states[i].etcdID, ""
+		if id == v.standing.EtcdID {
+			other = "the coordinator"
+		}
+		for j, s := range v.states {
+			if j != i && s.etcdID == id {
+				other = "member " + v.members[j].name
+			}
+		}
+		if other != "" && r.targets[m.name] != nil {
+			return &topology.Error{Kind: topology.ErrSameCluster, Member: m.name, Got: hex(id) + ", as " + other}
+		}
+	}
+	return nil
+}
+
+// checkSurvivor rejects a member that has lost data. The cut would hide that. Its
+// foreign writes can be repaired afterwards.
+func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
+	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
+		func(ctx context.Context) (*damage.Error, error) {
+			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.name)
+		})
+	if d != nil && d.Kind != damage.Foreign {
+		return &topology.Error{Kind: topology.ErrLostMember, Member: e.name, Got: d.Cause() + nameItToo}
+	}
+	return err
+}
+
+// checkLost returns ErrIntact if a member would lose data that it still serves. A target
+// that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
+func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
+	clients := r.clients(target.name, r.newest.State().Endpoints[target.name])
+	asIs := r.cfg.asIs(target.name)
+	if !asIs {
+		clients = append(clients, func(context.Context) (*clientv3.Client, error) { return target.client, nil })
+	}
+	return syncutil.FanOut(ctx, len(clients), func(ctx context.Context, n int) error {
+		cli, running, err := r.probe(ctx, target.name, clients[n])
+		if running == nil {
+			return err
+		}
+		if asIs {
+			_, own, err := r.probe(ctx, target.name, func(context.Context) (*clientv3.Client, error) { return target.client, nil })
+			if err != nil || own.GetClusterId() == running.ClusterId && own.GetRevision() >= running.Revision {
+				return err
+			}
+			return fmt.Errorf("metaetcd: member %s: %w at %q, and %q is a copy or a predecessor: "+
+				"name the former, or switch it off", target.name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
+		}
+		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), target.name)
+		if d == nil && err == nil {
+			return fmt.Errorf("metaetcd: member %s: %w, at %q", target.name, ErrIntact, wire.Endpoints(cli))
+		}
+		return err
+	})
+}
+
+// probe returns a client and the header of a response, if that comes soon and from the
+// etcd that is the member. It fails if an etcd rejects the request, since it may be.
+func (r *Replacement) probe(
+	ctx context.Context, name string, client func(context.Context) (*clientv3.Client, error),
+) (*clientv3.Client, *pb.ResponseHeader, error) {
+	soon, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
+	cli, err := client(soon)
+	if err != nil {
+		return nil, nil, ctx.Err()
+	}
+	id := topology.IdentityByName(r.newest, name)
+	kv := wire.KVOf(cli, id)
+	resp, err := syncutil.Retry(soon, unlessRefused, func(ctx context.Context) (*pb.RangeResponse, error) {
+		return kv.Range(ctx, id.Probe())
+	})
+	if wire.IsTransient(err) {
+		err = ctx.Err()
+	}
+	return cli, resp.GetHeader(), wire.WithMember(name, err)
+}
+
+// checkTarget rejects an etcd that holds anything but what the member is to keep, or
+// what an unfinished run has loaded for it.
+func (r *Replacement) checkTarget(name string, s state) error {
+	t, own := r.newest, s.known()
+	holds := ""
+	switch {
+	case own != nil && s.topology != nil:
+		holds = s.topology.Member
+	case own != nil:
+		holds = s.claim.Replaces.Member
+	}
+	// What a run has loaded is the member's data only if a cut names the run.
+	isData := s.topology != nil || s.claim != nil && (s.claim.Replaces.AsIs || s.run() == t.State().Cuts[name].Run)
+	kind, got := topology.ErrNotEmpty, ""
+	switch asIs := r.cfg.asIs(name); {
+	case s.unreadable != nil:
+		got = "a topology record that cannot be read: " + s.unreadable.Error()
+	case s.first == nil && asIs:
+		kind, got = topology.ErrLostMember, "an empty etcd, so there is nothing to take as it is"
+	case s.first == nil:
+		return nil
+	case own == nil:
+		got = fmt.Sprintf("the key %q, and no topology record", s.first)
+	case own.ClusterID != t.ClusterID:
+		kind, got = topology.ErrForeignMember, fmt.Sprintf("the member %q of the meta cluster %x", holds, own.ClusterID)
+	case holds != name:
+		kind, got = topology.ErrSwappedMember, fmt.Sprintf("the data of the member %q", holds)
+	case isData && !asIs:
+		got = "data of this member: wipe the etcd first, or take it as it is"
+	case !isData && asIs:
+		got = "the keys of a load that has not finished: load them again"
+	default:
+		return nil
+	}
+	return &topology.Error{Kind: kind, Member: name, Got: got}
+}
