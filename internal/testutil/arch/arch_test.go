@@ -63,6 +63,8 @@ var layers = []layer{
 		"kv/crosstxn lease"},
 	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/member cluster/registry cluster/topology cluster/wire " +
 		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog replace reshard watch"},
+	{name: "repair", imports: "clock cluster/damage cluster/registry cluster/topology cluster/wire engine " +
+		"kv/translate log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
 	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate reshard service"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},

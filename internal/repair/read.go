@@ -1,0 +1,90 @@
+package repair
+
+import (
+	"context"
+	"errors"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// earlierStates returns the keys as they were before they were touched, or nil for
+// those that were absent. It goes further back while a state is foreign itself. A
+// key is lost if compaction has erased its state.
+func (s *site) earlierStates(ctx context.Context, keys []string) (states []*mvccpb.KeyValue, lost []bool, err error) {
+	states, lost = make([]*mvccpb.KeyValue, len(keys)), make([]bool, len(keys))
+	reads := make([]*pb.RangeRequest, len(keys))
+	for i, key := range keys {
+		reads[i] = &pb.RangeRequest{Key: []byte(key), Revision: s.touched[key] - 1}
+	}
+	for more := true; more; {
+		found, err := s.read(ctx, reads)
+		if err != nil {
+			return nil, nil, err
+		}
+		more = false
+		for i, kv := range found {
+			switch read := reads[i]; {
+			case read == nil:
+			case read.Revision < s.readable:
+				// A value that only has an etcd lease is better kept than deleted.
+				if _, _, err := format.ParseHeader(states[i].GetValue()); err != nil {
+					states[i], lost[i] = nil, true
+				}
+				reads[i] = nil
+			case kv == nil || isRecord(keys[i]) || isOurs(kv):
+				states[i], reads[i] = kv, nil
+			default:
+				states[i], read.Revision, more = kv, kv.ModRevision-1, true
+			}
+		}
+	}
+	return states, lost, nil
+}
+
+// read reads single keys, in one request if it can. The result is nil for a request
+// that is nil, a key that is absent, and a revision that is below s.readable when
+// read returns.
+func (s *site) read(ctx context.Context, reads []*pb.RangeRequest) ([]*mvccpb.KeyValue, error) {
+	kvs, req := make([]*mvccpb.KeyValue, len(reads)), &pb.TxnRequest{}
+	var sent []int
+	for i, r := range reads {
+		if r != nil && (r.Revision == 0 || r.Revision >= s.readable) {
+			sent, req.Success = append(sent, i), append(req.Success, request.Range(r))
+		}
+	}
+	if len(sent) == 0 {
+		return kvs, nil
+	}
+	var resp *pb.TxnResponse
+	err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
+		resp, err = s.kv.Txn(ctx, req)
+		return err
+	})
+	switch compacted := errors.Is(err, rpctypes.ErrGRPCCompacted); {
+	case len(sent) > 1 && (compacted || tooLarge(err)):
+		half := sent[len(sent)/2]
+		first, err := s.read(ctx, reads[:half])
+		if err != nil {
+			return nil, err
+		}
+		second, err := s.read(ctx, reads[half:])
+		return append(first, second...), err
+	case compacted:
+		s.readable = reads[sent[0]].Revision + 1
+		return kvs, nil
+	case err != nil:
+		return nil, wire.WithMember(s.name, err)
+	}
+	for n, i := range sent {
+		for _, kv := range resp.Responses[n].GetResponseRange().GetKvs() {
+			kvs[i] = kv
+		}
+	}
+	return kvs, nil
+}

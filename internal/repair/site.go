@@ -1,0 +1,294 @@
+package repair
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// site is one member in one round. All revisions are the member's own. It is not
+// safe for concurrent use.
+type site struct {
+	cfg      *Config
+	clusters Clusters
+	name     string
+	number   int
+	owns     func(key []byte) bool
+	start    int64 // of the member's latest cut, or 0
+	witness  damage.Witness
+	servers  *wire.Servers
+	kv       pb.KVClient
+	log      history.Member
+
+	first     int64 // the first foreign revision, or 0 if the member is intact
+	followed  int64 // the log has been read up to here
+	compacted int64 // revisions up to here were compacted before they were read
+	readable  int64 // keys cannot be read below it
+	foreign   int   // the number of foreign revisions read
+	highest   int64 // the highest stamp in the manifests read
+
+	// touched has the keys that metaetcd has not written since another client did.
+	// Each is to get the state that it had before the given revision.
+	touched map[string]int64
+	dirty   map[string]struct{} // those of them that may differ from that
+	changes map[string]Change
+
+	record format.MoveRecord // the latest on the member
+	// guarded is a revision since which only this site may have written the member's
+	// move record or topology.
+	guarded int64
+	claimed bool // the site has written the move record
+	chunk   int  // keys per request
+}
+
+func newSite(
+	stopper *syncutil.Stopper, cfg *Config, c Clusters, ring *keyspace.Ring, index int, witness damage.Witness,
+) *site {
+	name := ring.Names()[index]
+	start := c.Topology.State().Cuts[name].Start
+	if witness.Foreign != nil && witness.Foreign.Revision <= start {
+		witness.Foreign = nil
+	}
+	servers := wire.NewServers(stopper, c.Members[name], func(*wire.RefusedError) {})
+	only := servers.Only(identity{topology.IdentityByName(c.Topology, name), witness.Revision})
+	return &site{
+		cfg:      cfg,
+		clusters: c,
+		name:     name,
+		number:   c.Topology.NumberOf(name),
+		owns:     func(key []byte) bool { return ring.MemberOf(key) == index },
+		start:    start,
+		witness:  witness,
+		servers:  servers,
+		kv:       only.KV(),
+		log:      history.NewMember(only.KV(), only.Watches(), nil),
+		readable: start,
+		touched:  map[string]int64{},
+		dirty:    map[string]struct{}{},
+		changes:  map[string]Change{},
+		chunk:    maxChunk,
+	}
+}
+
+func (s *site) close() { s.servers.Close() }
+
+func coordinatorOf(c Clusters) pb.KVClient { return wire.KV(c.Coordinator) }
+
+// identity is a member's, but also admits a server that has lost its topology record
+// and is at least at the witness's revision. site.checkPast then examines it.
+type identity struct {
+	topology.Identity
+	revision int64
+}
+
+// Check implements wire.Identity.
+func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
+	refused := id.Identity.Check(resp)
+	if refused != nil && (errors.Is(refused, topology.ErrLostMember) || errors.Is(refused, format.ErrMalformed)) &&
+		id.revision > 0 && resp.Header.GetRevision() >= id.revision {
+		return nil
+	}
+	return refused
+}
+
+// judge returns the member's damage, or nil.
+func (s *site) judge(ctx context.Context) (*damage.Error, error) {
+	// Judge may have a long log to read, so only this request has a time limit.
+	client := s.clusters.Members[s.name]
+	err := s.cfg.ask(ctx, func(ctx context.Context) error {
+		_, err := wire.KV(client).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+		return err
+	})
+	if err != nil {
+		return nil, wire.WithMember(s.name, err)
+	}
+	return damage.Judge(ctx, s.clusters.Coordinator, client, s.clusters.Topology, s.name)
+}
+
+// survey finds the member's foreign writes. If judged is not 0, an earlier round has
+// read all keys, and the log up to that revision.
+func (s *site) survey(ctx context.Context, judged int64) error {
+	verdict, err := s.judge(ctx)
+	switch {
+	case err != nil:
+		return err
+	case verdict != nil && !verdict.Lasting() && (verdict.Kind == damage.GoneBack || s.witness.Revision == 0):
+		return beyondRepair(verdict)
+	}
+	lacksRecords := verdict != nil && !verdict.Lasting()
+	s.followed = s.witness.Revision
+	if f := s.witness.Foreign; f != nil {
+		s.first, s.followed = f.Revision, f.Revision-1
+		if s.witness.Revision > 0 {
+			s.followed = min(s.followed, s.witness.Revision)
+		}
+	}
+	if lacksRecords {
+		if err := s.checkPast(ctx, verdict); err != nil {
+			return err
+		}
+	}
+	stored, err := s.readTopology(ctx)
+	if err != nil {
+		return err
+	}
+	if s.followed == 0 {
+		// An import or an upgrade, whose writes would look foreign, precedes the record.
+		s.followed = stored.GetModRevision()
+	}
+	if judged > 0 {
+		s.followed = min(s.followed, judged)
+	} else if err := s.scanKeys(ctx, stored.GetCreateRevision()); err != nil {
+		return err
+	}
+	s.followed = max(s.followed, s.start)
+	if err := s.follow(ctx); err != nil {
+		return err
+	}
+	records := verdict != nil && verdict.Kind != damage.Foreign
+	if records && (s.first <= s.compacted || lacksRecords && !s.touchedRecords()) {
+		return beyondRepair(verdict)
+	}
+	return nil
+}
+
+// beyondRepair returns the error for damage that the member's log cannot undo.
+func beyondRepair(d *damage.Error) error { return irreparable{d} }
+
+type irreparable struct{ damage *damage.Error }
+
+func (e irreparable) Error() string {
+	return fmt.Sprintf("member %[1]s cannot be repaired from its history: %[2]s; unless the endpoint is wrong, "+
+		"run `metaetcd member replace %[1]s` with --as-is, --from BACKUP or --empty", e.damage.Member, e.damage.Cause())
+}
+
+func (e irreparable) Unwrap() error { return e.damage }
+
+// checkPast fails unless an etcd that lacks records was this member before.
+func (s *site) checkPast(ctx context.Context, verdict *damage.Error) error {
+	id := topology.IdentityByName(s.clusters.Topology, s.name)
+	probe := id.Probe()
+	probe.Revision = max(s.followed, s.start)
+	var resp *pb.RangeResponse
+	err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
+		resp, err = wire.KV(s.clusters.Members[s.name]).Range(ctx, probe)
+		return err
+	})
+	if errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.Is(err, rpctypes.ErrGRPCFutureRev) ||
+		err == nil && id.Check(resp) != nil {
+		return beyondRepair(verdict)
+	}
+	return wire.WithMember(s.name, err)
+}
+
+// readTopology returns the member's topology record, or nil. It also reads the move
+// record.
+func (s *site) readTopology(ctx context.Context) (*mvccpb.KeyValue, error) {
+	kvs, err := s.read(ctx, []*pb.RangeRequest{{Key: []byte(format.KeyTopology)}, {Key: []byte(format.KeyMove)}})
+	if err != nil {
+		return nil, err
+	}
+	s.record, _ = format.ParseMove(kvs[1].GetValue()) // A repair replaces one that is malformed.
+	return kvs[0], s.checkVersion(kvs[0].GetValue())
+}
+
+// checkVersion fails if a stored topology is later than the round's.
+func (s *site) checkVersion(stored []byte) error {
+	if t, err := format.ParseTopology(stored); err == nil && t.Version() > s.clusters.Topology.Version() {
+		return &topology.LaterVersionError{Record: t}
+	}
+	return nil
+}
+
+// scanPage is the most keys that scanKeys reads at once.
+const scanPage = 10_000
+
+// scanKeys finds the keys that show by themselves that they are foreign. Their
+// revisions may precede the witness's, or be compacted. It makes follow begin before
+// them, but not before the revision that created the member.
+func (s *site) scanKeys(ctx context.Context, created int64) error {
+	isStray := func([]byte) bool { return false }
+	if other := s.clusters.Topology.State().Other; other != nil {
+		ring, err := topology.LayoutRing(*other)
+		if err != nil {
+			return err
+		}
+		index := slices.Index(ring.Names(), s.name)
+		isStray = func(key []byte) bool { return ring.MemberOf(key) == index }
+	}
+	all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: scanPage}
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return s.rangeOf(ctx, r) }
+	for page, err := range request.Pages(all, read) {
+		if err != nil {
+			return err
+		}
+		for _, kv := range page.Kvs {
+			if isOurs(kv) && (s.owns(kv.Key) || isStray(kv.Key)) {
+				continue
+			}
+			s.touch(kv.Key, page.Header.GetRevision()+1)
+			s.note(kv.Key, kv.ModRevision, false)
+			rev := max(kv.ModRevision, s.start+1, created+1)
+			if s.first == 0 || rev < s.first {
+				s.first = rev
+			}
+			if created > 0 {
+				s.followed = min(s.followed, rev-1)
+			}
+		}
+	}
+	return nil
+}
+
+// isOurs reports whether metaetcd could have stored a user key like this.
+func isOurs(kv *mvccpb.KeyValue) bool {
+	_, _, err := format.ParseHeader(kv.Value)
+	return err == nil && kv.Lease == 0
+}
+
+func (s *site) rangeOf(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
+	err = s.cfg.ask(ctx, func(ctx context.Context) (err error) {
+		resp, err = s.kv.Range(ctx, r)
+		return err
+	})
+	return resp, wire.WithMember(s.name, err)
+}
+
+func isRecord(key string) bool { return format.KindOf([]byte(key)) != format.KindUser }
+
+func (s *site) touchedRecords() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(s.touched)), isRecord)
+}
+
+// damage describes the member's foreign writes for its witness.
+func (s *site) damage() *damage.Error {
+	d := &damage.Error{Member: s.name, Kind: damage.Foreign, Revision: s.first}
+	if s.touchedRecords() {
+		d.Kind = damage.BadRecords
+	}
+	return d.WithKeys(slices.Sorted(maps.Keys(s.changes)))
+}
+
+// gap returns the foreign writes that were compacted before they were read, if any.
+func (s *site) gap() (Gap, bool) {
+	gap := Gap{Member: s.name, From: s.first, To: s.compacted}
+	if f := s.witness.Foreign; f != nil {
+		gap.Keys = f.Keys
+	}
+	return gap, gap.From <= gap.To
+}
