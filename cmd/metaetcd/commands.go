@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
@@ -32,6 +33,7 @@ func commands() []*cobra.Command {
 		snapshot.Command(),
 		backup.Command(),
 		check.Command(),
+		repair.Command(),
 		upgrade.Command(),
 		buildinfo.Command(),
 	}

@@ -43,6 +43,7 @@ func TestCommand(t *testing.T) {
 	t.Run("ReadBackAMove", both.testReadBackAMove)
 	t.Run("SideBySide", both.testSideBySide)
 	t.Run("UsersSideBySide", both.testUsersSideBySide)
+	t.Run("Cut", both.testCutExcludesTheRelease)
 }
 
 func requireAll(t *testing.T, released, today []string) {
