@@ -2,6 +2,7 @@ package repair_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -197,6 +198,38 @@ func TestAClientThatKeepsWritingIsReported(t *testing.T) {
 		require.ErrorIs(t, err, repair.ErrStillWritten)
 		w.repair()
 		require.Equal(t, want, p.list("a/"))
+	})
+}
+
+// A decided transaction deletes a key that another client has deleted already.
+func TestADeleteWithoutAnEventIsNotUndone(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		p := w.open()
+		p.put("b/k", "v")
+		require.NoError(t, p.Close())
+		d := w.direct("b")
+		d.delete("b/k", "")
+		mark := format.Mark{Stamp: 2, Kind: format.MarkCommitted, Names: []format.Name{
+			{Touch: format.TouchDelete, Key: []byte("b/"), End: []byte("b0")},
+		}}
+		d.put(format.KeyManifest, string(format.EncodeManifest(mark)))
+		require.Equal(t, map[string]repair.Outcome{"b/k": repair.Overwritten}, outcomes(w.repair()))
+		require.Empty(t, w.open().list("b/"))
+	})
+}
+
+func TestWritesThatKeepFailingEndTheRepair(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.damaged()
+		_, err := repair.Run(w.bounded(), w.config(
+			func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 0 &&
+					string(txn.Success[0].GetRequestPut().GetKey()) == format.KeyMove {
+					return nil, errors.New("the disk is on fire")
+				}
+				return do()
+			}))
+		require.ErrorContains(t, err, "the disk is on fire")
 	})
 }
 

@@ -78,7 +78,10 @@ func (s *site) apply(r mergedlog.MemberRevision, foreign bool) error {
 				s.touch(key, r.Rev)
 			}
 		default:
-			s.wasWritten(ev, touched)
+			s.wasWritten(string(key))
+			if isManifest(key) {
+				s.readManifest(ev.Kv.Value)
+			}
 		}
 	}
 	return nil
@@ -107,24 +110,36 @@ func (s *site) setOutcome(key string, outcome Outcome) {
 	}
 }
 
-// wasWritten takes note of an event of metaetcd itself, which is the key's state
-// from then on.
-func (s *site) wasWritten(ev *mvccpb.Event, touched bool) {
-	key := string(ev.Kv.Key)
-	if touched {
-		if _, dirty := s.dirty[key]; dirty {
-			s.setOutcome(key, Overwritten)
-		}
-		delete(s.touched, key)
-		delete(s.dirty, key)
+// wasWritten leaves a key as metaetcd itself has written it.
+func (s *site) wasWritten(key string) {
+	if _, dirty := s.dirty[key]; dirty {
+		s.setOutcome(key, Overwritten)
 	}
-	if isManifest(ev.Kv.Key) {
-		marks, _ := format.DecodeManifest(ev.Kv.Value) // or the revision would be foreign
-		for i := range marks {
-			s.highest = max(s.highest, marks[i].Stamp)
-		}
-		if _, ok := s.touched[format.KeyClock]; ok {
-			s.dirty[format.KeyClock] = struct{}{}
+	delete(s.touched, key)
+	delete(s.dirty, key)
+}
+
+// readManifest takes note of a manifest's stamps, and of its deletes. Those have no
+// event for a key that another client had deleted already.
+func (s *site) readManifest(manifest []byte) {
+	marks, _ := format.DecodeManifest(manifest) // or the revision would be foreign
+	s.highest = max(s.highest, format.HighestStamp(marks))
+	if _, ok := s.touched[format.KeyClock]; ok {
+		s.dirty[format.KeyClock] = struct{}{}
+	}
+	for _, mark := range marks {
+		for _, name := range mark.Names {
+			switch {
+			case name.Touch != format.TouchDelete:
+			case name.Keys().Single():
+				s.wasWritten(string(name.Key))
+			default:
+				for key := range s.touched {
+					if !isRecord(key) && name.Matches([]byte(key)) {
+						s.wasWritten(key)
+					}
+				}
+			}
 		}
 	}
 }

@@ -96,7 +96,8 @@ const maxRounds = 10
 type run struct {
 	Config
 	// judged has, by member number, the revision up to which an earlier round has
-	// seen all keys and the log. Later rounds read only the log from there.
+	// undone all that the keys and the log showed.
+	// Later rounds read only the log from there.
 	judged  map[int]int64
 	members map[string]bool
 	changes map[changeID]Change
@@ -122,7 +123,9 @@ func Run(ctx context.Context, cfg Config) (Report, error) {
 	r.report.Changes = slices.SortedFunc(maps.Values(r.changes), func(a, b Change) int {
 		return cmp.Or(cmp.Compare(a.Member, b.Member), cmp.Compare(a.Key, b.Key))
 	})
-	r.report.Gaps = slices.SortedFunc(maps.Values(r.gaps), func(a, b Gap) int { return cmp.Compare(a.Member, b.Member) })
+	for _, name := range slices.Sorted(maps.Keys(r.gaps)) {
+		r.report.Gaps = append(r.report.Gaps, r.gaps[name])
+	}
 	return r.report, err
 }
 
@@ -181,11 +184,11 @@ func (r *run) round(ctx context.Context, c Clusters) (done bool, err error) {
 			return false, err
 		}
 	}
-	for _, s := range sites {
-		r.judged[s.number] = s.followed
-	}
 	if err := each(ctx, damaged, (*site).undo); err != nil {
 		return false, err
+	}
+	for _, s := range sites {
+		r.judged[s.number] = s.followed
 	}
 	return false, r.cut(ctx, c, damaged)
 }
@@ -212,10 +215,11 @@ func (r *run) survey(ctx context.Context, stopper *syncutil.Stopper, c Clusters)
 		if c.Members[name] == nil {
 			return sites, &topology.Error{Kind: topology.ErrMissingMember, Member: name}
 		}
-		number := c.Topology.NumberOf(name)
-		sites = append(sites, newSite(stopper, &r.Config, c, ring, i, witnesses[number]))
+		sites = append(sites, newSite(stopper, &r.Config, c, ring, i, witnesses[c.Topology.NumberOf(name)]))
 	}
-	return sites, each(ctx, sites, func(s *site, ctx context.Context) error { return s.survey(ctx, r.judged[s.number]) })
+	return sites, syncutil.FanOut(ctx, len(sites), func(ctx context.Context, i int) error {
+		return sites[i].survey(ctx, r.judged[sites[i].number])
+	})
 }
 
 // collect adds what is known of some sites to the report. A key keeps its first

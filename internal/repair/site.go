@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -53,7 +54,9 @@ type site struct {
 	// move record or topology.
 	guarded int64
 	claimed bool // the site has written the move record
-	chunk   int  // keys per request
+	// failingSince is when commits began to get no response, if the last got none.
+	failingSince time.Time
+	chunk        int // keys per request
 }
 
 func newSite(
@@ -64,9 +67,7 @@ func newSite(
 	if witness.Foreign != nil && witness.Foreign.Revision <= start {
 		witness.Foreign = nil
 	}
-	servers := wire.NewServers(stopper, c.Members[name], func(*wire.RefusedError) {})
-	only := servers.Only(identity{topology.IdentityByName(c.Topology, name), witness.Revision})
-	return &site{
+	s := &site{
 		cfg:      cfg,
 		clusters: c,
 		name:     name,
@@ -74,36 +75,39 @@ func newSite(
 		owns:     func(key []byte) bool { return ring.MemberOf(key) == index },
 		start:    start,
 		witness:  witness,
-		servers:  servers,
-		kv:       only.KV(),
-		log:      history.NewMember(only.KV(), only.Watches(), nil),
+		servers:  wire.NewServers(stopper, c.Members[name], func(*wire.RefusedError) {}),
 		readable: start,
 		touched:  map[string]int64{},
 		dirty:    map[string]struct{}{},
 		changes:  map[string]Change{},
 		chunk:    maxChunk,
 	}
+	s.admit(topology.IdentityByName(c.Topology, name))
+	return s
+}
+
+// admit sends later requests only to the servers that have an identity.
+func (s *site) admit(id wire.Identity) {
+	only := s.servers.Only(id)
+	s.kv, s.log = only.KV(), history.NewMember(only.KV(), only.Watches(), nil)
 }
 
 func (s *site) close() { s.servers.Close() }
 
 func coordinatorOf(c Clusters) pb.KVClient { return wire.KV(c.Coordinator) }
 
-// identity is a member's, but also admits a server that has lost its topology record
-// and is at least at the witness's revision. site.checkPast then examines it.
-type identity struct {
+// pastIdentity admits the servers that were a member at one of their revisions,
+// whatever has been deleted there since.
+type pastIdentity struct {
 	topology.Identity
 	revision int64
 }
 
-// Check implements wire.Identity.
-func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
-	refused := id.Identity.Check(resp)
-	if refused != nil && (errors.Is(refused, topology.ErrLostMember) || errors.Is(refused, format.ErrMalformed)) &&
-		id.revision > 0 && resp.Header.GetRevision() >= id.revision {
-		return nil
-	}
-	return refused
+// Probe implements wire.Identity.
+func (id pastIdentity) Probe() *pb.RangeRequest {
+	probe := id.Identity.Probe()
+	probe.Revision = id.revision
+	return probe
 }
 
 // judge returns the member's damage, or nil.
@@ -139,7 +143,7 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 		}
 	}
 	if lacksRecords {
-		if err := s.checkPast(ctx, verdict); err != nil {
+		if err := s.admitByPast(ctx, verdict); err != nil {
 			return err
 		}
 	}
@@ -179,14 +183,14 @@ func (e irreparable) Error() string {
 
 func (e irreparable) Unwrap() error { return e.damage }
 
-// checkPast fails unless an etcd that lacks records was this member before.
-func (s *site) checkPast(ctx context.Context, verdict *damage.Error) error {
-	id := topology.IdentityByName(s.clusters.Topology, s.name)
-	probe := id.Probe()
-	probe.Revision = max(s.followed, s.start)
+// admitByPast admits an etcd that lacks records if it was this member before, and
+// fails otherwise.
+func (s *site) admitByPast(ctx context.Context, verdict *damage.Error) error {
+	id := pastIdentity{topology.IdentityByName(s.clusters.Topology, s.name), max(s.followed, s.start)}
+	s.admit(id)
 	var resp *pb.RangeResponse
 	err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
-		resp, err = wire.KV(s.clusters.Members[s.name]).Range(ctx, probe)
+		resp, err = wire.KV(s.clusters.Members[s.name]).Range(ctx, id.Probe())
 		return err
 	})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.Is(err, rpctypes.ErrGRPCFutureRev) ||

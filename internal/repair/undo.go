@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -130,12 +131,18 @@ func (s *site) commit(ctx context.Context, edits []edit) (applied bool, err erro
 	within, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
 	resp, err := s.kv.Txn(within, req)
-	switch {
-	case err != nil && ctx.Err() == nil && (wire.IsTransient(err) || status.Code(err) == codes.Unknown):
-		return false, nil
-	case err != nil:
+	if err != nil {
+		if s.failingSince.IsZero() {
+			s.failingSince = time.Now()
+		}
+		inDoubt := wire.IsTransient(err) || status.Code(err) == codes.Unknown
+		if inDoubt && ctx.Err() == nil && time.Since(s.failingSince) < s.cfg.Timeout {
+			return false, nil
+		}
 		return false, wire.WithMember(s.name, err)
-	case resp.Succeeded:
+	}
+	s.failingSince = time.Time{}
+	if resp.Succeeded {
 		s.record, s.guarded = next, resp.Header.GetRevision()
 	}
 	return resp.Succeeded, nil
