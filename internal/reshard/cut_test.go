@@ -209,15 +209,17 @@ func TestThePastDoesNotNeedACutMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, byPrefix("a", "b"))
 		n := f.open()
-		rev := n.putKey("a/1")
-		since := n.cut("b")
+		rev := n.putKey("b/1")
+		since := n.cut("a")
 		time.Sleep(time.Second)
-		f.etcd("b").SetDown(true)
-		n.requireKeysAt("a/", rev, 1)
+		f.etcd("a").SetDown(true) // the home
+		n.requireKeysAt("b/", rev, 1)
+		_, err := n.readAt("a/", rev)
+		require.ErrorIs(t, err, rpctypes.ErrCompacted)
 		s := n.openWatchStream()
 		s.create("", "\x00", rev)
 		require.Equal(t, since, s.next().CompactRevision)
-		s.create("a/", "a0", rev)
+		s.create("b/", "b0", rev)
 		require.Equal(t, rev, s.next().Events[0].Kv.ModRevision)
 	})
 }

@@ -340,7 +340,9 @@ func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
 	// The present source knows every cut that the chunk's source knew.
 	for _, w := range r.watchers {
-		if s.isCut(w) {
+		if w.sender.replay == r && !w.canceled.Load() && s.isCut(w) {
+			w.sender.replay = nil
+			r.leave()
 			if err := s.cancelCompacted(w, s.hub.source().CompactedRevision()); err != nil {
 				return err
 			}

@@ -102,7 +102,7 @@ const maxCompactedAttempts = 3
 func (r *Reader) retryAfterCompaction(
 	ctx context.Context, v *feed.View, members []int, at int64, try int, err error,
 ) (again bool, _ error) {
-	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxCompactedAttempts {
+	if !errors.Is(err, rpctypes.ErrGRPCCompacted) || try == maxCompactedAttempts || v.AnyCut(members) {
 		return false, err
 	}
 	ctx, cancel := r.cfg.Stopper.WithContext(ctx)

@@ -26,6 +26,9 @@ type Layout struct {
 
 func (l Layout) isCut(member int) bool { return l.Members[member] == nil }
 
+// AnyCut reports whether one of the members has been cut since the period.
+func (l Layout) AnyCut(members []int) bool { return slices.ContainsFunc(members, l.isCut) }
+
 // View reads the closed revisions of one period, present or past. It is safe for
 // concurrent use.
 type View struct {
@@ -99,7 +102,7 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 func (v *View) Snapshot(
 	ctx context.Context, r int64, members []int, key, end []byte,
 ) ([]mergedlog.MemberSnapshot, error) {
-	if v.Past && slices.ContainsFunc(members, v.isCut) {
+	if v.Past && v.AnyCut(members) {
 		return nil, rpctypes.ErrGRPCCompacted
 	}
 	snaps, err := v.Log.Snapshot(r, members, key, end)
