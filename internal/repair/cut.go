@@ -43,8 +43,13 @@ func (r *run) cut(ctx context.Context, c Clusters, sites []*site) error {
 		}
 		err = done(err)
 	}
-	if _, final := errors.AsType[irreparable](err); !final && errors.As(err, new(*damage.Error)) {
+	switch d, damaged := errors.AsType[*damage.Error](err); {
+	case errors.As(err, new(irreparable)):
+		return err
+	case damaged && d.Lasting():
 		return errHarmed
+	case damaged: // The log has not explained all that the member lacks.
+		return beyondRepair(d)
 	}
 	if err != nil {
 		// A later version may have members for which the engine has no clients.

@@ -134,7 +134,7 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 	case verdict != nil && !verdict.Lasting() && (verdict.Kind == damage.GoneBack || s.witness.Revision == 0):
 		return beyondRepair(verdict)
 	}
-	lacksRecords := verdict != nil && !verdict.Lasting()
+	badRecords := verdict != nil && verdict.Kind != damage.Foreign
 	s.followed = s.witness.Revision
 	if f := s.witness.Foreign; f != nil {
 		s.first, s.followed = f.Revision, f.Revision-1
@@ -142,7 +142,7 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 			s.followed = min(s.followed, s.witness.Revision)
 		}
 	}
-	if lacksRecords {
+	if badRecords {
 		if err := s.admitByPast(ctx, verdict); err != nil {
 			return err
 		}
@@ -164,8 +164,7 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 	if err := s.follow(ctx); err != nil {
 		return err
 	}
-	records := verdict != nil && verdict.Kind != damage.Foreign
-	if records && (s.first <= s.compacted || lacksRecords && !s.touchedRecords()) {
+	if badRecords && (s.first <= s.compacted || !verdict.Lasting() && !s.touchedRecords()) {
 		return beyondRepair(verdict)
 	}
 	return nil
@@ -183,7 +182,7 @@ func (e irreparable) Error() string {
 
 func (e irreparable) Unwrap() error { return e.damage }
 
-// admitByPast admits an etcd that lacks records if it was this member before, and
+// admitByPast admits an etcd that may lack records if it was this member before, and
 // fails otherwise.
 func (s *site) admitByPast(ctx context.Context, verdict *damage.Error) error {
 	id := pastIdentity{topology.IdentityByName(s.clusters.Topology, s.name), max(s.followed, s.start)}
