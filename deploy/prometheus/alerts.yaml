@@ -195,6 +195,32 @@ groups:
             arrive faster than the process can deliver them. A larger Config.LogBytes keeps more
             events in memory.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
+      - alert: MetaetcdBackupBehind
+        # One of several runs is enough. The second part covers a job whose runs
+        # are all dead.
+        expr: >-
+          min by (job) (metaetcd_backup_age_seconds) > 60
+          or (max by (job) (present_over_time(metaetcd_backup_age_seconds[1d])) unless on (job) metaetcd_backup_age_seconds)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: The backup of {{ $labels.job }} lacks recent writes
+          description: >-
+            No run is alive, the target is slow, full or unavailable, or an unavailable member has
+            stalled the watch. The run's log says which. What the backup already has stays restorable.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
+      - alert: MetaetcdBackupFails
+        expr: sum by (job, step) (increase(metaetcd_backup_failures_total{step=~"snapshot|retention|leases|users"}[12m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The step "{{ $labels.step }}" of the backup of {{ $labels.job }} keeps failing
+          description: >-
+            Writes may still be saved, but the backup grows, or its leases or users are out of date.
+            The run's log has the cause. Check the space in --temp-dir and on the target.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
 
   - name: metaetcd-servers
     rules:

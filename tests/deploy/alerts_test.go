@@ -52,6 +52,8 @@ var healthy = []string{
 	`metaetcd_request_duration_seconds_bucket{job="m",instance="p",method="Put",code="OK",le="3.2768"} 0+600x20`,
 	`metaetcd_request_duration_seconds_bucket{job="m",instance="p",method="Put",code="OK",le="+Inf"} 0+600x20`,
 	`metaetcd_lagging_watchers{job="m",instance="p"} 0x20`,
+	`metaetcd_backup_age_seconds{job="m",instance="b"} 2x20`,
+	`metaetcd_backup_failures_total{job="m",instance="b",step="snapshot"} 1x20`,
 	`etcd_mvcc_db_total_size_in_bytes{job="s",instance="ash"} 1e9x20`,
 	`etcd_server_quota_backend_bytes{job="s",instance="ash"} 2e9x20`,
 	`etcd_server_has_leader{job="s",instance="ash"} 1x20`,
@@ -82,6 +84,8 @@ var symptoms = map[string][]string{
 	"MetaetcdRequestsFail":        {`metaetcd_request_duration_seconds_count{job="m",instance="p",method="Put",code="Unavailable"} 0+10x20`},
 	"MetaetcdRequestsSlow":        {`metaetcd_request_duration_seconds_bucket{job="m",instance="p",method="Put",code="OK",le="0.8192"} 0+500x20`},
 	"MetaetcdWatchersLag":         {`metaetcd_lagging_watchers{job="m",instance="p"} 3x20`},
+	"MetaetcdBackupBehind":        {`metaetcd_backup_age_seconds{job="m",instance="b"} 2+60x20`},
+	"MetaetcdBackupFails":         {`metaetcd_backup_failures_total{job="m",instance="b",step="snapshot"} 0+1x20`},
 	"MetaetcdServerSpaceLow":      {`etcd_mvcc_db_total_size_in_bytes{job="s",instance="ash"} 1.7e9x20`},
 	"MetaetcdServerWithoutLeader": {`etcd_server_has_leader{job="s",instance="ash"} 0x20`},
 	"MetaetcdServerDiskSlow":      {`etcd_disk_wal_fsync_duration_seconds_bucket{job="s",instance="ash",le="0.064"} 0+300x20`},
@@ -106,6 +110,11 @@ func TestAlertForProcessesThatAreDown(t *testing.T) {
 	} {
 		require.Equal(t, c.want, firing(t, c.series), name)
 	}
+}
+
+func TestAlertForBackupsThatAreDown(t *testing.T) {
+	require.Equal(t, []string{"MetaetcdBackupBehind"}, firing(t, []string{`metaetcd_backup_age_seconds{job="m",instance="b"} 2x5`}))
+	require.Empty(t, firing(t, []string{`metaetcd_backup_age_seconds{job="m",instance="second"} 2+60x20`}))
 }
 
 // A member rejects a request with one of two codes, depending on how far it
