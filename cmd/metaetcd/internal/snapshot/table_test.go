@@ -1,0 +1,64 @@
+package snapshot_test
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+)
+
+// The state after some changes answers ranges as a sorted map does.
+func TestAssembledRanges(t *testing.T) {
+	randomKey := func() string {
+		key := "k"
+		for range rand.N(5) {
+			key += []string{"\x00", "\x01", "a", "\xff"}[rand.N(4)]
+		}
+		return key
+	}
+	changes, model := snapshot.NewChanges(t.TempDir()), map[string]string{}
+	defer changes.Close()
+	for i := range 600 {
+		key, value := randomKey(), strings.Repeat(fmt.Sprint(i), 4000) // enough for several blocks
+		if i%4 == 0 {
+			delete(model, key)
+			require.NoError(t, changes.Delete([]byte(key)))
+			continue
+		}
+		model[key] = value
+		require.NoError(t, changes.Put(&mvccpb.KeyValue{Key: []byte(key), Value: []byte(value)}))
+	}
+	r, err := snapshot.Assemble(changes.Pairs(t.Context()), 7, t.TempDir(), func(map[int64]bool) []snapshot.Lease { return nil })
+	require.NoError(t, err)
+	defer func() { require.NoError(t, r.Close()) }()
+
+	for range 200 {
+		key, end, limit := randomKey(), []string{"", "\x00", randomKey()}[rand.N(3)], rand.N(20)
+		want := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool {
+			return k < key || end == "" && k != key || len(end) > 0 && end != "\x00" && k >= end
+		})
+		resp, err := r.Get(t.Context(), key, clientv3.WithRange(end), clientv3.WithLimit(int64(limit)))
+		require.NoError(t, err)
+		require.EqualValues(t, len(want), resp.Count, "%q to %q", key, end)
+		require.Equal(t, limit > 0 && len(want) > limit, resp.More)
+		if resp.More {
+			want = want[:limit]
+		}
+		require.Len(t, resp.Kvs, len(want))
+		for i, kv := range resp.Kvs {
+			require.Equal(t, want[i], string(kv.Key))
+			require.True(t, model[want[i]] == string(kv.Value), "the value of %q", kv.Key)
+		}
+	}
+	_, err = r.Get(t.Context(), "k", clientv3.WithRev(6))
+	require.ErrorIs(t, err, rpctypes.ErrCompacted)
+}
