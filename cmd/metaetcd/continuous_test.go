@@ -175,6 +175,9 @@ func TestContinuousBackupErrors(t *testing.T) {
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T00:01:00", 2, "want a time with its zone"},
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T02:00:00+01:00", 1, "does not have the state of 2026-01-02T01:00"},
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T00:01:00Z --to-revision 11", 2, "give either"},
+		{"import --from " + golden + " --skip-hash-check" + nowhere, 2, "a continuous backup is always checked"},
+		{"import --from " + file + " --to-revision 11" + nowhere, 2, "need --from with the directory"},
+		{"import --from http://127.0.0.1:3 --to-time 2026-01-02T00:01:00Z" + nowhere, 2, "--to-time need --from"},
 	} {
 		t.Run(c.want, func(t *testing.T) {
 			o := call(t, strings.Fields(c.args)...)

@@ -34,7 +34,7 @@ type Source struct {
 // AddSourceFlags adds --from and the related flags.
 func AddSourceFlags(fs *pflag.FlagSet) *Source {
 	s := &Source{flag: "--from"}
-	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or the path of a snapshot")
+	fs.StringArrayVar(&s.from, "from", nil, "`URLs` of the etcd to import, comma-separated, or a snapshot, or a continuous backup")
 	fs.StringArrayVar(&s.prefixFlags, "from-prefix", nil,
 		"`PREFIX=SOURCE`: take the keys below PREFIX from another etcd or snapshot, with the same credentials; repeatable")
 	fs.StringVar(&s.cluster.CACert, "from-cacert", "",

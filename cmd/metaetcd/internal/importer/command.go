@@ -44,6 +44,8 @@ func Command() *cobra.Command {
 Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
 there. To resume an interrupted import, run it again.
 
+From the directory of "metaetcd backup run", or its s3:// URL, it copies the newest state, or that of --to-revision or --to-time.
+
 With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
 cluster continues after the highest revision. A snapshot may be packed with zip or gzip.
 
