@@ -16,7 +16,7 @@ import (
 
 // A member is lost twice while the backup runs, over TLS and as a user who is not
 // root. The first replacement is empty, and the second brings its keys back.
-func TestReplaceFromAContinuousBackup(t *testing.T) {
+func TestBackupOutlastsReplacements(t *testing.T) {
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity(),
 		metaetcdtest.WithPlacement(
