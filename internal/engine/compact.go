@@ -167,7 +167,7 @@ func (e *Engine) repeatCompaction(ctx context.Context, c compaction, compacted i
 				return e.compactFullCoordinator(ctx, physical)
 			}
 			m := e.Members[i]
-			if !m.Up() || c.damaged[i] != nil {
+			if _, damaged := c.damaged[i]; damaged || !m.Up() {
 				return nil
 			}
 			if m == e.home() {

@@ -120,9 +120,9 @@ func (e *Engine) Damage() error {
 // UntilHarmed is syncutil.Until for new damage of any member. The cause is a
 // *damage.Error.
 func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(error) error) {
-	harmed := make([]context.Context, len(e.guards))
-	for i, g := range e.guards {
-		harmed[i] = g.UntilHarmed()
+	var harmed []context.Context
+	for _, g := range e.guards {
+		harmed = append(harmed, g.UntilHarmed())
 	}
 	return syncutil.Until(ctx, harmed...)
 }
@@ -240,6 +240,8 @@ func (e *Engine) awaitStreams(f *feed.Feed) {
 
 // flushWitnesses leaves what a closing process has seen on the coordinator, if that
 // responds soon.
+//
+//nolint:contextcheck,nolintlint // as for shutDown
 func (e *Engine) flushWitnesses() {
 	if !e.closing() {
 		return

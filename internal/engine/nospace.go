@@ -87,7 +87,7 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 	}
 	c.rev = min(rev, highest)
 	return c, syncutil.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
-		if c.damaged[i] != nil {
+		if _, damaged := c.damaged[i]; damaged {
 			return nil
 		}
 		c.memberRevs[i], err = e.Members[i].LastRevisionUpTo(ctx, c.rev-1, c.memberRevs[i])
