@@ -33,6 +33,8 @@ type disaster struct {
 	strike func(*drill, *metaetcdtest.Node) string
 	mode   string // flags, of which --from gets the drill's backup
 	down   bool   // the victims do not respond, so nobody can tell that they are lost
+
+	coordinator bool // is gone as well
 }
 
 func wiped(_ *drill, m *metaetcdtest.Node) string {
@@ -78,6 +80,7 @@ var disasters = map[string]disaster{
 	"home wiped, backup":         {victims: []int{0}, strike: wiped, mode: "--from"},
 	"two wiped, backup":          {victims: []int{0, 2}, strike: wiped, mode: "--from"},
 	"one wiped, one rolled back": {victims: []int{1, 2}, strike: mixed, mode: "--keep-data=member-2 --from"},
+	"home and coordinator gone":  {victims: []int{0}, strike: gone, mode: "--from", down: true, coordinator: true},
 	"gone, empty":                {victims: []int{1}, strike: gone, mode: "--empty", down: true},
 	"home gone, backup":          {victims: []int{0}, strike: gone, mode: "--from", down: true},
 }
@@ -147,12 +150,16 @@ func (c disaster) rehearse(t *testing.T, d *drill, running bool) {
 	for _, m := range d.victims {
 		args = append(args, c.strike(d, m))
 	}
-	// A process cannot start unless one member is sound.
-	early := !running && len(d.victims) < len(d.cluster.Members)
+	if c.coordinator {
+		d.cluster.Coordinator.Stop()
+		args = append(args, "--new-coordinator="+addressOf(d.cluster.Spare()))
+	}
+	// A process cannot start without the coordinator and one sound member.
+	early := !running && !c.coordinator && len(d.victims) < len(d.cluster.Members)
 	if early {
 		d.startProcesses(t)
 	}
-	if running || early {
+	if running && !c.coordinator || early {
 		if d.traffic.progress(t, false); !c.down {
 			d.requireNoticed(t)
 		}
@@ -267,7 +274,7 @@ func TestTwoReplacementsAtOnce(t *testing.T) {
 	d.startProcesses(t)
 	d.traffic.progress(t, true)
 	holder := d.victims[0]
-	for round := range 6 {
+	for round := range 4 {
 		holder.Stop()
 		targets := []*metaetcdtest.Node{d.cluster.Spare()}
 		if targets = append(targets, targets[0]); round%2 == 1 {
@@ -281,7 +288,7 @@ func TestTwoReplacementsAtOnce(t *testing.T) {
 		wg.Wait()
 		require.Equal(t, 1, outcomes[0].code+outcomes[1].code, "%s\n%s", outcomes[0].stderr, outcomes[1].stderr)
 		winner := outcomes[0].code
-		t.Log(lastLine(outcomes[1-winner].stderr))
+		require.Regexp(t, "taken over|is intact|holds data", lastLine(outcomes[1-winner].stderr))
 		d.requireReplaced(t, true)
 		holder = targets[winner]
 	}

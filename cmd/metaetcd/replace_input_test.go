@@ -91,6 +91,7 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 	refused(name, at(other.Members[0]), "--empty")
 	refused(name, at(other.Members[0]), "--as-is")
 	refused(name, name, "--as-is")
+	refused("coordinator", name, "--empty", "--new-coordinator="+urls(used))
 	refused("the backup is of another meta cluster, ", name, "--from", foreign)
 	refused("is not a complete snapshot", name, "--from", short)
 	refused("is damaged", name, "--from", short, "--skip-hash-check")
@@ -117,6 +118,11 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 	require.Equal(t, 4, result.Members[0].Number)
 	require.Equal(t, d.saved[prefixOf(victim)], d.seeds(t, d.cluster.Client(t))[prefixOf(victim)])
 	require.Contains(t, d.replace(t, name, "--empty").stderr, "intact")
+
+	// --as-is says beforehand which keys it would not keep.
+	_, err = victim.Client(t).Put(t.Context(), prefixOf(victim)+"seed/1", "foreign")
+	require.NoError(t, err)
+	require.Contains(t, d.replace(t, name, "--as-is", "--dry-run").stderr, "deleted: 1 keys")
 }
 
 // withoutOrigin returns a copy of a backup as 4716c5da would have saved it.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/spf13/pflag"
 
@@ -47,6 +48,14 @@ func (f *BackupFlags) Check(path string) error {
 		return cli.Usagef("--to-revision and --to-time need --from with the directory of `metaetcd backup run`")
 	}
 	return f.point.Check()
+}
+
+// Describe names the state that Open would read from path, without any secret.
+func (f *BackupFlags) Describe(path string) string {
+	if f.point.IsZero() {
+		return path
+	}
+	return fmt.Sprintf("%s, revision %d, time %s", path, f.point.Revision, f.point.Time.UTC().Format(time.RFC3339Nano))
 }
 
 // isContinuous reports whether path names a continuous backup. An etcd's data

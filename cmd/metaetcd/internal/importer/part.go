@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,12 +9,14 @@ import (
 	"iter"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -100,7 +103,25 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return p.verify(ctx)
+	if err = p.verify(ctx); err != nil {
+		// Another run that has claimed the members has also changed their keys.
+		return cmp.Or(p.checkClaim(ctx), err)
+	}
+	return nil
+}
+
+// checkClaim returns topology.ErrTakenOver if another run has claimed a member.
+func (p *Part) checkClaim(ctx context.Context) error {
+	read := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(format.KeyImport)})}
+	for i, m := range p.target.members {
+		if m == nil {
+			continue
+		}
+		if err := p.target.repeat(ctx, i, read); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (p *Part) verify(ctx context.Context) error {
@@ -119,7 +140,7 @@ func (p *Part) verify(ctx context.Context) error {
 	}
 	if want != got {
 		return fmt.Errorf("the loaded keys differ from the backup's, with the hash %08x against %08x: "+
-			"something else writes to the new etcd; stop that, and run the command again", got, want)
+			"something else writes to the new etcd", got, want)
 	}
 	return nil
 }

@@ -36,6 +36,7 @@ type replaceFlags struct {
 	empty, asIs bool
 	from        string
 	keep        []string
+	coordinator []string // the endpoints of a new one
 
 	dryRun, yes, force, skipOriginCheck bool
 
@@ -47,7 +48,7 @@ func replaceCommand() *cobra.Command {
 		Use:   "replace NAME[=URL[,URL…]]...",
 		Short: "Replace lost members: empty, from a backup, or with what they hold",
 		Long: `Give a member that has lost its data a new etcd, at its old address or at the URLs. Switch the old etcd off first, and name all
-lost members in one command. The coordinator and the other members must be available.
+lost members in one command. The other members and the coordinator must be available; see --new-coordinator if that is lost too.
 
 All processes keep running. Keys of other members see one short pause. Earlier revisions of the member's keys count as compacted, so
 their watchers list again. No revision is reused.
@@ -74,9 +75,12 @@ run it again. Releases up to 4716c5da stop, and cannot open the meta cluster aga
 		"keep the keys that the etcd holds, as after restoring its own snapshot or --force-new-cluster")
 	fs.StringSliceVar(&f.keep, "keep-data", nil,
 		"`names` of the members to treat as with --as-is, while --empty or --from applies to the rest")
+	fs.StringSliceVar(&f.coordinator, "new-coordinator", nil,
+		"`URLs` of an empty etcd to replace the coordinator as well, if that is lost too")
 	fs.BoolVar(&f.dryRun, "dry-run", false, "run the checks, and say what would be lost, without writing")
 	fs.BoolVarP(&f.yes, "yes", "y", false, "do not ask, even on a terminal")
-	fs.BoolVar(&f.force, "force", false, "go on although processes of release 4716c5da are running, which then stop")
+	fs.BoolVar(&f.force, "force", false,
+		"go on even if that stops processes of release 4716c5da, or loses keys that have moved since a member's own snapshot")
 	f.backup = importer.AddBackupFlags(f.fromOnly)
 	f.fromOnly.BoolVar(&f.skipOriginCheck, "skip-origin-check", false,
 		"accept a backup that cannot be shown to be of this meta cluster, such as the one that it was imported from")
@@ -210,6 +214,13 @@ func (r *replacement) names() []string { return slices.Sorted(maps.Keys(r.target
 // connect creates the clients of the new etcds, and finds the coordinator.
 func (r *replacement) connect(ctx context.Context, given []configfile.Member) error {
 	r.targets = map[string]*clientv3.Client{}
+	if len(r.coordinator) > 0 {
+		client, err := r.dialed.DialCoordinator(ctx, r.coordinator)
+		if err != nil {
+			return fmt.Errorf("--new-coordinator: %w", err)
+		}
+		r.dialed.Coordinator = client
+	}
 	for _, m := range given {
 		if len(m.Endpoints) == 0 {
 			continue
@@ -225,7 +236,9 @@ func (r *replacement) connect(ctx context.Context, given []configfile.Member) er
 	if err != nil && !errors.Is(err, connect.ErrNoMetaCluster) && !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	r.dialed.FollowCoordinator(ctx, t)
+	if len(r.coordinator) == 0 {
+		r.dialed.FollowCoordinator(ctx, t)
+	}
 	for _, m := range given {
 		if len(m.Endpoints) > 0 {
 			continue
@@ -255,13 +268,16 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 
 func (r *replacement) prepare(ctx context.Context) (err error) {
 	cfg := replace.Config{
-		Coordinator: r.dialed.Coordinator,
-		Members:     map[string]*clientv3.Client{},
-		Dial:        r.dialed.DialRecorded,
-		Targets:     r.targets,
-		AsIs:        r.asIs,
-		Keep:        r.keep,
-		Logger:      r.logger,
+		Coordinator:    r.dialed.Coordinator,
+		NewCoordinator: len(r.coordinator) > 0,
+		Members:        map[string]*clientv3.Client{},
+		Dial:           r.dialed.DialRecorded,
+		Targets:        r.targets,
+		AsIs:           r.asIs,
+		Keep:           r.keep,
+		Force:          r.force,
+		Source:         r.backup.Describe(r.from),
+		Logger:         r.logger,
 	}
 	for _, m := range r.dialed.Members {
 		cfg.Members[m.Name] = m.Client

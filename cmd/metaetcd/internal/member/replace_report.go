@@ -29,14 +29,21 @@ func (r *replacement) describe() {
 		case r.protocol.Resumed:
 			fmt.Fprint(r.side, "  kept: the keys that an earlier run has given it; this run only finishes that one\n")
 		case !r.protocol.Replaces(i):
-			fmt.Fprint(r.side, "  kept: the keys that this etcd holds now, unless they belong to another member or have a foreign value\n"+
+			fmt.Fprint(r.side, "  kept: the keys that this etcd holds now\n"+
 				"  lost: the writes that it lacks; keys that were deleted since return\n")
+			if n := r.protocol.Deletions[name]; n > 0 {
+				fmt.Fprintf(r.side, "  deleted: %d keys that belong to other members, or have a foreign value; "+
+					"if foreign writes are the only damage, `metaetcd repair` restores their keys instead\n", n)
+			}
 		case r.empty:
 			fmt.Fprint(r.side, "  lost: all its keys\n")
 		default:
 			fmt.Fprintf(r.side, "  loaded: %d keys of the backup\n"+
 				"  lost: its writes after revision %d; keys that were deleted since return\n", r.part.Keys[name], r.part.Revision)
 		}
+	}
+	if len(r.coordinator) > 0 {
+		fmt.Fprintf(r.side, "The coordinator will be the etcd at %s\n", strings.Join(r.dialed.Coordinator.Endpoints(), ","))
 	}
 	fmt.Fprintln(r.side, "Transactions across members may be left incomplete. Watchers of these keys list again.")
 	if r.protocol.Topology.State().Stage == format.StageCopying {
@@ -140,7 +147,7 @@ func (r *replacement) conclude(report replace.Report) error {
 }
 
 func (r *replacement) adviseAfter(t format.TopologyRecord) {
-	if slices.ContainsFunc(r.names(), r.readdressed) {
+	if slices.ContainsFunc(r.names(), r.readdressed) || len(r.coordinator) > 0 {
 		fmt.Fprintln(r.side, "Next, put the new endpoints into the configuration file. No process needs a restart.")
 	}
 	switch t.State().Stage {
