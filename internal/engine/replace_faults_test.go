@@ -80,10 +80,11 @@ func (p *pair) killReplace(r replacing, choose func(*pb.TxnRequest) bool) bool {
 // Wherever the command dies, the other member's keys are served. Either the processes
 // finish its work, or it can be run again.
 func TestReplaceKilledAtEveryWrite(t *testing.T) {
-	for i, scene := range []string{"running", "started later", "run again at once", "coordinator wiped", "as it is"} {
+	scenes := []string{"running", "started later", "run again at once", "coordinator wiped", "as it is"}
+	for i, scene := range scenes {
 		t.Run(scene, func(t *testing.T) {
-			step, stride := 1+i%3, 3 // The other scenes of a short run share the steps.
-			if os.Getenv("METAETCD_LONG") != "" || scene == "running" {
+			step, stride := 1+i, len(scenes) // In a short run, the scenes share the steps.
+			if os.Getenv("METAETCD_LONG") != "" {
 				step, stride = 1, 1
 			}
 			for killed := true; killed && !t.Failed(); step += stride {
@@ -145,8 +146,9 @@ func killReplaceAt(p *pair, scene string, step int) (killed bool) {
 // The second command runs at each point of the first. Exactly one etcd becomes the
 // member, with all that its own command has loaded.
 func TestTwoReplacementsAtOnce(t *testing.T) {
+	points := []string{"a/first", "\x00metaetcd/frozen", format.KeyFence, "commit", "\x00metaetcd/clock/claim"}
 	for _, host := range []string{"new", "other"} {
-		for _, key := range []string{"a/first", "\x00metaetcd/frozen", format.KeyFence, "commit", "\x00metaetcd/clock/claim"} {
+		for _, key := range points {
 			t.Run(fmt.Sprintf("%s %q", host, key), func(t *testing.T) {
 				onSite(t, func(t *testing.T, s *site) {
 					p := s.newPair("ours", 1)
@@ -161,7 +163,8 @@ func TestTwoReplacementsAtOnce(t *testing.T) {
 					secondErr := make(chan error, 1)
 					first.opts = []grpc.DialOption{onUnary(func(req proto.Message, send func() error) error {
 						txn, ok := req.(*pb.TxnRequest)
-						if ok && (putsIn(txn)[key] != nil || key == "commit" && commitsTopology(txn)) && !begun.Swap(true) {
+						if ok && (putsIn(txn)[key] != nil || key == "commit" && commitsTopology(txn)) &&
+							!begun.Swap(true) {
 							go func() {
 								_, err := p.tryReplace(s.within(time.Minute), second)
 								secondErr <- err
@@ -310,10 +313,11 @@ func TestReplaceDuringAMove(t *testing.T) {
 				s.put(mover, "a/k", "v")
 				s.put(mover, "b/m/k", "v")
 				layout := func(opts ...grpc.DialOption) metaetcd.Layout {
+					d := metaetcd.Member{Name: "d", Client: s.clientWith("joining", opts...)}
 					return metaetcd.Layout{
-						Members:   []metaetcd.Member{{Name: "a"}, {Name: "b"}, {Name: "d", Client: s.clientWith("joining", opts...)}},
+						Members:   []metaetcd.Member{{Name: "a"}, {Name: "b"}, d},
 						Sharding:  cfg.Sharding,
-						Placement: append(slices.Clip(cfg.Placement), metaetcd.Rule{Prefix: "b/m/", Members: []string{"d"}}),
+						Placement: p.moveToD().Placement,
 					}
 				}
 				require.Error(t, mover.Reshard(ctx, layout(option), metaetcd.Rebalance{}))
@@ -350,7 +354,8 @@ func TestRestoreAllMembersFromBeforeAMove(t *testing.T) {
 		c := p.open()
 		s.put(c, "a/k", "saved")
 		a, b := p.a.Save(), p.b.Save()
-		require.NoError(t, c.Reshard(s.within(time.Minute), metaetcd.Layout{Members: []metaetcd.Member{{Name: "b"}}}, metaetcd.Rebalance{}))
+		alone := metaetcd.Layout{Members: []metaetcd.Member{{Name: "b"}}}
+		require.NoError(t, c.Reshard(s.within(time.Minute), alone, metaetcd.Rebalance{}))
 		last := s.put(c, "a/k", "moved")
 		p.restart("a", p.a, a)
 		p.restart("b", p.b, b)

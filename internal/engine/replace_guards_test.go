@@ -186,3 +186,21 @@ func TestReplaceChecksSurvivorsBeforeItsFreeze(t *testing.T) {
 		})
 	}
 }
+
+func TestReplaceOneMemberAndKeepAnother(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		c := p.open()
+		s.put(c, "b/k", "saved")
+		saved := p.b.Save()
+		s.put(c, "b/k", "later")
+		last := s.put(c, "a/k", "lost")
+		p.lose("a")
+		p.restart("b", p.b, saved)
+		s.start(7, "new")
+		p.replace(replacing{targets: map[string]string{"a": "new", "b": p.host("b")}, keep: []string{"b"}})
+		s.requireValue(c, "b/k", "saved")
+		s.requireAbsent(c, "a/k")
+		s.requireWhole(last, c)
+	})
+}

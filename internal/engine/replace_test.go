@@ -54,7 +54,8 @@ func (p *pair) replaceConfig(r replacing) replace.Config {
 		Source:      fmt.Sprint(len(r.backup), " keys"),
 		Keep:        r.keep,
 		Dial: func(_ context.Context, _ string, endpoints []string) (*clientv3.Client, error) {
-			return p.clientWith(strings.TrimSuffix(strings.TrimPrefix(endpoints[0], "http://"), ":2379"), r.opts...), nil
+			host := strings.TrimSuffix(strings.TrimPrefix(endpoints[0], "http://"), ":2379")
+			return p.clientWith(host, r.opts...), nil
 		},
 	}
 	for _, name := range []string{"a", "b"} {
@@ -81,9 +82,11 @@ func (p *pair) load(ctx context.Context, r replacing) (*replace.Replacement, err
 			continue
 		}
 		req := &pb.TxnRequest{Compare: run.Guard(i)}
-		req.Success = append(req.Success, request.Put(&pb.PutRequest{Key: []byte(key), Value: h.Value([]byte("restored"))}))
+		req.Success = append(req.Success,
+			request.Put(&pb.PutRequest{Key: []byte(key), Value: h.Value([]byte("restored"))}))
 		if h.Lease != 0 {
-			req.Success = append(req.Success, request.Put(&pb.PutRequest{Key: format.AttachedKey(h.Lease, []byte(key))}))
+			req.Success = append(req.Success,
+				request.Put(&pb.PutRequest{Key: format.AttachedKey(h.Lease, []byte(key))}))
 		}
 		if resp, err := run.KV(i).Txn(ctx, req); err != nil {
 			return nil, err
@@ -173,7 +176,8 @@ func (s *site) requireWhole(above int64, clients ...*metaetcd.Client) {
 	s.t.Helper()
 	for i, c := range clients {
 		value := fmt.Sprint("whole", i)
-		resp, err := c.Txn(s.within(time.Minute)).Then(clientv3.OpPut("a/t", value), clientv3.OpPut("b/t", value)).Commit()
+		a, b := clientv3.OpPut("a/t", value), clientv3.OpPut("b/t", value)
+		resp, err := c.Txn(s.within(time.Minute)).Then(a, b).Commit()
 		require.NoError(s.t, err)
 		require.Greater(s.t, resp.Header.Revision, above)
 		above = resp.Header.Revision
@@ -442,24 +446,6 @@ func TestRestoreAllMembersReusesNoRevision(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestReplaceOneMemberAndKeepAnother(t *testing.T) {
-	onSite(t, func(t *testing.T, s *site) {
-		p := s.newPair("ours", 1)
-		c := p.open()
-		s.put(c, "b/k", "saved")
-		saved := p.b.Save()
-		s.put(c, "b/k", "later")
-		last := s.put(c, "a/k", "lost")
-		p.lose("a")
-		p.restart("b", p.b, saved)
-		s.start(7, "new")
-		p.replace(replacing{targets: map[string]string{"a": "new", "b": p.host("b")}, keep: []string{"b"}})
-		s.requireValue(c, "b/k", "saved")
-		s.requireAbsent(c, "a/k")
-		s.requireWhole(last, c)
-	})
 }
 
 // The configuration still has the address of the etcd that was replaced.

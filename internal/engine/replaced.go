@@ -113,7 +113,9 @@ func (c *connections) findReplacement(
 		sources = append(sources, func(context.Context) (*connection, error) { return configured, nil })
 	}
 	if configured == nil || !slices.Equal(configured.endpoints(), t.State().Endpoints[m.Name]) {
-		sources = append(sources, func(ctx context.Context) (*connection, error) { return c.dialReplacement(ctx, t, m) })
+		sources = append(sources, func(ctx context.Context) (*connection, error) {
+			return c.dialReplacement(ctx, t, m)
+		})
 	}
 	id := topology.IdentityOf(t, m)
 	unlessRefused := syncutil.RetryPolicy{Retryable: func(err error) bool {

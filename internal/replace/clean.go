@@ -48,7 +48,8 @@ func keeps(t format.TopologyRecord, name string, limit int64) (func(*mvccpb.KeyV
 		if err != nil || h.Stamp > limit {
 			return 0, false
 		}
-		return h.Stamp, slices.ContainsFunc(owners, func(owner func([]byte) string) bool { return owner(kv.Key) == name })
+		isOwner := func(owner func([]byte) string) bool { return owner(kv.Key) == name }
+		return h.Stamp, slices.ContainsFunc(owners, isOwner)
 	}, nil
 }
 
@@ -81,9 +82,10 @@ func (r *Replacement) countDeletions(ctx context.Context, v *view) (err error) {
 				}
 				now := r.Names[r.Ring.MemberOf(kv.Key)]
 				if stamp != 0 && r.targets[now] != nil && owned(e.name, kv.Key) && !owned(now, kv.Key) && !r.cfg.Force {
-					return invalid(e.name, "its data is older than a move, and keys such as %q belong to member %s now, "+
-						"so they would be lost: load a backup, or accept that with --force. If no member survives, "+
-						"wipe the coordinator and name only the members of that time", kv.Key, now)
+					return invalid(e.name, "its data is older than a move, and keys such as %q belong to "+
+						"member %s now, so they would be lost: load a backup, or accept that with --force. "+
+						"If no member survives, wipe the coordinator and name only the members of that time",
+						kv.Key, now)
 				}
 			}
 			return nil

@@ -125,7 +125,8 @@ func (c *cutter) attempt(ctx context.Context) error {
 	if err := c.cut(ctx, stopper, v, freeze.Epoch); err != nil {
 		return err
 	}
-	c.cfg.Logger.Info("replaced members", zap.Strings("members", c.intent.names()), zap.Int64("version", c.newest.Version()))
+	c.cfg.Logger.Info("replaced members",
+		zap.Strings("members", c.intent.names()), zap.Int64("version", c.newest.Version()))
 	return c.resume(ctx, stopper, v)
 }
 
@@ -168,7 +169,9 @@ func (c *cutter) check(v *view) error {
 // cut freezes the members and commits the next version. Each step needs the earlier
 // ones to be complete on all members.
 func (c *cutter) cut(ctx context.Context, stopper *syncutil.Stopper, v *view, epoch int64) error {
-	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error { return c.freeze(ctx, v, i, epoch) })
+	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
+		return c.freeze(ctx, v, i, epoch)
+	})
 	if err != nil {
 		return err
 	}

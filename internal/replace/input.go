@@ -51,9 +51,10 @@ func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 // that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
 func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 	clients := r.clients(target.name, r.newest.State().Endpoints[target.name])
+	targeted := func(context.Context) (*clientv3.Client, error) { return target.client, nil }
 	asIs := r.cfg.asIs(target.name)
 	if !asIs {
-		clients = append(clients, func(context.Context) (*clientv3.Client, error) { return target.client, nil })
+		clients = append(clients, targeted)
 	}
 	return syncutil.FanOut(ctx, len(clients), func(ctx context.Context, n int) error {
 		cli, running, err := r.probe(ctx, target.name, clients[n])
@@ -61,12 +62,13 @@ func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 			return err
 		}
 		if asIs {
-			_, own, err := r.probe(ctx, target.name, func(context.Context) (*clientv3.Client, error) { return target.client, nil })
+			_, own, err := r.probe(ctx, target.name, targeted)
 			if err != nil || own.GetClusterId() == running.ClusterId && own.GetRevision() >= running.Revision {
 				return err
 			}
 			return fmt.Errorf("metaetcd: member %s: %w at %q, and %q is a copy or a predecessor: "+
-				"name the former, or switch it off", target.name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
+				"name the former, or switch it off",
+				target.name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
 		}
 		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), target.name)
 		if d == nil && err == nil {

@@ -111,7 +111,8 @@ func (s *surveyor) findTargets(ctx context.Context, in intent) error {
 	defer cancel()
 	clear(s.targets)
 	for name, target := range in.Targets {
-		e, err := s.find(ctx, topology.Identity{ClusterID: s.newest.ClusterID, Name: name, Run: target.Run}, target.Endpoints)
+		id := topology.Identity{ClusterID: s.newest.ClusterID, Name: name, Run: target.Run}
+		e, err := s.find(ctx, id, target.Endpoints)
 		if err != nil {
 			return err
 		}

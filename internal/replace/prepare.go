@@ -216,7 +216,7 @@ func (r *Replacement) discover(ctx context.Context, held map[string]state) error
 	}
 	switch t := r.withOwnCoordinator(); {
 	case standing.EtcdID != t.CoordinatorID:
-		return &topology.Error{Kind: topology.ErrWrongCoordinator, Want: hex(t.CoordinatorID), Got: hex(standing.EtcdID)}
+		return topology.WrongCoordinator(t, hex(standing.EtcdID))
 	case standing.Cluster != 0 && standing.Cluster != t.ClusterID:
 		return &topology.Error{Kind: topology.ErrForeignCoordinator, Want: hex(t.ClusterID), Got: hex(standing.Cluster)}
 	}
@@ -231,7 +231,9 @@ func (r *Replacement) askMembers(
 ) ([]*format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(clients)), func(name string) bool { return r.targets[name] != nil })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(clients)), func(name string) bool {
+		return r.targets[name] != nil
+	})
 	records := make([]*format.TopologyRecord, len(names))
 	err := syncutil.FanOutAll(len(names), func(i int) error {
 		cli := clients[names[i]]
@@ -300,5 +302,6 @@ func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
 		return recorded, recorded.committedIn(r.newest) || earlier.check(v) == nil
 	}
 	// After a commit, the coordinator may have lost the intent.
-	return in, in.committedIn(r.newest) && slices.ContainsFunc(v.states, func(s state) bool { return s.topology == nil })
+	return in, in.committedIn(r.newest) &&
+		slices.ContainsFunc(v.states, func(s state) bool { return s.topology == nil })
 }

@@ -25,7 +25,8 @@ func threeMembers(lost []string, other ...string) (*cutter, *view) {
 		state.Other = &format.Layout{}
 	}
 	for _, name := range other {
-		state.Other.Members = append(state.Other.Members, format.TopologyMember{Number: v.base.NumberOf(name), Name: name})
+		state.Other.Members = append(state.Other.Members,
+			format.TopologyMember{Number: v.base.NumberOf(name), Name: name})
 	}
 	for _, name := range lost {
 		c.targets[name], c.intent.Targets[name] = &etcd{}, intendedEtcd{}

@@ -156,7 +156,9 @@ func baseFor(t format.TopologyRecord, held map[string]state) format.TopologyReco
 	was.Version, was.First, was.LastNumber = now.Version, now.First, now.LastNumber
 	// Configurations of the versions in between must remain valid.
 	was.Digests = append(slices.Clip(now.Digests), t.Layout().Digest())
-	was.Removed = slices.DeleteFunc(slices.Clone(now.Removed), func(name string) bool { return base.NumberOf(name) != 0 })
+	was.Removed = slices.DeleteFunc(slices.Clone(now.Removed), func(name string) bool {
+		return base.NumberOf(name) != 0
+	})
 	base.Format, base.Resharding, base.CoordinatorID = t.Format, &was, t.CoordinatorID
 	if endpoints := t.CoordinatorEndpoints(); endpoints != nil {
 		base = base.WithCoordinator(t.CoordinatorID, endpoints)
@@ -214,8 +216,11 @@ func (s *surveyor) clients(name string, recorded []string) (all []func(context.C
 	if configured != nil {
 		all = append(all, func(context.Context) (*clientv3.Client, error) { return configured, nil })
 	}
-	if s.cfg.Dial != nil && len(recorded) > 0 && (configured == nil || !slices.Equal(wire.Endpoints(configured), recorded)) {
-		all = append(all, func(ctx context.Context) (*clientv3.Client, error) { return s.cfg.Dial(ctx, name, recorded) })
+	if s.cfg.Dial != nil && len(recorded) > 0 &&
+		(configured == nil || !slices.Equal(wire.Endpoints(configured), recorded)) {
+		all = append(all, func(ctx context.Context) (*clientv3.Client, error) {
+			return s.cfg.Dial(ctx, name, recorded)
+		})
 	}
 	return all
 }
