@@ -63,7 +63,7 @@ type Change struct {
 	Outcome  Outcome `json:"outcome"`
 }
 
-// Gap is a part of a member's log that has foreign writes, and is compacted. The
+// Gap is a part of a member's log that may have foreign writes, and is compacted. The
 // deletes among them cannot be found.
 type Gap struct {
 	Member string `json:"member"`

@@ -149,12 +149,30 @@ func TestWhatIsCompactedIsReported(t *testing.T) {
 			"b/put": repair.Lost, "b/timed": repair.Restored, "b/later": repair.Restored,
 		}, outcomes(report))
 		require.Len(t, report.Gaps, 1)
-		require.Equal(t, [2]int64{first, compacted}, [2]int64{report.Gaps[0].From, report.Gaps[0].To})
+		require.LessOrEqual(t, report.Gaps[0].From, first)
+		require.Equal(t, compacted, report.Gaps[0].To)
 		require.Contains(t, report.Gaps[0].Keys, format.QuotedKey("b/deleted"))
 		require.Equal(t, later, p.list("b/later"))
 		require.Len(t, p.list("b/"), 2)
 		require.Zero(t, etcd.LeaseOf("b/timed"))
 		p.requireWorks()
+	})
+}
+
+// Nobody has seen the delete, and only the put shows that something has happened.
+func TestAGapBeginsAtTheWitness(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		p := w.open()
+		p.put("b/deleted", "v")
+		require.NoError(t, p.Close())
+		w.direct("b").delete("b/deleted", "")
+		deleted := w.etcds["b"].Revision()
+		w.direct("b").put("b/new", "v")
+		w.compact("b")
+		report := w.repair()
+		require.Equal(t, map[string]repair.Outcome{"b/new": repair.Lost}, outcomes(report))
+		require.Len(t, report.Gaps, 1)
+		require.LessOrEqual(t, report.Gaps[0].From, deleted)
 	})
 }
 

@@ -37,6 +37,7 @@ type site struct {
 	log      history.Member
 
 	first     int64 // the first foreign revision, or 0 if the member is intact
+	unjudged  int64 // no process has found the log free of foreign writes from here on
 	followed  int64 // the log has been read up to here
 	compacted int64 // revisions up to here were compacted before they were read
 	readable  int64 // keys cannot be read below it
@@ -161,6 +162,7 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 		return err
 	}
 	s.followed = max(s.followed, s.start)
+	s.unjudged = s.followed + 1
 	if err := s.follow(ctx); err != nil {
 		return err
 	}
@@ -287,9 +289,10 @@ func (s *site) damage() *damage.Error {
 	return d.WithKeys(slices.Sorted(maps.Keys(s.changes)))
 }
 
-// gap returns the foreign writes that were compacted before they were read, if any.
+// gap returns the revisions that may have foreign writes, and were compacted before
+// they were read.
 func (s *site) gap() (Gap, bool) {
-	gap := Gap{Member: s.name, From: s.first, To: s.compacted}
+	gap := Gap{Member: s.name, From: s.unjudged, To: s.compacted}
 	if f := s.witness.Foreign; f != nil {
 		gap.Keys = f.Keys
 	}
