@@ -57,7 +57,7 @@ type interceptor struct {
 
 // intercept is a grpc.UnaryClientInterceptor below clientv3's own retries.
 func (w *interceptor) intercept(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	if w.dead.Load() || w.countDown() {
+	if w.dead.Load() || w.countDown(req) {
 		return hang(ctx)
 	}
 	p := phase.Of(req)
@@ -70,7 +70,7 @@ func (w *interceptor) intercept(ctx context.Context, method string, req, reply a
 	if err := invoke(ctx, method, req, reply, cc, opts...); err != nil {
 		return err
 	}
-	if w.dead.Load() || w.countDown() || w.crashesAt(crashPoints[p].after) || w.plan.Load().blocks(req, reply) {
+	if w.dead.Load() || w.countDown(req) || w.crashesAt(crashPoints[p].after) || w.plan.Load().blocks(req, reply) {
 		return hang(ctx)
 	}
 	w.plan.Load().delay(ctx, req)
@@ -92,8 +92,8 @@ func (w *interceptor) intercept(ctx context.Context, method string, req, reply a
 var lossCodes = []codes.Code{codes.Unavailable, codes.Canceled, codes.DeadlineExceeded}
 
 // countDown decrements the countdown and reports whether the process crashed.
-func (w *interceptor) countDown() bool {
-	if w.countdown.Load() == 0 || w.countdown.Add(-1) != 0 {
+func (w *interceptor) countDown(req any) bool {
+	if w.countdown.Load() == 0 || phase.RaisesWitnesses(req) || w.countdown.Add(-1) != 0 {
 		return false
 	}
 	if w.pause != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
 // mover is a process that only carries out a move. Its steps are the transactions
@@ -97,7 +98,8 @@ func (m *mover) countFromNow(stopAt int) (steps int) {
 
 // count reports whether a request is a step, and counts it.
 func (m *mover) count(txn *pb.TxnRequest) bool {
-	if !slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }) {
+	writes := slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
+	if !writes || phase.RaisesWitnesses(txn) {
 		return false
 	}
 	m.mu.Lock()

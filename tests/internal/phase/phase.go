@@ -3,10 +3,12 @@
 package phase
 
 import (
+	"bytes"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -48,7 +50,7 @@ func Of(req any) Phase {
 		return Read
 	}
 	txn, ok := req.(*pb.TxnRequest)
-	if !ok || len(txn.Success) == 0 {
+	if !ok || len(txn.Success) == 0 || RaisesWitnesses(req) {
 		return Other
 	}
 	if p := ofTxn(txn); p != Other {
@@ -69,6 +71,16 @@ func Of(req any) Phase {
 		return Allocate
 	}
 	return Other
+}
+
+// RaisesWitnesses reports whether a request is the one that a process sends to the
+// coordinator up to every second, whatever else it is doing. It is no step of any
+// operation, although its nested transactions look like those of a Batch.
+func RaisesWitnesses(req any) bool {
+	txn, _ := req.(*pb.TxnRequest)
+	return slices.ContainsFunc(Operations(txn.GetSuccess()), func(op *pb.RequestOp) bool {
+		return bytes.HasPrefix(op.GetRequestPut().GetKey(), []byte(damage.Prefix))
+	})
 }
 
 // ofTxn classifies the requests of cross-member transactions.
