@@ -112,7 +112,7 @@ func TestCacheEntries(t *testing.T) {
 	reads := func(reg *prometheus.Registry) float64 {
 		return value(t, reg, "metaetcd_member_requests_total", "method=range")
 	}
-	opening, openingLittle := reads(much), reads(little)
+	began, opening, openingLittle := time.Now(), reads(much), reads(little)
 	for round := range rounds {
 		for i := range keys {
 			put(t, remembers, fmt.Sprint("a", i), fmt.Sprint(round))
@@ -127,6 +127,10 @@ func TestCacheEntries(t *testing.T) {
 			require.EqualValues(t, rounds, kv.Version)
 		}
 	}
-	require.LessOrEqual(t, reads(much)-opening, float64(keys+1))
+	// A process also checks the member's epoch every second. One check may have been
+	// in flight at the start, and the list may have asked for another.
+	cached := reads(much) - opening
+	checks := time.Since(began).Seconds() + 3
+	require.LessOrEqual(t, cached, keys+1+checks)
 	require.Greater(t, reads(little)-openingLittle, float64(2*keys))
 }
