@@ -21,6 +21,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -97,7 +99,20 @@ func newDrill(t *testing.T, victims []int, size drillSize, opts ...metaetcdtest.
 			d.informers = append(d.informers, newInformer(t, cli, prefixOf(m)))
 		}
 	}
+	// Close waits only briefly for the coordinator. So the witnesses may miss the last
+	// writes, and the process's registration may stay until it expires.
+	for _, m := range d.victims {
+		awaitWitness(t, d.cluster, m)
+	}
 	require.NoError(t, cli.Close())
+	coordinator := wire.KV(d.cluster.Coordinator.Client(t))
+	await(t, func() error {
+		left, err := registry.List(bounded(t), coordinator)
+		if len(left) > 0 {
+			return fmt.Errorf("%d processes are still registered", len(left))
+		}
+		return err
+	})
 	return d
 }
 
