@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -57,11 +58,10 @@ func TestServer(t *testing.T) {
 
 	srv := newAPIServer(t, store, etcd)
 	roles, pods := srv.resource(t, "roles"), srv.resource(t, "pods")
-	withTimeout := func(hook server.PostStartHookContext) error {
-		ctx, cancel := context.WithTimeout(hook, time.Second)
-		defer cancel()
-		if _, err := other.Get(ctx, "/registry/roles/"); err != nil {
-			t.Errorf("the hook began during the outage: %v", err)
+	var healed atomic.Bool
+	withTimeout := func(server.PostStartHookContext) error {
+		if !healed.Load() {
+			t.Error("the hook began during the outage")
 		}
 		return nil
 	}
@@ -109,6 +109,7 @@ func TestServer(t *testing.T) {
 		require.Contains(t, reads[0], `{fallback="false",group="",resource="pods",success="true"}`)
 	})
 	t.Run("it becomes ready when the member recovers", func(t *testing.T) {
+		healed.Store(true)
 		cluster.Members[0].Heal()
 		srv.await(t, "/readyz", http.StatusOK, "")
 		srv.await(t, "/healthz/metaetcd", http.StatusOK, "ok")

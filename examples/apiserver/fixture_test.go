@@ -62,11 +62,12 @@ func metaFixture(t *testing.T) fixture {
 			for _, id := range []string{"etcd-0", "etcd-1", "etcd-2"} {
 				require.Contains(t, string(metrics), `apiserver_storage_size_bytes{storage_cluster_id="`+id+`"}`)
 			}
-			require.NoError(t, s.get("/healthz/metaetcd"))
+			healthy := func() bool { return s.get("/healthz/metaetcd") == nil } // each check has a timeout
+			require.Eventually(t, healthy, waitTimeout, pause)
 			cluster.Members[2].Refuse()
 			require.Error(t, s.get("/healthz/metaetcd"), "a member is unavailable")
 			cluster.Members[2].Heal()
-			require.Eventually(t, func() bool { return s.get("/healthz/metaetcd") == nil }, waitTimeout, pause)
+			require.Eventually(t, healthy, waitTimeout, pause)
 		},
 	}
 }
