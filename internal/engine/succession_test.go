@@ -306,12 +306,10 @@ func TestReplaceCoordinatorFinishesTransactions(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		ours := s.newPair("ours", 1)
 		s.start(200, "new")
-		var decided atomic.Bool
 		dying := s.openWith(ours.configWith(onUnary(func(req proto.Message, send func() error) error {
-			if decided.Load() {
+			if ours.a.Get("a/k") != nil || ours.b.Get("b/k") != nil {
 				return etcdfake.ErrLost
 			}
-			defer func() { decided.Store(ours.a.Get("a/k") != nil || ours.b.Get("b/k") != nil) }()
 			return send()
 		})))
 		_, _ = dying.Txn(s.within(time.Second)).Then(clientv3.OpPut("a/k", "v"), clientv3.OpPut("b/k", "v")).Commit()
