@@ -104,8 +104,7 @@
 //     that use [Client.Install] or [Client.Register] get only etcd's error.
 //   - [*ForeignKeyError]: another client has written directly to a member.
 //   - [*WrongCoordinatorError], [*ForeignCoordinatorError]: the coordinator is
-//     not the one that the meta cluster was created with, or it serves another
-//     meta cluster.
+//     not the recorded one, or it serves another meta cluster.
 //   - [ErrUnknownOutcome]: the client cannot tell whether a write committed.
 //     The same is true of a write whose context has ended.
 //   - [ErrClosed]: the Client is closed.
@@ -115,8 +114,9 @@
 //  1. Start each etcd cluster with its own --initial-cluster-token. The client
 //     tells clusters apart by the ID that etcd derives from the token.
 //  2. Let only metaetcd write to the members. A direct write has no revision in
-//     the meta cluster, so it stops every client. docs/operations/secure.md
-//     shows how to prevent that with etcd's authentication.
+//     the meta cluster, so that member is unavailable until `metaetcd repair`
+//     has undone it. docs/operations/secure.md shows how to prevent that with
+//     etcd's authentication.
 //  3. Set DialKeepAliveTime and DialKeepAliveTimeout on the etcd clients, so
 //     that they detect a silent network partition. Configure TLS and
 //     credentials there too.
@@ -126,7 +126,7 @@
 //  5. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
 //     process.
 //  6. Drain the channels of watches and keep-alives, as with clientv3.
-//  7. Never restore the coordinator from a backup; start it empty. Restore
-//     members only all together.
+//  7. Never restore the coordinator from a backup; start it empty. A member
+//     that was restored or wiped is unavailable until `metaetcd member replace`.
 //  8. Call [Client.Close] before you close the etcd clients.
 package metaetcd
