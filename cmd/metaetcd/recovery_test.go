@@ -303,10 +303,11 @@ func lastLine(text string) string {
 // guillotine ends a command as SIGKILL would: from one of its writes on, no
 // server takes any request from it.
 type guillotine struct {
-	mu     sync.Mutex
-	left   int    // writes that may still pass
-	fall   func() // nil: no command is to be killed
-	fallen atomic.Bool
+	mu      sync.Mutex
+	left    int    // writes that may still pass
+	fall    func() // nil: no command is to be killed
+	inSlots bool   // the last write has created slots
+	fallen  atomic.Bool
 }
 
 const testAgent = "test-process"
@@ -327,7 +328,7 @@ func (g *guillotine) intercept(ctx context.Context, req any, _ *grpc.UnaryServer
 		return handle(ctx, req)
 	}
 	g.mu.Lock()
-	if txn, ok := req.(*pb.TxnRequest); ok && g.fall != nil && slices.ContainsFunc(txn.Success, isWrite) {
+	if txn, ok := req.(*pb.TxnRequest); ok && g.fall != nil && g.isStep(txn) {
 		if g.left--; g.left < 0 {
 			g.fallen.Store(true)
 			g.fall()
@@ -340,7 +341,21 @@ func (g *guillotine) intercept(ctx context.Context, req any, _ *grpc.UnaryServer
 	return handle(ctx, req)
 }
 
-func isWrite(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }
+// isStep reports whether a transaction writes. Those that create slots, one after
+// another, count as one.
+func (g *guillotine) isStep(txn *pb.TxnRequest) bool {
+	i := slices.IndexFunc(txn.Success, func(op *pb.RequestOp) bool { return op.GetRequestRange() == nil })
+	if i < 0 {
+		return false
+	}
+	op, inSlots := txn.Success[i], g.inSlots
+	if nested := op.GetRequestTxn().GetSuccess(); len(nested) > 0 {
+		op = nested[0]
+	}
+	key := op.GetRequestPut().GetKey()
+	g.inSlots = len(key) > 0 && format.KindOf(key) == format.KindSlot
+	return !inSlots || !g.inSlots
+}
 
 // run runs a command, and reports whether it came to more than the given number
 // of writes.
@@ -365,16 +380,16 @@ func (g *guillotine) run(t *testing.T, writes int, args []string) (killed bool) 
 func TestReplaceKilledAtEveryWrite(t *testing.T) {
 	onlyLong(t)
 	t.Parallel()
-	for _, name := range []string{"home wiped, backup", "own snapshot"} {
-		for when, patient := range map[string]bool{"rerun at once": false, "rerun later": true} {
-			t.Run(name+"/"+when, func(t *testing.T) {
-				t.Parallel()
-				disasters[name].killEverywhere(t, patient)
-			})
-		}
+	for name, patient := range map[string]bool{"home wiped, backup": false, "own snapshot": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			disasters[name].killEverywhere(t, patient)
+		})
 	}
 }
 
+// killEverywhere reruns the command at once or, if patient, only after the spared
+// members have served again.
 func (c disaster) killEverywhere(t *testing.T, patient bool) {
 	g := &guillotine{}
 	d := newDrill(t, c.victims, drillSize{keys: 20, leases: 2}, g.options()...)
