@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	bolt "go.etcd.io/bbolt"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
@@ -61,8 +62,15 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 	whole[len(whole)/2] ^= 1
 	require.NoError(t, os.WriteFile(altered, whole, 0o600))
 
+	// The coordinator's revision also rises when the record of an ended process
+	// expires, so only its puts count.
+	created := revisionOn(t, d.cluster.Coordinator)
 	revisions := func() (all []int64) {
-		for _, n := range d.cluster.Nodes() {
+		put, err := d.cluster.Coordinator.DirectClient(t).Get(bounded(t), "\x00", clientv3.WithFromKey(),
+			clientv3.WithKeysOnly(), clientv3.WithMinModRev(created+1))
+		require.NoError(t, err)
+		require.Empty(t, put.Kvs, "the coordinator was written to")
+		for _, n := range d.cluster.Nodes()[1:] {
 			all = append(all, revisionOn(t, n))
 		}
 		return append(all, revisionOn(t, other.Members[0]))
