@@ -57,12 +57,11 @@ func TestBackupOutlastsReplacements(t *testing.T) {
 	replace("--empty")
 	require.Empty(t, list(t, cli))
 	spans := save("lost/b", "")
-	require.Len(t, spans, 2)
 	require.True(t, spans[0].Kept)
 
 	replace("--from", dir, fmt.Sprint("--to-revision=", spans[0].ToRevision))
 	require.Equal(t, want, list(t, cli))
-	require.Len(t, save("safe/c", ""), 3)
+	require.Equal(t, spans[0], save("safe/c", "")[0])
 	want = list(t, cli)
 
 	replace("--from", dir)

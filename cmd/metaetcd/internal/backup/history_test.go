@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -89,6 +90,9 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 
 	first := s.start(often)
 	first.reach(writeOn())
+	eventually(t, "the segments have reached a snapshot", func() bool {
+		return slices.ContainsFunc(s.spans(), func(s *span) bool { return s.tip() != nil })
+	})
 	writeOn()
 	first.kill()
 	writeOn()

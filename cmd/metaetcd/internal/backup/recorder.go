@@ -87,16 +87,17 @@ func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error)
 			goal = r.probe(ctx)
 		}
 		broken := r.receive(goal.revision, time.Now().Add(min(r.Interval, patience)), nil)
-		if goal.revision != 0 && r.received.revision >= goal.revision {
+		reached := goal.revision != 0 && r.received.revision >= goal.revision
+		if reached {
 			current, r.received.time, goal = goal.time, later(r.received.time, goal.time), position{}
 		}
 		if err := r.flush(ctx, first, current); err != nil || broken != nil {
 			return errors.Join(broken, err)
 		}
-		if last && goal.revision == 0 || ctx.Err() != nil {
+		if last && reached || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if goal.revision == 0 {
+		if reached {
 			if broken := r.receive(0, next, stop); broken != nil {
 				return errors.Join(broken, r.flush(ctx, first, current))
 			}
