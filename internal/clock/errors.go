@@ -26,7 +26,8 @@ type WrongCoordinatorError struct {
 }
 
 func (e *WrongCoordinatorError) Error() string {
-	return fmt.Sprintf("metaetcd: wrong coordinator: etcd cluster id %x, recorded is %x (%s)", e.Got, e.Want, ReplaceHint)
+	return fmt.Sprintf("metaetcd: wrong coordinator: etcd cluster id %x, recorded is %x (%s)",
+		e.Got, e.Want, ReplaceHint)
 }
 
 // ReplaceHint is the advice in every error about a wrong coordinator.

@@ -111,7 +111,8 @@ func (c *connections) findCoordinator(
 	case refused:
 		return nil, topology.WrongCoordinator(t, fmt.Sprintf("%x at %q", wrong.Got, t.CoordinatorEndpoints()))
 	case undialed != nil && (leaving || errors.As(configuredErr, new(*wire.RefusedError))):
-		return nil, topology.WrongCoordinator(t, fmt.Sprintf("no client for %q: %v", t.CoordinatorEndpoints(), undialed))
+		return nil, topology.WrongCoordinator(t,
+			fmt.Sprintf("no client for %q: %v", t.CoordinatorEndpoints(), undialed))
 	}
 	return nil, cmp.Or(recordedErr, configuredErr)
 }

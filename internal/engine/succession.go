@@ -93,7 +93,9 @@ func (p *Process) anyTopology(ctx context.Context) (format.TopologyRecord, error
 	if len(members) == 0 {
 		return format.TopologyRecord{}, &topology.Error{Kind: topology.ErrConfig, Got: "there are no members"}
 	}
-	t, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, i int) (format.TopologyRecord, error) {
+	t, failures := syncutil.Quickest(ctx, len(members), func(
+		ctx context.Context, i int,
+	) (format.TopologyRecord, error) {
 		return topology.Stored(ctx, p.conns.configured[members[i].Name].topologyMember(members[i].Name))
 	})
 	if len(failures) == 0 {
@@ -211,7 +213,8 @@ func (p *Process) withMembers(ctx context.Context, t format.TopologyRecord) (*En
 	}
 	e.ring = ring
 	for i, name := range ring.Names() {
-		e.Members = append(e.Members, member.New(e.memberConfig(e.clusters[name], name, i, member.NewStrays(ring, other, i))))
+		cfg := e.memberConfig(e.clusters[name], name, i, member.NewStrays(ring, other, i))
+		e.Members = append(e.Members, member.New(cfg))
 	}
 	return e, nil
 }
@@ -268,7 +271,10 @@ func (s *succession) confirm(ctx context.Context, e *Engine) error {
 	known := slices.Concat(t.CoordinatorEndpoints(), configured.endpoints())
 	if found.Cluster == 0 && !slices.ContainsFunc(given, func(url string) bool { return slices.Contains(known, url) }) {
 		// Processes could not tell the two apart, and each might get a clock.
-		return &topology.Error{Kind: topology.ErrSameCluster, Got: fmt.Sprintf("%x, as the old coordinator", found.EtcdID)}
+		return &topology.Error{
+			Kind: topology.ErrSameCluster,
+			Got:  fmt.Sprintf("%x, as the old coordinator", found.EtcdID),
+		}
 	}
 	probing, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -23,7 +23,10 @@ func (r *Replacement) adopt(ctx context.Context, standing clock.Standing) error 
 	t, cli := r.newest, r.cfg.Coordinator
 	if standing.EtcdID == t.CoordinatorID {
 		if standing.Cluster == 0 { // Otherwise an earlier run has adopted it.
-			return &topology.Error{Kind: topology.ErrSameCluster, Got: fmt.Sprintf("%x, as the old coordinator", t.CoordinatorID)}
+			return &topology.Error{
+				Kind: topology.ErrSameCluster,
+				Got:  fmt.Sprintf("%x, as the old coordinator", t.CoordinatorID),
+			}
 		}
 		return nil
 	}

@@ -70,7 +70,8 @@ func (m *Mover) ReplaceCoordinator(ctx context.Context, v *View, s Succession) (
 	if err := putTopology(ctx, members[v.Home()], freeze.Epoch, next); err != nil {
 		return next, err
 	}
-	m.Logger.Info("replaced the coordinator", zap.Int64("version", next.Version()), zap.Strings("endpoints", s.Endpoints))
+	m.Logger.Info("replaced the coordinator",
+		zap.Int64("version", next.Version()), zap.Strings("endpoints", s.Endpoints))
 	_ = topology.Install(ctx, all, next) // Each process's rebuild repeats it.
 	return next, nil
 }

@@ -78,7 +78,9 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 func LaterCoordinator(ctx context.Context, members []Member, known format.TopologyRecord) error {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
-	t, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, i int) (format.TopologyRecord, error) {
+	t, failures := syncutil.Quickest(ctx, len(members), func(
+		ctx context.Context, i int,
+	) (format.TopologyRecord, error) {
 		t, err := Stored(ctx, members[i])
 		if err == nil && (t.Version() <= known.Version() || t.CoordinatorEndpoints() == nil ||
 			known.ClusterID != 0 && t.ClusterID != known.ClusterID) {

@@ -124,7 +124,9 @@ func (s *source) otherKeysError(n int64, examples []string) error {
 
 // pairs yields the pairs that s supplies, with its own lease IDs; see
 // snapshot.Pairs.
-func (s *source) pairs(ctx context.Context, revision int64, opts ...clientv3.OpOption) iter.Seq2[*mvccpb.KeyValue, error] {
+func (s *source) pairs(
+	ctx context.Context, revision int64, opts ...clientv3.OpOption,
+) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		for kv, err := range snapshot.Pairs(ctx, s.Source, revision, opts...) {
 			supplied := false
