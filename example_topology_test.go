@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -172,6 +173,38 @@ func ExampleClient_UpdateMembers() {
 	check(err)
 	fmt.Println("version", topology.Version)
 	// Output: version 5
+}
+
+func ExampleClient_CoordinatorClient() {
+	c := open()
+	defer c.Close()
+
+	status, err := pb.NewMaintenanceClient(c.CoordinatorClient().ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	check(err)
+	fmt.Println("alarms:", len(status.Errors))
+	// Output: alarms: 0
+}
+
+// A running client follows the coordinator to another etcd.
+func ExampleReplaceCoordinator() {
+	next := relocate(dial("127.0.0.1:6379"), "clock:2379")
+	cfg := metaetcd.Config{
+		Coordinator: dial("127.0.0.1:2379"),
+		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}},
+		Dial: func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
+			return next, nil // A real one dials the endpoints that it is given.
+		},
+	}
+	c, err := metaetcd.New(ctx, cfg)
+	check(err)
+	defer c.Close()
+
+	_, err = metaetcd.ReplaceCoordinator(ctx, cfg, next)
+	check(err)
+	_, err = c.Put(ctx, "greeting", "hello")
+	check(err)
+	fmt.Println(c.CoordinatorClient().Endpoints())
+	// Output: [http://clock:2379]
 }
 
 // A move outlives the call that began it, until it is continued or aborted.
