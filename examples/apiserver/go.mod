@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261226225443-fe83eb636498
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226194652-ba807ce21b35
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226225800-69b8e988bc9f
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3
