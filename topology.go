@@ -228,6 +228,8 @@ var ErrCoordinatorInUse error = engine.ErrCoordinatorInUse
 //
 // Nothing is written if next holds any data, is too old, or has the cluster ID of a
 // member or of the old coordinator. The error is then a [*TopologyError].
+//
+// The pause is short only with few leases: with thousands, it takes seconds.
 func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) (CoordinatorChange, error) {
 	if next == nil {
 		return CoordinatorChange{}, invalid("the new coordinator has no client")
