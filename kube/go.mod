@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261226225443-fe83eb636498
+	github.com/metaetcd/metaetcd v0.0.0-20261226225943-3d0df3da2453
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261226225800-69b8e988bc9f
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10
