@@ -223,13 +223,11 @@ var ErrCoordinatorInUse error = engine.ErrCoordinatorInUse
 // see Config.Dial. Keys, revisions and watches are unaffected, and every lease
 // starts again with its full TTL.
 //
-// Callers notice one short pause if the old coordinator responds. Otherwise the
-// call takes some seconds. If it is interrupted, call it again.
+// Callers notice one pause. It takes some seconds if the old coordinator does not
+// respond, or with thousands of leases. If the call is interrupted, repeat it.
 //
 // Nothing is written if next holds any data, is too old, or has the cluster ID of a
 // member or of the old coordinator. The error is then a [*TopologyError].
-//
-// The pause is short only with few leases: with thousands, it takes seconds.
 func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) (CoordinatorChange, error) {
 	if next == nil {
 		return CoordinatorChange{}, invalid("the new coordinator has no client")

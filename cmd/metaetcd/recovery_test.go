@@ -32,7 +32,7 @@ type disaster struct {
 	// strike damages a victim, and returns the argument that names its new etcd.
 	strike func(*drill, *metaetcdtest.Node) string
 	mode   string // flags, of which --from gets the drill's backup
-	down   bool   // the victims do not respond, so nobody can tell that they are lost
+	down   bool   // the victims do not respond, so they look unavailable, not lost
 
 	coordinator bool // is gone as well
 }

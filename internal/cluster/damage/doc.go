@@ -2,7 +2,7 @@
 // keeps a process from using it.
 //
 // A member alone cannot show that it was rolled back, or that a key was deleted
-// while nobody watched. So the coordinator keeps a [Witness] of each member. A
+// while no process ran. So the coordinator keeps a [Witness] of each member. A
 // [Guard] compares one member with its witness and with the process's own
 // memory. A [Monitor] holds the guards of a process, and keeps the witnesses
 // current. [Judge] makes the same comparison for a command that has no process.

@@ -106,8 +106,8 @@ func foreignWrite(member string, rev int64, evs []*mvccpb.Event) *Error {
 			records = records.withKey(ev.Kv.Key)
 		}
 	}
-	// A write of metaetcd is refused too if it replaces a foreign value that nobody
-	// had noticed. Its records are right.
+	// A write of metaetcd is refused too if it replaces a foreign value that no
+	// process had noticed. Its records are right.
 	if len(users.Keys) > 0 && (stamped || len(records.Keys) == 0) {
 		return &users
 	}

@@ -154,8 +154,8 @@ func (g *Guard) ForeignWrite(rev int64, evs []*mvccpb.Event) {
 	g.record(foreignWrite(g.name, rev, evs))
 }
 
-// ForeignKey records a key that metaetcd did not write, and whose revision nobody
-// has seen. It is not stored in the witness: each process finds it when it starts.
+// ForeignKey records a key that metaetcd did not write, and whose revision is
+// unknown. It is not stored in the witness: each process finds it when it starts.
 // A nil key is ignored.
 func (g *Guard) ForeignKey(key []byte) {
 	if key != nil && !g.monitor.repairing {

@@ -23,7 +23,7 @@ const (
 
 // maintain takes the snapshots of a recorder and deletes what has expired, until
 // ctx ends. It goes by what the target has, so it also replaces a snapshot that
-// somebody has deleted, and takes one after a segment that has gone missing.
+// has been deleted, and takes one after a segment that has gone missing.
 func (r *recorder) maintain(ctx context.Context) {
 	r.prune(ctx) // the first segment may need the space
 	select {

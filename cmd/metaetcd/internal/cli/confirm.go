@@ -14,7 +14,7 @@ import (
 var ErrDeclined = errors.New("not confirmed; nothing was written")
 
 // Confirm asks a question on out, and returns nil if the user answers yes. If in
-// is not a terminal, nobody could answer, so it returns nil without asking.
+// is not a terminal, it returns nil without asking.
 func Confirm(ctx context.Context, in io.Reader, out io.Writer, question string) error {
 	if f, ok := in.(*os.File); !ok || !isTerminal(f) {
 		return nil
