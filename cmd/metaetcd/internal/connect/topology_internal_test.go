@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -25,7 +26,12 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + port.Addr().String()}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
-	c := &Clusters{Coordinator: cli, listed: []metaetcd.Member{{Name: "ash", Client: cli}}, timeout: 500 * time.Millisecond}
+	c := &Clusters{
+		Coordinator: cli,
+		listed:      []metaetcd.Member{{Name: "ash", Client: cli}},
+		dialed:      &configfile.Clusters{Config: metaetcd.Config{Coordinator: cli}},
+		timeout:     500 * time.Millisecond,
+	}
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorContains(t, err, "member ash does not respond")
