@@ -278,7 +278,7 @@ func TestRepairDuringAMove(t *testing.T) {
 						time.Sleep(100 * time.Microsecond)
 					}
 				}()
-				require.Error(t, p.Reshard(ctx, to, metaetcd.Rebalance{}))
+				require.ErrorIs(t, p.Reshard(ctx, to, metaetcd.Rebalance{}), context.Canceled)
 				<-reached
 				p.requireWorks()
 				require.Equal(t, stage, w.topology().State().Stage)

@@ -110,6 +110,8 @@ func (m *Mover) run(ctx context.Context, stage func(ctx context.Context, v *View
 			return nil
 		case err == nil, errors.Is(err, clock.ErrSuperseded):
 		case ctx.Err() == nil && v.superseded(ctx): // A stale view explains any other error.
+		case ctx.Err() != nil && !errors.Is(err, ctx.Err()): // The version may have ended at the same time.
+			return fmt.Errorf("%w (last error: %w)", ctx.Err(), err)
 		default:
 			return err
 		}
