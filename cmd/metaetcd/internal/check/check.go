@@ -115,8 +115,9 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 	g, gctx := errgroup.WithContext(ctx)
 	for i, m := range c.members {
 		g.Go(func() (err error) {
-			// The etcd may have had another use before it became this member.
-			rev, since := seen.members[i].rev, seen.members[i].created
+			// The etcd may have had another use before it became this member, and
+			// the history below a cut has foreign writes.
+			rev, since := seen.members[i].rev, max(seen.members[i].created, c.Topology.State().Cuts[m.name].Start)
 			if audits[i], err = m.auditClock(gctx, max(1, since, rev-c.History+1), rev); err == nil {
 				pages[i], err = m.readKeys(gctx, c.Read)
 			}
