@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -200,4 +201,44 @@ func TestRepair(t *testing.T) {
 			s.run("snapshot", "save", filepath.Join(t.TempDir(), "backup"))
 		})
 	}
+}
+
+// A foreign write can change the record `clock`. Once it is undone, `check` must
+// not report it from the member's history.
+func TestCheckAfterRepairedRecords(t *testing.T) {
+	t.Parallel()
+	s := newRepairSite(t)
+	p, ctx, direct := s.Client(t), bounded(t), s.Members[0].DirectClient(t)
+	s.fill(p)
+	require.NoError(t, p.Close())
+	stored, err := direct.Get(ctx, format.KeyClock)
+	require.NoError(t, err)
+	record, err := format.ParseClock(stored.Kvs[0].Value)
+	require.NoError(t, err)
+	record.Highest += 100
+	_, err = direct.Txn(ctx).Then(
+		clientv3.OpPut(format.KeyClock, string(record.Value())), clientv3.OpPut("hit/put", "foreign")).Commit()
+	require.NoError(t, err)
+	s.run("repair")
+	require.Contains(t, s.run("check").stdout, "everything is right")
+}
+
+func TestRepairThatLosesKeysFails(t *testing.T) {
+	t.Parallel()
+	s := newRepairSite(t)
+	p, ctx, direct := s.Client(t), bounded(t), s.Members[0].DirectClient(t)
+	s.fill(p)
+	require.NoError(t, p.Close())
+	put, err := direct.Put(ctx, "hit/put", "foreign")
+	require.NoError(t, err)
+	_, err = direct.Compact(ctx, put.Header.Revision)
+	require.NoError(t, err)
+
+	require.Contains(t, s.run("repair", "--dry-run").stdout, "LOST")
+	o := call(t, append([]string{"repair"}, s.flags...)...)
+	require.Equal(t, 1, o.code)
+	require.Contains(t, o.stdout, "LOST")
+	require.Contains(t, o.stderr, "the repair is finished, but keys may be lost")
+	_, err = s.Client(t).Put(ctx, "hit/put", "v")
+	require.NoError(t, err, "the member is in service")
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,7 +26,7 @@ func Command() *cobra.Command {
 		Use:   "repair",
 		Short: "Undo writes that other clients have made directly on members",
 		Long: `Return every key that another client has put or deleted on a member to the state that metaetcd last gave it, and list those keys.
-A key whose earlier state is compacted cannot be restored, and is reported.
+A key whose earlier state is compacted cannot be restored. It is reported, and the exit code is then 1.
 
 The meta cluster may be in use, and every member must respond. All requests pause once, briefly.
 Watchers of a repaired member get ErrCompacted and list again, and a move that is copying keys is aborted.
@@ -73,8 +74,16 @@ func run(ctx context.Context, flags *connect.Flags, cfg repair.Config, output *c
 	for _, line := range summary(report, cfg.DryRun, latest.State().Stage) {
 		fmt.Fprintln(side, line)
 	}
+	lost := slices.ContainsFunc(report.Changes, func(c repair.Change) bool { return c.Outcome == repair.Lost })
+	if !cfg.DryRun && (lost || len(report.Gaps) > 0) {
+		return errIncomplete
+	}
 	return nil
 }
+
+// errIncomplete lets a script tell a repair that may have lost keys from one that
+// has restored them all.
+var errIncomplete = errors.New("the repair is finished, but keys may be lost; compare them with a backup")
 
 // results says what each outcome means for a key.
 var results = map[repair.Outcome]string{
