@@ -45,7 +45,7 @@ type Damage struct {
 // Meta describes the meta cluster as a new process sees it.
 type Meta struct {
 	ID       string `json:"id"`
-	Revision int64  `json:"revision"` // the closed revision
+	Revision int64  `json:"revision"` // the closed revision; 0 if a damaged member keeps it unknown
 	Behind   int64  `json:"behind"`   // highest stamp seen, minus Revision
 	Epoch    int64  `json:"epoch"`    // rises with each clock rebuild, and in moves
 	Clock    string `json:"clock"`    // "held" or "shared"
@@ -300,10 +300,15 @@ func gather(registry *prometheus.Registry) (map[string]int64, error) {
 func (s *Status) tables() []cli.Table {
 	var all []cli.Table
 	if m := s.Meta; m != nil {
+		revision, behind := fmt.Sprint(m.Revision), fmt.Sprint(m.Behind)
+		if m.Revision == 0 {
+			revision, behind = "?", "?"
+		}
 		all = append(all, cli.Table{
 			Header: []string{"META CLUSTER", "REVISION", "BEHIND", "EPOCH", "CLOCK", "LEASES", "SEGMENTS", "SLOTS"},
 			Rows: [][]string{{
-				m.ID, fmt.Sprint(m.Revision), fmt.Sprint(m.Behind), fmt.Sprint(m.Epoch), m.Clock, fmt.Sprint(m.Leases), fmt.Sprint(m.Segments), fmt.Sprint(m.Slots),
+				m.ID, revision, behind, fmt.Sprint(m.Epoch), m.Clock,
+				fmt.Sprint(m.Leases), fmt.Sprint(m.Segments), fmt.Sprint(m.Slots),
 			}},
 		})
 	}
