@@ -13,7 +13,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -116,7 +115,7 @@ func maintenance(t *testing.T, ctl etcdctl, url string) {
 	require.Contains(t, ctl.run("defrag"), "Finished defragmenting")
 	file := filepath.Join(t.TempDir(), "snapshot.db")
 	require.Contains(t, ctl.run("snapshot", "save", file), "Snapshot saved")
-	require.NoError(t, snapshot.Verify(file))
+	succeed(t, "snapshot", "status", file)
 }
 
 func alarms(t *testing.T, ctl etcdctl, cluster *metaetcdtest.Cluster) {

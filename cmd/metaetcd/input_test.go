@@ -69,6 +69,8 @@ func TestPasswordsAreNeverPrinted(t *testing.T) {
 			{url},
 			{"import", "--from", url},
 			{"import", "--from", user + "@127.0.0.1:1"},
+			{"import", "--follow", "--from", "s3://" + user + "@bucket"},
+			{"import", "--from=127.0.0.1:1", "--from-prefix", url},
 			{"serve", anyPort, configFlag(t, "serve:\n  advertise-client-urls: '"+url+"'\n")},
 			{"serve", anyPort, configFlag(t, "serve:\n  max-request-bytes: '"+user+"'\n")},
 		} {

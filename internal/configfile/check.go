@@ -62,7 +62,7 @@ func (c *Cluster) Resolve(defaults Credentials) (err error) {
 	if c.Endpoints, err = parseEndpoints(SplitList(c.Endpoints...), c.HasFiles()); err != nil {
 		return err
 	}
-	secure := slices.ContainsFunc(c.Endpoints, isSecure)
+	secure := c.Secure()
 	switch {
 	case len(c.Endpoints) == 0:
 		return errors.New("it has no endpoints")
@@ -77,6 +77,9 @@ func (c *Cluster) Resolve(defaults Credentials) (err error) {
 	}
 	return checkUser(c.User)
 }
+
+// Secure reports whether one of the resolved endpoints uses TLS.
+func (c *Cluster) Secure() bool { return slices.ContainsFunc(c.Endpoints, isSecure) }
 
 func checkUser(user string) error {
 	if name, password, _ := strings.Cut(user, ":"); user != "" && (name == "" || password == "") {

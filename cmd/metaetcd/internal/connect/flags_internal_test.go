@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 func TestMemberFlagForms(t *testing.T) {
@@ -39,6 +40,18 @@ func TestSourceIsAFileOrAnEtcd(t *testing.T) {
 		require.Equal(t, file, s.File(), from)
 		require.NoError(t, s.Check(), from)
 	}
+}
+
+func TestCertificatesServeAnySource(t *testing.T) {
+	ca := metaetcdtest.Plain(t, metaetcdtest.WithSecurity(), metaetcdtest.WithUnsafeNoFsync()).Certificate("root").TrustedCAFile
+	check := func(from, prefixed string) error {
+		s := &Source{from: []string{from}, prefixFlags: []string{"/events/=" + prefixed}}
+		s.cluster.CACert = ca
+		return s.Check()
+	}
+	require.NoError(t, check("http://main:2379", "https://events:2379"))
+	require.NoError(t, check("https://main:2379", "http://events:2379"))
+	require.ErrorContains(t, check("http://main:2379", "http://events:2379"), "no source's URL begins with https://")
 }
 
 func TestNameTheRest(t *testing.T) {

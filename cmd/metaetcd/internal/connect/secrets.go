@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
@@ -20,7 +21,8 @@ var (
 	userFlag = regexp.MustCompile(`(^|,)--?(from-)?user(=|$)`)
 	// urlWithUser matches a URL that is followed by an @. A password may contain
 	// any character, so the @ need not be in the URL's authority.
-	urlWithUser = regexp.MustCompile(`(?is)https?://.*@`)
+	urlWithUser    = regexp.MustCompile(`(?is)https?://.*@`)
+	bucketWithUser = regexp.MustCompile(`(?is)s3://.*@`)
 )
 
 // checkForPassword rejects a value that has a password in the wrong place, from
@@ -34,6 +36,8 @@ func checkForPassword(flag *pflag.Flag, value string) error {
 		return errors.New("its value is missing")
 	case urlWithUser.MatchString(value), kind == "URLs" && isList(flag) && userinfo.MatchString(value):
 		return configfile.ErrCredentialsInURL
+	case bucketWithUser.MatchString(value):
+		return store.ErrCredentials
 	}
 	return nil
 }

@@ -69,12 +69,14 @@ func (s *Source) Check() error {
 	if len(configfile.SplitList(s.from...)) == 0 {
 		return cli.Usagef("nothing to import: name an etcd or a snapshot with --from")
 	}
+	// The credentials serve all sources, so they are only defaults for this one.
+	given := s.cluster.Credentials
 	if s.File() == "" {
 		if slices.ContainsFunc(s.from, func(from string) bool { return !address.MatchString(from) && exists(from) }) {
 			return cli.Usagef("--from takes one snapshot: name each other source with --from-prefix PREFIX=FILE")
 		}
-		s.cluster.Endpoints = s.from
-		if err := s.cluster.Resolve(configfile.Credentials{}); err != nil {
+		s.cluster = configfile.Cluster{Endpoints: s.from}
+		if err := s.cluster.Resolve(given); err != nil {
 			return cli.Usagef("--from: %w", err)
 		}
 	}
@@ -84,6 +86,9 @@ func (s *Source) Check() error {
 	live := slices.ContainsFunc(s.All(), func(s *Source) bool { return s.File() == "" })
 	if !live && (s.cluster.HasFiles() || s.cluster.User != "") {
 		return cli.Usagef("--from-cacert, --from-cert, --from-key and --from-user are for an etcd, and %s is a file", s.File())
+	}
+	if given.HasFiles() && !slices.ContainsFunc(s.All(), func(s *Source) bool { return s.cluster.Secure() }) {
+		return cli.Usagef("--from: certificates are set, but no source's URL begins with https://")
 	}
 	return nil
 }

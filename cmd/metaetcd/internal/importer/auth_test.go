@@ -138,7 +138,7 @@ func TestImportOfUsersAndRoles(t *testing.T) {
 
 // Whenever the meta cluster can be opened, it has its users.
 func testInterruptedImportOfUsers(t *testing.T, file string) {
-	source, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: t.TempDir()})
+	source, err := snapshot.Restore(t.Context(), file, snapshot.RestoreOptions{TempDir: t.TempDir()})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, source.Close()) }()
 	var left atomic.Int64

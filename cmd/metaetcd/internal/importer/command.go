@@ -92,14 +92,14 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if err := c.from.Check(); err != nil {
 		return err
 	}
-	if err := c.backup.Check(c.from.File()); err != nil {
-		return err
-	}
 	var files []string
 	for _, from := range c.from.All() {
 		if from.File() != "" {
 			files = append(files, from.File())
 		}
+	}
+	if err := c.backup.Check(files...); err != nil {
+		return err
 	}
 	if c.follow && len(files) > 0 {
 		return cli.Usagef("--follow needs an etcd, but %s is a file", files[0])

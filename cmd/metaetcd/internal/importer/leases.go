@@ -28,8 +28,8 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	if renumbered > 0 {
-		j.printf("%d leases get new IDs, because another source uses theirs", renumbered)
+	for _, change := range renumbered {
+		j.printf("%s, because another source uses its ID", change)
 	}
 	todo := make([]lease.Imported, len(leases))
 	for i, l := range leases {

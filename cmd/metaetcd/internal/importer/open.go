@@ -34,18 +34,24 @@ func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	return f
 }
 
-// Check validates the flags for the backup at path. An empty path means that the
-// command reads no backup.
-func (f *BackupFlags) Check(path string) error {
-	continuous := isContinuous(path)
-	if _, err := os.Stat(path); !continuous && path != "" && err != nil {
-		return err
+// Check validates the flags for the backups at paths. --skip-hash-check applies to
+// the snapshots among them, and the moment to the continuous backups.
+func (f *BackupFlags) Check(paths ...string) error {
+	continuous := 0
+	for _, path := range paths {
+		if isContinuous(path) {
+			continuous++
+		} else if _, err := os.Stat(path); err != nil {
+			return err
+		}
 	}
 	switch {
-	case continuous && f.skipHashCheck:
+	case continuous > 0 && continuous == len(paths) && f.skipHashCheck:
 		return cli.Usagef("--skip-hash-check is for a snapshot: a continuous backup is always checked")
-	case !continuous && !f.point.IsZero():
+	case continuous == 0 && !f.point.IsZero():
 		return cli.Usagef("--to-revision and --to-time need --from with the directory of `metaetcd backup run`")
+	case continuous > 1 && f.point.Revision != 0:
+		return cli.Usagef("--to-revision is for one continuous backup, because each has its own revisions: use --to-time")
 	}
 	return f.point.Check()
 }
@@ -77,15 +83,12 @@ type Backup struct {
 }
 
 // Open verifies and opens a snapshot, or one state of a continuous backup. It
-// prints warnings to out.
+// prints warnings to out. Call Check first.
 func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Backup, error) {
-	if err := f.Check(path); err != nil {
-		return nil, err
-	}
 	if isContinuous(path) {
 		return f.openContinuous(ctx, path, out)
 	}
-	r, err := snapshot.Restore(path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.skipHashCheck})
+	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.skipHashCheck})
 	if err != nil {
 		return nil, err
 	}

@@ -55,10 +55,10 @@ func (l *leaseIDs) origin(id int64) sourceLease {
 }
 
 // liveLeases is snapshot.Leases for all sources. attached and the result have the
-// meta cluster's IDs.
+// meta cluster's IDs. renumbered describes the leases whose IDs change.
 func (all *sources) liveLeases(
 	ctx context.Context, attached map[int64]bool,
-) (leases []snapshot.Lease, renumbered int, err error) {
+) (leases []snapshot.Lease, renumbered []string, err error) {
 	for i, s := range all.list {
 		own := map[int64]bool{}
 		for id := range attached {
@@ -71,12 +71,12 @@ func (all *sources) liveLeases(
 		}
 		some, err := snapshot.Leases(ctx, s.Source, own)
 		if err != nil {
-			return nil, 0, fmt.Errorf("%v: %w", s, err)
+			return nil, nil, fmt.Errorf("%v: %w", s, err)
 		}
 		for _, l := range some {
 			if id := all.leases.of(i, l.ID); id != l.ID {
+				renumbered = append(renumbered, fmt.Sprintf("lease %x of %v becomes %x", l.ID, s, id))
 				l.ID = id
-				renumbered++
 			}
 			leases = append(leases, l)
 		}

@@ -17,7 +17,7 @@ import (
 
 func TestImportObeysPlacementRules(t *testing.T) {
 	t.Parallel()
-	source, err := snapshot.Restore(rawDatabase(t, func(kv mvcc.KV, _ backend.Backend) {
+	source, err := snapshot.Restore(t.Context(), rawDatabase(t, func(kv mvcc.KV, _ backend.Backend) {
 		for i := range 100 {
 			kv.Put([]byte(key(i)), nil, lease.NoLease)
 		}

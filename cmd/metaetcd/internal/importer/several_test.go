@@ -107,7 +107,12 @@ func TestImportFromSeveralSources(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	mainURL, otherURL := "http://"+o.mainNode.Endpoint(), "http://"+o.otherNode.Endpoint()
 	mainFile, otherFile := saved(t, o.main), saved(t, o.other)
+	alias := filepath.Join(t.TempDir(), "alias")
+	require.NoError(t, os.Link(otherFile, alias))
 	for want, args := range map[string][]string{
+		`the same ID as the source of "/leases/"`: {mainURL, "--from-prefix=/events/=" + otherFile, "--from-prefix=/leases/=" + alias},
+		"no such file":                 {t.TempDir(), "--from-prefix=/events/=" + alias + ".missing"},
+		"is for one continuous backup": {t.TempDir(), "--from-prefix=/events/=" + t.TempDir(), "--to-revision=5"},
 		`has 2 other keys, such as "/leases/a" "/leases/often"`: {mainURL, "--from-prefix=/events/=" + otherURL},
 		`has 2 other keys, such as "/pods/a"`:                   {otherURL, "--from-prefix=/events/=" + mainFile},
 		"belong to different etcds":                             {mainURL + "," + otherURL},
@@ -127,7 +132,7 @@ func TestImportFromSeveralSources(t *testing.T) {
 	require.NoError(t, err, out)
 	t.Log(out)
 	require.Contains(t, out, `leaving out 2 stale keys that the source has below "/events/"`)
-	require.Contains(t, out, "1 leases get new IDs")
+	require.Regexp(t, `lease 7 of the source of "/events/" "/leases/" becomes \w+, because`, out)
 	out, err = importFile(t, cluster, mainFile, "--from-prefix=/leases/="+otherFile, "--from-prefix=/events/="+otherFile)
 	require.NoError(t, err)
 	require.Contains(t, out, "already complete")

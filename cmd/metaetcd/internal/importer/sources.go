@@ -118,8 +118,13 @@ func (s *source) supplies(key []byte) (bool, error) {
 }
 
 func (s *source) otherKeysError(n int64, examples []string) error {
-	return fmt.Errorf("%v has %d other keys, such as %s: delete them there, or give their prefix to "+
-		"--from-prefix with the same source", s, n, quoted(examples))
+	remedy := "delete them there, or give their prefix to --from-prefix with the same source"
+	// Separate etcds can have one ID too, so that alone is no error.
+	if i := slices.IndexFunc(s.all.list, func(o *source) bool { return o != s && o.Name == s.Name }); i >= 0 {
+		remedy = fmt.Sprintf("it has the same ID as %v; if they are one, name it in the same way for all its prefixes, "+
+			"and otherwise give these keys' prefix to --from-prefix too", s.all.list[i])
+	}
+	return fmt.Errorf("%v has %d other keys, such as %s: %s", s, n, quoted(examples), remedy)
 }
 
 // pairs yields the pairs that s supplies, with its own lease IDs; see

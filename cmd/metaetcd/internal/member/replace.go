@@ -135,7 +135,7 @@ func (f *replaceFlags) check(given []configfile.Member) (err error) {
 			err = cli.Usagef("--%s needs --from BACKUP", flag.Name)
 		}
 	})
-	if err != nil {
+	if err != nil || f.from == "" {
 		return err
 	}
 	f.from = configfile.ExpandHome(f.from)

@@ -15,7 +15,6 @@ import (
 	"go.uber.org/zap"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/etcdutl/v3/snapshot"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
@@ -204,17 +203,15 @@ func statusCommand() *cobra.Command {
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := Verify(args[0]); err != nil {
-			return err
-		}
-		s, err := snapshot.NewV3(zap.NewNop()).Status(args[0])
+		s, err := Verify(cmd.Context(), args[0])
 		if err != nil {
-			return fmt.Errorf("%s is damaged: %w", args[0], err)
+			return err
 		}
 		return output.Print(cmd.OutOrStdout(), s, cli.Table{
 			Header: []string{"HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"},
 			Rows: [][]string{{
-				strconv.FormatUint(uint64(s.Hash), 16), strconv.FormatInt(s.Revision, 10), strconv.Itoa(s.TotalKey), humanize.Bytes(uint64(s.TotalSize)), s.Version,
+				strconv.FormatUint(uint64(s.Hash), 16), strconv.FormatInt(s.Revision, 10),
+				strconv.Itoa(s.TotalKey), humanize.Bytes(uint64(s.TotalSize)), s.Version,
 			}},
 		})
 	}

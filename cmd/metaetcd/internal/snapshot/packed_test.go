@@ -5,6 +5,7 @@ import (
 	"archive/zip"
 	"bytes"
 	"compress/gzip"
+	"context"
 	"io"
 	"os"
 	"path/filepath"
@@ -59,16 +60,25 @@ func TestPackedSnapshots(t *testing.T) {
 	var sums []string
 	for i, content := range [][]byte{plain, gzipped(t, plain), zipped(t, plain), zipped(t, state, plain), gzipped(t, unsummed)} {
 		file, raw := write(content), i == 4
-		r, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: t.TempDir(), SkipHashCheck: raw})
+		r, err := snapshot.Restore(t.Context(), file, snapshot.RestoreOptions{TempDir: t.TempDir(), SkipHashCheck: raw})
 		require.NoError(t, err, i)
 		resp, err := r.Get(t.Context(), "k")
 		require.NoError(t, err)
 		require.Equal(t, "v", string(resp.Kvs[0].Value))
 		require.NoError(t, r.Close())
-		require.Equal(t, raw, snapshot.Verify(file) != nil)
+		status, err := snapshot.Verify(t.Context(), file)
+		require.Equal(t, raw, err != nil, "%d: %v", i, err)
+		require.True(t, raw || status.Revision == 2, "%d: %+v", i, status)
 		sums = append(sums, r.Sum)
 	}
 	require.Len(t, slices.Compact(sums), 1, "an import may resume with any of them")
+
+	interrupted, interrupt := context.WithCancel(t.Context())
+	interrupt()
+	temp := t.TempDir()
+	_, err = snapshot.Restore(interrupted, write(gzipped(t, plain)), snapshot.RestoreOptions{TempDir: temp})
+	require.Equal(t, context.Canceled, err)
+	require.NoError(t, os.Remove(temp), "no copy is left")
 
 	var tarred bytes.Buffer
 	require.NoError(t, tar.NewWriter(&tarred).WriteHeader(&tar.Header{Name: "snapshot.db"}))
@@ -90,10 +100,10 @@ func TestPackedSnapshots(t *testing.T) {
 		{half(zipped(t, plain)), "cut short"},
 	} {
 		for _, skip := range []bool{false, true} {
-			_, err := snapshot.Restore(write(c.content), snapshot.RestoreOptions{TempDir: t.TempDir(), SkipHashCheck: skip})
+			_, err := snapshot.Restore(t.Context(), write(c.content), snapshot.RestoreOptions{TempDir: t.TempDir(), SkipHashCheck: skip})
 			require.ErrorContains(t, err, c.want)
 			require.NotContains(t, err.Error(), "--skip-hash-check")
 		}
 	}
-	require.ErrorContains(t, snapshot.Verify(write(gzipped(t, slices.Concat(unsummed, make([]byte, 32))))), "checksum mismatch")
+	require.ErrorContains(t, verify(t, write(gzipped(t, slices.Concat(unsummed, make([]byte, 32))))), "checksum mismatch")
 }

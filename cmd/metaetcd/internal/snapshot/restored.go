@@ -57,7 +57,7 @@ type Restored struct {
 
 // Restore opens a snapshot, or with SkipHashCheck a server's snap/db. It does
 // not lock or change that file. The copy takes as much space as the file.
-func Restore(path string, opts RestoreOptions) (_ *Restored, err error) {
+func Restore(ctx context.Context, path string, opts RestoreOptions) (_ *Restored, err error) {
 	f, err := os.CreateTemp(opts.TempDir, "metaetcd-restored-*")
 	if err != nil {
 		return nil, err
@@ -68,12 +68,16 @@ func Restore(path string, opts RestoreOptions) (_ *Restored, err error) {
 			_ = r.Close()
 		}
 	}()
-	sum, err := extract(f, path, opts.SkipHashCheck)
+	var sum []byte
+	err = readFile(ctx, path, func(c unpacked) (err error) {
+		sum, err = c.copyTo(f, path, opts.SkipHashCheck)
+		return err
+	})
 	if err = cmp.Or(err, f.Close()); err != nil {
 		return nil, err
 	}
 	r.Sum = hex.EncodeToString(sum[:8])
-	if err := verifyDatabase(r.path, path); err != nil {
+	if err := verifyDatabase(ctx, r.path, path); err != nil {
 		return nil, err
 	}
 	if err := r.open(path); err != nil {

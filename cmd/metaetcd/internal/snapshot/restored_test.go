@@ -28,7 +28,7 @@ import (
 func restore(t *testing.T, file string, skipHashCheck bool) *snapshot.Restored {
 	t.Helper()
 	dir := t.TempDir()
-	r, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: dir, SkipHashCheck: skipHashCheck})
+	r, err := snapshot.Restore(t.Context(), file, snapshot.RestoreOptions{TempDir: dir, SkipHashCheck: skipHashCheck})
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		require.NoError(t, r.Close())
@@ -123,7 +123,7 @@ func TestRestoreTakesWhatEtcdutlTakes(t *testing.T) {
 		sum := restore(t, fileOf(t, withChecksum(plain)), false).Sum
 		for want, content := range map[string][]byte{"--skip-hash-check": plain, "checksum mismatch": slices.Concat(plain, make([]byte, sha256.Size))} {
 			file := fileOf(t, content)
-			_, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: t.TempDir()})
+			_, err := snapshot.Restore(t.Context(), file, snapshot.RestoreOptions{TempDir: t.TempDir()})
 			require.ErrorContains(t, err, want)
 			r := restore(t, file, true)
 			requireKeys(t, r, 103)
@@ -184,7 +184,7 @@ func TestRestoreRejectsDamage(t *testing.T) {
 	} {
 		t.Run(want, func(t *testing.T) {
 			file, dir := fileOf(t, content), t.TempDir()
-			_, err := snapshot.Restore(file, snapshot.RestoreOptions{TempDir: dir, SkipHashCheck: true})
+			_, err := snapshot.Restore(t.Context(), file, snapshot.RestoreOptions{TempDir: dir, SkipHashCheck: true})
 			require.ErrorContains(t, err, want)
 			require.ErrorContains(t, err, file)
 			require.NotContains(t, err.Error(), "\n")

@@ -24,7 +24,8 @@ func TestConcurrentSaves(t *testing.T) {
 		saving.Go(func() error { return (&Snapshot{file: f, size: size}).saveAs(path) })
 	}
 	require.NoError(t, saving.Wait())
-	require.ErrorContains(t, Verify(path), "is not a snapshot of an etcd", "its checksum is right, and there is no more to it")
+	_, err := Verify(t.Context(), path)
+	require.ErrorContains(t, err, "is not a snapshot of an etcd", "its checksum is right, and there is no more to it")
 	left, err := os.ReadDir(filepath.Dir(path))
 	require.NoError(t, err)
 	require.Len(t, left, 1)

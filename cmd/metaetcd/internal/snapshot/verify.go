@@ -2,6 +2,8 @@ package snapshot
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -11,8 +13,10 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	etcdutl "go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -20,49 +24,56 @@ import (
 // whether it ends with a checksum.
 const sector = 512
 
-// Verify checks that path is a complete snapshot, taken by etcd or metaetcd. It
-// unpacks a packed one to a temporary file.
-func Verify(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = f.Close() }()
-	c, err := unpack(f)
-	if err != nil {
-		return err
-	}
-	to, database := io.Discard, path
-	if c.packed {
+// Verify checks that path is a complete snapshot, taken by etcd or metaetcd, and
+// returns what etcdutl reports of it. It unpacks a packed one to a temporary file.
+func Verify(ctx context.Context, path string) (status etcdutl.Status, err error) {
+	database := path
+	err = readFile(ctx, path, func(c unpacked) error {
+		if !c.packed {
+			_, err := c.copyTo(io.Discard, path, false)
+			return err
+		}
 		temp, err := os.CreateTemp("", "metaetcd-verify-")
 		if err != nil {
 			return err
 		}
-		defer func() { _ = errors.Join(temp.Close(), os.Remove(temp.Name())) }()
-		to, database = temp, temp.Name()
+		database = temp.Name()
+		_, err = c.copyTo(temp, path, false)
+		return cmp.Or(err, temp.Close())
+	})
+	if database != path {
+		defer func() { _ = os.Remove(database) }()
 	}
-	if _, err := c.copyTo(to, path, false); err != nil {
-		return err
+	if err == nil {
+		err = verifyDatabase(ctx, database, path)
 	}
-	return verifyDatabase(database, path)
+	if err != nil {
+		return status, err
+	}
+	if status, err = etcdutl.NewV3(zap.NewNop()).Status(database); err != nil {
+		return status, fmt.Errorf("%s is damaged: %w", path, err)
+	}
+	return status, nil
 }
 
-// extract copies the database in the file at path to w, and returns its
-// SHA-256. Unless skipHashCheck is set, the file must end with that checksum.
-func extract(w io.Writer, path string, skipHashCheck bool) (sha []byte, err error) {
+// readFile passes the contents of the file at path to read. Reading them fails once
+// ctx ends, so that an interrupted command gets to remove its copy.
+func readFile(ctx context.Context, path string, read func(unpacked) error) error {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer func() { _ = f.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = f.Close() })()
 	c, err := unpack(f)
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = read(c)
 	}
-	return c.copyTo(w, path, skipHashCheck)
+	return cmp.Or(ctx.Err(), err)
 }
 
-// copyTo implements extract.
+// copyTo copies the database to w, and returns its SHA-256. Unless skipHashCheck is
+// set, the file must end with that checksum. Errors call the file path.
 func (c unpacked) copyTo(w io.Writer, path string, skipHashCheck bool) (sha []byte, err error) {
 	summed := func(size int64) bool { return size > sha256.Size && size%sector == sha256.Size }
 	if err := c.checkFormat(path, skipHashCheck || summed(c.size)); err != nil {
@@ -112,7 +123,7 @@ func (s *sectorWriter) Write(b []byte) (int, error) {
 
 // verifyDatabase reads the whole database at path, because etcd's packages end
 // the process when they meet damage. Errors call the file name.
-func verifyDatabase(path, name string) (err error) {
+func verifyDatabase(ctx context.Context, path, name string) (err error) {
 	defer recoverDamage(name, &err)
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page can point outside the mapping
 	info, err := os.Stat(path)
@@ -134,14 +145,15 @@ func verifyDatabase(path, name string) (err error) {
 		if tx.Bucket(schema.Key.Name()) == nil || tx.Bucket(schema.Meta.Name()) == nil {
 			return fmt.Errorf("%s is not a snapshot of an etcd: it is a database without keys", name)
 		}
-		if err := tx.ForEach(verifyBucket); err != nil {
+		err := tx.ForEach(func(name []byte, b *bolt.Bucket) error { return verifyBucket(ctx, name, b) })
+		if err != nil && ctx.Err() == nil {
 			return fmt.Errorf("%s is damaged: %w", name, err)
 		}
-		return nil
+		return err
 	})
 }
 
-func verifyBucket(name []byte, b *bolt.Bucket) error {
+func verifyBucket(ctx context.Context, name []byte, b *bolt.Bucket) error {
 	var previous []byte
 	return b.ForEach(func(key, value []byte) error {
 		if bytes.Compare(previous, key) >= 0 {
@@ -155,7 +167,7 @@ func verifyBucket(name []byte, b *bolt.Bucket) error {
 		if err := proto.Unmarshal(value, &mvccpb.KeyValue{}); err != nil {
 			return fmt.Errorf("revision %d: %w", revision.Main, err)
 		}
-		return nil
+		return ctx.Err()
 	})
 }
 

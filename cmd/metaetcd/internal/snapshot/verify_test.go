@@ -40,12 +40,17 @@ func TestVerify(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "file")
 			require.NoError(t, os.WriteFile(file, c.file, 0o600))
-			err := snapshot.Verify(file)
+			err := verify(t, file)
 			require.ErrorContains(t, err, c.want)
 			require.ErrorContains(t, err, file)
 			require.NotContains(t, err.Error(), "\n")
 		})
 	}
-	require.ErrorIs(t, snapshot.Verify(filepath.Join(t.TempDir(), "none")), os.ErrNotExist)
-	require.ErrorContains(t, snapshot.Verify(t.TempDir()), "is a directory")
+	require.ErrorIs(t, verify(t, filepath.Join(t.TempDir(), "none")), os.ErrNotExist)
+	require.ErrorContains(t, verify(t, t.TempDir()), "is a directory")
+}
+
+func verify(t *testing.T, file string) error {
+	_, err := snapshot.Verify(t.Context(), file)
+	return err
 }

@@ -34,11 +34,14 @@ type bucket struct {
 // and the metrics.
 const attempts = 3
 
+// ErrCredentials rejects a location with an @, without repeating it.
+var ErrCredentials = cli.Usagef("an s3:// URL takes no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+
 // openBucket takes BUCKET/PREFIX, and all other settings from the environment
 // variables and the credentials file of AWS's tools.
 func openBucket(location string) (Store, error) {
 	if strings.Contains(location, "@") {
-		return nil, cli.Usagef("an s3:// URL takes no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+		return nil, ErrCredentials
 	}
 	b := &bucket{}
 	b.name, b.prefix, _ = strings.Cut(location, "/")
