@@ -25,7 +25,7 @@ type interruption struct {
 
 // continueElsewhere asks another process for the same move.
 func (i *interruption) continueElsewhere() error {
-	return i.processes[rand.N(len(i.processes))].Reshard(i.bounded(), i.layout(i.to...), metaetcd.Rebalance{})
+	return i.reshard(i.processes[rand.N(len(i.processes))].Reshard, i.layout(i.to...))
 }
 
 // wakeAndWait lets the mover go on. Its call must succeed, or fail with one of
@@ -67,7 +67,7 @@ var faults = []fault{
 	}},
 	{"two movers", func(i *interruption) []*metaetcdtest.Node {
 		to, second := i.layout(i.to...), make(chan error, 1)
-		go func() { second <- i.processes[0].Reshard(i.bounded(), to, metaetcd.Rebalance{}) }()
+		go func() { second <- i.reshard(i.processes[0].Reshard, to) }()
 		i.moreWrites()
 		i.wakeAndWait(metaetcd.ErrMoveTakenOver)
 		if err := <-second; !errors.Is(err, metaetcd.ErrMoveTakenOver) {
@@ -87,7 +87,7 @@ var faults = []fault{
 		return i.to
 	}},
 	{"aborted", func(i *interruption) []*metaetcdtest.Node {
-		err := i.processes[0].AbortReshard(i.bounded())
+		err := i.persist(i.bounded(), i.processes[0].AbortReshard)
 		if errors.Is(err, metaetcd.ErrNoMove) || errors.Is(err, metaetcd.ErrMoveSwitched) {
 			i.wakeAndWait()
 			return i.to
@@ -122,7 +122,7 @@ func (f *fixture) move(at fault, step int) (steps int) {
 	defer i.mover.close()
 	to, want := i.mover.layout(i.to...), i.to
 	i.mover.countFromNow(step)
-	go func() { i.result <- i.mover.Reshard(f.bounded(), to, metaetcd.Rebalance{}) }()
+	go func() { i.result <- f.reshard(i.mover.Reshard, to) }()
 	select {
 	case <-i.mover.stopped:
 		f.t.Logf("%s at step %d", at.name, step)

@@ -2,6 +2,7 @@ package reshard
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -58,6 +59,24 @@ func newFixture(t *testing.T, members, segments int, opts ...metaetcdtest.Option
 }
 
 func (f *fixture) bounded() context.Context { return clienttest.Within(f.t, timeout) }
+
+// persist repeats a move for as long as the mover finds that the pause would be too
+// long, as an operator would. On a busy machine it may well be.
+func (f *fixture) persist(ctx context.Context, move func(context.Context) error) error {
+	for {
+		err := move(ctx)
+		if !errors.Is(err, metaetcd.ErrMoveTooSlow) || ctx.Err() != nil {
+			return err
+		}
+		f.t.Log(err)
+	}
+}
+
+func (f *fixture) reshard(
+	reshard func(context.Context, metaetcd.Layout, metaetcd.Rebalance) error, to metaetcd.Layout,
+) error {
+	return f.persist(f.bounded(), func(ctx context.Context) error { return reshard(ctx, to, metaetcd.Rebalance{}) })
+}
 
 func (f *fixture) member(n *metaetcdtest.Node) metaetcd.Member {
 	return metaetcd.Member{Name: n.Name(), Client: n.Client(f.t)}

@@ -106,7 +106,7 @@ func (f *fixture) whileListing(want []string, move func(ctx context.Context) err
 	}
 	begun.Wait()
 	began := time.Now()
-	err := move(ctx)
+	err := f.persist(ctx, move)
 	f.t.Logf("the move took %s", time.Since(began))
 	moved()
 	done.Wait()

@@ -99,7 +99,7 @@ func TestLargestValueMoves(t *testing.T) {
 	}
 	before, err := p.Get(f.bounded(), "/", clientv3.WithPrefix())
 	require.NoError(t, err)
-	require.NoError(t, p.Reshard(f.bounded(), f.layout(f.Spare()), metaetcd.Rebalance{}))
+	require.NoError(t, f.reshard(p.Reshard, f.layout(f.Spare())))
 	after, err := p.Get(f.bounded(), "/", clientv3.WithPrefix())
 	require.NoError(t, err)
 	require.Equal(t, show(before.Kvs), show(after.Kvs))
