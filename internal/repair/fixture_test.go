@@ -180,8 +180,8 @@ func (d direct) delete(key, end string) {
 	assert.NoError(d.w.t, err)
 }
 
-func (w *world) compact(name string) {
-	_, err := w.direct(name).kv.Compact(w.t.Context(), &pb.CompactionRequest{Revision: w.etcds[name].Revision()})
+func (w *world) compactB() {
+	_, err := w.direct("b").kv.Compact(w.t.Context(), &pb.CompactionRequest{Revision: w.etcds["b"].Revision()})
 	require.NoError(w.t, err)
 }
 

@@ -113,7 +113,7 @@ func TestNothingToRepairChangesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		p := w.open()
 		p.requireWorks()
-		w.compact("b")
+		w.compactB()
 		for range 2 { // with witnesses, and without
 			report, err := repair.Run(w.bounded(), w.config(w.readOnly))
 			require.NoError(t, err)
@@ -139,7 +139,7 @@ func TestWhatIsCompactedIsReported(t *testing.T) {
 		etcd.Grant(7)
 		d.putWithLease("b/timed", etcd.Get("b/timed"), 7)
 		time.Sleep(2 * time.Second)
-		w.compact("b")
+		w.compactB()
 		compacted := etcd.Revision()
 		d.put("b/put", "second")
 		d.delete("b/later", "")
@@ -168,7 +168,7 @@ func TestAGapBeginsAtTheWitness(t *testing.T) {
 		w.direct("b").delete("b/deleted", "")
 		deleted := w.etcds["b"].Revision()
 		w.direct("b").put("b/new", "v")
-		w.compact("b")
+		w.compactB()
 		report := w.repair()
 		require.Equal(t, map[string]repair.Outcome{"b/new": repair.Lost}, outcomes(report))
 		require.Len(t, report.Gaps, 1)
@@ -292,7 +292,7 @@ func TestOtherDamageIsRefused(t *testing.T) {
 		"records deleted and compacted": {func(w *world, _ etcdfake.Snapshot) {
 			w.direct("b").delete(format.KeyFence, "")
 			w.direct("b").put("b/k", "v")
-			w.compact("b")
+			w.compactB()
 		}, replace},
 		"being replaced": {func(w *world, _ etcdfake.Snapshot) {
 			w.direct("b").put(format.KeyImport, "{}")

@@ -51,7 +51,9 @@ func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 // that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
 func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 	clients := r.clients(target.name, r.newest.State().Endpoints[target.name])
-	targeted := func(context.Context) (*clientv3.Client, error) { return target.client, nil }
+	targeted := func(context.Context) (*clientv3.Client, error) { //nolint:unparam // it has the type of the clients
+		return target.client, nil
+	}
 	asIs := r.cfg.asIs(target.name)
 	if !asIs {
 		clients = append(clients, targeted)

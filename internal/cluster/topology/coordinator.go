@@ -65,7 +65,7 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 		case <-time.After(coordinatorWait):
 			if later := replaced(); later != nil {
 				cancel()
-				<-done
+				_ = <-done // the cancellation
 				return found, later
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -12,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -98,10 +98,11 @@ const queuedResponses = 1024
 
 // watchSince is source.watchSince for all sources. The end of a watch is an error.
 func (all *sources) watchSince(ctx context.Context, since position) (_ <-chan response, stop func()) {
-	responses, watching := make(chan response, queuedResponses), syncutil.NewStopper(ctx)
+	ctx, cancel := context.WithCancel(ctx)
+	responses := make(chan response, queuedResponses)
+	var watching sync.WaitGroup
 	for i, s := range all.list {
-		watching.Spawn(func() {
-			ctx := watching.Context()
+		watching.Go(func() {
 			watch, stop := s.watchSince(ctx, since[i])
 			defer stop()
 			for open := true; open; {
@@ -120,7 +121,7 @@ func (all *sources) watchSince(ctx context.Context, since position) (_ <-chan re
 		})
 	}
 	return responses, func() {
-		watching.Stop(context.Canceled)
+		cancel()
 		watching.Wait()
 	}
 }

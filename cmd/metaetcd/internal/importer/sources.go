@@ -66,11 +66,11 @@ func newSources(cfg Config) *sources {
 
 // name identifies the sources and their prefixes.
 func (all *sources) name() string {
-	name := all.list[0].Name
+	names := []string{all.list[0].Name}
 	for _, s := range all.list[1:] {
-		name += fmt.Sprintf(", and %s from %s", quoted(s.Prefixes), s.Name)
+		names = append(names, quoted(s.Prefixes)+" from "+s.Name)
 	}
-	return name
+	return strings.Join(names, ", and ")
 }
 
 func quoted(texts []string) string { return strings.Trim(fmt.Sprintf("%.200q", texts), "[]") }

@@ -5,6 +5,7 @@ import (
 	"bufio"
 	"bytes"
 	"compress/gzip"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -129,7 +130,7 @@ func formatOf(head []byte) string {
 // if damaged is true: the first page of a database may be lost.
 func (c unpacked) checkFormat(path string, damaged bool) error {
 	head, err := c.Peek(sector)
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("%s is damaged or cut short: %w", path, err)
 	}
 	if len(head) == 0 {
