@@ -42,7 +42,7 @@ func testProcedure(t *testing.T, p procedure) {
 		{"server-killed", w.killServer},
 	} {
 		step(t, fault.name, func(t *testing.T) {
-			w.rollOut(t, "first", fault.name)
+			w.rollOut(t, fault.name)
 			fault.run(t)
 			w.progress(t)
 		})

@@ -40,7 +40,7 @@ func TestReplaceMemberOfEventsUnderStock(t *testing.T) {
 	name := rule.Members[0]
 	step(t, "a rolling update without the member", func(t *testing.T) {
 		w.etcds[name].Stop()
-		w.rollOut(t, "first", "without-events")
+		w.rollOut(t, "without-events")
 		// This outlasts the time in which a leader must renew its lease.
 		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 		defer cancel()
@@ -59,7 +59,7 @@ func TestReplaceMemberOfEventsUnderStock(t *testing.T) {
 	step(t, "events work again", func(t *testing.T) {
 		w.recordEvent(t, "afterwards")
 		require.True(t, apierrors.IsNotFound(w.getEvent(t.Context(), "lost")))
-		w.rollOut(t, "first", "with-events")
+		w.rollOut(t, "with-events")
 		w.awaitDeployment(t, "first")
 		w.awaitExpiry(t, "afterwards")
 	})

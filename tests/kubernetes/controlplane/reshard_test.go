@@ -24,7 +24,7 @@ func testMovePods(t *testing.T, p procedure) {
 	w.writeNextFile(t, "fir", "ginkgo")
 	step(t, "the pods move", func(t *testing.T) {
 		w.undisturbed(t, func() {
-			w.rollOut(t, "first", "moving")
+			w.rollOut(t, "moving")
 			w.run(t, "reshard", w.page["reshard"])
 			w.awaitDeployment(t, "first")
 		})

@@ -121,12 +121,12 @@ func (w *world) hasPods(ctx context.Context, name string, want int) error {
 	return err
 }
 
-// rollOut starts a rolling update of a Deployment.
-func (w *world) rollOut(t *testing.T, name, version string) {
+// rollOut starts a rolling update of the first Deployment.
+func (w *world) rollOut(t *testing.T, version string) {
 	t.Helper()
 	patch := fmt.Appendf(nil, `{"spec": {"template": {"metadata": {"labels": {"version": %q}}}}}`, version)
 	eventually(t, "the Deployment is changed", func() error {
-		_, err := w.client().AppsV1().Deployments(appNamespace).Patch(t.Context(), name, types.MergePatchType, patch, metav1.PatchOptions{})
+		_, err := w.client().AppsV1().Deployments(appNamespace).Patch(t.Context(), "first", types.MergePatchType, patch, metav1.PatchOptions{})
 		return err
 	})
 }
