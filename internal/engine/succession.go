@@ -220,7 +220,7 @@ func (p *Process) withMembers(ctx context.Context, t format.TopologyRecord) (*En
 }
 
 // commit makes one attempt to commit the next version, and then stops the old
-// coordinator's timers before it lets the processes start those of the new one.
+// coordinator's timers.
 func (s *succession) commit(ctx context.Context, e *Engine) error {
 	t := e.record
 	handover := &clock.Handover{
@@ -255,6 +255,7 @@ func (s *succession) commit(ctx context.Context, e *Engine) error {
 	s.change.MoveAborted = committed.State().Stage == format.StageAborting
 	if handover.Old != nil {
 		s.carryOver(ctx, witnesses, committed, handover.New)
+		handover.Thaw(ctx) // Writes need not wait for a request per lease.
 		s.change.OldStopped = s.stopTimers(ctx, e, old, t.CoordinatorID) && handover.Ended()
 	}
 	return nil
@@ -292,6 +293,9 @@ const maxRevokes, stopTimersTimeout = 256, time.Minute
 // stopTimers revokes the leases of a coordinator that has been replaced, and
 // reports whether all are gone. A process that is cut off from the members would
 // otherwise keep acknowledging keep-alives there.
+//
+// It may have done so since the lease's new timer began, so that one is renewed
+// after the old one is gone. If it has not begun yet, it needs no renewal.
 func (s *succession) stopTimers(ctx context.Context, e *Engine, old *connection, etcdID uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, stopTimersTimeout)
 	defer cancel()
@@ -309,7 +313,11 @@ func (s *succession) stopTimers(ctx context.Context, e *Engine, old *connection,
 	for _, timer := range timers.Leases { // in order of expiry
 		g.Go(func() error {
 			_, err := old.Lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: timer.ID})
-			if errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+			if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+				return err
+			}
+			_, err = s.next.client.KeepAliveOnce(ctx, clientv3.LeaseID(timer.ID))
+			if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 				return nil
 			}
 			return err

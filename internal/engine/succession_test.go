@@ -9,13 +9,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -181,6 +184,53 @@ func TestOldCoordinatorRenewsNoLease(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Until its timer is revoked, the old coordinator can acknowledge a keep-alive. Writes
+// do not wait for that, so the new timer may run already, and must be renewed.
+func TestNewTimersOutlastOldOnes(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		ours := s.newPair("ours", 1)
+		s.start(200, "new")
+		p := s.openWith(ours.config())
+		id := s.leasedKey(p)
+		sentinels, err := lease.Sentinels(t.Context(), ours.coordinator.Client(nil))
+		require.NoError(t, err)
+		timer := sentinels[int64(id)].Grant
+		var revoked, renewed atomic.Bool
+		cfg := ours.config()
+		cfg.Coordinator = s.clientWith("ours-c0", onUnary(func(req proto.Message, send func() error) error {
+			if r, ok := req.(*pb.LeaseRevokeRequest); ok && r.ID == timer {
+				began := time.Now()
+				s.put(p, "a/k", "v")
+				assert.Less(t, time.Since(began), clock.FreezeTimeout/2, "the freeze is over")
+				time.Sleep(time.Second)
+				assert.Contains(t, s.timersOn("new"), timer)
+				defer revoked.Store(true)
+			}
+			return send()
+		}))
+		next := s.clientWith("new")
+		next.Lease = renewing{next.Lease, func(id clientv3.LeaseID) { renewed.Store(int64(id) == timer && revoked.Load()) }}
+		change, err := metaetcd.ReplaceCoordinator(s.within(time.Minute), cfg, next)
+		require.NoError(t, err)
+		require.True(t, change.OldStopped)
+		require.True(t, renewed.Load())
+	})
+}
+
+// renewing reports each lease that KeepAliveOnce has renewed.
+type renewing struct {
+	clientv3.Lease
+	renewed func(clientv3.LeaseID)
+}
+
+func (r renewing) KeepAliveOnce(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseKeepAliveResponse, error) {
+	resp, err := r.Lease.KeepAliveOnce(ctx, id)
+	if err == nil {
+		r.renewed(id)
+	}
+	return resp, err
 }
 
 // Processes that use an old coordinator which the replacer cannot reach end its
