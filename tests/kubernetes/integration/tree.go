@@ -40,7 +40,7 @@ func (r *runner) checkOut(ctx context.Context, pkg, dir string) (script string, 
 		return "", err
 	}
 	return script, filepath.WalkDir(target, func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, ".sh") {
+		if err != nil || !strings.HasSuffix(path, ".sh") || strings.HasSuffix(path, "-not-executable.sh") {
 			return err
 		}
 		return os.Chmod(path, 0o700) //nolint:gosec // a script, in a directory of our own
