@@ -24,6 +24,8 @@ QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/..
 # The tests of internal/reshard take several minutes under the race detector.
 RACED ?= $(addprefix ./tests/,faults ownership) $(filter-out %/reshard,$(shell go list ./...)) \
 	$(addprefix ./cmd/metaetcd/internal/,server auth)
+# These repeat one scenario with a fault at each of its steps.
+SWEEPS := ^Test(.*KilledAtE|.*CanBeKilled|FailedOpenLeaksNothing)
 # A package in QUICK or RACED that uses testing.Short must be in LONG too.
 LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits recipes) \
 	./examples/apiserver/... ./kube ./cmd/metaetcd ./sim/... $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
@@ -44,9 +46,11 @@ test: ## unit and model tests, and short runs on real etcd servers
 .PHONY: test-all
 test-all: test-race test-integration test-releases test-install ## the four targets below
 
+# With several processors, timers in testing/synctest can crash the race detector
+# (golang/go#78156). It finds races with one too.
 .PHONY: test-race
 test-race: ## the short tests of the library, the server and two suites, with the race detector (RACED=./tests/client)
-	$(TEST) -race -short $(RACED)
+	$(TEST) -race -short -cpu 1 -skip '$(SWEEPS)' $(RACED)
 
 .PHONY: test-integration
 test-integration: ## the full length of what -short cuts, and Kubernetes' and etcd's own tests
