@@ -45,7 +45,7 @@ type Damage struct {
 // Meta describes the meta cluster as a new process sees it.
 type Meta struct {
 	ID       string `json:"id"`
-	Revision int64  `json:"revision"` // the closed revision; 0 if a damaged member keeps it unknown
+	Revision int64  `json:"revision"` // the closed revision
 	Behind   int64  `json:"behind"`   // highest stamp seen, minus Revision
 	Epoch    int64  `json:"epoch"`    // rises with each clock rebuild, and in moves
 	Clock    string `json:"clock"`    // "held" or "shared"
@@ -84,6 +84,7 @@ func Command() *cobra.Command {
 		Long: `Show the meta cluster as a new process sees it, and each server: whether it responds, version, leader, size of its
 database, slots of its member, alarms. Some versions of etcd show version,
 leader and sizes only to the role root; other users see ? in their place.
+The revision is 0 while an unavailable or damaged member keeps a new process from knowing it.
 
 Then come the running processes and, if the layout has ever changed, the members' states and the move under way.
 
@@ -300,15 +301,10 @@ func gather(registry *prometheus.Registry) (map[string]int64, error) {
 func (s *Status) tables() []cli.Table {
 	var all []cli.Table
 	if m := s.Meta; m != nil {
-		revision, behind := fmt.Sprint(m.Revision), fmt.Sprint(m.Behind)
-		if m.Revision == 0 {
-			revision, behind = "?", "?"
-		}
 		all = append(all, cli.Table{
 			Header: []string{"META CLUSTER", "REVISION", "BEHIND", "EPOCH", "CLOCK", "LEASES", "SEGMENTS", "SLOTS"},
 			Rows: [][]string{{
-				m.ID, revision, behind, fmt.Sprint(m.Epoch), m.Clock,
-				fmt.Sprint(m.Leases), fmt.Sprint(m.Segments), fmt.Sprint(m.Slots),
+				m.ID, fmt.Sprint(m.Revision), fmt.Sprint(m.Behind), fmt.Sprint(m.Epoch), m.Clock, fmt.Sprint(m.Leases), fmt.Sprint(m.Segments), fmt.Sprint(m.Slots),
 			}},
 		})
 	}
