@@ -154,7 +154,6 @@ const maxSteps = 500
 // Three faults strike early, midway and late. The load changes the number of
 // steps, so if a move ends before the chosen one, the next tries an earlier step.
 func TestFaultsAtSomeSteps(t *testing.T) {
-	t.Parallel()
 	underLoad(t, func(f *fixture) {
 		steps := map[string]int{"coordinator wiped": 9, "mover killed": 14, "two movers": 52}
 		for _, at := range faults {

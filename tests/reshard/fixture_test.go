@@ -22,9 +22,10 @@ import (
 
 const (
 	// timeout limits any wait, allowing for a slow machine.
-	timeout = time.Minute
+	timeout = 3 * time.Minute
 	slots   = 32
-	// pace is a worker's mean pause. Shorter ones starve the mover on two cores.
+	// pace is a worker's mean pause. Shorter ones starve the mover on two cores,
+	// and so would tests that ran in parallel.
 	pace = 120 * time.Millisecond
 	// workPrefix holds the keys of package workload, which knows no leases.
 	workPrefix = "/work/"

@@ -20,7 +20,6 @@ import (
 // The first member is the home, and leaves. One that joins allows only the least
 // number of operations in a transaction.
 func TestGrowToFourAndShrinkToTwo(t *testing.T) {
-	t.Parallel()
 	f := newFixture(t, 1, 0, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
 		if strings.HasPrefix(cfg.Name, "member-2") {
 			cfg.MaxTxnOps = 20
@@ -60,7 +59,6 @@ func TestGrowToFourAndShrinkToTwo(t *testing.T) {
 }
 
 func TestFromSegmentsToRules(t *testing.T) {
-	t.Parallel()
 	f := newFixture(t, 3, 3)
 	name := func(i int) string { return f.Members[i].Name() }
 	to := f.layout(f.Members...)
