@@ -19,16 +19,19 @@ LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/..
 
 # In each list the slowest packages come first, so that no core idles at the
 # end. go.work lets one command cover several modules.
-QUICK := ./tests/faults ./tests/conformance ./cmd/metaetcd/... ./metaetcdtest/... ./... \
+QUICK := ./cmd/metaetcd/... ./internal/engine ./internal/reshard ./tests/conformance ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
-# The tests of internal/reshard take several minutes under the race detector.
-RACED ?= $(addprefix ./tests/,faults ownership) $(filter-out %/reshard,$(shell go list ./...)) \
-	$(addprefix ./cmd/metaetcd/internal/,server auth)
-# These repeat one scenario with a fault at each of its steps.
-SWEEPS := ^Test(.*KilledAtE|.*CanBeKilled|FailedOpenLeaksNothing)
-# A package in QUICK or RACED that uses testing.Short must be in LONG too.
-LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client conformance reshard versions ownership linearizability limits recipes) \
-	./examples/apiserver/... ./kube ./cmd/metaetcd ./sim/... $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
+# A package in QUICK that uses testing.Short must be in LONG too.
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client reshard) ./cmd/metaetcd \
+	$(addprefix ./tests/,conformance versions ownership linearizability limits recipes) \
+	./examples/apiserver/... ./kube $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
+# The packages in HEAVY take minutes each under the race detector, so test-race
+# runs only SAMPLE of their tests: those with the most concurrency in a process.
+HEAVY := ./tests/faults ./tests/ownership ./cmd/metaetcd/internal/auth $(addprefix ./internal/,engine repair reshard)
+SAMPLE := RandomFaults|CoordinatorLost|ReleaseKeepsInFlightWrites|LeasesOfOthersAreCheckedTogetherAndThenHeld
+SAMPLE := $(SAMPLE)|AcknowledgedChangesHoldOnEveryServer|DamageWhileProcessesRun|SlowMemberSlowsOnlyItsOwnKeys
+SAMPLE := $(SAMPLE)|ReplaceMemberUnderLoad|ReplaceCoordinator|RepairDuringAMove|MoveBesideALoneWriter
+RACED ?= $(filter-out $(HEAVY:.%=github.com/metaetcd/metaetcd%),$(shell go list ./...)) ./cmd/metaetcd/internal/server
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
@@ -49,8 +52,9 @@ test-all: test-race test-integration test-releases test-install ## the four targ
 # With several processors, timers in testing/synctest can crash the race detector
 # (golang/go#78156). It finds races with one too.
 .PHONY: test-race
-test-race: ## the short tests of the library, the server and two suites, with the race detector (RACED=./tests/client)
-	$(TEST) -race -short -cpu 1 -skip '$(SWEEPS)' $(RACED)
+test-race: ## the short tests of the library and the server, with the race detector (RACED=./tests/faults)
+	$(TEST) -race -short -cpu 1 -skip '^Example' $(RACED)
+	$(if $(filter file,$(origin RACED)),$(TEST) -race -short -cpu 1 -run '^Test($(SAMPLE))$$' $(HEAVY))
 
 .PHONY: test-integration
 test-integration: ## the full length of what -short cuts, and Kubernetes' and etcd's own tests
@@ -181,7 +185,7 @@ test-secure: ## three suites over TLS, as a user who is not root (SECURE=./tests
 .PHONY: sim
 sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 	@cd sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)
-	@$(if $(SIM),,cd sim && go run ./reshard)
+	@$(if $(SIM),,cd sim && go run ./reshard && $(TEST) ./...)
 
 .PHONY: kubernetes
 kubernetes: ## Kubernetes' own storage tests, on a plain etcd and on a meta cluster
