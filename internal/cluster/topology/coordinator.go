@@ -65,7 +65,7 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 		case <-time.After(coordinatorWait):
 			if later := replaced(); later != nil {
 				cancel()
-				_ = <-done // the cancellation
+				<-done //nolint:errcheck // it is the cancellation
 				return found, later
 			}
 		}
