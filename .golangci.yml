@@ -1,4 +1,4 @@
-# Run from each module's directory (make lint); paths below are relative to this file.
+# Used by make lint. Paths are relative to this file.
 version: "2"
 
 run:

@@ -1,6 +1,7 @@
 # Everything here needs only Go. The race detector also needs a C compiler.
 
 MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes tests/etcdsuite tests/robustness examples examples/apiserver kube sim
+PACKAGES := $(MODULES:%=./%/...)
 
 # cmd/kube-apiserver is not in go.work: its replacements would apply to every
 # module, and its first build takes minutes.
@@ -118,16 +119,13 @@ test-s3: ## continuous backup on a real S3 server on loopback (RCLONE=path)
 
 .PHONY: vet
 vet: ## type-check all modules with go vet
-	go vet $(patsubst %,./%/...,$(MODULES))
+	go vet $(PACKAGES)
 	$(IN_KUBE_APISERVER) go vet ./...
 
 .PHONY: lint
 lint: ## run the linters of .golangci.yml, and check that go.mod files are tidy
 	@scripts/modules.sh tidy -diff
-	@set -e; for m in $(MODULES); do \
-		echo "== lint $$m"; \
-		(cd $$m && $(GOLANGCI_LINT) run --allow-parallel-runners ./...); \
-	done
+	$(GOLANGCI_LINT) run --allow-parallel-runners $(PACKAGES)
 	$(IN_KUBE_APISERVER) go mod tidy -diff
 	$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) run --allow-parallel-runners ./...
 
@@ -146,7 +144,7 @@ dist: ## archives, Debian packages and checksums in dist/ (PLATFORMS=linux/amd64
 
 .PHONY: fmt
 fmt: ## format the code
-	@set -e; for m in $(MODULES); do (cd $$m && $(GOLANGCI_LINT) fmt ./...); done
+	@$(GOLANGCI_LINT) fmt $(PACKAGES)
 	@$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) fmt ./...
 
 .PHONY: flags
