@@ -8,6 +8,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 const (
@@ -15,27 +17,31 @@ const (
 	PageBytes = 4 << 20
 	// firstPageKeys limits the first page with values, whose size is unknown.
 	firstPageKeys = 16
+	// maxCounted is how many keys etcd may count for a page before a cursor narrows
+	// its range. That takes about 15 ms, during which writes wait.
+	maxCounted = 50_000
 )
 
 // Pages reads a range in ascending key order, and yields its pages that are not
 // empty. An error is the last thing that it yields. A page has at most
 // req.Limit keys, which must be positive. read sends the request for one page,
-// at the latest revision unless req names one.
+// at the latest revision unless req names one. That request may be for a part of
+// the range, so a page's Count and More say nothing about the whole.
 //
-// etcd limits a page by keys, not bytes, and counts the rest of the range for
-// each page. Pages therefore grow until they reach about PageBytes. If one
-// exceeds the client's message limit, Pages asks again for half the keys.
+// etcd limits a page by keys, not bytes. Pages therefore grow until they reach about
+// PageBytes. If one exceeds the client's message limit, Pages asks again for half
+// the keys.
 func Pages(
 	req *pb.RangeRequest, read func(*pb.RangeRequest) (*pb.RangeResponse, error),
 ) iter.Seq2[*pb.RangeResponse, error] {
 	return func(yield func(*pb.RangeResponse, error) bool) {
-		key, limit := req.Key, req.Limit
+		at, limit := cursor{rest: keyspace.RangeOf(req.Key, req.RangeEnd)}, req.Limit
 		if !req.KeysOnly {
 			limit = min(limit, firstPageKeys)
 		}
-		for {
+		for more := true; more; {
 			next := proto.CloneOf(req)
-			next.Key, next.Limit = key, limit
+			next.Key, next.RangeEnd, next.Limit = at.rest.Key, at.end(), limit
 			page, err := read(next)
 			switch {
 			case status.Code(err) == codes.ResourceExhausted && limit > 1:
@@ -44,17 +50,50 @@ func Pages(
 			case err != nil:
 				yield(nil, err)
 				return
-			case len(page.Kvs) == 0:
-				return
 			}
 			// The caller owns the page, so it is measured first.
-			n, more := len(page.Kvs), page.More
-			key = append(bytes.Clone(page.Kvs[n-1].Key), 0)
-			fit := PageBytes * int64(n) / int64(proto.Size(page))
+			if more = at.advance(page); len(page.Kvs) == 0 {
+				continue
+			}
+			fit := PageBytes * int64(len(page.Kvs)) / int64(proto.Size(page))
 			limit = max(1, min(2*limit, fit, req.Limit))
-			if !yield(page, nil) || !more {
+			if !yield(page, nil) {
 				return
 			}
 		}
 	}
+}
+
+// cursor is a position in a range. etcd counts all keys of a request's range, whatever
+// its limit, which would make a scan quadratic. So a cursor asks only for the keys
+// that share a prefix with its position. The prefix gains a byte whenever etcd has
+// counted too many, and loses one when its keys are exhausted.
+type cursor struct {
+	rest   keyspace.Range // has not been read yet
+	prefix int            // the next page's keys share this many bytes with rest.Key
+}
+
+// end returns the end of the next page's range.
+func (c *cursor) end() []byte {
+	if part := keyspace.Prefix(c.rest.Key[:c.prefix]); !part.Unbounded() && c.rest.Contains(part.End) {
+		return part.End
+	}
+	return c.rest.End
+}
+
+// advance moves past a page, and reports whether keys may remain.
+func (c *cursor) advance(page *pb.RangeResponse) bool {
+	if page.More && len(page.Kvs) > 0 {
+		c.rest.Key = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
+		if page.Count > maxCounted {
+			c.prefix = min(c.prefix+1, len(c.rest.Key))
+		}
+		return true
+	}
+	end := c.end()
+	if bytes.Equal(end, c.rest.End) {
+		return false
+	}
+	c.rest.Key, c.prefix = end, len(end)-1
+	return true
 }

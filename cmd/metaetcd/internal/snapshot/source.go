@@ -42,12 +42,15 @@ func Pairs(
 	ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption,
 ) iter.Seq2[*mvccpb.KeyValue, error] {
 	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
-		page := []clientv3.OpOption{clientv3.WithFromKey(), clientv3.WithRev(revision), clientv3.WithLimit(r.Limit)}
+		page := []clientv3.OpOption{
+			clientv3.WithRange(string(r.RangeEnd)), clientv3.WithRev(revision), clientv3.WithLimit(r.Limit),
+		}
 		resp, err := from.Get(ctx, string(r.Key), append(page, opts...)...)
 		return (*pb.RangeResponse)(resp), err
 	}
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		for page, err := range request.Pages(&pb.RangeRequest{Key: []byte(format.FirstUserKey), Limit: maxPageKeys}, read) {
+		all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: maxPageKeys}
+		for page, err := range request.Pages(all, read) {
 			if err != nil {
 				yield(nil, readingError(revision, err))
 				return

@@ -1,6 +1,7 @@
 package snapshot_test
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -61,4 +62,42 @@ func TestAssembledRanges(t *testing.T) {
 	}
 	_, err = r.Get(t.Context(), "k", clientv3.WithRev(6))
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
+}
+
+// crowded makes each range seem large, so that Pairs reads it in parts.
+type crowded struct {
+	snapshot.Getter
+	parts int // reads with an upper bound
+}
+
+func (c *crowded) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	if string(clientv3.OpGet(key, opts...).RangeBytes()) != "\x00" {
+		c.parts++
+	}
+	resp, err := c.Getter.Get(ctx, key, opts...)
+	if err == nil {
+		resp.Count *= 1_000_000
+	}
+	return resp, err
+}
+
+func TestPairsOfALargeStore(t *testing.T) {
+	changes := snapshot.NewChanges(t.TempDir())
+	defer changes.Close()
+	var want, got []string
+	for i := range 1000 {
+		want = append(want, fmt.Sprintf("%03d", i))
+		require.NoError(t, changes.Put(&mvccpb.KeyValue{Key: []byte(want[i])}))
+	}
+	r, err := snapshot.Assemble(changes.Pairs(t.Context()), 7, t.TempDir(), func(map[int64]bool) []snapshot.Lease { return nil })
+	require.NoError(t, err)
+	defer func() { require.NoError(t, r.Close()) }()
+
+	source := &crowded{Getter: r}
+	for kv, err := range snapshot.Pairs(t.Context(), source, 0) {
+		require.NoError(t, err)
+		got = append(got, string(kv.Key))
+	}
+	require.Equal(t, want, got)
+	require.Positive(t, source.parts)
 }
