@@ -6,7 +6,7 @@ require (
 	github.com/cheggaaa/pb/v3 v3.1.7
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261227061303-4469992c1b0f
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227043724-90ed0f5328ac
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227061825-58542a71c565
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
