@@ -124,8 +124,10 @@ func receiveMany(events clientv3.WatchChan) error {
 	for n := 0; n < allocOps; {
 		select {
 		case resp, ok := <-events:
-			if !ok || resp.Err() != nil {
-				return fmt.Errorf("watch ended: %w", resp.Err())
+			if err := resp.Err(); err != nil {
+				return fmt.Errorf("watch ended: %w", err)
+			} else if !ok {
+				return errors.New("watch ended")
 			}
 			n += len(resp.Events)
 		case <-timeout:
