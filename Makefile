@@ -48,7 +48,8 @@ test: ## unit and model tests, and short runs on real etcd servers
 	$(TEST) -short $(QUICK) ./sim/...
 
 .PHONY: test-all
-test-all: test-race test-integration test-releases test-install ## the four targets below
+test-all: test-race test-integration ## the four targets below
+	@$(MAKE) --no-print-directory -j2 test-releases test-install
 
 # With several processors, timers in testing/synctest can crash the race detector
 # (golang/go#78156). It finds races with one too.
