@@ -18,7 +18,7 @@ const (
 	// firstPageKeys limits the first page with values, whose size is unknown.
 	firstPageKeys = 16
 	// maxCounted is how many keys etcd may count for a page before a cursor narrows
-	// its range. That takes about 15 ms, during which writes wait.
+	// its range. Writes wait while etcd counts.
 	maxCounted = 50_000
 )
 
@@ -69,7 +69,7 @@ func Pages(
 // that share a prefix with its position. The prefix gains a byte whenever etcd has
 // counted too many, and loses one when its keys are exhausted.
 type cursor struct {
-	rest   keyspace.Range // has not been read yet
+	rest   keyspace.Range // the part that has not been read yet
 	prefix int            // the next page's keys share this many bytes with rest.Key
 }
 

@@ -37,7 +37,8 @@ type Cluster interface {
 const maxPageKeys = 5_000
 
 // Pairs yields all user keys at revision, in key order. If revision is 0, each
-// page is read at the current revision. opts apply to every page.
+// page is read at the current revision. opts apply to every page, and must not
+// change its range or limit.
 func Pairs(
 	ctx context.Context, from Getter, revision int64, opts ...clientv3.OpOption,
 ) iter.Seq2[*mvccpb.KeyValue, error] {
