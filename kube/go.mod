@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227061303-4469992c1b0f
+	github.com/metaetcd/metaetcd v0.0.0-20261227071233-1915dfe1eba3
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227061825-58542a71c565
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10

@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/cmd/kube-apiserver
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227061303-4469992c1b0f
+	github.com/metaetcd/metaetcd v0.0.0-20261227071233-1915dfe1eba3
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227061825-58542a71c565
 	github.com/spf13/cobra v1.10.2

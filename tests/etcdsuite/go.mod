@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/tests/etcdsuite
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227061303-4469992c1b0f
+	github.com/metaetcd/metaetcd v0.0.0-20261227071233-1915dfe1eba3
 	github.com/metaetcd/metaetcd/tests v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3
