@@ -6,7 +6,7 @@ require (
 	github.com/cheggaaa/pb/v3 v3.1.7
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261227071233-1915dfe1eba3
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227061825-58542a71c565
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227071237-85ac669e6743
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1

@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261227071233-1915dfe1eba3
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227061825-58542a71c565
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227071237-85ac669e6743
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3
