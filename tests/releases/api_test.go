@@ -60,6 +60,7 @@ func TestAPI(t *testing.T) {
 		release.First:  public[:2],
 		release.Second: public[:2],
 		release.Third:  public,
+		release.Fourth: public,
 	} {
 		released := exportData(t, release.Export(t, commit).Go(t, "list", slices.Concat(list, packages)...))
 		for _, pkg := range packages {

@@ -20,9 +20,9 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// commands holds today's metaetcd command and that of release.Third, whose
+// commands holds today's metaetcd command and that of a release whose
 // processes may run beside today's.
-type commands struct{ today, third string }
+type commands struct{ today, released string }
 
 // member returns `metaetcd member` with the given arguments for these clusters.
 func (s *site) member(binary string, args ...string) *exec.Cmd {
@@ -46,7 +46,7 @@ placement:
   - {prefix: d1/, members: [member-2]}
   - {start: hot, end: many/400, members: [member-0, member-1]}
 `), 0o600))
-	w := s.writerOf(s.serve(s.command(c.third, "serve", "--config="+file, fmt.Sprint("--slots=", slots))))
+	w := s.writerOf(s.serve(s.command(c.released, "serve", "--config="+file, fmt.Sprint("--slots=", slots))))
 	w.fill(true)
 	commit := w.crash(false)
 	require.Equal(t, 4, s.format())
@@ -58,9 +58,9 @@ placement:
 func (c commands) testReadBackAMove(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0)
-	w := s.writerOf(s.serve(s.command(c.third, "serve", fmt.Sprint("--slots=", slots))))
+	w := s.writerOf(s.serve(s.command(c.released, "serve", fmt.Sprint("--slots=", slots))))
 	w.fill(true)
-	succeeds(t, s.member(c.third, "remove", s.Members[0].Name()))
+	succeeds(t, s.member(c.released, "remove", s.Members[0].Name()))
 	w.round("after the move")
 	commit := w.crash(false)
 	require.Equal(t, 5, s.format())
@@ -74,12 +74,12 @@ func (c commands) testSideBySide(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0)
 	today := s.serve(s.command(c.today, "serve", fmt.Sprint("--slots=", slots)))
-	w := s.writerOf(s.serve(s.command(c.third, "serve")))
+	w := s.writerOf(s.serve(s.command(c.released, "serve")))
 	both := []*process{w.process, today}
 	for _, event := range []func(){
 		func() {},
 		func() { s.addSpare(c.today) },
-		func() { s.addSpare(c.third) },
+		func() { s.addSpare(c.released) },
 		func() {
 			s.Coordinator.Stop()
 			s.Coordinator.Wipe()
@@ -115,7 +115,7 @@ func (c commands) testSideBySide(t *testing.T) {
 	}
 	s.verify(w.model)
 	succeeds(t, s.command(c.today, "check"))
-	succeeds(t, s.command(c.third, "check"))
+	succeeds(t, s.command(c.released, "check"))
 }
 
 // countTogether makes the processes raise a counter at the same time. It has
@@ -161,7 +161,7 @@ func (c commands) testUsersSideBySide(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0)
 	const cheap = "--bcrypt-cost=4"
-	both := []*process{s.serve(s.command(c.third, "serve", cheap)), s.serve(s.command(c.today, "serve", cheap))}
+	both := []*process{s.serve(s.command(c.released, "serve", cheap)), s.serve(s.command(c.today, "serve", cheap))}
 	addUser := func(root clientv3.Auth, name string) {
 		_, err := root.RoleAdd(s.ctx, name)
 		require.NoError(t, err)

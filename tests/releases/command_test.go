@@ -18,9 +18,10 @@ func TestCommand(t *testing.T) {
 	skipIfShort(t)
 	today := buildCommand(t)
 	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
+	fourth := release.Export(t, release.Fourth).Command(t)
 	t.Run("Flags", func(t *testing.T) {
 		got := commandLines(t, today)
-		for _, released := range []string{second, third} {
+		for _, released := range []string{second, third, fourth} {
 			want := commandLines(t, released)
 			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
 			requireAll(t, want, got)
@@ -30,7 +31,7 @@ func TestCommand(t *testing.T) {
 	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
 	t.Run("Metrics", func(t *testing.T) {
 		got := newSite(t, 0).servedMetrics(today)
-		for _, released := range []string{second, third} {
+		for _, released := range []string{second, third, fourth} {
 			want := newSite(t, 0).servedMetrics(released)
 			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
 			// This one has a sample only if a write happened to be retried.
@@ -38,12 +39,20 @@ func TestCommand(t *testing.T) {
 			requireAll(t, want, got)
 		}
 	})
-	both := commands{today: today, third: third}
-	t.Run("ReadBackRules", both.testReadBackRules)
-	t.Run("ReadBackAMove", both.testReadBackAMove)
-	t.Run("SideBySide", both.testSideBySide)
-	t.Run("UsersSideBySide", both.testUsersSideBySide)
-	t.Run("Cut", both.testCutExcludesTheRelease)
+	t.Run("0.3", func(t *testing.T) {
+		both := commands{today: today, released: third}
+		t.Run("ReadBackRules", both.testReadBackRules)
+		t.Run("ReadBackAMove", both.testReadBackAMove)
+		t.Run("SideBySide", both.testSideBySide)
+		t.Run("UsersSideBySide", both.testUsersSideBySide)
+		t.Run("Cut", both.testCutExcludesTheRelease)
+	})
+	t.Run("0.4", func(t *testing.T) {
+		both := commands{today: today, released: fourth}
+		t.Run("ReadBackACut", both.testReadBackACut)
+		t.Run("SideBySide", both.testSideBySide)
+		t.Run("UsersSideBySide", both.testUsersSideBySide)
+	})
 }
 
 func requireAll(t *testing.T, released, today []string) {

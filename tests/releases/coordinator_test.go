@@ -11,7 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// A process of 4716c5da cannot follow a new coordinator. It stops, and works again
+// A process of 0.3 cannot follow a new coordinator. It stops, and works again
 // once it is started with the new endpoints.
 func TestReplacedCoordinatorBesideARelease(t *testing.T) {
 	if os.Getenv("METAETCD_LONG") == "" {

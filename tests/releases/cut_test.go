@@ -1,14 +1,17 @@
 package releases_test
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A repair names a running process of 4716c5da. If forced, it stops that process, and
+// A repair names a running process of 0.3. If forced, it stops that process, and
 // the release cannot open the meta cluster again.
 func (c commands) testCutExcludesTheRelease(t *testing.T) {
 	s := newSite(t, 0)
@@ -20,7 +23,7 @@ func (c commands) testCutExcludesTheRelease(t *testing.T) {
 		_, err := m.DirectClient(t).Delete(s.ctx, "k")
 		require.NoError(t, err)
 	}
-	old := s.serve(s.command(c.third, "serve"))
+	old := s.serve(s.command(c.released, "serve"))
 	require.Eventually(t, func() bool {
 		out, _ := s.command(c.today, "repair", "--dry-run").CombinedOutput()
 		return strings.Contains(string(out), "needs --force")
@@ -33,8 +36,41 @@ func (c commands) testCutExcludesTheRelease(t *testing.T) {
 	state, err := old.os.Wait()
 	require.NoError(t, err)
 	require.Equal(t, 1, state.ExitCode())
-	fails(t, s.command(c.third, "serve", anyPort), "want 2 to 5: got 6")
+	fails(t, s.command(c.released, "serve", anyPort), "want 2 to 5: got 6")
 	resp, err := s.Client(t).Get(s.ctx, "k")
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
+}
+
+// The release repairs a foreign delete, and writes before and after that cut.
+func (c commands) testReadBackACut(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 0)
+	old := s.serve(s.command(c.released, "serve", fmt.Sprint("--slots=", slots)))
+	lease, err := old.Grant(s.ctx, 600)
+	require.NoError(t, err)
+	before, err := old.Txn(s.ctx).Then(puts("key", "leased", 0, 12, clientv3.WithLease(lease.ID))...).Commit()
+	require.NoError(t, err)
+	for _, m := range s.Members {
+		_, err := m.DirectClient(t).Delete(s.ctx, spread("key", 0))
+		require.NoError(t, err)
+	}
+	succeeds(t, s.command(c.released, "repair"))
+	require.Equal(t, 6, s.format())
+	old.kill()
+	old = s.serve(s.command(c.released, "serve"))
+	_, err = old.Txn(s.ctx).Then(puts("key", "after the cut", 6, 18)...).Commit()
+	require.NoError(t, err)
+	want := get(s.ctx, t, old, "", clientv3.WithPrefix())
+	require.Len(t, want, 18)
+	old.kill()
+
+	today := s.Client(t)
+	require.Equal(t, want, get(s.ctx, t, today, "", clientv3.WithPrefix()))
+	_, err = today.Get(s.ctx, spread("key", 0), clientv3.WithRev(before.Header.Revision))
+	require.ErrorIs(t, err, rpctypes.ErrCompacted)
+	_, err = today.Revoke(s.ctx, lease.ID)
+	require.NoError(t, err)
+	require.Len(t, get(s.ctx, t, today, "", clientv3.WithPrefix()), 12)
+	succeeds(t, s.command(c.today, "check"))
 }

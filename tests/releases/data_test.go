@@ -24,7 +24,7 @@ type binaries struct {
 func TestData(t *testing.T) {
 	skipIfShort(t)
 	b := binaries{today: buildCommand(t), proxies: map[release.Commit]string{}}
-	for _, commit := range []release.Commit{release.First, release.Second, release.Third} {
+	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth} {
 		b.proxies[commit] = release.Export(t, commit).Program(t, "testdata/proxy")
 	}
 	t.Run("ReadBack", b.testReadBack)

@@ -24,12 +24,14 @@ import (
 type Commit string
 
 const (
-	// First is 883acb0. It stores format 1 and has no command.
+	// First is release 0.1. It stores format 1 and has no command.
 	First Commit = "883acb00d3c2eb64fd67d42556a7c9b9d6102be0"
-	// Second is 087d858. It stores formats 2 and 3.
+	// Second is release 0.2. It stores formats 2 and 3.
 	Second Commit = "087d8586ce15531440791f8f941cb745277aab3c"
-	// Third is 4716c5da. It also stores formats 4 and 5, and users and roles.
+	// Third is release 0.3. It also stores formats 4 and 5, and users and roles.
 	Third Commit = "4716c5da6d7dfff36352ddf2c23a819d53d7d6b4"
+	// Fourth is release 0.4. It also stores format 6, and continuous backups.
+	Fourth Commit = "97a912520bc89245af11bca15a78f7930411d795"
 )
 
 // String returns the short hash.
