@@ -25,11 +25,13 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # for the pins
       - uses: actions/setup-go@v5
         with:
           go-version: "1.26" # its latest patch release
           check-latest: true
           cache: false
+      - run: scripts/modules.sh check
       - run: make dist
       - uses: docker/setup-buildx-action@v3
       - name: Publish the image

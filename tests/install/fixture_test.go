@@ -27,6 +27,12 @@ const (
 	devTimeout     = 2 * time.Minute
 )
 
+// committer lets git commit, whatever the user has configured.
+var committer = []string{
+	"GIT_CONFIG_GLOBAL=" + os.DevNull,
+	"GIT_AUTHOR_NAME=test", "GIT_AUTHOR_EMAIL=test@example.com", "GIT_COMMITTER_NAME=test", "GIT_COMMITTER_EMAIL=test@example.com",
+}
+
 // shell runs commands in a directory, with additional environment variables.
 type shell struct {
 	t      *testing.T

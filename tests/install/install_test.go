@@ -26,25 +26,29 @@ func TestPut(t *testing.T) {
 `
 
 // TestInstall does what a user does outside any checkout, with a repository
-// that has HEAD as its branch main.
+// that has HEAD as its branch main. A contributor does not pin, so the test pins
+// that copy, as the workflow does after a merge.
 func TestInstall(t *testing.T) {
 	here := checkout(t)
 	if _, err := os.Stat(filepath.Join(here.dir, ".git")); err != nil && os.Getenv("CI") == "" {
 		t.Skip("needs the git history")
 	}
 	t.Parallel()
-	here.run("scripts/modules.sh", "check")
-	version := `v\S+-` + here.run("git", "rev-parse", "HEAD")[:12]
-	if tag := here.run("git", "tag", "--points-at=HEAD", "cmd/metaetcd/v*"); tag != "" {
+	// After a release, a pin is valid only with the tag that it follows.
+	merged := here.in(t.TempDir()).with(committer...)
+	merged.run("git", "init", "--quiet", "--initial-branch=unborn")
+	merged.run("git", "fetch", "--quiet", "--tags", here.dir, "HEAD:main")
+	merged.run("git", "checkout", "--quiet", "main")
+	if _, _, err := merged.try("scripts/modules.sh", "check"); err != nil {
+		merged.run("scripts/modules.sh", "pin")
+	}
+	version := `v\S+-` + merged.run("git", "rev-parse", "HEAD")[:12]
+	if tag := merged.run("git", "tag", "--points-at=HEAD", "cmd/metaetcd/v*"); tag != "" {
 		version = strings.NewReplacer("cmd/metaetcd/", "", "\n", "|").Replace("(" + tag + ")")
 	}
-	clone := t.TempDir()
-	here.run("git", "init", "--quiet", "--bare", "--initial-branch=main", clone)
-	// After a release, a pin is valid only with the tag that it follows.
-	here.run("git", "--git-dir="+clone, "fetch", "--quiet", "--tags", here.dir, "HEAD:main")
 
 	bin := t.TempDir()
-	user := withPrivateModuleCache(shell{t: t, dir: t.TempDir()}).from(clone).with("GOBIN=" + bin)
+	user := withPrivateModuleCache(shell{t: t, dir: t.TempDir()}).from(merged.dir).with("GOBIN=" + bin)
 
 	user.run("go", "install", "-ldflags=-s -w", repository+"/cmd/metaetcd@main")
 	requireWorks(t, filepath.Join(bin, "metaetcd"), version)

@@ -16,8 +16,7 @@ type model struct{ shell }
 func newModel(t *testing.T) model {
 	scripts := os.DirFS(filepath.Join(checkout(t).dir, "scripts"))
 	m := model{shell{t: t, dir: t.TempDir()}.with(
-		"GOPROXY=off", "GOFLAGS=-modcacherw", "GOMODCACHE="+t.TempDir(), "GOWORK=", "GIT_CONFIG_GLOBAL="+os.DevNull,
-		"GIT_AUTHOR_NAME=test", "GIT_AUTHOR_EMAIL=test@example.com", "GIT_COMMITTER_NAME=test", "GIT_COMMITTER_EMAIL=test@example.com")}
+		"GOPROXY=off", "GOFLAGS=-modcacherw", "GOMODCACHE="+t.TempDir(), "GOWORK=").with(committer...)}
 	require.NoError(t, os.CopyFS(filepath.Join(m.dir, "scripts"), scripts))
 	m.write("go.work", "go 1.26.0\n\nuse (\n\t.\n\t./cmd/metaetcd\n\t./metaetcdtest\n)\n")
 	m.write("go.mod", "module "+repository+"\n\ngo 1.26.0\n")
