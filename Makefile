@@ -1,6 +1,6 @@
 # Everything here needs only Go. The race detector also needs a C compiler.
 
-MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes tests/etcdsuite tests/robustness examples examples/apiserver kube sim
+MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes examples examples/apiserver kube sim
 PACKAGES := $(MODULES:%=./%/...)
 
 # cmd/kube-apiserver is not in go.work: its replacements would apply to every
@@ -36,8 +36,8 @@ RACED ?= $(filter-out $(HEAVY:.%=github.com/metaetcd/metaetcd%),$(shell go list 
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
 
 .PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help: ## list the usual targets; with ALL=1, every one
+	@awk -F ':.* ###? ' '/^[a-z0-9-]+:.* ##$(if $(ALL),+) /{printf "  %-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 .PHONY: demo
 demo: ## a ten-second tour: a coordinator and three members in one process
@@ -48,26 +48,26 @@ test: ## unit and model tests, and short runs on real etcd servers
 	$(TEST) -short $(QUICK) ./sim/...
 
 .PHONY: test-all
-test-all: test-race test-integration ## the four targets below
+test-all: test-race test-integration ## the longer suites of CI: race detector, integration, releases and installation
 	@$(MAKE) --no-print-directory -j2 test-releases test-install
 
 # With several processors, timers in testing/synctest can crash the race detector
 # (golang/go#78156). It finds races with one too.
 .PHONY: test-race
-test-race: ## the short tests of the library and the server, with the race detector (RACED=./tests/faults)
+test-race: ### the short tests of the library and the server, with the race detector (RACED=./tests/faults)
 	$(TEST) -race -short -cpu 1 -skip '^Example' $(RACED)
 	$(if $(filter file,$(origin RACED)),$(TEST) -race -short -cpu 1 -run '^Test($(SAMPLE))$$' $(HEAVY))
 
 .PHONY: test-integration
-test-integration: ## the full length of what -short cuts, and Kubernetes' and etcd's own tests
+test-integration: ### the full length of what -short cuts, and Kubernetes' and etcd's own tests
 	$(TEST) $(LONG) $(TOOLING)
 
 .PHONY: test-releases
-test-releases: ## API, flags, metrics and data of the released commits (needs the git history)
+test-releases: ### API, flags, metrics and data of the released commits (needs the git history)
 	CI=1 $(TEST) ./tests/releases
 
 .PHONY: test-install
-test-install: ## go install and go get of HEAD, the pins, and make dist (needs the git history)
+test-install: ### go install and go get of HEAD, the pins, and make dist (needs the git history)
 	CI=1 $(TEST) ./tests/install
 
 .PHONY: kube-apiserver
@@ -82,12 +82,12 @@ image: ## the image localhost/metaetcd (DOCKER=podman)
 	$(DOCKER) build --build-arg VERSION="$$(scripts/version.sh)" --tag localhost/metaetcd .
 
 .PHONY: image-kube-apiserver
-image-kube-apiserver: ## the image localhost/metaetcd-kube-apiserver, tagged with Kubernetes' version
+image-kube-apiserver: ### the image localhost/metaetcd-kube-apiserver, tagged with Kubernetes' version
 	$(DOCKER) build --file cmd/kube-apiserver/Dockerfile \
 		--tag "localhost/metaetcd-kube-apiserver:$$($(IN_KUBE_APISERVER) go list -m -f '{{.Version}}' k8s.io/kubernetes)" .
 
 .PHONY: test-kube-apiserver
-test-kube-apiserver: ## that server starts without a member and stops in order; the patch for forks compiles
+test-kube-apiserver: ### that server starts without a member and stops in order; the patch for forks compiles
 	$(IN_KUBE_APISERVER) $(TEST) -parallel $(P) ./...
 
 # KUBE_BIN is the directory of Kubernetes' own binaries; by default they are in
@@ -108,18 +108,18 @@ test-kube: ## docs/kubernetes.md and kubeadm.md on real control planes, under fa
 	$(TEST) -v ./tests/kubernetes/controlplane $(KUBE) $(KUBE_FLAGS) -etcd "$(CURDIR)/bin/etcd"
 
 .PHONY: test-kube-integration
-test-kube-integration: ## Kubernetes' own integration tests on `metaetcd dev` (KUBE='-packages job,quota -run Pods')
+test-kube-integration: ### Kubernetes' own integration tests on `metaetcd dev` (KUBE='-packages job,quota -run Pods')
 	go build -o bin/metaetcd ./cmd/metaetcd
 	go run ./tests/kubernetes/integration $(KUBE)
 
 .PHONY: test-s3
-test-s3: ## continuous backup on a real S3 server on loopback (RCLONE=path)
+test-s3: ### continuous backup on a real S3 server on loopback (RCLONE=path)
 	@command -v "$(or $(RCLONE),rclone)" >/dev/null || { echo "rclone is missing. Install it, and name it:"; \
 		echo "  micromamba create -p DIR -c conda-forge rclone"; echo "  make $@ RCLONE=DIR/bin/rclone"; exit 1; } >&2
 	$(TEST) ./cmd/metaetcd -run '^TestS3$$' -rclone "$(if $(RCLONE),$(abspath $(RCLONE)),rclone)"
 
 .PHONY: vet
-vet: ## type-check all modules with go vet
+vet: ### type-check all modules with go vet
 	go vet $(PACKAGES)
 	$(IN_KUBE_APISERVER) go vet ./...
 
@@ -136,7 +136,7 @@ tidy: ## go mod tidy in all modules, against the working tree
 	@$(IN_KUBE_APISERVER) go mod tidy
 
 .PHONY: pin
-pin: ## make the published modules require each other at HEAD, in new commits
+pin: ## for maintainers: make the published modules require each other at HEAD
 	@scripts/modules.sh pin
 
 .PHONY: dist
@@ -153,14 +153,14 @@ flags: ## rewrite docs/operations/flags.md from the command's flags
 	@cd cmd/metaetcd && go test -vet=off -count=1 -run '^TestFlagReference$$' . -rewrite
 
 .PHONY: cover
-cover: ## statement coverage of the library
+cover: ### statement coverage of the library
 	@set -e; dir=$$(mktemp -d); trap 'rm -rf "$$dir"' EXIT; for m in . tests; do \
 		(cd $$m && $(TEST) -coverpkg=$(LIBRARY) ./... -args -test.gocoverdir="$$dir"); \
 	done; go tool covdata percent -i="$$dir"; \
 	go tool covdata textfmt -i="$$dir" -o coverage.out; go tool cover -func=coverage.out | tail -n 1
 
 .PHONY: canary
-canary: ## eight suites with Config.Canary in every process; counts the holds of the clock
+canary: ### eight suites with Config.Canary in every process; counts the holds of the clock
 	@METAETCDTEST_CANARY=1 $(TEST) -v $(CANARY) \
 		$(addprefix ./tests/,faults client conformance ownership integration linearizability recipes kubernetes) 2>&1 | awk ' \
 		/holds of the clock: / { n += $$NF; all += $$NF } /Error Trace:/ { more = 8 } more-- > 0 || /--- FAIL|^panic|canary: / { print } /^FAIL/ { failed = 1 } \
@@ -171,14 +171,14 @@ canary: ## eight suites with Config.Canary in every process; counts the holds of
 .PHONY: held
 held: export METAETCDTEST_EAGER = 1
 held: CANARY = -skip '^Test(Metrics|MetricsOfFailures|Tracing)$$'
-held: canary ## the same with processes that acquire the clock at every opportunity
+held: canary ### the same with processes that acquire the clock at every opportunity
 
 .PHONY: slow
-slow: ## the fault suites and etcd's robustness model beside a slow member, with fences as early as possible
+slow: ### the fault suites and etcd's robustness model beside a slow member, with fences as early as possible
 	METAETCDTEST_SLOW=1 $(TEST) $(SLOW) $(addprefix ./tests/,faults integration linearizability robustness)
 
 .PHONY: test-secure
-test-secure: ## three suites over TLS, as a user who is not root (SECURE=./tests/recipes)
+test-secure: ### three suites over TLS, as a user who is not root (SECURE=./tests/recipes)
 	METAETCDTEST_SECURE=1 $(TEST) $(or $(SECURE),$(addprefix ./tests/,reshard conformance limits))
 
 .PHONY: sim
@@ -187,27 +187,39 @@ sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 	@$(if $(SIM),,cd sim && go run ./reshard && $(TEST) ./...)
 
 .PHONY: kubernetes
-kubernetes: ## Kubernetes' own storage tests, on a plain etcd and on a meta cluster
+kubernetes: ### Kubernetes' own storage tests, on a plain etcd and on a meta cluster
 	@cd tests/kubernetes && go run ./upstream $(KUBERNETES)
 
 .PHONY: etcdsuite
-etcdsuite: ## etcd's own integration tests, on both (ETCDSUITE='-side meta -race -v common')
+etcdsuite: ### etcd's own integration tests, on both (ETCDSUITE='-side meta -race -v common')
 	@cd tests/etcdsuite && go run . $(ETCDSUITE)
 
 .PHONY: robustness
-robustness: ## etcd's robustness traffic and model, under faults (METAETCD_REPORT=dir keeps rejected histories)
+robustness: ### etcd's robustness traffic and model, under faults (METAETCD_REPORT=dir keeps rejected histories)
 	@cd tests/robustness && go test $(RACE) -count=1 -timeout 2h -v .
 
 .PHONY: versions
-versions: ## three suites on every supported etcd version (VERSIONS='-of 3.5,3.7 -run TestModel')
+versions: ### three suites on every supported etcd version (VERSIONS='-of 3.5,3.7 -run TestModel')
 	@cd tests && go run ./versions $(VERSIONS)
 
+# docs/performance.md describes the benchmarks. Those in tests/bench need no
+# target of their own; bench-NAME and NAME's variable, as in FLEET=-help, work too.
+BENCHMARKS := away backup fleet neighbour processes reshard resume scale serve
+NAMES := $(BENCHMARKS) before kube kubernetes
+# Some systems have NAME in the environment.
+NAMED := $(if $(filter command line,$(origin NAME)),$(NAME))
+
 .PHONY: bench
-bench: ## a meta cluster against one etcd (BENCH='-run put -rounds 9', BENCH=-help)
-	@cd tests && go run ./bench $(BENCH)
+bench: ## a meta cluster against one etcd, or another benchmark (NAME=fleet BENCH=-help)
+	@$(if $(filter-out $(NAMES),$(NAMED)),$(error NAME must be one of: $(NAMES)))
+	@$(if $(NAMED),$(MAKE) --no-print-directory bench-$(NAMED),cd tests && go run ./bench $(BENCH))
+
+.PHONY: $(BENCHMARKS:%=bench-%)
+$(BENCHMARKS:%=bench-%): bench-%:
+	@cd tests && go run ./bench/$* $(BENCH) $($(shell echo $* | tr a-z A-Z))
 
 .PHONY: bench-before
-bench-before: ## another commit against this one, in turns (BEFORE=HEAD~10 BENCH='-run put')
+bench-before: ### another commit against this one, in turns (BEFORE=HEAD~10 BENCH='-run put')
 	@set -e; dir=$$(mktemp -d); trap 'git worktree remove --force "$$dir/tree"; rm -rf "$$dir"' EXIT; \
 	git worktree add --quiet --detach "$$dir/tree" $(or $(BEFORE),HEAD~1); \
 	(cd "$$dir/tree/tests" && go build -o "$$dir/before" ./bench); (cd tests && go build -o "$$dir/after" ./bench); \
@@ -215,48 +227,12 @@ bench-before: ## another commit against this one, in turns (BEFORE=HEAD~10 BENCH
 		echo "== $$at"; "$$dir/$$at" -side meta $(BENCH); \
 	done; done
 
-.PHONY: bench-scale
-bench-scale: ## 1 to 8 members on throttled disks, three writing processes (Linux, root, cgroup v1; SCALE=-help)
-	@cd tests && go run ./bench/scale $(SCALE)
-
 .PHONY: bench-kubernetes
-bench-kubernetes: ## an API server's storage layer (BENCH=-help)
+bench-kubernetes: ### an API server's storage layer (BENCH=-help)
 	@cd tests/kubernetes && go run ./bench $(BENCH)
 
 .PHONY: bench-kube
-bench-kube: ## three kube-apiservers on one etcd, overrides and four members (as bench-scale; BENCH=-help)
+bench-kube: ### three kube-apiservers on one etcd, overrides and four members (as bench-scale; BENCH=-help)
 	@$(if $(filter -stock,$(BENCH)),$(call need-stock,kube-apiserver),$(MAKE) --no-print-directory kube-apiserver)
 	@go build -o bin/metaetcd ./cmd/metaetcd
 	@go run ./tests/kubernetes/controlplane/bench $(KUBE_FLAGS) $(BENCH)
-
-.PHONY: bench-fleet
-bench-fleet: ## the leases of 130,000 nodes beside a million objects (Linux; FLEET=-help)
-	@cd tests && go run ./bench/fleet $(FLEET)
-
-.PHONY: bench-processes
-bench-processes: ## one writer and up to 50 nearly idle processes (PROCESSES=-help)
-	@cd tests && go run ./bench/processes $(PROCESSES)
-
-.PHONY: bench-resume
-bench-resume: ## watches after an outage and from the past, old revisions, large range deletes (RESUME=-help)
-	@cd tests && go run ./bench/resume $(RESUME)
-
-.PHONY: bench-away
-bench-away: ## healthy members while others are unavailable (AWAY=-help)
-	@cd tests && go run ./bench/away $(AWAY)
-
-.PHONY: bench-neighbour
-bench-neighbour: ## requests to one member while another is slow, against two etcds (as bench-scale; NEIGHBOUR=-help)
-	@cd tests && go run ./bench/neighbour $(NEIGHBOUR)
-
-.PHONY: bench-reshard
-bench-reshard: ## adding members under load: pauses, throughput, bytes and memory (RESHARD=-help)
-	@cd tests && go run ./bench/reshard $(RESHARD)
-
-.PHONY: bench-backup
-bench-backup: ## continuous backup: its age, its cost to writers, and memory (Linux; BACKUP=-help)
-	@cd tests && go run ./bench/backup $(BACKUP)
-
-.PHONY: bench-serve
-bench-serve: ## `metaetcd serve` against the library and one etcd (SERVE=-help)
-	@cd tests && go run ./bench/serve $(SERVE)
