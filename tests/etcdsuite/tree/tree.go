@@ -61,8 +61,8 @@ func New(ctx context.Context, meta bool) (_ *Tree, err error) {
 			return nil, err
 		}
 	}
-	root := filepath.Dir(filepath.Dir(own))
-	t.Workspace, err = upstream.WriteWorkspace(t.temp, root, t.Dir, own, filepath.Join(root, "tests"), filepath.Join(root, "metaetcdtest"), root)
+	root := filepath.Dir(own)
+	t.Workspace, err = upstream.WriteWorkspace(t.temp, root, t.Dir, own, filepath.Join(root, "metaetcdtest"), root)
 	return t, err
 }
 
