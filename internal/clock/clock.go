@@ -153,7 +153,7 @@ type Clock struct {
 	// recovery is a semaphore that serializes changes of epoch and ownership.
 	recovery chan struct{}
 
-	hold         responseGate
+	hold         hold
 	prover       atomic.Uint32                        // selects the member that proves holds
 	epochReads   []*syncutil.Batcher[struct{}, int64] // by member; see proveOn
 	singleWriter singleWriterDetector
