@@ -13,10 +13,9 @@
 // up to [MaxTake] stamps, so concurrent callers share one (batch.go,
 // allocate.go).
 //
-// A process that is the only one to take stamps holds the clock: it counts in
-// memory until another process requests the clock (hold.go, ownership.go). An
-// incarnation is one copy of the coordinator's data, from one wipe to the next
-// (rebuild.go).
+// A process that is alone holds the clock: it counts in memory until another
+// process starts (hold.go, ownership.go, monitor.go). An incarnation is one copy
+// of the coordinator's data, from one wipe to the next (rebuild.go).
 //
 // Invariants:
 //
@@ -115,6 +114,11 @@ type Config struct {
 	// learns of requests for the clock. If it is nil, this process neither
 	// holds the clock nor monitors other holders, and must not call Confirm.
 	Watches pb.WatchClient
+
+	// Alone reports whether no other process is running. The process acquires
+	// and keeps the clock only then. A wrong answer never gives a wrong stamp.
+	// If Alone is nil, the process takes itself to be alone.
+	Alone func(ctx context.Context) (bool, error)
 
 	Layout Layout
 

@@ -3,7 +3,6 @@ package clock
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -48,50 +47,18 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 	return r.epoch, nil
 }
 
-// readHeld reads a clock that this process does not count on. It need not get
-// the clock back, because the members have recorded every revision that any
-// process has returned. But that needs every member, so if one is late, readHeld
-// also requests the clock. It keeps waiting for the member meanwhile, because
-// the holder may be dead or the coordinator unavailable.
+// readHeld reads a clock that this process does not count on. The members have
+// recorded every revision that any process has returned, so it asks them, and
+// requests the clock only if one fails or is late. A process can therefore start
+// and compact while a full member prevents the revocation of a dead holder's hold.
 func (c *Clock) readHeld(ctx context.Context, in *epochState) (clock int64, done bool, err error) {
-	reading, stopReading := context.WithTimeout(ctx, heldReadTimeout)
-	defer stopReading()
-	requesting, stopRequesting := context.WithCancel(ctx)
-	defer stopRequesting()
-	members, read := syncutil.NewStragglers(), make(chan struct{})
-	var responses atomic.Int64
-	responded := func() {
-		responses.Add(1)
-		members.Responded()
-	}
-	var readErr error
-	go func() {
-		defer close(read)
-		if clock, readErr = c.readHighest(reading, in.rec.Epoch, responded); readErr == nil {
-			stopRequesting()
-		}
-	}()
-	select {
-	case <-read:
-	case <-members.Late():
-		if int(responses.Load()) == len(c.cfg.Members) {
-			<-read // No member is late. The first read of an epoch takes further requests.
-		}
-	}
-	select {
-	case <-read:
-		if errors.Is(readErr, errStartOver) {
-			return 0, false, c.verify(ctx, in)
-		}
-	default:
-	}
-	if err = requesting.Err(); err == nil {
-		if err = c.awaitShared(requesting, in); err == nil {
-			stopReading()
-		}
-	}
-	if <-read; readErr == nil {
+	reading, cancel := context.WithTimeout(ctx, heldReadTimeout)
+	defer cancel()
+	switch clock, err := c.readStart(reading, in.rec.Epoch); {
+	case err == nil:
 		return clock, true, nil
+	case errors.Is(err, errStartOver):
+		return 0, false, c.verify(ctx, in)
 	}
-	return 0, false, err
+	return 0, false, c.awaitShared(ctx, in)
 }

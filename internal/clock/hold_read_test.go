@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -39,13 +38,13 @@ func timedRead(t *testing.T, c *clock.Clock) (int64, time.Duration) {
 	return now, time.Since(began)
 }
 
-func TestSlowMemberDoesNotDelayReadsOfAHeldClock(t *testing.T) {
+func TestSlowMemberDoesNotDelayTheHoldersReads(t *testing.T) {
 	for member := range 2 {
 		synctest.Test(t, func(t *testing.T) {
 			w := newClockHarness(t, 2)
-			var a, b holdCounts
+			var a holdCounts
 			var slow atomic.Bool
-			holder, other := w.openSlow(w.holder(nil, &a), member, &slow), w.openSlow(w.holder(nil, &b), member, &slow)
+			holder := w.openSlow(w.holder(nil, &a), member, &slow)
 			last := takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
 			slow.Store(true)
 
@@ -55,35 +54,29 @@ func TestSlowMemberDoesNotDelayReadsOfAHeldClock(t *testing.T) {
 			_, took = timedRead(t, holder)
 			require.Zero(t, took, "it asks the quick member first")
 			require.Zero(t, a.released.Load())
-
-			now, took = timedRead(t, other)
-			require.Equal(t, last, now)
-			require.Less(t, took, 2*syncutil.MinStraggle)
-			synctest.Wait()
-			require.EqualValues(t, 1, a.released.Load())
 		})
 	}
 }
 
-// Members that respond promptly are not late, even if the reader then has to
-// correct their records from their history.
-func TestFurtherRequestsDoNotEndAHold(t *testing.T) {
+// A reader that cannot ask every member gets the clock from its holder.
+func TestReaderRequestsTheClockIfAMemberFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a, b holdCounts
-		cfg := w.holder(nil, &b)
-		cfg.Members[1].Highest = func(ctx context.Context, _ int64, rec format.ClockRecord) (int64, error) {
-			return rec.Highest, syncutil.Pause(ctx, 4*syncutil.MinStraggle)
-		}
+		var a holdCounts
+		var cut atomic.Bool
+		cfg := w.config(nil)
+		cfg.Members[1].KV = w.members[1].Client(dropWhile(&cut))
 		holder, other := w.openConfig(w.holder(nil, &a)), w.openConfig(cfg)
-		takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
-		timedRead(t, other)
+		last := takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
+		cut.Store(true)
+		now, _ := timedRead(t, other)
+		require.Equal(t, last, now)
 		synctest.Wait()
-		require.Zero(t, a.released.Load())
+		require.EqualValues(t, 1, a.released.Load())
 	})
 }
 
-// A reader that has requested the clock must not depend on getting it.
+// A reader that can ask every member does not depend on getting the clock.
 func TestSlowMemberServesReadsOfADeadHoldersClock(t *testing.T) {
 	for _, coordinatorDown := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

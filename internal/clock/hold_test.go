@@ -316,12 +316,12 @@ func TestAnyMemberConfirmsHold(t *testing.T) {
 func TestCoordinatorOutageIsReportedWhileClockIsHeld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		var a, b holdCounts
+		var a holdCounts
 		core, logged := observer.New(zap.InfoLevel)
 		cfg := w.holder(nil, &a)
 		cfg.Logger = zap.New(core)
 		one := w.openConfig(cfg)
-		cfg = w.holder(nil, &b)
+		cfg = w.config(nil) // It has no monitor, which would end the hold.
 		cfg.Logger = zap.New(core)
 		clocks := []*clock.Clock{one, w.openConfig(cfg)}
 		read := func() {

@@ -135,18 +135,12 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 // errStartOver unless all members are in the given epoch, which ensures that
 // only stamps of that epoch's clock can still commit above the result.
 func (c *Clock) readStart(ctx context.Context, epoch int64) (int64, error) {
-	return c.readHighest(ctx, epoch, func() {})
-}
-
-// readHighest is readStart, and calls responded for each member's response.
-func (c *Clock) readHighest(ctx context.Context, epoch int64, responded func()) (int64, error) {
 	highest := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
 		resp, err := m.KV.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readFenceOp, readClockOp}})
 		if err != nil {
 			return err
 		}
-		responded()
 		now, err := parseFence(resp.Responses[0].GetResponseRange())
 		if err != nil {
 			return err

@@ -126,3 +126,17 @@ func (c *Clock) NoLeader() bool {
 	since := c.silence.since.Load()
 	return since != nil && time.Since(*since) >= wire.NoLeaderAfter
 }
+
+// EndOtherHold makes the clock shared if this process knows that another one
+// holds it, because the death of that holder would block this process. A holder
+// that does not release the clock in time has its hold revoked.
+//
+// Such a holder was alone until this process started, has not seen this one's
+// registration, or is of an earlier release, which holds beside other processes.
+func (c *Clock) EndOtherHold(ctx context.Context) error {
+	in := c.epoch.Load()
+	if !in.ownership.Held || c.hold.awaitRelease(in.ownership.Nonce) != nil {
+		return nil
+	}
+	return c.requestClock(ctx, in)
+}

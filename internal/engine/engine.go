@@ -73,6 +73,9 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 			},
 		})
 	}
+	if r := e.Process.registration; r != nil {
+		cfg.Alone = func(ctx context.Context) (bool, error) { return r.Alone(ctx, e.coordinator().PlainKV()) }
+	}
 	cfg.Hooks = e.Process.Metrics.ClockHooks()
 	return cfg
 }

@@ -60,13 +60,12 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 		p.Close()
 		return nil, err
 	}
-	if cfg.Register { // only now is the coordinator's identity known
-		p.registration = p.newRegistration()
-	}
 	p.publish(e)                                //nolint:contextcheck // its tasks outlive the call
 	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
 	if p.registration != nil {
 		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
+
+		_ = e.Clock.EndOtherHold(ctx) // the clock's monitor tries again
 	}
 	p.stopper.Spawn(func() { p.conns.monitor.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
 	if cfg.Dial != nil {
@@ -85,6 +84,9 @@ func newProcess(cfg Config) *Process {
 		memberID: rand.Uint64() | 1,
 		stopper:  syncutil.NewStopper(context.Background()),
 		replaced: notify.NewNotifier(),
+	}
+	if cfg.Register {
+		p.registration = p.newRegistration()
 	}
 	p.conns = newConnections(p.stopper, cfg)
 	p.hub = watch.New(p.stopper, watch.Options{

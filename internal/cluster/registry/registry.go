@@ -1,12 +1,14 @@
 // Package registry lists the running processes of a meta cluster. Each keeps a
 // record on the coordinator, under a lease.
 //
-// The list serves operators, and lets a move wait for processes that cannot reach
-// a new member. No guarantee depends on it: it lacks processes of earlier
-// releases, and those that are suspended or cut off from the coordinator.
+// The list serves operators, lets a move wait for processes that cannot reach a
+// new member, and tells a process whether it may hold the clock. No guarantee
+// depends on it: it lacks processes of earlier releases, and those that are
+// suspended or cut off from the coordinator.
 package registry
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -120,6 +122,17 @@ func (r *Registration) Settled() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.lostAt.IsZero() || time.Since(r.lostAt) > TTL
+}
+
+// Alone reports whether this process's record is the only one, and no others can
+// be missing because the coordinator has lost them.
+func (r *Registration) Alone(ctx context.Context, coordinator pb.KVClient) (bool, error) {
+	keys := keyspace.Prefix([]byte(prefix))
+	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, KeysOnly: true, Limit: 2})
+	if err != nil {
+		return false, wire.WithMember("", err)
+	}
+	return len(resp.Kvs) == 1 && bytes.Equal(resp.Kvs[0].Key, r.key) && r.Settled(), nil
 }
 
 // Run keeps the record on the coordinator until ctx ends, and then removes it.

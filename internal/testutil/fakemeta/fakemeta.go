@@ -45,6 +45,7 @@ type Cluster struct {
 	MaxTxnOps    int // the members' limit on operations per transaction
 	CacheEntries int // capacity of the state cache
 	Canary       bool
+	Register     bool // they register, so that only a lone one holds the clock
 }
 
 // New returns a cluster that places each key by its first segment, so keys with
@@ -120,6 +121,7 @@ func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engi
 	c.t.Helper()
 	cfg := c.cfg
 	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
+	cfg.Register = c.Register
 	var err error
 	cfg.Metrics, err = engine.NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
 	require.NoError(c.t, err)
