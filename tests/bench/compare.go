@@ -8,6 +8,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
@@ -32,6 +33,7 @@ type group struct {
 	processes int                                          // client processes per side; 0 means one
 	sharding  metaetcd.Sharding                            // of the meta cluster
 	placement []metaetcd.Rule                              // of the meta cluster
+	distance  time.Duration                                // added to each round trip, on both sides
 	load      func(ctx context.Context, s *rig.Side) error // writes the initial keys; may be nil
 	tests     []test
 }
@@ -136,6 +138,11 @@ var groups = []group{
 	{processes: 4, load: loadKeys, tests: []test{
 		{"puts of 4 processes, 128 writers", by(128, put), ofRate},
 	}},
+	{processes: 3, tests: []test{{"swaps of 3 watching processes, 18 writers", by(18, watchAndUpdate), ofRate}}},
+	{processes: 3, tests: []test{{"swaps of 3 watching processes, 96 writers", by(96, watchAndUpdate), ofRate}}},
+	{processes: 3, distance: 2 * time.Millisecond, load: loadKeys, tests: []test{
+		{"get beside writes, 3 processes, 2 ms away", getBesideWrites(6), ofMedian},
+	}},
 	{processes: 4, tests: []test{{"puts of 3 processes watching 60 prefixes", putWatched(eachResource()...), ofRate}}},
 	{processes: 4, tests: []test{{"puts of 3 processes watching 1 prefix", putWatched(resourcesPrefix), ofRate}}},
 	{processes: 3, sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
@@ -203,8 +210,12 @@ func runGroup(ctx context.Context, o *options, g group, out results) (err error)
 	var opened pair[*rig.Side]
 	layout := o.Layout
 	layout.Sharding, layout.Placement = g.sharding, g.placement
+	var dial []grpc.DialOption
+	if g.distance > 0 {
+		dial = append(dial, rig.Delayed(func(string) time.Duration { return g.distance }))
+	}
 	for _, s := range o.sidesRun() {
-		cluster, side, err := o.open(ctx, s, layout)
+		cluster, side, err := o.open(ctx, s, layout, dial...)
 		if err != nil {
 			return err
 		}
@@ -236,11 +247,12 @@ func runGroup(ctx context.Context, o *options, g group, out results) (err error)
 }
 
 // open starts a side's servers and connects to them.
-func (o *options) open(ctx context.Context, s side, layout rig.Layout) (*rig.Cluster, *rig.Side, error) {
+func (o *options) open(ctx context.Context, s side, layout rig.Layout, dial ...grpc.DialOption) (*rig.Cluster, *rig.Side, error) {
 	cluster, err := o.servers(s, layout)
 	if err != nil {
 		return nil, nil, err
 	}
+	cluster.Options = dial
 	side, err := cluster.Open(ctx)
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("open %s: %w", s, err), cluster.Stop())

@@ -78,12 +78,15 @@ func (t *table) bytesRow(name string, order []side, bytes pair[float64]) {
 	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
 }
 
-func (t *table) clockRow(name string, rates []float64) {
+func (t *table) clockRow(name string, rounds []clockRound) {
 	t.title()
-	slices.Sort(rates)
-	rate := median(rates)
-	spread := fmt.Sprintf("%.0fk … %.0fk", rates[0]/1000, rates[len(rates)-1]/1000)
-	fmt.Fprintf(t.w, titleFormat, name, "", fmt.Sprintf("%.0f stamps per s", rate), "", spread, "")
+	var stamps, allocations, costs []float64
+	for _, r := range rounds {
+		stamps, allocations, costs = append(stamps, r.stamps), append(allocations, r.allocations), append(costs, r.cost)
+	}
+	of := func(values []float64) float64 { return median(slices.Sorted(slices.Values(values))) }
+	fmt.Fprintf(t.w, "%-41s  %.0f stamps in %.0f allocations per s, each %s of the coordinator's processor time\n",
+		name, of(stamps), of(allocations), short(of(costs)))
 }
 
 // sideColumns formats a side's medians over all rounds.

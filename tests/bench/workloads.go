@@ -71,6 +71,8 @@ func create(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 	}, nil
 }
 
+const updatePrefix = "/bench/cas/"
+
 // update updates each worker's own keys by compare-and-swap, as Kubernetes
 // does.
 func update(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
@@ -79,7 +81,8 @@ func update(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 		turn int
 	}
 	states := make([]state, workers)
-	name := func(worker, i int) string { return fmt.Sprintf("/bench/cas/%04d/%d", worker, i) }
+	process := rand.Uint32()
+	name := func(worker, i int) string { return fmt.Sprintf("%s%08x/%04d/%d", updatePrefix, process, worker, i) }
 	err := load.Each(ctx, loaders, workers, func(ctx context.Context, w int) error {
 		for i := range keysPerWorker {
 			resp, err := s.Put(ctx, name(w, i), value)

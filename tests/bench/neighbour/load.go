@@ -98,7 +98,7 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	r.until = r.from.Add(o.length)
 	eventWriters := s.processes
 	switch last := o.processes - 1; {
-	case t.held:
+	case t.single:
 		r.writers, eventWriters = s.processes[:1], s.processes[:1]
 	case t.late:
 		r.writers, r.readers, eventWriters = s.processes[last:], s.processes[last:], s.processes[:last]

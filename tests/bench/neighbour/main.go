@@ -33,19 +33,19 @@ import (
 
 // trouble is what happens to the events member.
 type trouble struct {
-	name  string
-	flood bool // floodWriters write to it, and its disk is throttled
-	hang  bool // it hangs for hangFor each second
-	held  bool // only the first process writes, so it can hold the clock
-	late  bool // the last process hears from it lateBy late, and only that one is measured
+	name   string
+	flood  bool // floodWriters write to it, and its disk is throttled
+	hang   bool // it hangs for hangFor each second
+	single bool // only the first process writes
+	late   bool // the last process hears from it lateBy late, and only that one is measured
 }
 
 var troubles = []trouble{
 	{name: "none"},
 	{name: "flood", flood: true},
 	{name: "hangs", hang: true},
-	{name: "flood, one writer", flood: true, held: true},
-	{name: "hangs, one writer", hang: true, held: true},
+	{name: "flood, one writer", flood: true, single: true},
+	{name: "hangs, one writer", hang: true, single: true},
 	{name: "late stream", late: true},
 }
 
