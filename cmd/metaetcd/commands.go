@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/backupcmd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot/snapshotcmd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/upgrade"
 )
@@ -30,8 +30,8 @@ func commands() []*cobra.Command {
 		reshard.Command(),
 		placement.Command(),
 		importer.Command(),
-		snapshot.Command(),
-		backup.Command(),
+		snapshotcmd.Command(),
+		backupcmd.Command(),
 		check.Command(),
 		repair.Command(),
 		upgrade.Command(),

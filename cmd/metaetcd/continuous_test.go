@@ -127,10 +127,13 @@ func backUpAndRestore(t *testing.T, dir string) {
 	require.NoError(t, err)
 	require.Len(t, left, 1, "temporary files remain")
 
-	for _, from := range [][]string{{"--from", dir, fmt.Sprint("--to-revision=", good)}, {"--from", file}} {
+	for begin, from := range map[int64][]string{
+		spans[0].ToRevision + 1_000_000_001: {"--from", dir, fmt.Sprint("--to-revision=", good)},
+		good + 1:                            {"--from", file},
+	} {
 		second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 		require.Contains(t, succeed(t, slices.Concat([]string{"import"}, from, flagsOf(second))...),
-			fmt.Sprint("the meta cluster is at revision ", good+1))
+			fmt.Sprint("the meta cluster is at revision ", begin))
 		restored := second.Client(t)
 		require.Equal(t, want, list(t, restored))
 		kept, err := restored.TimeToLive(t.Context(), lease.ID, clientv3.WithAttachedKeys())

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,16 +38,49 @@ type chain struct {
 	sizes       map[*file]int64
 }
 
-// catalog describes a backup.
-type catalog struct {
+// Catalog describes a backup.
+type Catalog struct {
 	store     store.Store
 	chains    []*chain // sorted by name
 	abandoned []string // names of incomplete files
+	only      string   // the chain that the catalog is narrowed to, if any
+	highest   int64
 }
+
+// Open lists the backup at a location: a directory, or s3://BUCKET/PREFIX. If the
+// location is one of a backup's own directories, the result has only that chain.
+func Open(ctx context.Context, location string) (*Catalog, error) {
+	var only string
+	if parent, last := filepath.Split(strings.TrimRight(location, "/"+string(filepath.Separator))); chainDir.MatchString(last) {
+		location, only = cmp.Or(strings.TrimSuffix(parent, "/"), parent, "."), last
+	}
+	s, err := store.Open(location)
+	if err != nil {
+		return nil, err
+	}
+	c, err := load(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	if c.narrow(only); len(c.chains) > 0 {
+		return c, nil
+	}
+	return nil, fmt.Errorf("%s has no backup of `metaetcd backup run`", strings.TrimSuffix(s.String()+"/"+only, "/"))
+}
+
+// narrow drops all chains but the one of a name, unless that is empty.
+func (c *Catalog) narrow(only string) {
+	c.only = only
+	c.chains = slices.DeleteFunc(c.chains, func(ch *chain) bool { return only != "" && ch.name != only })
+}
+
+// Highest returns the highest revision that any file of the backup mentions, also
+// one that is missing, or in another chain than the one that was opened.
+func (c *Catalog) Highest() int64 { return c.highest }
 
 // load lists a backup, and finds the files that are missing. Runs may write and
 // delete meanwhile.
-func load(ctx context.Context, s store.Store) (*catalog, error) {
+func load(ctx context.Context, s store.Store) (*Catalog, error) {
 	c, err := loadOnce(ctx, s)
 	if err == nil && slices.ContainsFunc(c.chains, func(ch *chain) bool { return len(ch.flaws) > 0 }) {
 		// Retention may have overtaken the listing. It deletes what refers to a
@@ -55,12 +90,12 @@ func load(ctx context.Context, s store.Store) (*catalog, error) {
 	return c, err
 }
 
-func loadOnce(ctx context.Context, s store.Store) (*catalog, error) {
+func loadOnce(ctx context.Context, s store.Store) (*Catalog, error) {
 	listed, err := s.List(ctx, chainDir)
 	if err != nil {
 		return nil, err
 	}
-	c, chains := &catalog{store: s}, map[string]*chain{}
+	c, chains := &Catalog{store: s}, map[string]*chain{}
 	for _, stored := range listed {
 		dir, base, _ := strings.Cut(stored.Name, "/")
 		ch := chains[dir]
@@ -91,7 +126,7 @@ func loadOnce(ctx context.Context, s store.Store) (*catalog, error) {
 			return nil, err
 		}
 		slices.SortStableFunc(ch.files, func(a, b *file) int { return a.compare(b.position) })
-		c.chains = append(c.chains, ch)
+		c.chains, c.highest = append(c.chains, ch), max(c.highest, ch.last().revision)
 	}
 	return c, nil
 }

@@ -87,5 +87,5 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// showTime formats a time so that --to-time takes it.
-func showTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }
+// ShowTime formats a time so that --to-time takes it.
+func ShowTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.000Z") }

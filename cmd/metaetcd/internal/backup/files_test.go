@@ -220,7 +220,7 @@ func TestRetention(t *testing.T) {
 		expire(t, target, minute(horizon))
 		c, err := load(t.Context(), target)
 		require.NoError(t, err)
-		for _, s := range c.listing().Spans {
+		for _, s := range c.List().Spans {
 			spans = append(spans, fmt.Sprintf("%d-%d", s.FromRevision, s.ToRevision)+map[bool]string{true: " kept"}[s.Kept])
 			require.Equal(t, fmt.Sprint(s.ToRevision), valueAt(t, target, Point{Revision: s.ToRevision}))
 		}

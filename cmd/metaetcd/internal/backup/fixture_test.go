@@ -264,9 +264,17 @@ func (s *site) spans() []*span {
 	return c.spans()
 }
 
+func tryRestore(t *testing.T, from store.Store, p Point, out io.Writer) (*snapshot.Restored, error) {
+	c, err := load(t.Context(), from)
+	if err != nil {
+		return nil, err
+	}
+	return c.Restore(t.Context(), p, t.TempDir(), out)
+}
+
 func restore(t *testing.T, from store.Store, p Point) *snapshot.Restored {
 	t.Helper()
-	r, err := Restore(t.Context(), from, p, t.TempDir(), io.Discard)
+	r, err := tryRestore(t, from, p, io.Discard)
 	require.NoError(t, err, "%s", p)
 	t.Cleanup(func() { require.NoError(t, r.Close()) })
 	return r
@@ -274,7 +282,7 @@ func restore(t *testing.T, from store.Store, p Point) *snapshot.Restored {
 
 func restoreError(t *testing.T, from store.Store, p Point) string {
 	t.Helper()
-	_, err := Restore(t.Context(), from, p, t.TempDir(), io.Discard)
+	_, err := tryRestore(t, from, p, io.Discard)
 	require.Error(t, err, "%s", p)
 	return err.Error()
 }
@@ -305,5 +313,5 @@ func ttls(t *testing.T, from snapshot.Source) map[clientv3.LeaseID]int64 {
 func verify(t *testing.T, s store.Store) error {
 	c, err := load(t.Context(), s)
 	require.NoError(t, err)
-	return c.verify(t.Context(), io.Discard)
+	return c.Verify(t.Context(), io.Discard)
 }

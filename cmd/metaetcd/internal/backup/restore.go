@@ -11,21 +11,17 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
-// Restore opens a state of the backup in s, after it has verified every file
+// Restore opens a state of the backup, after it has verified every file
 // that leads there. Temporary files in tempDir take twice the size of the state,
 // plus the writes since its snapshot. It tells out which state it has opened.
-func Restore(ctx context.Context, s store.Store, p Point, tempDir string, out io.Writer) (*snapshot.Restored, error) {
-	c, err := load(ctx, s)
-	if err != nil {
-		return nil, err
-	}
+func (c *Catalog) Restore(ctx context.Context, p Point, tempDir string, out io.Writer) (*snapshot.Restored, error) {
 	for { // after a flaw, another snapshot or another run's segments may lead there
 		span, err := c.find(p)
 		if err != nil {
 			return nil, err
 		}
 		r := &replay{point: p, changes: snapshot.NewChanges(tempDir), leases: map[int64]restoredLease{}}
-		failed, err := r.read(ctx, s, span)
+		failed, err := r.read(ctx, c.store, span)
 		if isFlaw(err) {
 			r.changes.Close()
 			span.chain.flaws[failed] = err
@@ -43,7 +39,7 @@ func Restore(ctx context.Context, s store.Store, p Point, tempDir string, out io
 				fmt.Fprintf(out, "warning: the %s %s %s, but this restore does not need it\n", f.kind, f.name(), ch.flaws[f])
 			}
 		}
-		fmt.Fprintf(out, "backup: revision %d, received by %s\n", r.at.revision, showTime(r.at.time))
+		fmt.Fprintf(out, "backup: revision %d, received by %s\n", r.at.revision, ShowTime(r.at.time))
 		return restored, nil
 	}
 }

@@ -13,7 +13,7 @@ import (
 //
 // A state counts as the newest until a later snapshot exists. So an outage,
 // however long, makes nothing expire that leads to the last good state.
-func (c *catalog) expired(horizon time.Time) []string {
+func (c *Catalog) expired(horizon time.Time) []string {
 	all := c.spans()
 	superseded := func(last position) bool {
 		return slices.ContainsFunc(all, func(s *span) bool {

@@ -66,7 +66,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer cancel()
 	c, err := load(listing, r.Store)
 	if err != nil {
-		return unlessEnded(ctx, err)
+		return UnlessEnded(ctx, err)
 	}
 	for _, s := range c.spans() {
 		r.metrics.restorable(s.last())
@@ -75,7 +75,7 @@ func Run(ctx context.Context, cfg Config) error {
 	for ctx.Err() == nil {
 		err := r.useClient(ctx)
 		if fatal, ok := errors.AsType[fatalError](err); ok {
-			return unlessEnded(ctx, fatal.error)
+			return UnlessEnded(ctx, fatal.error)
 		}
 		if ctx.Err() == nil {
 			r.report(stepWatch, err)
@@ -87,8 +87,8 @@ func Run(ctx context.Context, cfg Config) error {
 	return nil
 }
 
-// unlessEnded returns nil for an error that a stop has caused.
-func unlessEnded(ctx context.Context, err error) error {
+// UnlessEnded returns nil for an error that a stop has caused.
+func UnlessEnded(ctx context.Context, err error) error {
 	if isClosed(ctx.Done()) {
 		return nil
 	}
@@ -181,7 +181,7 @@ func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool
 // continuable returns the newest span that ends with an intact segment, or nil.
 // It also returns nil if the meta cluster no longer has the span's history, as
 // after its members were restored from their own snapshots.
-func (r *runner) continuable(ctx context.Context, meta *metaetcd.Client, c *catalog) (*span, error) {
+func (r *runner) continuable(ctx context.Context, meta *metaetcd.Client, c *Catalog) (*span, error) {
 	for {
 		all := slices.DeleteFunc(c.spans(), func(s *span) bool { return s.tip() == nil })
 		if len(all) == 0 {

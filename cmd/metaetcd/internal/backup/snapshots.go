@@ -68,7 +68,7 @@ func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
 
 // snapshotBefore returns the newest snapshot from which intact segments lead to
 // tip, or nil. Its revision may be above that of tip.
-func (c *catalog) snapshotBefore(tip *file) *file {
+func (c *Catalog) snapshotBefore(tip *file) *file {
 	i := slices.IndexFunc(c.chains, func(ch *chain) bool { return ch.name == tip.chain })
 	if i < 0 {
 		return nil

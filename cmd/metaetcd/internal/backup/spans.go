@@ -62,7 +62,7 @@ func (s *span) baseFor(p Point) base {
 }
 
 // spans returns all spans, with the newest end last. Those of two runs overlap.
-func (c *catalog) spans() (all []*span) {
+func (c *Catalog) spans() (all []*span) {
 	for _, ch := range c.chains {
 		all = append(all, ch.spans()...)
 	}
@@ -136,7 +136,7 @@ func (s *span) beforeCut(all []*span) (cut bool) {
 }
 
 // find returns a span that has p.
-func (c *catalog) find(p Point) (*span, error) {
+func (c *Catalog) find(p Point) (*span, error) {
 	all := c.spans()
 	if p.IsZero() {
 		return c.newest(all)
@@ -163,7 +163,7 @@ func (c *catalog) find(p Point) (*span, error) {
 	var has []string
 	for _, s := range all[max(0, len(all)-3):] {
 		has = append(has, fmt.Sprintf("revisions %d to %d (%s to %s)",
-			s.first().revision, s.last().revision, showTime(s.first().time), showTime(s.last().time)))
+			s.first().revision, s.last().revision, ShowTime(s.first().time), ShowTime(s.last().time)))
 	}
 	return nil, fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`",
 		c.store, p, strings.Join(has, " and "))
@@ -171,7 +171,7 @@ func (c *catalog) find(p Point) (*span, error) {
 
 // newest returns the span with the newest state. It fails if the backup has had
 // a newer one.
-func (c *catalog) newest(all []*span) (*span, error) {
+func (c *Catalog) newest(all []*span) (*span, error) {
 	var end position
 	if len(all) > 0 {
 		end = all[len(all)-1].end()
@@ -192,7 +192,7 @@ func (c *catalog) newest(all []*span) (*span, error) {
 }
 
 // flawAfter describes the flaw that keeps a chain from continuing after good.
-func (c *catalog) flawAfter(ch *chain, good position) error {
+func (c *Catalog) flawAfter(ch *chain, good position) error {
 	flawed := ch.flawed()
 	i := slices.IndexFunc(flawed, func(f *file) bool { return f.revision >= good.revision })
 	if i < 0 {
@@ -202,7 +202,7 @@ func (c *catalog) flawAfter(ch *chain, good position) error {
 }
 
 // describeFlaw names a file, its flaw, and how far a restore gets without it.
-func (c *catalog) describeFlaw(ch *chain, f *file) string {
+func (c *Catalog) describeFlaw(ch *chain, f *file) string {
 	good := "no earlier revision can be restored"
 	for _, s := range c.spans() {
 		if s.first().revision <= f.from {

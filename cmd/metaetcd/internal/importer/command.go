@@ -18,12 +18,14 @@ import (
 )
 
 type command struct {
-	clusters *connect.Flags
-	from     *connect.Source
-	backup   *BackupFlags
-	follow   bool
-	dryRun   bool
-	bump     int64
+	clusters  *connect.Flags
+	from      *connect.Source
+	backup    *BackupFlags
+	follow    bool
+	dryRun    bool
+	bump      int64
+	bumpGiven bool
+	highest   int64 // that the continuous backups among the sources know of
 
 	skipReserved  bool
 	skipPasswords bool
@@ -32,6 +34,10 @@ type command struct {
 
 // maxBump leaves enough revisions for any realistic workload.
 const maxBump = 1 << 60
+
+// backupBump is the default bump for a continuous backup. Clients have seen the
+// revisions that were written after its last segment.
+const backupBump = 1_000_000_000
 
 // Command returns `metaetcd import`.
 func Command() *cobra.Command {
@@ -44,7 +50,8 @@ func Command() *cobra.Command {
 Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
 there. To resume an interrupted import, run it again.
 
-From the directory of "metaetcd backup run", or its s3:// URL, it copies the newest state, or that of --to-revision or --to-time.
+From the directory of "metaetcd backup run", or its s3:// URL, it copies the newest state, or that of --to-revision or --to-time. The meta
+cluster then continues after the highest revision in the whole backup, plus --bump-revision.
 
 With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
 cluster continues after the highest revision. A snapshot may be packed with zip or gzip.
@@ -65,7 +72,8 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
 	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
-		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back")
+		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back "+
+			"(default: 1000000000 for a continuous backup, otherwise 0)")
 	cmd.Flags().Bool("mark-compacted", false,
 		"has no effect, because older revisions always count as compacted; accepted as in etcdutl")
 	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false,
@@ -75,6 +83,7 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false,
 		"import no users and roles, so that the meta cluster asks for no login")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		c.bumpGiven = cmd.Flags().Changed("bump-revision")
 		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
 	}
 	return cmd
@@ -139,6 +148,10 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		sources = append(sources, s)
 	}
 	cfg.Source, cfg.Name, cfg.Prefixed = sources[0].Source, sources[0].Name, sources[1:]
+	cfg.Above = c.highest
+	if c.highest != 0 && !c.bumpGiven {
+		cfg.Bump = backupBump
+	}
 	if c.bump != 0 && c.from.File() == "" { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
@@ -160,6 +173,7 @@ func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer)
 	if err != nil {
 		return Prefixed{}, nil, err
 	}
+	c.highest = max(c.highest, backup.Highest)
 	return Prefixed{backup.Source, backup.Name, from.Prefixes}, backup, nil
 }
 

@@ -45,6 +45,9 @@ type Config struct {
 	// clients that have seen later revisions than a backup never see them go
 	// back. An import that follows must resume with the same value.
 	Bump int64
+	// Above replaces the source's revision if it is higher: the source is an old
+	// state of a history that has reached Above. It must be 0 with CutOver.
+	Above int64
 
 	// SkipReserved omits keys that begin with byte 0. Otherwise they fail the
 	// import.
@@ -79,8 +82,8 @@ type job struct {
 func (j *job) printf(format string, args ...any) { fmt.Fprintf(j.Out, format+"\n", args...) }
 
 // Run imports the source. On success, the meta cluster has the same keys, and
-// its revision is the highest source's plus 1 plus Bump. No process can open the
-// meta cluster before the members have been compared with the source.
+// its revision is the highest source's, or Above, plus 1 plus Bump. No process can
+// open the meta cluster before the members have been compared with the source.
 // If ctx ends, the error wraps the context's.
 func Run(ctx context.Context, cfg Config) error {
 	err := runJob(ctx, cfg)
@@ -136,7 +139,7 @@ func runJob(ctx context.Context, cfg Config) error {
 		if err != nil {
 			return err
 		}
-		if begin = slices.Max(at) + 1 + j.Bump; len(at) > 1 {
+		if begin = max(slices.Max(at), j.Above) + 1 + j.Bump; len(at) > 1 {
 			j.filling.Cuts = at
 		}
 	} else if j.CutOver != nil && len(j.Prefixed) == 0 {

@@ -20,7 +20,8 @@ import (
 type BackupFlags struct {
 	tempDir       string
 	skipHashCheck bool
-	point         backup.Point
+	moment        *backup.PointFlags
+	point         backup.Point // Check sets it
 }
 
 // AddBackupFlags adds --temp-dir, --skip-hash-check, --to-revision and --to-time.
@@ -30,13 +31,16 @@ func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.tempDir, "temp-dir", "",
 		"`directory` for temporary files, which are as large as the source (default: the system's)")
-	f.point.AddFlags(fs)
+	f.moment = backup.AddPointFlags(fs)
 	return f
 }
 
 // Check validates the flags for the backups at paths. --skip-hash-check applies to
 // the snapshots among them, and the moment to the continuous backups.
-func (f *BackupFlags) Check(paths ...string) error {
+func (f *BackupFlags) Check(paths ...string) (err error) {
+	if f.point, err = f.moment.Point(); err != nil {
+		return err
+	}
 	continuous := 0
 	for _, path := range paths {
 		if isContinuous(path) {
@@ -53,7 +57,7 @@ func (f *BackupFlags) Check(paths ...string) error {
 	case continuous > 1 && f.point.Revision != 0:
 		return cli.Usagef("--to-revision is for one continuous backup, because each has its own revisions: use --to-time")
 	}
-	return f.point.Check()
+	return nil
 }
 
 // Describe names the state that Open would read from path, without any secret.
@@ -73,10 +77,13 @@ func isContinuous(path string) bool {
 // Backup is an open backup. Its keys do not change.
 type Backup struct {
 	Source snapshot.Source
-	Name   string // identifies the contents
+	Name   string // identifies what was asked for
 	// MetaCluster is the ID of the meta cluster that was saved, or 0 if the
 	// backup does not record one.
 	MetaCluster uint64
+	// Highest is the highest revision that a continuous backup knows of, in any of
+	// its states. It is 0 for a snapshot.
+	Highest int64
 	io.Closer
 
 	tempDir string
@@ -97,15 +104,21 @@ func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Ba
 }
 
 func (f *BackupFlags) openContinuous(ctx context.Context, location string, out io.Writer) (*Backup, error) {
-	s, err := store.Open(location)
+	c, err := backup.Open(ctx, location)
 	if err != nil {
 		return nil, err
 	}
-	r, err := backup.Restore(ctx, s, f.point, f.tempDir, out)
+	r, err := c.Restore(ctx, f.point, f.tempDir, out)
 	if err != nil {
 		return nil, err
 	}
-	return &Backup{Source: r, Name: "backup " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.tempDir}, nil
+	// The newest state may be another one when an import resumes. Its name stays,
+	// so the import catches up, as it does with a running etcd.
+	name := "backup " + r.Sum
+	if f.point.IsZero() {
+		name = fmt.Sprintf("backup %x", r.MetaCluster)
+	}
+	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r, tempDir: f.tempDir}, nil
 }
 
 // warnAbout prints what an import does not carry over from a snapshot as it is.

@@ -2,9 +2,11 @@ package snapshot
 
 import (
 	"context"
+	"encoding/binary"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // Changes works out which keys a series of puts and deletes leaves. It keeps
@@ -48,3 +50,29 @@ func (c *Changes) Pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] 
 
 // Close removes the temporary files.
 func (c *Changes) Close() { c.keys.close() }
+
+// ByCreation calls visit with each pair, in the order of their create revisions.
+// It sorts them in dir.
+func ByCreation(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, visit func(*mvccpb.KeyValue) error) error {
+	s := sorter{dir: dir, budget: sorterBudget}
+	defer s.close()
+	for kv, err := range pairs {
+		if err != nil {
+			return err
+		}
+		stored, err := proto.Marshal(kv)
+		if err != nil {
+			return err
+		}
+		if err := s.add(append(binary.BigEndian.AppendUint64(nil, uint64(kv.CreateRevision)), kv.Key...), stored); err != nil {
+			return err
+		}
+	}
+	return s.each(func(_, stored []byte) error {
+		kv := &mvccpb.KeyValue{}
+		if err := proto.Unmarshal(stored, kv); err != nil {
+			return err
+		}
+		return visit(kv)
+	})
+}

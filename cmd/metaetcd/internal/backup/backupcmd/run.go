@@ -1,4 +1,4 @@
-package backup
+package backupcmd
 
 import (
 	"context"
@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
@@ -28,7 +29,7 @@ type runFlags struct {
 	log      *cli.Log
 	to       string
 	listen   []string
-	cfg      Config
+	cfg      backup.Config
 }
 
 // minInterval catches a wrong unit. Each interval adds a file.
@@ -98,7 +99,7 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	defer stop()
 	clusters, err := f.clusters.Dial(ctx, cfg.Logger)
 	if err != nil {
-		return unlessEnded(ctx, err)
+		return backup.UnlessEnded(ctx, err)
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	if cfg.Store, err = store.Create(f.to); err != nil {
@@ -108,7 +109,7 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
 		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
 	}
-	return Run(ctx, cfg)
+	return backup.Run(ctx, cfg)
 }
 
 // serveMetrics serves /metrics at some URLs until stop is called.

@@ -1,4 +1,5 @@
-package snapshot
+// Package snapshotcmd is `metaetcd snapshot`.
+package snapshotcmd
 
 import (
 	"context"
@@ -12,13 +13,13 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
-	"go.uber.org/zap"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -71,42 +72,12 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 		return err
 	}
 	progress := cli.NewProgress(out, "keys read", count.Count)
-	snap, err := Take(ctx, countingSource{from, progress}, timeoutAuth{authstore.Of(meta), from.timeout}, dir)
+	snap, err := snapshot.Take(ctx, countingSource{from, progress}, timeoutAuth{authstore.Of(meta), from.timeout}, dir)
 	progress.Done()
 	if err != nil {
 		return err
 	}
-	return snap.finish(path, out)
-}
-
-// Save writes r to path as a snapshot, and tells out. Temporary files go in the
-// same directory.
-func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err error) {
-	c := contents{metaCluster: r.MetaCluster, pairs: Pairs(ctx, r, 0)}
-	if r.Auth.Enabled || len(r.Auth.Users)+len(r.Auth.Roles) > 0 {
-		c.auth = &r.Auth
-	}
-	if c.revision, err = CurrentRevision(ctx, r); err != nil {
-		return err
-	}
-	if c.leases, err = Leases(ctx, r, nil); err != nil {
-		return err
-	}
-	snap, err := build(ctx, c, r, filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return snap.finish(path, out)
-}
-
-// finish saves s at path, tells out, and closes s.
-func (s *Snapshot) finish(path string, out io.Writer) error {
-	if err := errors.Join(s.saveAs(path), s.Close()); err != nil {
-		return err
-	}
-	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",
-		path, s.Keys, s.Revision, humanize.Bytes(uint64(s.Size())))
-	return nil
+	return snap.Finish(path, out)
 }
 
 // requireIntact fails at once if a member is damaged, where a read would wait. Opening
@@ -123,7 +94,7 @@ func requireIntact(ctx context.Context, meta *connect.Meta) error {
 
 // timeoutSource applies a timeout to each read.
 type timeoutSource struct {
-	Cluster
+	snapshot.Cluster
 	timeout time.Duration
 }
 
@@ -152,7 +123,7 @@ func (p timeoutSource) TimeToLive(
 
 // timeoutAuth applies a timeout to each read.
 type timeoutAuth struct {
-	AuthStore
+	snapshot.AuthStore
 	timeout time.Duration
 }
 
@@ -165,7 +136,7 @@ func (p timeoutAuth) Load(ctx context.Context, known int64) (int64, []byte, erro
 
 // countingSource reports the number of keys read.
 type countingSource struct {
-	Cluster
+	snapshot.Cluster
 	progress *cli.Progress
 }
 
@@ -178,23 +149,6 @@ func (c countingSource) Get(ctx context.Context, key string, opts ...clientv3.Op
 	return resp, err
 }
 
-// saveAs writes the snapshot to path atomically, even if another process saves
-// to the same path.
-func (s *Snapshot) saveAs(path string) error {
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.part")
-	if err != nil {
-		return err
-	}
-	_, err = s.WriteTo(f)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
-}
-
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status FILE",
@@ -203,7 +157,7 @@ func statusCommand() *cobra.Command {
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := Verify(cmd.Context(), args[0])
+		s, err := snapshot.Verify(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}

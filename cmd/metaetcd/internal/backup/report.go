@@ -1,0 +1,140 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/dustin/go-humanize"
+)
+
+// ListedSpan is a span in the output of `backup list`.
+type ListedSpan struct {
+	FromRevision int64     `json:"fromRevision"`
+	ToRevision   int64     `json:"toRevision"`
+	FromTime     time.Time `json:"fromTime"`
+	ToTime       time.Time `json:"toTime"`
+	Snapshots    int       `json:"snapshots"`
+	Bytes        int64     `json:"bytes"`
+	Directory    string    `json:"directory"`
+	Kept         bool      `json:"kept"` // it ends before a cut, so it never expires
+}
+
+// Listing is the output of `backup list`.
+type Listing struct {
+	MetaCluster string       `json:"metaCluster"`
+	Spans       []ListedSpan `json:"spans"`
+	Problems    []string     `json:"problems,omitempty"`
+}
+
+// List describes what can be restored.
+func (c *Catalog) List() Listing {
+	l := Listing{
+		MetaCluster: strconv.FormatUint(c.chains[0].metaCluster, 16),
+		Spans:       []ListedSpan{},
+		Problems:    c.problems(),
+	}
+	all := c.spans()
+	for _, s := range all {
+		listed := ListedSpan{
+			FromRevision: s.first().revision,
+			ToRevision:   s.last().revision,
+			FromTime:     s.first().time,
+			ToTime:       s.last().time,
+			Snapshots:    len(s.bases),
+			Directory:    s.chain.name,
+			Kept:         s.beforeCut(all),
+		}
+		for _, b := range s.bases {
+			listed.Bytes += s.chain.sizes[b.file]
+		}
+		for _, f := range s.segments {
+			listed.Bytes += s.chain.sizes[f]
+		}
+		l.Spans = append(l.Spans, listed)
+	}
+	return l
+}
+
+// problems describes every file that is known to be missing or damaged.
+func (c *Catalog) problems() (all []string) {
+	for _, ch := range c.chains {
+		for _, f := range ch.flawed() {
+			all = append(all, c.describeFlaw(ch, f))
+		}
+		for _, name := range slices.Sorted(maps.Keys(ch.heads)) {
+			if ch.heads[name].Segment == "" {
+				all = append(all, fmt.Sprintf("%s/%s %s; restores do not need it", c.store, name, errDamaged))
+			}
+		}
+	}
+	return all
+}
+
+func summary(problems []string) error {
+	if len(problems) == 1 {
+		return errors.New(problems[0])
+	}
+	return fmt.Errorf("%d files are missing or damaged; the first: %s", len(problems), problems[0])
+}
+
+// Check returns what the names of the files show to be wrong with the backup.
+func (c *Catalog) Check() error {
+	if problems := c.problems(); len(problems) > 0 {
+		return summary(problems)
+	}
+	_, err := c.newest(c.spans())
+	return err
+}
+
+// Verify reads every file. Runs may write and delete meanwhile.
+func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
+	var files, bytes int64
+	damaged := map[string]bool{}
+	for _, ch := range c.chains {
+		for _, f := range ch.files {
+			switch err := read(ctx, c.store, f, func(record) error { return nil }); {
+			case err == nil:
+				files, bytes = files+1, bytes+ch.sizes[f]
+			case errors.Is(err, errDamaged):
+				damaged[f.name()] = true
+			case !isFlaw(err):
+				return err
+			}
+		}
+	}
+	only := c.only
+	c, err := load(ctx, c.store) // it tells a missing file from one that has expired
+	if err != nil {
+		return err
+	}
+	c.narrow(only)
+	for _, ch := range c.chains {
+		for _, f := range ch.files {
+			if damaged[f.name()] {
+				ch.flaws[f] = errDamaged
+			}
+		}
+	}
+	problems := c.problems()
+	if len(problems) > 1 {
+		for _, p := range problems {
+			fmt.Fprintln(out, p)
+		}
+	}
+	if len(problems) > 0 {
+		return summary(problems)
+	}
+	newest, err := c.newest(c.spans())
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "%d files with %s are intact; the newest state is revision %d of %s\n",
+		files, humanize.Bytes(uint64(bytes)), newest.last().revision, ShowTime(newest.last().time))
+	return nil
+}
