@@ -5,12 +5,17 @@ import (
 	"bufio"
 	"bytes"
 	"compress/gzip"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
+
+	"github.com/dustin/go-humanize"
 )
 
 // unpacked is the database in a file, with its checksum if it has one.
@@ -41,7 +46,7 @@ func unpack(f *os.File) (unpacked, error) {
 		if err != nil {
 			return c, fmt.Errorf("%s is damaged: %w", f.Name(), err)
 		}
-		return unpacked{bufio.NewReader(r), -1, true}, nil
+		return unpacked{bufio.NewReaderSize(r, headBytes), -1, true}, nil
 	case bytes.HasPrefix(head, []byte("PK\x03\x04")), bytes.HasPrefix(head, []byte("PK\x05\x06")):
 		return unzip(f, info.Size())
 	}
@@ -61,7 +66,7 @@ func unzip(f *os.File, size int64) (unpacked, error) {
 		if err != nil {
 			return found, fmt.Errorf("%s: %.200q: %w", f.Name(), entry.Name, err)
 		}
-		c := unpacked{bufio.NewReader(r), int64(entry.UncompressedSize64), true}
+		c := unpacked{bufio.NewReaderSize(r, headBytes), int64(entry.UncompressedSize64), true}
 		switch head, _ := c.Peek(sector); {
 		case isDatabase(head):
 			found, databases = c, append(databases, entry.Name)
@@ -144,4 +149,68 @@ func (c unpacked) checkFormat(path string, damaged bool) error {
 		return nil
 	}
 	return fmt.Errorf("%s is not a snapshot of an etcd: %s is %s", path, subject, format)
+}
+
+const (
+	// headBytes covers both meta pages of a database, whatever its page size.
+	headBytes = 128 << 10
+	// spareBytes is how far a server's file may reach beyond its last page. bbolt
+	// grows it in steps of 16 MiB.
+	spareBytes = 32 << 20
+)
+
+// announcedSize returns the size that the meta pages at the head of a database
+// give it, or 0 if they are unreadable.
+func announcedSize(head []byte) (size uint64) {
+	const pageSizeAt, pagesAt, metaBytes = 24, 56, 64
+	if !isDatabase(head) || len(head) < metaBytes {
+		return 0
+	}
+	var order binary.ByteOrder = binary.LittleEndian
+	if hasAt(head, 16, "\xed\x0c") {
+		order = binary.BigEndian
+	}
+	pageSize := uint64(order.Uint32(head[pageSizeAt:]))
+	for _, offset := range []uint64{0, pageSize} {
+		if offset+metaBytes <= uint64(len(head)) && isDatabase(head[offset:]) {
+			size = max(size, min(order.Uint64(head[offset+pagesAt:]), math.MaxUint32)*pageSize)
+		}
+	}
+	return size
+}
+
+// bounded returns a writer to temp that takes no more than c may unpack to: the
+// size that its database announces, within nine tenths of the free space. A small
+// file can unpack to any size.
+func (c unpacked) bounded(temp *os.File) (io.Writer, error) {
+	if !c.packed {
+		return temp, nil
+	}
+	head, _ := c.Peek(headBytes) // a later read repeats an error
+	size, room := announcedSize(head), freeBytes(temp)/10*9
+	full := fmt.Errorf("it unpacks to more than the %s that %s can spare: choose another temporary directory",
+		humanize.Bytes(room), filepath.Dir(temp.Name()))
+	switch {
+	case size > room:
+		return nil, full
+	case size == 0 || room-size < spareBytes:
+		return &limitedWriter{temp, room, full}, nil
+	}
+	excess := fmt.Errorf("it is damaged: it unpacks to more than its database of %s", humanize.Bytes(size))
+	return &limitedWriter{temp, size + spareBytes, excess}, nil
+}
+
+// limitedWriter fails with err instead of writing more than left bytes.
+type limitedWriter struct {
+	to   io.Writer
+	left uint64
+	err  error
+}
+
+func (w *limitedWriter) Write(b []byte) (int, error) {
+	if uint64(len(b)) > w.left {
+		return 0, w.err
+	}
+	w.left -= uint64(len(b))
+	return w.to.Write(b)
 }

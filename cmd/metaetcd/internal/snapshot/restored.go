@@ -70,7 +70,7 @@ func Restore(ctx context.Context, path string, opts RestoreOptions) (_ *Restored
 	}()
 	var sum []byte
 	err = readFile(ctx, path, func(c unpacked) (err error) {
-		sum, err = c.copyTo(f, path, opts.SkipHashCheck)
+		sum, err = c.copyToFile(f, path, opts.SkipHashCheck)
 		return err
 	})
 	if err = cmp.Or(err, f.Close()); err != nil {

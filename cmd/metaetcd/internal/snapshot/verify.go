@@ -38,7 +38,7 @@ func Verify(ctx context.Context, path string) (status etcdutl.Status, err error)
 			return err
 		}
 		database = temp.Name()
-		_, err = c.copyTo(temp, path, false)
+		_, err = c.copyToFile(temp, path, false)
 		return cmp.Or(err, temp.Close())
 	})
 	if database != path {
@@ -70,6 +70,15 @@ func readFile(ctx context.Context, path string, read func(unpacked) error) error
 		err = read(c)
 	}
 	return cmp.Or(ctx.Err(), err)
+}
+
+// copyToFile is copyTo for a temporary file, whose disk it does not fill.
+func (c unpacked) copyToFile(temp *os.File, path string, skipHashCheck bool) (sha []byte, err error) {
+	w, err := c.bounded(temp)
+	if err != nil {
+		return nil, fmt.Errorf("copying %s: %w", path, err)
+	}
+	return c.copyTo(w, path, skipHashCheck)
 }
 
 // copyTo copies the database to w, and returns its SHA-256. Unless skipHashCheck is

@@ -1,0 +1,19 @@
+//go:build linux || darwin || freebsd
+
+package snapshot
+
+import (
+	"math"
+	"os"
+	"syscall"
+)
+
+// freeBytes returns the space that is left on the file system of f, or the
+// highest number if that is unknown.
+func freeBytes(f *os.File) uint64 {
+	var stat syscall.Statfs_t
+	if syscall.Fstatfs(int(f.Fd()), &stat) != nil || stat.Blocks == 0 {
+		return math.MaxUint64
+	}
+	return uint64(stat.Bavail) * uint64(stat.Bsize) //nolint:unconvert // the types differ between systems
+}
