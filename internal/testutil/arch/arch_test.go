@@ -28,11 +28,12 @@ type layer struct {
 
 // foundation lists the packages that any package further down the table may
 // import without naming them.
-var foundation = []string{"tracing", "syncutil", "keyspace", "format", "cluster/request"}
+var foundation = []string{"tracing", "expiry", "syncutil", "keyspace", "format", "cluster/request"}
 
 // layers is the import table. A package imports only those listed before it.
 var layers = []layer{
 	{name: "tracing", pure: true},
+	{name: "expiry", pure: true},
 	{name: "syncutil", pure: true},
 	{name: "keyspace", pure: true},
 	{name: "format", pure: true},
