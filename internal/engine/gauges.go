@@ -6,12 +6,14 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // Gauges reports the engine's current state at each scrape.
 type Gauges struct {
-	p atomic.Pointer[Process] // nil until the process is open
+	p       atomic.Pointer[Process] // nil until the process is open
+	servers serverGauges
 
 	up, coordinatorUp, memberUp, damaged, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
@@ -22,7 +24,8 @@ func NewGauges() *Gauges {
 		return prometheus.NewDesc(prometheus.BuildFQName(MetricsNamespace, "", name), help, labels, nil)
 	}
 	return &Gauges{
-		up: desc("up", "1 while the client is running, 0 after it has stopped because of an error."),
+		servers: newServerGauges(),
+		up:      desc("up", "1 while the client is running, 0 after it has stopped because of an error."),
 		coordinatorUp: desc("coordinator_up",
 			"1 if the coordinator responded to this process's last request, otherwise 0."),
 		memberUp: desc("member_up", "1 while this process's watch stream to the member is up, otherwise 0.",
@@ -62,6 +65,7 @@ func (s *Gauges) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.damaged, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
 		ch <- d
 	}
+	s.servers.describe(ch)
 }
 
 // Collect implements prometheus.Collector.
@@ -82,6 +86,11 @@ func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
 	if stopped {
 		return // the other values would be stale
 	}
+	clusters := map[string]*wire.Servers{}
+	for name, conn := range e.clusters {
+		clusters[name] = conn.Servers
+	}
+	defer s.servers.collect(e.Stopper.Context(), ch, clusters) // last, because it may wait
 	state := e.Record().State()
 	gauge(s.version, float64(state.Version))
 	for _, stage := range []format.Stage{format.StageCopying, format.StagePurging, format.StageAborting} {

@@ -60,7 +60,7 @@ func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) 
 	s.next = s.conns.of(next)
 	t, err := s.anyTopology(ctx)
 	if err == nil {
-		s.change.To, err = etcdIDOf(ctx, next)
+		s.change.To, err = etcdIDOf(ctx, next, s.logger)
 	}
 	for seizures := 0; err == nil; {
 		var frozen bool
@@ -110,22 +110,26 @@ func (p *Process) anyTopology(ctx context.Context) (format.TopologyRecord, error
 	return t, failures[0]
 }
 
-// etcdIDOf returns the cluster ID that all endpoints of a client respond with.
-func etcdIDOf(ctx context.Context, cli *clientv3.Client) (id uint64, err error) {
+// etcdIDOf returns the cluster ID that the endpoints of a client respond with.
+func etcdIDOf(ctx context.Context, cli *clientv3.Client, lg *zap.Logger) (id uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, newAddressTimeout)
 	defer cancel()
-	for i, endpoint := range cli.Endpoints() {
-		header, err := wire.Identify(ctx, cli, endpoint, anyEtcd{})
+	replies, err := wire.Identify(ctx, cli, anyEtcd{})
+	if err != nil {
+		return 0, fmt.Errorf("metaetcd: the new coordinator: %w", err)
+	}
+	first := ""
+	for _, r := range replies {
 		switch {
-		case err != nil:
-			return 0, fmt.Errorf("metaetcd: the new coordinator: %w", err)
-		case i > 0 && header.GetClusterId() != id:
-			names := wire.Endpoints(cli)
+		case r.Err != nil:
+			lg.Warn("an endpoint of the new coordinator could not be checked", zap.String("endpoint", r.Endpoint), zap.Error(r.Err))
+		case first == "":
+			first, id = r.Endpoint, r.Value.GetClusterId()
+		case r.Value.GetClusterId() != id:
 			return 0, &topology.Error{Kind: topology.ErrConfig, Got: fmt.Sprintf(
 				"the new coordinator's endpoints lead to different etcd clusters: %s to %x, and %s to %x",
-				names[0], id, names[i], header.GetClusterId())}
+				first, id, r.Endpoint, r.Value.GetClusterId())}
 		}
-		id = header.GetClusterId()
 	}
 	return id, nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -65,7 +66,8 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 	return committer.NewMover().UpdateEndpoints(ctx, endpoints)
 }
 
-// checkNewAddress fails unless every endpoint of m's client leads to the member.
+// checkNewAddress fails unless most endpoints of m's client lead to the member, and
+// none to another etcd.
 func (e *Engine) checkNewAddress(ctx context.Context, m Member) error {
 	named := format.TopologyMember{Number: e.record.NumberOf(m.Name), Name: m.Name}
 	for _, period := range e.record.State().Past {
@@ -82,13 +84,16 @@ func (e *Engine) checkNewAddress(ctx context.Context, m Member) error {
 	old := e.atOldAddress(ctx, id)
 	ctx, cancel := context.WithTimeout(ctx, newAddressTimeout)
 	defer cancel()
-	for _, endpoint := range m.Client.Endpoints() {
-		header, err := wire.Identify(ctx, m.Client, endpoint, id)
-		if err != nil {
-			return wire.WithMember(m.Name, err)
-		}
+	replies, err := wire.Identify(ctx, m.Client, id)
+	if err != nil {
+		return wire.WithMember(m.Name, err)
+	}
+	if skipped := wire.Failures(replies); skipped != nil {
+		e.Process.logger.Warn("recording endpoints that could not be checked", zap.String("member", m.Name), zap.Error(skipped))
+	}
+	for _, r := range replies {
 		// A restored snapshot has the member's identity too.
-		if old != nil && (header.GetClusterId() != old.ClusterId || header.GetRevision() < old.Revision) {
+		if old != nil && r.Err == nil && (r.Value.GetClusterId() != old.ClusterId || r.Value.GetRevision() < old.Revision) {
 			return &topology.Error{
 				Kind:   topology.ErrConfig,
 				Member: m.Name,

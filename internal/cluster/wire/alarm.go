@@ -8,8 +8,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // IsFull reports whether a cluster rejected a request because of a NOSPACE or
@@ -23,24 +21,20 @@ func IsFull(err error) bool {
 	})
 }
 
-// ListAlarms returns a cluster's alarms, in the form that Status has them among
+// Alarm lists or disarms the cluster's alarms, with hedging.
+func (s *Servers) Alarm(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+	maintenance := clientv3.RetryMaintenanceClient(s.cli, s.cli.ActiveConnection())
+	return read(ctx, s.cli, &HedgeTimer{}, in, func(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+		return unary(ctx, s.gate, maintenance.Alarm, in, reconnectOnFailure(s.cli))
+	})
+}
+
+// ListAlarms returns the cluster's alarms, in the form that Status has them among
 // its errors. It is for users that may not call Status, which some versions of
 // etcd permit only to root. The list is empty if they may not ask for it either.
-func ListAlarms(ctx context.Context, cli *clientv3.Client) ([]string, error) {
-	return listAlarms(ctx, cli, nil)
-}
-
-// ListAlarms is the function ListAlarms.
 func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
-	return listAlarms(ctx, s.cli, s.gate)
-}
-
-func listAlarms(ctx context.Context, cli *clientv3.Client, g *gate) ([]string, error) {
-	maintenance := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection())
-	resp, err := read(ctx, cli, &HedgeTimer{}, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}, func(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-		return unary(ctx, g, maintenance.Alarm, in, reconnectOnFailure(cli))
-	})
-	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
+	resp, err := s.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
+	if withheld(err) {
 		return nil, nil
 	}
 	var alarms []string

@@ -5,8 +5,8 @@
 //
 // The package sends writes at most once (once.go), hedges slow reads
 // (hedge.go), splits reads whose responses are too large (chunked.go), avoids
-// hung servers (servers.go) and wrong ones (gate.go), and receives watch streams
-// (stream.go).
+// hung servers (servers.go) and wrong ones (gate.go), receives watch streams
+// (stream.go), and asks each server on its own (askall.go).
 //
 // # Invariants
 //

@@ -3,7 +3,7 @@ package wire
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -120,24 +120,37 @@ func (s *Servers) Refusals() []*RefusedError {
 // unless the right server responds there. The wrong one may have gone.
 const refusalMemory = 5 * time.Second
 
-// Identify returns the header of a response from one endpoint of cli, or a
-// *RefusedError if its server lacks the identity. Other errors name the endpoint
-// too.
-func Identify(ctx context.Context, cli *clientv3.Client, endpoint string, id Identity) (*pb.ResponseHeader, error) {
-	endpointsMu.Lock()
-	conn, err := cli.Dial(endpoint)
-	endpointsMu.Unlock()
-	var resp *pb.RangeResponse
-	if err == nil {
-		defer func() { _ = conn.Close() }()
-		resp, err = pb.NewKVClient(conn).Range(ctx, id.Probe(), callOptions()...)
+// Identify returns the header of a response from each endpoint of cli. It fails
+// with a *RefusedError if a server lacks the identity. It does without servers
+// that are unavailable, as the cluster does, unless they are half or more. Errors
+// name the endpoints.
+func Identify(ctx context.Context, cli *clientv3.Client, id Identity) ([]Reply[*pb.ResponseHeader], error) {
+	s := ServersOf(cli)
+	defer s.Close()
+	replies := AskAll(ctx, s, Patiently, func(ctx context.Context, c *grpc.ClientConn) (*pb.ResponseHeader, error) {
+		resp, err := pb.NewKVClient(c).Range(ctx, id.Probe(), callOptions()...)
+		if err != nil {
+			return nil, asUnavailable(err)
+		}
+		if wrong := id.Check(resp); wrong != nil {
+			return nil, wrong
+		}
+		return resp.Header, nil
+	})
+	unavailable := 0
+	for i, r := range replies {
+		if wrong, ok := errors.AsType[*RefusedError](r.Err); ok {
+			wrong.Endpoint = r.Endpoint
+			return replies, wrong
+		}
+		if IsTransient(r.Err) {
+			unavailable++
+		} else if r.Err != nil {
+			return replies, Failures(replies[i : i+1])
+		}
 	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", withoutUser(endpoint), err)
+	if 2*unavailable >= len(replies) {
+		return replies, Failures(replies)
 	}
-	if wrong := id.Check(resp); wrong != nil {
-		wrong.Endpoint = withoutUser(endpoint)
-		return nil, wrong
-	}
-	return resp.Header, nil
+	return replies, nil
 }

@@ -35,10 +35,10 @@ const recheckInterval = time.Second
 // until all have reported.
 func askOnDemand(cli *clientv3.Client, known *knownVersions) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
-		s := &Servers{cluster: &cluster{cli: cli}}
+		s := ServersOf(cli)
 		defer s.Close()
 		least, err := s.version(ctx, known)
-		if _, complete := known.of(cli.Endpoints()); !complete {
+		if _, complete := known.of(Endpoints(cli)); !complete {
 			at := time.Now().Add(recheckInterval)
 			known.recheckAt.Store(&at)
 		}

@@ -78,19 +78,3 @@ func withoutUser(endpoint string) string {
 	}
 	return endpoint
 }
-
-// hangUp closes the direct connection to an endpoint, if there is one.
-func (c *cluster) hangUp(endpoint string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for e, conn := range c.conns {
-		if withoutUser(e) != endpoint {
-			continue
-		}
-		if conn == c.detourConn {
-			c.detourConn = nil
-		}
-		delete(c.conns, e)
-		_ = conn.Close()
-	}
-}

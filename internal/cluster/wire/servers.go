@@ -3,7 +3,6 @@ package wire
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -58,11 +57,12 @@ type Servers struct {
 // cluster is the state that the Servers of one client share.
 type cluster struct {
 	cli       *clientv3.Client
-	stopper   *syncutil.Stopper
+	stopper   *syncutil.Stopper // nil for ServersOf
 	onRefused func(*RefusedError)
 	latency   HedgeTimer // latency of writes
 
 	versions knownVersions
+	recent   recentSurvey
 	proxied  atomic.Bool // see Proxied
 
 	// hungWrites counts consecutive canceled writes. Each one lengthens the
@@ -70,7 +70,8 @@ type cluster struct {
 	hungWrites atomic.Int32
 
 	mu          sync.Mutex
-	conns       map[string]*grpc.ClientConn  // by endpoint, dialed on demand
+	conns       map[string]direct            // by endpoint, dialed on demand
+	closed      bool                         // nothing is dialed any more
 	detourConn  *grpc.ClientConn             // to a responsive server; nil means use cli
 	detourUntil time.Time                    // when the detour expires
 	searching   chan struct{}                // closed when the search ends; nil without one
@@ -86,6 +87,7 @@ func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client, onRefused func(
 		cli:       cli,
 		stopper:   stopper,
 		onRefused: onRefused,
+		conns:     map[string]direct{},
 		watches:   map[chan<- struct{}]struct{}{},
 		only:      map[Identity]*Servers{},
 	}
@@ -100,24 +102,31 @@ func (c *cluster) behind(g *gate) *Servers {
 	return s
 }
 
-// Close closes the connections that s has dialed. Nothing may be sent
-// afterwards.
-func (s *Servers) Close() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, c := range s.conns {
-		_ = c.Close()
-	}
-	s.conns, s.detourConn = nil, nil
-}
-
 // KV is like the function KV, but a transaction that writes fails with
 // Unavailable if its server hangs. It may have been applied, or may be applied
 // later.
-func (s *Servers) KV() pb.KVClient { return s.kv }
+func (s *Servers) KV() pb.KVClient { return compactingKV{s.kv, s} }
 
 // PlainKV is the function KV, with the server versions that s knows.
-func (s *Servers) PlainKV() pb.KVClient { return newKV(s.cli, s.gate, &s.versions, s.Version) }
+func (s *Servers) PlainKV() pb.KVClient {
+	return compactingKV{newKV(s.cli, s.gate, &s.versions, s.Version), s}
+}
+
+// compactingKV sends a compaction to a server that has just served a read. A
+// compaction may take long, so its delay would not reveal a server that hangs.
+type compactingKV struct {
+	pb.KVClient
+	servers *Servers
+}
+
+func (k compactingKV) Compact(ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption) (*pb.CompactionResponse, error) {
+	if k.servers.several() {
+		if c := k.servers.firstResponsive(ctx); c != nil {
+			return pb.NewKVClient(k.servers.gate.around(c)).Compact(ctx, in, opts...)
+		}
+	}
+	return k.KVClient.Compact(ctx, in, opts...)
+}
 
 func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 
@@ -226,22 +235,17 @@ func (s *Servers) search() <-chan struct{} {
 // nil.
 func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
-	var asking sync.WaitGroup
-	defer asking.Wait()
 	defer cancel()
-	conns := s.dial()
-	results := make(chan *grpc.ClientConn, len(conns))
-	for _, c := range conns {
-		asking.Go(func() {
-			if _, err := pb.NewKVClient(s.gate.around(c)).Range(ctx, pingRequest(), callOptions()...); err != nil {
-				c = nil
-			}
-			results <- c
-		})
+	ping := func(ctx context.Context, c *grpc.ClientConn) (*pb.RangeResponse, error) {
+		resp, err := pb.NewKVClient(s.gate.around(c)).Range(ctx, pingRequest(), callOptions()...)
+		if err == nil {
+			cancel()
+		}
+		return resp, err
 	}
-	for range conns {
-		if c := <-results; c != nil {
-			return c
+	for _, r := range AskAll(ctx, s, Briefly, ping) {
+		if r.Err == nil {
+			return r.Conn
 		}
 	}
 	return nil
@@ -249,28 +253,3 @@ func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
 
 // pingRequest returns a very cheap linearizable read.
 func pingRequest() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte{0}, CountOnly: true} }
-
-// dial returns a connection to each server. They are dialed with cli's
-// settings, and cached.
-func (s *Servers) dial() []*grpc.ClientConn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var all []*grpc.ClientConn
-	if s.conns == nil {
-		s.conns = map[string]*grpc.ClientConn{}
-	}
-	for _, ep := range slices.Compact(slices.Sorted(slices.Values(s.cli.Endpoints()))) {
-		if s.conns[ep] == nil {
-			endpointsMu.Lock()
-			c, err := s.cli.Dial(ep)
-			endpointsMu.Unlock()
-			if err != nil {
-				continue // the other servers may suffice
-			}
-			s.conns[ep] = c
-		}
-		s.conns[ep].ResetConnectBackoff()
-		all = append(all, s.conns[ep])
-	}
-	return all
-}

@@ -13,7 +13,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -33,6 +32,9 @@ func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusRe
 	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli,
 		cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
+		if len(cli.Endpoints()) > 1 { // a server that is cut off from its peers has outdated alarms
+			ctx = clientv3.WithRequireLeader(ctx)
+		}
 		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
 			return unary(ctx, g, maintenance.Status, in, wake)
 		})
@@ -42,18 +44,16 @@ func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusRe
 // Version is Servers.Version for a caller that has no Servers.
 func Version(cli *clientv3.Client) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
-		s := &Servers{cluster: &cluster{cli: cli}}
+		s := ServersOf(cli)
 		defer s.Close()
 		return s.Version(ctx)
 	}
 }
 
-func versionIn(resp *pb.StatusResponse, err error) (string, error) {
-	switch status.Code(err) {
-	case codes.Unimplemented, codes.PermissionDenied:
-		return "", nil
-	}
-	return resp.GetVersion(), err
+// withheld reports whether a server has responded, but refuses to tell this user.
+func withheld(err error) bool {
+	code := status.Code(err)
+	return code == codes.PermissionDenied || code == codes.Unimplemented
 }
 
 // Version asks every server for its version, and returns the least capable one
@@ -73,7 +73,7 @@ func (s *Servers) version(ctx context.Context, known *knownVersions) (string, er
 	if len(reported) == 0 {
 		return "", err
 	}
-	endpoints := s.cli.Endpoints()
+	endpoints := Endpoints(s.cli)
 	known.mu.Lock()
 	defer known.mu.Unlock()
 	for endpoint, version := range known.byEndpoint {
@@ -90,7 +90,7 @@ func (s *Servers) version(ctx context.Context, known *knownVersions) (string, er
 // Versions returns the version that each endpoint last reported to Version, and
 // whether all endpoints have reported one. It sends nothing.
 func (s *Servers) Versions() (byEndpoint map[string]string, complete bool) {
-	return s.versions.of(s.cli.Endpoints())
+	return s.versions.of(Endpoints(s.cli))
 }
 
 func (k *knownVersions) of(endpoints []string) (byEndpoint map[string]string, complete bool) {
@@ -105,50 +105,19 @@ func (k *knownVersions) of(endpoints []string) (byEndpoint map[string]string, co
 // askVersions returns the versions of the servers that respond, by endpoint,
 // and the error of one that has failed.
 func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, err error) {
-	if endpoints := s.cli.Endpoints(); len(endpoints) < 2 {
-		version, err := versionIn(Status(s.cli)(ctx))
-		if err != nil {
+	if endpoints := Endpoints(s.cli); len(endpoints) < 2 {
+		resp, err := Status(s.cli)(ctx)
+		if err != nil && !withheld(err) {
 			return nil, err
 		}
-		return map[string]string{strings.Join(endpoints, ""): version}, nil
+		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
 	}
-	type response struct {
-		endpoint, version string
-		err               error
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	defer cancel()
-	s.dial()
-	s.mu.Lock()
-	conns, asked := maps.Clone(s.conns), time.Now()
-	s.mu.Unlock()
-	maps.DeleteFunc(conns, func(endpoint string, _ *grpc.ClientConn) bool {
-		return !slices.Contains(s.cli.Endpoints(), endpoint)
-	})
-	responses := make(chan response, len(conns))
-	for endpoint, c := range conns {
-		asking.Go(func() {
-			version, err := versionIn(pb.NewMaintenanceClient(c).Status(ctx, &pb.StatusRequest{}))
-			responses <- response{endpoint, version, err}
-		})
-	}
-	reported, err = map[string]string{}, status.Error(codes.Unavailable, "no server could be dialed")
-	var late <-chan time.Time
-	for range conns {
-		select {
-		case r := <-responses:
-			if r.err != nil {
-				err = r.err
-				continue
-			}
-			reported[r.endpoint] = r.version
-			if late == nil {
-				late = time.After(max(minSuspectDelay, suspectFactor*time.Since(asked)))
-			}
-		case <-late:
-			return reported, err
+	reported = map[string]string{}
+	for _, r := range s.Survey(ctx, Briefly) {
+		if r.Err != nil {
+			err = r.Err
+		} else {
+			reported[r.Endpoint] = r.Value.Status.GetVersion()
 		}
 	}
 	return reported, err

@@ -13,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file handles imports from several etcds, and keeps them out of one flag.
@@ -82,33 +81,23 @@ func (anySource) Check(*pb.RangeResponse) *wire.RefusedError { return nil }
 // Those with the same flags have the same cluster ID, but their revisions differ: in
 // one cluster, a read never has a lower one than any read before it.
 func (s *Source) checkOneCluster(ctx context.Context, client *clientv3.Client) error {
-	urls := s.cluster.Endpoints
-	if len(urls) == 1 {
+	if len(s.cluster.Endpoints) == 1 {
 		return nil
 	}
-	ask := func(urls []string) []*pb.ResponseHeader {
+	ask := func() []wire.Reply[*pb.ResponseHeader] {
 		ctx, cancel := context.WithTimeout(ctx, endpointTimeout)
 		defer cancel()
-		headers := make([]*pb.ResponseHeader, len(urls))
-		_ = syncutil.FanOutAll(len(urls), func(i int) (err error) {
-			headers[i], err = wire.Identify(ctx, client, urls[i], anySource{})
-			return err
-		})
-		return headers
+		replies, _ := wire.Identify(ctx, client, anySource{}) // one server is enough
+		return slices.DeleteFunc(replies, func(r wire.Reply[*pb.ResponseHeader]) bool { return r.Err != nil })
 	}
-	var up []string
-	var first []*pb.ResponseHeader
-	for i, header := range ask(urls) {
-		if header != nil {
-			up, first = append(up, urls[i]), append(first, header)
-		}
-	}
-	for i, now := range ask(up) {
-		for j, before := range first {
-			if now != nil && i != j && (now.ClusterId != before.ClusterId || now.Revision < before.Revision) {
+	first := ask()
+	for _, now := range ask() {
+		for _, before := range first {
+			a, b := now.Value, before.Value
+			if now.Endpoint != before.Endpoint && (a.ClusterId != b.ClusterId || a.Revision < b.Revision) {
 				return fmt.Errorf("its endpoints belong to different etcds: %s is the cluster %x at revision %d, and %s "+
 					"is %x at revision %d; name the main one with --from, and each other with --from-prefix PREFIX=URL",
-					up[i], now.ClusterId, now.Revision, up[j], before.ClusterId, before.Revision)
+					now.Endpoint, a.ClusterId, a.Revision, before.Endpoint, b.ClusterId, b.Revision)
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package connect
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -109,12 +111,15 @@ func (s *Source) Dial(
 	}
 	once, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	resp, err := client.Get(once, format.FirstUserKey, clientv3.WithKeysOnly())
+	resp, err := client.Get(clientv3.WithRequireLeader(once), format.FirstUserKey, clientv3.WithKeysOnly())
 	switch {
 	case err == nil:
 		err = s.checkOneCluster(ctx, client)
 	case errors.Is(err, context.DeadlineExceeded):
 		err = fmt.Errorf("no response from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
+		err = cmp.Or(errors.Join(denial.Find(ctx, client, "--from-")...), err)
+	default:
+		err = denial.Advise(err, "--from-")
 	}
 	if err != nil {
 		return nil, "", errors.Join(fmt.Errorf("%s: %w", s.flag, err), client.Close())

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
@@ -32,6 +34,8 @@ type Status struct {
 
 	Topology *reshard.Topology `json:"topology,omitempty"` // nil like Meta
 	Damaged  []Damage          `json:"damaged,omitempty"`
+	// Warnings tell of missing voters, learners, and certificates that expire soon.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Damage describes a damaged member.
@@ -73,7 +77,7 @@ type Server struct {
 
 	// Denied is set if the server is up, but the credentials or the TLS
 	// settings are wrong. It has then reported nothing about itself.
-	Denied survey.Denial `json:"denied,omitempty"`
+	Denied denial.Kind `json:"denied,omitempty"`
 }
 
 // Command returns `metaetcd status`.
@@ -91,34 +95,41 @@ Then come the running processes and, if the layout has ever changed, the members
 A server's state is up, down, damaged (the error says why, and what to run), unauthenticated (it needs another --user)
 or tls-error (check the certificates and the URL's scheme).
 
+Warnings name the voters that a cluster is missing, its learners, and the certificates that expire within 30 days.
+They do not change the exit code.
+
 The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
 or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return show(cmd.Context(), flags, output, cmd.OutOrStdout())
+		return show(cmd.Context(), flags, output, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w io.Writer) error {
+func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side io.Writer) error {
 	clusters, err := flags.Dial(ctx, zap.NewNop())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = clusters.Close() }()
 	var s Status
-	problems := s.collect(ctx, clusters)
+	problems := s.collect(ctx, clusters, flags.CertificateFiles())
 	if err := output.Print(w, s, s.tables()...); err != nil {
 		return err
+	}
+	for _, warning := range s.Warnings {
+		fmt.Fprintln(side, "warning:", warning)
 	}
 	return problems
 }
 
 // collect fills in as much of s as it can, and returns the problems it finds.
-func (s *Status) collect(ctx context.Context, clusters *connect.Clusters) error {
+func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certificates []string) error {
 	servers, topology, err := ask(ctx, clusters)
+	s.Warnings = warningsOf(servers, certificates, time.Now())
 	if err == nil {
 		s.Damaged = markWrong(ctx, clusters, servers, topology)
 	}

@@ -2,6 +2,7 @@ package status
 
 import (
 	"context"
+	"io"
 	"strings"
 	"testing"
 
@@ -35,12 +36,12 @@ func TestStatusWithoutRoot(t *testing.T) {
 			return invoke(ctx, method, req, reply, cc, opts...)
 		})}
 	var out strings.Builder
-	require.NoError(t, show(t.Context(), flags, output, &out))
+	require.NoError(t, show(t.Context(), flags, output, &out, io.Discard))
 	require.Equal(t, 2, strings.Count(out.String(), ", up, ?, ?, ?, ?, "), out.String())
 	require.Equal(t, 3, strings.Count(out.String(), "\n"), "the meta cluster has its row")
 
 	_, err := pb.NewMaintenanceClient(member.DirectClient(t).ActiveConnection()).Alarm(t.Context(),
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE})
 	require.NoError(t, err)
-	require.ErrorContains(t, show(t.Context(), flags, output, &out), "NOSPACE")
+	require.ErrorContains(t, show(t.Context(), flags, output, &out, io.Discard), "NOSPACE")
 }

@@ -3,16 +3,23 @@
 package survey
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Cluster is one etcd cluster of a meta cluster: a member, or the coordinator.
@@ -52,76 +59,133 @@ type Server struct {
 	Endpoint string
 	Status   *clientv3.StatusResponse // nil if Err is set
 	Err      error
+	Expires  time.Time // of its certificate; zero without TLS
 
 	// Denied is set if the server runs, but it and the client do not accept
 	// each other. Err then says what to change.
-	Denied Denial
+	Denied denial.Kind
 
 	// Restricted is set if the server responded, but permits Status only to
 	// root. Status then has nothing but the cluster's alarms, in Errors.
 	Restricted bool
+
+	// Peers lists the servers of its etcd cluster, itself included. It is empty
+	// if the cluster has no leader, or does not tell.
+	Peers []*pb.Member
 }
+
+// flagPrefix begins the flags of the clusters' credentials.
+const flagPrefix = "--"
 
 // Servers queries all configured endpoints concurrently. The results are in the
-// order of the clusters and their endpoints.
+// order of the clusters and their endpoints. It waits until ctx ends only for a
+// cluster of which no server responds, because that may be starting.
 func Servers(ctx context.Context, clusters []Cluster) []Server {
-	return each(clusters, func(s *Server) { s.ask(ctx) })
+	return each(clusters, func(c Cluster) []Server {
+		found := c.ask(ctx)
+		for !slices.ContainsFunc(found, runs) && syncutil.Pause(ctx, retryPause) == nil {
+			if again := c.ask(ctx); ctx.Err() == nil { // or else the earlier errors say more
+				found = again
+			}
+		}
+		return found
+	})
 }
 
-// each calls f concurrently with a Server for each endpoint, and returns them.
-func each(clusters []Cluster, f func(*Server)) []Server {
-	var all []Server
-	for _, c := range clusters {
-		for _, endpoint := range c.Client.Endpoints() {
-			all = append(all, Server{Cluster: c, Endpoint: endpoint})
-		}
-	}
+const retryPause = 250 * time.Millisecond
+
+func runs(s Server) bool { return s.Denied != "" || !wire.IsTransient(s.Err) }
+
+// each calls f for all clusters concurrently, and joins the results in their order.
+func each[T any](clusters []Cluster, f func(Cluster) []T) []T {
+	results := make([][]T, len(clusters))
 	var wg sync.WaitGroup
-	for i := range all {
-		wg.Go(func() { f(&all[i]) })
+	for i, c := range clusters {
+		wg.Go(func() { results[i] = f(c) })
 	}
 	wg.Wait()
+	return slices.Concat(results...)
+}
+
+func (c Cluster) ask(ctx context.Context) (all []Server) {
+	servers, replies := denial.Survey(ctx, c.Client)
+	defer servers.Close()
+	peers := peersOf(ctx, replies)
+	alarms := sync.OnceValue(func() []string { return RestrictedAlarms(ctx, servers) })
+	for _, r := range replies {
+		s := Server{
+			Cluster: c, Endpoint: r.Endpoint, Status: (*clientv3.StatusResponse)(r.Value.Status), Expires: r.Value.Expires, Peers: peers,
+		}
+		switch {
+		case r.Err != nil:
+			s.fail(ctx, r.Err)
+		case s.Status != nil:
+		case r.Value.HasLeader:
+			s.Status, s.Restricted = &clientv3.StatusResponse{Errors: slices.Clone(alarms())}, true
+		default:
+			s.Status, s.Restricted = &clientv3.StatusResponse{Errors: []string{rpctypes.ErrNoLeader.Error()}}, true
+		}
+		all = append(all, s)
+	}
 	return all
 }
 
-// probe is ask without waiting for a server that is down.
-func (s *Server) probe(ctx context.Context) {
-	s.Status, s.Err = s.statusNow(ctx)
-	s.Denied, s.Err = diagnose(ctx, s.Endpoint, s.Err)
+// fail records why the server has not responded.
+func (s *Server) fail(ctx context.Context, err error) {
+	s.Denied, err = denial.Diagnose(ctx, s.Endpoint, err, flagPrefix)
+	s.Err = Plain(err)
 }
 
-func (s *Server) ask(ctx context.Context) {
-	if s.probe(ctx); s.Denied != "" {
-		return
+// Plain returns the error of a request without gRPC's preamble.
+func Plain(err error) error {
+	if st, ok := status.FromError(err); ok && err != nil {
+		return plainError{st}
 	}
-	if wire.IsTransient(s.Err) { // the server may be starting
-		s.Status, s.Err = s.Client.Status(ctx, s.Endpoint)
-	}
-	if s.Err = rpctypes.Error(s.Err); !errors.Is(s.Err, rpctypes.ErrPermissionDenied) {
-		return
-	}
-	alarms, err := wire.ListAlarms(ctx, s.Client)
-	if err != nil { // the server is up, but its cluster may have no leader
-		alarms = []string{"listing alarms: " + rpctypes.Error(err).Error()}
-	}
-	s.Status, s.Err, s.Restricted = &clientv3.StatusResponse{Errors: alarms}, nil, true
+	return err
 }
 
-// statusNow asks for the status without waiting for the server to come up. If
-// it cannot connect, the error says why, where clientv3 reports only a timeout.
-func (s *Server) statusNow(ctx context.Context) (*clientv3.StatusResponse, error) {
-	// A server that rejects a certificate closes the connection, and the reset
-	// can overtake the TLS alert that gives the reason.
-	const attempts = 5
-	for i := 1; ; i++ {
-		conn, err := s.Client.Dial(s.Endpoint)
-		if err != nil {
-			return nil, err
-		}
-		resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
-		_ = conn.Close()
-		if i == attempts || !mentions(err, "broken pipe", "reset by peer") {
-			return (*clientv3.StatusResponse)(resp), err
-		}
+type plainError struct{ status *status.Status }
+
+func (e plainError) Error() string              { return e.status.Message() }
+func (e plainError) GRPCStatus() *status.Status { return e.status }
+
+// RestrictedAlarms returns what Status would have among its errors, for a user
+// that may not call it.
+func RestrictedAlarms(ctx context.Context, servers *wire.Servers) []string {
+	alarms, err := servers.ListAlarms(ctx)
+	if err != nil {
+		return []string{"listing alarms: " + Plain(err).Error()}
 	}
+	return alarms
+}
+
+// peersOf returns the members of an etcd cluster, as a voter with a leader has them.
+func peersOf(ctx context.Context, replies []wire.Reply[wire.Report]) []*pb.Member {
+	i := slices.IndexFunc(replies, func(r wire.Reply[wire.Report]) bool { return r.Value.Votes() })
+	if i < 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	resp, _ := pb.NewClusterClient(replies[i].Conn).MemberList(ctx, &pb.MemberListRequest{}) // the user may lack the permission
+	return resp.GetMembers()
+}
+
+// Advise adds the remedy to an error that a missing or wrong user has caused.
+// It returns other errors unchanged.
+func Advise(err error) error { return denial.Advise(err, flagPrefix) }
+
+// Explain returns the cause of a failed operation. After a timeout it asks the
+// servers, and returns their denials if there are any.
+func Explain(ctx context.Context, clusters []Cluster, err error) error {
+	if !wire.IsTransient(err) {
+		return Advise(err)
+	}
+	denials := each(clusters, func(c Cluster) (named []error) {
+		for _, d := range denial.Find(ctx, c.Client, flagPrefix) {
+			named = append(named, fmt.Errorf("%s: %w", c, d))
+		}
+		return named
+	})
+	return cmp.Or(errors.Join(denials...), err)
 }

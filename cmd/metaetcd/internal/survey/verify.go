@@ -9,8 +9,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
@@ -57,14 +57,19 @@ func Identify(
 	members = slices.DeleteFunc(slices.Clone(members), func(m metaetcd.Member) bool {
 		return slices.Contains(recorded.Joining(), m.Name)
 	})
-	all := each(Clusters(clusters.Coordinator, members), func(s *Server) {
-		resp, err := s.readTopology(ctx)
-		if err != nil {
-			s.Denied, err = diagnose(ctx, s.Endpoint, err)
-			s.Err = rpctypes.Error(err)
-		} else if problem := s.mismatch(resp, recorded); problem != "" {
-			s.Err = mismatchError(problem)
+	all := each(Clusters(clusters.Coordinator, members), func(c Cluster) (found []Server) {
+		servers := wire.ServersOf(c.Client)
+		defer servers.Close()
+		for _, r := range wire.AskAll(ctx, servers, wire.Patiently, readTopology) {
+			s := Server{Cluster: c, Endpoint: r.Endpoint}
+			if r.Err != nil {
+				s.fail(ctx, r.Err)
+			} else if problem := s.mismatch(r.Value, recorded); problem != "" {
+				s.Err = mismatchError(problem)
+			}
+			found = append(found, s)
 		}
+		return found
 	})
 	for _, s := range all {
 		if _, ok := errors.AsType[mismatchError](s.Err); ok {
@@ -94,12 +99,7 @@ type mismatchError string
 // Error implements error.
 func (e mismatchError) Error() string { return string(e) }
 
-func (s *Server) readTopology(ctx context.Context) (*pb.RangeResponse, error) {
-	conn, err := s.Client.Dial(s.Endpoint)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = conn.Close() }()
+func readTopology(ctx context.Context, conn *grpc.ClientConn) (*pb.RangeResponse, error) {
 	return pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 }
 

@@ -1,0 +1,177 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+)
+
+// This file asks each server of a cluster on its own, and so finds what the
+// client's round robin would hide.
+
+// How long AskAll waits for the other servers once one has responded.
+const (
+	// Briefly suits a caller that asks again soon.
+	Briefly = minSuspectDelay
+	// Patiently suits a caller that acts on the result.
+	Patiently = time.Second
+)
+
+// Reply is the response of one server, or the reason why there is none.
+type Reply[T any] struct {
+	Endpoint string // without any user and password
+	Value    T
+	Err      error
+	// Conn leads to that server alone until its Servers is closed. It is nil if
+	// the endpoint could not be dialed.
+	Conn *grpc.ClientConn
+}
+
+// errNoReply is the reply of a server that AskAll has stopped waiting for.
+var errNoReply = status.Error(codes.DeadlineExceeded, "the server does not respond")
+
+var errClosed = status.Error(codes.Canceled, "the connections are closed")
+
+// AskAll calls ask for each endpoint at once, over connections that s keeps, and
+// returns the replies in the order of the endpoints. It checks no identity.
+//
+// One server never holds up the reply of the others. A server that is off fails
+// at once. One that hangs is given up after patience has passed since the first
+// success, or a multiple of the time to that success if the cluster is slow.
+func AskAll[T any](
+	ctx context.Context, s *Servers, patience time.Duration, ask func(context.Context, *grpc.ClientConn) (T, error),
+) []Reply[T] {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	conns, began := s.dial(), time.Now()
+	replies := make([]Reply[T], len(conns))
+	var late *time.Timer
+	var first sync.Once
+	var asking sync.WaitGroup
+	for i, c := range conns {
+		r := &replies[i]
+		if r.Endpoint, r.Err = c.endpoint, c.err; c.err != nil {
+			continue
+		}
+		r.Conn = c.conn
+		asking.Go(func() {
+			switch r.Value, r.Err = ask(ctx, c.conn); {
+			case r.Err == nil:
+				first.Do(func() { late = time.AfterFunc(max(patience, suspectFactor*time.Since(began)), cancel) })
+			case ctx.Err() != nil || status.Code(r.Err) == codes.DeadlineExceeded:
+				r.Err = errNoReply
+			}
+		})
+	}
+	asking.Wait()
+	if late != nil {
+		late.Stop()
+	}
+	return replies
+}
+
+// Failures returns the errors among replies, each with its endpoint, or nil.
+func Failures[T any](replies []Reply[T]) error {
+	var errs []error
+	for _, r := range replies {
+		if r.Err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", r.Endpoint, r.Err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// ServersOf returns a Servers for a caller that only reads and asks. Close
+// releases its connections.
+func ServersOf(cli *clientv3.Client) *Servers { return NewServers(nil, cli, func(*RefusedError) {}) }
+
+// direct is a connection to one server.
+type direct struct {
+	endpoint string // without any user and password
+	conn     *grpc.ClientConn
+	err      error // of dialing
+	dialed   time.Time
+}
+
+// stale reports whether a new connection might reach the server. A connection
+// that has failed repeats its error until gRPC's backoff ends, up to two minutes
+// after the server has come back.
+func (d direct) stale() bool {
+	return d.conn.GetState() == connectivity.TransientFailure && time.Since(d.dialed) >= reconnectInterval
+}
+
+// dial returns a connection for each endpoint. They have the client's settings,
+// and are kept.
+func (c *cluster) dial() []direct {
+	if c.cli.ActiveConnection() == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	endpointsMu.Lock()
+	defer endpointsMu.Unlock()
+	names := Endpoints(c.cli)
+	for name, d := range c.conns {
+		if d.stale() || !slices.Contains(names, name) {
+			c.hangUpLocked(name)
+		}
+	}
+	var all []direct
+	for _, endpoint := range c.cli.Endpoints() {
+		name := withoutUser(endpoint)
+		if slices.ContainsFunc(all, func(d direct) bool { return d.endpoint == name }) {
+			continue
+		}
+		d, kept := c.conns[name]
+		if !kept {
+			d = direct{endpoint: name, err: errClosed, dialed: time.Now()}
+			if !c.closed {
+				d.conn, d.err = c.cli.Dial(endpoint)
+			}
+			if d.err == nil {
+				c.conns[name] = d
+			}
+		}
+		all = append(all, d)
+	}
+	return all
+}
+
+// hangUp closes the direct connection to an endpoint, if there is one.
+func (c *cluster) hangUp(endpoint string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hangUpLocked(endpoint)
+}
+
+func (c *cluster) hangUpLocked(endpoint string) {
+	d, ok := c.conns[endpoint]
+	if !ok {
+		return
+	}
+	if d.conn == c.detourConn {
+		c.detourConn = nil
+	}
+	delete(c.conns, endpoint)
+	_ = d.conn.Close()
+}
+
+// Close closes the connections that s has dialed. Nothing may be sent
+// afterwards.
+func (s *Servers) Close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closed = true
+	for endpoint := range s.conns {
+		s.hangUpLocked(endpoint)
+	}
+}
