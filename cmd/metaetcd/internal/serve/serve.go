@@ -23,6 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/expiry"
 )
 
 type command struct {
@@ -106,6 +107,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 		return err
 	}
 	registry := Registry()
+	registry.MustRegister(expiry.Files(append(c.clusters.CertificateFiles(), c.server.CertificateFiles()...)...))
 	c.server.AnswerProbes(ctx, ports, registry, lg)
 	meta, err := c.clusters.OpenOrCreate(ctx, lg, func(cfg *metaetcd.Config) {
 		cfg.Metrics = registry

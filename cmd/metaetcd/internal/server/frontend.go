@@ -98,7 +98,7 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	if err != nil {
 		return nil, errors.Join(err, gateway.Close())
 	}
-	f.gateway = gateway
+	f.gateway, f.intake.anonymous = gateway, what.anonymous
 	f.newGRPCServers(o, cfg, clients, what)
 	// Serve returns only when stop has closed these listeners.
 	f.serving.Go(func() { _ = f.direct.Serve(f.grpcConns) })

@@ -40,6 +40,9 @@ type checks struct {
 	last    error
 }
 
+// checkTimeout limits a check.
+const checkTimeout = 3 * time.Second
+
 // monitoring returns the handler of /metrics and the health endpoints.
 func monitoring(c *checks, metrics prometheus.Gatherer, lg *zap.Logger) http.Handler {
 	probes := http.NewServeMux()
@@ -131,7 +134,7 @@ func (c *checks) checkClusters(ctx context.Context) error {
 }
 
 func (c *checks) refresh() {
-	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, checkTimeout)
 	defer cancel()
 	err := without(c.clusters(ctx), metaetcd.ErrOutdatedServer) // only a warning, which is logged
 	c.mu.Lock()
@@ -140,13 +143,13 @@ func (c *checks) refresh() {
 	close(c.running)
 }
 
-// alarmTimeout keeps /readyz within a kubelet's default timeout of a second
+// readyTimeout keeps /readyz within a kubelet's default timeout of a second
 // while a member is unavailable.
-const alarmTimeout = 300 * time.Millisecond
+const readyTimeout = 300 * time.Millisecond
 
 // Alarms implements etcdhttp.ServerHealth. It reports only the coordinator's.
 func (c *checks) Alarms() []*pb.AlarmMember {
-	ctx, cancel := context.WithTimeout(c.ctx, alarmTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, readyTimeout)
 	defer cancel()
 	problems := ofCoordinator(c.checkClusters(ctx))
 	var alarms []*pb.AlarmMember
@@ -173,7 +176,7 @@ func ofCoordinator(err error) error {
 // Range implements etcdhttp.ServerHealth. It checks what every read of that
 // consistency needs, whichever member it goes to.
 func (c *checks) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if r.Serializable {
 		return &pb.RangeResponse{}, c.alive(ctx)

@@ -38,15 +38,29 @@ const (
 //   - A turn ends after turnTimeout, or once the connection is silent. The
 //     request goes on, and stays charged.
 //   - A request that has not arrived by then fails when half the budget is spent.
+//   - A client that lacks a login gets no turn, and is admitted only while a
+//     quarter of the budget is spent at most. Otherwise it goes to a smaller intake
+//     for guests, so that it still learns why it is rejected.
 type intake struct {
 	total     int64
 	turnBytes int64
 	used      atomic.Int64
 	turns     *semaphore.Weighted
+
+	anonymous func(context.Context) bool // may be nil
+	guests    *intake
 }
 
+// guestShare is how many times smaller the intake for guests is.
+const guestShare = 16
+
 func newIntake(o *Options) *intake {
-	total := max(o.requestBudget, int64(o.maxRequestBytes))
+	in := intakeOf(max(o.requestBudget, int64(o.maxRequestBytes)))
+	in.guests = intakeOf(max(o.requestBudget/guestShare, int64(o.maxRequestBytes)))
+	return in
+}
+
+func intakeOf(total int64) *intake {
 	turnBytes := min(total/4, maxTurnBytes)
 	return &intake{total: total, turnBytes: turnBytes, turns: semaphore.NewWeighted(turnBytes)}
 }
@@ -70,6 +84,10 @@ func (in *intake) charge(n, maxUsed int64) error {
 // admit waits until a request of that size may be read from conn. If the request
 // then stalls, admit's ticket calls interrupt, which must make the read fail.
 func (in *intake) admit(ctx context.Context, conn *clientConn, size int64, interrupt func()) (*ticket, error) {
+	// Telling a guest verifies its token, which most requests can do without.
+	if contended := size > window || in.used.Load() > in.total/4; contended && in.anonymous != nil && in.anonymous(ctx) {
+		in = in.guests
+	}
 	t := &ticket{intake: in, conn: conn, interrupt: interrupt}
 	charge, maxUsed := min(size, in.total), in.total
 	if size > window {

@@ -7,6 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/grpc/metadata"
+
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
@@ -80,7 +83,10 @@ func (b *jsonBody) admit() error {
 	if b.request.ContentLength > 0 {
 		size = min(size, b.request.ContentLength)
 	}
-	t, err := b.intake.admit(b.request.Context(), connOfRequest(b.request), size, func() {
+	login := metadata.MD{} // as the gateway will pass it on
+	login.Set(rpctypes.TokenFieldNameSwagger, b.request.Header.Values("Authorization")...)
+	login.Set(rpctypes.TokenFieldNameGRPC, b.request.Header.Values(runtime.MetadataHeaderPrefix+rpctypes.TokenFieldNameGRPC)...)
+	t, err := b.intake.admit(metadata.NewIncomingContext(b.request.Context(), login), connOfRequest(b.request), size, func() {
 		b.abort(rpctypes.ErrGRPCRequestTooManyRequests)
 		_ = http.NewResponseController(b.response).SetReadDeadline(time.Now())
 	})

@@ -1,9 +1,10 @@
 package server
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -20,29 +21,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
-// maintenanceServer implements etcd's Maintenance service over all clusters.
+// maintenanceServer implements etcd's Maintenance service over all clusters. No
+// call waits long for a server or a cluster that is away: it does what it can
+// without them, and names them.
 type maintenanceServer struct {
 	pb.UnsafeMaintenanceServer
-	meta     *metaetcd.Client
-	own      *clientv3.Client // meta, but returning etcd's errors
-	clusters func() []survey.Cluster
-	headers  *headers
-	logger   *zap.Logger
-
-	defragmenting chan struct{} // semaphore that allows one Defragment at a time
+	meta         *metaetcd.Client
+	own          *clientv3.Client // meta, but returning etcd's errors
+	clusters     *connections
+	defragmenter *defragmenter
+	headers      *headers
+	logger       *zap.Logger
 }
-
-// surveyTimeout limits each status request, so that an unavailable cluster does
-// not block the report on the others.
-const surveyTimeout = 3 * time.Second
 
 // Status implements pb.MaintenanceServer. Sizes are summed over the members.
 // Errors lists the problems of each cluster, prefixed with its name.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	asking, cancel := context.WithTimeout(ctx, surveyTimeout)
-	defer cancel()
-	clusters := s.clusters()
-	servers := survey.Servers(asking, clusters)
+	clusters := s.clusters.current()
+	found := onEach(clusters, func(c cluster) clusterStatus { return c.status(ctx) })
 	h := s.headers.now(ctx)
 	resp := &pb.StatusResponse{
 		Header: h, Version: version.Version, StorageVersion: version.Cluster(version.Version) + ".0",
@@ -50,27 +46,13 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		DowngradeInfo: &pb.DowngradeInfo{},
 	}
 	noQuota := false // a member has none, or does not report it
-	for _, c := range clusters {
-		var largest pb.StatusResponse
-		for _, server := range servers {
-			switch {
-			case server.Cluster != c:
-			case server.Err != nil:
-				resp.Errors = append(resp.Errors, fmt.Sprintf("%s: %s: %v", c, server.Endpoint, server.Err))
-			default:
-				largest.DbSize = max(largest.DbSize, server.Status.DbSize)
-				largest.DbSizeInUse = max(largest.DbSizeInUse, server.Status.DbSizeInUse)
-				largest.DbSizeQuota = max(largest.DbSizeQuota, wire.Quota((*pb.StatusResponse)(server.Status)))
-				for _, e := range server.Status.Errors {
-					resp.Errors = append(resp.Errors, fmt.Sprintf("%s: %s", c, e))
-				}
-			}
-		}
-		if c.Member != "" {
-			resp.DbSize += largest.DbSize
-			resp.DbSizeInUse += largest.DbSizeInUse
-			resp.DbSizeQuota += largest.DbSizeQuota
-			noQuota = noQuota || largest.DbSizeQuota == 0
+	for i, st := range found {
+		resp.Errors = append(resp.Errors, st.problems...)
+		if clusters[i].Member != "" {
+			resp.DbSize += st.size
+			resp.DbSizeInUse += st.inUse
+			resp.DbSizeQuota += st.quota
+			noQuota = noQuota || st.quota == 0
 		}
 	}
 	if noQuota { // The sum of the others could be below the size.
@@ -81,59 +63,104 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return resp, nil
 }
 
+type clusterStatus struct {
+	space
+	problems []string
+}
+
+func (c cluster) status(ctx context.Context) clusterStatus {
+	replies := c.survey(ctx, wire.Briefly)
+	st := clusterStatus{space: spaceOf(replies)}
+	var alarms []string
+	restricted, led := false, hasLeader(replies)
+	for _, r := range replies {
+		if !r.Value.HasLeader {
+			st.problems = append(st.problems, c.problem(r.Endpoint, cmp.Or(r.Err, rpctypes.ErrNoLeader)))
+		}
+		if r.Value.HasLeader == led { // a server that is cut off from the others has outdated alarms
+			alarms = append(alarms, r.Value.Status.GetErrors()...)
+			restricted = restricted || led && r.Value.Status == nil
+		}
+	}
+	if restricted {
+		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		defer cancel()
+		alarms = append(alarms, survey.RestrictedAlarms(ctx, c.servers)...)
+	}
+	slices.Sort(alarms)
+	for _, alarm := range slices.Compact(alarms) {
+		if alarm != rpctypes.ErrNoLeader.Error() {
+			st.problems = append(st.problems, fmt.Sprintf("%s: %s", c, alarm))
+		}
+	}
+	return st
+}
+
 // Alarm implements pb.MaintenanceServer. It covers the alarms of all clusters,
 // which carry the IDs of the etcd servers that raised them.
+//
+// A response cannot name a cluster that was skipped, and an error cannot carry
+// the alarms of the others, which clientv3 must list before it can disarm them.
+// So the call fails only if its response would claim that no alarm is left.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	resp := &pb.AlarmResponse{}
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return nil, status.Error(codes.Unimplemented, "metaetcd: alarms are raised by the members themselves")
 	}
-	for _, c := range s.clusters() {
-		alarms, err := c.Client.AlarmList(ctx)
-		if err != nil {
-			return nil, clusterError(c, err)
-		}
-		for _, a := range alarms.Alarms {
-			if r.Action == pb.AlarmRequest_DEACTIVATE {
-				if r.MemberID != 0 && r.MemberID != a.MemberID || r.Alarm != pb.AlarmType_NONE && r.Alarm != a.Alarm {
-					continue
-				}
-				s.logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
-				if _, err := c.Client.AlarmDisarm(ctx, (*clientv3.AlarmMember)(a)); err != nil {
-					return nil, clusterError(c, err)
-				}
-			}
-			resp.Alarms = append(resp.Alarms, a)
+	resp := &pb.AlarmResponse{}
+	var problems []string
+	for _, found := range onEach(s.clusters.current(), func(c cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
+		resp.Alarms, problems = append(resp.Alarms, found.alarms...), append(problems, found.problems...)
+	}
+	if len(problems) > 0 {
+		s.logger.Warn("skipped the alarms of a cluster", zap.Strings("problems", problems))
+		if disarmsAll := r.Action == pb.AlarmRequest_DEACTIVATE && r.MemberID == 0; disarmsAll || len(resp.Alarms) == 0 {
+			return nil, incomplete("the other clusters have no such alarm now, but these were skipped", problems)
 		}
 	}
 	resp.Header = s.headers.now(ctx)
 	return resp, nil
 }
 
-// Defragment implements pb.MaintenanceServer. It defragments all servers of all
-// clusters, one at a time.
-func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	select {
-	case s.defragmenting <- struct{}{}:
-		defer func() { <-s.defragmenting }()
-	case <-ctx.Done():
-		return nil, status.FromContextError(ctx.Err()).Err()
+type clusterAlarms struct {
+	alarms   []*pb.AlarmMember // listed or disarmed
+	problems []string
+}
+
+// alarmTimeout limits the requests to a cluster that has just had a leader.
+const alarmTimeout = 5 * time.Second
+
+func (s *maintenanceServer) alarmsOf(ctx context.Context, c cluster, r *pb.AlarmRequest) (found clusterAlarms) {
+	if replies := c.survey(ctx, wire.Briefly); !hasLeader(replies) { // alarms go through raft
+		for _, reply := range replies {
+			found.problems = append(found.problems, c.problem(reply.Endpoint, cmp.Or(reply.Err, rpctypes.ErrNoLeader)))
+		}
+		return found
 	}
-	for _, c := range s.clusters() {
-		for _, endpoint := range c.Client.Endpoints() {
-			begin := time.Now()
-			_, err := c.Client.Defragment(ctx, endpoint)
-			if errors.Is(rpctypes.Error(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)) {
-				s.logger.Warn("etcd does not defragment a learner",
-					zap.Stringer("cluster", c), zap.String("endpoint", endpoint))
+	ctx, cancel := context.WithTimeout(ctx, alarmTimeout)
+	defer cancel()
+	listed, err := c.servers.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
+	for _, a := range listed.GetAlarms() {
+		if r.Action == pb.AlarmRequest_DEACTIVATE {
+			if r.MemberID != 0 && r.MemberID != a.MemberID || r.Alarm != pb.AlarmType_NONE && r.Alarm != a.Alarm {
 				continue
 			}
-			if err != nil {
-				return nil, clusterError(c, err)
+			s.logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
+			if _, err = c.servers.Alarm(ctx, &pb.AlarmRequest{Action: r.Action, MemberID: a.MemberID, Alarm: a.Alarm}); err != nil {
+				break
 			}
-			s.logger.Info("defragmented", zap.Stringer("cluster", c), zap.String("endpoint", endpoint),
-				zap.Duration("took", time.Since(begin)))
 		}
+		found.alarms = append(found.alarms, a)
+	}
+	if err != nil {
+		found.problems = []string{fmt.Sprintf("%s: %v", c, survey.Plain(err))}
+	}
+	return found
+}
+
+// Defragment implements pb.MaintenanceServer.
+func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
+	if err := s.defragmenter.defragment(ctx); err != nil {
+		return nil, err
 	}
 	return &pb.DefragmentResponse{Header: s.headers.now(ctx)}, nil
 }
@@ -148,17 +175,4 @@ func (*maintenanceServer) MoveLeader(context.Context, *pb.MoveLeaderRequest) (*p
 func (*maintenanceServer) Downgrade(context.Context, *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	return nil, status.Error(codes.Unimplemented,
 		"metaetcd: a meta cluster cannot be downgraded as a whole; downgrade each member on its own endpoints")
-}
-
-// clusterError prefixes err with the cluster's name and keeps its gRPC code.
-func clusterError(c survey.Cluster, err error) error {
-	code := status.Code(err)
-	type coded interface{ Code() codes.Code }
-	if e, ok := errors.AsType[interface {
-		error
-		coded
-	}](err); ok { // clientv3 converts known messages to rpctypes.EtcdError
-		code = e.Code()
-	}
-	return status.Errorf(code, "metaetcd: %s: %v", c, err)
 }

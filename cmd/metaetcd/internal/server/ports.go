@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"net"
 	"net/url"
 	"os"
@@ -17,6 +18,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+	etcdruntime "go.etcd.io/etcd/pkg/v3/runtime"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
@@ -33,16 +35,18 @@ const (
 
 type port struct {
 	net.Listener
-	role role
-	tls  *tls.Config // nil for plain text
-	url  string      // at which clients reach it
+	role       role
+	tls        *tls.Config // nil for plain text
+	url        string      // at which clients reach it
+	everywhere bool        // it listens on all addresses, so url has the host's name
 }
 
 // Ports holds listeners that are bound but not yet served.
 type Ports struct {
-	ports     []port
-	advertise []string
-	frontend  *frontend // nil until it accepts connections
+	ports          []port
+	advertise      []string
+	maxConnections int       // of each port for clients
+	frontend       *frontend // nil until it accepts connections
 }
 
 // Listen validates the flags and binds the ports. Call it before opening the
@@ -89,7 +93,33 @@ func (o *Options) Listen() (_ *Ports, err error) {
 	if info.CertFile+info.TrustedCAFile != "" && !slices.ContainsFunc(p.ports, func(p port) bool { return p.tls != nil }) {
 		return nil, cli.Usagef("certificates are set, but none of --listen-client-urls begins with https:// or unixs://")
 	}
+	if err := p.limit(o.maxConnections); err != nil {
+		return nil, err
+	}
 	return p, nil
+}
+
+// limit limits the connections of each port, so that clients cannot take all file
+// descriptors.
+func (p *Ports) limit(maxConnections int) error {
+	files, err := etcdruntime.FDLimit()
+	if err != nil { // the system has no such limit
+		files = math.MaxUint64
+	}
+	metricsPorts := len(p.urlsOf(metricsOnly))
+	client, metrics, err := connectionLimits(files, len(p.ports)-metricsPorts, metricsPorts)
+	if err != nil {
+		return err
+	}
+	p.maxConnections = min(client, maxConnections)
+	for i, one := range p.ports {
+		n := p.maxConnections
+		if one.role == metricsOnly {
+			n = min(metrics, maxConnections)
+		}
+		p.ports[i].Listener = netutil.LimitListener(one.Listener, n)
+	}
+	return nil
 }
 
 func (o *Options) bind(text string, role role, info transport.TLSInfo) (port, error) {
@@ -112,7 +142,8 @@ func (o *Options) bind(text string, role role, info transport.TLSInfo) (port, er
 	if err != nil {
 		return port{}, err
 	}
-	p.Listener, p.url = netutil.LimitListener(l, o.maxConnections), a.scheme+"://"+reachable(l.Addr())
+	tcp, isTCP := l.Addr().(*net.TCPAddr)
+	p.Listener, p.url, p.everywhere = l, a.scheme+"://"+reachable(l.Addr()), isTCP && tcp.IP.IsUnspecified()
 	return p, nil
 }
 

@@ -165,11 +165,18 @@ func (m *incoming) read(ctx context.Context) (mem.BufferSlice, error) {
 	return m.decompress(ctx, data)
 }
 
+// smallLogin is the size up to which a login is not charged. Its stream takes
+// more memory than that.
+const smallLogin = 1 << 10
+
 // admit replaces the message's ticket with one for size bytes.
 func (m *incoming) admit(ctx context.Context, size int) (err error) {
 	m.ticket.release()
 	conn := connOf(ctx)
+	method, _ := grpc.Method(ctx)
 	switch {
+	case method == pb.Auth_Authenticate_FullMethodName && size <= smallLogin:
+		return nil // other guests must not keep a user from logging in
 	case m.streaming && size <= window:
 		return nil // a keep-alive must get through; --max-open-streams limits these
 	case conn == nil && size > window:

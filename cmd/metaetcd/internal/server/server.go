@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -30,6 +29,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Config holds the dependencies of a Server.
@@ -49,7 +49,8 @@ type Server struct {
 	health     *health.Server
 	auth       *auth.Service
 	own        *clientv3.Client // the meta cluster, for the lock and election services
-	monitoring sync.WaitGroup
+	clusters   *connections
+	background *syncutil.Stopper
 	failed     chan error
 }
 
@@ -59,11 +60,13 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		health: health.NewServer(),
 		own: clientv3.NewCtxClient(context.WithoutCancel(ctx),
 			clientv3.WithZapLogger(cfg.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))),
-		failed: make(chan error, 1),
+		clusters:   &connections{clusters: cfg.Clusters},
+		background: syncutil.NewStopper(context.WithoutCancel(ctx)),
+		failed:     make(chan error, 1),
 	}
 	defer func() {
 		if err != nil {
-			_ = s.own.Close()
+			s.release()
 			err = errors.Join(err, ports.Close())
 		}
 	}()
@@ -93,8 +96,9 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		s.auth.Close()
 		return nil, err
 	}
-	s.monitoring.Go(func() { //nolint:contextcheck // it lives as long as the server
-		if err := monitor(s.own.Ctx(), cfg.Meta); err != nil {
+	cfg.Metrics.MustRegister(etcdMetrics{s.background.Context(), s.clusters.current, cfg.Meta.ClosedRevision})
+	s.background.Spawn(func() { //nolint:contextcheck // it lives as long as the server
+		if err := monitor(s.background.Context(), cfg.Meta); err != nil {
 			s.failed <- err
 		}
 	})
@@ -125,12 +129,12 @@ func monitor(ctx context.Context, meta *metaetcd.Client) error {
 // that it is called with share their state.
 func (s *Server) registrar(cfg Config, headers *headers, name string, urls []string) func(grpc.ServiceRegistrar) {
 	maintenance := &maintenanceServer{
-		meta:          cfg.Meta,
-		own:           s.own,
-		clusters:      cfg.Clusters,
-		headers:       headers,
-		logger:        cfg.Logger,
-		defragmenting: make(chan struct{}, 1),
+		meta:         cfg.Meta,
+		own:          s.own,
+		clusters:     s.clusters,
+		headers:      headers,
+		logger:       cfg.Logger,
+		defragmenter: newDefragmenter(s.clusters.current, s.background, cfg.Logger),
 	}
 	return func(r grpc.ServiceRegistrar) {
 		cfg.Meta.Register(r)
@@ -151,8 +155,9 @@ func (s *Server) checks(cfg Config) *checks {
 			return err
 		},
 		coordinator: func(ctx context.Context) error {
-			if _, err := cfg.Clusters()[0].Client.Get(ctx, "health", clientv3.WithCountOnly()); err != nil {
-				return fmt.Errorf("coordinator: %w", err)
+			kv := s.clusters.current()[0].servers.KV() // it hedges, so one server that hangs fails no probe
+			if _, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("health"), CountOnly: true}); err != nil {
+				return fmt.Errorf("coordinator: %w", survey.Plain(err))
 			}
 			return nil
 		},
@@ -169,6 +174,12 @@ func (s *Server) Stop(ctx context.Context) {
 	s.health.Shutdown() // sends health-checking clients elsewhere
 	s.frontend.stop(ctx)
 	s.auth.Close()
+	s.release()
+}
+
+func (s *Server) release() {
+	s.background.Stop(nil)
 	_ = s.own.Close()
-	s.monitoring.Wait()
+	s.background.Wait()
+	s.clusters.close()
 }
