@@ -88,6 +88,31 @@ groups:
             coordinator back, or start it empty with the same token and peer URLs. Never restore it
             from a snapshot.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#coordinator
+      - alert: MetaetcdRedundancyLost
+        # Other alerts cover a cluster that has lost all its servers.
+        expr: >-
+          max by (job, member, server) (metaetcd_server_up) == 0
+          and on (job, member) max by (job, member) (metaetcd_server_up) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.member }} of {{ $labels.job }} runs without its server {{ $labels.server }}"
+          description: >-
+            The server is down, is cut off from its peers, or is still a learner; `metaetcd status`
+            says which. Requests are served, but the next failure may stop the cluster.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#status
+      - alert: MetaetcdCertificateExpires
+        expr: metaetcd_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ humanizeDuration $value }}"
+          description: >-
+            From then on, every new connection that needs it fails. Renew it, or the authority that
+            has signed it.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/secure.md#rotate-certificates
       - alert: MetaetcdClockRebuilt
         expr: increase(metaetcd_clock_rebuilds_total[15m]) > 0
         labels:
@@ -222,10 +247,11 @@ groups:
             The run's log has the cause. Check the space in --temp-dir and on the target.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
 
+  # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
   - name: metaetcd-servers
     rules:
       - alert: MetaetcdServerSpaceLow
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
+        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8 unless on (job, instance) metaetcd_up
         for: 5m
         labels:
           severity: warning
@@ -237,7 +263,7 @@ groups:
             the processes has the role root, which compaction needs.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/compact.md
       - alert: MetaetcdServerWithoutLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader == 0 unless on (job, instance) metaetcd_up
         for: 1m
         labels:
           severity: critical

@@ -36,6 +36,11 @@ var healthy = []string{
 	`metaetcd_member_up{job="m",instance="q",member="ash"} 1x20`,
 	`metaetcd_member_damaged{job="m",instance="p",member="ash",cause="empty"} 0x20`,
 	`metaetcd_coordinator_up{job="m",instance="p"} 1x20`,
+	`metaetcd_server_up{job="m",instance="p",member="ash",server="a"} 1x20`,
+	`metaetcd_server_up{job="m",instance="p",member="ash",server="b"} 1x20`,
+	`metaetcd_server_up{job="m",instance="p",member="birch",server="c"} 0x20`, // other alerts cover a whole cluster
+	`etcd_server_has_leader{job="m",instance="p"} 0x20`,                       // of `metaetcd serve`
+	`metaetcd_certificate_expiry_timestamp_seconds{job="m",instance="p",source="file",certificate="c"} 2.7e6x20`,
 	`metaetcd_clock_rebuilds_total{job="m",instance="p"} 1x20`,
 	`metaetcd_canary_refusals_total{job="m",instance="p"} 0x20`,
 	`metaetcd_closed_revision{job="m",instance="p"} 100+600x20`,
@@ -75,6 +80,8 @@ var symptoms = map[string][]string{
 	"MetaetcdMemberAway":          {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`},
 	"MetaetcdMemberUnreachable":   {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`},
 	"MetaetcdCoordinatorAway":     {`metaetcd_coordinator_up{job="m",instance="p"} 0x20`},
+	"MetaetcdRedundancyLost":      {`metaetcd_server_up{job="m",instance="p",member="ash",server="b"} 0x20`},
+	"MetaetcdCertificateExpires":  {`metaetcd_certificate_expiry_timestamp_seconds{job="m",instance="p",source="file",certificate="c"} 2.5e6x20`},
 	"MetaetcdClockRebuilt":        {`metaetcd_clock_rebuilds_total{job="m",instance="p"} 0x15 1x4`},
 	"MetaetcdRevisionStuck":       {`metaetcd_closed_revision{job="m",instance="p"} 100x20`},
 	"MetaetcdMemberRefuses":       {`metaetcd_member_requests_total{job="m",instance="p",member="ash",method="txn",code="ResourceExhausted"} 0+1x20`},

@@ -21,10 +21,13 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/expiry"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -62,6 +65,9 @@ func exported(t *testing.T) (all series, ours []string) {
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	cfg, reg := cluster.Config(), prometheus.NewRegistry()
 	cfg.Metrics = reg
+	files, err := transport.SelfCert(zap.NewNop(), t.TempDir(), []string{"127.0.0.1:0"}, 1)
+	require.NoError(t, err)
+	reg.MustRegister(expiry.Files(files.CertFile))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cli, err := metaetcd.New(ctx, cfg)
