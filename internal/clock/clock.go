@@ -99,6 +99,10 @@ type Config struct {
 	// no gap. It may be nil.
 	Unused func(first, k, epoch int64)
 
+	// Check is called before members are raised to replace a lost clock. It must fail
+	// if one has gone back, and return those of which nobody can tell. It may be nil.
+	Check func(ctx context.Context) (unwitnessed []string, err error)
+
 	// Restore recreates the coordinator's other data after a loss. It is called
 	// before the new clock is created, when all members are in the new epoch
 	// and their data from older epochs is final.

@@ -25,11 +25,12 @@ import (
 //     guarded by the nonce. No two incarnations get a clock in the same epoch:
 //     if an earlier claim led to a clock, steps 3 and 5 ensure that the members
 //     show it.
-//  3. Raise every member to the claimed epoch. From now on, no write of an
-//     older epoch commits.
+//  3. If the coordinator has lost its data, call Config.Check. Then raise every
+//     member to the claimed epoch. From now on, no write of an older epoch commits.
 //  4. Read the members' highest stamps and fences. Their maximum is the start;
-//     no higher revision was ever returned. If the coordinator has lost its
-//     data, call Config.Restore.
+//     no higher revision was ever returned. If a member may have gone back
+//     unnoticed, skip as many revisions as a cut does. If the coordinator has lost
+//     its data, call Config.Restore.
 //  5. Create the clock at the start, guarded by the nonce and the claim.
 //
 // A process that fails a step starts over. The caller must hold c.recovery.
@@ -65,6 +66,13 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	if err != nil {
 		return err
 	}
+	lost := !found.intact(claim)
+	var unwitnessed []string
+	if lost && claim > 1 && c.cfg.Check != nil { // The first clock has no past.
+		if unwitnessed, err = c.cfg.Check(ctx); err != nil {
+			return err
+		}
+	}
 	if err := c.raiseEpochs(ctx, claim); err != nil {
 		return err
 	}
@@ -76,10 +84,12 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	if err != nil {
 		return err
 	}
+	if len(unwitnessed) > 0 {
+		start += format.CutGap
+	}
 	// After a revoked hold, a lease without a sentinel has expired or was
 	// revoked, and Restore would revive it. If the coordinator loses its data
 	// from here on, create fails on the incarnation and the rebuild restarts.
-	lost := !found.intact(claim)
 	if lost && c.cfg.Restore != nil {
 		// Once a clock exists, anything else that is missing has ended since.
 		// The second compare keeps a late process from restoring it.
@@ -97,6 +107,10 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	}
 	if created {
 		c.log.Info("the coordinator has a new clock", zap.Int64("epoch", claim), zap.Int64("revision", start))
+		if len(unwitnessed) > 0 {
+			c.log.Warn("no witness of these members has outlasted the coordinator, so a rollback would go unnoticed; "+
+				"skipping a billion revisions, and searching their logs for foreign writes", zap.Strings("members", unwitnessed))
+		}
 		if lost && c.cfg.Hooks.Rebuilt != nil {
 			c.cfg.Hooks.Rebuilt(claim, start)
 		}

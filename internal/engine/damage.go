@@ -27,6 +27,11 @@ import (
 func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 	monitor := e.Process.conns.monitor
 	monitor.Follow(id.Record, e.clusters[coordinatorName].PlainKV())
+	for _, m := range id.Record.Members {
+		conn := e.clusters[m.Name].only(monitor.Identity(id.Record, m))
+		e.clusters[m.Name] = conn
+		monitor.Guard(m.Number).Attach(conn.PlainKV(), conn.Forget)
+	}
 	if e.Process.Now() == nil {
 		_, err := member.RetryTransient(ctx, func(ctx context.Context) (struct{}, error) {
 			ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
@@ -36,9 +41,6 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 		if err != nil {
 			return err
 		}
-	}
-	for _, m := range id.Record.Members {
-		e.clusters[m.Name] = e.clusters[m.Name].only(monitor.Identity(id.Record, m))
 	}
 	for i, number := range id.Numbers {
 		e.guards = append(e.guards, monitor.Guard(number))

@@ -60,6 +60,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		SingleServer: len(e.coordinator().endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.clusters[coordinatorName].Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
+		Check:        e.Process.conns.monitor.Check,
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {
 			return e.Leases.Restore(damage.RecordsOnly(ctx), lifecycle)
 		},

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
@@ -76,7 +75,7 @@ func (e *Engine) coordinatorHealth(ctx context.Context) error {
 func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	var records, alarm, foreign error
 	var wg sync.WaitGroup
-	wg.Go(func() { _, records = m.ReadRecords(ctx) })
+	wg.Go(func() { records = e.guards[m.Index].Examine(ctx) })
 	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name]) })
 	wg.Go(func() {
 		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool {
@@ -84,10 +83,6 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 		}, foreignScanKeys)
 	})
 	wg.Wait()
-	if m.RolledBack() { // within a connection, where no guard looks
-		d := &damage.Error{Member: m.Name, Kind: damage.GoneBack, Detail: "has gone back to an earlier revision"}
-		return wire.WithMember(m.Name, d.Refusal())
-	}
 	if records == nil && !m.Up() && e.clusters[m.Name].Proxied() {
 		return wire.WithMember(m.Name, wire.ErrProxy)
 	}

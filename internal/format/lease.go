@@ -89,7 +89,9 @@ func AttachedRange(id int64) (key, end []byte) {
 }
 
 // AllAttachedRange returns the range of the entries of all leases.
-func AllAttachedRange() (key, end []byte) { return prefixRange([]byte(attachedPrefix)) }
+func AllAttachedRange() (key, end []byte) {
+	return []byte(KeySeen + "\x00"), keyspace.PrefixEnd([]byte(attachedPrefix))
+}
 
 // HeldKey returns the key of a lease hold. A prepared transaction that may
 // still be decided holds each lease to which it will attach keys. The lease

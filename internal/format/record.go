@@ -25,6 +25,10 @@ const (
 
 	KeyClock = Unfollowed + "clock"
 
+	// KeySeen holds a copy of the witnesses of all members. It is the entry of no lease
+	// and no key, because the `check` of earlier releases would report any other new key.
+	KeySeen = attachedPrefix + "\x00\x00\x00\x00\x00\x00\x00\x00"
+
 	slotPrefix   = "\x00slot/"
 	slotEnd      = "\x00slot0"
 	nestedPrefix = "\x00m/"
@@ -66,6 +70,7 @@ const (
 	KindMove
 	KindAuth
 	KindAuthState
+	KindSeen
 	KindUnknown
 )
 
@@ -99,6 +104,8 @@ func KindOf(key []byte) KeyKind {
 		return KindAuth
 	case s == KeyAuthState:
 		return KindAuthState
+	case s == KeySeen:
+		return KindSeen
 	case len(s) > len(attachedPrefix)+8 && s[:len(attachedPrefix)] == attachedPrefix:
 		return KindAttached
 	case len(s) == len(leasePrefix)+8 && s[:len(leasePrefix)] == leasePrefix:

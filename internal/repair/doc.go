@@ -13,9 +13,11 @@
 //
 // # Invariants
 //
-//   - Nothing is written unless some member has a foreign write, every member can
-//     be repaired, and no process would be stopped against the caller's will.
-//   - A key that metaetcd has written since the foreign write is left alone.
+//   - Nothing is written unless some member has a foreign write, and no process would
+//     be stopped against the caller's will. Beside a member that cannot be repaired,
+//     only those with foreign writes to records are written to, and nothing is cut.
+//   - A key that metaetcd has written since the foreign write keeps that write, and
+//     has the version that it would have had.
 //   - A restored key has its earlier value, revisions, version and lease entry, and
 //     no etcd lease. A key whose lease has ended is not restored.
 //   - All state is in the member's log and its witness, so another run can continue

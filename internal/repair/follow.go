@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -78,7 +79,7 @@ func (s *site) apply(r mergedlog.MemberRevision, foreign bool) error {
 				s.touch(key, r.Rev)
 			}
 		default:
-			s.wasWritten(string(key))
+			s.wasWritten(string(key), kind == format.KindUser && ev.Type == mvccpb.Event_PUT)
 			if isManifest(key) {
 				s.readManifest(ev.Kv.Value)
 			}
@@ -110,13 +111,26 @@ func (s *site) setOutcome(key string, outcome Outcome) {
 	}
 }
 
-// wasWritten leaves a key as metaetcd itself has written it.
-func (s *site) wasWritten(key string) {
-	if _, dirty := s.dirty[key]; dirty {
+// overwrites are metaetcd's puts of a key since another client has touched it.
+type overwrites struct {
+	touched int64 // as in site.touched
+	puts    int64
+}
+
+// wasWritten leaves a key as metaetcd itself has written it. After a put of a user
+// key, its version must still be checked; see recount.
+func (s *site) wasWritten(key string, put bool) {
+	if _, dirty := s.dirty[key]; dirty && s.touched[key] > 0 {
 		s.setOutcome(key, Overwritten)
 	}
+	o := s.overwritten[key]
+	o.touched, o.puts = cmp.Or(o.touched, s.touched[key]), o.puts+1
 	delete(s.touched, key)
 	delete(s.dirty, key)
+	delete(s.overwritten, key)
+	if put && o.touched > 0 {
+		s.overwritten[key], s.dirty[key] = o, struct{}{}
+	}
 }
 
 // readManifest takes note of a manifest's stamps, and of its deletes. Those have no
@@ -132,11 +146,11 @@ func (s *site) readManifest(manifest []byte) {
 			switch {
 			case name.Touch != format.TouchDelete:
 			case name.Keys().Single():
-				s.wasWritten(string(name.Key))
+				s.wasWritten(string(name.Key), false)
 			default:
 				for key := range s.touched {
 					if !isRecord(key) && name.Matches([]byte(key)) {
-						s.wasWritten(key)
+						s.wasWritten(key, false)
 					}
 				}
 			}

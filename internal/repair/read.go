@@ -15,12 +15,13 @@ import (
 
 // earlierStates returns the keys as they were before they were touched, or nil for
 // those that were absent. It goes further back while a state is foreign itself. A
-// key is lost if compaction has erased its state.
+// key is lost if compaction has erased its state. One that metaetcd has put since is
+// returned as it is now, but with the right version.
 func (s *site) earlierStates(ctx context.Context, keys []string) (states []*mvccpb.KeyValue, lost []bool, err error) {
 	states, lost = make([]*mvccpb.KeyValue, len(keys)), make([]bool, len(keys))
 	reads := make([]*pb.RangeRequest, len(keys))
 	for i, key := range keys {
-		reads[i] = &pb.RangeRequest{Key: []byte(key), Revision: s.touched[key] - 1}
+		reads[i] = &pb.RangeRequest{Key: []byte(key), Revision: max(s.touched[key]-1, 0)}
 	}
 	for more := true; more; {
 		found, err := s.read(ctx, reads)
@@ -31,6 +32,11 @@ func (s *site) earlierStates(ctx context.Context, keys []string) (states []*mvcc
 		for i, kv := range found {
 			switch read := reads[i]; {
 			case read == nil:
+			case s.touched[keys[i]] == 0:
+				if kv != nil && isOurs(kv) { // Otherwise the log is about to show another foreign write.
+					states[i] = kv
+				}
+				reads[i] = nil
 			case read.Revision < s.readable:
 				// A value that only has an etcd lease is better kept than deleted.
 				if _, _, err := format.ParseHeader(states[i].GetValue()); err != nil {
@@ -44,7 +50,30 @@ func (s *site) earlierStates(ctx context.Context, keys []string) (states []*mvcc
 			}
 		}
 	}
-	return states, lost, nil
+	return states, lost, s.recount(ctx, keys, states)
+}
+
+// recount corrects the versions of keys that metaetcd has put unaware of a foreign
+// write, as when it applies a decided part of a transaction. The member counts a
+// key's puts, and the foreign write or its undoing has disturbed that count.
+func (s *site) recount(ctx context.Context, keys []string, states []*mvccpb.KeyValue) error {
+	reads := make([]*pb.RangeRequest, len(keys))
+	for i, key := range keys {
+		if o, ok := s.overwritten[key]; ok && states[i] != nil {
+			reads[i] = &pb.RangeRequest{Key: []byte(key), Revision: o.touched - 1}
+		}
+	}
+	before, err := s.read(ctx, reads)
+	for i, kv := range before {
+		if kv == nil || !isOurs(kv) {
+			continue
+		}
+		was, _ := normalized(kv)
+		if now, _ := normalized(states[i]); now.Create == was.Create {
+			states[i].Version += was.VersionBase + s.overwritten[keys[i]].puts - now.VersionBase
+		}
+	}
+	return err
 }
 
 // read reads single keys, in one request if it can. The result is nil for a request

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -108,7 +109,8 @@ type run struct {
 type changeID struct{ member, key string }
 
 // Run repairs all members that have foreign writes. It needs every member, and
-// fails with a *damage.Error for one that only a replacement can put right. The
+// fails with a *damage.Error for one that only a replacement can put right. It still
+// restores the others' records then, because the replacement needs those. The
 // report is valid after an error too, but its changes may then be unfinished.
 func Run(ctx context.Context, cfg Config) (Report, error) {
 	r := &run{
@@ -119,6 +121,10 @@ func Run(ctx context.Context, cfg Config) (Report, error) {
 		gaps:    map[string]Gap{},
 	}
 	err := r.rounds(ctx)
+	if wire.IsFull(err) {
+		err = fmt.Errorf("%w; a repair needs space, and compacting a damaged member erases what it would restore: "+
+			"defragment the etcd or raise its --quota-backend-bytes, disarm the alarm, and repair again", err)
+	}
 	r.report.Members = slices.Sorted(maps.Keys(r.members))
 	r.report.Changes = slices.SortedFunc(maps.Values(r.changes), func(a, b Change) int {
 		return cmp.Or(cmp.Compare(a.Member, b.Member), cmp.Compare(a.Key, b.Key))
@@ -149,7 +155,10 @@ func (r *run) round(ctx context.Context, c Clusters) (done bool, err error) {
 	stopper := syncutil.NewStopper(ctx)
 	defer stopper.Wait()
 	defer stopper.Stop(nil)
-	sites, err := r.survey(ctx, stopper, c)
+	// Without the coordinator, as without a member, records can still be restored.
+	witnesses, obstacle := r.gather(ctx, c)
+	coordinated := obstacle == nil
+	sites, err := r.survey(ctx, stopper, c, witnesses)
 	defer func() {
 		for _, s := range sites {
 			s.close()
@@ -158,34 +167,36 @@ func (r *run) round(ctx context.Context, c Clusters) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	damaged := slices.DeleteFunc(slices.Clone(sites), func(s *site) bool { return s.first == 0 })
+	for _, s := range sites {
+		obstacle = errors.Join(obstacle, s.failure)
+	}
+	damaged := slices.DeleteFunc(slices.Clone(sites), func(s *site) bool {
+		return s.failure != nil || s.first == 0 || obstacle != nil && !s.touchedRecords()
+	})
+	if obstacle != nil && (len(damaged) == 0 || r.DryRun || errors.Is(obstacle, clock.ErrSuperseded)) {
+		return false, obstacle
+	}
 	if len(damaged) == 0 {
 		for name := range r.members {
 			r.report.Revision = max(r.report.Revision, c.Topology.Since(name))
 		}
 		return true, nil
 	}
-	err = r.ask(ctx, func(ctx context.Context) (err error) {
-		r.report.Stopped, err = registry.StoppedByCut(ctx, coordinatorOf(c), r.Force || r.DryRun)
-		return err
-	})
-	if err != nil {
-		return false, err
+	if coordinated {
+		if err := r.announce(ctx, c, damaged); err != nil {
+			return false, err
+		}
 	}
 	defer r.collect(damaged)
 	if r.DryRun {
 		return true, each(ctx, damaged, (*site).plan)
 	}
-	for _, s := range damaged {
-		err := r.ask(ctx, func(ctx context.Context) error {
-			return damage.Report(ctx, coordinatorOf(c), c.Topology, s.damage())
-		})
-		if err != nil {
-			return false, err
-		}
-	}
 	if err := each(ctx, damaged, (*site).undo); err != nil {
 		return false, err
+	}
+	if obstacle != nil {
+		return false, fmt.Errorf("%w; the foreign writes to records are undone, so what is lost can be replaced now: "+
+			"afterwards, repair again", obstacle)
 	}
 	for _, s := range sites {
 		r.judged[s.number] = s.followed
@@ -193,21 +204,45 @@ func (r *run) round(ctx context.Context, c Clusters) (done bool, err error) {
 	return false, r.cut(ctx, c, damaged)
 }
 
-// survey finds the foreign writes on all members. The caller must close the sites,
-// also after an error.
-func (r *run) survey(ctx context.Context, stopper *syncutil.Stopper, c Clusters) (sites []*site, err error) {
+// gather returns the witnesses. If the coordinator fails, it returns the members'
+// copies together with the error.
+func (r *run) gather(ctx context.Context, c Clusters) (witnesses damage.Witnesses, err error) {
+	members := map[string]pb.KVClient{}
+	for name, cli := range c.Members {
+		members[name] = wire.KV(cli)
+	}
+	err = r.ask(ctx, func(ctx context.Context) (err error) {
+		witnesses, err = damage.Gather(ctx, c.Topology, coordinatorOf(c), members)
+		return err
+	})
+	if err != nil {
+		witnesses, _ = damage.Gather(ctx, c.Topology, nil, members)
+	}
+	return witnesses, err
+}
+
+// announce fails if a cut would stop processes against the caller's will. Otherwise
+// it marks the sites in their witnesses, so that processes keep away.
+func (r *run) announce(ctx context.Context, c Clusters, sites []*site) error {
+	marked := damage.Witnesses{}
+	for _, s := range sites {
+		marked[s.number] = damage.Witness{Foreign: s.damage()}
+	}
+	return r.ask(ctx, func(ctx context.Context) (err error) {
+		if r.report.Stopped, err = registry.StoppedByCut(ctx, coordinatorOf(c), r.Force || r.DryRun); err != nil || r.DryRun {
+			return err
+		}
+		return marked.Store(ctx, c.Topology, coordinatorOf(c))
+	})
+}
+
+// survey finds the foreign writes on all members, or notes their failures. The caller
+// must close the sites, also after an error.
+func (r *run) survey(ctx context.Context, stopper *syncutil.Stopper, c Clusters, witnesses damage.Witnesses) (sites []*site, err error) {
 	if lost := c.Topology.Replacing; len(lost) > 0 {
 		return nil, fmt.Errorf("metaetcd: the replacement of %q has begun: run `metaetcd member replace` again", lost)
 	}
 	ring, err := topology.RingOf(c.Topology)
-	if err != nil {
-		return nil, err
-	}
-	var witnesses map[int]damage.Witness
-	err = r.ask(ctx, func(ctx context.Context) (err error) {
-		witnesses, err = damage.ReadWitnesses(ctx, coordinatorOf(c), c.Topology.ClusterID)
-		return err
-	})
 	if err != nil {
 		return nil, err
 	}
@@ -217,8 +252,9 @@ func (r *run) survey(ctx context.Context, stopper *syncutil.Stopper, c Clusters)
 		}
 		sites = append(sites, newSite(stopper, &r.Config, c, ring, i, witnesses[c.Topology.NumberOf(name)]))
 	}
-	return sites, syncutil.FanOut(ctx, len(sites), func(ctx context.Context, i int) error {
-		return sites[i].survey(ctx, r.judged[sites[i].number])
+	return sites, each(ctx, sites, func(s *site, ctx context.Context) error {
+		s.failure = s.survey(ctx, r.judged[s.number])
+		return nil
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // readOnly fails the test at any write.
@@ -179,6 +180,11 @@ func TestAGapBeginsAtTheWitness(t *testing.T) {
 // forget deletes the witnesses, as if only processes of an earlier release had run.
 func (w *world) forget() {
 	direct{w, w.coordinator.Client(nil)}.delete(damage.Prefix, damage.Prefix+"\xff")
+	for _, name := range []string{"a", "b"} {
+		compacted := kvtest.Put(format.KeyCompacted, w.etcds[name].Get(format.KeyCompacted)) // or it would be foreign
+		_, err := w.direct(name).kv.Txn(w.t.Context(), kvtest.Txn(kvtest.Delete(format.KeySeen, ""), compacted))
+		require.NoError(w.t, err)
+	}
 }
 
 // Processes that know of no witness work on after a foreign delete.

@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,7 @@ type site struct {
 	kv       pb.KVClient
 	log      history.Member
 
+	failure   error // why the member cannot be repaired now, or nil
 	first     int64 // the first foreign revision, or 0 if the member is intact
 	unjudged  int64 // no process has found the log free of foreign writes from here on
 	followed  int64 // the log has been read up to here
@@ -46,9 +48,10 @@ type site struct {
 
 	// touched has the keys that metaetcd has not written since another client did.
 	// Each is to get the state that it had before the given revision.
-	touched map[string]int64
-	dirty   map[string]struct{} // those of them that may differ from that
-	changes map[string]Change
+	touched     map[string]int64
+	dirty       map[string]struct{} // those of them that may differ from that
+	changes     map[string]Change
+	overwritten map[string]overwrites
 
 	record format.MoveRecord // the latest on the member
 	// guarded is a revision since which only this site may have written the member's
@@ -65,23 +68,21 @@ func newSite(
 ) *site {
 	name := ring.Names()[index]
 	start := c.Topology.State().Cuts[name].Start
-	if witness.Foreign != nil && witness.Foreign.Revision <= start {
-		witness.Foreign = nil
-	}
 	s := &site{
-		cfg:      cfg,
-		clusters: c,
-		name:     name,
-		number:   c.Topology.NumberOf(name),
-		owns:     func(key []byte) bool { return ring.MemberOf(key) == index },
-		start:    start,
-		witness:  witness,
-		servers:  wire.NewServers(stopper, c.Members[name], func(*wire.RefusedError) {}),
-		readable: start,
-		touched:  map[string]int64{},
-		dirty:    map[string]struct{}{},
-		changes:  map[string]Change{},
-		chunk:    maxChunk,
+		cfg:         cfg,
+		clusters:    c,
+		name:        name,
+		number:      c.Topology.NumberOf(name),
+		owns:        func(key []byte) bool { return ring.MemberOf(key) == index },
+		start:       start,
+		witness:     witness,
+		servers:     wire.NewServers(stopper, c.Members[name], func(*wire.RefusedError) {}),
+		readable:    start,
+		touched:     map[string]int64{},
+		dirty:       map[string]struct{}{},
+		overwritten: map[string]overwrites{},
+		changes:     map[string]Change{},
+		chunk:       maxChunk,
 	}
 	s.admit(topology.IdentityByName(c.Topology, name))
 	return s
@@ -122,25 +123,26 @@ func (s *site) judge(ctx context.Context) (*damage.Error, error) {
 	if err != nil {
 		return nil, wire.WithMember(s.name, err)
 	}
-	return damage.Judge(ctx, s.clusters.Coordinator, client, s.clusters.Topology, s.name)
+	return damage.Witnesses{s.number: s.witness}.Judge(ctx, client, s.clusters.Topology, s.name)
 }
 
 // survey finds the member's foreign writes. If judged is not 0, an earlier round has
 // read all keys, and the log up to that revision.
 func (s *site) survey(ctx context.Context, judged int64) error {
+	searched := cmp.Or(s.witness.Revision, s.witness.Joined)
 	verdict, err := s.judge(ctx)
 	switch {
 	case err != nil:
 		return err
-	case verdict != nil && !verdict.Lasting() && (verdict.Kind == damage.GoneBack || s.witness.Revision == 0):
+	case verdict != nil && !verdict.Lasting() && (verdict.Kind == damage.GoneBack || searched == 0):
 		return beyondRepair(verdict)
 	}
 	badRecords := verdict != nil && verdict.Kind != damage.Foreign
-	s.followed = s.witness.Revision
+	s.followed = searched
 	if f := s.witness.Foreign; f != nil {
 		s.first, s.followed = f.Revision, f.Revision-1
-		if s.witness.Revision > 0 {
-			s.followed = min(s.followed, s.witness.Revision)
+		if searched > 0 {
+			s.followed = min(s.followed, searched)
 		}
 	}
 	if badRecords {
@@ -153,8 +155,13 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 		return err
 	}
 	if s.followed == 0 {
-		// An import or an upgrade, whose writes would look foreign, precedes the record.
-		s.followed = stored.GetModRevision()
+		err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
+			s.followed, err = damage.Origin(ctx, s.kv)
+			return err
+		})
+		if err != nil {
+			return wire.WithMember(s.name, err)
+		}
 	}
 	if judged > 0 {
 		s.followed = min(s.followed, judged)
@@ -178,8 +185,15 @@ func beyondRepair(d *damage.Error) error { return irreparable{d} }
 type irreparable struct{ damage *damage.Error }
 
 func (e irreparable) Error() string {
+	ways := "--as-is --force, --from BACKUP or --empty"
+	switch e.damage.Kind {
+	case damage.GoneBack:
+		ways = "--as-is, --from BACKUP or --empty"
+	case damage.Empty:
+		ways = "--empty or --from BACKUP"
+	}
 	return fmt.Sprintf("member %[1]s cannot be repaired from its history: %[2]s; unless the endpoint is wrong, "+
-		"run `metaetcd member replace %[1]s` with --as-is, --from BACKUP or --empty", e.damage.Member, e.damage.Cause())
+		"run `metaetcd member replace %[1]s` with %[3]s", e.damage.Member, e.damage.Cause(), ways)
 }
 
 func (e irreparable) Unwrap() error { return e.damage }

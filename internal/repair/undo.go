@@ -170,6 +170,8 @@ func (s *site) edits(ctx context.Context, keys []string) (edits []edit, err erro
 	for i, key := range keys {
 		e, want, outcome := edit{}, wanted[i], Restored
 		switch lease := reads[len(keys)+i]; {
+		case s.touched[key] == 0 && want == nil:
+			continue
 		case isManifest([]byte(key)): // An old one would announce its stamps again.
 			want, outcome = nil, Removed
 		case lost[i] && isRecord(key):
@@ -187,7 +189,9 @@ func (s *site) edits(ctx context.Context, keys []string) (edits []edit, err erro
 				want, outcome = nil, Expired
 			}
 		}
-		s.setOutcome(key, outcome)
+		if s.touched[key] > 0 {
+			s.setOutcome(key, outcome)
+		}
 		if e.ops = s.step([]byte(key), want, now[i]); len(e.ops) > 0 {
 			e.pins = append(e.pins, request.ModIs([]byte(key), now[i].GetModRevision()))
 			edits = append(edits, e)

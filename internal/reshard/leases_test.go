@@ -43,7 +43,7 @@ func TestALateCopyLeavesNoLeaseEntry(t *testing.T) {
 		f := newFleet(t, layout("ash", "birch"))
 		n := f.open()
 		id := n.putLeased("/key/", 4)
-		entries, _ := format.AllAttachedRange()
+		entries := format.AttachedKey(int64(id), nil)
 		var late atomic.Bool
 		mover := f.openVia(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			sent, _ := proto.Marshal(req)

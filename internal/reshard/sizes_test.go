@@ -87,7 +87,7 @@ func TestALeasedKeyNeedsNoLargerRequestThanAnother(t *testing.T) {
 		require.NoError(t, stuck.Close())
 		require.NoError(t, <-moved)
 
-		entries, _ := format.AllAttachedRange()
+		entries := format.AttachedKey(int64(id), nil)
 		require.Equal(t, 1, countKeys(f.etcd("birch"), string(entries)))
 		require.NotNil(t, f.etcd("birch").Get(key))
 		_, err = n.Revoke(f.bounded(), id)

@@ -182,7 +182,9 @@ func records(t *testing.T, cluster *metaetcdtest.Cluster, prefixes ...string) (n
 			resp, err := cli.Get(within(t, waitTimeout), p, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 			require.NoError(t, err)
 			for _, kv := range resp.Kvs {
-				names = append(names, string(kv.Key))
+				if string(kv.Key) != format.KeySeen {
+					names = append(names, string(kv.Key))
+				}
 			}
 		}
 		require.NoError(t, cli.Close())

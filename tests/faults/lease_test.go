@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
@@ -95,7 +96,9 @@ func (b *leaseFixture) leftovers() []string {
 			resp, err := cli.Get(b.ctx(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 			require.NoError(b.t, err)
 			for _, kv := range resp.Kvs {
-				names = append(names, fmt.Sprintf("%s: %q", n.Name(), kv.Key))
+				if string(kv.Key) != format.KeySeen {
+					names = append(names, fmt.Sprintf("%s: %q", n.Name(), kv.Key))
+				}
 			}
 		}
 		require.NoError(b.t, cli.Close())

@@ -99,7 +99,8 @@ func TestWitnessNeverDecreases(t *testing.T) {
 	}
 	require.Equal(t, written, coordinator.Revision())
 	require.JSONEq(t,
-		`{"version":1,"revision":20,"epoch":2,"highest":70,"foreign":{"kind":"foreign_write","revision":21,"keys":["\\xff\\\"k"]}}`,
+		`{"of":"ash/","at":{"revision":20,"epoch":1,"highest":70,"exact":true},`+
+			`"version":1,"revision":20,"epoch":2,"highest":70,"foreign":{"kind":"foreign_write","revision":21,"keys":["\\xff\\\"k"]}}`,
 		string(coordinator.Get("\x00metaetcd/seen/0/1")))
 	require.Equal(t, ahead.Guard(1).Damage(), behind.Guard(1).Damage())
 }

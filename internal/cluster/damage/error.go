@@ -43,6 +43,9 @@ type Error struct {
 	// are empty for what the member's log showed.
 	Detail   string `json:"-"`
 	Endpoint string `json:"-"`
+
+	missed  Position // the one that a server which has gone back has missed
+	emptied bool     // an empty server is further than the member was, so its log may have the data
 }
 
 // Lasting reports whether only a cut ends the damage. Other damage ends when the
@@ -90,6 +93,9 @@ func (e *Error) Remedy() string {
 	case BadRecords:
 		return "run `metaetcd repair` or, if that cannot restore the records, " + replace
 	case Empty:
+		if e.emptied {
+			return "unless the endpoint is wrong, run `metaetcd repair` or, if that cannot restore the records, " + replace
+		}
 		return "unless the endpoint is wrong, run " + replace + " with --empty or --from BACKUP"
 	}
 	return "run " + replace + " with --as-is, --from BACKUP or --empty"
@@ -181,4 +187,12 @@ func combine(a, b *Error) *Error {
 		return a
 	}
 	return &both
+}
+
+// WithKeys returns e with the first few of some keys.
+func (e Error) WithKeys(keys []string) *Error {
+	for _, key := range keys[:min(len(keys), maxKeys+1)] {
+		e = e.withKey([]byte(key))
+	}
+	return &e
 }

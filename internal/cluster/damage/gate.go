@@ -90,9 +90,7 @@ func pass[Req, Resp any](
 
 // examine fails unless the member's records are in order.
 func (k gatedKV) examine(ctx context.Context) error {
-	wrong, err := k.guard.examine(ctx, func(ctx context.Context, key []byte) (*pb.RangeResponse, error) {
-		return k.KVClient.Range(ctx, &pb.RangeRequest{Key: key})
-	})
+	wrong, err := k.guard.examine(ctx, readerOf(k.KVClient))
 	if wrong != nil {
 		return wrong
 	}

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
@@ -22,28 +24,54 @@ import (
 type Guard struct {
 	name    string
 	number  int
+	of      string // see Witness.Of
 	monitor *Monitor
 
-	reached  syncutil.Watermark    // the highest member revision in any response
-	damage   atomic.Pointer[Error] // seen.Foreign, or else refused
-	reported atomic.Pointer[Error] // see Reported
-	verified chan struct{}         // closed once the member may be used; see Verify
-	admit    func()                // closes verified
+	reached  syncutil.Watermark          // the highest member revision in any response
+	damage   atomic.Pointer[Error]       // seen.Foreign, or else refused
+	reported atomic.Pointer[Error]       // see Reported
+	copy     atomic.Pointer[witnessCopy] // the member's, as last read or written
+	verified chan struct{}               // closed once the member may be used; see Verify
+	admit    func()                      // closes verified
 
 	mu      sync.Mutex
-	seen    Witness // the process's own memory, raised by the coordinator's witness
-	cut     int64   // foreign writes up to this member revision are undone
-	inMove  bool    // requests are waiting for the next stream because of a move
-	refused *Error  // why the member's servers are refused, or nil
+	seen    Witness  // the process's own memory, raised by the coordinator's witness
+	at      Position // of the process's own stream, which no witness replaces
+	access  access
+	cut     int64  // foreign writes up to this member revision are undone
+	inMove  bool   // requests are waiting for the next stream because of a move
+	refused *Error // why the member's servers are refused, or nil
 	next    context.Context
 	harm    context.CancelCauseFunc // ends next
 }
 
-func newGuard(monitor *Monitor, m format.TopologyMember) *Guard {
-	g := &Guard{name: m.Name, number: m.Number, monitor: monitor, verified: make(chan struct{})}
+// access is how a guard reaches its member.
+type access struct {
+	kv     pb.KVClient
+	forget func()
+}
+
+func newGuard(monitor *Monitor, m format.TopologyMember, of string) *Guard {
+	g := &Guard{name: m.Name, number: m.Number, of: of, monitor: monitor, verified: make(chan struct{})}
+	g.copy.Store(&witnessCopy{})
+	g.access.forget = func() {}
 	g.admit = sync.OnceFunc(func() { close(g.verified) })
 	g.next, g.harm = context.WithCancelCause(context.Background())
 	return g
+}
+
+// Attach lets the guard reach its member. If kv admits only servers with the
+// Monitor's Identity, forget must have its connections examined again.
+func (g *Guard) Attach(kv pb.KVClient, forget func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.access = access{kv, forget}
+}
+
+func (g *Guard) attached() access {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.access
 }
 
 // Damage returns the member's damage, or nil if none is known.
@@ -95,6 +123,7 @@ func (g *Guard) update(change func()) {
 		g.harm(d)
 		g.next, g.harm = context.WithCancelCause(context.Background())
 		syncutil.Wake(g.monitor.woken)
+		syncutil.Wake(g.monitor.wokenToCopy)
 	}
 	switch {
 	case now == nil && was != nil:
@@ -117,7 +146,7 @@ func (g *Guard) Observe(err error) {
 		return
 	}
 	if d := refusedFor(err); d != nil {
-		g.update(func() { g.refused = d })
+		g.update(func() { g.refused, g.seen.Missed = d, g.seen.Missed.later(d.missed) })
 	} else if errors.As(err, new(*wire.RefusedError)) && !errors.As(err, new(*Error)) {
 		g.update(func() { g.refused = nil }) // The address leads to another member now.
 	}
@@ -142,7 +171,8 @@ func (g *Guard) Followed(from int64, at mergedlog.MemberState) {
 	g.reached.Raise(at.Rev)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	followed := Witness{Epoch: at.Epoch, Highest: max(at.Fence, at.Clock)}
+	g.at = g.at.later(Position{Revision: at.Rev, Epoch: at.Epoch, Highest: max(at.Fence, at.Clock), Exact: true})
+	followed := Witness{Epoch: g.at.Epoch, Highest: g.at.Highest, At: g.at}
 	if g.seen.Revision >= from { // otherwise Verify has yet to close the gap
 		followed.Revision = at.Rev
 	}
@@ -188,8 +218,12 @@ func (g *Guard) follow(cut format.Cut) {
 	})
 }
 
-// adopt learns what other processes have seen.
+// adopt learns what other processes have seen. If one has refused a server that this
+// one may have admitted, the connections are examined again.
 func (g *Guard) adopt(w Witness) {
+	if w.Of != "" && w.Of != g.of {
+		return
+	}
 	if w.Foreign != nil && !g.monitor.repairing {
 		d := *w.Foreign
 		d.Member = g.name
@@ -197,6 +231,9 @@ func (g *Guard) adopt(w Witness) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if w.Missed.Revision > g.seen.Missed.Revision {
+		defer g.access.forget()
+	}
 	g.seen = g.seen.raise(w)
 }
 
@@ -207,10 +244,14 @@ func (g *Guard) memory() Witness {
 	return g.seen
 }
 
-// least returns figures that the member had reached before the call.
-func (g *Guard) least(ctx context.Context) Witness {
+// passed returns positions that the member had passed before the call. The exact ones
+// come first, because they are the better evidence to keep.
+func (g *Guard) passed(ctx context.Context) []Position {
 	g.monitor.refresh(ctx)
-	return g.memory().raise(Witness{Revision: g.reached.Load()})
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	least := Position{Revision: max(g.seen.Revision, g.reached.Load()), Epoch: g.seen.Epoch, Highest: g.seen.Highest}
+	return slices.Compact([]Position{g.at, g.seen.At, g.seen.Missed, least})
 }
 
 // maxAwaited limits the revisions that a process judges before it uses a member.

@@ -10,7 +10,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // identity is a member's identity together with its past. A restored snapshot has
@@ -26,7 +25,9 @@ func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	case wrong == nil:
 		return nil
 	case errors.Is(wrong, topology.ErrLostMember):
-		return id.guard.refusal(Empty, "%s", wrong.Finding)
+		seen := id.guard.memory().Revision
+		emptied := seen > 0 && resp.Header.GetRevision() > seen
+		return (&Error{Member: id.guard.name, Kind: Empty, Detail: wrong.Finding, emptied: emptied}).Refusal()
 	case errors.Is(wrong, format.ErrMalformed):
 		return id.guard.refusal(BadRecords, "%s", wrong.Finding)
 	default:
@@ -35,22 +36,31 @@ func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 }
 
 // records are those that every member has, apart from its topology and its slots.
-var records = [...]string{format.KeyFence, format.KeyClock, format.KeyCompacted, format.KeyLock}
+var records = []string{format.KeyFence, format.KeyClock, format.KeyCompacted, format.KeyLock}
 
 // Examine implements wire.Examiner.
 func (id identity) Examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
 	return id.guard.examine(ctx, read)
 }
 
+// Examine fails unless the member has its records and has not gone back. If it has,
+// the connections that were admitted on less evidence are examined again.
+func (g *Guard) Examine(ctx context.Context) error {
+	to := g.attached()
+	wrong, err := g.examine(ctx, readerOf(to.kv))
+	if wrong != nil {
+		err = wrong
+		to.forget()
+	}
+	g.Observe(err)
+	return wire.WithMember(g.name, err)
+}
+
 // examine refuses a server whose records are missing, malformed or behind.
 func (g *Guard) examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
-	// Take the figures before the reads. The member moves on meanwhile.
-	least := g.least(ctx)
-	var found [len(records)]*pb.RangeResponse
-	err := syncutil.FanOut(ctx, len(records), func(ctx context.Context, i int) (err error) {
-		found[i], err = read(ctx, []byte(records[i]))
-		return err
-	})
+	// Take the positions before the reads. The member moves on meanwhile.
+	passed := g.passed(ctx)
+	found, err := readRecords(ctx, read, 0, records...)
 	if err != nil {
 		return nil, err
 	}
@@ -59,8 +69,8 @@ func (g *Guard) examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedEr
 			return g.refusal(BadRecords, "has lost its record %q", records[i]), nil
 		}
 	}
-	epoch, fence, fenceErr := format.ParsePair(found[0].Kvs[0].Value)
-	clock, clockErr := format.ParseClock(found[1].Kvs[0].Value)
+	_, _, fenceErr := format.ParsePair(found[0].Kvs[0].Value)
+	_, clockErr := format.ParseClock(found[1].Kvs[0].Value)
 	_, compactedErr := format.ParseNumber(found[2].Kvs[0].Value)
 	_, _, lockErr := format.ParseHolder(found[3].Kvs[0].Value)
 	for i, err := range []error{fenceErr, clockErr, compactedErr, lockErr} {
@@ -68,15 +78,14 @@ func (g *Guard) examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedEr
 			return g.refusal(BadRecords, "has a malformed record %q", records[i]), nil
 		}
 	}
-	const goneBack = "has gone back, as if restored from a snapshot: its %s is %d, and was %d"
-	// The fence also covers a clock record that release 087d858 has lowered.
-	switch rev, highest := found[0].Header.GetRevision(), max(fence, clock.Highest); {
-	case rev < least.Revision:
-		return g.refusal(GoneBack, goneBack, "own revision", rev, least.Revision), nil
-	case epoch < least.Epoch:
-		return g.refusal(GoneBack, goneBack, "epoch", epoch, least.Epoch), nil
-	case highest < least.Highest:
-		return g.refusal(GoneBack, goneBack, "highest stamp", highest, least.Highest), nil
+	for _, p := range passed {
+		switch how, err := p.missed(ctx, positionOf(found[0], found[1]), read); {
+		case err != nil:
+			return nil, err
+		case how != "":
+			detail := "has gone back, as if restored from a snapshot: " + how
+			return (&Error{Member: g.name, Kind: GoneBack, Detail: detail, missed: p}).Refusal(), nil
+		}
 	}
 	return nil, nil
 }

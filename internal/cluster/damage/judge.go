@@ -21,27 +21,25 @@ import (
 const scannedKeys = 1000
 
 // Judge returns the damage of a member of t's layout, or nil if it is intact. It
-// writes nothing, and the meta cluster may be in use. It fails if a cluster does
+// writes nothing, and the meta cluster may be in use. It fails if the member does
 // not respond, and with a *wire.RefusedError if the client leads to another member.
 //
 // A member with foreign writes that has also gone back is reported as gone back.
-// Foreign writes are all those that are known or uncompacted since the witness.
-func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.TopologyRecord, name string) (*Error, error) {
+// Foreign writes are all those that are known, or uncompacted since the witness.
+func (w Witnesses) Judge(ctx context.Context, cli *clientv3.Client, t format.TopologyRecord, name string) (*Error, error) {
 	member := format.TopologyMember{Number: t.Layout().Number(name), Name: name}
 	if member.Number == 0 {
 		return nil, fmt.Errorf("metaetcd: %q is not a member", name)
 	}
 	monitor := NewMonitor(zap.NewNop(), false)
-	monitor.Follow(t, wire.KV(coordinator))
-	if err := monitor.Load(ctx); err != nil {
-		return nil, err
-	}
+	monitor.Follow(t, nil)
 	stopper := syncutil.NewStopper(ctx)
 	servers := wire.NewServers(stopper, cli, func(*wire.RefusedError) {})
 	defer servers.Close()
 	defer stopper.Wait()
 	defer stopper.Stop(nil)
 	g := monitor.Guard(member.Number)
+	g.adopt(w[member.Number])
 	d, err := g.judge(ctx, servers.Only(monitor.Identity(t, member)))
 	if refused := refusedFor(err); refused != nil {
 		return prevailing(g.Damage(), refused), nil
@@ -50,11 +48,15 @@ func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.Topo
 }
 
 func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error) {
-	kv, seen := servers.PlainKV(), g.memory()
+	kv := servers.PlainKV()
 	resp, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+	if err == nil {
+		err = g.searchAllUnlessWitnessed(ctx, kv)
+	}
 	if err != nil {
 		return nil, err
 	}
+	seen := g.memory()
 	seen.Revision = cmp.Or(seen.Revision, seen.Joined)
 	if seen.Foreign != nil && (seen.Revision == 0 || seen.Foreign.Revision <= seen.Revision) {
 		seen.Revision = seen.Foreign.Revision - 1
@@ -69,4 +71,13 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error
 	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, []byte(format.FirstUserKey), scannedKeys)
 	g.ForeignKey(key)
 	return g.Damage(), err
+}
+
+// Judge is Witnesses.Judge with the coordinator's witnesses alone.
+func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.TopologyRecord, name string) (*Error, error) {
+	seen, err := Gather(ctx, t, wire.KV(coordinator), nil)
+	if err != nil {
+		return nil, err
+	}
+	return seen.Judge(ctx, cli, t, name)
 }

@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -19,6 +20,8 @@ import (
 const (
 	// syncInterval is the time between two exchanges with the witnesses.
 	syncInterval = time.Second
+	// copyInterval is the time between two updates of the members' copies.
+	copyInterval = 2 * time.Second
 	// syncTimeout limits one exchange.
 	syncTimeout = 5 * time.Second
 	// refreshTimeout limits how long a new connection waits for the witnesses. A
@@ -30,10 +33,11 @@ const (
 
 // Monitor holds the guards of a process. It is safe for concurrent use.
 type Monitor struct {
-	logger    *zap.Logger
-	repairing bool
-	woken     chan struct{} // for Run, when a guard has found damage
-	running   atomic.Bool   // Run was called, so the process has started
+	logger      *zap.Logger
+	repairing   bool
+	woken       chan struct{} // for Run, when a guard has found damage
+	wokenToCopy chan struct{} // the same
+	running     atomic.Bool   // Run was called, so the process has started
 
 	mu        sync.Mutex
 	guards    map[int]*Guard // by member number, also of members that have left
@@ -43,7 +47,7 @@ type Monitor struct {
 
 // layout is what a Monitor needs of one version of the topology.
 type layout struct {
-	coordinator pb.KVClient
+	coordinator pb.KVClient // nil if it is lost
 	cluster     uint64
 	version     int64
 	guards      []*Guard
@@ -52,19 +56,22 @@ type layout struct {
 // NewMonitor returns a Monitor without guards. The process of a repair ignores the
 // foreign writes from before its start, and writes no witnesses.
 func NewMonitor(logger *zap.Logger, repairing bool) *Monitor {
-	return &Monitor{logger: logger, repairing: repairing, woken: make(chan struct{}, 1), guards: map[int]*Guard{}}
+	return &Monitor{
+		logger: logger, repairing: repairing, guards: map[int]*Guard{},
+		woken: make(chan struct{}, 1), wokenToCopy: make(chan struct{}, 1),
+	}
 }
 
-// Follow moves on to a version of the topology. A member with a new number has no
-// past, and a cut ends the damage of the foreign writes before it.
+// Follow moves on to a version of the topology. A member with a new number or run has
+// no past, and a cut ends the damage of the foreign writes before it.
 func (m *Monitor) Follow(t format.TopologyRecord, coordinator pb.KVClient) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now = layout{coordinator: coordinator, cluster: t.ClusterID, version: t.Version()}
 	for _, member := range t.Members {
-		g := m.guards[member.Number]
-		if g == nil {
-			g = newGuard(m, member)
+		g, of := m.guards[member.Number], member.Name+"/"+t.State().Cuts[member.Name].Run
+		if g == nil || g.of != of {
+			g = newGuard(m, member, of)
 			m.guards[member.Number] = g
 			if m.running.Load() { // The member has just joined, and requests are waiting.
 				g.admit()
@@ -99,13 +106,35 @@ func (m *Monitor) layout() layout {
 	return m.now
 }
 
-// Load passes the witnesses on to the guards. Call it after Follow.
+// Load passes the witnesses on to the guards, and the copies on the members that
+// respond soon. Call it after Follow and Attach.
 func (m *Monitor) Load(ctx context.Context) error {
-	_, err := m.layout().load(ctx)
+	l := m.layout()
+	err := l.gather(ctx, refreshTimeout)
+	for _, g := range l.guards { // Reading a copy has admitted its member.
+		g.attached().forget()
+	}
 	return err
 }
 
-func (l layout) load(ctx context.Context) (map[int]Witness, error) {
+func (l layout) gather(ctx context.Context, patience time.Duration) error {
+	if _, err := l.load(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	_ = l.eachAttached(func(g *Guard) error { // Whoever replaces a lost clock waits for all.
+		_, err := l.readCopy(ctx, g)
+		return err
+	})
+	return nil
+}
+
+// load passes the coordinator's witnesses on to the guards.
+func (l layout) load(ctx context.Context) (Witnesses, error) {
+	if l.coordinator == nil {
+		return nil, nil
+	}
 	stored, err := ReadWitnesses(ctx, l.coordinator, l.cluster)
 	for _, g := range l.guards {
 		g.adopt(stored[g.number])
@@ -113,7 +142,21 @@ func (l layout) load(ctx context.Context) (map[int]Witness, error) {
 	return stored, err
 }
 
-// refresh is Load for a new connection. If the coordinator does not respond soon,
+// witnesses returns what the guards know, as it is stored.
+func (l layout) witnesses() Witnesses {
+	all := Witnesses{}
+	for _, g := range l.guards {
+		w := g.memory()
+		if w.Foreign != nil && w.Foreign.Revision == 0 {
+			w.Foreign = nil
+		}
+		w.Of, w.Version = g.of, l.version
+		all[g.number] = w
+	}
+	return all
+}
+
+// refresh loads the witnesses for a new connection. If the coordinator does not respond soon,
 // the guards keep what they know, and the next connections do not wait.
 func (m *Monitor) refresh(ctx context.Context) {
 	m.mu.Lock()
@@ -124,43 +167,72 @@ func (m *Monitor) refresh(ctx context.Context) {
 	}
 	within, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
-	if m.Load(within) != nil && ctx.Err() == nil {
+	if _, err := m.layout().load(within); err != nil && ctx.Err() == nil {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		m.skipUntil = time.Now().Add(syncInterval)
 	}
 }
 
-// Run exchanges the guards' knowledge with the witnesses until ctx ends: every
-// second, and at once when there is new damage.
+// Run stores the guards' knowledge until ctx ends: regularly, and at once when there
+// is new damage. The coordinator and the members do not wait for each other.
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
-	tick := time.NewTicker(syncInterval)
+	if m.repairing {
+		return
+	}
+	var copying sync.WaitGroup
+	defer copying.Wait()
+	copying.Go(func() {
+		m.repeat(ctx, copyInterval, m.wokenToCopy, func(ctx context.Context, l layout) error {
+			return l.eachAttached(func(g *Guard) error { return l.writeCopy(ctx, g, false) })
+		})
+	})
+	syncutil.Wake(m.woken)
+	m.repeat(ctx, syncInterval, m.woken, func(ctx context.Context, l layout) error {
+		_, err := l.exchange(ctx)
+		return err
+	})
+}
+
+func (m *Monitor) repeat(ctx context.Context, interval time.Duration, woken <-chan struct{}, store func(context.Context, layout) error) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for outage := new(syncutil.Outage); ; {
+		select {
+		case <-tick.C:
+		case <-woken:
+		case <-ctx.Done():
+			return
+		}
 		within, cancel := context.WithTimeout(ctx, syncTimeout)
-		_, err := m.exchange(within)
+		err := store(within, m.layout())
 		cancel()
 		switch {
 		case err == nil:
 			outage.End()
-		case !wire.IsTransient(err) && ctx.Err() == nil && outage.Begin(): // The clock reports an outage.
-			m.logger.Warn("could not record on the coordinator what the members hold; a rollback may go unnoticed",
-				zap.Error(err))
-		}
-		select {
-		case <-tick.C:
-		case <-m.woken:
-		case <-ctx.Done():
-			return
+		case !wire.IsTransient(err) && ctx.Err() == nil && outage.Begin(): // Others report an outage.
+			m.logger.Warn("could not record what the members hold; a rollback may go unnoticed", zap.Error(err))
 		}
 	}
 }
 
-// Flush returns once the witnesses have all that the guards know.
+// Flush returns once the witnesses and their copies have all that the guards know.
 func (m *Monitor) Flush(ctx context.Context) error {
+	l := m.layout()
+	if m.repairing {
+		return nil
+	}
+	var g errgroup.Group
+	g.Go(func() error { return l.flush(ctx) })
+	g.Go(func() error { return l.eachAttached(func(g *Guard) error { return l.writeCopy(ctx, g, true) }) })
+	return g.Wait()
+}
+
+// flush is Flush for the coordinator.
+func (l layout) flush(ctx context.Context) error {
 	for {
-		if complete, err := m.exchange(ctx); complete || err != nil {
+		if complete, err := l.exchange(ctx); complete || err != nil {
 			return err
 		}
 	}
@@ -168,21 +240,16 @@ func (m *Monitor) Flush(ctx context.Context) error {
 
 // exchange reads the witnesses, and raises those that are behind. complete is false
 // if another process has changed one in between.
-func (m *Monitor) exchange(ctx context.Context) (complete bool, err error) {
-	l := m.layout()
+func (l layout) exchange(ctx context.Context) (complete bool, err error) {
 	stored, err := l.load(ctx)
-	if err != nil || m.repairing {
+	if err != nil {
 		return true, err
 	}
 	var swaps []*pb.RequestOp
-	for _, g := range l.guards {
-		was, w := stored[g.number], g.memory()
-		if w.Foreign != nil && w.Foreign.Revision == 0 {
-			w.Foreign = nil
-		}
-		w.Version, w.modRevision = l.version, was.modRevision
-		if was.Version <= l.version && w.tellsMoreThan(was) {
-			swaps = append(swaps, w.swap(l.cluster, g.number))
+	for number, w := range l.witnesses() {
+		was := stored[number]
+		if w.modRevision = was.modRevision; was.Version <= l.version && (w.tellsMoreThan(was) || was.Of != "" && was.Of != w.Of) {
+			swaps = append(swaps, w.swap(l.cluster, number))
 		}
 	}
 	complete = true

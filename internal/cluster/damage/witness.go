@@ -19,6 +19,9 @@ const Prefix = clock.Prefix + "seen/"
 
 // Witness is what processes have seen of one member. The zero value says nothing.
 type Witness struct {
+	// Of has the member's name and run. Members that are restored from snapshots forget
+	// which numbers were used, so a number alone may mean another etcd.
+	Of string `json:"of,omitempty"`
 	// Version is that of its writer's topology. A process with an earlier one
 	// leaves the witness alone, because it may not know of a cut.
 	Version int64 `json:"version"`
@@ -32,14 +35,30 @@ type Witness struct {
 	// Joined stands in for Revision until a process has followed the member. It is no
 	// lower bound, because a joining member may be wiped and copied again.
 	Joined int64 `json:"joined,omitempty"`
+	// At is the latest position of a stream.
+	At Position `json:"at,omitzero"`
+	// Missed is a position that a server was refused for. Later figures do not replace
+	// it, because they may be that server's.
+	Missed Position `json:"missed,omitzero"`
 
 	modRevision int64 // on the coordinator; 0 if it has none
+}
+
+// Witnesses has witnesses by member number.
+type Witnesses map[int]Witness
+
+// LastNumber returns the highest member number in w, or 0.
+func (w Witnesses) LastNumber() (last int) {
+	for number := range w {
+		last = max(last, number)
+	}
+	return last
 }
 
 // raise returns w with the higher figures of o.
 func (w Witness) raise(o Witness) Witness {
 	w.Revision, w.Epoch, w.Highest = max(w.Revision, o.Revision), max(w.Epoch, o.Epoch), max(w.Highest, o.Highest)
-	w.Joined = max(w.Joined, o.Joined)
+	w.Joined, w.At, w.Missed = max(w.Joined, o.Joined), w.At.later(o.At), w.Missed.later(o.Missed)
 	return w
 }
 
@@ -49,13 +68,13 @@ func prefixOf(cluster uint64) string { return fmt.Sprintf("%s%x/", Prefix, clust
 
 // ReadWitnesses returns the witnesses of a meta cluster, by member number. One
 // that is malformed says nothing, and will be overwritten.
-func ReadWitnesses(ctx context.Context, coordinator pb.KVClient, cluster uint64) (map[int]Witness, error) {
+func ReadWitnesses(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Witnesses, error) {
 	keys := keyspace.Prefix([]byte(prefixOf(cluster)))
 	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End})
 	if err != nil {
 		return nil, wire.WithMember("", err)
 	}
-	all := map[int]Witness{}
+	all := Witnesses{}
 	for _, kv := range resp.Kvs {
 		number, err := strconv.Atoi(string(kv.Key[len(keys.Key):]))
 		if err != nil {
@@ -97,6 +116,12 @@ func (w Witness) swap(cluster uint64, number int) *pb.RequestOp {
 // tellsMoreThan reports whether w should replace a witness that it has adopted.
 func (w Witness) tellsMoreThan(o Witness) bool {
 	return w.Revision > o.Revision || w.Epoch > o.Epoch || w.Highest > o.Highest ||
+		w.Joined > 0 && o.Revision == 0 && o.Joined == 0 || w.accusesMoreThan(o)
+}
+
+// accusesMoreThan is tellsMoreThan for evidence of damage.
+func (w Witness) accusesMoreThan(o Witness) bool {
+	return w.Missed.Revision > o.Missed.Revision ||
 		(w.Foreign == nil) != (o.Foreign == nil) || combine(o.Foreign, w.Foreign) != o.Foreign ||
 		w.Foreign != nil && w.Foreign.Revision != o.Foreign.Revision // a cut has undone o's
 }

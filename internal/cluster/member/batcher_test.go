@@ -279,7 +279,7 @@ func TestReadKeys(t *testing.T) {
 			return server.Range(ctx, req)
 		},
 		txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-			sent = append(sent, !serializable(req))
+			sent = append(sent, !req.Success[0].GetRequestRange().GetSerializable())
 			return server.Txn(ctx, req)
 		},
 	})
@@ -328,18 +328,5 @@ func TestStatesOfManyKeys(t *testing.T) {
 		}
 		_, _, read := rd.State([]byte("other"))
 		require.False(t, read)
-	}
-}
-
-// Only a linearizable response proves a rollback. Any other may come from a
-// lagging server.
-func TestReadKeysDetectsRollback(t *testing.T) {
-	s := newSeededServer(t)
-	m := open(t, s.Client(nil))
-	m.RecordStreamRevision(s.Revision() + 1)
-	for _, linearizable := range []bool{false, true} {
-		_, err := m.ReadKeys(t.Context(), [][]byte{[]byte("k")}, linearizable)
-		require.NoError(t, err)
-		require.Equal(t, linearizable, m.RolledBack())
 	}
 }

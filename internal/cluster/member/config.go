@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -30,9 +29,6 @@ type Member struct {
 
 	availability *availability
 	highest      *history.HighestReader
-
-	newest     syncutil.Watermark // the highest member revision seen
-	rolledBack atomic.Bool        // see RolledBack
 
 	mu   sync.Mutex
 	scan topology.Scan // where ScanForeignKeys resumes; zero means the first key

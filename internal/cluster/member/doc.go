@@ -12,9 +12,6 @@
 //     is repeated linearizably. The exception is a serializable
 //     [Member.ReadKeys], whose result may be stale and must be verified by
 //     guards.
-//   - The revisions in linearizable responses never decrease. If one does, the
-//     member has lost data or was restored. That is logged once, and
-//     [Member.RolledBack] reports it from then on.
 //   - [Member.Raise] raises a fence only in the caller's epoch, and never
 //     lowers it.
 //   - No read, count or event shows a stray; see [Strays].

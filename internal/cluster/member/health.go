@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.uber.org/zap"
-
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -48,33 +45,6 @@ func (m *Member) ReportForeign(key []byte) error {
 	m.setScan(topology.Scan{From: key})
 	return &ForeignKeyError{Member: m.Name, Key: key}
 }
-
-// serializable reports whether a lagging server may serve the transaction.
-func serializable(req *pb.TxnRequest) bool {
-	return len(req.Compare) == 0 && len(req.Success) > 0 && req.Success[0].GetRequestRange().GetSerializable()
-}
-
-// observeRevision records the revision of a linearizable response. If it is
-// below seen, the highest revision known before the request, the member was
-// rolled back.
-func (m *Member) observeRevision(seen, rev int64) {
-	switch {
-	case rev >= seen:
-		m.newest.Raise(rev)
-	case !m.rolledBack.Swap(true):
-		m.Logger.Error("a member has lost data or was rolled back; requests that need it cannot be served",
-			zap.String("member", m.Name), zap.Int64("revision", rev), zap.Int64("was", seen))
-	}
-}
-
-// RolledBack reports whether a linearizable response ever had a lower revision
-// than one seen before, which means that the member lost data or was restored.
-// It stays true, because new writes raise the revision without bringing the
-// data back.
-func (m *Member) RolledBack() bool { return m.rolledBack.Load() }
-
-// RecordStreamRevision records a member revision seen on the member's stream.
-func (m *Member) RecordStreamRevision(rev int64) { m.newest.Raise(rev) }
 
 // NotReached annotates the error of a wait for the member's stream to reach
 // rev. It adds the member's name to a context error, and returns any other

@@ -8,7 +8,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -40,12 +39,6 @@ func newSeededServer(t *testing.T) *etcdfake.Server {
 	s := etcdfake.New(1)
 	etcdfake.SeedMember(t, s, 3, 10, 12)
 	return s
-}
-
-// observed returns a logger and its recorded entries.
-func observed() (*zap.Logger, *observer.ObservedLogs) {
-	core, logs := observer.New(zap.DebugLevel)
-	return zap.New(core), logs
 }
 
 // fakeKV is a KV client backed by functions.

@@ -31,14 +31,10 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 	if err := m.Stopped(); err != nil {
 		return nil, err
 	}
-	newest := m.newest.Load()
 	resp, err := m.KV.Txn(ctx, req)
 	m.OnRequest(m.Index, "txn", err)
 	if err == nil {
 		m.OnRevision(m.Index, resp.Header.GetRevision())
-		if !serializable(req) {
-			m.observeRevision(newest, resp.Header.GetRevision())
-		}
 	}
 	return resp, wire.WithMember(m.Name, err)
 }
@@ -97,7 +93,6 @@ func (m *Member) Revision(ctx context.Context) (int64, error) {
 
 // rangeLinearizable reads linearizably and records the member's revision.
 func (m *Member) rangeLinearizable(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	newest := m.newest.Load()
 	req.Serializable = false
 	resp, err := m.KV.Range(ctx, req)
 	m.OnRequest(m.Index, "range", err)
@@ -105,7 +100,6 @@ func (m *Member) rangeLinearizable(ctx context.Context, req *pb.RangeRequest) (*
 		return nil, wire.WithMember(m.Name, err)
 	}
 	m.OnRevision(m.Index, resp.Header.GetRevision())
-	m.observeRevision(newest, resp.Header.GetRevision())
 	return resp, nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -260,46 +259,6 @@ func TestRetryRead(t *testing.T) {
 		require.Equal(t, errDown, err)
 		require.InDelta(t, 3*MaxReadRetryDelay, time.Since(begin), float64(MaxReadRetryDelay/2))
 	})
-}
-
-// A rollback is logged once and reported permanently, because catching up in
-// revisions does not restore the lost data. A response that may be stale proves
-// nothing.
-func TestRollbackIsLoggedOnce(t *testing.T) {
-	s := newSeededServer(t)
-	before := s.Save()
-	log, logs := observed()
-	m := open(t, s.Client(nil), func(c *Config) { c.Logger = log })
-	ask := func() {
-		t.Helper()
-		_, err := m.Revision(t.Context())
-		require.NoError(t, err)
-		_, err = m.ReadRecords(t.Context())
-		require.NoError(t, err)
-	}
-	lost := func() int { return logs.FilterLevelExact(zap.ErrorLevel).Len() }
-	etcdfake.Seed(t, s, "k", nil)
-	ask()
-	require.False(t, m.RolledBack())
-	s.Restore(before)
-	_, err := m.RangesAt(t.Context(), []*pb.RangeRequest{{Key: []byte("k")}, {Key: []byte("l")}})
-	require.NoError(t, err)
-	require.False(t, m.RolledBack(), "the server that was asked may lag")
-	ask()
-	ask()
-	require.True(t, m.RolledBack())
-	require.Equal(t, 1, lost())
-	etcdfake.Seed(t, s, "k", nil)
-	ask()
-	require.True(t, m.RolledBack(), "its revision has caught up")
-	require.Equal(t, 1, lost())
-
-	m = open(t, s.Client(nil))
-	ask()
-	require.False(t, m.RolledBack())
-	m.RecordStreamRevision(s.Revision() + 1)
-	ask()
-	require.True(t, m.RolledBack(), "its stream had delivered a later revision")
 }
 
 func TestStreamOutageIsReportedOnce(t *testing.T) {

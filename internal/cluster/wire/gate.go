@@ -215,8 +215,8 @@ func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable boo
 // readerOn returns a ReadKey that uses only one of via's connections. A read-only
 // transaction would do instead, but some old servers panic if that is canceled.
 func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKey {
-	return func(ctx context.Context, key []byte) (*pb.RangeResponse, error) {
-		req := &pb.RangeRequest{Key: key, Serializable: serializable}
+	return func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error) {
+		req := &pb.RangeRequest{Key: key, Revision: rev, Serializable: serializable}
 		for range maxPicks {
 			a := &admission{gate: g, only: l}
 			resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)

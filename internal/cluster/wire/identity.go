@@ -35,9 +35,9 @@ type Examiner interface {
 	Examine(ctx context.Context, read ReadKey) (*RefusedError, error)
 }
 
-// ReadKey reads a key from the server that is being examined. It is safe for
-// concurrent use.
-type ReadKey func(ctx context.Context, key []byte) (*pb.RangeResponse, error)
+// ReadKey reads a key from the server that is being examined, as of a revision or, if
+// that is 0, now. It is safe for concurrent use.
+type ReadKey func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error)
 
 // RefusedError reports that a request was not sent, because its cluster's
 // address leads to a server that must not be used. Its gRPC code is
@@ -99,6 +99,14 @@ func (s *Servers) Recheck(ctx context.Context) {
 		asking.Go(func() { _, _ = s.gate.probe(ctx, s.cli.ActiveConnection(), false) })
 	}
 	asking.Wait()
+}
+
+// Forget has every admitted connection checked again before its next call. s must
+// come from Only.
+func (s *Servers) Forget() {
+	for _, l := range s.gate.links.Values() {
+		l.forget()
+	}
 }
 
 // Refusals returns the refusal of each endpoint that is wrong. It sends nothing.

@@ -118,7 +118,6 @@ func (s *stream) follow(ctx context.Context, watches pb.WatchClient) error {
 		if len(revs) == 0 {
 			return nil
 		}
-		s.m.RecordStreamRevision(revs[len(revs)-1].Rev)
 		revs, next := s.untilNextVersion(revs)
 		if err := s.append(revs); err != nil {
 			return err

@@ -74,12 +74,13 @@ func Of(req any) Phase {
 }
 
 // RaisesWitnesses reports whether a request is the one that a process sends to the
-// coordinator up to every second, whatever else it is doing. It is no step of any
+// coordinator or a member up to every second, whatever else it is doing. It is no step of any
 // operation, although its nested transactions look like those of a Batch.
 func RaisesWitnesses(req any) bool {
 	txn, _ := req.(*pb.TxnRequest)
 	return slices.ContainsFunc(Operations(txn.GetSuccess()), func(op *pb.RequestOp) bool {
-		return bytes.HasPrefix(op.GetRequestPut().GetKey(), []byte(damage.Prefix))
+		key := op.GetRequestPut().GetKey()
+		return bytes.HasPrefix(key, []byte(damage.Prefix)) || format.KindOf(key) == format.KindSeen
 	})
 }
 

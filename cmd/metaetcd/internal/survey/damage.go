@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -21,9 +22,17 @@ func Damaged(
 	ctx context.Context, coordinator *clientv3.Client, members []metaetcd.Member, t format.TopologyRecord,
 ) ([]*damage.Error, error) {
 	found := make([]*damage.Error, len(members))
-	err := syncutil.FanOutAll(len(members), func(i int) (err error) {
+	keepers := map[string]pb.KVClient{}
+	for _, m := range members {
+		keepers[m.Name] = wire.KV(m.Client)
+	}
+	seen, err := damage.Gather(ctx, t, wire.KV(coordinator), keepers)
+	if err != nil {
+		return nil, err
+	}
+	err = syncutil.FanOutAll(len(members), func(i int) (err error) {
 		if m := members[i]; t.Layout().Number(m.Name) != 0 {
-			found[i], err = damage.Judge(ctx, coordinator, m.Client, t, m.Name)
+			found[i], err = seen.Judge(ctx, m.Client, t, m.Name)
 		}
 		if errors.As(err, new(*wire.RefusedError)) {
 			return nil

@@ -168,9 +168,8 @@ func (r *reader) finish(ctx context.Context) (source, error) {
 	s := r.source
 	s.epoch, s.highest, s.compacted = epoch, max(s.highest, fence, clock), compacted
 	s.changed = slices.Sorted(maps.Keys(r.keys))
-	newPrefix, _ := format.AllAttachedRange()
 	err = r.scan(ctx, oldAttachedPrefix, func(key, _ []byte) error {
-		s.attached = append(s.attached, slices.Concat(newPrefix, key[len(oldAttachedPrefix):]))
+		s.attached = append(s.attached, format.AttachedKey(format.LeaseOf(key), key[len(oldAttachedPrefix)+8:]))
 		return nil
 	})
 	return s, errors.Join(err, r.out.flush())
