@@ -20,6 +20,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -45,22 +46,26 @@ func onto(member, host string) replacing { return replacing{targets: map[string]
 func (p *pair) host(cluster string) string { return p.hosts(cluster)[0] }
 
 func (p *pair) replaceConfig(r replacing) replace.Config {
-	cfg := replace.Config{
+	clusters := directory.Config{
 		Coordinator: p.clientWith(p.host("c"), r.opts...),
-		Members:     map[string]*clientv3.Client{},
-		Targets:     map[string]*clientv3.Client{},
-		AsIs:        r.asIs,
-		Force:       r.force,
-		Source:      fmt.Sprint(len(r.backup), " keys"),
-		Keep:        r.keep,
 		Dial: func(_ context.Context, _ string, endpoints []string) (*clientv3.Client, error) {
 			host := strings.TrimSuffix(strings.TrimPrefix(endpoints[0], "http://"), ":2379")
 			return p.clientWith(host, r.opts...), nil
 		},
 	}
 	for _, name := range []string{"a", "b"} {
-		cfg.Members[name] = p.clientWith(p.host(name), r.opts...)
+		clusters.Members = append(clusters.Members, directory.Member{Name: name, Client: p.clientWith(p.host(name), r.opts...)})
 	}
+	cfg := replace.Config{
+		Coordinator: clusters.Coordinator,
+		Directory:   directory.New(clusters),
+		Targets:     map[string]*clientv3.Client{},
+		AsIs:        r.asIs,
+		Force:       r.force,
+		Source:      fmt.Sprint(len(r.backup), " keys"),
+		Keep:        r.keep,
+	}
+	p.t.Cleanup(cfg.Directory.Close)
 	for name, host := range r.targets {
 		cfg.Targets[name] = p.clientWith(host, r.opts...)
 	}

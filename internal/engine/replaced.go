@@ -5,13 +5,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -156,31 +155,13 @@ func (c *connections) dialReplacement(
 
 // finishReplacement implements clock.Layout.Finish.
 func (e *Engine) finishReplacement(ctx context.Context) bool {
-	cfg := replace.Config{
-		Coordinator: e.CoordinatorClient(),
-		Members:     map[string]*clientv3.Client{},
-		Logger:      e.Process.logger,
-	}
+	cfg := directory.Config{Coordinator: e.CoordinatorClient(), Dial: e.Process.cfg.Dial}
 	for _, m := range e.MemberClients() {
-		cfg.Members[m.Name] = m.Client
+		cfg.Members = append(cfg.Members, directory.Member(m))
 	}
-	var dialed sync.Map // set of clients
-	if dial := e.Process.cfg.Dial; dial != nil {
-		cfg.Dial = func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error) {
-			cli, err := dial(ctx, name, endpoints)
-			if err != nil || cli == nil {
-				return nil, cmp.Or(err, errors.New("no client from Config.Dial"))
-			}
-			dialed.Store(cli, nil)
-			return cli, nil
-		}
-	}
-	err := replace.Finish(ctx, cfg, e.record)
-	for cli := range dialed.Range {
-		if cli := cli.(*clientv3.Client); !e.Process.conns.has(cli) { // Dial may return one client twice
-			_ = cli.Close()
-		}
-	}
+	d := directory.New(cfg) //nolint:contextcheck // it is closed below
+	defer d.Close()
+	err := replace.Finish(ctx, replace.Config{Coordinator: cfg.Coordinator, Directory: d, Logger: e.Process.logger}, e.record)
 	switch {
 	case err == nil:
 		e.unfinished.End()

@@ -6,7 +6,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -20,7 +19,7 @@ type adoption struct{ from, to uint64 } // etcd cluster IDs
 
 // adopt checks a coordinator that r.newest does not name, and sets r.adoption.
 func (r *Replacement) adopt(ctx context.Context, standing clock.Standing) error {
-	t, cli := r.newest, r.cfg.Coordinator
+	t := r.newest
 	if standing.EtcdID == t.CoordinatorID {
 		if standing.Cluster == 0 { // Otherwise an earlier run has adopted it.
 			return &topology.Error{
@@ -31,11 +30,7 @@ func (r *Replacement) adopt(ctx context.Context, standing clock.Standing) error 
 		return nil
 	}
 	r.adoption = adoption{t.CoordinatorID, standing.EtcdID}
-	return topology.CheckSuccessor(ctx, topology.Member{
-		KV:          wire.KV(cli),
-		Version:     wire.Version(cli),
-		CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, cli) },
-	}, t.ClusterID, len(standing.Intent) > 0)
+	return topology.CheckSuccessor(ctx, r.cfg.Directory.Of("", r.cfg.Coordinator).Member(), t.ClusterID, len(standing.Intent) > 0)
 }
 
 // adopting reports whether the next cut changes the coordinator.

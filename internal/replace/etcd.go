@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -38,6 +39,8 @@ type etcd struct {
 	client *clientv3.Client
 	kv     pb.KVClient // reaches only its own servers
 }
+
+func newEtcd(conn *directory.Conn) *etcd { return &etcd{conn.Name, conn.Client, conn.PlainKV()} }
 
 // state is an etcd's records at one revision. A record that is missing or malformed
 // has its zero value.

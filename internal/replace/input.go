@@ -5,9 +5,9 @@ import (
 	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -50,21 +50,20 @@ func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 // checkLost returns ErrIntact if a member would lose data that it still serves. A target
 // that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
 func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
-	clients := r.clients(target.name, r.newest.State().Endpoints[target.name])
-	targeted := func(context.Context) (*clientv3.Client, error) { //nolint:unparam // it has the type of the clients
-		return target.client, nil
-	}
+	conns := r.cfg.Directory.Addresses(ctx, r.newest, target.name)
+	targeted := r.cfg.Directory.Of(target.name, target.client).Only(topology.IdentityByName(r.newest, target.name))
 	asIs := r.cfg.asIs(target.name)
 	if !asIs {
-		clients = append(clients, targeted)
+		conns = append(conns, targeted)
 	}
-	return syncutil.FanOut(ctx, len(clients), func(ctx context.Context, n int) error {
-		cli, running, err := r.probe(ctx, target.name, clients[n])
+	return syncutil.FanOut(ctx, len(conns), func(ctx context.Context, n int) error {
+		cli := conns[n].Client
+		running, err := probe(ctx, conns[n])
 		if running == nil {
 			return err
 		}
 		if asIs {
-			_, own, err := r.probe(ctx, target.name, targeted)
+			own, err := probe(ctx, targeted)
 			if err != nil || own.GetClusterId() == running.ClusterId && own.GetRevision() >= running.Revision {
 				return err
 			}
@@ -80,26 +79,16 @@ func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 	})
 }
 
-// probe returns a client and the header of a response, if that comes soon and from the
-// etcd that is the member. It fails if an etcd rejects the request, since it may be.
-func (r *Replacement) probe(
-	ctx context.Context, name string, client func(context.Context) (*clientv3.Client, error),
-) (*clientv3.Client, *pb.ResponseHeader, error) {
+// probe returns the header of a response, if that comes soon and from the etcd that is
+// the member. It fails if an etcd rejects the request, since it may be.
+func probe(ctx context.Context, conn *directory.Conn) (*pb.ResponseHeader, error) {
 	soon, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
-	cli, err := client(soon)
-	if err != nil {
-		return nil, nil, ctx.Err()
-	}
-	id := topology.IdentityByName(r.newest, name)
-	kv := wire.KVOf(cli, id)
-	resp, err := syncutil.Retry(soon, unlessRefused, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, id.Probe())
-	})
+	header, err := conn.Probe(soon)
 	if wire.IsTransient(err) {
 		err = ctx.Err()
 	}
-	return cli, resp.GetHeader(), wire.WithMember(name, err)
+	return header, wire.WithMember(conn.Name, err)
 }
 
 // checkTarget rejects an etcd that holds anything but what the member is to keep, or

@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -82,7 +81,7 @@ func (s *surveyor) checkCompetitors(v *view) error {
 
 // Finish carries out the intent that the coordinator of t's meta cluster has, up to
 // the new clock. It returns nil at once if there is none. Only the Coordinator,
-// Members, Dial and Logger of cfg are used.
+// Directory and Logger of cfg are used.
 //
 // Finish retries while other processes overtake it, but does not wait long for an
 // unavailable cluster.
@@ -107,16 +106,13 @@ func Finish(ctx context.Context, cfg Config, t format.TopologyRecord) error {
 
 // findTargets sets s.targets to those of an intent.
 func (s *surveyor) findTargets(ctx context.Context, in intent) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	clear(s.targets)
 	for name, target := range in.Targets {
-		id := topology.Identity{ClusterID: s.newest.ClusterID, Name: name, Run: target.Run}
-		e, err := s.find(ctx, id, target.Endpoints)
+		conn, err := s.cfg.Directory.FindTarget(ctx, s.newest, name, target.Run, target.Endpoints, silenceTimeout)
 		if err != nil {
 			return err
 		}
-		s.targets[name] = e
+		s.targets[name] = newEtcd(conn)
 	}
 	return nil
 }

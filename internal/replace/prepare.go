@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -34,10 +35,8 @@ type Config struct {
 	Coordinator *clientv3.Client
 	// NewCoordinator makes Coordinator, an empty etcd, replace the recorded one.
 	NewCoordinator bool
-	Members        map[string]*clientv3.Client // the configured clients, by name
-	// Dial returns a client for a member's recorded endpoints. It may be nil, and
-	// must be safe for concurrent use.
-	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
+	// Directory finds the members. It need not know Coordinator.
+	Directory *directory.Directory
 
 	// Targets has the etcd that is to become each member, by name. Its client's
 	// endpoints are recorded.
@@ -153,25 +152,19 @@ func (r *Replacement) Client(member int) *clientv3.Client { return r.members[mem
 func (r *Replacement) connectTargets(ctx context.Context) (map[string]state, error) {
 	held := map[string]state{}
 	for _, name := range slices.Sorted(maps.Keys(r.cfg.Targets)) {
-		cli := r.cfg.Targets[name]
-		e := &etcd{name: name, client: cli, kv: wire.KV(cli)}
-		s, err := e.peek(ctx)
+		conn := r.cfg.Directory.Of(name, r.cfg.Targets[name])
+		s, err := newEtcd(conn).peek(ctx)
 		if err != nil {
 			return nil, err
 		}
-		e.kv = wire.KVOf(cli, topology.EtcdIdentity(s.etcdID))
+		conn = conn.Only(topology.EtcdIdentity(s.etcdID))
 		err = persist.Do(ctx, func(ctx context.Context) error {
-			return topology.CheckSupported(ctx, topology.Member{
-				Name:        name,
-				KV:          e.kv,
-				Version:     wire.Version(cli),
-				CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, cli) },
-			})
+			return topology.CheckSupported(ctx, conn.Member())
 		})
 		if err != nil {
 			return nil, err
 		}
-		r.targets[name], held[name] = e, s
+		r.targets[name], held[name] = newEtcd(conn), s
 	}
 	return held, nil
 }
@@ -185,30 +178,9 @@ func (r *Replacement) discover(ctx context.Context, held map[string]state) error
 	if err != nil {
 		return err
 	}
-	var records []*format.TopologyRecord
-	for retry := (syncutil.Backoff{}); len(records) == 0; {
-		var silent error
-		records, silent = r.askMembers(ctx, r.cfg.Members)
-		records = append(records, copyIn(standing))
-		for _, name := range slices.Sorted(maps.Keys(held)) { // They come last, because they may be wrong.
-			records = append(records, held[name].known())
-		}
-		records = slices.DeleteFunc(records, func(t *format.TopologyRecord) bool { return t == nil })
-		switch {
-		case len(records) > 0:
-		case silent == nil:
-			return invalid("", "no member has the topology any more: restore a backup with `metaetcd import`")
-		case !retry.Wait(ctx):
-			return silent
-		}
+	if err := r.search(ctx, standing, held); err != nil {
+		return err
 	}
-	// The coordinator decides between meta clusters, if it can.
-	served := slices.IndexFunc(records, func(t *format.TopologyRecord) bool { return t.ClusterID == standing.Cluster })
-	r.newest = *records[max(served, 0)]
-	for _, t := range records {
-		r.learn(t)
-	}
-	r.askJoining(ctx)
 	if r.cfg.NewCoordinator {
 		if err := r.adopt(ctx, standing); err != nil {
 			return err
@@ -224,42 +196,30 @@ func (r *Replacement) discover(ctx context.Context, held map[string]state) error
 	return nil
 }
 
-// askMembers returns the records of those that respond soon and are no targets, and
-// the error of one that does not.
-func (r *Replacement) askMembers(
-	ctx context.Context, clients map[string]*clientv3.Client,
-) ([]*format.TopologyRecord, error) {
-	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
-	defer cancel()
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(clients)), func(name string) bool {
-		return r.targets[name] != nil
-	})
-	records := make([]*format.TopologyRecord, len(names))
-	err := syncutil.FanOutAll(len(names), func(i int) error {
-		cli := clients[names[i]]
-		s, err := (&etcd{name: names[i], client: cli, kv: wire.KV(cli)}).peek(ctx)
-		records[i] = s.topology
-		return cmp.Or(err, wire.WithMember(names[i], s.unreadable))
-	})
-	return records, err
-}
-
-// askJoining learns of a switch that a lost home has committed, and that has only
-// reached joining members.
-func (r *Replacement) askJoining(ctx context.Context) {
-	t, joining := r.newest, map[string]*clientv3.Client{}
-	if r.targets[t.Home()] == nil || r.cfg.Dial == nil {
-		return
+// search sets r.newest. The coordinator decides between meta clusters, if it can. What
+// the targets hold comes last, because they may be wrong.
+func (r *Replacement) search(ctx context.Context, standing clock.Standing, held map[string]state) (err error) {
+	search := directory.Search{Skip: slices.Sorted(maps.Keys(held))}
+	known := []*format.TopologyRecord{copyIn(standing)}
+	for _, name := range search.Skip {
+		known = append(known, held[name].known())
 	}
-	for _, name := range t.Joining() {
-		if cli, err := r.cfg.Dial(ctx, name, t.State().Endpoints[name]); err == nil {
-			joining[name] = cli
-		}
+	served := func(t format.TopologyRecord) bool { return standing.Cluster == 0 || t.ClusterID == standing.Cluster }
+	search.Accept = served
+	if i := slices.IndexFunc(known, func(t *format.TopologyRecord) bool { return t != nil && served(*t) }); i >= 0 {
+		search.Fallback = known[i]
 	}
-	records, _ := r.askMembers(ctx, joining) // They may be lost too.
-	for _, t := range records {
+	if r.newest, err = r.cfg.Directory.Newest(ctx, search); errors.Is(err, directory.ErrNoTopology) {
+		search.Accept, search.Fallback = nil, cmp.Or(known...) // The checks will blame the coordinator.
+		r.newest, err = r.cfg.Directory.Newest(ctx, search)
+	}
+	if errors.Is(err, directory.ErrNoTopology) {
+		return invalid("", "no member has the topology any more: restore a backup with `metaetcd import`")
+	}
+	for _, t := range known {
 		r.learn(t)
 	}
+	return err
 }
 
 // awaitSurvey repeats the survey while a cluster is unavailable.

@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
@@ -28,8 +27,7 @@ type surveyor struct {
 	targets     map[string]*etcd
 	adoption    adoption
 
-	mu      sync.Mutex
-	reached map[topology.Identity]*etcd
+	mu sync.Mutex // for newest, during a survey
 }
 
 // view is the state of all clusters. The coordinator was read first.
@@ -46,7 +44,6 @@ func newSurveyor(cfg Config) *surveyor {
 		cfg:         cfg,
 		coordinator: wire.KV(cfg.Coordinator),
 		targets:     map[string]*etcd{},
-		reached:     map[topology.Identity]*etcd{},
 	}
 }
 
@@ -105,9 +102,11 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 	v.members, v.states = make([]*etcd, len(names)), make([]state, len(names))
 	err := syncutil.FanOut(ctx, len(names), func(ctx context.Context, i int) (err error) {
 		if v.members[i] = s.targets[names[i]]; v.members[i] == nil {
-			if v.members[i], err = s.reach(ctx, t, names[i]); err != nil {
+			conn, err := s.cfg.Directory.Find(ctx, t, names[i], silenceTimeout)
+			if err != nil {
 				return err
 			}
+			v.members[i] = newEtcd(conn)
 		}
 		if v.states[i], err = v.members[i].read(ctx); err == nil && s.learn(v.states[i].known()) {
 			return errLater
@@ -207,57 +206,6 @@ func (s *surveyor) checkSurvivors(v *view) error {
 		return &topology.Error{Kind: topology.ErrLostMember, Member: m.name, Got: got + nameItToo}
 	}
 	return nil
-}
-
-// clients returns functions for the clients that may lead to a member: the
-// configured one, and one for its recorded endpoints.
-func (s *surveyor) clients(name string, recorded []string) (all []func(context.Context) (*clientv3.Client, error)) {
-	configured := s.cfg.Members[name]
-	if configured != nil {
-		all = append(all, func(context.Context) (*clientv3.Client, error) { return configured, nil })
-	}
-	if s.cfg.Dial != nil && len(recorded) > 0 &&
-		(configured == nil || !slices.Equal(wire.Endpoints(configured), recorded)) {
-		all = append(all, func(ctx context.Context) (*clientv3.Client, error) {
-			return s.cfg.Dial(ctx, name, recorded)
-		})
-	}
-	return all
-}
-
-// reach returns a member that t names.
-func (s *surveyor) reach(ctx context.Context, t format.TopologyRecord, name string) (*etcd, error) {
-	return s.find(ctx, topology.IdentityByName(t, name), t.State().Endpoints[name])
-}
-
-// find returns the etcd with an identity, through the first client that leads to it.
-func (s *surveyor) find(ctx context.Context, id topology.Identity, recorded []string) (*etcd, error) {
-	s.mu.Lock()
-	e := s.reached[id]
-	s.mu.Unlock()
-	if e != nil {
-		return e, nil
-	}
-	clients := s.clients(id.Name, recorded)
-	if len(clients) == 0 {
-		return nil, &topology.Error{Kind: topology.ErrMissingMember, Member: id.Name}
-	}
-	e, failures := syncutil.Quickest(ctx, len(clients), func(ctx context.Context, n int) (*etcd, error) {
-		cli, err := clients[n](ctx)
-		if err != nil {
-			return nil, err
-		}
-		e := &etcd{name: id.Name, client: cli, kv: wire.KVOf(cli, id)}
-		_, err = e.kv.Range(ctx, id.Probe())
-		return e, err
-	})
-	if len(failures) > 0 {
-		return nil, wire.WithMember(id.Name, failures[len(failures)-1])
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.reached[id] = e
-	return e, nil
 }
 
 func invalid(member, problem string, args ...any) error {

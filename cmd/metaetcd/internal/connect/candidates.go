@@ -3,19 +3,17 @@ package connect
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file serves the commands that change the members. Their configuration may
@@ -68,19 +66,22 @@ func (c *Clusters) DialCluster(
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.added[fmt.Sprint(len(c.added))] = client // Client's keys have an =
+	c.added = append(c.added, client)
 	return client, nil
+}
+
+// DialCoordinator creates a client for a new coordinator, with the credentials of
+// the configured one. Close closes it.
+func (c *Clusters) DialCoordinator(ctx context.Context, endpoints []string) (*clientv3.Client, error) {
+	return c.DialCluster(ctx, configfile.Cluster{Endpoints: endpoints}, c.file.Coordinator.Credentials)
 }
 
 // ClusterID returns the ID of the etcd cluster that client leads to.
 func (c *Clusters) ClusterID(ctx context.Context, client *clientv3.Client) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	kv := wire.KV(client)
-	resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
-	})
-	return resp.GetHeader().GetClusterId(), err
+	header, err := c.Directory().Of("", client).Probe(ctx)
+	return header.GetClusterId(), err
 }
 
 // OmitCandidates drops the members from the configuration that the meta cluster
@@ -92,21 +93,47 @@ func (c *Clusters) OmitCandidates(ctx context.Context) error {
 	if err != nil {
 		return wire.WithMember("", err)
 	}
-	t, err := c.topology(ctx, id)
+	asking, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	t, err := c.Directory().Newest(asking, directory.Search{Accept: func(t format.TopologyRecord) bool { return t.CoordinatorID == id }})
 	if errors.Is(err, ErrNoMetaCluster) {
 		return nil // Open tells empty members from a wrong coordinator.
 	}
 	if err != nil {
 		return err
 	}
-	c.listed = slices.DeleteFunc(slices.Clone(c.listed), func(m metaetcd.Member) bool {
+	members := slices.DeleteFunc(slices.Clone(c.listed), func(m metaetcd.Member) bool {
 		return t.NumberOf(m.Name) == 0 && !slices.Contains(t.State().Removed, m.Name)
 	})
-	if len(c.listed) == 0 {
-		c.listed, err = c.MembersOf(ctx, t, t.Layout().Names())
+	if len(members) == 0 {
+		members, err = c.MembersOf(ctx, t, t.Layout().Names())
 	}
-	c.Members = c.listed
+	c.list(members)
 	return err
+}
+
+// followAgreedCoordinator is FollowCoordinator for a configuration that may list
+// members of other meta clusters. It does nothing if it finds more than one.
+func (c *Clusters) followAgreedCoordinator(ctx context.Context) {
+	asking, cancel := context.WithTimeout(ctx, directory.Grace)
+	defer cancel()
+	members := c.Directory().Configured()
+	records := make([]format.TopologyRecord, len(members))
+	_ = syncutil.FanOutAll(len(records), func(i int) (err error) {
+		records[i], err = members[i].Topology(asking)
+		return err
+	})
+	var newest format.TopologyRecord
+	for _, t := range records {
+		switch {
+		case t.ClusterID == 0:
+		case newest.ClusterID != 0 && t.ClusterID != newest.ClusterID:
+			return
+		case t.Version() >= newest.Version():
+			newest = t
+		}
+	}
+	c.FollowCoordinator(ctx, newest)
 }
 
 // Readdress makes the configuration list members with other endpoints, and
@@ -118,9 +145,8 @@ func (c *Clusters) Readdress(ctx context.Context, to []configfile.Member) (membe
 			return nil, err
 		}
 		others := slices.DeleteFunc(slices.Clone(c.listed), func(o metaetcd.Member) bool { return o.Name == m.Name })
-		c.listed, members = append(others, m), append(members, m)
+		c.list(append(others, m))
+		members = append(members, m)
 	}
-	slices.SortFunc(c.listed, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
-	c.Members = c.listed
 	return members, nil
 }

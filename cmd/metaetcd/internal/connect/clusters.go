@@ -5,15 +5,14 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -31,8 +30,10 @@ type Clusters struct {
 	file    *configfile.File
 	timeout time.Duration
 
+	directories []*directory.Directory // the last is that of listed
+
 	mu    sync.Mutex
-	added map[string]*clientv3.Client // of members that are not listed
+	added []*clientv3.Client // see DialCluster
 }
 
 // loginTimeout is how long Dial waits for the clusters to check the password.
@@ -51,21 +52,15 @@ func (f *Flags) Dial(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Clusters{
-		Coordinator: dialed.Config.Coordinator,
-		Members:     slices.Clone(dialed.Config.Members),
-		dialed:      dialed,
-		file:        file,
-		timeout:     f.timeout,
-	}
-	c.dialer, c.added = dialer, map[string]*clientv3.Client{}
-	if c.Members[0].Name == "" {
-		if err := c.readNames(ctx); err != nil {
+	c := &Clusters{Coordinator: dialed.Config.Coordinator, dialer: dialer, dialed: dialed, file: file, timeout: f.timeout}
+	members := slices.Clone(dialed.Config.Members)
+	if members[0].Name == "" {
+		c.list(nil)
+		if members, err = c.readNames(ctx, members); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
-	slices.SortFunc(c.Members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
-	c.listed = c.Members
+	c.list(members)
 	return c, nil
 }
 
@@ -76,6 +71,9 @@ func (c *Clusters) Timeout() time.Duration { return c.timeout }
 func (c *Clusters) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	for _, d := range c.directories {
+		d.Close()
+	}
 	errs := []error{c.dialed.Close()}
 	for _, client := range c.added {
 		errs = append(errs, client.Close())
@@ -84,7 +82,7 @@ func (c *Clusters) Close() error {
 }
 
 // ErrNoMetaCluster means that no meta cluster has been created on the members.
-var ErrNoMetaCluster = errors.New("there is no meta cluster on these members yet; `metaetcd serve` creates one")
+var ErrNoMetaCluster = directory.ErrNoTopology
 
 // Config returns the configuration for metaetcd.New. Sharding options and rules
 // that the user omitted come from the recorded topology. fresh reports that

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -19,7 +20,7 @@ func DefaultName(position int) string { return fmt.Sprint("member-", position) }
 // readNames names the members of --members after their topology records. It
 // does not wait for the last member, which can only have the remaining name.
 // Once the layout has changed, it drops those that do not tell their names soon.
-func (c *Clusters) readNames(parent context.Context) error {
+func (c *Clusters) readNames(parent context.Context, members []metaetcd.Member) ([]metaetcd.Member, error) {
 	ctx, cancel := context.WithTimeout(parent, c.timeout)
 	defer cancel()
 	type result struct {
@@ -27,51 +28,53 @@ func (c *Clusters) readNames(parent context.Context) error {
 		topology format.TopologyRecord
 		err      error
 	}
-	results := make(chan result, len(c.Members))
-	for i, m := range c.Members {
+	results, copied := make(chan result, len(members)), make(chan format.TopologyRecord, 1)
+	for i, m := range members {
+		conn := c.Directory().Of("at "+strings.Join(m.Client.Endpoints(), ","), m.Client)
 		go func() {
-			t, err := topologyOf(ctx, metaetcd.Member{
-				Name:   "at " + strings.Join(m.Client.Endpoints(), ","),
-				Client: m.Client,
-			})
+			t, err := conn.Topology(ctx)
 			results <- result{i, t, err}
 		}()
 	}
+	go func(d *directory.Directory) {
+		if t, err := d.LateCopy(ctx); err == nil {
+			copied <- t
+		}
+	}(c.Directory())
 	var recorded format.TopologyRecord
 	var enough <-chan time.Time
-	fallback := c.fallback(ctx)
-	for waiting := len(c.Members); waiting > 1 || waiting == 1 && (len(recorded.Members) != len(c.Members) || recorded.Resharding != nil); waiting-- {
+	lastIsKnown := func() bool { return len(recorded.Members) == len(members) && recorded.Resharding == nil }
+	for waiting := len(members); waiting > 1 || waiting == 1 && !lastIsKnown(); waiting-- {
 		select {
 		case r := <-results:
 			if r.err == nil {
-				c.Members[r.index].Name, recorded = r.topology.Member, r.topology
+				members[r.index].Name, recorded = r.topology.Member, r.topology
 			} else if !errors.Is(r.err, ErrNoMetaCluster) && recorded.Resharding == nil {
-				return fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w",
-					r.err)
+				return nil, fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w", r.err)
 			}
 			if recorded.Resharding != nil && enough == nil {
-				enough = time.After(grace)
+				enough = time.After(directory.Grace)
 			}
-		case t := <-fallback:
-			return c.keepNamed(parent, t)
+		case t := <-copied:
+			return c.keepNamed(parent, members, t)
 		case <-enough:
-			return c.keepNamed(parent, recorded)
+			return c.keepNamed(parent, members, recorded)
 		}
 	}
 	if recorded.Resharding != nil {
-		return c.keepNamed(parent, recorded)
+		return c.keepNamed(parent, members, recorded)
 	}
-	nameTheRest(c.Members, recorded.Layout().Names())
-	return nil
+	nameTheRest(members, recorded.Layout().Names())
+	return members, nil
 }
 
 // keepNamed drops the members without a name. Those that are still needed have
 // their endpoints in t. If no member is left, it uses t's.
-func (c *Clusters) keepNamed(ctx context.Context, t format.TopologyRecord) (err error) {
-	if c.Members = slices.DeleteFunc(c.Members, func(m metaetcd.Member) bool { return m.Name == "" }); len(c.Members) == 0 {
-		c.Members, err = c.MembersOf(ctx, t, t.Layout().Names())
+func (c *Clusters) keepNamed(ctx context.Context, members []metaetcd.Member, t format.TopologyRecord) ([]metaetcd.Member, error) {
+	if members = slices.DeleteFunc(members, func(m metaetcd.Member) bool { return m.Name == "" }); len(members) > 0 {
+		return members, nil
 	}
-	return err
+	return c.MembersOf(ctx, t, t.Layout().Names())
 }
 
 // nameTheRest gives each member without a name one that is still free: a

@@ -3,6 +3,7 @@ package connect
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -15,20 +16,24 @@ import (
 // AtOwnAddress returns a client for whatever etcd is at a member's configured
 // address, or else at the one that t records. t is zero if there is no topology.
 func (c *Clusters) AtOwnAddress(ctx context.Context, t format.TopologyRecord, name string) (*clientv3.Client, error) {
-	client, recorded := c.configured(name), t.State().Endpoints[name]
+	i, recorded := slices.Index(names(c.listed), name), t.State().Endpoints[name]
 	switch {
-	case client != nil && c.outdated(ctx, t, name):
-		// The configuration may be behind or ahead, and the etcd there may be a predecessor.
-		return nil, fmt.Errorf("member %s was last replaced at %s, but the configuration has %s: name its new etcd with NAME=URL",
-			name, strings.Join(recorded, ","), strings.Join(client.Endpoints(), ","))
-	case client != nil:
-		return client, nil
+	case i >= 0:
 	case t.ClusterID != 0 && t.NumberOf(name) == 0:
 		return nil, fmt.Errorf("there is no member %q: want one of %q", name, t.Layout().Names())
 	case len(recorded) == 0:
 		return nil, cli.Usagef("the configuration does not list the member %q: give it as NAME=URL", name)
 	}
-	return c.DialRecorded(ctx, name, recorded)
+	conn, err := c.Directory().Member(ctx, t, name)
+	switch {
+	case i >= 0 && (err != nil || conn.Client != c.listed[i].Client):
+		// The configuration may be behind or ahead, and the etcd there may be a predecessor.
+		return nil, fmt.Errorf("member %s was last replaced at %s, but the configuration has %s: name its new etcd with NAME=URL",
+			name, strings.Join(recorded, ","), strings.Join(c.listed[i].Client.Endpoints(), ","))
+	case err != nil:
+		return nil, err
+	}
+	return conn.Client, nil
 }
 
 // DialMember creates a client for m's endpoints, with the credentials that the

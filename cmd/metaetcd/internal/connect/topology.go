@@ -2,109 +2,92 @@ package connect
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
+	"strings"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
+
+// Directory returns the directory of the configured clusters. Close closes it.
+func (c *Clusters) Directory() *directory.Directory { return c.directories[len(c.directories)-1] }
+
+// list makes members the configured ones. Clients from earlier directories stay open.
+func (c *Clusters) list(members []metaetcd.Member) {
+	slices.SortFunc(members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
+	dial := c.dialed.Config.Dial
+	cfg := directory.Config{
+		Coordinator: c.dialed.Config.Coordinator,
+		Dial: func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error) {
+			return dial(ctx, metaetcd.MemberInfo{Name: name, Endpoints: endpoints})
+		},
+	}
+	for _, m := range members {
+		cfg.Members = append(cfg.Members, directory.Member{Name: m.Name, Client: m.Client})
+	}
+	c.Members, c.listed, c.directories = members, members, append(c.directories, directory.New(cfg))
+}
 
 // Topology returns the topology record that is in force, even if the
 // configuration is that of an earlier layout. One member is enough. It returns
 // ErrNoMetaCluster if all configured members respond and none has a record.
 func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) {
-	return c.topology(ctx, 0)
-}
-
-// topology is Topology. Unless coordinator is 0, it ignores members whose record
-// has another cluster ID for the coordinator.
-func (c *Clusters) topology(ctx context.Context, coordinator uint64) (format.TopologyRecord, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	t, err := c.anyTopology(ctx, coordinator)
-	if err != nil {
+	return c.Directory().Newest(ctx, directory.Search{})
+}
+
+// Follow is like [Clusters.Topology], and also sets c.Members and c.Coordinator
+// to those in force. It fails if the configuration names a member that the
+// meta cluster never had. If the layout has never changed, c.Members stays as
+// configured. Follow is not safe for concurrent use.
+func (c *Clusters) Follow(ctx context.Context) (format.TopologyRecord, error) {
+	t, err := c.Topology(ctx)
+	if err != nil || t.Resharding == nil {
 		return t, err
 	}
-	return c.latest(ctx, t), nil
+	if _, err := topology.CheckConfig(t, names(c.listed), topology.Spec{}); err != nil {
+		return t, err
+	}
+	c.FollowCoordinator(ctx, t)
+	members, err := c.MembersOf(ctx, t, t.Layout().Names())
+	if err == nil {
+		c.Members = members
+	}
+	return t, err
 }
 
-// anyTopology returns the record of the first configured member that responds
-// with one or, if they are slow to, the coordinator's copy.
-func (c *Clusters) anyTopology(ctx context.Context, coordinator uint64) (format.TopologyRecord, error) {
-	type result struct {
-		topology format.TopologyRecord
-		err      error
+// FollowCoordinator sets c.Coordinator to the endpoints that t records, if the
+// configured coordinator has been replaced. If it cannot, later checks report that.
+func (c *Clusters) FollowCoordinator(ctx context.Context, t format.TopologyRecord) {
+	if t.CoordinatorEndpoints() != nil {
+		c.Coordinator = c.Directory().AssumeCoordinator(ctx, t).Client
 	}
-	results := make(chan result, len(c.listed))
-	for _, m := range c.listed {
-		go func() {
-			var a result
-			a.topology, a.err = topologyOf(ctx, m)
-			if a.err == nil && coordinator != 0 && a.topology.CoordinatorID != coordinator {
-				a.err = ErrNoMetaCluster
-			}
-			results <- a
-		}()
-	}
-	none, fallback := ErrNoMetaCluster, c.fallback(ctx)
-	for range c.listed {
-		var a result
-		select {
-		case a = <-results:
-		case a.topology = <-fallback:
-		}
-		if a.err == nil || errors.Is(a.err, format.ErrTopologyFormat) {
-			// all members have the same format
-			return a.topology, a.err
-		}
-		// An error that a member returned is more informative than a timeout.
-		if !errors.Is(a.err, ErrNoMetaCluster) && (errors.Is(none, ErrNoMetaCluster) || errors.Is(none, context.DeadlineExceeded)) {
-			none = a.err
-		}
-	}
-	if errors.Is(none, ErrNoMetaCluster) {
-		return c.afterAllLeft(ctx)
-	}
-	return format.TopologyRecord{}, none
 }
 
-// afterAllLeft returns the coordinator's copy if it shows that the configured
-// members are empty because they have left. Otherwise it returns ErrNoMetaCluster.
-func (c *Clusters) afterAllLeft(ctx context.Context) (format.TopologyRecord, error) {
-	ctx, cancel := context.WithTimeout(ctx, grace)
-	defer cancel()
-	t, err := c.coordinatorCopy(ctx)
-	if err != nil || slices.ContainsFunc(c.listed, func(m metaetcd.Member) bool { return !slices.Contains(t.State().Removed, m.Name) }) {
-		return format.TopologyRecord{}, ErrNoMetaCluster
+// MembersOf returns clients for members that t names, which may also be joining or
+// retired; see directory.Directory.Member. It is safe for concurrent use.
+func (c *Clusters) MembersOf(ctx context.Context, t format.TopologyRecord, names []string) ([]metaetcd.Member, error) {
+	members := make([]metaetcd.Member, len(names))
+	for i, name := range names {
+		conn, err := c.Directory().Member(ctx, t, name)
+		if err != nil {
+			return nil, err
+		}
+		members[i] = metaetcd.Member{Name: name, Client: conn.Client}
 	}
-	return t, nil
+	return members, nil
 }
 
-func topologyOf(ctx context.Context, m metaetcd.Member) (format.TopologyRecord, error) {
-	kv := wire.KV(m.Client) // reconnects quickly
-	resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
-	})
-	switch {
-	case err != nil && ctx.Err() != nil:
-		return format.TopologyRecord{}, fmt.Errorf("member %s does not respond: %w (last error: %w)",
-			m.Name, ctx.Err(), err)
-	case err != nil:
-		return format.TopologyRecord{}, wire.WithMember(m.Name, err)
-	case len(resp.Kvs) == 0:
-		return format.TopologyRecord{}, ErrNoMetaCluster
+func names(members []metaetcd.Member) (all []string) {
+	for _, m := range members {
+		all = append(all, m.Name)
 	}
-	topology, err := format.ParseTopology(resp.Kvs[0].Value)
-	if err != nil {
-		return format.TopologyRecord{}, fmt.Errorf("member %s: %w", m.Name, err)
-	}
-	return topology, nil
+	return all
 }
 
 // Slots returns the number of slots of each member, including those of rules.

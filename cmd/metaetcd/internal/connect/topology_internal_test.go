@@ -26,12 +26,8 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + port.Addr().String()}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
-	c := &Clusters{
-		Coordinator: cli,
-		listed:      []metaetcd.Member{{Name: "ash", Client: cli}},
-		dialed:      &configfile.Clusters{Config: metaetcd.Config{Coordinator: cli}},
-		timeout:     500 * time.Millisecond,
-	}
+	c := &Clusters{dialed: &configfile.Clusters{Config: metaetcd.Config{Coordinator: cli}}, timeout: 500 * time.Millisecond}
+	c.list([]metaetcd.Member{{Name: "ash", Client: cli}})
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.ErrorContains(t, err, "member ash does not respond")
@@ -43,7 +39,8 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	known, stop, err := newer.Dial(nil)
 	require.NoError(t, err)
 	defer stop()
-	c.listed, c.timeout = append(c.listed, metaetcd.Member{Name: "birch", Client: known}), time.Minute
+	c.list(append(c.listed, metaetcd.Member{Name: "birch", Client: known}))
+	c.timeout = time.Minute
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, format.ErrTopologyFormat, "one responding member is enough")
 }

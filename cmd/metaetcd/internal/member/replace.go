@@ -270,17 +270,13 @@ func (r *replacement) prepare(ctx context.Context) (err error) {
 	cfg := replace.Config{
 		Coordinator:    r.dialed.Coordinator,
 		NewCoordinator: len(r.coordinator) > 0,
-		Members:        map[string]*clientv3.Client{},
-		Dial:           r.dialed.DialRecorded,
+		Directory:      r.dialed.Directory(),
 		Targets:        r.targets,
 		AsIs:           r.asIs,
 		Keep:           r.keep,
 		Force:          r.force,
 		Source:         r.backup.Describe(r.from),
 		Logger:         r.logger,
-	}
-	for _, m := range r.dialed.Members {
-		cfg.Members[m.Name] = m.Client
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.dialed.Timeout())
 	defer cancel()
