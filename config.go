@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,7 +23,7 @@ import (
 type Config struct {
 	// Coordinator is an etcd client for the cluster that allocates revisions.
 	// Only metaetcd may use that cluster. All of its data can be rebuilt, so it
-	// may run on tmpfs. metaetcd never closes the client.
+	// may run on tmpfs. What [Member] says about its client applies here too.
 	Coordinator *clientv3.Client
 	// Members lists all clusters that store keys. They are identified by name;
 	// their order does not matter.
@@ -161,10 +160,7 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 		Tracer:           tracing.New(cfg.Tracing),
 	}
 	if cfg.Dial != nil {
-		dial := cfg.Dial
-		e.Dial = func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error) {
-			return dial(ctx, MemberInfo{Name: name, Endpoints: slices.Clone(endpoints)})
-		}
+		e.Dial = cfg.dialChecked
 	}
 	for _, m := range cfg.Members {
 		e.Members = append(e.Members, engine.Member{Name: m.Name, Client: m.Client})

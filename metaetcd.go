@@ -73,6 +73,9 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.withDefaults(); err != nil {
 		return nil, err
 	}
+	if err := cfg.checkClients(); err != nil {
+		return nil, err
+	}
 	state := engine.NewGauges()
 	counters, err := engine.NewMetrics(cfg.Metrics, state)
 	if err != nil {

@@ -227,6 +227,11 @@ func goalOf(layout func(format.TopologyRecord) (Layout, error)) reshard.Change {
 					Got:  fmt.Sprintf("two members with the name %q", m.Name),
 				}
 			}
+			if m.Client != nil { // Only a new member needs one.
+				if err := checkClient(m.Name, m.Client); err != nil {
+					return goal, err
+				}
+			}
 			goal.Members[m.Name] = m.Client
 		}
 		return goal, nil

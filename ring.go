@@ -12,9 +12,14 @@ type Member struct {
 	// when the member joins, and checked on each new connection to it.
 	Name string
 	// Client is an etcd client for the cluster. metaetcd never closes it, but
-	// makes it reconnect to an endpoint that leads to another etcd. Give it
+	// makes it reconnect to an endpoint that leads to another etcd, and to its
+	// only endpoint if the server there is silent or has no leader. Give it
 	// credentials as dial options: metaetcd sets the call option
 	// grpc.PerRPCCredentials itself.
+	//
+	// metaetcd uses the client's gRPC connection, with its interceptors. A client
+	// without one, as from v3client.New, is an [ErrConfig]. So is one whose KV,
+	// Watcher or Lease is wrapped, as by package namespace.
 	Client *clientv3.Client
 }
 

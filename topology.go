@@ -1,6 +1,7 @@
 package metaetcd
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -188,10 +189,10 @@ func (c *Client) CoordinatorClient() *clientv3.Client { return c.process.Now().C
 func (c *Client) UpdateMembers(ctx context.Context, members ...Member) error {
 	var updated []engine.Member
 	for i, m := range members {
-		switch {
-		case m.Client == nil:
-			return invalid("member %q has no client", m.Name)
-		case slices.ContainsFunc(members[:i], func(o Member) bool { return o.Name == m.Name }):
+		if err := checkClient(m.Name, m.Client); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(members[:i], func(o Member) bool { return o.Name == m.Name }) {
 			return invalid("two members with the name %q", m.Name)
 		}
 		updated = append(updated, engine.Member{Name: m.Name, Client: m.Client})
@@ -233,6 +234,9 @@ func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) 
 		return CoordinatorChange{}, invalid("the new coordinator has no client")
 	}
 	if err := cfg.withDefaults(); err != nil {
+		return CoordinatorChange{}, err
+	}
+	if err := cmp.Or(cfg.checkClients(), checkClient("", next)); err != nil {
 		return CoordinatorChange{}, err
 	}
 	counters, err := engine.NewMetrics(nil, engine.NewGauges())
