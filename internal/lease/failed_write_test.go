@@ -26,7 +26,10 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 			_, err := l.putRecords(t.Context(), inEpoch, id, format.LeaseRecord{Grant: 4, TTL: 10}, required{})
 			return err
 		},
-		"mark dead": func(l *Lessor) error { return l.markDead(t.Context(), inEpoch, id, []*format.LeaseRecord{&live}) },
+		"mark dead": func(l *Lessor) error {
+			_, err := l.markDead(t.Context(), inEpoch, id, []*format.LeaseRecord{&live})
+			return err
+		},
 		"remove": func(l *Lessor) error {
 			_, err := l.removeRecords(t.Context(), id, format.LeaseRecord{Grant: 2, TTL: 10, Dead: true})
 			return err

@@ -227,7 +227,7 @@ func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error)
 }
 
 // Revoke is a Call that needs no other Lessor.
-func (l *Lessor) Revoke(ctx context.Context, id int64) (rev int64, err error) {
+func (l *Lessor) Revoke(ctx context.Context, id int64) (Revocation, error) {
 	return new(Call).Revoke(ctx, l, id)
 }
 

@@ -211,10 +211,17 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 	return l.sentinel(ctx, id)
 }
 
-// Revoke ends a lease and waits until its keys are deleted. It returns the
-// revision of the last delete, or 0 if this process did not make it. It returns
+// Revocation tells at which revision the keys of a revoked lease were deleted.
+type Revocation struct {
+	Rev int64 // of the call's last delete, or 0
+	// Shared is set if another reaper may have deleted keys above Rev. Only the log
+	// can tell.
+	Shared bool
+}
+
+// Revoke ends a lease, and returns once its keys are deleted. It returns
 // rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
-func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err error) {
+func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (Revocation, error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
 	if c.grant != 0 { // Its timer may have been stopped.
@@ -231,14 +238,14 @@ func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err 
 			stopped, err = l.stopTimer(ctx, rec.Grant)
 		}
 		if err != nil && !errors.Is(err, errGone) {
-			return 0, err
+			return Revocation{}, err
 		}
 		if stopped {
 			return l.finishRevoke(ctx, grant{id, rec.Grant})
 		}
 		c.grant = 0
 		if err := l.restoreTimer(ctx, id); err != nil {
-			return 0, err
+			return Revocation{}, err
 		}
 		rec, alive, err = l.sentinel(ctx, id)
 	}
@@ -248,23 +255,23 @@ func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (rev int64, err 
 	if err == nil {
 		err = rpctypes.ErrGRPCLeaseNotFound
 	}
-	return 0, err
+	return Revocation{}, err
 }
 
 // finishRevoke reaps a grant whose timer was revoked.
-func (l *Lessor) finishRevoke(ctx context.Context, g grant) (int64, error) {
+func (l *Lessor) finishRevoke(ctx context.Context, g grant) (Revocation, error) {
 	for {
 		r, err := l.reapAndWait(ctx, g)
 		if !errors.Is(err, errAlive) {
-			return r.rev, err
+			return Revocation{Rev: r.rev, Shared: len(r.settled) < len(l.allMembers)}, err
 		}
 		// Either a shared reap saw the sentinel before the revocation, or a
 		// rebuild has restored the sentinel since.
 		if err := l.restoreTimer(ctx, g.id); err != nil {
-			return 0, err
+			return Revocation{}, err
 		}
 		if _, err := l.stopTimer(ctx, g.grant); err != nil {
-			return 0, err
+			return Revocation{}, err
 		}
 	}
 }

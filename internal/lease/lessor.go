@@ -48,7 +48,8 @@ type Config struct {
 	// may be nil.
 	Known func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool)
 	// Delete deletes the keys that are unchanged since they were seen, with
-	// stamped transactions. It returns the revision of the last one.
+	// stamped transactions. It returns the revision of the last one, or 0 if
+	// that one deleted nothing.
 	Delete func(ctx context.Context, keys []Attached) (rev int64, err error)
 
 	MaxTxnOps int // the members' limit; at least 2

@@ -117,11 +117,15 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 // markDead marks the records of a grant dead. It returns errEpoch if a member
 // is in another epoch, and errHeld if a transaction holds the lease there. It
 // skips members without a record, and full members, whose element of recs it
-// sets to nil.
-func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) error {
+// sets to nil. It returns the members on which it found no entry as it marked the
+// record.
+func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) (keyless []int, err error) {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	held, heldEnd := format.HeldRange(id)
-	return l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+	entries, entriesEnd := format.AttachedRange(id)
+	count := request.Range(&pb.RangeRequest{Key: entries, RangeEnd: entriesEnd, CountOnly: true})
+	empty := make([]bool, len(recs))
+	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil || recs[i].Dead {
 			return nil
 		}
@@ -129,7 +133,7 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		dead.Dead = true
 		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
 			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
-			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0)},
+			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0), count},
 			Failure: ifHolds(guard, getOp(key, nil)),
 		})
 		if wire.IsFull(err) {
@@ -140,6 +144,7 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		}
 		if resp.Succeeded {
 			l.cache.Learn(i, resp.Header.Revision, id, dead, true)
+			empty[i] = resp.Responses[1].GetResponseRange().GetCount() == 0
 			return nil
 		}
 		t, err := nestedResponse(resp)
@@ -157,6 +162,7 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		}
 		return errMoved
 	})
+	return slices.DeleteFunc(slices.Clone(l.allMembers), func(i int) bool { return !empty[i] }), err
 }
 
 // removeRecords removes a dead record from every member that has no entry of

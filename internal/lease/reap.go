@@ -18,8 +18,18 @@ import (
 
 // reapResult is this process's share of a reap.
 type reapResult struct {
-	rev        int64 // revision of its last delete, or 0
-	removedAny bool  // it removed a record
+	rev int64 // revision of its last delete, or 0
+	// settled has the members on which no other process has deleted a key of the
+	// lease above rev: the lease had none there when this process marked it dead,
+	// or this process made the last delete.
+	settled    []int
+	removedAny bool // it removed a record
+}
+
+// add adds the result of a later attempt.
+func (r *reapResult) add(later reapResult) {
+	r.rev, r.removedAny = max(r.rev, later.rev), r.removedAny || later.removedAny
+	r.settled = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.settled, later.settled))))
 }
 
 // reapAndWait is like reap, but waits for unavailable members and for
@@ -27,8 +37,7 @@ type reapResult struct {
 func (l *Lessor) reapAndWait(ctx context.Context, g grant) (all reapResult, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reap(ctx, g)
-		// Another process may have deleted later keys since an earlier attempt.
-		all.rev, all.removedAny = r.rev, all.removedAny || r.removedAny
+		all.add(r)
 		if fullErr, ok := errors.AsType[fullError](err); ok {
 			return all, fullErr.error
 		}
@@ -69,7 +78,7 @@ func (l *Lessor) reap(ctx context.Context, g grant) (reapResult, error) {
 func (l *Lessor) reapWithRetry(ctx context.Context, g grant) (all reapResult, err error) {
 	for retry := (syncutil.Backoff{}); ; {
 		r, err := l.reapOnce(ctx, g)
-		all.rev, all.removedAny = max(all.rev, r.rev), all.removedAny || r.removedAny
+		all.add(r)
 		switch {
 		case errors.Is(err, errEpoch):
 			if err := l.sync(ctx); err != nil {
@@ -112,14 +121,19 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error
 			return r, err
 		}
 	}
-	if err := deferUnavailable(l.markDead(ctx, epoch, g.id, recs)); err != nil {
+	r.settled, err = l.markDead(ctx, epoch, g.id, recs)
+	if err = deferUnavailable(err); err != nil {
 		return r, err
 	}
 	dead := *known[0]
 	dead.Dead = true
-	r.rev, err = l.deleteKeys(ctx, g.id, recs, dead)
+	deleted, err := l.deleteKeys(ctx, g.id, recs, dead)
+	r.add(deleted)
 	if err = deferUnavailable(err); err != nil || unavailable != nil {
 		return r, errors.Join(err, unavailable)
+	}
+	if deleted.rev > 0 { // Its stamp is above those of the keys that were already gone.
+		r.settled = l.allMembers
 	}
 	r.removedAny, err = l.removeRecords(ctx, g.id, dead)
 	return r, err
@@ -136,10 +150,10 @@ func (l *Lessor) checkEnded(ctx context.Context, guard []*pb.Compare, g grant) e
 }
 
 // deleteKeys deletes the keys attached to a lease whose records in recs are all
-// marked dead. It returns the revision of the last delete, or 0.
+// marked dead.
 func (l *Lessor) deleteKeys(
 	ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord,
-) (int64, error) {
+) (r reapResult, err error) {
 	parts := make([][]Attached, len(recs))
 	unavailable := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil {
@@ -154,16 +168,18 @@ func (l *Lessor) deleteKeys(
 	})
 	keys := slices.Concat(parts...)
 	if unavailable != nil && !errors.Is(unavailable, wire.ErrUnavailable) || len(keys) == 0 {
-		return 0, unavailable
+		return r, unavailable
 	}
-	var rev int64
 	on := membersWithKeys(parts)
-	err := l.whileAvailable(ctx, on, func(ctx context.Context) (err error) {
-		rev, err = l.cfg.Delete(ctx, keys)
+	err = l.whileAvailable(ctx, on, func(ctx context.Context) (err error) {
+		r.rev, err = l.cfg.Delete(ctx, keys)
 		return err
 	})
+	if r.rev > 0 {
+		r.settled = on
+	}
 	if len(on) == 1 || !wire.IsFull(err) {
-		return rev, cmp.Or(err, unavailable)
+		return r, cmp.Or(err, unavailable)
 	}
 	revs := make([]int64, len(parts))
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) (err error) {
@@ -173,7 +189,7 @@ func (l *Lessor) deleteKeys(
 		}
 		return err
 	})
-	return max(rev, slices.Max(revs)), cmp.Or(err, unavailable)
+	return reapResult{rev: slices.Max(revs)}, cmp.Or(err, unavailable)
 }
 
 // membersWithKeys returns the indices of the parts that are not empty.

@@ -31,7 +31,7 @@ func TestReapBacksOffUnderContention(t *testing.T) {
 		w.attach(1, "k", 7)
 		rev, err := l.Revoke(t.Context(), 7)
 		require.NoError(t, err)
-		require.EqualValues(t, 1, rev)
+		require.Equal(t, Revocation{Rev: 1}, rev)
 		require.Zero(t, w.records(7))
 		require.Less(t, tries, 50)
 	})

@@ -246,8 +246,8 @@ func TestReapWhileMemberIsUnavailable(t *testing.T) {
 	})
 }
 
-// The revision of its own delete would be below that of the other process's.
-func TestRevokeThatAnotherProcessFinishesHasNoRevision(t *testing.T) {
+// The revision of its own delete is below that of the other process's.
+func TestRevokeThatAnotherProcessFinishesIsShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
 		members, adjust := flakyMembers(2)
@@ -258,7 +258,7 @@ func TestRevokeThatAnotherProcessFinishesHasNoRevision(t *testing.T) {
 		w.attach(1, "b", 7)
 		members[1].hang()
 		members[1].markUnavailable()
-		revision := make(chan int64, 1)
+		revision := make(chan Revocation, 1)
 		go func() {
 			rev, err := l.Revoke(t.Context(), 7)
 			assert.NoError(t, err)
@@ -270,7 +270,7 @@ func TestRevokeThatAnotherProcessFinishesHasNoRevision(t *testing.T) {
 		require.Nil(t, w.members[1].Get("b"))
 
 		members[1].heal()
-		require.Zero(t, <-revision)
+		require.Equal(t, Revocation{Rev: 1, Shared: true}, <-revision)
 	})
 }
 

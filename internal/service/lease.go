@@ -37,16 +37,23 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 	ctx, request := s.Process.Begin(ctx, "LeaseRevoke")
 	defer func() { request.End(err) }()
 	var call lease.Call
+	var before *pb.ResponseHeader // covers the earlier writes, and none of the lease's deletes
 	err = s.Process.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error {
-		rev, err := call.Revoke(ctx, e.Leases, r.ID)
+		if before == nil {
+			before = e.Reads.StartHeader(ctx)(ctx)
+		}
+		revoked, err := call.Revoke(ctx, e.Leases, r.ID)
+		rev := revoked.Rev
+		if err == nil && revoked.Shared {
+			rev, err = e.Reads.LeaseEnd(ctx, r.ID, before.Revision, rev)
+		}
 		switch {
 		case err != nil:
 			return err
 		case rev == 0: // the lease had no keys
 			resp = &pb.LeaseRevokeResponse{Header: e.Reads.StartHeader(ctx)(ctx)}
 		default:
-			resp = &pb.LeaseRevokeResponse{Header: e.Feeds.Header()}
-			resp.Header.Revision = rev
+			resp = &pb.LeaseRevokeResponse{Header: e.Feeds.HeaderAt(rev)}
 		}
 		return nil
 	})

@@ -107,7 +107,8 @@ const (
 )
 
 // DeleteAttached deletes the given keys of a lease, skipping any that was put
-// or deleted since it was seen. It returns the last revision that it used.
+// or deleted since it was seen. It returns the revision of its last
+// transaction, or 0 if that one deleted nothing.
 func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int64, error) {
 	var last int64
 	keys = slices.SortedFunc(slices.Values(keys), func(a, b lease.Attached) int { return bytes.Compare(a.Key, b.Key) }) // as in etcd
@@ -120,10 +121,14 @@ func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int
 		}
 		resp, err := w.Do(ctx, req)
 		if err != nil {
-			return last, err
+			return 0, err
 		}
-		last = max(last, resp.Header.Revision)
-		w.cfg.OnReapedKeys(countDeleted(resp))
+		deleted := countDeleted(resp)
+		w.cfg.OnReapedKeys(deleted)
+		last = 0
+		if deleted > 0 {
+			last = resp.Header.Revision
+		}
 	}
 	return last, nil
 }
