@@ -30,7 +30,8 @@
 //     key (replay.go).
 //
 // So a slow consumer costs one queue and a cursor per watcher, and delays no
-// other. Each queue has a limit, and so have all together (queue.go).
+// other. Each queue has a limit, and so have all together (queue.go). A replay
+// drops what it has read while its consumer is stalled.
 //
 // The hub reports the slowest watcher's revision to the source, which keeps a
 // burst of events in memory, within its limits, until the watchers have

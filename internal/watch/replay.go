@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -20,6 +21,10 @@ const (
 	// replayStall is how long a replay counts against those limits without
 	// yielding a chunk. It may be waiting for a member that never returns.
 	replayStall = time.Second
+	// minReplayPatience is how long a replay waits for its client to take a chunk
+	// before it drops what it has read. The time doubles with each drop, so that a
+	// slow client makes progress.
+	minReplayPatience = time.Second
 	// replayDelay is how long a replay waits for more watchers that need
 	// similar history. They tend to arrive together, and separate replays would
 	// take longer.
@@ -249,11 +254,16 @@ func (r *replay) leave() {
 	}
 }
 
+// errClientStalled ends an attempt of a replay whose client takes no chunk.
+var errClientStalled = errors.New("the client does not read")
+
 // read reads history and passes it to the sender in chunks, at the sender's
-// pace.
+// pace. An attempt holds megabytes for each member, so read gives it up while the
+// client is stalled.
 func (rs *replays) read(ctx context.Context, r *replay) {
 	var evs []*mergedlog.Event
-	bytes, from := 0, r.from
+	bytes, patience := 0, minReplayPatience
+	from, taken := r.from, r.from // the revisions above evs, and above the last chunk
 	stall := time.AfterFunc(replayStall, func() { _ = rs.sendChunk(chunk{replay: r, stalled: true}) })
 	defer stall.Stop()
 	flush := func() error {
@@ -263,8 +273,16 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 		p := chunk{replay: r, events: evs, next: from}
 		evs, bytes = nil, 0
 		stall.Stop() // A slow client is no reason to start more replays.
-		defer stall.Reset(replayStall)
-		return rs.sendChunk(p)
+		select {
+		case rs.chunks <- p:
+			taken = from
+			stall.Reset(replayStall)
+			return nil
+		case <-time.After(patience):
+			return errClientStalled
+		case <-rs.ctx.Done():
+			return rs.ctx.Err()
+		}
 	}
 	outage := &rs.hub.outage
 	recovered := func() {
@@ -286,7 +304,14 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 			}
 			return flush()
 		})
-		if flush() != nil {
+		if err = cmp.Or(flush(), err); errors.Is(err, errClientStalled) {
+			from, patience = taken, 2*patience
+			if rs.sendChunk(chunk{replay: r, next: from}) == nil { // It is empty, and only waits for the client.
+				stall.Reset(replayStall)
+				continue
+			}
+		}
+		if rs.ctx.Err() != nil {
 			return // the stream has ended
 		}
 		compacted, overtaken := errors.AsType[*history.CompactedError](err)
