@@ -2,9 +2,11 @@ package wire
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -12,27 +14,38 @@ import (
 )
 
 // reconnectInterval is the minimum time between resets of a connection's
-// backoff.
+// backoff, and between replacements of a connection to a server without a leader.
 const reconnectInterval = time.Second
 
 // reconnectOnFailure returns an option that resets cli's connection backoff
 // when a request fails with Unavailable. After a long outage, gRPC would
 // otherwise wait up to two minutes to reconnect, although the cluster may have
-// recovered and a caller is waiting.
+// recovered and a caller is waiting. If the server has no leader, the option
+// also calls leaveServer.
 func reconnectOnFailure(cli *clientv3.Client) grpc.CallOption {
 	conn := cli.ActiveConnection()
-	var last atomic.Int64
+	var reset, left throttle
 	return grpc.OnFinish(func(err error) {
 		if err == nil || status.Code(err) != codes.Unavailable {
 			return
 		}
-		now, before := time.Now().UnixNano(), last.Load()
-		if now-before >= int64(reconnectInterval) && last.CompareAndSwap(before, now) {
+		if errors.Is(err, rpctypes.ErrGRPCNoLeader) && left.allow() {
+			leaveServer(cli)
+		}
+		if reset.allow() {
 			endpointsMu.Lock()
 			defer endpointsMu.Unlock()
 			conn.ResetConnectBackoff()
 		}
 	})
+}
+
+// throttle allows something once in each reconnectInterval.
+type throttle struct{ last atomic.Pointer[time.Time] }
+
+func (t *throttle) allow() bool {
+	now, last := time.Now(), t.last.Load()
+	return (last == nil || now.Sub(*last) >= reconnectInterval) && t.last.CompareAndSwap(last, &now)
 }
 
 // conn is a client's connection, with reconnectOnFailure on every call.

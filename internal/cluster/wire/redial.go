@@ -43,6 +43,16 @@ func redial(cli *clientv3.Client, endpoint string) {
 	}
 }
 
+// leaveServer redials cli's endpoint if it has only one. That may stand for
+// several servers, as a DNS name or a load balancer does, and gRPC would stay with
+// one that is cut off for as long as the connection lasts. With several endpoints,
+// requests find the other servers by themselves.
+func leaveServer(cli *clientv3.Client) {
+	if endpoints := Endpoints(cli); len(endpoints) == 1 {
+		redial(cli, endpoints[0])
+	}
+}
+
 // endpointAt returns the endpoint of cli that gRPC calls by an authority, or
 // else the authority.
 func endpointAt(cli *clientv3.Client, authority string) string {

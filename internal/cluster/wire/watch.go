@@ -115,6 +115,7 @@ func (w *watches) recordResult(responded bool) {
 		w.silent.Store(0)
 	default:
 		w.silent.Add(1)
+		leaveServer(w.servers.cli)
 		w.servers.search()
 	}
 }
