@@ -116,14 +116,16 @@ var (
 // New returns a lessor. Call Load for each member, and then
 // Run.
 func New(cfg Config) *Lessor {
+	old := cfg.Predecessor
+	cfg.Predecessor = nil // Any copy of it would keep all earlier engines in memory.
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
 	l := &Lessor{
 		cfg: cfg, cache: NewCache(len(cfg.Members)), reapSlots: make(chan struct{}, maxConcurrentReaps),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
 	l.ended, l.timerless = &endedGrants{}, make(chan struct{}, 1)
-	if cfg.Predecessor != nil {
-		l.succeed(cfg.Predecessor)
+	if old != nil {
+		l.succeed(old)
 	}
 	l.stopper = syncutil.NewStopper(context.Background())
 	l.renew = newRenewer(l.stopper, cfg)
@@ -141,7 +143,6 @@ func New(cfg Config) *Lessor {
 // succeed takes over what an earlier Lessor knows.
 func (l *Lessor) succeed(old *Lessor) {
 	l.ended, l.succeeds = old.ended, true
-	l.cfg.Predecessor = nil // or the process would retain every Lessor
 	for i, m := range l.cfg.Members {
 		// After a cut, the member may be another etcd, with revisions of its own.
 		same := func(o *member.Member) bool { return o.Name == m.Name && o.Cut == m.Cut }
