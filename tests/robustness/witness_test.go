@@ -99,8 +99,7 @@ func (w *witness) happened() (revisions ranks, events map[int64][]*clientv3.Even
 
 // requests reconstructs from the events the persisted requests that etcd's log
 // would contain, in order. It uses the reports, which must already be
-// renumbered, to identify lease revocations, and sets the revision of each
-// revocation to that of its deletes.
+// renumbered, to identify lease revocations.
 func (w *witness) requests(reports []report.ClientReport) (requests []model.EtcdRequest) {
 	revisions, events := w.happened()
 	leases := newLeases(reports, w.events)
@@ -123,7 +122,6 @@ func (w *witness) requests(reports []report.ClientReport) (requests []model.Etcd
 		}
 		requests = append(requests, model.EtcdRequest{Type: model.Txn, Txn: txn})
 	}
-	leases.date(reports)
 	// A compaction without a response leaves no event. It may have taken effect
 	// at any time.
 	for op, q := range requestsOf(reports) {
@@ -139,7 +137,6 @@ type leases struct {
 	revoked  map[int64][]revoked // by lease
 	unknown  map[int64]bool      // leases with a revoke request that got no response
 	last     map[int64]int64     // the last revision that attached a key to each lease
-	ended    map[int64]int64     // the model revision at which each lease's keys were deleted
 	deletes  map[int64]bool      // model revisions of explicit deletes
 	attached map[string]int64    // the lease of each existing key
 }
@@ -149,7 +146,7 @@ type leases struct {
 type revoked struct{ returned, before int64 }
 
 func newLeases(reports []report.ClientReport, events []*clientv3.Event) *leases {
-	l := &leases{revoked: map[int64][]revoked{}, unknown: map[int64]bool{}, last: map[int64]int64{}, attached: map[string]int64{}, ended: map[int64]int64{}, deletes: map[int64]bool{}}
+	l := &leases{revoked: map[int64][]revoked{}, unknown: map[int64]bool{}, last: map[int64]int64{}, attached: map[string]int64{}, deletes: map[int64]bool{}}
 	for op, q := range requestsOf(reports) {
 		resp := op.Output.(model.MaybeEtcdResponse)
 		if resp.Txn != nil && slices.ContainsFunc(resp.Txn.Results, func(r model.EtcdOperationResult) bool { return r.Deleted > 0 }) {
@@ -203,26 +200,8 @@ func (l *leases) end(rev int64, events []*clientv3.Event) (id int64, ended bool)
 	if l.deletes[rev] || slices.Contains(slices.Collect(maps.Values(l.attached)), id) || l.last[id] >= events[0].Kv.ModRevision {
 		return 0, false
 	}
-	if slices.ContainsFunc(l.revoked[id], func(r revoked) bool { return r.before < rev && rev <= r.returned }) {
-		l.ended[id] = rev
-		return id, true
-	}
-	return id, l.unknown[id]
-}
-
-// date sets the revision of each revocation to that of its deletes. The caller
-// can get a later revision if another process deleted the keys first.
-func (l *leases) date(reports []report.ClientReport) {
-	for op, q := range requestsOf(reports) {
-		resp := op.Output.(model.MaybeEtcdResponse)
-		if q.Type != model.LeaseRevoke || resp.Error != "" {
-			continue
-		}
-		if rev, ended := l.ended[q.LeaseRevoke.LeaseID]; ended {
-			resp.Revision = rev
-			op.Output = resp
-		}
-	}
+	during := func(r revoked) bool { return r.before < rev && rev <= r.returned }
+	return id, l.unknown[id] || slices.ContainsFunc(l.revoked[id], during)
 }
 
 // If a revocation begins after a key's deletion was observed, the cause must be
