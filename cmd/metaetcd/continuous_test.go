@@ -119,6 +119,14 @@ func backUpAndRestore(t *testing.T, dir string) {
 	require.GreaterOrEqual(t, spans[0].ToRevision, accident.Header.Revision)
 	require.Contains(t, succeed(t, "backup", "verify", dir), "are intact")
 
+	require.Regexp(t, fmt.Sprintf(`^%d  20\S+Z  DELETE  /jobs/old\n$`, accident.Header.Revision),
+		succeed(t, "backup", "log", dir, "--prefix=/jobs/o"))
+	require.Regexp(t, `Z  PUT     /jobs/9\n`, succeed(t, "backup", "log", dir, "--key=/jobs/9"))
+	require.Contains(t, succeed(t, "backup", "log", dir, "--values", "-w=json"), `"type":"PUT","key":"/jobs/9","value":"29"}`)
+	undo := append(flagsOf(first), "backup", "restore", dir, "--prefix=/jobs/")
+	require.Contains(t, call(t, append(undo, fmt.Sprint("--to-revision=", accident.Header.Revision))...).stderr, "has none of these keys")
+	require.Contains(t, succeed(t, append(undo, fmt.Sprint("--to-revision=", good))...), "11 keys restored")
+
 	file := filepath.Join(t.TempDir(), "backup.db")
 	require.Contains(t, succeed(t, "backup", "export", dir, file), ": 1 keys at revision ")
 	require.Contains(t, succeed(t, "backup", "export", dir, file, fmt.Sprint("--to-revision=", good)),
@@ -178,6 +186,12 @@ func TestContinuousBackupErrors(t *testing.T) {
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T00:01:00", 2, "want a time with its zone"},
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T02:00:00+01:00", 1, "does not have the state of 2026-01-02T01:00"},
 		{"backup export " + golden + " " + file + " --to-time 2026-01-02T00:01:00Z --to-revision 11", 2, "give either"},
+		{"backup export " + golden + " " + file + " --to-time 14:03", 2, `--to-time "14:03": want a time`},
+		{"backup list " + golden + "/20260102T000000.000Z-0000000000000def", 1, "0def has no backup"},
+		{"backup log " + golden + " --since 2026-01-03T00:00:00Z --until 2026-01-02T00:00:00Z", 2, "--until is before --since"},
+		{"backup restore " + golden + " --to-revision 11" + nowhere, 2, "choose the keys with --prefix"},
+		{"backup restore " + golden + " --prefix= --to-revision 11" + nowhere, 2, "must not be empty"},
+		{"backup restore " + golden + " --prefix k" + nowhere, 2, "choose the moment"},
 		{"import --from " + golden + " --skip-hash-check" + nowhere, 2, "a continuous backup is always checked"},
 		{"import --from " + file + " --to-revision 11" + nowhere, 2, "need --from with the directory"},
 		{"import --from http://127.0.0.1:3 --to-time 2026-01-02T00:01:00Z" + nowhere, 2, "--to-time need --from"},

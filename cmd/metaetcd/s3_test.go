@@ -36,6 +36,8 @@ func startS3(t *testing.T) *s3Server {
 	t.Setenv("AWS_ACCESS_KEY_ID", "tester")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "tester-secret")
 	t.Setenv("AWS_SESSION_TOKEN", "")
+	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
 	t.Setenv("AWS_REGION", "us-east-1")
 	s.start()
 	t.Cleanup(func() { s.stop() })
@@ -70,8 +72,8 @@ func TestS3(t *testing.T) {
 		require.NoError(t, err)
 		large := strings.Repeat(rand.Text(), 1<<20) // takes several parts
 		require.NoError(t, s.Put(t.Context(), "d/large", io.NewSectionReader(strings.NewReader(large), 0, int64(len(large)))))
-		listed, err := s.List(t.Context(), regexp.MustCompile(`^d$`))
-		require.NoError(t, err)
+		var listed []store.File
+		require.NoError(t, s.List(t.Context(), regexp.MustCompile(`^d$`), func(f store.File) { listed = append(listed, f) }))
 		require.Equal(t, []store.File{{Name: "d/large", Size: int64(len(large))}}, listed)
 		r, err := s.Open(t.Context(), "d/large")
 		require.NoError(t, err)

@@ -18,8 +18,12 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 )
 
-// head is the one file that a run rewrites. Without it, the loss of a chain's
-// last segments would go unnoticed.
+// head names a run's last segment. Without it, the loss of a chain's last
+// segments would go unnoticed.
+//
+// A head that names other files than the run's previous one gets the next number
+// in its name. So a tool that first lists a backup and then copies it finds no
+// head that refers to a file which it has not listed.
 type head struct {
 	Segment  string `json:"segment"`            // the run's last
 	Snapshot string `json:"snapshot,omitempty"` // the newest that leads to it
@@ -32,17 +36,48 @@ type head struct {
 type chain struct {
 	name        string
 	metaCluster uint64
-	files       []*file         // sorted by position; includes those with flaws
-	heads       map[string]head // by name; the zero value if it is damaged
-	flaws       map[*file]error // errMissing or errDamaged
-	sizes       map[*file]int64
+	files       []*file // sorted by position; includes those with flaws
+	bySum       map[checksum]*file
+	heads       map[string]head      // each run's newest, by name; the zero value if it is damaged
+	gaps        map[checksum]gapMark // by segment
+	flaws       map[*file]error      // errMissing or errDamaged
+
+	confirmed map[checksum]confirmation // by segment
+}
+
+// confirmation is what the heads that name a segment say about it.
+type confirmation struct {
+	current time.Time
+	// unmarked is set for a run of release 0.4, which marks no gaps.
+	unmarked bool
+}
+
+func newChain(name string) *chain {
+	ch := &chain{
+		name:      name,
+		bySum:     map[checksum]*file{},
+		heads:     map[string]head{},
+		gaps:      map[checksum]gapMark{},
+		flaws:     map[*file]error{},
+		confirmed: map[checksum]confirmation{},
+	}
+	_, id, _ := strings.Cut(name, "-")
+	ch.metaCluster, _ = strconv.ParseUint(id, 16, 64)
+	return ch
+}
+
+// begun returns the time in the chain's name.
+func (ch *chain) begun() time.Time {
+	text, _, _ := strings.Cut(ch.name, "-")
+	t, _ := time.Parse(timeLayout, text)
+	return t
 }
 
 // Catalog describes a backup.
 type Catalog struct {
 	store     store.Store
 	chains    []*chain // sorted by name
-	abandoned []string // names of incomplete files
+	leftovers []string // names of incomplete files, and of heads that their runs have replaced
 	only      string   // the chain that the catalog is narrowed to, if any
 	highest   int64
 }
@@ -90,37 +125,53 @@ func load(ctx context.Context, s store.Store) (*Catalog, error) {
 	return c, err
 }
 
+// listedHead is what the name of a head says.
+type listedHead struct {
+	name   string
+	number int // 0 for a run of release 0.4
+}
+
 func loadOnce(ctx context.Context, s store.Store) (*Catalog, error) {
-	listed, err := s.List(ctx, chainDir)
-	if err != nil {
-		return nil, err
-	}
 	c, chains := &Catalog{store: s}, map[string]*chain{}
-	for _, stored := range listed {
+	heads := map[*chain]map[string]listedHead{} // the newest of each run
+	err := s.List(ctx, chainDir, func(stored store.File) {
 		dir, base, _ := strings.Cut(stored.Name, "/")
 		ch := chains[dir]
 		if ch == nil {
-			_, id, _ := strings.Cut(dir, "-")
-			ch = &chain{name: dir, heads: map[string]head{}, flaws: map[*file]error{}, sizes: map[*file]int64{}}
-			ch.metaCluster, _ = strconv.ParseUint(id, 16, 64)
-			chains[ch.name] = ch
+			ch = newChain(dir)
+			chains[dir], heads[ch] = ch, map[string]listedHead{}
 		}
-		switch f := parseFile(ch.name, base); {
-		case f != nil:
-			ch.files, ch.sizes[f] = append(ch.files, f), stored.Size
-		case stored.Abandoned:
-			c.abandoned = append(c.abandoned, stored.Name)
-		case strings.HasSuffix(stored.Name, "."+kindHead):
-			if err := ch.readHead(ctx, s, stored.Name); err != nil {
-				return nil, err
+		if f := parseFile(ch.name, base); f != nil {
+			f.size, ch.files, ch.bySum[f.sum] = stored.Size, append(ch.files, f), f
+		} else if g, ok := parseGap(ch.name, base); ok {
+			ch.gaps[g.segment.sum] = g
+		} else if m := headName.FindStringSubmatch(base); m != nil {
+			h := listedHead{name: stored.Name}
+			h.number, _ = strconv.Atoi(m[2])
+			if other, ok := heads[ch][m[1]]; ok {
+				if other.number > h.number {
+					h, other = other, h
+				}
+				c.leftovers = append(c.leftovers, other.name)
 			}
+			heads[ch][m[1]] = h
+		} else if stored.Abandoned {
+			c.leftovers = append(c.leftovers, stored.Name)
 		}
+	})
+	if err != nil {
+		return nil, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(chains)) {
 		ch := chains[name]
 		if len(c.chains) > 0 && ch.metaCluster != c.chains[0].metaCluster {
 			return nil, fmt.Errorf("%s has backups of two meta clusters, in %s and %s: give each its own directory",
 				s, c.chains[0].name, name)
+		}
+		for _, h := range heads[ch] {
+			if err := ch.readHead(ctx, s, h); err != nil {
+				return nil, err
+			}
 		}
 		if err := ch.findMissing(ctx, s); err != nil {
 			return nil, err
@@ -131,7 +182,8 @@ func loadOnce(ctx context.Context, s store.Store) (*Catalog, error) {
 	return c, nil
 }
 
-func (ch *chain) readHead(ctx context.Context, s store.Store, name string) error {
+func (ch *chain) readHead(ctx context.Context, s store.Store, listed listedHead) error {
+	name := listed.name
 	stored, err := s.Open(ctx, name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -149,22 +201,21 @@ func (ch *chain) readHead(ctx context.Context, s store.Store, name string) error
 		h = head{}
 	}
 	ch.heads[name] = h
+	if f := parseFile(ch.name, h.Segment); f != nil && h.Current.After(ch.confirmed[f.sum].current) {
+		ch.confirmed[f.sum] = confirmation{h.Current, listed.number == 0}
+	}
 	return nil
 }
 
 // findMissing adds the files that a head or another segment refers to. They are
 // flaws, unless they were only written too late for the listing.
 func (ch *chain) findMissing(ctx context.Context, s store.Store) error {
-	known := map[string]bool{noParent: true}
-	for _, f := range ch.files {
-		known[f.sum] = true
-	}
 	add := func(base string) error {
 		f := parseFile(ch.name, base)
-		if f == nil || known[f.sum] {
+		if f == nil || ch.bySum[f.sum] != nil {
 			return nil
 		}
-		known[f.sum], ch.files = true, append(ch.files, f)
+		ch.bySum[f.sum], ch.files = f, append(ch.files, f)
 		stored, err := s.Open(ctx, f.name())
 		if errors.Is(err, fs.ErrNotExist) {
 			ch.flaws[f] = errMissing
@@ -188,7 +239,8 @@ func (ch *chain) findMissing(ctx context.Context, s store.Store) error {
 	start, hasSnapshot := ch.start()
 	for i := 0; hasSnapshot && i < len(ch.files); i++ { // add appends
 		f := ch.files[i]
-		if f.kind != kindSegment || known[f.parent] || f.from < start || ch.flaws[f] != nil {
+		hasParent := f.parent == noParent || ch.bySum[f.parent] != nil
+		if f.kind != kindSegment || hasParent || f.from < start || ch.flaws[f] != nil {
 			continue
 		}
 		var parent string // only the header has its whole name

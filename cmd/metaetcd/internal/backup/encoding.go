@@ -6,12 +6,12 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"sync"
 	"time"
 
@@ -41,6 +41,18 @@ const (
 	recordUsers                            // the generation, and an encoded authstate.State
 )
 
+// maxRecordBytes limits a record's payload, and with it the memory of a reader.
+// etcd recommends requests of at most 10 MiB.
+const maxRecordBytes = 64 << 20
+
+// checkSize fails for a pair that no reader would accept.
+func checkSize(kv *mvccpb.KeyValue) error {
+	if proto.Size(kv) > maxRecordBytes {
+		return fmt.Errorf("the key %.200q and its value exceed the backup's limit of %d MiB", kv.Key, maxRecordBytes>>20)
+	}
+	return nil
+}
+
 // header repeats a file's name, so that the checksum covers it.
 type header struct {
 	Format   int       `json:"format"`
@@ -60,7 +72,7 @@ func (h header) file(sum []byte) *file {
 		kind:     h.Kind,
 		from:     h.From,
 		parent:   noParent,
-		sum:      hex.EncodeToString(sum[:8]),
+		sum:      checksum(binary.BigEndian.Uint64(sum)),
 	}
 	if parent := parseFile(h.Chain, h.Parent); parent != nil {
 		f.parent = parent.sum
@@ -77,7 +89,7 @@ func (f *file) child(kind string, at position) header {
 		Parent:   f.base(),
 		From:     f.revision,
 		Revision: at.revision,
-		Time:     later(at.time, f.time), // the clock may have been set back
+		Time:     at.time,
 	}
 }
 
@@ -186,8 +198,9 @@ func encode(w io.Writer, h header, body func(io.Writer) error) (*file, error) {
 
 // The problems of a file. Each completes a sentence that begins with its name.
 var (
-	errMissing = errors.New("is missing")
-	errDamaged = errors.New("is truncated or altered")
+	errMissing   = errors.New("is missing")
+	errDamaged   = errors.New("is truncated or altered")
+	errOversized = fmt.Errorf("%w: it announces a record of more than %d MiB", errDamaged, maxRecordBytes>>20)
 )
 
 // isFlaw reports whether read has failed because of the file, not the store.
@@ -229,7 +242,7 @@ func decode(ctx context.Context, compressed io.Reader, visit func(record) error)
 		return h, errDamaged
 	}
 	in := bufio.NewReader(plain)
-	var payload bytes.Buffer
+	var payload []byte
 	for first := true; ctx.Err() == nil; first = false {
 		kind, err := in.ReadByte()
 		if errors.Is(err, io.EOF) && !first {
@@ -238,10 +251,14 @@ func decode(ctx context.Context, compressed io.Reader, visit func(record) error)
 			return h, errDamaged
 		}
 		size, err := binary.ReadUvarint(in)
-		if payload.Reset(); err == nil { // it grows only as data arrives, so a wrong size costs nothing
-			_, err = io.CopyN(&payload, in, int64(size))
+		if err != nil {
+			return h, errDamaged
+		} else if size > maxRecordBytes {
+			return h, errOversized
 		}
-		r, ok := decodeRecord(recordKind(kind), payload.Bytes())
+		payload = slices.Grow(payload[:0], int(size))[:size]
+		_, err = io.ReadFull(in, payload)
+		r, ok := decodeRecord(recordKind(kind), payload)
 		if err != nil || !ok || first != (r.kind == recordHeader) {
 			return h, errDamaged
 		}

@@ -13,22 +13,29 @@ const (
 	kindSegment  = "segment"
 	kindSnapshot = "snapshot"
 	kindHead     = "head"
+	kindGap      = "gap"
 )
 
 const (
 	timeLayout = "20060102T150405.000Z"
 	timeText   = `\d{8}T\d{6}\.\d{3}Z`
 	// noParent is the parent of a chain's first segment.
-	noParent = "0000000000000000"
+	noParent checksum = 0
 )
 
 var (
 	chainDir = regexp.MustCompile(`^` + timeText + `-[0-9a-f]{16}$`)
 	fileName = regexp.MustCompile(
 		`^(` + timeText + `)-(\d+)-(\d+)-([0-9a-f]{16})-([0-9a-f]{16})\.(segment|snapshot)$`)
+	headName = regexp.MustCompile(`^([a-z0-9]+)(?:-(\d+))?\.head$`)
+	gapName  = regexp.MustCompile(`^(.+\.segment)\.(` + timeText + `)\.gap$`)
 )
 
-// position is a point in a meta cluster's history.
+// checksum is the first 8 bytes of a file's SHA-256.
+type checksum uint64
+
+// position is a point in a meta cluster's history. Its revision gives the order.
+// Its time is what a wall clock said, so a later position may have an earlier one.
 type position struct {
 	revision int64
 	time     time.Time
@@ -44,9 +51,10 @@ type file struct {
 
 	chain  string
 	kind   string
-	from   int64  // the parent's revision
-	parent string // the checksum of the segment before it
-	sum    string // the first 8 bytes of its SHA-256, in hex
+	from   int64    // the parent's revision
+	parent checksum // of the segment before it
+	sum    checksum
+	size   int64 // if it has been listed
 }
 
 func chainName(metaCluster uint64, begun time.Time) string {
@@ -55,7 +63,7 @@ func chainName(metaCluster uint64, begun time.Time) string {
 
 // base returns the name within the chain's directory.
 func (f *file) base() string {
-	return fmt.Sprintf("%s-%d-%d-%s-%s.%s", f.time.UTC().Format(timeLayout), f.from, f.revision, f.parent, f.sum, f.kind)
+	return fmt.Sprintf("%s-%d-%d-%016x-%016x.%s", f.time.UTC().Format(timeLayout), f.from, f.revision, f.parent, f.sum, f.kind)
 }
 
 func (f *file) name() string { return f.chain + "/" + f.base() }
@@ -66,7 +74,12 @@ func parseFile(chain, base string) *file {
 	if m == nil {
 		return nil
 	}
-	f := &file{chain: chain, parent: m[4], sum: m[5], kind: m[6]}
+	parent, _ := strconv.ParseUint(m[4], 16, 64)
+	sum, _ := strconv.ParseUint(m[5], 16, 64)
+	f := &file{chain: chain, parent: checksum(parent), sum: checksum(sum), kind: kindSegment}
+	if m[6] == kindSnapshot { // m[6] itself would keep the whole name in memory
+		f.kind = kindSnapshot
+	}
 	f.time, _ = time.Parse(timeLayout, m[1])
 	f.from, _ = strconv.ParseInt(m[2], 10, 64)
 	f.revision, _ = strconv.ParseInt(m[3], 10, 64)
@@ -76,9 +89,33 @@ func parseFile(chain, base string) *file {
 	return f
 }
 
-// now returns the time in the precision of the format. It rounds up, so nothing
-// seems to have been known earlier than it was.
-func now() time.Time { return time.Now().Add(time.Millisecond - 1).Truncate(time.Millisecond).UTC() }
+// gapMark is what the name of an empty file says about a segment: the run had
+// been behind since some time when it wrote that segment.
+type gapMark struct {
+	segment *file
+	since   time.Time
+}
+
+func (g gapMark) name() string {
+	return fmt.Sprintf("%s.%s.%s", g.segment.name(), g.since.UTC().Format(timeLayout), kindGap)
+}
+
+func parseGap(chain, base string) (g gapMark, ok bool) {
+	m := gapName.FindStringSubmatch(base)
+	if m == nil {
+		return g, false
+	}
+	since, err := time.Parse(timeLayout, m[2])
+	g = gapMark{parseFile(chain, m[1]), since}
+	return g, err == nil && g.segment != nil
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
 
 func later(a, b time.Time) time.Time {
 	if b.After(a) {

@@ -29,11 +29,12 @@ import (
 // writer stores files as a run does, at the times that a test chooses. Revision N
 // sets the key "k" to N.
 type writer struct {
-	t      *testing.T
-	target store.Store
-	run    string
-	tip    *file
-	base   string
+	t        *testing.T
+	target   store.Store
+	run      string
+	tip      *file
+	base     string
+	unmarked bool // it names its head as release 0.4 does
 }
 
 func minute(n int) time.Time { return time.Date(2026, 1, 2, 0, n, 0, 0, time.UTC) }
@@ -66,7 +67,11 @@ func (w *writer) store(h header, body records) *file {
 func (w *writer) head(current int) {
 	text, err := json.Marshal(head{Segment: w.tip.base(), Snapshot: w.base, Current: minute(current)})
 	require.NoError(w.t, err)
-	w.put(w.tip.chain+"/"+w.run+"."+kindHead, text)
+	name := w.run + "-1"
+	if w.unmarked {
+		name = w.run
+	}
+	w.put(w.tip.chain+"/"+name+"."+kindHead, text)
 }
 
 func (w *writer) set(body records, revision int64) records {
@@ -164,7 +169,7 @@ func TestFlaws(t *testing.T) {
 	t.Run("a head", func(t *testing.T) {
 		target := whole.clone()
 		target.files[target.names(kindHead)[0]] = []byte("{")
-		require.ErrorContains(t, verify(t, target), "first.head is truncated or altered")
+		require.ErrorContains(t, verify(t, target), "first-1.head is truncated or altered")
 		require.Equal(t, "60", valueAt(t, target, Point{}))
 	})
 	t.Run("a store that fails", func(t *testing.T) {
@@ -200,7 +205,8 @@ func expire(t *testing.T, target *memory, horizon time.Time) {
 	t.Helper()
 	c, err := load(t.Context(), target)
 	require.NoError(t, err)
-	for _, name := range c.expired(horizon) {
+	all := c.spans()
+	for _, name := range c.expired(all[len(all)-1].last().time.Sub(horizon)) {
 		require.NoError(t, target.Delete(t.Context(), name))
 		c, err := load(t.Context(), target)
 		require.NoError(t, err)
@@ -320,7 +326,7 @@ func TestGoldenBackup(t *testing.T) {
 	}
 	// This release writes the same head, apart from the sums, which depend on zstd.
 	name, sums := fresh.names(kindHead)[0], regexp.MustCompile(`-[0-9a-f]{16}`)
-	stored, err := os.ReadFile(filepath.Join(dir, name))
+	stored, err := os.ReadFile(filepath.Join(dir, strings.Replace(name, "first-1", "first", 1)))
 	require.NoError(t, err)
 	require.Equal(t, sums.ReplaceAllString(string(stored), ""), sums.ReplaceAllString(string(fresh.files[name]), ""))
 }

@@ -30,6 +30,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const waitTimeout = time.Minute
 
+var testClock = newClock(time.Now)
+
+func now() time.Time { return testClock.now() }
+
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(waitTimeout); !done(); time.Sleep(5 * time.Millisecond) {
@@ -60,11 +64,11 @@ func (m *memory) names(kind string) []string {
 	})
 }
 
-func (m *memory) List(context.Context, *regexp.Regexp) (files []store.File, _ error) {
+func (m *memory) List(_ context.Context, _ *regexp.Regexp, visit func(store.File)) error {
 	for name, content := range m.clone().files {
-		files = append(files, store.File{Name: name, Size: int64(len(content))})
+		visit(store.File{Name: name, Size: int64(len(content))})
 	}
-	return files, nil
+	return nil
 }
 
 func (m *memory) Open(_ context.Context, name string) (io.ReadCloser, error) {
@@ -278,6 +282,23 @@ func restore(t *testing.T, from store.Store, p Point) *snapshot.Restored {
 	require.NoError(t, err, "%s", p)
 	t.Cleanup(func() { require.NoError(t, r.Close()) })
 	return r
+}
+
+// restoreOutput returns what a restore tells its user.
+func restoreOutput(t *testing.T, from store.Store, p Point) string {
+	t.Helper()
+	var out strings.Builder
+	r, err := tryRestore(t, from, p, &out)
+	require.NoError(t, err, "%s", p)
+	require.NoError(t, r.Close())
+	return out.String()
+}
+
+func catalogOf(t *testing.T, from store.Store) *Catalog {
+	t.Helper()
+	c, err := load(t.Context(), from)
+	require.NoError(t, err)
+	return c
 }
 
 func restoreError(t *testing.T, from store.Store, p Point) string {

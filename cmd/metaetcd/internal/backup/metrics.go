@@ -26,8 +26,8 @@ type metrics struct {
 	bytes    prometheus.Counter
 
 	mu           sync.Mutex
-	newest       position // that can be restored
-	lastSnapshot time.Time
+	newest       position  // that can be restored; its time is monotonic
+	lastSnapshot time.Time // monotonic
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -73,7 +73,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-// restorable notes a durable state, and a time by which it had every write.
+// restorable notes a durable state, and a monotonic time by which it had every write.
 func (m *metrics) restorable(p position) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -83,5 +83,5 @@ func (m *metrics) restorable(p position) {
 func (m *metrics) snapshot(taken time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.lastSnapshot = later(m.lastSnapshot, taken)
+	m.lastSnapshot = taken
 }

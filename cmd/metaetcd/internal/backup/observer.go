@@ -20,6 +20,7 @@ import (
 // it fails to read, it reads for the next segment.
 type observer struct {
 	meta       *metaetcd.Client
+	clock      *clock
 	generation int64 // of the users, as recorded
 
 	ttls     map[int64]int64 // of the live leases, as recorded; 0 if not yet
@@ -27,8 +28,8 @@ type observer struct {
 	nextList time.Time       // zero until the leases have been listed
 }
 
-func newObserver(meta *metaetcd.Client) *observer {
-	return &observer{meta: meta, ttls: map[int64]int64{}, attached: map[int64]bool{}}
+func newObserver(meta *metaetcd.Client, clock *clock) *observer {
+	return &observer{meta: meta, clock: clock, ttls: map[int64]int64{}, attached: map[int64]bool{}}
 }
 
 const (
@@ -65,7 +66,7 @@ func (o *observer) addUsers(ctx context.Context, to *records) error {
 	if value, err = users.Encode(); err != nil {
 		return err
 	}
-	to.addNumbers(recordTime, now().UnixMilli())
+	to.addNumbers(recordTime, o.clock.now().UnixMilli())
 	to.add(recordUsers, append(packed(generation), value...))
 	o.generation = generation
 	return nil

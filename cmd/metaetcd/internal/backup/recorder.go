@@ -31,6 +31,12 @@ const (
 	progressInterval = 250 * time.Millisecond
 )
 
+// probe is a current revision, with a time before it was read.
+type probe struct {
+	position
+	asked time.Time // that time on the monotonic clock
+}
+
 // recorder writes one watch into segments. It does not read the watch while it
 // writes, so a slow target makes the watch fall behind, and costs no memory.
 type recorder struct {
@@ -40,11 +46,15 @@ type recorder struct {
 	observer *observer
 
 	chain    string
-	tip      *file    // the last segment; nil in a new chain
-	pending  records  // what follows it
-	received position // the end of pending
-	headName string
-	head     head // as stored
+	tip      *file     // the last segment; nil in a new chain
+	pending  records   // what follows it
+	received position  // the end of pending
+	complete time.Time // by which the stored segments had every acknowledged write
+
+	name       string // of the run, in its heads
+	head       head   // as stored
+	headNumber int
+	headStored time.Time // monotonic
 
 	// The recorder shares these with its snapshots.
 	durable  atomic.Pointer[file] // tip, once the watch has caught up
@@ -57,16 +67,17 @@ func (r *runner) newRecorder(meta *metaetcd.Client, from *span, metaCluster uint
 	rec := &recorder{
 		runner:   r,
 		meta:     meta,
-		observer: newObserver(meta),
-		chain:    chainName(metaCluster, now()),
-		received: position{revision, now()},
+		observer: newObserver(meta, r.clock),
+		chain:    chainName(metaCluster, r.clock.now()),
+		received: position{revision: revision},
+		name:     strings.ToLower(rand.Text()[:12]),
 		caughtUp: make(chan struct{}),
 	}
 	if from != nil {
 		rec.chain, rec.tip, rec.received = from.chain.name, from.tip(), from.tip().position
-		rec.base.Store(from.baseFor(Point{}).file)
+		rec.complete = from.completeBy()
+		rec.base.Store(from.newestBase().file)
 	}
-	rec.headName = rec.chain + "/" + strings.ToLower(rand.Text()[:12]) + "." + kindHead
 	return rec
 }
 
@@ -78,10 +89,9 @@ func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error)
 	}
 	defer r.stream.close()
 	first := r.received.revision
-	var goal position // a current revision that the watch has yet to reach, and when it was current
-	var current time.Time
+	var goal, current probe // the one that the watch has yet to reach, and the last that it has
 	for last := false; ; {
-		next := time.Now().Add(r.Interval)
+		next, before := time.Now().Add(r.Interval), r.received.revision
 		if goal.revision == 0 {
 			last = isClosed(stop)
 			goal = r.probe(ctx)
@@ -89,9 +99,16 @@ func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error)
 		broken := r.receive(goal.revision, time.Now().Add(min(r.Interval, patience)), nil)
 		reached := goal.revision != 0 && r.received.revision >= goal.revision
 		if reached {
-			current, r.received.time, goal = goal.time, later(r.received.time, goal.time), position{}
+			current, goal = goal, probe{}
 		}
-		if err := r.flush(ctx, first, current); err != nil || broken != nil {
+		// During an outage the probe fails too, and a new snapshot would not help.
+		stalled := goal.revision != 0 && r.received.revision == before && r.probe(ctx).revision != 0
+		if !stalled {
+			r.stall = stall{}
+		} else if r.stall.lasts(r.stallLimit) {
+			broken = errors.Join(broken, errStalled)
+		}
+		if err := r.flush(ctx, first, current, broken != nil || last && reached); err != nil || broken != nil {
 			return errors.Join(broken, err)
 		}
 		if last && reached || ctx.Err() != nil {
@@ -99,7 +116,7 @@ func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error)
 		}
 		if reached {
 			if broken := r.receive(0, next, stop); broken != nil {
-				return errors.Join(broken, r.flush(ctx, first, current))
+				return errors.Join(broken, r.flush(ctx, first, current, true))
 			}
 		}
 	}
@@ -114,17 +131,17 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// probe returns the current revision and a time before it was read. The revision
-// is 0 if a member or the coordinator does not respond.
-func (r *recorder) probe(ctx context.Context) position {
+// probe reads the current revision. It returns the zero value if a member or the
+// coordinator does not respond.
+func (r *recorder) probe(ctx context.Context) probe {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	asked := time.Now().Truncate(time.Millisecond).UTC()
+	asked, stamp := time.Now(), r.clock.now().Add(-time.Millisecond)
 	revision, err := r.meta.Revision(ctx)
 	if r.report(stepWatch, err); err != nil {
-		return position{}
+		return probe{}
 	}
-	return position{revision, asked}
+	return probe{position{revision, stamp}, asked}
 }
 
 // receive reads the watch until it has reached goal, unless that is 0. It
@@ -158,13 +175,17 @@ func (r *recorder) receive(goal int64, deadline time.Time, stop <-chan struct{})
 
 // add appends a response of the watch to the pending segment.
 func (r *recorder) add(resp *pb.WatchResponse) error {
-	received := later(now(), r.received.time)
 	if len(resp.Events) == 0 {
-		return r.advance(position{resp.Header.Revision, r.received.time})
+		return r.advance(resp.Header.Revision)
 	}
-	r.pending.addNumbers(recordTime, received.UnixMilli())
+	for _, e := range resp.Events { // first, so that no revision is stored in part
+		if err := checkSize(e.Kv); err != nil {
+			return err
+		}
+	}
+	r.pending.addNumbers(recordTime, r.clock.now().UnixMilli())
 	for _, e := range resp.Events {
-		if err := r.advance(position{e.Kv.ModRevision, received}); err != nil {
+		if err := r.advance(e.Kv.ModRevision); err != nil {
 			return err
 		}
 		kind := recordDelete
@@ -181,47 +202,83 @@ func (r *recorder) add(resp *pb.WatchResponse) error {
 
 // advance fails at a cut. Keys change there without events, and retention knows
 // the last state before it by the gap that follows.
-func (r *recorder) advance(to position) error {
-	if to.revision-r.received.revision >= cutJump {
-		return fmt.Errorf("the revision has jumped from %d to %d: %w", r.received.revision, to.revision,
-			rpctypes.ErrCompacted)
+func (r *recorder) advance(to int64) error {
+	if to-r.received.revision >= cutJump {
+		return fmt.Errorf("the revision has jumped from %d to %d: %w", r.received.revision, to, rpctypes.ErrCompacted)
 	}
-	r.received = position{max(r.received.revision, to.revision), to.time}
+	r.received.revision = max(r.received.revision, to)
 	return nil
 }
 
-// flush writes what is pending, and then the head. The watch began after first,
-// and has had every write that was acknowledged by current.
-func (r *recorder) flush(ctx context.Context, first int64, current time.Time) error {
-	if current.IsZero() && r.received.revision == first {
+// flush writes what is pending, and then the head if it is due or final. The watch
+// began after first, and has reached current.
+func (r *recorder) flush(ctx context.Context, first int64, current probe, final bool) error {
+	caughtUp := current.revision != 0
+	if !caughtUp && r.received.revision == first {
 		return nil // it is not known yet whether the watch can continue the chain
 	}
 	r.observe(ctx)
-	if r.tip == nil || len(r.pending) > 0 || r.received.revision > r.tip.revision {
+	r.received.time = r.clock.now()
+	complete := r.complete
+	if caughtUp {
+		complete = earlier(current.time, r.received.time) // the clock may have come back
+	}
+	if r.needsSegment(complete) {
 		if err := r.putSegment(ctx, first); err != nil {
 			return err
 		}
 	}
-	h, base := head{Segment: r.tip.base(), Current: current}, r.base.Load()
+	r.complete = complete
+	h, base := head{Segment: r.tip.base()}, r.base.Load()
+	if caughtUp {
+		h.Current = complete
+	}
 	if base != nil {
 		h.Snapshot = base.base()
 	}
-	if h != r.head {
-		text, err := json.Marshal(h)
-		if err == nil {
-			err = r.put(ctx, stepSegment, r.headName, bytes.NewReader(text), int64(len(text)), nil)
-		}
-		if err != nil {
+	if h != r.head && (final || h.Snapshot != r.head.Snapshot || time.Since(r.headStored) >= r.HeadInterval) {
+		if err := r.putHead(ctx, h); err != nil {
 			return err
 		}
-		r.head = h
 	}
-	if !current.IsZero() && r.durable.Swap(r.tip) == nil {
+	if caughtUp && r.durable.Swap(r.tip) == nil {
 		close(r.caughtUp)
 	}
 	if base != nil && base.revision <= r.tip.revision {
-		r.metrics.restorable(position{r.tip.revision, current})
+		r.metrics.restorable(position{r.tip.revision, current.asked})
 	}
+	return nil
+}
+
+// isLate reports whether the pending segment ends a gap: the stored ones have been
+// incomplete for longer than those of a run that keeps up.
+func (r *recorder) isLate() bool {
+	return r.tip != nil && r.received.time.Sub(r.complete) > 2*r.Interval+patience
+}
+
+// needsSegment reports whether there is anything to store. The end of a gap and a
+// clock that was set back get a segment even without writes: otherwise readers
+// would take the times around them for an idle meta cluster.
+func (r *recorder) needsSegment(complete time.Time) bool {
+	if r.tip == nil || len(r.pending) > 0 || r.received.revision > r.tip.revision {
+		return true
+	}
+	return r.isLate() && complete.After(r.complete) || r.received.time.Before(r.tip.time)
+}
+
+func (r *recorder) putHead(ctx context.Context, h head) error {
+	text, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	if h.Segment != r.head.Segment || h.Snapshot != r.head.Snapshot {
+		r.headNumber++
+	}
+	name := fmt.Sprintf("%s/%s-%d.%s", r.chain, r.name, r.headNumber, kindHead)
+	if err := r.put(ctx, stepSegment, name, bytes.NewReader(text), int64(len(text)), nil); err != nil {
+		return err
+	}
+	r.head, r.headStored = h, time.Now()
 	return nil
 }
 
@@ -254,6 +311,9 @@ func (r *recorder) putSegment(ctx context.Context, first int64) error {
 		_, err := w.Write(r.pending)
 		return err
 	})
+	if err == nil && r.isLate() { // first, so that no segment lacks its mark
+		err = r.put(ctx, stepSegment, gapMark{f, r.complete}.name(), bytes.NewReader(nil), 0, nil)
+	}
 	if err == nil {
 		err = r.put(ctx, stepSegment, f.name(), bytes.NewReader(content.Bytes()), int64(content.Len()), nil)
 	}

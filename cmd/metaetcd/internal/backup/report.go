@@ -23,6 +23,7 @@ type ListedSpan struct {
 	Bytes        int64     `json:"bytes"`
 	Directory    string    `json:"directory"`
 	Kept         bool      `json:"kept"` // it ends before a cut, so it never expires
+	Gaps         []Gap     `json:"gaps,omitempty"`
 }
 
 // Listing is the output of `backup list`.
@@ -49,12 +50,13 @@ func (c *Catalog) List() Listing {
 			Snapshots:    len(s.bases),
 			Directory:    s.chain.name,
 			Kept:         s.beforeCut(all),
+			Gaps:         s.gaps(),
 		}
 		for _, b := range s.bases {
-			listed.Bytes += s.chain.sizes[b.file]
+			listed.Bytes += b.size
 		}
 		for _, f := range s.segments {
-			listed.Bytes += s.chain.sizes[f]
+			listed.Bytes += f.size
 		}
 		l.Spans = append(l.Spans, listed)
 	}
@@ -95,14 +97,14 @@ func (c *Catalog) Check() error {
 // Verify reads every file. Runs may write and delete meanwhile.
 func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 	var files, bytes int64
-	damaged := map[string]bool{}
+	damaged := map[checksum]error{}
 	for _, ch := range c.chains {
 		for _, f := range ch.files {
 			switch err := read(ctx, c.store, f, func(record) error { return nil }); {
 			case err == nil:
-				files, bytes = files+1, bytes+ch.sizes[f]
+				files, bytes = files+1, bytes+f.size
 			case errors.Is(err, errDamaged):
-				damaged[f.name()] = true
+				damaged[f.sum] = err
 			case !isFlaw(err):
 				return err
 			}
@@ -116,8 +118,8 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 	c.narrow(only)
 	for _, ch := range c.chains {
 		for _, f := range ch.files {
-			if damaged[f.name()] {
-				ch.flaws[f] = errDamaged
+			if err := damaged[f.sum]; err != nil {
+				ch.flaws[f] = err
 			}
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
@@ -15,21 +17,36 @@ import (
 // that leads there. Temporary files in tempDir take twice the size of the state,
 // plus the writes since its snapshot. It tells out which state it has opened.
 func (c *Catalog) Restore(ctx context.Context, p Point, tempDir string, out io.Writer) (*snapshot.Restored, error) {
+	return c.RestoreKeys(ctx, p, Selection{}, tempDir, out)
+}
+
+// RestoreKeys is like Restore, but the result has only some keys.
+func (c *Catalog) RestoreKeys(
+	ctx context.Context, p Point, keys Selection, tempDir string, out io.Writer,
+) (*snapshot.Restored, error) {
 	for { // after a flaw, another snapshot or another run's segments may lead there
-		span, err := c.find(p)
+		st, err := c.find(ctx, p)
 		if err != nil {
 			return nil, err
 		}
-		r := &replay{point: p, changes: snapshot.NewChanges(tempDir), leases: map[int64]restoredLease{}}
-		failed, err := r.read(ctx, c.store, span)
+		r := &replay{
+			state:   st,
+			store:   c.store,
+			until:   p.Time,
+			keys:    keys,
+			changes: snapshot.NewChanges(tempDir),
+			leases:  map[int64]restoredLease{},
+			awaited: map[int64]bool{},
+		}
+		failed, err := r.read(ctx)
 		if isFlaw(err) {
 			r.changes.Close()
-			span.chain.flaws[failed] = err
+			st.span.chain.flaws[failed] = err
 			continue
 		}
 		var restored *snapshot.Restored
 		if err == nil {
-			restored, err = r.open(ctx, span.chain.metaCluster, tempDir)
+			restored, err = r.open(ctx, st.span.chain.metaCluster, tempDir)
 		}
 		if r.changes.Close(); err != nil {
 			return nil, err
@@ -39,20 +56,24 @@ func (c *Catalog) Restore(ctx context.Context, p Point, tempDir string, out io.W
 				fmt.Fprintf(out, "warning: the %s %s %s, but this restore does not need it\n", f.kind, f.name(), ch.flaws[f])
 			}
 		}
-		fmt.Fprintf(out, "backup: revision %d, received by %s\n", r.at.revision, ShowTime(r.at.time))
+		r.describe(out)
 		return restored, nil
 	}
 }
 
-// replay applies a snapshot and the segments after it, up to a point.
+// replay applies the files of a state.
 type replay struct {
-	point Point
-	base  int64    // the snapshot's revision
-	at    position // of the state so far
+	*state
+	store store.Store
+	until time.Time // the point, if it is a time
+	keys  Selection
 
+	at         position // of the keys so far
 	changes    *snapshot.Changes
 	leases     map[int64]restoredLease
-	generation int64 // of the users
+	awaited    map[int64]bool // leases of keys, which the run had yet to ask about
+	guessed    int            // leases that got unknownTTL
+	generation int64          // of the users
 	users      []byte
 }
 
@@ -61,56 +82,80 @@ type restoredLease struct {
 	ended bool // or not known to have begun
 }
 
-// unknownTTL is the TTL in seconds of a lease that ended before the run could
-// ask for its TTL. It gives the lease's holder time to renew it.
+// unknownTTL is the TTL in seconds of a lease that ended, or whose run did, before
+// the run could ask for its TTL. It gives the holder time to renew it.
 const unknownTTL = 60
 
-// read applies the files of a span. With an error, it returns the file that it
-// was reading.
-func (r *replay) read(ctx context.Context, s store.Store, span *span) (*file, error) {
-	base := span.baseFor(r.point)
-	r.base, r.at = base.revision, base.position
-	if err := r.apply(ctx, s, base.file); err != nil {
-		return base.file, err
+// describe tells the user which state r has opened, and how far to trust it.
+func (r *replay) describe(out io.Writer) {
+	var age string
+	if !r.until.IsZero() {
+		age = fmt.Sprintf(", %s before --to-time", max(0, r.until.Sub(r.at.time)).Round(time.Millisecond))
 	}
-	for _, f := range span.segments[base.next:] {
-		if r.point.compare(r.at) <= 0 && (r.point.Revision != 0 || !r.point.includes(f.position)) {
-			break
-		}
-		if err := r.apply(ctx, s, f); err != nil {
-			return f, err
-		}
-		if !r.point.includes(f.position) {
-			break
-		}
-		r.advance(f.position)
+	fmt.Fprintf(out, "backup: revision %d, received by %s%s\n", r.revision, ShowTime(r.at.time), age)
+	if r.inGap() {
+		fmt.Fprintf(out, "warning: --to-time is in a gap of the backup, so this state may lack the writes of the %s since %s; "+
+			"find later ones with `metaetcd backup log`, and use --to-revision\n",
+			r.until.Sub(r.gap.FromTime).Round(time.Millisecond), ShowTime(r.gap.FromTime))
 	}
-	r.at.revision = max(r.at.revision, r.point.Revision) // not every revision has a write
-	return nil, nil
+	if r.ambiguous {
+		fmt.Fprintln(out, "warning: the run's clock was set back, and has passed --to-time more than once; "+
+			"check the revision with `metaetcd backup log`")
+	}
+	if r.guessed > 0 {
+		fmt.Fprintf(out, "warning: the backup lacks the TTLs of %d leases, which get %d seconds\n",
+			r.guessed, unknownTTL)
+	}
 }
 
-func (r *replay) advance(to position) {
-	r.at = position{max(r.at.revision, to.revision), later(r.at.time, to.time)}
+// read applies the files. With an error, it returns the file that it was reading.
+func (r *replay) read(ctx context.Context) (*file, error) {
+	r.at = r.base.position
+	if err := r.apply(ctx, r.base.file, true, time.Time{}); err != nil {
+		return r.base.file, err
+	}
+	clear(r.awaited) // a snapshot has every lease that had not ended
+	for i := r.base.next; i < r.end; i++ {
+		f, usersBy := r.span.segments[i], time.Time{}
+		if i == r.end-1 { // release 0.4 read the users after the segment's time
+			usersBy = r.until
+		}
+		if err := r.apply(ctx, f, true, usersBy); err != nil {
+			return f, err
+		}
+		if f.revision > r.base.revision || f.revision == r.base.revision && f.time.After(r.at.time) {
+			r.at = f.position
+		}
+	}
+	rest := r.span.segments[r.end:]
+	if len(rest) > 0 && (r.at.revision < r.revision || !r.until.IsZero()) {
+		if err := r.apply(ctx, rest[0], false, r.until); err != nil {
+			return rest[0], err
+		}
+		rest = rest[1:]
+	}
+	return nil, r.awaitLeases(ctx, rest)
 }
 
 // apply reads one file. Leases and users have no revisions, and were read at its
-// end. So if the point is inside the file, no lease has ended yet, and a new one
-// counts only if a key is attached to it.
-func (r *replay) apply(ctx context.Context, s store.Store, f *file) error {
-	whole, received := r.point.includes(f.position), f.time
-	return read(ctx, s, f, func(rec record) error {
+// end. So unless the state has the whole file, no lease has ended yet, and a new
+// one counts only if a key is attached to it. Users count if they were read by
+// usersBy, or if that is zero.
+func (r *replay) apply(ctx context.Context, f *file, whole bool, usersBy time.Time) error {
+	received := f.time
+	return read(ctx, r.store, f, func(rec record) error {
+		r.noteAnswer(rec)
 		switch rec.kind {
 		case recordTime:
 			received = time.UnixMilli(rec.numbers[0])
 		case recordPut, recordDelete:
-			at := position{rec.pair.ModRevision, received}
-			if f.kind == kindSegment && (at.revision <= r.base || !r.point.includes(at)) {
-				return nil
+			if f.kind == kindSegment {
+				if rec.pair.ModRevision <= r.base.revision || rec.pair.ModRevision > r.revision {
+					return nil
+				}
+				r.at = position{rec.pair.ModRevision, received}
 			}
-			if r.advance(at); rec.kind == recordDelete {
-				return r.changes.Delete(rec.pair.Key)
-			}
-			return r.changes.Put(rec.pair)
+			return r.change(rec)
 		case recordLease:
 			if l, known := r.leases[rec.numbers[0]]; whole || !known || l.ended {
 				r.leases[rec.numbers[0]] = restoredLease{ttl: rec.numbers[1], ended: !whole}
@@ -124,12 +169,65 @@ func (r *replay) apply(ctx context.Context, s store.Store, f *file) error {
 				r.endLeasesExcept(rec.numbers)
 			}
 		case recordUsers:
-			if rec.numbers[0] > r.generation && r.point.includes(position{time: received}) {
+			if rec.numbers[0] > r.generation && (usersBy.IsZero() || !received.After(usersBy)) {
 				r.generation, r.users = rec.numbers[0], rec.users
 			}
 		}
 		return nil
 	})
+}
+
+func (r *replay) change(rec record) error {
+	switch {
+	case !r.keys.has(rec.pair.Key):
+		return nil
+	case rec.kind == recordDelete:
+		return r.changes.Delete(rec.pair.Key)
+	}
+	if l, known := r.leases[rec.pair.Lease]; rec.pair.Lease != 0 && (!known || l.ended) {
+		r.awaited[rec.pair.Lease] = true
+	}
+	return r.changes.Put(rec.pair)
+}
+
+// noteAnswer stops awaiting the leases whose TTL or end a record gives.
+func (r *replay) noteAnswer(rec record) {
+	switch rec.kind {
+	case recordLease, recordLeaseEnded:
+		delete(r.awaited, rec.numbers[0])
+	case recordLiveLeases: // sorted
+		maps.DeleteFunc(r.awaited, func(id int64, _ bool) bool {
+			_, live := slices.BinarySearch(rec.numbers, id)
+			return !live
+		})
+	}
+}
+
+// awaitLeases finds the TTLs of the awaited leases in the segments after the
+// state. A run spreads the TTLs of many new leases over several segments.
+func (r *replay) awaitLeases(ctx context.Context, rest []*file) error {
+	for ; len(rest) > 0 && len(r.awaited) > 0; rest = rest[1:] {
+		var answers []record
+		err := read(ctx, r.store, rest[0], func(rec record) error {
+			if rec.pair == nil {
+				answers = append(answers, rec)
+			}
+			return nil
+		})
+		if isFlaw(err) {
+			r.span.chain.flaws[rest[0]] = err
+			continue
+		} else if err != nil {
+			return err
+		}
+		for _, rec := range answers {
+			if rec.kind == recordLease && r.awaited[rec.numbers[0]] {
+				r.leases[rec.numbers[0]] = restoredLease{ttl: rec.numbers[1], ended: true}
+			}
+			r.noteAnswer(rec)
+		}
+	}
+	return nil
 }
 
 // endLease keeps the TTL, because the state may still have the lease's keys.
@@ -161,12 +259,12 @@ func (r *replay) open(ctx context.Context, metaCluster uint64, tempDir string) (
 		}
 		users.TokenKey = nil
 	}
-	restored, err := snapshot.Assemble(r.changes.Pairs(ctx), r.at.revision, tempDir, r.liveLeases)
+	restored, err := snapshot.Assemble(r.changes.Pairs(ctx), r.revision, tempDir, r.liveLeases)
 	if err != nil {
 		return nil, err
 	}
 	restored.MetaCluster, restored.Auth = metaCluster, *users
-	restored.Sum = fmt.Sprintf("%x-%d", metaCluster, r.at.revision)
+	restored.Sum = fmt.Sprintf("%x-%d", metaCluster, r.revision)
 	return restored, nil
 }
 
@@ -174,6 +272,7 @@ func (r *replay) liveLeases(attached map[int64]bool) (live []snapshot.Lease) {
 	for id := range attached {
 		if _, known := r.leases[id]; !known {
 			r.leases[id] = restoredLease{ttl: unknownTTL}
+			r.guessed++
 		}
 	}
 	for id, l := range r.leases {

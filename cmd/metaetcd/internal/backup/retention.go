@@ -7,31 +7,74 @@ import (
 	"time"
 )
 
-// expired returns the names of the files that no restore to horizon or later
-// needs. If they are deleted in this order, the backup never seems to have a
-// hole: heads, then snapshots, then segments.
+// horizon returns the position from which on the backup has recorded for keep, or
+// the zero position if it has not recorded that long.
+//
+// It adds up the times between the segments, backwards from the newest, and leaves
+// out the gaps. So neither an outage nor a step of the wall clock ages a backup.
+func horizon(all []*span, keep time.Duration) position {
+	var counted position // newer spans cover what follows it
+	for n, s := range slices.Backward(all) {
+		newest, until := n == len(all)-1, s.last().time
+		for i := len(s.segments) - 1; i >= s.bases[0].next-1; i-- {
+			from, since := s.first(), time.Time{}
+			if i >= s.bases[0].next {
+				from, since = s.segments[i].position, s.segments[i].time
+				if begun, ok := s.chain.gapBefore(s.segments[i]); ok {
+					since = begun
+				}
+			}
+			if !newest {
+				until = earlier(until, counted.time)
+			}
+			if newest || from.revision <= counted.revision {
+				recorded := max(0, until.Sub(from.time))
+				if keep <= recorded {
+					return position{from.revision, until.Add(-keep)}
+				}
+				keep -= recorded
+			}
+			until = since
+		}
+		if newest || s.first().compare(counted) < 0 {
+			counted = s.first()
+		}
+	}
+	return position{}
+}
+
+// expired returns the names of the files that no restore to the last keep of
+// recorded time needs. If they are deleted in this order, the backup never seems to
+// have a hole: heads, then snapshots, then segments, then the marks of their gaps.
 //
 // A state counts as the newest until a later snapshot exists. So an outage,
 // however long, makes nothing expire that leads to the last good state.
-func (c *Catalog) expired(horizon time.Time) []string {
+func (c *Catalog) expired(keep time.Duration) []string {
 	all := c.spans()
+	edge := horizon(all, keep)
+	isOld := func(b base) bool { return b.revision <= edge.revision && !b.time.After(edge.time) }
 	superseded := func(last position) bool {
 		return slices.ContainsFunc(all, func(s *span) bool {
-			b := s.baseFor(Point{Time: horizon})
-			return !b.time.After(horizon) && b.time.After(last.time) && b.revision >= last.revision
+			b, ok := s.lastBase(isOld)
+			return ok && b.compare(last) > 0
 		})
 	}
-	var heads, snapshots, segments []string
+	var heads, snapshots, segments, gaps []string
 	for _, ch := range c.chains {
 		// The chain keeps the segments from this revision on, and the snapshots
-		// from this time on.
-		revision, since := int64(math.MaxInt64), horizon
+		// from this one on.
+		revision, oldest := int64(math.MaxInt64), position{revision: math.MaxInt64}
 		for _, s := range all {
-			if s.chain == ch && (!superseded(s.last()) || s.beforeCut(all)) {
-				b := s.baseFor(Point{Time: horizon})
-				if revision = min(revision, b.from); b.time.Before(since) {
-					since = b.time
-				}
+			if s.chain != ch || superseded(s.last()) && !s.beforeCut(all) {
+				continue
+			}
+			b, ok := s.lastBase(isOld)
+			if !ok {
+				b = s.bases[0]
+			}
+			revision = min(revision, b.from)
+			if b.compare(oldest) < 0 {
+				oldest = b.position
 			}
 		}
 		if revision == math.MaxInt64 && !superseded(ch.last()) {
@@ -44,14 +87,19 @@ func (c *Catalog) expired(horizon time.Time) []string {
 		}
 		for _, f := range ch.files {
 			switch {
-			case f.kind == kindSnapshot && (f.from < revision || f.time.Before(since)):
+			case f.kind == kindSnapshot && (f.from < revision || f.compare(oldest) < 0):
 				snapshots = append(snapshots, f.name())
 			case f.kind == kindSegment && f.revision < revision:
 				segments = append(segments, f.name())
 			}
 		}
+		for _, g := range ch.gaps {
+			if g.segment.revision < revision {
+				gaps = append(gaps, g.name())
+			}
+		}
 	}
-	return slices.Concat(c.abandoned, heads, snapshots, segments)
+	return slices.Concat(c.leftovers, heads, snapshots, segments, gaps)
 }
 
 // last returns the highest revision and the latest time that a chain mentions.

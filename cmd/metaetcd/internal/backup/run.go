@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,13 +24,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config configures a run. All fields but TempDir are required.
+// Config configures a run. All fields but HeadInterval and TempDir are required.
 type Config struct {
 	// Open opens the meta cluster. The run closes each client that it gets.
 	Open  func(ctx context.Context) (*metaetcd.Client, error)
 	Store store.Store
 
 	Interval         time.Duration // between segments
+	HeadInterval     time.Duration // between heads, at the least
 	SnapshotInterval time.Duration
 	Keep             time.Duration // how far back every moment stays restorable
 	Timeout          time.Duration // for a request to the meta cluster, and for stopping
@@ -37,15 +39,49 @@ type Config struct {
 	TempDir string // empty means the system's temporary directory
 	Logger  *zap.Logger
 	Metrics prometheus.Registerer
+
+	// Tests replace these.
+	wall       func() time.Time
+	stallLimit time.Duration
 }
 
 // runner holds what outlasts a client and a watch.
 type runner struct {
 	Config
+	clock   *clock
 	metrics *metrics
 	failing map[string]*syncutil.Outage // by step
 	opened  bool                        // the meta cluster has been open
 	written atomic.Bool                 // the target has taken a file
+	stall   stall
+
+	// Retention has seen this end of the backup since a monotonic time.
+	end      position
+	endSince time.Time
+}
+
+// errStalled ends a watch that cannot catch up, such as one that needs the history
+// of a member that was removed and is gone.
+var errStalled = errors.New("the meta cluster works, but does not deliver the writes that the backup lacks")
+
+// defaultStallLimit lets a retired member restart, and ends a stall before the
+// alert on the age fires.
+const defaultStallLimit = 30 * time.Second
+
+// stall is a series of attempts to catch up that got no further, although the meta
+// cluster answered other requests.
+type stall struct {
+	since    time.Time
+	attempts int
+}
+
+// lasts adds an attempt, and reports whether it is time to give up. Time alone
+// does not show that, because the run may have spent it waiting for its target.
+func (s *stall) lasts(limit time.Duration) bool {
+	if s.attempts++; s.attempts == 1 {
+		s.since = time.Now()
+	}
+	return s.attempts >= 3 && time.Since(s.since) >= limit
 }
 
 // fatalError is a failure that repeating does not cure.
@@ -58,7 +94,11 @@ func (e fatalError) Unwrap() error { return e.error }
 // It outlasts the outages of the clusters and of the target. It fails if the
 // target or the configuration is wrong.
 func Run(ctx context.Context, cfg Config) error {
-	r := &runner{Config: cfg, metrics: newMetrics(cfg.Metrics), failing: map[string]*syncutil.Outage{}}
+	if cfg.wall == nil {
+		cfg.wall = time.Now
+	}
+	cfg.stallLimit = cmp.Or(cfg.stallLimit, defaultStallLimit)
+	r := &runner{Config: cfg, clock: newClock(cfg.wall), metrics: newMetrics(cfg.Metrics), failing: map[string]*syncutil.Outage{}}
 	for _, step := range steps {
 		r.failing[step] = &syncutil.Outage{}
 	}
@@ -68,9 +108,14 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return UnlessEnded(ctx, err)
 	}
-	for _, s := range c.spans() {
-		r.metrics.restorable(s.last())
-		r.metrics.snapshot(s.baseFor(Point{}).time)
+	if all := c.spans(); len(all) > 0 {
+		s := all[len(all)-1]
+		complete := s.last().time
+		if s.tip() != nil {
+			complete = s.completeBy()
+		}
+		r.metrics.restorable(position{s.last().revision, r.clock.monotonic(complete)})
+		r.metrics.snapshot(r.clock.monotonic(s.newestBase().time))
 	}
 	for ctx.Err() == nil {
 		err := r.useClient(ctx)
@@ -109,15 +154,19 @@ func (r *runner) useClient(ctx context.Context) error {
 	for resume := true; ; resume = false {
 		rec, err := r.prepare(ctx, meta, resume)
 		if err != nil {
+			if !errors.Is(err, errStalled) {
+				r.stall = stall{}
+			}
 			return err
 		}
 		err = rec.run(ctx)
-		if _, fatal := errors.AsType[fatalError](err); fatal || ctx.Err() != nil || !errors.Is(err, rpctypes.ErrCompacted) {
+		broken := errors.Is(err, rpctypes.ErrCompacted) || errors.Is(err, errStalled)
+		if _, fatal := errors.AsType[fatalError](err); fatal || ctx.Err() != nil || !broken {
 			return err
 		}
 		r.metrics.breaks.Inc()
-		r.Logger.Warn("a compaction or a replaced member has broken the watch; the backup continues from a new snapshot",
-			zap.Int64("lastRevision", rec.received.revision))
+		r.Logger.Warn("a compaction or a lost member has broken the watch; the backup continues from a new snapshot",
+			zap.Int64("lastRevision", rec.received.revision), zap.Error(err))
 	}
 }
 
@@ -172,6 +221,9 @@ func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool
 			return nil, err
 		}
 	}
+	if from == nil {
+		r.stall = stall{}
+	}
 	rec := r.newRecorder(meta, from, id, revision)
 	r.Logger.Info("recording", zap.String("directory", r.Store.String()+"/"+rec.chain),
 		zap.Int64("after", rec.received.revision))
@@ -203,12 +255,12 @@ func (r *runner) continuable(ctx context.Context, meta *metaetcd.Client, c *Cata
 		switch {
 		case errors.Is(err, rpctypes.ErrCompacted): // the watch shows whether later revisions are too
 			return s, nil
-		case err != nil:
-			return nil, err
-		case len(resp.Kvs) == 0 || !proto.Equal(resp.Kvs[0], put):
+		case err != nil && !r.stall.lasts(r.stallLimit):
+			return nil, fmt.Errorf("%w: %w", errStalled, err)
+		case err != nil || len(resp.Kvs) == 0 || !proto.Equal(resp.Kvs[0], put):
 			r.metrics.breaks.Inc()
-			r.Logger.Warn("the meta cluster's history is not that of the backup, which continues from a new snapshot",
-				zap.Int64("revision", put.ModRevision))
+			r.Logger.Warn("the meta cluster does not have the history of the backup, which continues from a new snapshot",
+				zap.Int64("revision", put.ModRevision), zap.Error(err))
 			return nil, nil
 		}
 		return s, nil
@@ -218,7 +270,7 @@ func (r *runner) continuable(ctx context.Context, meta *metaetcd.Client, c *Cata
 // lastPut returns the last put after a span's newest snapshot, if there is one.
 // With an error, it returns the file that it was reading.
 func lastPut(ctx context.Context, from store.Store, s *span) (put *mvccpb.KeyValue, failed *file, err error) {
-	for _, f := range slices.Backward(s.segments[max(0, s.baseFor(Point{}).next-1):]) {
+	for _, f := range slices.Backward(s.segments[max(0, s.newestBase().next-1):]) {
 		err := read(ctx, from, f, func(r record) error {
 			if r.kind == recordPut {
 				put = r.pair

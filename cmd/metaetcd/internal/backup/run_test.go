@@ -61,7 +61,7 @@ func TestRestoreToATime(t *testing.T) {
 	run.stop()
 	// Only the stop ends this run's second segment, so the moments are inside it.
 	run = s.start(func(cfg *Config) { cfg.Interval = time.Hour })
-	eventually(t, "the run has begun", func() bool { return len(s.target.names(kindHead)) == 2 })
+	eventually(t, "the run has begun", func() bool { return len(catalogOf(t, s.target).chains[0].heads) == 2 })
 	var before, revisions []int64
 	for i := range 20 {
 		before = append(before, moment(t).UnixMilli())
@@ -342,7 +342,7 @@ func TestDeletedFilesAreReplaced(t *testing.T) {
 		delete(target.files, without.name())
 		c, err := load(t.Context(), target)
 		require.NoError(t, err)
-		return c.snapshotBefore(whole.tip())
+		return c.snapshotBefore(whole.tip(), now())
 	}
 	require.Equal(t, whole.bases[0].file, snapshotBefore(&file{}))
 	require.Nil(t, snapshotBefore(whole.bases[0].file))
@@ -404,7 +404,7 @@ func TestOnlyOneHistory(t *testing.T) {
 	})
 	t.Run("a cut", func(t *testing.T) {
 		r := &recorder{received: position{revision: 7}}
-		require.Error(t, r.advance(position{revision: 1_000_000_005}))
+		require.Error(t, r.advance(1_000_000_005))
 		require.EqualValues(t, 7, r.received.revision)
 	})
 }

@@ -54,38 +54,38 @@ func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
-	base := c.snapshotBefore(tip)
+	base := c.snapshotBefore(tip, r.clock.now())
 	r.base.Store(base)
-	if base == nil || time.Since(base.time) >= r.SnapshotInterval {
+	var taken time.Time
+	if base != nil {
+		taken = r.clock.monotonic(base.time)
+	}
+	if time.Since(taken) >= r.SnapshotInterval {
 		if base, err = r.takeSnapshot(ctx, r.durable.Load()); err != nil {
 			return time.Time{}, err
 		}
 		r.base.Store(base)
+		taken = time.Now()
 	}
-	r.metrics.snapshot(base.time)
-	return base.time.Add(r.SnapshotInterval), nil
+	r.metrics.snapshot(taken)
+	return taken.Add(r.SnapshotInterval), nil
 }
 
 // snapshotBefore returns the newest snapshot from which intact segments lead to
-// tip, or nil. Its revision may be above that of tip.
-func (c *Catalog) snapshotBefore(tip *file) *file {
+// tip, or nil. Its revision may be above that of tip. It passes over those whose
+// time is after now: their age is unknown.
+func (c *Catalog) snapshotBefore(tip *file, now time.Time) *file {
 	i := slices.IndexFunc(c.chains, func(ch *chain) bool { return ch.name == tip.chain })
 	if i < 0 {
 		return nil
 	}
 	ch := c.chains[i]
-	parents := map[string]string{}
-	for _, f := range ch.files {
-		if f.kind == kindSegment && ch.flaws[f] == nil {
-			parents[f.sum] = f.parent
-		}
-	}
-	path := map[string]bool{}
-	for sum := tip.sum; sum != "" && !path[sum]; sum = parents[sum] {
-		path[sum] = true
+	path := map[checksum]bool{tip.sum: true}
+	for _, f := range ch.pathTo(ch.bySum[tip.sum]) {
+		path[f.parent] = true
 	}
 	for _, f := range slices.Backward(ch.files) {
-		if f.kind == kindSnapshot && ch.flaws[f] == nil && path[f.parent] {
+		if f.kind == kindSnapshot && ch.flaws[f] == nil && path[f.parent] && !f.time.After(now) {
 			return f
 		}
 	}
@@ -135,11 +135,14 @@ func (r *recorder) writeSnapshot(ctx context.Context, w io.Writer, tip *file) (*
 	for _, l := range leases {
 		buffer.addNumbers(recordLease, l.ID, l.TTL)
 	}
-	if err := newObserver(r.meta).addUsers(ctx, &buffer); err != nil {
+	if err := newObserver(r.meta, r.clock).addUsers(ctx, &buffer); err != nil {
 		return nil, err
 	}
-	return encode(w, tip.child(kindSnapshot, position{revision, now()}), func(w io.Writer) error {
+	return encode(w, tip.child(kindSnapshot, position{revision, r.clock.now()}), func(w io.Writer) error {
 		for kv, err := range keys.Pairs(ctx) {
+			if err == nil {
+				err = checkSize(kv)
+			}
 			if err == nil {
 				_, err = w.Write(buffer)
 			}
@@ -169,7 +172,16 @@ func (r *runner) deleteExpired(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, name := range c.expired(time.Now().Add(-r.Keep)) {
+	// A full target takes no segments, so its recorded time stands still. The time
+	// for which this process has seen that counts too, or it would stay full.
+	var end position
+	if all := c.spans(); len(all) > 0 {
+		end = all[len(all)-1].last()
+	}
+	if r.endSince.IsZero() || end.compare(r.end) != 0 {
+		r.end, r.endSince = end, time.Now()
+	}
+	for _, name := range c.expired(r.Keep - time.Since(r.endSince)) {
 		if err := r.Store.Delete(ctx, name); err != nil {
 			return fmt.Errorf("deleting what has expired: %w", err)
 		}

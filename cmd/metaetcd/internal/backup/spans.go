@@ -29,9 +29,12 @@ func (s *span) first() position { return s.bases[0].position }
 
 // end returns the position of the newest file.
 func (s *span) end() position {
-	end := s.bases[len(s.bases)-1].position
+	end := s.newestBase().position
 	if tip := s.tip(); tip != nil {
-		end = position{tip.revision, later(end.time, tip.time)}
+		if tip.revision > end.revision {
+			return tip.position
+		}
+		end.time = later(end.time, tip.time)
 	}
 	return end
 }
@@ -51,14 +54,70 @@ func (s *span) tip() *file {
 	return s.segments[len(s.segments)-1]
 }
 
-// baseFor returns the last snapshot that is not after p, or else the first.
-func (s *span) baseFor(p Point) base {
+// newestBase returns the last snapshot.
+func (s *span) newestBase() base { return s.bases[len(s.bases)-1] }
+
+// lastBase returns the last snapshot that fits.
+func (s *span) lastBase(fits func(base) bool) (_ base, ok bool) {
 	for _, b := range slices.Backward(s.bases) {
-		if p.includes(b.position) {
-			return b
+		if fits(b) {
+			return b, true
 		}
 	}
-	return s.bases[0]
+	return base{}, false
+}
+
+// completeBy returns a time by which the span's end had every acknowledged write,
+// give or take the lag of a run that keeps up. The span must have a segment.
+func (s *span) completeBy() time.Time {
+	if since, ok := s.chain.gapBefore(s.tip()); ok {
+		return later(since, s.current)
+	}
+	return later(s.tip().time, s.current)
+}
+
+// unmarkedGap is the least pause between two runs of release 0.4 that counts as a
+// gap.
+const unmarkedGap = 10 * time.Second
+
+// gapBefore returns since when the backup had been behind when a segment was
+// written. The writes of that gap were received late, so their times are unknown.
+func (ch *chain) gapBefore(f *file) (since time.Time, ok bool) {
+	parent := ch.confirmed[f.parent]
+	if mark, marked := ch.gaps[f.sum]; marked {
+		since = later(mark.since, parent.current) // another run may have kept up
+		return since, since.Before(f.time)
+	}
+	return parent.current, parent.unmarked && f.revision > f.from && f.time.Sub(parent.current) > unmarkedGap
+}
+
+// Gap is a time in which a run was stopped or behind, or that its clock skipped.
+// Every revision of a gap can be restored, but the backup cannot tell its time.
+type Gap struct {
+	FromRevision int64     `json:"fromRevision"` // the last before the gap
+	ToRevision   int64     `json:"toRevision"`
+	FromTime     time.Time `json:"fromTime"`
+	ToTime       time.Time `json:"toTime"`
+}
+
+// gaps returns the gaps of a span, in order.
+func (s *span) gaps() (all []Gap) {
+	for _, f := range s.segments[s.bases[0].next:] {
+		since, ok := s.chain.gapBefore(f)
+		if n := len(all); n > 0 {
+			last := &all[n-1]
+			continues := ok && !since.After(last.ToTime) && !since.Before(last.FromTime)
+			cameBack := f.time.Before(last.ToTime) && f.time.After(last.FromTime) // the clock had jumped ahead
+			if continues || cameBack {
+				last.ToRevision, last.ToTime = f.revision, f.time
+				continue
+			}
+		}
+		if ok {
+			all = append(all, Gap{f.from, f.revision, since, f.time})
+		}
+	}
+	return all
 }
 
 // spans returns all spans, with the newest end last. Those of two runs overlap.
@@ -71,37 +130,32 @@ func (c *Catalog) spans() (all []*span) {
 }
 
 func (ch *chain) spans() (all []*span) {
-	var leaves, snapshots []*file
-	segments, parents := map[string]*file{}, map[string]bool{}
+	var snapshots []*file
+	followed, baseAfter := map[checksum]bool{}, map[checksum]bool{} // of segments
 	for _, f := range ch.files {
 		switch {
 		case ch.flaws[f] != nil:
 		case f.kind == kindSnapshot:
-			snapshots = append(snapshots, f)
+			snapshots, baseAfter[f.parent] = append(snapshots, f), true
 		default:
-			leaves, segments[f.sum], parents[f.parent] = append(leaves, f), f, true
+			followed[f.parent] = true
 		}
 	}
 	used := map[*file]bool{}
-	for _, leaf := range slices.DeleteFunc(leaves, func(f *file) bool { return parents[f.sum] }) {
-		s := &span{chain: ch}
-		// Renamed files could form a cycle.
-		for f := leaf; f != nil && len(s.segments) < len(ch.files); f = segments[f.parent] {
-			s.segments = append(s.segments, f)
+	for _, leaf := range ch.files {
+		if !ch.isIntactSegment(leaf) || followed[leaf.sum] {
+			continue
 		}
-		slices.Reverse(s.segments)
-		next := map[string]int{s.segments[0].parent: 0}
+		s := &span{chain: ch, segments: ch.pathTo(leaf), current: ch.confirmed[leaf.sum].current}
+		next := map[checksum]int{s.segments[0].parent: 0}
 		for i, f := range s.segments {
-			next[f.sum] = i + 1
+			if baseAfter[f.sum] {
+				next[f.sum] = i + 1
+			}
 		}
 		for _, f := range snapshots {
 			if i, ok := next[f.parent]; ok && f.revision <= leaf.revision {
 				s.bases, used[f] = append(s.bases, base{f, i}), true
-			}
-		}
-		for _, h := range ch.heads {
-			if h.Segment == leaf.base() {
-				s.current = later(s.current, h.Current)
 			}
 		}
 		if len(s.bases) > 0 {
@@ -114,6 +168,20 @@ func (ch *chain) spans() (all []*span) {
 		}
 	}
 	return all
+}
+
+func (ch *chain) isIntactSegment(f *file) bool {
+	return f != nil && f.kind == kindSegment && ch.flaws[f] == nil
+}
+
+// pathTo returns the intact segments that lead to last, and last if it is intact.
+func (ch *chain) pathTo(last *file) (path []*file) {
+	// Renamed files could form a cycle.
+	for f := last; ch.isIntactSegment(f) && len(path) < len(ch.files); f = ch.bySum[f.parent] {
+		path = append(path, f)
+	}
+	slices.Reverse(path)
+	return path
 }
 
 // cutJump is a distance between two revisions that shows a cut between them: a
@@ -135,17 +203,8 @@ func (s *span) beforeCut(all []*span) (cut bool) {
 	return cut
 }
 
-// find returns a span that has p.
-func (c *Catalog) find(p Point) (*span, error) {
-	all := c.spans()
-	if p.IsZero() {
-		return c.newest(all)
-	}
-	for _, s := range slices.Backward(all) {
-		if p.within(s.first(), s.last()) {
-			return s, nil
-		}
-	}
+// lacks returns the error for a point that none of all spans has.
+func (c *Catalog) lacks(all []*span, p Point) error {
 	var before position // the last state before p
 	for _, s := range all {
 		if p.includes(s.end()) {
@@ -154,18 +213,19 @@ func (c *Catalog) find(p Point) (*span, error) {
 	}
 	for _, ch := range slices.Backward(c.chains) {
 		if len(ch.flaws) > 0 && p.within(ch.files[0].position, ch.files[len(ch.files)-1].position) {
-			return nil, c.flawAfter(ch, before)
+			return c.flawAfter(ch, before)
 		}
 	}
 	if len(all) == 0 {
-		return c.newest(all)
+		_, err := c.newest(all)
+		return err
 	}
 	var has []string
 	for _, s := range all[max(0, len(all)-3):] {
 		has = append(has, fmt.Sprintf("revisions %d to %d (%s to %s)",
 			s.first().revision, s.last().revision, ShowTime(s.first().time), ShowTime(s.last().time)))
 	}
-	return nil, fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`",
+	return fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`",
 		c.store, p, strings.Join(has, " and "))
 }
 

@@ -78,12 +78,18 @@ func (s *stream) close() {
 	}
 }
 
-// registrar receives a client's Watch service.
-type registrar struct{ watch pb.WatchServer }
+// registrar receives a client's Watch and Lease services.
+type registrar struct {
+	watch pb.WatchServer
+	lease pb.LeaseServer
+}
 
 // RegisterService implements grpc.ServiceRegistrar.
 func (r *registrar) RegisterService(_ *grpc.ServiceDesc, service any) {
 	if watch, ok := service.(pb.WatchServer); ok {
 		r.watch = watch
+	}
+	if lease, ok := service.(pb.LeaseServer); ok {
+		r.lease = lease
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
@@ -20,7 +21,7 @@ import (
 // Command returns `metaetcd backup`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{Use: "backup", Short: "Back up a meta cluster continuously, to restore any moment"}
-	cmd.AddCommand(runCommand(), listCommand(), verifyCommand(), exportCommand())
+	cmd.AddCommand(runCommand(), listCommand(), verifyCommand(), logCommand(), restoreCommand(), exportCommand())
 	return cmd
 }
 
@@ -30,7 +31,9 @@ func listCommand() *cobra.Command {
 		Short: "Show the revisions and times that can be restored",
 		Long: `Show the spans of revisions and times that can be restored. It notices missing files; "backup verify" also finds damaged ones.
 
-A span is marked "kept" if a member was replaced or repaired after it. It stays until you delete its directory.`,
+A span is marked "kept" if a member was replaced or repaired after it. It stays until you delete its directory.
+
+A gap is a time in which a run was stopped or behind. Its revisions can be restored, but --to-time cannot tell them apart.`,
 		Args: cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
@@ -41,7 +44,14 @@ A span is marked "kept" if a member was replaced or repaired after it. It stays 
 		}
 		l := c.List()
 		table := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE", "DIRECTORY"}}
+		gaps := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "LENGTH", "DIRECTORY"}}
 		for _, s := range l.Spans {
+			for _, g := range s.Gaps {
+				gaps.Rows = append(gaps.Rows, []string{
+					fmt.Sprintf("gap %d-%d", g.FromRevision, g.ToRevision), backup.ShowTime(g.FromTime), backup.ShowTime(g.ToTime),
+					g.ToTime.Sub(g.FromTime).Round(time.Second).String(), s.Directory,
+				})
+			}
 			if s.Kept {
 				s.Directory += " (kept)"
 			}
@@ -50,7 +60,11 @@ A span is marked "kept" if a member was replaced or repaired after it. It stays 
 				strconv.Itoa(s.Snapshots), humanize.Bytes(uint64(s.Bytes)), s.Directory,
 			})
 		}
-		if err := output.Print(cmd.OutOrStdout(), l, table); err != nil {
+		tables := []cli.Table{table}
+		if len(gaps.Rows) > 0 {
+			tables = append(tables, gaps)
+		}
+		if err := output.Print(cmd.OutOrStdout(), l, tables...); err != nil {
 			return err
 		}
 		return c.Check()

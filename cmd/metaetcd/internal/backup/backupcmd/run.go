@@ -22,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/expiry"
 )
 
 type runFlags struct {
@@ -35,6 +36,10 @@ type runFlags struct {
 // minInterval catches a wrong unit. Each interval adds a file.
 const minInterval = 10 * time.Millisecond
 
+// bucketHeadInterval spaces out the heads in a bucket, which bills each request and
+// may keep each version.
+const bucketHeadInterval = time.Minute
+
 func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
@@ -44,8 +49,8 @@ func runCommand() *cobra.Command {
 The run continues where an earlier one has ended. It takes a new snapshot on a schedule, and when a compaction or a replaced member has
 broken its watch. It outlasts outages of the clusters and of the target. Several runs may write to one directory.
 
-For s3://, the variables AWS_ENDPOINT_URL, AWS_REGION and AWS_CA_BUNDLE apply. The credentials are in AWS_ACCESS_KEY_ID and
-AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials.`,
+For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
+AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
 		Example: `  metaetcd backup run --to /var/backups/metaetcd --config cluster.yaml
   metaetcd backup run --to s3://backups/production --keep 72h --config cluster.yaml`,
 		Args: cobra.NoArgs,
@@ -92,6 +97,7 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	defer f.log.Close()
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(expiry.Files(f.clusters.CertificateFiles()...))
 	stop, err := serveMetrics(f.listen, registry)
 	if err != nil {
 		return err
@@ -104,6 +110,9 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	if cfg.Store, err = store.Create(f.to); err != nil {
 		return err
+	}
+	if store.IsS3(f.to) {
+		cfg.HeadInterval = bucketHeadInterval
 	}
 	cfg.Metrics, cfg.Timeout = registry, clusters.Timeout()
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {

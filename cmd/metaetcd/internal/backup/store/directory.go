@@ -30,36 +30,46 @@ func (d directory) path(name string) string {
 }
 
 // List implements Store.
-func (d directory) List(_ context.Context, dirs *regexp.Regexp) ([]File, error) {
+func (d directory) List(ctx context.Context, dirs *regexp.Regexp, visit func(File)) error {
 	all, err := os.ReadDir(string(d))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var files []File
 	for _, dir := range all {
 		if dir.Type().IsRegular() || !dirs.MatchString(dir.Name()) {
 			continue
 		}
-		entries, err := os.ReadDir(d.path(dir.Name()))
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
+		if err := d.listOne(ctx, dir.Name(), visit); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
 		}
-		for _, entry := range entries {
-			info, err := entry.Info()
-			if errors.Is(err, fs.ErrNotExist) {
-				continue
-			} else if err != nil {
-				return nil, err
-			}
-			part, _ := filepath.Match(partPattern, entry.Name())
-			files = append(files, File{
-				Name:      dir.Name() + "/" + entry.Name(),
+	}
+	return nil
+}
+
+// listOne reads a directory in parts, because it may have millions of files.
+func (d directory) listOne(ctx context.Context, name string, visit func(File)) error {
+	dir, err := os.Open(d.path(name))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = dir.Close() }()
+	for ctx.Err() == nil {
+		some, err := dir.Readdir(1024) // it skips the files that have vanished
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, info := range some {
+			part, _ := filepath.Match(partPattern, info.Name())
+			visit(File{
+				Name:      name + "/" + info.Name(),
 				Size:      info.Size(),
 				Abandoned: part && time.Since(info.ModTime()) > abandonedAfter,
 			})
 		}
 	}
-	return files, nil
+	return ctx.Err()
 }
 
 // Open implements Store.

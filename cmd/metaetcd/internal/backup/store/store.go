@@ -19,9 +19,9 @@ import (
 
 // Store holds files. It is safe for concurrent use, also by several processes.
 type Store interface {
-	// List returns the files of the directories that match, in no particular
-	// order. It may miss those that are written or deleted meanwhile.
-	List(ctx context.Context, dirs *regexp.Regexp) ([]File, error)
+	// List passes the files of the directories that match to visit, in no
+	// particular order. It may miss those that are written or deleted meanwhile.
+	List(ctx context.Context, dirs *regexp.Regexp, visit func(File)) error
 	// Open reads a file. The error wraps fs.ErrNotExist if there is none.
 	Open(ctx context.Context, name string) (io.ReadCloser, error)
 	// Put creates or replaces a file, atomically and durably.
@@ -76,7 +76,7 @@ func Create(location string) (Store, error) {
 }
 
 // IsDenied reports whether a store has rejected a request for lack of
-// permission.
+// permission, or for a reason that repeating it does not cure.
 func IsDenied(err error) bool {
-	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS)
+	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) || errors.Is(err, errRefused)
 }

@@ -1,0 +1,149 @@
+package backup
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+func TestLog(t *testing.T) {
+	target := newMemory()
+	w, _ := begin(t, target, 0, 10)
+	w.segment(10, 11)
+	other := *w
+	other.run = "second"
+	other.segment(20, 12)
+	other.segment(30, 13)
+	w.late(10, 60, 14)
+	w, _ = begin(t, target, 70, 20)
+	last := w.segment(80, 21)
+	log := func(filter Filter) (events []string, warnings string, err error) {
+		var warn strings.Builder
+		err = catalogOf(t, target).Log(t.Context(), filter, func(e Event) error {
+			events = append(events, fmt.Sprintf("%s=%s at %v", e.Key, e.Value, e.Time.Sub(minute(0)).Minutes()))
+			return nil
+		}, &warn)
+		return events, warn.String(), err
+	}
+	events, warnings, err := log(Filter{})
+	require.NoError(t, err)
+	require.Equal(t, []string{"k=11 at 10", "k=12 at 20", "k=13 at 30", "k=14 at 60", "k=21 at 80"}, events)
+	require.Contains(t, warnings, "to 14 were received late")
+	require.Contains(t, warnings, "lacks the writes between the revisions 14 and 21")
+
+	events, _, err = log(Filter{Selection{Keys: []string{"k"}}, minute(20), minute(30)})
+	require.NoError(t, err)
+	require.Equal(t, []string{"k=12 at 20", "k=13 at 30"}, events)
+	events, _, err = log(Filter{Selection: Selection{Prefixes: []string{"k/"}}})
+	require.NoError(t, err)
+	require.Empty(t, events)
+
+	target.files[last.name()] = append(target.files[last.name()], 0)
+	events, _, err = log(Filter{Since: minute(60)})
+	require.ErrorContains(t, err, last.name())
+	require.Equal(t, []string{"k=14 at 60"}, events)
+}
+
+func TestPutBack(t *testing.T) {
+	s := newSite(t)
+	cli, run, ctx := s.client(), s.start(), t.Context()
+	run.reach(1)
+	live, err := cli.Grant(ctx, 600)
+	require.NoError(t, err)
+	ended, err := cli.Grant(ctx, 700)
+	require.NoError(t, err)
+	created := []string{"/b/owner"}
+	for i := range 2 * batchKeys {
+		created = append(created, fmt.Sprintf("/%c/%d", 'a'+i%2, 1000-i))
+	}
+	for _, key := range slices.Concat(created, []string{"/a/same", "/a/newer", "/other"}) {
+		s.put(cli, key, "old")
+	}
+	s.put(cli, "/b/owner", "old")
+	s.put(cli, "/a/live", "", clientv3.WithLease(live.ID))
+	good := s.put(cli, "/a/ended", "", clientv3.WithLease(ended.ID))
+	eventually(t, "the backup has the leases", func() bool {
+		run.reach(good)
+		return ttls(t, restore(t, s.target, Point{}))[ended.ID] == 700
+	})
+	run.stop()
+	_, err = cli.Revoke(ctx, ended.ID)
+	require.NoError(t, err)
+	_, err = cli.Delete(ctx, "/", clientv3.WithPrefix())
+	require.NoError(t, err)
+	s.put(cli, "/a/same", "old")
+	s.put(cli, "/a/added", "new")
+	accident := s.put(cli, "/a/newer", "new")
+
+	chosen := Selection{Prefixes: []string{"/a/", "/b/"}}
+	from, err := catalogOf(t, s.target).RestoreKeys(ctx, Point{Revision: good}, chosen, t.TempDir(), io.Discard)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, from.Close()) }()
+	putBack := func(opts PutBackOptions) string {
+		var out strings.Builder
+		opts.Out, opts.Timeout, opts.TempDir = &out, waitTimeout, t.TempDir()
+		require.NoError(t, PutBack(ctx, cli, from, opts))
+		return out.String()
+	}
+	get := func(key string) *mvccpb.KeyValue {
+		resp, err := cli.Get(ctx, key)
+		require.NoError(t, err)
+		if len(resp.Kvs) == 0 {
+			return nil
+		}
+		return resp.Kvs[0]
+	}
+
+	before := keys(t, cli, 0)
+	dry := putBack(PutBackOptions{DryRun: true})
+	require.Equal(t, before, keys(t, cli, 0))
+	require.NotContains(t, ttls(t, cli), ended.ID)
+
+	out := putBack(PutBackOptions{})
+	require.Equal(t, out+"this was a dry run: nothing was written\n", dry)
+	require.Contains(t, out, "123 keys restored, 0 overwritten, 2 skipped")
+	require.Contains(t, out, "/a/newer: it exists, and differs")
+	require.Contains(t, out, fmt.Sprintf("lease %x, which had ended: its keys expire in 700 seconds", ended.ID))
+	require.Equal(t, map[clientv3.LeaseID]int64{live.ID: 600, ended.ID: 700}, ttls(t, cli))
+	require.EqualValues(t, live.ID, get("/a/live").Lease)
+	require.EqualValues(t, ended.ID, get("/a/ended").Lease)
+	require.Equal(t, "new", string(get("/a/newer").Value))
+	require.Nil(t, get("/other"))
+	previous := accident + 1
+	for _, key := range created {
+		require.GreaterOrEqual(t, get(key).CreateRevision, previous, "%s is not in the order of creation", key)
+		previous = get(key).CreateRevision
+	}
+
+	before = keys(t, cli, 0)
+	require.Contains(t, putBack(PutBackOptions{}), "0 keys restored, 0 overwritten, 125 skipped")
+	require.Equal(t, before, keys(t, cli, 0))
+	require.Contains(t, putBack(PutBackOptions{Overwrite: true}), "0 keys restored, 1 overwritten, 124 skipped")
+	require.Equal(t, "old", string(get("/a/newer").Value))
+	require.NotNil(t, get("/a/added"))
+
+	// Another client creates a key between the read and the write of its batch.
+	_, err = cli.Revoke(ctx, ended.ID)
+	require.NoError(t, err)
+	racing := writerFunc(func(line []byte) {
+		if bytes.HasPrefix(line, []byte("granted")) {
+			s.put(cli, "/a/ended", "of another client")
+		}
+	})
+	require.NoError(t, PutBack(ctx, cli, from, PutBackOptions{Out: racing, Timeout: waitTimeout}))
+	require.Equal(t, "of another client", string(get("/a/ended").Value))
+}
+
+type writerFunc func([]byte)
+
+func (f writerFunc) Write(b []byte) (int, error) {
+	f(b)
+	return len(b), nil
+}

@@ -1,0 +1,209 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// stubS3 starts a server on loopback. It leaves no AWS_ variable but those of the
+// server and of dummy keys, and an empty home directory. make test-s3 uses a real
+// server.
+func stubS3(t *testing.T, handler http.HandlerFunc) (url string) {
+	server := httptest.NewServer(handler)
+	t.Cleanup(server.Close)
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
+			t.Setenv(name, "")
+		}
+	}
+	setenv(t, "HOME", t.TempDir(), "USERPROFILE", t.TempDir(), "AWS_ENDPOINT_URL", server.URL, "AWS_REGION", "north",
+		"AWS_ACCESS_KEY_ID", "variable", "AWS_SECRET_ACCESS_KEY", "secret")
+	return server.URL
+}
+
+func setenv(t *testing.T, pairs ...string) {
+	for pair := range slices.Chunk(pairs, 2) {
+		t.Setenv(pair[0], pair[1])
+	}
+}
+
+func tempFile(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "file")
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	return path
+}
+
+// openAt opens a bucket, after it has checked that requests will go to url.
+func openAt(t *testing.T, url string) *bucket {
+	s, err := Open("s3://bucket/some/prefix/")
+	require.NoError(t, err)
+	require.Equal(t, url, s.(*bucket).client.EndpointURL().String())
+	return s.(*bucket)
+}
+
+func put(t *testing.T, s Store) error {
+	return s.Put(t.Context(), "d/f", io.NewSectionReader(strings.NewReader("text"), 0, 4))
+}
+
+func TestS3Uploads(t *testing.T) {
+	requests := make(chan *http.Request, 1)
+	var status atomic.Int64
+	url := stubS3(t, func(w http.ResponseWriter, r *http.Request) {
+		requests <- r
+		w.WriteHeader(int(status.Load()))
+	})
+	setenv(t, "AWS_S3_SSE", "aws:kms", "AWS_S3_SSE_KMS_KEY_ID", "key")
+	for _, code := range []int64{http.StatusOK, http.StatusBadRequest, http.StatusForbidden} {
+		status.Store(code)
+		err := put(t, openAt(t, url))
+		require.Equal(t, code != http.StatusOK, IsDenied(err), "%d: %v", code, err)
+		r := <-requests
+		require.Equal(t, "/bucket/some/prefix/d/f", r.URL.Path)
+		require.Equal(t, "HLJR7A1WjeapKbUgxK7Y0Q==", r.Header.Get("Content-Md5"))
+		require.Equal(t, "aws:kms", r.Header.Get("X-Amz-Server-Side-Encryption"))
+		require.Equal(t, "key", r.Header.Get("X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"))
+	}
+}
+
+func TestS3Credentials(t *testing.T) {
+	const expiration = "2100-01-01T00:00:00Z"
+	signed := make(chan string, 1)
+	url := stubS3(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/pod" && r.Header.Get("Authorization") == "token":
+			fmt.Fprintf(w, `{"AccessKeyId": "pod", "SecretAccessKey": "secret", "Expiration": %q}`, expiration)
+		case r.Method == http.MethodPost && r.FormValue("WebIdentityToken") == "token":
+			fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">
+				<AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>web</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>
+				<Expiration>%s</Expiration></Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, expiration)
+		default:
+			signed <- r.Header.Get("Authorization")
+		}
+	})
+	token := tempFile(t, "token")
+	config := tempFile(t, fmt.Sprintf(`[profile filed]
+endpoint_url = %[1]s
+region = south
+[profile configured]
+aws_access_key_id = configured
+aws_secret_access_key = secret
+endpoint_url = http://127.0.0.1:1
+services = local
+[services local]
+s3 =
+  endpoint_url = %[1]s
+`, url))
+	setenv(t, "AWS_CONFIG_FILE", config,
+		"AWS_SHARED_CREDENTIALS_FILE", tempFile(t, "[filed]\naws_access_key_id=filed\naws_secret_access_key=secret\n"))
+	for want, variables := range map[string][]string{
+		`variable/\d+/north`:   {"AWS_ACCESS_KEY_ID", "variable", "AWS_PROFILE", "filed"},
+		`filed/\d+/south`:      {"AWS_PROFILE", "filed", "AWS_ENDPOINT_URL", "", "AWS_REGION", ""},
+		`configured/\d+/north`: {"AWS_PROFILE", "configured", "AWS_ENDPOINT_URL", ""},
+		`web/\d+/north`:        {"AWS_WEB_IDENTITY_TOKEN_FILE", token, "AWS_ROLE_ARN", "role"},
+		`pod/\d+/north`:        {"AWS_CONTAINER_CREDENTIALS_FULL_URI", url + "/pod", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token},
+	} {
+		t.Run(want[:3], func(t *testing.T) {
+			t.Setenv("AWS_ACCESS_KEY_ID", "")
+			setenv(t, variables...)
+			require.NoError(t, put(t, openAt(t, url)))
+			require.Regexp(t, "Credential="+want+"/s3/", <-signed)
+		})
+	}
+}
+
+func TestS3Settings(t *testing.T) {
+	url := stubS3(t, func(http.ResponseWriter, *http.Request) { t.Error("Open has sent a request") })
+	text := tempFile(t, "secret")
+	for _, c := range []struct{ location, variable, value, want string }{
+		{"s3://", "", "", "want s3://BUCKET/PREFIX"},
+		{"s3://127.0.0.1:1/bucket", "", "", "with the server in AWS_ENDPOINT_URL"},
+		{"s3://key:secret@bucket", "", "", "takes no credentials"},
+		{"s3://bucket", "AWS_ACCESS_KEY_ID", "", "no credentials for S3"}, // and no metadata service instead
+		{"s3://bucket", "AWS_ENDPOINT_URL_S3", "127.0.0.1:1", "must be like https://HOST"},
+		{"s3://bucket", "AWS_ENDPOINT_URL_S3", "http://key:secret@127.0.0.1:1", "must be like https://HOST"},
+		{"s3://bucket", "AWS_CA_BUNDLE", text, "has no certificate"},
+		{"s3://bucket", "AWS_CONFIG_FILE", text, "is not in the format"},
+		{"s3://bucket", "AWS_S3_SSE", "yes", "must be AES256 or aws:kms"},
+		{"s3://bucket", "AWS_S3_ADDRESSING_STYLE", "host", "must be auto, path or virtual"},
+	} {
+		t.Run(c.want, func(t *testing.T) {
+			if c.variable != "" {
+				t.Setenv(c.variable, c.value)
+			}
+			_, err := Open(c.location)
+			require.ErrorContains(t, err, c.want)
+			require.NotContains(t, err.Error(), "secret")
+		})
+	}
+
+	s, err := readSettings()
+	require.NoError(t, err)
+	require.False(t, s.dualStack)
+
+	// Signing shows the URL without resolving its host.
+	url = strings.Replace(url, "127.0.0.1", "localhost", 1)
+	setenv(t, "AWS_ENDPOINT_URL", url, "AWS_CONFIG_FILE", tempFile(t, "[default]\ns3 =\n  addressing_style = virtual\n"))
+	signed, err := openAt(t, url).client.PresignedGetObject(t.Context(), "bucket", "f", time.Minute, nil)
+	require.NoError(t, err)
+	require.Equal(t, "bucket.localhost", signed.Hostname())
+}
+
+// Each response breaks off, or falls silent, after a part of its body.
+func TestS3ReadsOutlastBrokenConnections(t *testing.T) {
+	defer func(silence time.Duration) { maxSilence = silence }(maxSilence)
+	maxSilence = 500 * time.Millisecond
+	const object = "0123456789abcdefghij"
+	var lists atomic.Int64
+	url := stubS3(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("list-type") {
+			fmt.Fprint(w, "<ListBucketResult><Contents><Key>some/prefix/d/f</Key><Size>20</Size></Contents>")
+			if lists.Add(1) > 1 {
+				fmt.Fprint(w, "</ListBucketResult>")
+				return
+			}
+			w.(http.Flusher).Flush()
+			panic(http.ErrAbortHandler)
+		}
+		var from int
+		_, _ = fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-", &from)
+		w.Header().Set("Content-Length", strconv.Itoa(len(object)-from))
+		w.Header().Set("Last-Modified", time.Now().UTC().Format(http.TimeFormat))
+		w.Header().Set("ETag", `"1"`)
+		if !strings.HasSuffix(r.URL.Path, "hopeless") {
+			fmt.Fprint(w, object[from:from+4])
+		}
+		if w.(http.Flusher).Flush(); from == 4 {
+			<-r.Context().Done()
+		}
+	})
+	b := openAt(t, url)
+	read := func(name string) (string, error) {
+		r, err := b.Open(t.Context(), name)
+		require.NoError(t, err)
+		text, err := io.ReadAll(r)
+		return string(text), errors.Join(err, r.Close())
+	}
+	text, err := read("d/f")
+	require.NoError(t, err)
+	require.Equal(t, object, text)
+	_, err = read("d/hopeless")
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+
+	var files []File
+	require.NoError(t, b.List(t.Context(), regexp.MustCompile(`^d$`), func(f File) { files = append(files, f) }))
+	require.Equal(t, []File{{Name: "d/f", Size: 20}}, files)
+}
