@@ -71,7 +71,7 @@ func TestCloseWhileStampsAreTaken(t *testing.T) {
 		}
 		<-closed
 		c.requireResolved(p)
-		require.Len(t, c.clock.taken, 2)
+		require.Len(t, c.clock.taken, 1, "the others waited for the next wave")
 	})
 }
 

@@ -4,8 +4,8 @@
 // Each member has a write queue (queue.go). An operation passes through four
 // states:
 //
-//  1. Pending: it waits for a stamp. All pending operations share one
-//     allocation from the clock (stamping.go).
+//  1. Pending: it waits for a stamp. The pending operations of all queues share
+//     one allocation from the clock, a wave (waves.go, stamping.go).
 //  2. Stamped: it waits for a place in a batch (schedule.go).
 //  3. In flight: its batch has been sent (send.go). A queue normally has one
 //     batch in flight. It sends a second, on disjoint keys and slot clocks, if

@@ -83,6 +83,8 @@ type Pipeline struct {
 	once    sync.Once
 	reason  error // set before closing is closed
 
+	wakeStamp chan struct{} // wakes stampLoop
+
 	mu       sync.Mutex
 	held     map[int64]heldStamp // stamps without an outcome yet
 	unmarked []Stamp             // abandoned stamps that no queue could accept
@@ -105,16 +107,15 @@ func New(cfg Config) *Pipeline {
 	if cfg.Closed == nil {
 		cfg.Closed = func() int64 { return 0 }
 	}
-	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), held: map[int64]heldStamp{}}
+	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), wakeStamp: make(chan struct{}, 1), held: map[int64]heldStamp{}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i, m := range cfg.Members {
 		p.queues = append(p.queues, newWriteQueue(p, i, m))
 	}
 	for _, q := range p.queues {
-		p.wg.Add(2)
-		go q.stampLoop()
-		go q.sendLoop()
+		p.wg.Go(q.sendLoop)
 	}
+	p.wg.Go(p.stampLoop)
 	return p
 }
 

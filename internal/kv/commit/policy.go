@@ -51,8 +51,11 @@ func (q *writeQueue) maxOps() int {
 // stamp that waits holds up every reader of the meta cluster.
 func (q *writeQueue) delayStampsLocked() bool {
 	full := len(q.pending)+len(q.stamped) >= q.maxOps()
-	return !full && (q.writeBatches > 0 || q.policy.justStamped)
+	return !full && q.sendingLocked()
 }
+
+// sendingLocked reports whether a batch with operations is in flight or about to be.
+func (q *writeQueue) sendingLocked() bool { return q.writeBatches > 0 || q.policy.justStamped }
 
 // delayBatchLocked reports whether the next batch should wait for one in flight.
 // Every member transaction has a fixed cost, so only a full batch is sent as a

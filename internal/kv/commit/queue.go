@@ -20,20 +20,20 @@ const (
 // writeQueue holds this process's writes to one member.
 //
 // Each operation is in exactly one place: pending, stamped, parked, with
-// stampLoop or sendLoop, or in a batch. stampLoop and sendLoop run on one
-// goroutine each, and are woken through wakeStamp and wakeSend. mu guards the
-// fields below it.
+// stampLoop or sendLoop, or in a batch. All queues share the pipeline's stampLoop.
+// Each has its own sendLoop, which is woken through wakeSend. mu guards the fields
+// below it.
 type writeQueue struct {
 	p      *Pipeline
 	index  int
 	member Member
 
-	wakeStamp, wakeSend chan struct{}
-	passes              translate.CheckedSlots
+	wakeSend chan struct{}
+	passes   translate.CheckedSlots
 
 	mu       sync.Mutex
 	closed   bool // accepts no operations and takes no stamps
-	stamping bool // stampLoop is running
+	stamping bool // stampLoop may still have operations of this queue
 	done     bool // sendLoop has ended
 
 	pending   []*Op   // waiting for a stamp
@@ -55,8 +55,8 @@ type writeQueue struct {
 func newWriteQueue(p *Pipeline, index int, m Member) *writeQueue {
 	return &writeQueue{
 		p: p, index: index, member: m, stamping: true, nextPrune: pruneAt,
-		wakeStamp: make(chan struct{}, 1), wakeSend: make(chan struct{}, 1),
-		order: newOrder(), singleWriter: newSingleWriterState(singleWriterAfter, minSingleWriterCooldown),
+		wakeSend: make(chan struct{}, 1),
+		order:    newOrder(), singleWriter: newSingleWriterState(singleWriterAfter, minSingleWriterCooldown),
 		policy: policy{nested: syncutil.NewCooldown(minNested, maxNested)},
 	}
 }
@@ -72,13 +72,13 @@ func (q *writeQueue) enqueue(op *Op) error {
 		q.pruneLocked()
 		q.nextPrune = max(2*len(q.pending), pruneAt)
 	}
-	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.p.wakeStamp)
 	return nil
 }
 
 // wake wakes stampLoop and sendLoop.
 func (q *writeQueue) wake() {
-	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.p.wakeStamp)
 	syncutil.Wake(q.wakeSend)
 }
 
@@ -172,7 +172,7 @@ func (q *writeQueue) close() {
 	q.mu.Unlock()
 	q.p.release(abandoned...)
 	finish(ops, q.p.closeReason())
-	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.p.wakeStamp)
 	syncutil.Wake(q.wakeSend)
 }
 

@@ -40,7 +40,6 @@ type builtOp struct {
 
 // sendLoop builds and sends batches until the queue is closed and drained.
 func (q *writeQueue) sendLoop() {
-	defer q.p.wg.Done()
 	for {
 		b := q.schedule()
 		if b == nil {
@@ -55,7 +54,7 @@ func (q *writeQueue) sendLoop() {
 			}
 		}
 		q.p.wg.Go(b.run)
-		syncutil.Wake(q.wakeStamp)
+		syncutil.Wake(q.p.wakeStamp)
 	}
 }
 
@@ -80,7 +79,7 @@ func (q *writeQueue) schedule() *batch {
 		if q.launch(b) {
 			return b
 		}
-		syncutil.Wake(q.wakeStamp) // An exclusive operation may be waiting for the queue to be idle.
+		syncutil.Wake(q.p.wakeStamp) // An exclusive operation may be waiting for the queue to be idle.
 		if waits {
 			return nil // Wait for the batch that uses the slot clock.
 		}
@@ -111,7 +110,7 @@ func (q *writeQueue) pick() (*batch, []*Op) {
 	defer q.mu.Unlock()
 	if q.policy.justStamped {
 		q.policy.justStamped = false
-		syncutil.Wake(q.wakeStamp) // stampLoop waits while justStamped is set
+		syncutil.Wake(q.p.wakeStamp) // stampLoop waits while justStamped is set
 	}
 	if q.stalled > 0 || len(q.stamped)+len(q.abandoned) == 0 || q.delayBatchLocked() {
 		return nil, nil
@@ -312,5 +311,5 @@ func (b *batch) drop(op *Op, err error) {
 	}
 	q.mu.Unlock()
 	q.p.abandon(q.index, abandoned...)
-	syncutil.Wake(q.wakeStamp)
+	syncutil.Wake(q.p.wakeStamp)
 }

@@ -23,6 +23,9 @@ const (
 // written in between. After enough such commits, a batch that is alone in
 // flight omits the guards on state that the process knows, and instead requires
 // that the run is unbroken.
+//
+// Twice as many operations then fit into a batch. Without this, a lone process with
+// 512 writers needs 1.6 to 2 times the processor time per put.
 type singleWriterState struct {
 	run       translate.SingleWriter // the current run; Last is 0 if there is none
 	unlinked  []manifestWrite        // commits whose predecessor has not been seen yet

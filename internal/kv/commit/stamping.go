@@ -6,34 +6,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// stampLoop allocates stamps for pending operations until the queue is closed.
-func (q *writeQueue) stampLoop() {
-	defer q.p.wg.Done()
-	defer syncutil.Wake(q.wakeSend)
-	for {
-		ops, closed := q.takePending()
-		if closed {
-			return
-		}
-		if len(ops) == 0 {
-			select {
-			case <-q.wakeStamp:
-				syncutil.Gather()
-				continue
-			case <-q.p.ctx.Done():
-				return
-			}
-		}
-		q.startLookups(ops)
-		first, epoch, err := q.p.cfg.Clock.Take(callers(ops).In(q.p.ctx), int64(len(ops)))
-		if err != nil {
-			q.fail(ops, err)
-			continue
-		}
-		q.assignStamps(ops, first, epoch)
-	}
-}
-
 // assignStamps gives ops consecutive stamps. If the queue has stalled or closed
 // in the meantime, it requeues ops and abandons the stamps.
 func (q *writeQueue) assignStamps(ops []*Op, first, epoch int64) {
@@ -55,10 +27,10 @@ func (q *writeQueue) assignStamps(ops []*Op, first, epoch int64) {
 }
 
 // takePending removes and returns the operations that get the next stamps:
-// enough to fill a batch together with those already stamped. An exclusive
-// operation is returned alone, and only when no other operation in the queue
-// has a stamp.
-func (q *writeQueue) takePending() (ops []*Op, closed bool) {
+// enough to fill a batch together with those already stamped, but at most limit.
+// An exclusive operation is returned alone, and only when no other operation in
+// the queue has a stamp.
+func (q *writeQueue) takePending(limit int) (ops []*Op, closed bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
@@ -68,7 +40,7 @@ func (q *writeQueue) takePending() (ops []*Op, closed bool) {
 	if q.stalled > 0 || q.hasExclusive || len(q.pending) == 0 || q.delayStampsLocked() {
 		return nil, false
 	}
-	capacity, seen := q.maxOps()-len(q.stamped), 0
+	capacity, seen := min(q.maxOps()-len(q.stamped), limit), 0
 	ops = make([]*Op, 0, max(min(capacity, len(q.pending)), 0))
 	for _, op := range q.pending {
 		if len(ops) >= capacity || op.exclusive() && len(ops) > 0 {

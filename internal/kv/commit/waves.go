@@ -1,0 +1,143 @@
+package commit
+
+import (
+	"slices"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A wave is one allocation of stamps for the pending operations of all queues.
+// With several writing processes, a write costs mostly its share of the messages
+// to the coordinator and to the member. Waves make both fewer: three processes
+// commit a third more than when each queue allocates as soon as it can.
+//
+// A wave waits only before its allocation, so it holds up no reader.
+
+// maxWave is the most stamps that the clock allocates at once.
+const maxWave = 4095
+
+// stampLoop allocates waves until the queues are closed.
+func (p *Pipeline) stampLoop() {
+	defer func() {
+		for _, q := range p.queues {
+			syncutil.Wake(q.wakeSend)
+		}
+	}()
+	var pace pacer
+	for turn := 0; p.awaitWave(pace.due); turn++ {
+		wave, open := p.takeWave(turn)
+		if !open {
+			return
+		}
+		if all := slices.Concat(wave...); len(all) > 0 {
+			began := time.Now()
+			first, epoch, err := p.cfg.Clock.Take(callers(all).In(p.ctx), int64(len(all)))
+			pace.allocated(time.Since(began))
+			p.stampWave(wave, first, epoch, err)
+			syncutil.Wake(p.wakeStamp) // The wave may have left operations behind.
+		}
+	}
+}
+
+// awaitWave waits until a queue has changed. It then waits for the batches in
+// flight, whose callers may join the wave, but not beyond due. It returns false if
+// the pipeline is canceled.
+func (p *Pipeline) awaitWave(due time.Time) bool {
+	var timeout <-chan time.Time
+	for {
+		select {
+		case <-p.wakeStamp:
+		case <-timeout:
+		case <-p.ctx.Done():
+			return false
+		}
+		left := time.Until(due)
+		if left <= 0 || !p.worthWaiting() {
+			syncutil.Gather()
+			return true
+		}
+		if timeout == nil {
+			timeout = time.After(left)
+		}
+	}
+}
+
+// worthWaiting reports whether a healthy member has a batch in flight, and no queue
+// is closed or has enough operations for a full batch.
+func (p *Pipeline) worthWaiting() (worth bool) {
+	for _, q := range p.queues {
+		q.mu.Lock()
+		healthy := q.stalled == 0
+		urgent := q.closed || healthy && len(q.pending) >= q.maxOps()
+		worth = worth || healthy && q.sendingLocked()
+		q.mu.Unlock()
+		if urgent {
+			return false
+		}
+	}
+	return worth
+}
+
+// takeWave takes the operations of the next wave from the queues, and starts their
+// lookups. The queues take turns to be first, so that full waves starve none. open
+// is false once all queues are closed.
+func (p *Pipeline) takeWave(turn int) (wave [][]*Op, open bool) {
+	wave, room := make([][]*Op, len(p.queues)), maxWave
+	for n := range p.queues {
+		q := p.queues[(turn+n)%len(p.queues)]
+		ops, closed := q.takePending(room)
+		q.startLookups(ops)
+		wave[q.index], room, open = ops, room-len(ops), open || !closed
+	}
+	return wave, open
+}
+
+// stampWave gives each queue's operations their stamps, or the allocation's error.
+func (p *Pipeline) stampWave(wave [][]*Op, first, epoch int64, err error) {
+	for i, ops := range wave {
+		switch {
+		case len(ops) == 0:
+		case err != nil:
+			p.queues[i].fail(ops, err)
+		default:
+			p.queues[i].assignStamps(ops, first, epoch)
+			first += int64(len(ops))
+		}
+	}
+}
+
+const (
+	// patience is how long a wave waits for batches in flight, as a multiple of the
+	// queueing delay of allocations. The factor is empirical: 3 gains less.
+	patience = 8
+	// maxPatience limits the wait, and so what a slow member costs writes to others.
+	maxPatience = 20 * time.Millisecond
+	// paceWindow is the number of allocations in a window; see pacer.best.
+	paceWindow = 256
+)
+
+// pacer decides how long a wave may wait. Fewer and larger batches pay only while
+// processors are short. Allocations then take longer than the quickest did, and
+// that difference is their queueing delay. A poor decision costs only time.
+type pacer struct {
+	n        int           // allocations so far
+	mean     time.Duration // a moving average
+	best     time.Duration // the quickest of this window and the last
+	nextBest time.Duration // the quickest of this window
+	due      time.Time     // when the next wave stops waiting
+}
+
+// allocated records the duration of an allocation that has just ended.
+func (p *pacer) allocated(took time.Duration) {
+	switch {
+	case p.n == 0:
+		p.mean, p.best, p.nextBest = took, took, took
+	case p.n%paceWindow == 0:
+		p.best, p.nextBest = p.nextBest, took
+	}
+	p.n++
+	p.mean += (took - p.mean) / 8
+	p.best, p.nextBest = min(p.best, took), min(p.nextBest, took)
+	p.due = time.Now().Add(min(patience*(p.mean-p.best), maxPatience))
+}
