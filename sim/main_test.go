@@ -56,7 +56,7 @@ func TestProtocolHoldsWithAHeldClock(t *testing.T) {
 }
 
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts"}
+var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan"}
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
@@ -88,6 +88,12 @@ func TestRulesAreNeeded(t *testing.T) {
 		// Fast gets.
 		"bFree":  "replay",
 		"bParts": "replay",
+
+		// Speculative reads.
+		"gUnchanged": "replay",
+		"gClosed":    "replay",
+		"gBegan":     "replay",
+		"gRanges":    "replay",
 
 		// Manifests.
 		"mOuter":     "",

@@ -31,7 +31,7 @@
 //   - A read stops waiting for a clock value when the epoch changes, because a
 //     rebuilt clock may never reach that value.
 //   - A speculative read is returned only if the clock confirms that its
-//     revision is current.
+//     revision is current, or the log that its keys have not changed since.
 //   - A transaction's response is computed on the snapshot below its stamp,
 //     with its own earlier writes applied in order.
 package read

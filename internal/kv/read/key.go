@@ -18,10 +18,6 @@ func (r *Reader) withHeader(resp *pb.RangeResponse, rev int64) *pb.RangeResponse
 	return resp
 }
 
-// speculationCooldown is how many gets do not speculate after a speculative
-// read turned out to be stale.
-const speculationCooldown = 32
-
 // readCurrent serves a linearizable read of the current revision. It is the
 // only place that chooses the route. A fast route returns (nil, nil) if it
 // cannot prove its result; the read then takes the general route, which reads
@@ -40,7 +36,7 @@ func (r *Reader) readCurrent(
 		resp, err = r.readHeld(ctx, f, ns, req, count.Epoch, closed)
 	case plainGet && held:
 		resp, err = r.fastGet(ctx, f, ns, req, count, closed)
-	case idle, singleKey && closed >= r.cfg.Feeds.Returned() && !r.speculation.Skip():
+	case idle, singleKey && closed > 0:
 		return r.readSpeculatively(ctx, f, ns, req, closed)
 	}
 	if resp != nil || err != nil {
@@ -53,28 +49,37 @@ func (r *Reader) readCurrent(
 	return r.readWhenClosed(ctx, f, ns, req, target, epoch)
 }
 
-// readSpeculatively reads at a closed revision while the clock is being read.
-// If the clock turns out to be higher, the result may miss an acknowledged
-// write, so it reads again at the clock's revision.
+// readSpeculatively reads at a closed revision while the clock is being read. If
+// the clock turns out to be higher, the result may miss an acknowledged write. It
+// then waits until that revision is closed, and reads again unless the log shows
+// that no write in between has touched the keys.
+//
+// Beside the writes of other processes, keeping the result makes the median get
+// a quarter quicker when the members are some milliseconds away.
 func (r *Reader) readSpeculatively(
 	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, closed int64,
 ) (*pb.RangeResponse, error) {
 	reading := r.startClock(ctx, ns)
-	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // readWhenClosed reports a persistent error
+	resp, _ := r.rangeAt(ctx, f, req, readPoint{at: closed}) // the second read reports a persistent error
 	target, epoch, err := reading.Wait(ctx)
-	if err == nil {
-		err = r.confirm(ctx, ns)
-	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case target > closed:
-		r.speculation.Fail()
-	case resp != nil:
+	}
+	if resp != nil && target <= closed {
+		if err := r.confirm(ctx, ns); err != nil {
+			return nil, err
+		}
 		r.cfg.Feeds.RecordReturned(closed)
 		return r.withHeader(resp, closed), nil
 	}
-	return r.readWhenClosed(ctx, f, ns, req, target, epoch)
+	at, err := r.waitClosed(ctx, f, ns, target, epoch)
+	if err == nil && (resp == nil || !ns.unchanged(f, closed, at)) {
+		resp, err = r.rangeAt(ctx, f, req, readPoint{at: at})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.withHeader(resp, at), nil
 }
 
 // readWhenClosed waits until target, a reading of the clock in epoch, is closed

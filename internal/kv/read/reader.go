@@ -37,20 +37,13 @@ type Config struct {
 // Reader serves the reads of one process from snapshots. It is safe for
 // concurrent use.
 type Reader struct {
-	cfg         Config
-	speculation *syncutil.Cooldown // see readSpeculatively
-	sizes       sizes
-	bookmarks   bookmarks
+	cfg       Config
+	sizes     sizes
+	bookmarks bookmarks
 }
 
 // New returns a Reader. It starts no goroutines.
-func New(cfg Config) *Reader {
-	return &Reader{
-		cfg:         cfg,
-		speculation: syncutil.NewCooldown(speculationCooldown, speculationCooldown),
-		sizes:       newSizes(),
-	}
-}
+func New(cfg Config) *Reader { return &Reader{cfg: cfg, sizes: newSizes()} }
 
 // Range serves a validated range request.
 func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {

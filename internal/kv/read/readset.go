@@ -111,6 +111,17 @@ func (ns readSet) closed(f *feed.Feed) int64 {
 	return max(rev, f.Log.Closed())
 }
 
+// unchanged reports whether the log proves that no stamp in (from, to] has written
+// in any of the ranges.
+func (ns readSet) unchanged(f *feed.Feed, from, to int64) bool {
+	for _, n := range ns {
+		if !f.Log.Unchanged(n.members, n.keys.Key, n.keys.End, from, to) {
+			return false
+		}
+	}
+	return true
+}
+
 // wait blocks until rev, which was allocated in epoch or earlier, is closed for
 // all ranges.
 func (ns readSet) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) error {

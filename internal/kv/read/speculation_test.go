@@ -9,41 +9,49 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// A get reads its key without waiting for the clock. After such a read was
-// stale, gets wait for the clock for a while, and then speculate again.
-func TestSpeculationPausesAfterAStaleRead(t *testing.T) {
-	run(t, func(t *testing.T, w *world) {
-		key := w.Key(0, 0)
-		w.Put(key, "value")
-		var reads atomic.Int32
-		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) == key {
-				reads.Add(1)
-			}
-			return do()
-		})
-		speculates := func() bool {
-			synctest.Wait()
-			reads.Store(0)
-			thaw := w.Cluster.Clock.Freeze(func(proto.Message) bool { return true })
-			asked := w.startRange(get(key))
-			early := reads.Load() > 0
-			thaw()
-			require.Equal(t, []string{"value"}, (<-asked).values(t))
-			return early
-		}
-		require.True(t, speculates())
+// A get reads its key without waiting for the clock. Another process then writes. The
+// get returns the state at the clock's revision, and reads again only if that differs.
+func TestSpeculativeGetIsKeptUnlessItsKeyWasWritten(t *testing.T) {
+	both := func(a, b string) *pb.TxnRequest { return kvtest.Txn(kvtest.Put(a, "new"), kvtest.Put(b, "new")) }
+	for name, tt := range map[string]struct {
+		write func(w *world) *pb.TxnRequest
+		want  []string
+	}{
+		"a key of its member":      {func(w *world) *pb.TxnRequest { return kvtest.PutTxn(w.Key(0, 0)+"x", "new") }, []string{"old"}},
+		"keys of both members":     {func(w *world) *pb.TxnRequest { return both(w.Key(0, 1), w.Key(1, 0)) }, []string{"old"}},
+		"its key":                  {func(w *world) *pb.TxnRequest { return kvtest.PutTxn(w.Key(0, 0), "new") }, []string{"new"}},
+		"its key, across members":  {func(w *world) *pb.TxnRequest { return both(w.Key(1, 0), w.Key(0, 0)) }, []string{"new"}},
+		"a delete of its key":      {func(w *world) *pb.TxnRequest { return kvtest.DeleteTxn(w.Key(0, 0), "") }, nil},
+		"a delete of all the keys": {func(*world) *pb.TxnRequest { return kvtest.DeleteTxn("k", "l") }, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(t *testing.T, w *world) {
+				key, other := w.Key(0, 0), w.OpenWithGate(new(fakemeta.Gate))
+				w.Put(key, "old")
+				synctest.Wait()
+				var requests atomic.Int32
+				w.Gates[0].Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					requests.Add(1)
+					return do()
+				})
+				thaw := w.Cluster.Clock.Freeze(nil)
+				asked := w.startRange(get(key))
+				require.EqualValues(t, 1, requests.Load(), "the get has not speculated")
+				rev := fakemeta.Do(t, other, tt.write(w))
+				thaw()
 
-		_, _, err := w.Engine.Clock.Take(t.Context(), 1) // moves the clock above the closed revision
-		require.NoError(t, err)
-		require.True(t, speculates())
-		skipped := 0
-		for !speculates() {
-			skipped++
-			require.Less(t, skipped, 100)
-		}
-		require.Positive(t, skipped)
-	})
+				got := <-asked
+				require.Equal(t, tt.want, got.values(t))
+				require.Equal(t, rev, got.Header.Revision)
+				if len(tt.want) == 1 && tt.want[0] == "old" {
+					require.EqualValues(t, 1, requests.Load(), "the get has read again")
+				}
+			})
+		})
+	}
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 func (m *model) checkSince() {
@@ -75,6 +77,32 @@ func (m *model) checkSnapshot(r int64, key, end []byte) {
 	want := m.stateAt(r)
 	maps.DeleteFunc(want, func(k, _ string) bool { return !inRange([]byte(k), key, end) })
 	require.Equal(m.t, want, got, "snapshot at %d of [%q, %q)", r, key, end)
+}
+
+// checkUnchanged asks whether a range has changed since from. The log may fail to
+// prove that it has not only if it has evicted events or has an unread one there.
+func (m *model) checkUnchanged(from int64, key, end []byte) {
+	ids := make([]int, len(m.w.members))
+	for i := range ids {
+		ids[i] = i
+	}
+	closed := m.log.ClosedFor(ids, key, end)
+	require.False(m.t, m.log.Unchanged(ids, key, end, closed, closed+1), "that revision is not closed")
+	require.False(m.t, m.log.Unchanged(ids, key, end, m.start-1, closed), "that revision precedes the log")
+	for _, to := range []int64{min(from+1, closed), min(from+4, closed), closed} {
+		written := slices.ContainsFunc(m.w.committed, func(e modelEvent) bool {
+			return from < e.stamp && e.stamp <= to && inRange(e.kv.Key, key, end)
+		})
+		if m.log.Unchanged(ids, key, end, from, to) {
+			require.False(m.t, written, "[%q, %q) was written in (%d, %d]", key, end, from, to)
+			continue
+		}
+		if evs, next, err := m.log.Since(from+1, 0); err == nil && next > to && !m.tight {
+			require.True(m.t, slices.ContainsFunc(evs, func(e *Event) bool {
+				return e.Rev <= to && e.Keys().Overlaps(keyspace.RangeOf(key, end))
+			}), "[%q, %q) is unchanged in (%d, %d]", key, end, from, to)
+		}
+	}
 }
 
 // checkLo reads the state at r from the members' histories between lo and hi.
@@ -227,6 +255,7 @@ func (m *model) checkAll() {
 		key, end := m.randomRange()
 		m.checkSnapshot(r, key, end)
 		m.checkLo(r)
+		m.checkUnchanged(r, key, end)
 	}
 	_, err := m.log.Snapshot(m.log.ClosedFor([]int{0}, []byte{0}, []byte{0})+1, []int{0}, []byte{0}, []byte{0})
 	require.ErrorIs(m.t, err, ErrNotClosed)

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"sort"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // SinceFor is like Since for a key range on some members, above W. It returns
@@ -49,6 +51,29 @@ func (l *Log) SinceFor(
 		evs, next = evs[:n], evs[n-1].Rev+1
 	}
 	return evs, next, EachStamp(evs, func([]*Event) error { return nil })
+}
+
+// Unchanged reports whether the log proves that no stamp in (from, to] has written
+// in a key range on some members. It cannot unless to is closed for the range and
+// the events above from are still in memory. An unread event counts for every key
+// that it may have written.
+func (l *Log) Unchanged(members []int, key, end []byte, from, to int64) bool {
+	slot, keys := l.slotOf(key, end), keyspace.RangeOf(key, end)
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if to > l.closedForLocked(members, slot) {
+		return false
+	}
+	writes := func(e tailEvent) bool { return from < e.stamp && e.stamp <= to && keys.Overlaps(e.ev.Keys()) }
+	for _, id := range members {
+		m := l.members[id]
+		lo, _, ok := m.index.bounds(from, m.Rev)
+		inMemory := ok && from >= m.closing.began && !m.tail.lacksFrom(lo, from+1, to)
+		if !inMemory || slices.ContainsFunc(m.tail.after(lo), writes) {
+			return false
+		}
+	}
+	return true
 }
 
 // enough returns a stamp s <= to such that more than n events after member
