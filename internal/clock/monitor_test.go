@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
@@ -16,7 +15,7 @@ import (
 )
 
 // cleanupTime is how long processes may take to clean up after a dead one.
-const cleanupTime = 6 * time.Second
+const cleanupTime = 2 * time.Second
 
 // Idle processes perform the repairs that need every member, so that a member
 // can fail afterwards without blocking the clock.
@@ -57,58 +56,57 @@ func TestIdleProcessesRepairTheClock(t *testing.T) {
 	}
 }
 
-// withoutHeartbeats makes a holder look like one of an earlier release.
-func withoutHeartbeats(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-	if putsRecord(req, "hand") && req.(*pb.TxnRequest).Success[0].GetRequestPut().IgnoreValue {
-		return nil, etcdfake.ErrLost
-	}
-	return do()
-}
-
-// Processes that only read leave the clock with a live holder. A holder that
-// neither writes nor sends heartbeats is asked to release it, and the epoch
-// continues.
-func TestMonitorsLeaveALiveHolderAlone(t *testing.T) {
-	for name, tt := range map[string]struct {
-		via           etcdfake.Interceptor
-		writes, keeps bool
-	}{
-		"it only reads":                    {keeps: true},
-		"it writes without heartbeats":     {via: withoutHeartbeats, writes: true, keeps: true},
-		"it only reads without heartbeats": {via: withoutHeartbeats},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w := newClockHarness(t, 2)
-				var a, b holdCounts
-				holder, reader := w.openConfig(w.holder(tt.via, &a)), w.openConfig(w.holder(nil, &b))
-				takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
-				for range 60 {
-					if tt.writes {
-						stamp, epoch, err := holder.Take(testContext(t), 1)
-						require.NoError(t, err)
-						require.True(t, w.commit(0, epoch, stamp))
-					}
-					for _, c := range []*clock.Clock{holder, reader} {
-						_, epoch, err := c.Read(testContext(t))
-						require.NoError(t, err)
-						require.EqualValues(t, 1, epoch)
-					}
-					time.Sleep(time.Second)
-				}
-				require.Equal(t, tt.keeps, a.released.Load() == 0)
-			})
-		})
-	}
-}
-
-// An outage of the coordinator does not count as silence of the holder.
-func TestCoordinatorOutageDoesNotDisturbTheHolder(t *testing.T) {
+// A holder that does not know of the others, like one of an earlier release, is
+// asked for the clock even by an idle process. The epoch continues.
+func TestIdleProcessEndsAnotherHold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var a holdCounts
 		holder := w.openConfig(w.holder(nil, &a))
 		w.openConfig(w.holder(nil, new(holdCounts)))
+		takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
+		began := time.Now()
+		takeUntil(t, holder, func() bool { return a.released.Load() == 1 || time.Since(began) > cleanupTime })
+		require.EqualValues(t, 1, a.released.Load())
+		require.EqualValues(t, 1, holder.Epoch())
+	})
+}
+
+// A process acquires the clock only while it is alone, and releases it once it is
+// not. If it cannot find out, nothing changes.
+func TestOnlyALoneProcessHolds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockHarness(t, 2)
+		var h holdCounts
+		var alone, unknown atomic.Bool
+		cfg := w.holder(nil, &h)
+		cfg.Alone = func(context.Context) (bool, error) {
+			if unknown.Load() {
+				return false, etcdfake.ErrLost
+			}
+			return alone.Load(), nil
+		}
+		c := w.openConfig(cfg)
+		for i, step := range []struct{ alone, unknown, holds bool }{
+			{}, {unknown: true}, {alone: true, holds: true}, {unknown: true, holds: true}, {},
+		} {
+			alone.Store(step.alone)
+			unknown.Store(step.unknown)
+			began := time.Now()
+			takeUntil(t, c, func() bool { return time.Since(began) > 5*time.Second })
+			holds, _ := c.Held()
+			require.Equal(t, step.holds, holds, "step %d", i)
+		}
+		require.EqualValues(t, 1, h.acquired.Load())
+	})
+}
+
+// A holder that cannot reach the coordinator keeps the clock.
+func TestCoordinatorOutageDoesNotDisturbTheHolder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockHarness(t, 2)
+		var a holdCounts
+		holder := w.openConfig(w.holder(nil, &a))
 		takeUntil(t, holder, func() bool { return a.acquired.Load() == 1 })
 		for second := range 40 {
 			w.coordinator.SetDown(5 <= second && second < 30)

@@ -32,7 +32,9 @@ const (
 )
 
 // singleWriterDetector decides when this process has been the only one to take
-// stamps for long enough to acquire the clock. It is safe for concurrent use.
+// stamps for long enough to acquire the clock. It notices writers that
+// Config.Alone misses, and spares busy processes that question. It is safe for
+// concurrent use.
 type singleWriterDetector struct {
 	mu sync.Mutex
 	// Allocations and reads are tracked separately, because they run
@@ -89,8 +91,8 @@ func (s *singleWriterDetector) lost(held time.Duration) {
 	s.reset()
 }
 
-// runOwnership acquires the clock when this process is the only writer, holds
-// it and releases it, until the clock is closed.
+// runOwnership acquires the clock when this process is alone, holds it and
+// releases it, until the clock is closed.
 func (c *Clock) runOwnership() {
 	for {
 		select {
@@ -111,12 +113,27 @@ func (c *Clock) runOwnership() {
 	}
 }
 
-// acquire tries to acquire the clock, if all members respond and have space.
-// The hold starts only once the coordinator's records name it; see startHold.
+// alone reports whether this process may hold the clock. If a holder dies
+// together with a member, no other process can write until one of them returns.
+func (c *Clock) alone(ctx context.Context) (bool, error) {
+	if c.cfg.Alone == nil || acquireAfter.besideOthers {
+		return true, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	return c.cfg.Alone(ctx)
+}
+
+// acquire tries to acquire the clock, if this process is alone and all members
+// respond and have space. The hold starts only once the coordinator's records
+// name it; see startHold.
 func (c *Clock) acquire() error {
 	in := c.epoch.Load()
 	if in.ownership.Held {
 		return nil
+	}
+	if alone, err := c.alone(c.stopper.Context()); err != nil || !alone {
+		return err
 	}
 	reqCtx, cancel := context.WithTimeout(c.stopper.Context(), checkTimeout)
 	highest, err := c.readStart(reqCtx, in.rec.Epoch)
@@ -128,9 +145,9 @@ func (c *Clock) acquire() error {
 		return err
 	}
 	mine := ownershipRecord{Nonce: c.hold.propose(rand.Text()), Ahead: in.ownership.Ahead, Held: true}
-	// The hold may be in effect already, and gets no heartbeats until this
-	// returns. So a late response counts as lost.
-	reqCtx, cancel = context.WithTimeout(c.stopper.Context(), heartbeatInterval)
+	// The hold may be in effect already, and nothing would release it until
+	// this returns. So a late response counts as lost.
+	reqCtx, cancel = context.WithTimeout(c.stopper.Context(), monitorInterval)
 	found, err := c.changeOwner(reqCtx, in, mine)
 	cancel()
 	ctx, cancel := c.stopper.WithGrace(syncutil.Forever, releaseTimeout)
@@ -171,9 +188,9 @@ func (c *Clock) changeOwner(ctx context.Context, in *epochState, to ownershipRec
 	}))
 }
 
-// errRequested and errIdle are the reasons to release the clock, other than a
-// failing member.
+// These are the reasons to release the clock, other than a failing member.
 var (
+	errNotAlone  = errors.New("another process is running")
 	errRequested = errors.New("another process requested the clock")
 	errIdle      = errors.New("the clock is idle")
 )
@@ -210,7 +227,6 @@ func (c *Clock) watchHold(acquired *records) error {
 	defer cancel()
 	wanted, checks := make(chan struct{}, 1), make(chan error, 1)
 	c.stopper.Spawn(func() { c.watchRequests(ctx, nonce, wanted) })
-	c.stopper.Spawn(func() { c.sendHeartbeats(ctx, acquired) })
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	last, used, space := int64(0), time.Now(), time.Now()
@@ -275,9 +291,9 @@ func (c *Clock) watchRequests(ctx context.Context, nonce string, wanted chan<- s
 
 // check returns an error if the hold should end: a member fails or has left the
 // epoch, the coordinator has lost the hold's record, or another process has
-// requested the clock (the watch may report that late). A coordinator that does
-// not respond is no reason. If space is set, check also fails if a member is
-// full.
+// started or has requested the clock (the watch may report that late). A
+// coordinator that does not respond is no reason. If space is set, check also
+// fails if a member is full.
 func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -291,6 +307,10 @@ func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool
 		return errStartOver
 	case found.wanted == nonce:
 		return errRequested
+	default:
+		if alone, err := c.alone(ctx); err == nil && !alone {
+			return errNotAlone
+		}
 	}
 	if space {
 		if err := c.checkWritable(ctx); wire.IsFull(err) { // availability was checked above
@@ -347,6 +367,10 @@ type patience struct {
 	// minStreak is how many allocations or reads it must have made in that
 	// time. A process that rarely uses the clock gains nothing by holding it.
 	minStreak int
+
+	// Only tests set these. besideOthers ignores Config.Alone, and leaveHolds
+	// disables EndOtherHold.
+	besideOthers, leaveHolds bool
 }
 
 var acquireAfter = patience{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
@@ -355,5 +379,11 @@ var acquireAfter = patience{minCooldown: 250 * time.Millisecond, maxCooldown: ti
 // so that short tests and tests with several writers also run under holds. Call
 // it before any clock is opened.
 func AcquireEagerly() {
-	acquireAfter = patience{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2}
+	acquireAfter = patience{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2, besideOthers: true}
 }
+
+// HoldBesideOthers makes all clocks of the program hold whenever they are the
+// only writer, and leave each other's holds alone until they need a stamp. Tests
+// use it to fail a holder at a chosen step while other processes run, which
+// otherwise takes a race. Call it before any clock is opened.
+func HoldBesideOthers() { acquireAfter.besideOthers, acquireAfter.leaveHolds = true, true }

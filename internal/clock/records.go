@@ -127,21 +127,20 @@ func parseClaim(b []byte) (int64, error) {
 // records is the clock's state on the coordinator. Missing records have zero
 // values.
 type records struct {
-	incarnation       incarnationRecord
-	incarnationRaw    []byte
-	claim             int64
-	claimRaw          []byte
-	epoch             epochRecord
-	epochRaw          []byte
-	ownership         ownershipRecord
-	ownershipRaw      []byte
-	ownershipRevision int64 // rises with every heartbeat of a holder
-	wanted            string
-	revoked           bool
-	revokedRaw        []byte
-	intent            []byte
-	sum               int64 // weighted sum of the digits
-	damaged           bool  // the epoch exists, but a digit or the ownership record does not
+	incarnation    incarnationRecord
+	incarnationRaw []byte
+	claim          int64
+	claimRaw       []byte
+	epoch          epochRecord
+	epochRaw       []byte
+	ownership      ownershipRecord
+	ownershipRaw   []byte
+	wanted         string
+	revoked        bool
+	revokedRaw     []byte
+	intent         []byte
+	sum            int64 // weighted sum of the digits
+	damaged        bool  // the epoch exists, but a digit or the ownership record does not
 }
 
 // clock returns the clock's value. During a hold, it is the value at which the
@@ -194,7 +193,6 @@ func parseRecords(kvs []*mvccpb.KeyValue) (*records, error) {
 			r.epochRaw, err = kv.Value, json.Unmarshal(bytes.TrimPrefix(kv.Value, []byte(reshardedMark)), &r.epoch)
 		case keyOwnership:
 			r.ownershipRaw, err = kv.Value, json.Unmarshal(kv.Value, &r.ownership)
-			r.ownershipRevision = kv.ModRevision
 		case keyRevoked:
 			r.revoked, r.revokedRaw = true, kv.Value
 			_, r.intent, _ = bytes.Cut(kv.Value, []byte(intentMark))

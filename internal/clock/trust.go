@@ -19,7 +19,7 @@ import (
 // replacer waits for longer than that in its freeze (handover.go).
 
 // trustPeriod counts from when the request to the member was sent.
-const trustPeriod = 3 * heartbeatInterval
+const trustPeriod = 3 * monitorInterval
 
 // trust is what the members have shown about this process's coordinator.
 type trust struct {
@@ -77,7 +77,7 @@ func (c *Clock) Confirm(ctx context.Context) error {
 // renewTrust checks the members' epoch until the clock is closed.
 func (c *Clock) renewTrust() {
 	ctx := c.stopper.Context()
-	tick := time.NewTicker(heartbeatInterval)
+	tick := time.NewTicker(monitorInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -110,7 +110,7 @@ func (c *Clock) checkEpoch(ctx context.Context) error {
 	if c.observeEpoch(epoch, sent); epoch <= c.Epoch() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, heartbeatInterval)
+	ctx, cancel := context.WithTimeout(ctx, monitorInterval)
 	defer cancel()
 	return c.prepareLayout(ctx)
 }

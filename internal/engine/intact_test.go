@@ -124,7 +124,7 @@ func TestNoFalseAlarm(t *testing.T) {
 func TestWitnessesLeaveTheClockAlone(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		p := s.newPair("ours", 1)
-		holder, _ := p.open(), p.open()
+		holder := p.open()
 		inspect := func() clock.Inspection {
 			found, err := clock.Inspect(t.Context(), p.coordinator.Client(nil), 0)
 			require.NoError(t, err)

@@ -375,7 +375,7 @@ func TestReplaceAfterTheHolderHasDied(t *testing.T) {
 		ctx, option := s.killer(func(*pb.TxnRequest) bool { return dead.Load() })
 		cfg := p.configWith(option)
 		cfg.Coordinator = s.clientWith(p.host("c"), option)
-		holder, other := s.openWith(cfg), p.open()
+		holder := s.openWith(cfg)
 		var last int64
 		for !bytes.Contains(p.coordinator.Get("\x00metaetcd/clock/hand"), []byte(`"held":true`)) {
 			last = s.put(holder, "a/k", "v")
@@ -385,11 +385,11 @@ func TestReplaceAfterTheHolderHasDied(t *testing.T) {
 		dead.Store(true)
 		<-ctx.Done()
 		p.lose("a")
-		_, err := other.Put(s.within(10*time.Second), "b/k", "v")
+		_, err := metaetcd.New(s.within(10*time.Second), p.config())
 		require.Error(t, err)
 		s.start(7, "new")
 		p.replace(onto("a", "new"))
-		s.requireWhole(last, other)
+		s.requireWhole(last, p.open())
 	})
 }
 

@@ -1,0 +1,6 @@
+package robustness
+
+import metaclock "github.com/metaetcd/metaetcd/internal/clock"
+
+// These tests fail a holder of the clock while other processes run.
+func init() { metaclock.HoldBesideOthers() }
