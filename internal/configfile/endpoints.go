@@ -33,6 +33,23 @@ func isSecure(endpoint string) bool {
 	return strings.HasPrefix(endpoint, "https:") || strings.HasPrefix(endpoint, "unixs:")
 }
 
+// Hosts returns the hosts of all clusters, including the spares. Unlike
+// [File.Check], it needs no certificates.
+func (f *File) Hosts() []string {
+	endpoints := slices.Clone(f.Coordinator.Endpoints)
+	for _, m := range slices.Concat(f.Members, f.Spares) {
+		endpoints = append(endpoints, m.Endpoints...)
+	}
+	var hosts []string
+	for _, endpoint := range endpoints {
+		parsed, _ := parseEndpoint(endpoint, false) // Read has checked it
+		if u, err := url.Parse(parsed); err == nil && !isSocket(parsed) && !slices.Contains(hosts, u.Hostname()) {
+			hosts = append(hosts, u.Hostname())
+		}
+	}
+	return hosts
+}
+
 // parseEndpoints returns the endpoints as URLs. Like etcdctl, it takes
 // HOST:PORT for https:// if there are certificates, and for http:// otherwise.
 func parseEndpoints(endpoints []string, certificates bool) ([]string, error) {

@@ -21,6 +21,12 @@ type File struct {
 	Members     []Member
 	Placement   []Rule
 
+	// Spares are clusters that `metaetcd node` runs, but that are not members yet.
+	Spares []Member
+	// EtcdFlags are for all etcd servers that `metaetcd node` runs. Only etcd knows
+	// their names and types.
+	EtcdFlags []Flag
+
 	// Serve holds flags of `metaetcd serve`. Only the command knows their names
 	// and types, so Read checks no more than their shape.
 	Serve []Flag
@@ -39,6 +45,8 @@ type Credentials struct {
 type Cluster struct {
 	Endpoints   []string
 	Credentials // override the defaults
+
+	EtcdFlags []Flag // override those of the File
 }
 
 // Member is a member's name and cluster.
@@ -47,7 +55,7 @@ type Member struct {
 	Cluster
 }
 
-// Flag is an entry of the serve section.
+// Flag is an entry of the serve section, or of etcd-flags.
 type Flag struct {
 	Name   string
 	Values []string // at most one, unless List is set
@@ -86,6 +94,16 @@ func (f *File) Names() []string {
 		names = append(names, m.Name)
 	}
 	return names
+}
+
+// ServeValues returns the values that the serve section gives a flag.
+func (f *File) ServeValues(name string) []string {
+	for _, flag := range f.Serve {
+		if flag.Name == name {
+			return SplitList(flag.Values...)
+		}
+	}
+	return nil
 }
 
 // Path resolves a path that the file contains. A relative path starts at the

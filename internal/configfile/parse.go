@@ -26,10 +26,12 @@ func (f *File) parse(text []byte) error {
 			return decode(e)
 		})
 	}
-	known["members"] = exclusive(&sawOwn, each(f.parseMember))
+	known["members"] = exclusive(&sawOwn, each(f.memberTo(&f.Members)))
 	known["placement"] = exclusive(&sawOwn, each(f.parseRule))
 	known["shards"] = exclusive(&sawShards, f.parseShards)
-	known["serve"] = optional(f.parseServe)
+	known["spares"] = each(f.memberTo(&f.Spares))
+	known["serve"] = flagsTo(&f.Serve)
+	known["etcd-flags"] = flagsTo(&f.EtcdFlags)
 	for _, s := range Settings() {
 		known[s.Name] = optional(func(e entry) error { return f.parseSetting(s, e) })
 	}
@@ -64,6 +66,7 @@ func (f *File) credentialFields(c *Credentials) fields {
 func (f *File) clusterFields(c *Cluster) fields {
 	known := f.credentialFields(&c.Credentials)
 	known["endpoints"] = endpointsTo(&c.Endpoints)
+	known["etcd-flags"] = flagsTo(&c.EtcdFlags)
 	return known
 }
 
@@ -83,21 +86,24 @@ func endpointsTo(to *[]string) func(entry) error {
 	})
 }
 
-func (f *File) parseMember(e entry) error {
-	var m Member
-	known := f.clusterFields(&m.Cluster)
-	known["name"] = textTo(&m.Name)
-	if err := e.decode(known); err != nil {
-		return err
+// memberTo returns a decoder that appends a member to a list.
+func (f *File) memberTo(list *[]Member) func(entry) error {
+	return func(e entry) error {
+		var m Member
+		known := f.clusterFields(&m.Cluster)
+		known["name"] = textTo(&m.Name)
+		if err := e.decode(known); err != nil {
+			return err
+		}
+		if m.Name == "" {
+			return e.errorf("member %d in the file has no name", len(*list)+1)
+		}
+		if i := slices.IndexFunc(*list, func(other Member) bool { return other.Name == m.Name }); i >= 0 {
+			return e.errorf("members %d and %d have the same name", i+1, len(*list)+1)
+		}
+		*list = append(*list, m)
+		return nil
 	}
-	if m.Name == "" {
-		return e.errorf("member %d in the file has no name", len(f.Members)+1)
-	}
-	if i := slices.IndexFunc(f.Members, func(other Member) bool { return other.Name == m.Name }); i >= 0 {
-		return e.errorf("members %d and %d have the same name", i+1, len(f.Members)+1)
-	}
-	f.Members = append(f.Members, m)
-	return nil
 }
 
 func (f *File) parseSetting(s Setting, e entry) error {
@@ -111,21 +117,24 @@ func (f *File) parseSetting(s Setting, e entry) error {
 	return nil
 }
 
-func (f *File) parseServe(e entry) error {
-	all, err := e.entries()
-	if err != nil {
-		return err
-	}
-	for _, one := range all {
-		flag := Flag{Name: one.key.Value, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)}
-		if !isNull(one.value) {
-			if flag.Values, err = one.texts(); err != nil {
-				return err
-			}
+// flagsTo returns a decoder for a section of flags.
+func flagsTo(list *[]Flag) func(entry) error {
+	return optional(func(e entry) error {
+		all, err := e.entries()
+		if err != nil {
+			return err
 		}
-		f.Serve = append(f.Serve, flag)
-	}
-	return nil
+		for _, one := range all {
+			flag := Flag{Name: one.key.Value, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)}
+			if !isNull(one.value) {
+				if flag.Values, err = one.texts(); err != nil {
+					return err
+				}
+			}
+			*list = append(*list, flag)
+		}
+		return nil
+	})
 }
 
 // FlagValue converts a value of the file to what a flag of that type takes.
