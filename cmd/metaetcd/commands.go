@@ -5,11 +5,13 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/backupcmd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/certificates"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
@@ -23,6 +25,8 @@ import (
 func commands() []*cobra.Command {
 	return []*cobra.Command{
 		dev.Command(),
+		certificates.Command(),
+		node.Command(),
 		serve.Command(),
 		status.Command(),
 		member.Command(),

@@ -23,9 +23,11 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 )
 
 func main() {
+	node.RunIfEtcd(os.Args)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))

@@ -248,6 +248,42 @@ groups:
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
 
   # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
+  - name: metaetcd-nodes
+    rules:
+      - alert: MetaetcdNodeStuck
+        expr: metaetcd_node_server_stuck == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The node {{ $labels.instance }} needs you for {{ $labels.etcd }}
+          description: >-
+            It has found something that it must not decide alone, such as a lost quorum or a disk that is
+            not mounted. Its log says what, and names the command.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#when-something-fails
+      - alert: MetaetcdNodeServerNotReady
+        expr: metaetcd_node_server_ready == 0 unless metaetcd_node_server_stuck == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The server of {{ $labels.etcd }} on {{ $labels.instance }} does not vote
+          description: >-
+            It waits for other hosts, keeps exiting, or is a learner that does not catch up. The node's
+            /readyz and its log say which.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#when-something-fails
+      - alert: MetaetcdNodeDataAside
+        expr: metaetcd_node_data_aside > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node {{ $labels.instance }} has moved old data of {{ $labels.etcd }} aside
+          description: >-
+            The data belongs to a server that was removed from its cluster, and takes up space. Delete
+            the directory aside-TIME once the cluster is whole.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#files
+
   - name: metaetcd-servers
     rules:
       - alert: MetaetcdServerSpaceLow

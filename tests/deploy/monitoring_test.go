@@ -86,7 +86,7 @@ func exported(t *testing.T) (all series, ours []string) {
 		}
 		all.add(f)
 	}
-	// Another module has the backup's metrics, so they are read from its source.
+	// Another module has the metrics of the backup and the node, so they are read from its source.
 	source, err := os.ReadFile("../../cmd/metaetcd/internal/backup/metrics.go")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`metaetcd_backup_\w+`).FindAllString(string(source), -1) {
@@ -94,6 +94,11 @@ func exported(t *testing.T) (all series, ours []string) {
 		if name != "metaetcd_backup_revision" { // it is for scripts
 			ours = append(ours, name)
 		}
+	}
+	source, err = os.ReadFile("../../cmd/metaetcd/internal/node/health.go")
+	require.NoError(t, err)
+	for _, name := range regexp.MustCompile(`metaetcd_node_\w+`).FindAllString(string(source), -1) {
+		all[name] = map[string]bool{"job": true, "instance": true, "etcd": true}
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+cluster.Members[0].Endpoints()[0]+"/metrics", nil)
 	require.NoError(t, err)

@@ -1,0 +1,198 @@
+package node_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// These cases are planned changes. cases_linux_test.go has the faults.
+
+// withScript replaces the certificates with those of deploy/certificates.sh.
+func (w *world) withScript() {
+	require.NoError(w, os.RemoveAll(w.path("pki")))
+	script(w.T, `../../../../deploy/certificates.sh "$@"`,
+		w.path("pki"), w.hosts[0].ip, w.hosts[1].ip, w.hosts[2].ip, "metaetcd="+w.subnet+".100")
+}
+
+// plainEtcd starts a server as release 0.4 did.
+func (h *host) plainEtcd(cluster, dir, peer, peers string) *process {
+	args := []string{
+		"etcd", "--name=" + h.ip, "--data-dir=" + dir, "--initial-cluster-token=" + cluster, "--initial-cluster=" + peers,
+		"--listen-client-urls=" + endpoints(cluster, h), "--advertise-client-urls=" + endpoints(cluster, h),
+		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--log-level=warn",
+	}
+	for _, side := range []string{"--", "--peer-"} {
+		args = append(args, side+"client-cert-auth", side+"trusted-ca-file="+h.path("pki", h.ip, "ca.crt"),
+			side+"cert-file="+h.path("pki", h.ip, "tls.crt"), side+"key-file="+h.path("pki", h.ip, "tls.key"))
+	}
+	return h.spawn(h.id+"-"+cluster, h.prefix, args...)
+}
+
+func TestCaseAdoptsKubeadm(t *testing.T) {
+	isolate(t, func(w *world) {
+		w.withScript()
+		plain := map[*host][]*process{}
+		for _, name := range w.clusters {
+			peer := func(h *host) string { return fmt.Sprintf("https://%s:%d", h.ip, clientPorts[name]+1) }
+			var peers []string
+			each(w.hosts, func(h *host) { peers = append(peers, h.ip+"="+peer(h)) })
+			for _, h := range w.hosts {
+				plain[h] = append(plain[h], h.plainEtcd(name, filepath.Join(h.dir, name, "data"), peer(h), strings.Join(peers, ",")))
+			}
+		}
+		l := w.newLoad()
+		require.Contains(t, w.fail(w.hosts[0].flags("node")...), "`metaetcd certificates` issues one")
+		l.survive("host by host", func() { w.configure("") }, func() {
+			for _, h := range w.hosts {
+				identity := h.status("ash").Header.MemberId
+				for _, p := range plain[h] {
+					p.terminate()
+				}
+				h.start()
+				w.awaitReady(h)
+				require.Equal(t, identity, h.status("ash").Header.MemberId)
+			}
+		})
+	})
+}
+
+// Each cluster has one server on a host of its own, whose peer URL is on loopback.
+func TestCaseAdoptsSystemdAndGrows(t *testing.T) {
+	isolate(t, func(w *world) {
+		w.withScript()
+		sole := w.file(w.hosts...)
+		var plain []*process
+		for i, name := range w.clusters {
+			h, peer := w.hosts[i], fmt.Sprint("http://127.0.0.1:", clientPorts[name]+1)
+			sole = strings.Replace(sole, endpoints(name, w.hosts...), endpoints(name, h), 1)
+			dir := filepath.Join(h.dir, name)
+			if name == "coordinator" {
+				dir = w.path("shm")
+			}
+			plain = append(plain, h.plainEtcd(name, dir, peer, h.ip+"="+peer))
+		}
+		w.write(w.config(), sole)
+		l := w.newLoad()
+		w.succeed("certificates", "--config", w.config())
+		for i, h := range w.hosts {
+			plain[i].terminate()
+			h.start()
+			w.awaitReady(h)
+			l.awaitWrites()
+		}
+		old := w.write(w.path("old.yaml"), sole)
+		w.configure("")
+		l.survive("it grows to three", nothing, func() {
+			for _, h := range w.hosts {
+				h.stop()
+				h.start()
+				l.awaitWrites()
+			}
+		})
+
+		l.end()
+		l.begin()
+		l.awaitWrites()
+
+		// With the old file, an empty server takes itself for the whole cluster.
+		h := w.hosts[1]
+		l.survive("a host is replaced, at first with the old file", func() {
+			h.stop()
+			h.wipe("ash")
+			h.start("--config", old)
+			h.awaitLog("takes this server for its peer")
+			for range 4 { // longer than it listens
+				l.awaitWrites()
+			}
+			require.Zero(t, h.actions("found", "ash"))
+			h.stop()
+		}, func() { h.start() })
+	})
+}
+
+func TestCaseChangedAddress(t *testing.T) {
+	isolate(t, func(w *world) {
+		l, old, moved := w.running(), w.hosts[2], w.newHost()
+		oldFile := w.write(w.path("old.yaml"), strings.ReplaceAll(w.file(w.hosts...), "pki/", "old-pki/"))
+		require.NoError(t, os.CopyFS(w.path("old-pki"), os.DirFS(w.path("pki"))))
+		l.survive("a host gets another address", func() {
+			old.crash()
+			require.NoError(t, os.CopyFS(moved.dir, os.DirFS(old.dir)))
+			w.hosts[2] = moved
+			w.configure("")
+			moved.start()
+			moved.awaitLog("metaetcd node forget")
+		}, func() {
+			w.succeed("node", "forget", old.name, "--config", w.config())
+			w.awaitReady(moved)
+			w.succeed("member", "update", "--config", w.config(),
+				"ash="+endpoints("ash", w.hosts...), "birch="+endpoints("birch", w.hosts...))
+			for _, h := range w.hosts[:2] {
+				h.stop()
+				h.start()
+				w.awaitReady(h)
+			}
+		})
+		l.survive("the old host returns with the old file", func() {
+			old.start("--config", oldFile)
+			old.awaitLog(`complete without this server.*"etcd":"ash"`)
+		}, nothing)
+	})
+}
+
+func TestCaseRenewalAndDefragmentation(t *testing.T) {
+	isolate(t, func(w *world) {
+		l := w.running()
+		l.survive("the certificates are renewed", nothing, func() {
+			w.succeed("certificates", "--config", w.config(), "--days", "7")
+			pki := w.path("pki", "metaetcd", "clusters")
+			files := transport.TLSInfo{CertFile: pki + "/tls.crt", KeyFile: pki + "/tls.key", TrustedCAFile: pki + "/ca.crt"}
+			config, err := files.ClientConfig()
+			require.NoError(t, err)
+			for _, h := range w.hosts {
+				for _, port := range []string{":12410", ":12411"} {
+					conn, err := tls.Dial("tcp", h.ip+port, config)
+					require.NoError(t, err)
+					end := conn.ConnectionState().PeerCertificates[0].NotAfter
+					require.WithinDuration(t, time.Now().Add(7*24*time.Hour), end, time.Hour)
+					require.NoError(t, conn.Close())
+				}
+			}
+		})
+
+		ctx, cancel := context.WithTimeout(t.Context(), 2*longWait)
+		defer cancel()
+		var last *clientv3.PutResponse
+		for range 110 {
+			var err error
+			last, err = l.clients[0].Put(ctx, "/large", strings.Repeat("x", 1<<20))
+			require.NoError(t, err)
+		}
+		largest := func() (size int64) {
+			for _, name := range w.clusters[1:] {
+				each(w.hosts, func(h *host) { size = max(size, h.status(name).DbSize) })
+			}
+			return size
+		}
+		require.Greater(t, largest(), int64(100<<20))
+		l.survive("all three servers are defragmented", nothing, func() {
+			_, err := l.clients[0].Compact(ctx, last.Header.Revision)
+			require.NoError(t, err)
+			w.await("small databases", func() bool {
+				l.awaitWrites()
+				return largest() < 20<<20
+			})
+		})
+	})
+}

@@ -1,0 +1,137 @@
+package node
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/server/v3/etcdmain"
+
+	"github.com/metaetcd/metaetcd/internal/configfile"
+)
+
+// etcdWord is the first argument with which a node runs its own binary as etcd.
+const etcdWord = "etcd"
+
+// RunIfEtcd becomes etcd, and does not return, if args is the command line with
+// which a node starts one. Call it before anything handles signals or flags.
+func RunIfEtcd(args []string) {
+	if len(args) > 1 && args[1] == etcdWord {
+		etcdmain.Main(args[1:])
+	}
+}
+
+const (
+	memberQuota = 8 << 30
+	// userRequestBytes is the default of serve's --max-request-bytes, and
+	// requestOverhead what a member allows beyond it, for headers and guards.
+	userRequestBytes = 1536 << 10
+	requestOverhead  = 512 << 10
+)
+
+// reservedFlag matches the flags of etcd that only the node may set, or nobody.
+var reservedFlag = regexp.MustCompile(`^(name|(data|wal)-dir|(listen|advertise)-(client|peer)(-http)?-urls|` +
+	`initial-(advertise|cluster).*|discovery.*|force-new-cluster|strict-reconfig-check|config-file|version|` +
+	`(peer-)?((client-)?(cert|key)-file|trusted-ca-file|client-cert-auth|auto-tls))$`)
+
+var flagName = regexp.MustCompile(`^[a-z][a-z0-9-]+$`)
+
+// etcdSettings returns the flags that are the same for all servers of c. Later ones
+// override earlier ones.
+func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
+	args := []string{"--log-level=warn", "--enable-grpc-gateway=false"}
+	if c.name != coordinatorName {
+		limit := userRequestBytes
+		for _, text := range file.ServeValues("max-request-bytes") {
+			n, _ := strconv.Atoi(configfile.FlagValue("int", text)) // serve reports a wrong value
+			limit = max(limit, n)
+		}
+		cfg, err := file.Config()
+		if err != nil {
+			return nil, err
+		}
+		args = append(args, fmt.Sprint("--quota-backend-bytes=", memberQuota),
+			fmt.Sprint("--max-request-bytes=", limit+max(requestOverhead, limit/10)),
+			fmt.Sprint("--max-txn-ops=", max(128, cfg.MemberTxnOps)))
+	}
+	if c.Secure() {
+		for _, side := range []string{"--", "--peer-"} {
+			args = append(args, side+"cert-file="+c.Cert, side+"key-file="+c.Key, side+"trusted-ca-file="+c.CACert, side+"client-cert-auth")
+		}
+		// That check compares the caller's address, which fails with NAT and late DNS.
+		args = append(args, "--peer-skip-client-san-verification")
+	}
+	for _, flag := range slices.Concat(file.EtcdFlags, c.EtcdFlags) {
+		switch {
+		case !flagName.MatchString(flag.Name) || len(flag.Values) == 0:
+			return nil, flag.Errorf("etcd-flags: want a flag's name without its dashes, and a value")
+		case reservedFlag.MatchString(flag.Name):
+			return nil, flag.Errorf("etcd-flags: only the node may set %s", flag.Name)
+		case strings.HasPrefix(flag.Name, "auto-compaction-"):
+			return nil, flag.Errorf("etcd-flags: etcd would compact history that metaetcd needs; put %s at the top level", flag.Name)
+		}
+		args = append(args, "--"+flag.Name+"="+configfile.FlagValue("int", strings.Join(flag.Values, ",")))
+	}
+	return args, nil
+}
+
+var etcdVersion = regexp.MustCompile(`etcd Version: (\d+)\.(\d+)`)
+
+// checkEtcd lets etcd parse its flags, and checks its version.
+func checkEtcd(ctx context.Context, program, flags []string) error {
+	output, err := try(ctx, slices.Concat(program, []string{"--version"}))
+	if err != nil {
+		return fmt.Errorf("--etcd: %w", err)
+	}
+	var major, minor int
+	if version := etcdVersion.FindStringSubmatch(output); version != nil {
+		major, _ = strconv.Atoi(version[1])
+		minor, _ = strconv.Atoi(version[2])
+	}
+	if major < 3 || major == 3 && minor < 6 {
+		return fmt.Errorf("--etcd: %s is not etcd 3.6 or later", program[0])
+	}
+	if _, err := try(ctx, slices.Concat(program, flags, []string{"--version"})); err != nil {
+		return fmt.Errorf("etcd-flags: %w", err)
+	}
+	return nil
+}
+
+// try runs a program to its end. The error has the first line of its output.
+func try(ctx context.Context, argv []string) (string, error) {
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd.Env = childEnvironment()
+	output, err := cmd.CombinedOutput()
+	if first, _, _ := bytes.Cut(output, []byte("\n")); err != nil && len(first) > 0 {
+		return "", fmt.Errorf("%s (%w)", first, err)
+	}
+	return string(output), err
+}
+
+// bindAddress returns the local address for one of the server's URLs.
+func (s *server) bindAddress(url string) string {
+	return net.JoinHostPort(s.listenIP, url[strings.LastIndex(url, ":")+1:])
+}
+
+func (s *server) listenURL(url string) string {
+	scheme, _, _ := strings.Cut(url, "://")
+	return scheme + "://" + s.bindAddress(url)
+}
+
+// etcdCommand returns the command line for running on existing data. Should that
+// vanish, etcd fails, and founds nothing. more may override the flags.
+func (s *server) etcdCommand(has data, more ...string) []string {
+	me := s.address()
+	return slices.Concat(s.program, []string{
+		"--name=" + me.host, "--data-dir=" + has.dir,
+		"--listen-client-urls=" + s.listenURL(me.client), "--advertise-client-urls=" + me.client,
+		"--listen-peer-urls=" + s.listenURL(me.peer), "--initial-advertise-peer-urls=" + me.peer,
+		"--initial-cluster=" + me.host + "=" + me.peer, "--initial-cluster-state=existing",
+	}, s.settings, more)
+}

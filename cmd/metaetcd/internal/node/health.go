@@ -1,0 +1,123 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+)
+
+// health is what a node last saw of one of its servers.
+type health struct {
+	ready   bool // it is a voter with a leader
+	learner bool
+	stuck   bool
+	voters  int // the listed servers of its cluster that are ready
+	why     string
+	servers answers
+}
+
+func (s *server) publish(now situation, d decision) {
+	h := &health{stuck: d.stuck, why: d.why, servers: now.servers}
+	quorums := now.servers.quorums()
+	if now.data.kind == hasLog {
+		quorums = quorums.of(now.data.clusterID)
+	}
+	for _, a := range quorums {
+		h.learner = slices.ContainsFunc(a.members, func(m raftMember) bool { return m.ID == now.data.memberID && m.IsLearner })
+		if slices.ContainsFunc(a.members, func(m raftMember) bool { return m.ID == a.memberID && m.isAt(a.address) }) {
+			h.voters++
+			h.ready = h.ready || a.address == s.address() && d.action == run
+		}
+	}
+	s.health.Store(h)
+}
+
+type metrics struct {
+	registry       *prometheus.Registry
+	actions, exits *prometheus.CounterVec
+}
+
+func newMetrics() metrics {
+	r := prometheus.NewRegistry()
+	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return metrics{
+		registry: r,
+		actions: promauto.With(r).NewCounterVec(prometheus.CounterOpts{
+			Name: "metaetcd_node_actions_total", Help: "Changes that the node has made to an etcd cluster or to its server's data.",
+		}, []string{"etcd", "action"}),
+		exits: promauto.With(r).NewCounterVec(prometheus.CounterOpts{
+			Name: "metaetcd_node_child_exits_total", Help: "Times that a child has exited without being told to.",
+		}, []string{"child"}),
+	}
+}
+
+// watch adds the gauges of a server.
+func (m metrics) watch(s *server) {
+	gauge := func(name, help string, value func(*health) int) {
+		promauto.With(m.registry).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"etcd": s.name}},
+			func() float64 { return float64(value(s.health.Load())) })
+	}
+	one := map[bool]int{true: 1}
+	gauge("metaetcd_node_server_ready", "1 if the server is a voter with a leader.", func(h *health) int { return one[h.ready] })
+	gauge("metaetcd_node_server_learner", "1 if the server is a learner.", func(h *health) int { return one[h.learner] })
+	gauge("metaetcd_node_server_stuck", "1 if the node needs the operator. Its log says why.",
+		func(h *health) int { return one[h.stuck || s.choreStuck.Load()] })
+	gauge("metaetcd_node_voters", "Listed servers of the cluster that are voters with a leader.", func(h *health) int { return h.voters })
+	gauge("metaetcd_node_listed_servers", "Servers of the cluster in the file.", func(*health) int { return len(s.servers) })
+	gauge("metaetcd_node_data_aside", "Directories that the node has moved aside.", func(*health) int { return s.disk.countAside() })
+}
+
+func (n *node) routes() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", n.readyz)
+	mux.Handle("GET /metrics", promhttp.HandlerFor(n.metrics.registry, promhttp.HandlerOpts{}))
+	for _, s := range n.local {
+		mux.HandleFunc("GET /metrics/"+s.name, s.etcdMetrics)
+	}
+	return mux
+}
+
+// readyz ignores spares, unless the node has nothing else. A new spare waits for
+// all of its hosts, which would hold up restarting them in turn.
+func (n *node) readyz(w http.ResponseWriter, _ *http.Request) {
+	code, report := http.StatusOK, ""
+	for _, s := range n.local {
+		h := s.health.Load()
+		if h.ready {
+			report += fmt.Sprintf("[+]%s ok\n", s.name)
+			continue
+		}
+		report += fmt.Sprintf("[-]%s failed: %s\n", s.name, cmp.Or(h.why, "it is not a voter with a leader"))
+		if !s.spare || n.local[0].spare {
+			code = http.StatusServiceUnavailable
+		}
+	}
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	w.WriteHeader(code)
+	fmt.Fprint(w, report)
+}
+
+// etcdMetrics passes on the metrics of the server, whose own port needs a
+// certificate that gives full access.
+func (s *server) etcdMetrics(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), changeTimeout)
+	defer cancel()
+	resp, err := s.get(ctx, s.address().client+"/metrics")
+	if err != nil {
+		http.Error(w, rootCause(err).Error(), http.StatusBadGateway)
+		return
+	}
+	defer func() { _ = resp.Body.Close() }()
+	w.Header().Set("Content-Type", resp.Header.Get("Content-Type"))
+	w.WriteHeader(resp.StatusCode)
+	_, _ = io.Copy(w, resp.Body)
+}

@@ -1,0 +1,23 @@
+package node
+
+import (
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// childAttributes make a child die with the node. Its own process group keeps a
+// terminal's signals away, so that the node can stop its children in order.
+func childAttributes() *syscall.SysProcAttr {
+	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+}
+
+func isMountPoint(dir string) bool {
+	var x unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, dir, 0, 0, &x) == nil && x.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+		return true
+	}
+	// Before Linux 5.8, only the device tells.
+	var own, parent unix.Stat_t
+	return unix.Stat(dir, &own) == nil && unix.Stat(dir+"/..", &parent) == nil && own.Dev != parent.Dev
+}
