@@ -121,7 +121,7 @@ func backUpAndRestore(t *testing.T, dir string) {
 
 	require.Regexp(t, fmt.Sprintf(`^%d  20\S+Z  DELETE  /jobs/old\n$`, accident.Header.Revision),
 		succeed(t, "backup", "log", dir, "--prefix=/jobs/o"))
-	require.Regexp(t, `Z  PUT     /jobs/9\n`, succeed(t, "backup", "log", dir, "--key=/jobs/9"))
+	require.Regexp(t, `Z  PUT     /jobs/9\n`, succeed(t, "backup", "log", dir, "--exact=/jobs/9"))
 	require.Contains(t, succeed(t, "backup", "log", dir, "--values", "-w=json"), `"type":"PUT","key":"/jobs/9","value":"29"}`)
 	undo := append(flagsOf(first), "backup", "restore", dir, "--prefix=/jobs/")
 	require.Contains(t, call(t, append(undo, fmt.Sprint("--to-revision=", accident.Header.Revision))...).stderr, "has none of these keys")

@@ -29,7 +29,7 @@ func restoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore DIR",
 		Short: "Put some keys of a past moment back into the running meta cluster",
-		Long: `Put the keys that --prefix and --key choose back into the running meta cluster, as they were at --to-revision or --to-time.
+		Long: `Put the keys that --prefix and --exact choose back into the running meta cluster, as they were at --to-revision or --to-time.
 
 These are ordinary writes with new revisions, in the order in which the keys were created. Keys that exist are skipped, and none is deleted.
 A key keeps its lease. If that has ended, it is granted again with its ID and TTL. The command is safe to repeat.`,
@@ -54,7 +54,7 @@ func (f *restoreFlags) check() (backup.Point, error) {
 	case err != nil:
 		return p, err
 	case len(f.keys.Prefixes)+len(f.keys.Keys) == 0:
-		return p, cli.Usagef("choose the keys with --prefix or --key; `metaetcd import` restores a whole meta cluster")
+		return p, cli.Usagef("choose the keys with --prefix or --exact; `metaetcd import` restores a whole meta cluster")
 	case p.IsZero():
 		return p, cli.Usagef("choose the moment with --to-revision or --to-time; `metaetcd backup log` helps to find it")
 	}
@@ -101,7 +101,7 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 func (f *restoreFlags) checkMatches(ctx context.Context, from snapshot.Getter, p backup.Point, out io.Writer) error {
 	var unmatched []string
 	for i, key := range slices.Concat(f.keys.Keys, f.keys.Prefixes) {
-		flag, opts := "--key", []clientv3.OpOption{clientv3.WithCountOnly()}
+		flag, opts := "--exact", []clientv3.OpOption{clientv3.WithCountOnly()}
 		if i >= len(f.keys.Keys) {
 			flag, opts = "--prefix", append(opts, clientv3.WithPrefix())
 		}
