@@ -3,6 +3,7 @@ package configfile
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
@@ -27,6 +29,11 @@ type login struct {
 func (l *login) unary(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
+	if strings.HasPrefix(method, "/"+pb.Auth_ServiceDesc.ServiceName+"/") {
+		// These calls go through raft, and are not hedged. With this, a server that
+		// is cut off from its peers rejects them, and clientv3 asks the next.
+		ctx = clientv3.WithRequireLeader(ctx)
+	}
 	if l.opened.Load() {
 		return invoker(ctx, method, req, reply, cc, opts...)
 	}

@@ -33,7 +33,7 @@ type voter struct {
 	pipe *bufconn.Listener
 
 	off, hangs, cutOff, restricted atomic.Bool
-	connections, compactions       atomic.Int32
+	connections, writes            atomic.Int32
 	expires                        atomic.Int64 // of its certificate, in seconds
 }
 
@@ -62,8 +62,13 @@ func (*voter) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error
 }
 
 func (v *voter) Compact(context.Context, *pb.CompactionRequest) (*pb.CompactionResponse, error) {
-	v.compactions.Add(1)
+	v.writes.Add(1)
 	return &pb.CompactionResponse{}, nil
+}
+
+func (v *voter) Txn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error) {
+	v.writes.Add(1)
+	return &pb.TxnResponse{}, nil
 }
 
 func (v *voter) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
@@ -142,7 +147,7 @@ func TestOneServerHoldsUpNoOther(t *testing.T) {
 					require.NoError(t, err)
 					require.Zero(t, time.Since(begin))
 				}
-				require.EqualValues(t, 6, voters[0].compactions.Load()+voters[2].compactions.Load())
+				require.EqualValues(t, 6, voters[0].writes.Load()+voters[2].writes.Load())
 
 				connections := voters[0].connections.Load()
 				for range 30 {
@@ -158,6 +163,26 @@ func TestOneServerHoldsUpNoOther(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestWritesMoveOnFromAServerThatIsCutOff(t *testing.T) {
+	withVoters(t, func(t *testing.T, voters []*voter, cli *clientv3.Client, _ *wire.Servers) {
+		voters[1].cutOff.Store(true)
+		cli.ActiveConnection().Connect()
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for range 6 {
+			_, err := wire.KV(cli).Txn(ctx, put)
+			require.NoError(t, err)
+		}
+		require.EqualValues(t, 6, voters[0].writes.Load()+voters[2].writes.Load())
+
+		voters[0].cutOff.Store(true)
+		voters[2].cutOff.Store(true)
+		_, err := wire.KV(cli).Txn(ctx, put)
+		require.Equal(t, codes.DeadlineExceeded, status.Code(err), "it waits for an election")
+	})
 }
 
 func TestIdentifyNeedsMostServers(t *testing.T) {

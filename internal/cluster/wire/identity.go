@@ -83,7 +83,7 @@ func KVOf(cli *clientv3.Client, id Identity) pb.KVClient {
 
 // LeaseOf returns the Lease service of cli's servers with an identity.
 func LeaseOf(cli *clientv3.Client, id Identity) pb.LeaseClient {
-	return newLease(connOf(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {})))
+	return anyServerLease{newLease(connOf(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {}))), cli}
 }
 
 // Conn returns the cluster's connection, for calls that need no hedging.

@@ -86,7 +86,7 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 		})
 	}
 	if k.servers == nil {
-		return skipRejecting(k.cli, func() (*pb.TxnResponse, error) { return send(ctx, k.KVClient) })
+		return skipRejecting(ctx, k.cli, func(ctx context.Context) (*pb.TxnResponse, error) { return send(ctx, k.KVClient) })
 	}
 	return write(ctx, k.servers, k.KVClient, pb.NewKVClient, send)
 }
@@ -94,7 +94,9 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 func (k *kv) Compact(
 	ctx context.Context, in *pb.CompactionRequest, opts ...grpc.CallOption,
 ) (*pb.CompactionResponse, error) {
-	return skipRejecting(k.cli, func() (*pb.CompactionResponse, error) { return k.KVClient.Compact(ctx, in, opts...) })
+	return skipRejecting(ctx, k.cli, func(ctx context.Context) (*pb.CompactionResponse, error) {
+		return k.KVClient.Compact(ctx, in, opts...)
+	})
 }
 
 // ping returns once the cluster has served a linearizable read.

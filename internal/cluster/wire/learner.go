@@ -1,6 +1,9 @@
 package wire
 
 import (
+	"context"
+	"errors"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -50,11 +53,32 @@ func onAnyServer[T any](call func() (T, error)) (T, error) {
 
 // skipRejecting is onAnyServer if cli has several endpoints. A learner as the
 // only endpoint is a configuration error, which the caller must see as final.
-func skipRejecting[T any](cli *clientv3.Client, call func() (T, error)) (T, error) {
+//
+// It also moves on from a server that is cut off from its peers, which would keep
+// a write until its own timeout. Asked for a leader, it rejects the write unread.
+// If no server has a leader, the write waits for the election.
+func skipRejecting[T any](ctx context.Context, cli *clientv3.Client, call func(context.Context) (T, error)) (T, error) {
 	if len(cli.Endpoints()) < 2 {
-		return call()
+		return call(ctx)
 	}
-	return onAnyServer(call)
+	for range maxServerTries {
+		if v, err := call(clientv3.WithRequireLeader(ctx)); !rejectedByServer(err) && !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+			return v, err
+		}
+	}
+	return onAnyServer(func() (T, error) { return call(ctx) })
+}
+
+// anyServerLease sends grants through skipRejecting.
+type anyServerLease struct {
+	pb.LeaseClient
+	cli *clientv3.Client
+}
+
+func (l anyServerLease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest, opts ...grpc.CallOption) (*pb.LeaseGrantResponse, error) {
+	return skipRejecting(ctx, l.cli, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
+		return l.LeaseClient.LeaseGrant(ctx, in, opts...)
+	})
 }
 
 // anyServerStream is a stream that fails with Unavailable if its server rejects

@@ -236,19 +236,28 @@ func (s *Servers) search() <-chan struct{} {
 func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	ping := func(ctx context.Context, c *grpc.ClientConn) (*pb.RangeResponse, error) {
+	conn, _ := s.Ping(ctx) // the caller's own request reports an outage
+	return conn
+}
+
+// Ping sends a linearizable read to all servers, and returns a connection to the
+// first that serves it. Its error names each server.
+func (s *Servers) Ping(ctx context.Context) (*grpc.ClientConn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	replies := AskAll(ctx, s, Briefly, func(ctx context.Context, c *grpc.ClientConn) (*pb.RangeResponse, error) {
 		resp, err := pb.NewKVClient(s.gate.around(c)).Range(ctx, pingRequest(), callOptions()...)
 		if err == nil {
 			cancel()
 		}
 		return resp, err
-	}
-	for _, r := range AskAll(ctx, s, Briefly, ping) {
+	})
+	for _, r := range replies {
 		if r.Err == nil {
-			return r.Conn
+			return r.Conn, nil
 		}
 	}
-	return nil
+	return nil, Failures(replies)
 }
 
 // pingRequest returns a very cheap linearizable read.
