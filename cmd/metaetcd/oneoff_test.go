@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -154,6 +156,43 @@ func TestOneFollowerIsAway(t *testing.T) {
 				assert.Contains(c, metrics, "\netcd_server_quota_backend_bytes ")
 			}, waitTimeout, 100*time.Millisecond)
 			http.DefaultClient.CloseIdleConnections()
+		})
+	}
+}
+
+// The commands that change a meta cluster work too, also if the new etcds lack a
+// follower.
+func TestChangesWhileOneFollowerIsAway(t *testing.T) {
+	if os.Getenv("METAETCD_LONG") == "" {
+		t.Skip("runs 45 servers; set METAETCD_LONG=1")
+	}
+	t.Parallel()
+	for name, fault := range followerFaults {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			three := []metaetcdtest.Option{metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3), metaetcdtest.WithUnsafeNoFsync()}
+			cluster, source := metaetcdtest.New(t, 1, three...), metaetcdtest.Plain(t, three...)
+			added, clock := cluster.Spare(), cluster.Spare()
+			etcd := source.Client(t)
+			for i := range 20 {
+				lease, err := etcd.Grant(bounded(t), 3600)
+				require.NoError(t, err)
+				require.NoError(t, errorOf(etcd.Put(bounded(t), fmt.Sprint("/", i), "v", clientv3.WithLease(lease.ID))))
+			}
+			for _, n := range append(cluster.Nodes(), source) {
+				defer fault(t, n, (n.Leader()+1)%3)()
+			}
+			for _, args := range [][]string{
+				{"import", "--from=" + urls(source)},
+				{"member", "add", "oak=" + urls(added)},
+				{"member", "update", "oak=" + strings.ReplaceAll(urls(added), "127.0.0.1", "localhost")},
+				{"coordinator", "replace", urls(clock)},
+				{"member", "remove", "oak"},
+			} {
+				begin := time.Now()
+				succeed(t, append(flagsOf(cluster), args...)...)
+				t.Logf("%s: %.14s: %v", name, strings.Join(args, " "), time.Since(begin).Round(time.Millisecond))
+			}
 		})
 	}
 }

@@ -39,7 +39,7 @@ var healthy = []string{
 	`metaetcd_server_up{job="m",instance="p",member="ash",server="a"} 1x20`,
 	`metaetcd_server_up{job="m",instance="p",member="ash",server="b"} 1x20`,
 	`metaetcd_server_up{job="m",instance="p",member="birch",server="c"} 0x20`, // other alerts cover a whole cluster
-	`etcd_server_has_leader{job="m",instance="p"} 0x20`,                       // of `metaetcd serve`
+	`etcd_server_has_leader{job="m",instance="q"} 0x20`,                       // of `metaetcd serve`
 	`metaetcd_certificate_expiry_timestamp_seconds{job="m",instance="p",source="file",certificate="c"} 2.7e6x20`,
 	`metaetcd_clock_rebuilds_total{job="m",instance="p"} 1x20`,
 	`metaetcd_canary_refusals_total{job="m",instance="p"} 0x20`,

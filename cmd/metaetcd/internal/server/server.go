@@ -155,9 +155,8 @@ func (s *Server) checks(cfg Config) *checks {
 			return err
 		},
 		coordinator: func(ctx context.Context) error {
-			kv := s.clusters.current()[0].servers.KV() // it hedges, so one server that hangs fails no probe
-			if _, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("health"), CountOnly: true}); err != nil {
-				return fmt.Errorf("coordinator: %w", survey.Plain(err))
+			if _, err := s.clusters.current()[0].servers.Ping(ctx); err != nil {
+				return fmt.Errorf("coordinator: %w", err)
 			}
 			return nil
 		},
