@@ -22,8 +22,10 @@ import (
 // fields have defaults.
 type Config struct {
 	// Coordinator is an etcd client for the cluster that allocates revisions.
-	// Only metaetcd may use that cluster. All of its data can be rebuilt, so it
-	// may run on tmpfs. What [Member] says about its client applies here too.
+	// Only metaetcd may use that cluster. It may run on tmpfs, because the clock
+	// and the leases are rebuilt from the members. The time that leases had left is
+	// not, nor are the last seconds of the evidence that reveals a member which has
+	// lost data. What [Member] says about its client applies here too.
 	Coordinator *clientv3.Client
 	// Members lists all clusters that store keys. They are identified by name;
 	// their order does not matter.

@@ -14,7 +14,7 @@
 //     as durable as its member.
 //   - The coordinator is one more etcd cluster. It allocates revisions and
 //     keeps the timers of leases. It needs no backup, because any process can
-//     rebuild it from the members.
+//     rebuild the clock and the leases from the members.
 //   - Processes are programs that hold a [Client]. They have no leader, and any
 //     of them may start, stop or crash at any time.
 //
