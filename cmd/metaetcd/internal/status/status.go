@@ -187,12 +187,13 @@ func markWrong(
 			}
 		}
 	}
+	coordinator := clusters.Coordinator
 	if !slices.ContainsFunc(servers, func(s survey.Server) bool { return s.Member == "" && s.Err == nil }) {
-		return nil // The witnesses are on the coordinator.
+		coordinator = nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
-	found, _ := survey.Damaged(ctx, clusters.Coordinator, members, t) // The servers' errors say why it fails.
+	found, _ := survey.Damaged(ctx, coordinator, members, t) // The servers' errors say why it fails.
 	for _, d := range found {
 		damaged = append(damaged, Damage{d.Member, string(d.Kind), d.Cause(), d.Remedy()})
 	}

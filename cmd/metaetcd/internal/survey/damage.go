@@ -17,7 +17,8 @@ import (
 
 // Damaged judges those of the members that are in t's layout, and returns the damage
 // of each that has any. It passes over a client that leads to another member, which
-// Identify reports. After an error, the result has what could be judged.
+// Identify reports. After an error, the result has what could be judged. If the
+// coordinator is nil, the members' copies of the witnesses must do.
 func Damaged(
 	ctx context.Context, coordinator *clientv3.Client, members []metaetcd.Member, t format.TopologyRecord,
 ) ([]*damage.Error, error) {
@@ -26,7 +27,11 @@ func Damaged(
 	for _, m := range members {
 		keepers[m.Name] = wire.KV(m.Client)
 	}
-	seen, err := damage.Gather(ctx, t, wire.KV(coordinator), keepers)
+	var witnesses pb.KVClient
+	if coordinator != nil {
+		witnesses = wire.KV(coordinator)
+	}
+	seen, err := damage.Gather(ctx, t, witnesses, keepers)
 	if err != nil {
 		return nil, err
 	}
