@@ -38,6 +38,8 @@ type Error struct {
 	// are others.
 	Keys []format.QuotedKey `json:"keys,omitempty"`
 	More bool               `json:"more,omitempty"`
+	// Deletes says that the other client has deleted user keys.
+	Deletes bool `json:"deletes,omitempty"`
 
 	// Detail says what a server showed, and Endpoint which server that was. Both
 	// are empty for what the member's log showed.
@@ -179,11 +181,12 @@ func combine(a, b *Error) *Error {
 	for _, key := range second.Keys {
 		both = both.withKey([]byte(key))
 	}
-	both.More = both.More || second.More
+	both.More, both.Deletes = both.More || second.More, both.Deletes || second.Deletes
 	if second.Kind == BadRecords {
 		both.Kind = BadRecords
 	}
-	if both.Revision == a.Revision && both.Kind == a.Kind && both.More == a.More && len(both.Keys) == len(a.Keys) {
+	sameKeys := both.More == a.More && len(both.Keys) == len(a.Keys)
+	if sameKeys && both.Revision == a.Revision && both.Kind == a.Kind && both.Deletes == a.Deletes {
 		return a
 	}
 	return &both

@@ -99,6 +99,9 @@ func foreignWrite(member string, rev int64, evs []*mvccpb.Event) *Error {
 		switch kind := format.KindOf(ev.Kv.Key); {
 		case kind == format.KindUser:
 			users = users.withKey(ev.Kv.Key)
+			if ev.Type == mvccpb.Event_DELETE {
+				users.Deletes, records.Deletes = true, true
+			}
 		case ev.Type == mvccpb.Event_PUT && (kind == format.KindManifest || kind == format.KindNested):
 			stamped = true
 			fallthrough

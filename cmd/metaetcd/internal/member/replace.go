@@ -80,7 +80,8 @@ run it again. Releases up to 4716c5da stop, and cannot open the meta cluster aga
 	fs.BoolVar(&f.dryRun, "dry-run", false, "run the checks, and say what would be lost, without writing")
 	fs.BoolVarP(&f.yes, "yes", "y", false, "do not ask, even on a terminal")
 	fs.BoolVar(&f.force, "force", false,
-		"go on even if that stops processes of release 4716c5da, or loses keys that have moved since a member's own snapshot")
+		"go on even if that stops processes of release 4716c5da, or loses keys that have moved since a member's own snapshot, "+
+			"or that a repair would restore")
 	f.backup = importer.AddBackupFlags(f.fromOnly)
 	f.fromOnly.BoolVar(&f.skipOriginCheck, "skip-origin-check", false,
 		"accept a backup that cannot be shown to be of this meta cluster, such as the one that it was imported from")
