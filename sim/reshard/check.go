@@ -7,12 +7,13 @@ import (
 
 // History is what the checks know and no process does.
 type History struct {
-	current   *Topology         // the last one that has committed
-	clocks    map[int]*Topology // by epoch
-	lastEpoch int               // of the last clock
-	committed map[int]bool      // by stamp
-	returned  int               // the highest revision that a caller may have seen
-	expected  [keys]int         // the keys' values on a single store
+	current     *Topology         // the last one that has committed
+	clocks      map[int]*Topology // by epoch
+	lastEpoch   int               // of the last clock
+	succeededIn int               // the epoch of the last freeze that has replaced the coordinator
+	committed   map[int]bool      // by stamp
+	returned    int               // the highest revision that a caller may have seen
+	expected    [keys]int         // the keys' values on a single store
 
 	replaced []*Member // the etcds that are no members any more, wherever they run
 	// dropped is set if a replacer has freed a lock whose primary is lost, and torn
@@ -28,6 +29,8 @@ type Counts struct {
 	writes, rebuilds, switches, aborts, homeMoves int
 
 	cuts, hiddenVersions, tornTxns int
+
+	newCoordinators, rollbacks int
 }
 
 func (c *Counts) add(o Counts) {
@@ -39,6 +42,8 @@ func (c *Counts) add(o Counts) {
 	c.cuts += o.cuts
 	c.hiddenVersions += o.hiddenVersions
 	c.tornTxns += o.tornTxns
+	c.newCoordinators += o.newCoordinators
+	c.rollbacks += o.rollbacks
 }
 
 func (h *History) fail(format string, args ...any) {
@@ -69,6 +74,10 @@ func (h *History) checkCommit(m *Member, s Stamp) (kept bool) {
 // checkClock is called when a clock is created.
 func (h *History) checkClock(epoch, start int, t *Topology) {
 	switch {
+	case t.coordinator != h.current.coordinator && epoch < h.succeededIn:
+		// A slow rebuild has finished on a coordinator that the replacer did not reach. That is
+		// as if it had kept its clock: the members reject the stamps.
+		return
 	case h.clocks[epoch] != nil:
 		h.fail("epoch: %d has two clocks", epoch)
 	case epoch < h.lastEpoch:
@@ -106,6 +115,9 @@ func (h *History) checkTopology(from, t *Topology) {
 	case t.stage == aborting:
 		h.aborts++
 	}
+	if t.coordinator != from.coordinator {
+		h.newCoordinators++
+	}
 	if t.home != h.current.home {
 		h.homeMoves++
 	}
@@ -142,6 +154,7 @@ func (w *World) checkKeys() {
 	for key, m := range t.layout {
 		switch {
 		case m.values[key] == w.expected[key], m.lock != nil && m.lock.stamp != 0:
+		case m.behind(): // No process uses it.
 		case m == t.added && m.topology == nil && m.claim.run != t.run: // It is lost again.
 		case w.dropped:
 			w.expected[key], w.torn = m.values[key], true
@@ -170,7 +183,7 @@ func (w *World) checkRecovery() {
 	for round := range 3*w.current.version + 20 {
 		if w.victim != nil {
 			p.attempt(p.replace)
-			w.victim.down = w.victim.down && (round < 5 || slices.Contains(w.replaced, w.victim))
+			w.victim.down = w.victim.down && (round < 5 || w.victim.witness > 0 || slices.Contains(w.replaced, w.victim))
 		}
 		p.attempt(func() {
 			for _, m := range p.members() {

@@ -1,6 +1,6 @@
 // Command reshard is a randomized simulator of the resharding protocol: freeze,
-// commit, copy and purge, and the replacement of a lost member. Each rule can be
-// disabled to show why it is needed. See ../README.md.
+// commit, copy and purge, and the replacement of a member or the coordinator. Each
+// rule can be disabled to show why it is needed. See ../README.md.
 package main
 
 import (
@@ -19,10 +19,11 @@ func main() {
 	each := flag.Bool("each", false, "disable each rule in turn, and print the first seed with a violation")
 	list := flag.Bool("rules", false, "list the rules that -f can disable")
 	losses := flag.Bool("lose", false, "lose members and replace them")
+	successions := flag.Bool("succeed", false, "replace the coordinator; with -lose, also roll members back")
 	verbose := flag.Bool("v", false, "print every request, and the store's state after it")
 	flag.Parse()
 
-	s := Settings{losses: *losses}
+	s := Settings{losses: *losses, successions: *successions}
 	for name := range strings.FieldsFuncSeq(*disable, func(r rune) bool { return r == ',' }) {
 		if rules[name] == nil {
 			fmt.Fprintf(os.Stderr, "unknown rule %q; -rules lists the rules\n", name)
@@ -41,7 +42,7 @@ func main() {
 		}
 	case *each:
 		for _, name := range names {
-			without := Settings{disabled: append(slices.Clip(s.disabled), rules[name]), losses: s.losses}
+			without := Settings{disabled: append(slices.Clip(s.disabled), rules[name]), losses: s.losses, successions: s.successions}
 			fmt.Printf("%-14s%v\n", name, search(*first, *n, without))
 		}
 	default:

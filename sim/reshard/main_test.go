@@ -25,6 +25,18 @@ func TestReplacementHolds(t *testing.T) {
 	}
 }
 
+func TestSuccessionHolds(t *testing.T) {
+	for _, losses := range []bool{false, true} {
+		r := search(1, 300, Settings{losses: losses, successions: true})
+		if r.violation != "" {
+			t.Fatal(r)
+		}
+		if c := r.counts; min(c.writes, c.newCoordinators) < 50 || losses && min(c.cuts, c.rollbacks) < 20 {
+			t.Fatalf("the runs cover too little: %+v", c)
+		}
+	}
+}
+
 // violations has, for each rule that random schedules show to be needed, the kind
 // of invariant that breaks without it.
 var violations = map[string]string{
@@ -38,14 +50,12 @@ var violations = map[string]string{
 	"epochLayout":  "layout",
 	"evenEpochs":   "revision",
 	"firstFence":   "revision",
-	"freezeFrom":   "layout",
 	"lastCopy":     "data",
 	"noDowngrade":  "layout",
 	"oneFreezer":   "layout",
 	"raiseJoining": "epoch",
 	"sequence":     "data",
 	"topBit":       "layout",
-	"unlock":       "liveness",
 	"unlockEpoch":  "data",
 }
 
@@ -54,26 +64,34 @@ var violationsWithLosses = map[string]string{
 	"cutGap":     "revision",
 	"cutVersion": "layout",
 	"endAny":     "liveness",
-	"ownFreeze":  "layout",
 	"run":        "data",
 	"swapEpoch":  "layout",
 	"voidIntent": "void",
 }
 
-func TestRulesAreNeeded(t *testing.T) {
-	testRules(t, violations, false)
-	testRules(t, violationsWithLosses, true)
+// violationsWithSuccessions is like violations, for runs that also replace the
+// coordinator, and roll members back.
+var violationsWithSuccessions = map[string]string{
+	"checkEpoch":    "liveness",
+	"judge":         "revision",
+	"surveyVersion": "layout",
 }
 
-func testRules(t *testing.T, violations map[string]string, losses bool) {
+func TestRulesAreNeeded(t *testing.T) {
+	testRules(t, violations, Settings{})
+	testRules(t, violationsWithLosses, Settings{losses: true})
+	testRules(t, violationsWithSuccessions, Settings{losses: true, successions: true})
+}
+
+func testRules(t *testing.T, violations map[string]string, s Settings) {
 	for name, want := range violations {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && rules[name] == guardsEpoch {
+			if testing.Short() && (rules[name] == guardsEpoch || rules[name] == voidsIntent) {
 				t.Skip("needs thousands of seeds")
 			}
 			const seeds = 10000
 			for seed := range uint64(seeds) {
-				s := Settings{disabled: []*Rule{rules[name]}, losses: losses}
+				s.disabled = []*Rule{rules[name]}
 				if v := run(seed+1, s).violation; strings.HasPrefix(v, want) {
 					t.Logf("seed %d: %s", seed+1, v)
 					return
@@ -88,7 +106,8 @@ func testRules(t *testing.T, violations map[string]string, losses bool) {
 // members would reject its requests anyway.
 func TestEveryRuleIsTested(t *testing.T) {
 	for name, r := range rules {
-		if _, scripted := races[r]; violations[name]+violationsWithLosses[name] == "" && !scripted && r != marksClock {
+		if _, scripted := races[r]; violations[name]+violationsWithLosses[name]+violationsWithSuccessions[name] == "" &&
+			!scripted && r != marksClock {
 			t.Errorf("no test disables the rule %s", name)
 		}
 	}

@@ -8,6 +8,12 @@ type Process struct {
 	*World
 	name     string
 	released bool // it runs a release that cannot follow a change of the layout
+	former   bool // it runs release 0.4, whose movers have a freeze of their own
+
+	// unguarded is set for a command whose connections do not know the witnesses.
+	// rollbacksSeen is how many there had been when its attempt began.
+	unguarded     bool
+	rollbacksSeen int
 
 	topology *Topology
 	epoch    int // the epoch whose clock it has adopted
@@ -83,9 +89,18 @@ func require(ok bool) {
 // gives up on it, the request arrives later or never. So exec must not change
 // what the process remembers.
 func (p *Process) call(to *Member, kind string, exec func()) {
-	r := request{p.name, to, kind, exec}
+	p.deliver(request{to: to, at: p.topology.coordinator, kind: kind, exec: exec})
+}
+
+// callAt is call for a coordinator that the process's version need not name.
+func (p *Process) callAt(at *Coordinator, kind string, exec func()) {
+	p.deliver(request{at: at, kind: kind, exec: exec})
+}
+
+func (p *Process) deliver(r request) {
+	r.from, r.unguarded, r.rollbacksSeen = p.name, p.unguarded, p.rollbacksSeen
 	p.yield(r)
-	if p.lost || to != coordinator && to.down {
+	if p.lost || !p.reaches(r) {
 		p.lost = false
 		panic(abandoned{})
 	}

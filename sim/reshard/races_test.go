@@ -24,6 +24,27 @@ var races = map[*Rule]struct {
 		released.runToEnd()
 	}},
 
+	// A mover of 0.4 has deleted the clock, and takes another freezer's epoch for its own.
+	skipsAFreeze: {"layout", func(s script) {
+		former := s.spawn("former", s.begin)
+		former.former = true
+		s.runTo(former, "freeze")
+		successor := s.spawn("successor", (*Process).succeed)
+		s.runTo(successor, "commit")
+		former.runToEnd()
+	}},
+
+	// A writer dies with its locks, and its primary leaves. The first layout lacks that too.
+	freesLocks: {"liveness", func(s script) {
+		s.do(s.begin)
+		s.do((*Process).move) // switch
+		s.do((*Process).move) // finish
+		s.do(s.begin)
+		s.dieAt(s.spawn("writer", deleteAll), "decide")
+		s.do((*Process).move) // switch
+		s.do((*Process).sync)
+	}},
+
 	// A copy arrives after the mover has found the key absent on both sides.
 	settlesFirst: {"data", func(s script) {
 		s.do(s.begin)
@@ -72,7 +93,7 @@ var races = map[*Rule]struct {
 		mover := s.spawn("mover", (*Process).move)
 		s.runTo(mover, "commit")
 		replacer := s.replacer(1)
-		s.runTo(replacer, "record intent")
+		s.runTo(replacer, "end clock")
 		mover.proceed()
 		rebuilder := s.spawn("rebuilder", (*Process).sync)
 		replacer.runToEnd()
@@ -86,7 +107,7 @@ var races = map[*Rule]struct {
 		s.do(putAllKeys)
 		s.dieAt(s.spawn("writer", deleteAll), "abort")
 		s.dieAt(s.replacer(0), "commit")
-		s.coord, s.victim.down = Coordinator{}, false
+		*s.current.coordinator, s.victim.down = Coordinator{}, false
 		s.do((*Process).sync)
 	}},
 

@@ -24,8 +24,9 @@ func (p *Process) malformed(epoch int, hiddenBy *Rule) bool {
 
 // sync adopts the coordinator's epoch, after a rebuild if there is no clock.
 func (p *Process) sync() {
+	p.checkEpoch()
 	var c Coordinator
-	p.call(coordinator, "read clock", func() { c = p.coord })
+	p.call(coordinator, "read clock", func() { c = *p.coord })
 	if c.epoch == 0 {
 		c = p.rebuild()
 	}
@@ -54,7 +55,7 @@ func (p *Process) rebuild() (c Coordinator) {
 		if p.coord.incarnation == 0 {
 			p.coord.incarnation = nonce
 		}
-		c = p.coord
+		c = *p.coord
 	})
 	if c.epoch != 0 {
 		return c
@@ -89,7 +90,7 @@ func (p *Process) rebuild() (c Coordinator) {
 				p.coord.intent = nil
 			}
 		}
-		c = p.coord
+		c = *p.coord
 		return c.epoch != 0
 	})
 	return c

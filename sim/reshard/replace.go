@@ -3,17 +3,13 @@ package main
 import "slices"
 
 var (
-	endsAnyClock     = newRule("endAny", "a replacer ends the clock, and any rebuild, before it freezes")
-	skipsAFreeze     = newRule("ownFreeze", "a replacer's freeze is above the one that a mover would use")
-	swapsEpoch       = newRule("swapEpoch", "a replacer raises a survivor only from the epoch that it has read")
-	comparesTopology = newRule("sameTopology", "a replacer raises a survivor only with the topology that it has read")
-	barsVersion      = newRule("bar", "a version gets no clock once a replacer has frozen one of its members")
-	dropsInFreeze    = newRule("dropEpoch", "a replacer drops parts only of decisions read in its freeze")
-	numbersByEpoch   = newRule("cutVersion", "a replacement takes its version from the epoch of its freeze")
-	leavesGap        = newRule("cutGap", "a cut leaves more revisions unused than the lost member may have had")
-	checksRun        = newRule("run", "a new etcd gets the topology only if it has the claim of the run that it names")
-	voidsIntent      = newRule("voidIntent", "a new clock voids the intent of a replacement")
-	finishesIntent   = newRule("finishIntent", "a rebuild finishes a replacement whose freeze has expired")
+	barsVersion    = newRule("bar", "a version gets no clock once a replacer has frozen one of its members")
+	dropsInFreeze  = newRule("dropEpoch", "a replacer drops parts only of decisions read in its freeze")
+	numbersByEpoch = newRule("cutVersion", "a replacement takes its version from the epoch of its freeze")
+	leavesGap      = newRule("cutGap", "a cut leaves more revisions unused than the lost member may have had")
+	checksRun      = newRule("run", "a new etcd gets the topology only if it has the claim of the run that it names")
+	voidsIntent    = newRule("voidIntent", "a new clock voids the intent of a replacement")
+	finishesIntent = newRule("finishIntent", "a rebuild finishes a replacement whose freeze has expired")
 )
 
 // cutGap is how many revisions a cut leaves unused.
@@ -41,9 +37,14 @@ func (w *World) lose() {
 	if w.victim == nil || w.clocks[w.lastEpoch] == t && !t.layout.has(w.victim) && !t.other.has(w.victim) {
 		w.victim = pick(w, t.layout.members()...)
 	}
-	if m := w.victim; w.flip == nil || w.flip() {
+	if m := w.victim; m.witness == 0 && (w.flip == nil || w.flip()) {
 		w.flip = w.delay()
-		w.execute(request{"fault", coordinator, "lose or return", func() { m.down = !m.down }}, " "+m.String())
+		w.execute(request{from: "fault", at: t.coordinator, kind: "lose or return", exec: func() {
+			m.down = !m.down
+			if m.down && w.successions && w.chance(0.5) {
+				w.rollBack(m)
+			}
+		}}, " "+m.String())
 	}
 }
 
@@ -51,12 +52,12 @@ func (w *World) lose() {
 // claimed too, and loads any earlier values of the lost member's keys.
 func (p *Process) replace() {
 	var c Coordinator
-	p.call(coordinator, "read clock", func() { c = p.coord })
+	p.call(coordinator, "read clock", func() { c = *p.coord })
 	p.follow(c.topology)
 	p.follow(p.clocks[p.lastEpoch]) // The operator knows which members are in use.
 	t := p.topology
 	lost := p.lostIn(t)
-	p.survey(lost)
+	p.follow(p.read(survivorOf(t, lost), "read topology").topology)
 
 	if p.claimed == nil || p.claimed == lost || p.claimed.topology != nil || p.chance(0.5) {
 		p.claimed = p.newMember()
@@ -75,7 +76,7 @@ func (p *Process) replace() {
 		return next.topology == nil
 	})
 	p.awaitThaw()
-	p.cut(Intent{base: t, lost: lost, next: next, claim: claim}, nil)
+	p.cut(&Intent{base: t, lost: lost, next: next, claim: claim}, false)
 }
 
 // lostIn returns the member that an operator would name: it is unreachable, a
@@ -99,16 +100,6 @@ func survivorOf(t *Topology, lost *Member) *Member {
 	return survivors[0]
 }
 
-// survey reads the survivor, and follows a later topology if it has one. No rule
-// helps if a replaced etcd has returned, and is all that the replacer can ask.
-func (p *Process) survey(lost *Member) Member {
-	survivor := survivorOf(p.topology, lost)
-	now := p.read(survivor, "read topology")
-	require(now.topology != nil && !slices.Contains(p.replaced, survivor))
-	p.follow(now.topology)
-	return now
-}
-
 // finishReplacement carries out an intent that the coordinator still has.
 func (p *Process) finishReplacement() {
 	if !p.losses || p.released || !p.enabled(finishesIntent) {
@@ -119,78 +110,34 @@ func (p *Process) finishReplacement() {
 	if found != nil {
 		p.follow(found.base)
 		// The ordinary rebuild goes on if the intent cannot be carried out.
-		p.attempt(func() { p.cut(*found, found) })
+		p.attempt(func() { p.cut(found, true) })
 	}
 }
 
-// cut records an intent, freezes the survivor and commits the replacement there.
-// recorded is the intent on the coordinator, unless the process is the command.
-func (p *Process) cut(in Intent, recorded *Intent) {
+// cut replaces a member in a freeze. finishing is true if the intent is the one on the
+// coordinator, and false for the command.
+func (p *Process) cut(in *Intent, finishing bool) {
 	var c Coordinator
-	p.call(coordinator, "read clock", func() { c = p.coord })
+	p.call(coordinator, "read clock", func() { c = *p.coord })
 	p.follow(c.topology)
-	was, t := p.survey(in.lost), p.topology
+	t := p.topology
 	require(t.layout == in.base.layout)
-	survivor, next := survivorOf(t, in.lost), in.next
-	claimed := func() bool { return next.topology == nil && next.claim == in.claim }
-	p.try(next, "read claim", claimed)
-
-	epoch := p.freezeAbove(max(was.epoch, c.epoch, c.claim, next.epoch))
-	p.try(coordinator, "record intent", func() bool {
-		if recorded != nil && (p.coord.intent != recorded || p.coord.note) {
-			return false
-		}
-		mine := in
-		if mine.clocks = len(p.clocks); recorded != nil {
-			mine.clocks = recorded.clocks
-		}
-		if p.enabled(endsAnyClock) {
-			p.coord = Coordinator{}
-		}
-		p.coord.note, p.coord.intent = true, &mine
-		if mine.clocks != len(p.clocks) {
-			p.fail("void: a process replaces %v, which has served since the intent", in.lost)
-		}
-		return true
-	})
-	p.try(survivor, "freeze", func() bool {
-		if survivor.epoch != was.epoch && (p.enabled(swapsEpoch) || survivor.epoch > epoch) ||
-			survivor.topology != was.topology && p.enabled(comparesTopology) {
-			return false
-		}
-		survivor.epoch, survivor.barred = epoch, t
-		return true
-	})
-	p.try(next, "freeze new etcd", func() bool {
-		ok := claimed()
-		if ok {
-			next.epoch = max(next.epoch, epoch)
-		}
-		return ok
-	})
-	p.drainSurvivor(survivor, in.lost, epoch)
-	now := p.read(survivor, "read start")
-
-	after := p.afterCut(t, in, epoch, max(now.fence, now.highest, t.first))
-	p.call(survivor, "commit", func() {
-		if survivor.epoch == epoch || !p.enabled(guardsCommit) {
-			p.checkCut(t, after, in)
-			survivor.topology = after
-		}
-	})
-	p.call(coordinator, "thaw", func() { p.coord.note = false })
+	p.freeze(Change{intent: in, finishing: finishing, next: func(epoch, start int) *Topology { return p.afterCut(t, *in, epoch, start) }})
 }
 
-// freezeAbove returns the epoch of a replacer's freeze. A mover may have ended
-// the highest epoch, and the coordinator may have forgotten that.
-func (p *Process) freezeAbove(highest int) int {
-	if !isFreeze(highest) && !p.enabled(skipsAFreeze) {
-		return freezeEpoch(highest)
+// recordIntent returns the intent that a change leaves on the coordinator, or nil.
+func (p *Process) recordIntent(c Change) *Intent {
+	if c.intent == nil {
+		return nil
 	}
-	if highest++; isFreeze(highest) {
-		highest++
+	mine := *c.intent
+	if !c.finishing {
+		mine.clocks = len(p.clocks)
 	}
-	return freezeEpoch(highest)
+	if mine.clocks != len(p.clocks) {
+		p.fail("void: a process replaces %v, which has served since the intent", mine.lost)
+	}
+	return &mine
 }
 
 // drainSurvivor drops the parts for the lost member, and frees the survivor's lock

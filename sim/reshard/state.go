@@ -26,6 +26,8 @@ type Member struct {
 	claim  Claim     // of the run that has loaded it
 	barred *Topology // the version in which a replacer has frozen it
 	down   bool      // no request reaches it
+
+	witness int // its highest stamp or fence before a rollback, or 0
 }
 
 // MoveRecord names the mover that may change strays on a member.
@@ -46,7 +48,7 @@ func (m *Member) set(key, value int) {
 	}
 }
 
-// coordinator addresses a request to the coordinator instead of a member.
+// coordinator addresses a request to the coordinator of the sender's version.
 var coordinator *Member
 
 // Coordinator is the coordinator's data. A wipe resets it to the zero value.
@@ -92,6 +94,7 @@ type Topology struct {
 	stage         Stage
 	layout, other Layout
 	home          *Member
+	coordinator   *Coordinator
 	first         int // the first revision of its period
 
 	added *Member // the etcd that has replaced a member in this version, or nil

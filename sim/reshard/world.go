@@ -13,6 +13,8 @@ type Settings struct {
 	disabled []*Rule
 	trace    io.Writer // nil: none
 	losses   bool      // members are lost and replaced
+	// successions has the coordinator replaced. With losses, members also go back.
+	successions bool
 }
 
 func (s *Settings) enabled(r *Rule) bool { return !slices.Contains(s.disabled, r) }
@@ -23,7 +25,8 @@ type World struct {
 	History
 	rng *rand.Rand
 
-	coord     Coordinator
+	coord     *Coordinator // that of the request that is being executed
+	vacant    *Coordinator // the etcd that a replacer of the coordinator has last chosen
 	processes []*Process
 	original  *Topology // version 1
 	spare     *Member   // the member that the next move may add
@@ -47,8 +50,12 @@ type World struct {
 type request struct {
 	from string
 	to   *Member
+	at   *Coordinator // that of the sender
 	kind string
 	exec func()
+
+	unguarded     bool // see Process
+	rollbacksSeen int
 }
 
 // lateRequest is a request whose sender no longer waits for it.
@@ -78,7 +85,8 @@ func newWorld(seed uint64, s Settings) *World {
 		m.epoch, m.topology, t.layout[key] = 1, t, m
 	}
 	t.home, w.spare = t.layout[0], w.newMember()
-	w.coord = Coordinator{incarnation: -1, claim: 1, epoch: 1, topology: t}
+	w.coord = &Coordinator{incarnation: -1, claim: 1, epoch: 1, topology: t}
+	t.coordinator = w.coord
 	w.History = History{current: t, clocks: map[int]*Topology{1: t}, lastEpoch: 1, committed: map[int]bool{}}
 	return w
 }
@@ -88,22 +96,27 @@ func (w *World) newMember() *Member {
 	return &Member{id: w.memberIDs}
 }
 
-// startProcesses starts two movers, three other processes and, with losses, two
-// replacers. They repeat their work until faults stop.
+// startProcesses starts two movers, three other processes, and two replacers of each
+// kind that the settings ask for. They repeat their work until faults stop.
 func (w *World) startProcesses() {
-	names := []string{"mover1", "mover2", "p1", "p2", "released"}
+	names := []string{"mover", "mover0.4", "p1", "p2", "released"}
 	if w.losses {
 		names = append(names, "replacer1", "replacer2")
 	}
+	if w.successions {
+		names = append(names, "successor1", "successor2")
+	}
 	for _, name := range names {
 		p := w.newProcess(name, w.original)
-		p.released = name == "released"
+		p.released, p.former = name == "released", name == "mover0.4" && w.chance(0.5)
 		work := p.serve
 		switch {
 		case strings.HasPrefix(name, "mover"):
 			work = p.move
 		case strings.HasPrefix(name, "replacer"):
 			work = p.replace
+		case strings.HasPrefix(name, "successor"):
+			work = p.succeed
 		}
 		p.start(func() {
 			for !w.quiet {
@@ -120,7 +133,7 @@ func (w *World) schedule(steps int) {
 	for turn := w.processes[0]; w.step < steps && w.violation == ""; w.step++ {
 		w.deliverLate()
 		if w.chance(w.wipeOdds) {
-			w.execute(request{"fault", coordinator, "wipe", func() { w.coord = Coordinator{} }}, "")
+			w.execute(request{from: "fault", at: w.current.coordinator, kind: "wipe", exec: func() { *w.coord = Coordinator{} }}, "")
 		}
 		if w.losses {
 			w.lose()
@@ -190,9 +203,10 @@ func (w *World) deliverLate() {
 
 // execute lets a request take effect.
 func (w *World) execute(r request, remark string) {
-	if r.to != coordinator && r.to.down {
+	if !w.reaches(r) {
 		return
 	}
+	w.coord = r.at
 	r.exec()
 	w.executed[r.kind]++
 	if w.trace != nil && w.violation == "" {
