@@ -1,0 +1,36 @@
+package wire
+
+import (
+	"errors"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// TooLarge reports whether a request or its response exceeded a limit on bytes or on
+// operations, so that its parts might succeed. etcd's own error comes just above
+// --max-request-bytes, and that of gRPC or a proxy far above it. A member that is full or
+// overloaded uses the same code, and is no reason to split a request.
+func TooLarge(err error) bool {
+	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || errors.Is(err, rpctypes.ErrGRPCTooManyOps) ||
+		status.Code(err) == codes.ResourceExhausted && !IsFull(err) && !IsTransient(err)
+}
+
+// Halve passes items to send, in order and all at once if it can. Whenever a part is
+// TooLarge, it goes on with parts of half the length. It returns any other error, and that
+// of a single item which is too large.
+func Halve[T any](items []T, send func(part []T) error) error {
+	for limit := len(items); len(items) > 0; {
+		n := min(limit, len(items))
+		switch err := send(items[:n]); {
+		case n > 1 && TooLarge(err):
+			limit = n / 2
+		case err != nil:
+			return err
+		default:
+			items = items[n:]
+		}
+	}
+	return nil
+}
