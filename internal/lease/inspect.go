@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -142,7 +143,7 @@ func (in *inspection) follow(ctx context.Context, member, i int, page *pb.RangeR
 			return nil
 		}
 		pages, err := in.read(ctx, member, entryPage(next, end, limit))
-		for tooLarge(err) && limit > 1 {
+		for wire.TooLarge(err) && limit > 1 {
 			limit /= 2
 			pages, err = in.read(ctx, member, entryPage(next, end, limit))
 		}

@@ -10,8 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -209,10 +207,6 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 // entryPageSize limits the entries that one request reads.
 const entryPageSize = 5000
 
-// tooLarge reports whether a response exceeded the message limit of a client
-// that the user supplied. The read can be repeated in smaller pieces.
-func tooLarge(err error) bool { return status.Code(err) == codes.ResourceExhausted }
-
 // attached reads a member's entries of a lease. It returns the keys that are
 // still attached, and the stale entries of those that are not. If rec is set,
 // the member must have been seen with that record; every request compares it,
@@ -308,7 +302,7 @@ func (l *Lessor) keysOf(
 			request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
 	}
 	resp, err := l.member(ctx, member, req)
-	if half := len(entries) / 2; tooLarge(err) && half > 0 {
+	if half := len(entries) / 2; wire.TooLarge(err) && half > 0 {
 		found, err := l.keysOf(ctx, member, guard, entries[:half], keysOnly)
 		if err != nil {
 			return nil, err

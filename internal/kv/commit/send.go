@@ -337,13 +337,6 @@ func (b *batch) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, e
 // crosses its quota.
 func Definite(err error) bool { return definite(err) && !wire.IsFull(err) }
 
-// TooLarge reports whether err means that the request exceeds the server's size
-// limit.
-func TooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
-		status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err)
-}
-
 func definite(err error) bool {
 	switch status.Code(err) {
 	case codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.PermissionDenied, codes.ResourceExhausted,

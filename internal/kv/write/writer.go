@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/crosstxn"
@@ -111,7 +112,7 @@ func (t *transaction) do(ctx context.Context, respond respondFunc) (*pb.TxnRespo
 			break // The member may never be free of locks unless the transaction reserves it.
 		}
 		resp, done, err := t.attempt(ctx, respond)
-		if errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, translate.ErrRounds) || commit.TooLarge(err) && plan.LongKeys() {
+		if errors.Is(err, rpctypes.ErrGRPCTooManyOps) || errors.Is(err, translate.ErrRounds) || wire.TooLarge(err) && plan.LongKeys() {
 			break
 		}
 		if done || err != nil {

@@ -106,7 +106,7 @@ func (j *job) importAuth(ctx context.Context) error {
 		})
 	}
 	for i := range j.target.members {
-		if err := j.target.repeat(ctx, i, ops); err != nil {
+		if err := j.target.writers[i].Apply(ctx, ops); err != nil {
 			return fmt.Errorf("importing the users and roles: %w", err)
 		}
 	}

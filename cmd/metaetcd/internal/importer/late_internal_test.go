@@ -27,7 +27,7 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 	require.NoError(t, err)
 	var late []func() (proto.Message, error)
 	sent := 0
-	to := &target{claim: importClaim{filling}, names: filling.Names, renewed: make([]int64, 1), members: []pb.KVClient{
+	to := &target{claim: importClaim{filling}, names: filling.Names, members: []pb.KVClient{
 		etcd.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if sent++; sent%4 != 0 { // an attempt takes up to three requests
 				return do()
@@ -36,6 +36,7 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 			return nil, status.Error(codes.Unavailable, "the connection broke")
 		}),
 	}}
+	to.writers = append(to.writers, to.newWriter(0))
 	unchanged := func() {
 		keys, value := etcd.Keys(), slices.Clone(etcd.Get("k"))
 		for _, do := range late {
@@ -51,10 +52,10 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 		if rev%4 == 3 {
 			now = nil
 		}
-		require.NoError(t, to.write(t.Context(), 0, []change{{key: []byte("k"), now: now, exists: rev > 2}}, false))
+		require.NoError(t, to.write(t.Context(), 0, []change{{key: []byte("k"), now: now, exists: rev > 2}}))
 		unchanged()
-		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}))
-		require.NoError(t, to.repeat(t.Context(), 0, []*pb.RequestOp{request.Put(&pb.PutRequest{Key: format.LeaseKey(rev)})}))
+		require.NoError(t, to.writers[0].Apply(t.Context(), []*pb.RequestOp{request.Delete(&pb.DeleteRangeRequest{Key: from, RangeEnd: end})}))
+		require.NoError(t, to.writers[0].Apply(t.Context(), []*pb.RequestOp{request.Put(&pb.PutRequest{Key: format.LeaseKey(rev)})}))
 		unchanged()
 	}
 	require.Greater(t, len(late), 10)

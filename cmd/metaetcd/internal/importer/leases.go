@@ -2,19 +2,15 @@ package importer
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // importLeases starts the source's leases with their remaining TTLs, and writes
@@ -54,7 +50,7 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 	}
 	for i := range j.target.members {
 		for _, ops := range batches {
-			if err := j.target.repeat(ctx, i, ops); err != nil {
+			if err := j.target.writers[i].Apply(ctx, ops); err != nil {
 				return 0, err
 			}
 		}
@@ -65,27 +61,8 @@ func (j *job) importLeases(ctx context.Context) (int, error) {
 // owns fails if another run has taken over. Checking one member is enough,
 // because a run claims all of them.
 func (j *job) owns(ctx context.Context) error {
-	return j.target.repeat(ctx, 0, []*pb.RequestOp{
+	return j.target.writers[0].Apply(ctx, []*pb.RequestOp{
 		// without a read, etcd could compare against stale state
 		request.Range(&pb.RangeRequest{Key: []byte(format.KeyImport)}),
 	})
-}
-
-// repeat retries idempotent operations until the member responds. It splits
-// them if they exceed the member's limits.
-func (t *target) repeat(ctx context.Context, member int, ops []*pb.RequestOp) error {
-	for retry := (syncutil.Backoff{}); ; {
-		err := t.send(ctx, member, ops)
-		switch {
-		case err == nil, errors.Is(err, topology.ErrTakenOver):
-			return err
-		case len(ops) > 1 && exceedsLimits(err):
-			if err := t.repeat(ctx, member, ops[:len(ops)/2]); err != nil {
-				return err
-			}
-			return t.repeat(ctx, member, ops[len(ops)/2:])
-		case !errors.Is(err, errRejected) && !wire.IsTransient(err), !retry.Wait(ctx):
-			return fmt.Errorf("member %s: %w", t.names[member], errors.Join(err, ctx.Err()))
-		}
-	}
 }

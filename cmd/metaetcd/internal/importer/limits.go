@@ -10,9 +10,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
@@ -68,7 +65,7 @@ func (t *target) checkSize(ctx context.Context, member int, c change, timeout ti
 		switch {
 		case err == nil:
 			return nil
-		case tooLarge(err):
+		case wire.TooLarge(err):
 			return t.tooLargeError(member, c)
 		case wire.IsFull(err):
 			return t.fullError(member)
@@ -103,16 +100,4 @@ func (t *target) tooLargeError(member int, c change) error {
 func (t *target) fullError(member int) error {
 	return fmt.Errorf("member %s is full: restart it with a larger --quota-backend-bytes, "+
 		"run `etcdctl alarm disarm` on it, and run the command again", t.names[member])
-}
-
-// tooLarge reports whether a member rejected a request for its size. etcd's own
-// error comes just above --max-request-bytes, and gRPC's far above it.
-func tooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
-		status.Code(err) == codes.ResourceExhausted && strings.Contains(strings.ToLower(err.Error()), " large")
-}
-
-// exceedsLimits reports whether a member might accept a request in parts.
-func exceedsLimits(err error) bool {
-	return tooLarge(err) || errors.Is(err, rpctypes.ErrGRPCTooManyOps)
 }

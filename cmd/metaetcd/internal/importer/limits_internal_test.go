@@ -27,7 +27,7 @@ func TestLimitsOfAMember(t *testing.T) {
 	filling, err := topology.BeginImport(t.Context(), etcdfake.New(1).Client(nil), members, topology.Spec{Slots: 8}, "an etcd")
 	require.NoError(t, err)
 	var rejection error
-	to := &target{claim: importClaim{filling}, names: filling.Names, renewed: make([]int64, 1), members: []pb.KVClient{
+	to := &target{claim: importClaim{filling}, names: filling.Names, members: []pb.KVClient{
 		etcd.Client(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Success) > 40 {
 				return nil, rpctypes.ErrGRPCTooManyOps
@@ -38,13 +38,14 @@ func TestLimitsOfAMember(t *testing.T) {
 			return do()
 		}),
 	}}
+	to.writers = append(to.writers, to.newWriter(0))
 
 	var records []*pb.RequestOp
 	for id := range int64(batchOps) {
 		records = append(records, request.Put(&pb.PutRequest{Key: format.LeaseKey(id)}))
 	}
 	before := len(etcd.Keys())
-	require.NoError(t, to.repeat(t.Context(), 0, records))
+	require.NoError(t, to.writers[0].Apply(t.Context(), records))
 	require.Len(t, etcd.Keys(), before+batchOps)
 
 	put := []change{{key: []byte("k"), now: &mvccpb.KeyValue{Key: []byte("k"), Value: []byte("v"), CreateRevision: 2, ModRevision: 2, Version: 1}}}
@@ -55,7 +56,7 @@ func TestLimitsOfAMember(t *testing.T) {
 		status.Error(codes.ResourceExhausted, "grpc: received message larger than max (3145900 vs. 2097152)"): tooLarge,
 	} {
 		rejection = err
-		require.ErrorContains(t, to.write(t.Context(), 0, put, false), want)
+		require.ErrorContains(t, to.write(t.Context(), 0, put), want)
 		require.ErrorContains(t, to.checkSize(t.Context(), 0, put[0], 0), want)
 	}
 

@@ -117,7 +117,7 @@ func (p *Part) checkClaim(ctx context.Context) error {
 		if m == nil {
 			continue
 		}
-		if err := p.target.repeat(ctx, i, read); err != nil {
+		if err := p.target.writers[i].Apply(ctx, read); err != nil {
 			return err
 		}
 	}

@@ -2,23 +2,21 @@ package importer
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Claim is one run's exclusive right to fill some members, which it has taken
@@ -41,22 +39,21 @@ func (c importClaim) Renew(int) *pb.TxnRequest { return c.Import.Renew() }
 type target struct {
 	claim   Claim
 	ring    *keyspace.Ring
-	names   []string      // of the ring's members
-	members []pb.KVClient // nil for a member that is not being filled
-	readers []clientv3.KV // the same, but they wait for a member that restarts
-	// mod revision of each member's `import` record, which guards all writes; 0
-	// means that it must be put again first
-	renewed []int64
+	names   []string           // of the ring's members
+	members []pb.KVClient      // nil for a member that is not being filled
+	readers []clientv3.KV      // the same, but they wait for a member that restarts
+	writers []*maintain.Writer // the same, guarded by the `import` record
 }
 
 // newTarget returns a target for the members that clients has, by name.
 func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client) *target {
 	t := &target{claim: claim, ring: ring, names: ring.Names()}
 	n := len(t.names)
-	t.members, t.readers, t.renewed = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]int64, n)
+	t.members, t.readers, t.writers = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]*maintain.Writer, n)
 	for i, name := range t.names {
 		if client := clients[name]; client != nil {
 			t.members[i], t.readers[i] = claim.KV(i), clientv3.NewKVFromKVClient(claim.KV(i), client)
+			t.writers[i] = t.newWriter(i)
 		}
 	}
 	return t
@@ -99,7 +96,7 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 		queues[i] = make(chan batch, 1)
 		g.Go(func() error {
 			for b := range queues[i] {
-				if err := t.write(gctx, i, b.changes, false); err != nil {
+				if err := t.write(gctx, i, b.changes); err != nil {
 					return err
 				}
 			}
@@ -139,62 +136,36 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 	return failed
 }
 
-// errRejected means that a key exists unexpectedly, or that the `import` record
-// was put again.
-var errRejected = errors.New("an earlier request has arrived late")
-
-// send runs a transaction on a member if the conditions hold. After a failure,
-// the next call first puts the `import` record again. Earlier requests compare
-// its old revision, so the member rejects them however late they arrive.
-func (t *target) send(ctx context.Context, member int, ops []*pb.RequestOp, conditions ...*pb.Compare) error {
-	if t.renewed[member] == 0 {
-		resp, err := t.members[member].Txn(ctx, t.claim.Renew(member))
-		if err != nil {
-			return err
+// newWriter returns the writer for a member.
+func (t *target) newWriter(member int) *maintain.Writer {
+	e := maintain.Etcd{Name: t.names[member], KV: t.members[member]}
+	renew := func(ctx context.Context) (int64, error) {
+		resp, err := e.Txn(ctx, t.claim.Renew(member))
+		if err == nil && !resp.Succeeded {
+			err = topology.ErrTakenOver
 		}
-		if !resp.Succeeded {
-			return topology.ErrTakenOver
-		}
-		t.renewed[member] = resp.Header.Revision
+		return resp.GetHeader().GetRevision(), err
 	}
-	guard := append(t.claim.Guard(member), request.ModIs([]byte(format.KeyImport), t.renewed[member]))
-	resp, err := t.members[member].Txn(ctx, &pb.TxnRequest{Compare: append(guard, conditions...), Success: ops})
-	if err == nil && !resp.Succeeded {
-		err = errRejected
-	}
-	if err != nil {
-		t.renewed[member] = 0
-	}
-	return err
+	return &maintain.Writer{Etcd: e, Guard: format.KeyImport, Compares: t.claim.Guard(member), Renew: renew}
 }
 
-// write retries a batch until the member acknowledges it. again means that some
-// of the changes may already be applied.
-func (t *target) write(ctx context.Context, member int, changes []change, again bool) error {
-	var last error
-	for retry := (syncutil.Backoff{}); ; again = true {
-		err := t.try(ctx, member, changes, again)
-		switch name := t.names[member]; {
-		case err == nil, errors.Is(err, topology.ErrTakenOver):
+// write retries a batch until the member acknowledges it.
+func (t *target) write(ctx context.Context, member int, changes []change) error {
+	failed := false // so some of the changes may be applied already
+	return wire.Halve(changes, func(part []change) error {
+		err := maintain.Again.Do(ctx, func(ctx context.Context) error {
+			err := t.try(ctx, member, part, failed)
+			failed = failed || err != nil
 			return err
-		case exceedsLimits(err) && len(changes) > 1:
-			half := len(changes) / 2
-			if err := t.write(ctx, member, changes[:half], true); err != nil {
-				return err
-			}
-			return t.write(ctx, member, changes[half:], true)
-		case tooLarge(err):
-			return t.tooLargeError(member, changes[0])
-		case errors.Is(err, rpctypes.ErrGRPCNoSpace):
+		})
+		switch {
+		case wire.TooLarge(err) && len(part) == 1:
+			return t.tooLargeError(member, part[0])
+		case wire.IsFull(err):
 			return t.fullError(member)
-		case !errors.Is(err, errRejected) && !wire.IsTransient(err):
-			return fmt.Errorf("member %s: %w", name, err)
 		}
-		last = syncutil.LastError(ctx, last, err)
-		if !retry.Wait(ctx) {
-			return fmt.Errorf("member %s: %w (last error: %w)", t.names[member], ctx.Err(), last)
-		}
-	}
+		return err
+	})
 }
 
 // try deletes the keys that may exist, and then puts the new values. Each put
@@ -214,14 +185,15 @@ func (t *target) try(ctx context.Context, member int, changes []change, again bo
 		}
 	}
 	if len(remove) > 0 {
-		if err := t.send(ctx, member, remove); err != nil {
+		if _, err := t.writers[member].Send(ctx, &pb.TxnRequest{Success: remove}, nil); err != nil {
 			return err
 		}
 	}
-	if len(puts) > 0 {
-		return t.send(ctx, member, puts, absent...)
+	if len(puts) == 0 {
+		return nil
 	}
-	return nil
+	_, err := t.writers[member].Send(ctx, &pb.TxnRequest{Compare: absent, Success: puts}, nil)
+	return err
 }
 
 // putsOf returns the operations that store a pair of the source.
