@@ -8,9 +8,11 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/replace"
 )
 
 // Topology describes a meta cluster: its members, where its keys live, and who
@@ -212,11 +214,14 @@ type CoordinatorChange struct {
 	// MoveAborted is true if a move was given up. [Client.AbortReshard] removes
 	// its copies.
 	MoveAborted bool
+	// NewEndpoints is true if an earlier call had adopted the etcd under other
+	// endpoints, which this one has corrected.
+	NewEndpoints bool
 }
 
 // ErrCoordinatorInUse means that [ReplaceCoordinator] has changed nothing, because
 // processes keep using an old coordinator that it cannot reach.
-var ErrCoordinatorInUse error = engine.ErrCoordinatorInUse
+var ErrCoordinatorInUse error = replace.ErrCoordinatorInUse
 
 // ReplaceCoordinator makes an empty etcd the coordinator of the meta cluster that
 // cfg names. It needs every member. cfg.Coordinator may be gone, or lead to the new
@@ -225,7 +230,8 @@ var ErrCoordinatorInUse error = engine.ErrCoordinatorInUse
 // starts again with its full TTL.
 //
 // Callers notice one pause. It takes some seconds if the old coordinator does not
-// respond, or with thousands of leases. If the call is interrupted, repeat it.
+// respond, or with thousands of leases. If the call is interrupted, repeat it. If
+// processes cannot use the endpoints, repeat it with others of the same etcd.
 //
 // Nothing is written if next holds any data, is too old, or has the cluster ID of a
 // member or of the old coordinator. The error is then a [*TopologyError].
@@ -239,10 +245,13 @@ func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) 
 	if err := cmp.Or(cfg.checkClients(), checkClient("", next)); err != nil {
 		return CoordinatorChange{}, err
 	}
-	counters, err := engine.NewMetrics(nil, engine.NewGauges())
-	if err != nil {
-		return CoordinatorChange{}, err
+	e := cfg.engine(nil)
+	known := directory.Config{Coordinator: e.Coordinator, Dial: e.Dial, Logger: e.Logger}
+	for _, m := range e.Members {
+		known.Members = append(known.Members, directory.Member(m))
 	}
-	change, err := engine.ReplaceCoordinator(ctx, cfg.engine(counters), next)
+	dir := directory.New(known) //nolint:contextcheck // it is closed below
+	defer dir.Close()
+	change, err := replace.Coordinator(ctx, dir, next, cfg.Logger)
 	return CoordinatorChange(change), publicError(err)
 }

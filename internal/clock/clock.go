@@ -31,7 +31,7 @@
 //   - Every epoch belongs to one version of the topology, and a Clock adopts
 //     only those of its own (freeze.go).
 //   - No read relies on a coordinator's clock once its successor has one
-//     (trust.go, handover.go).
+//     (trust.go).
 //
 // See docs/architecture/clock.md and held-clock.md.
 package clock

@@ -3,7 +3,6 @@ package clock
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"errors"
 	"time"
 
@@ -11,14 +10,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A freeze stops all writes so that the topology can change. The freezer deletes
-// the clock and raises the members to an epoch that never has one. Any process
-// ends the freeze by rebuilding the clock in the next epoch, after which the
-// freezer's requests fail their guards.
+// A freeze stops all writes so that the topology can change; see package change. The
+// freezer deletes the clock (suspend.go) and raises the members to an epoch that never
+// has one. This file is the side of the other processes. Any of them ends the freeze by
+// rebuilding the clock in the next epoch, after which the freezer's requests fail their
+// guards.
 
 // ErrSuperseded means that the topology has a later version than the one that a
 // component was created for. The request that fails with it has had no effect,
@@ -54,149 +53,68 @@ const (
 	freezePollInterval = 5 * time.Millisecond
 )
 
-// Freeze is an epoch without a clock.
-type Freeze struct {
-	Epoch int64
-
-	c    *Clock
-	note []byte // the value of keyFrozen
+// PrepareFreeze makes the members' Highest quick, and returns the members. Its first
+// call may search a member's history, and later ones remember the result.
+func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
+	_, _ = c.readStart(ctx, c.Epoch()) // The freeze reports any failure.
+	return c.cfg.Members
 }
 
-// PrepareFreeze makes Freeze.Start quick. The first call of Member.Highest may
-// search a member's history, and later ones remember the result.
-func (c *Clock) PrepareFreeze(ctx context.Context) {
-	_, _ = c.readStart(ctx, c.Epoch()) // Freeze reports any failure
+// endClock returns operations that delete the clock of an epoch, and record that the
+// coordinator has lost nothing else.
+func endClock(epoch int64) []*pb.RequestOp {
+	// etcd rejects a transaction that puts a key within a range that it deletes.
+	return []*pb.RequestOp{
+		deleteRecords(clockPrefix, keyRevoked), put(keyRevoked, encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
+	}
 }
 
-// Freeze ends the current epoch. Afterwards no stamp commits, except in parts
-// of transactions that are already decided. It needs all members to be
-// writable, and fails with ErrOvertaken if it meets another epoch. The caller
-// must call Thaw on the result.
-func (c *Clock) Freeze(ctx context.Context) (*Freeze, error) {
-	if _, _, err := c.Read(ctx); err != nil {
-		return nil, err
+// sender sends one transaction to a coordinator.
+type sender func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error)
+
+// senderTo returns a sender for a caller that has no Clock.
+func senderTo(coordinator pb.KVClient) sender {
+	return func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+		defer cancel()
+		resp, err := coordinator.Txn(ctx, req)
+		return resp, coordinatorError(err)
 	}
-	in := c.epoch.Load()
-	fences, err := c.readFencesIfWritable(ctx)
-	if err != nil {
-		return nil, err
-	}
-	f := &Freeze{Epoch: format.FreezeEpoch(in.rec.Epoch), c: c, note: []byte(rand.Text())}
-	// Only one process can end an epoch, so a freeze has one freezer.
-	resp, err := c.exchange(ctx, &pb.TxnRequest{
-		Compare: in.sameEpoch,
-		Success: endClock(in.rec.Epoch, put(keyFrozen, f.note)),
-	})
-	if err == nil && !resp.Succeeded {
-		return nil, ErrOvertaken
-	}
-	if err == nil {
-		err = c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
-			return f.raise(ctx, m, in.rec.Epoch, fences[i])
-		})
-	}
-	if err != nil {
-		f.Thaw(ctx)
-		return nil, err
-	}
-	return f, nil
 }
 
-// readFencesIfWritable reads the members' fences, and fails if one has no space to
-// record another epoch.
-func (c *Clock) readFencesIfWritable(ctx context.Context) ([]fence, error) {
-	fences := make([]fence, len(c.cfg.Members))
-	return fences, c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {
-		resp, err := m.KV.Txn(ctx, readIfWritable(format.KeyFence, readFenceOp))
-		if err == nil {
-			fences[i], err = parseFence(resp.Responses[0].GetResponseRange())
-		}
-		return err
-	})
+// AwaitThaw waits until no freezer asks the others to wait. It ends the freeze of one
+// that shows no activity for FreezeTimeout. Safety does not depend on it: a rebuild
+// that starts earlier makes the freeze fail.
+func AwaitThaw(ctx context.Context, coordinator pb.KVClient, log *zap.Logger) error {
+	return awaitThaw(ctx, senderTo(coordinator), log)
 }
 
-// raise raises a member from the epoch that has ended to that of the freeze. It
-// starts from a fence that was read earlier, which usually saves a round trip.
-func (f *Freeze) raise(ctx context.Context, m Member, ended int64, now fence) (err error) {
-	for now.epoch != f.Epoch {
-		if now.epoch != ended {
-			return ErrOvertaken
-		}
-		if now, err = swapFence(ctx, m, now, fence{epoch: f.Epoch, f: now.f}); err != nil {
+func (c *Clock) awaitThaw(ctx context.Context) error { return awaitThaw(ctx, c.exchange, c.log) }
+
+func awaitThaw(ctx context.Context, send sender, log *zap.Logger) error {
+	var last []byte
+	for since := time.Now(); ; {
+		resp, err := send(ctx, request.Only(request.Get(keyFrozen)))
+		if err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-// Start returns the highest stamp or fence on any member. No process has returned
-// a higher revision.
-func (f *Freeze) Start(ctx context.Context) (int64, error) {
-	start, err := f.c.readStart(ctx, f.Epoch)
-	if errors.Is(err, errStartOver) {
-		err = ErrOvertaken
-	}
-	return start, err
-}
-
-// Thaw lets the other processes rebuild the clock, even if ctx has ended. If it
-// fails, they do so after FreezeTimeout.
-func (f *Freeze) Thaw(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
-	defer cancel()
-	_, _ = f.c.thaw(ctx, f.note)
-}
-
-// thaw removes the note of a freeze, and returns the coordinator's records.
-func (c *Clock) thaw(ctx context.Context, note []byte) (*records, error) {
-	return recordsFrom(c.exchange(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{valueIs(keyFrozen, note)},
-		Success: []*pb.RequestOp{deleteRecords(keyFrozen, ""), readRecords},
-		Failure: []*pb.RequestOp{readRecords},
-	}))
-}
-
-// endClock returns operations that delete the clock of an epoch, record that the
-// coordinator has lost nothing else, and then run more.
-func endClock(epoch int64, more ...*pb.RequestOp) []*pb.RequestOp {
-	// etcd rejects a transaction that puts a key within a range that it deletes.
-	return append([]*pb.RequestOp{
-		deleteRecords(clockPrefix, keyRevoked), put(keyRevoked,
-			encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
-	}, more...)
-}
-
-// awaitThaw waits until the freezer has finished, or for FreezeTimeout. Safety
-// does not depend on it: a rebuild that starts earlier makes the freeze fail.
-func (c *Clock) awaitThaw(ctx context.Context) error {
-	note, err := c.readNote(ctx)
-	for first, since := note, time.Now(); note != nil && err == nil; note, err = c.readNote(ctx) {
-		if !bytes.Equal(note, first) {
-			first, since = note, time.Now()
-		}
-		if time.Since(since) >= FreezeTimeout {
-			c.log.Warn("a change of the topology takes too long; ending its freeze",
-				zap.Duration("after", FreezeTimeout))
-			_, err = c.thaw(ctx, note)
+		switch note := request.Found(resp.Responses[0]); {
+		case note == nil:
+			return nil
+		case !bytes.Equal(note.Value, last):
+			last, since = note.Value, time.Now()
+		case time.Since(since) >= FreezeTimeout:
+			log.Warn("a change of the topology takes too long; ending its freeze", zap.Duration("after", FreezeTimeout))
+			_, err := send(ctx, &pb.TxnRequest{
+				Compare: []*pb.Compare{valueIs(keyFrozen, last)},
+				Success: []*pb.RequestOp{deleteRecords(keyFrozen, "")},
+			})
 			return err
 		}
 		if err := syncutil.Pause(ctx, freezePollInterval); err != nil {
 			return err
 		}
 	}
-	return err
-}
-
-// readNote returns the note of the freeze under way, or nil.
-func (c *Clock) readNote(ctx context.Context) ([]byte, error) {
-	resp, err := c.exchange(ctx, request.Only(request.Range(&pb.RangeRequest{Key: []byte(keyFrozen)})))
-	if err != nil {
-		return nil, err
-	}
-	for _, kv := range resp.Responses[0].GetResponseRange().GetKvs() {
-		return kv.Value, nil
-	}
-	return nil, nil
 }
 
 // prepareLayout calls Layout.Prepare.

@@ -16,17 +16,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A suspension is the coordinator's side of a freeze that replaces members. It
-// needs no clock and no member. No ordinary rebuild can end it, so it leaves an
-// intent from which any process can finish it. The intent is a part of the record
-// keyRevoked, so the next clock voids it, whichever release creates that.
+// A suspension is the coordinator's side of a freeze. It needs no clock and no member,
+// and is safe at any time, because a coordinator may always lose its clock.
+//
+// No ordinary rebuild can end a freeze that gives up members, so that leaves an intent
+// from which any process can finish it. The intent is a part of the record keyRevoked,
+// so the next clock voids it, whichever release creates that.
 
 const (
 	// intentMark separates the intent from the epoch in keyRevoked.
 	intentMark = "\n"
-	// renewInterval is how often a suspension changes its note, which makes the
-	// other processes wait for another FreezeTimeout.
+	// renewInterval is how often KeepAlive changes the note, which makes the other
+	// processes wait for another FreezeTimeout.
 	renewInterval = FreezeTimeout / 4
+	// noteTimeout limits a request that renews or removes the note.
+	noteTimeout = time.Second
+
+	// DistrustWait is how long after a freeze has begun some process may still trust
+	// its coordinator. It allows for clocks whose rates differ by a tenth.
+	DistrustWait = trustPeriod * 11 / 10
 )
 
 // Standing is the state of a coordinator, which may have no clock.
@@ -34,6 +42,7 @@ type Standing struct {
 	EtcdID  uint64 // etcd's own cluster id
 	Cluster uint64 // the meta cluster that it serves, or 0
 	Version int64  // that of the clock's topology, or 0 if there is no clock
+	Epoch   int64  // the clock's, or 0
 	Now     int64  // the clock's value; if held, its value when acquired
 	Frozen  bool   // a freezer asks the others to wait
 	Layout  []byte // see ReadLayout
@@ -46,11 +55,7 @@ type Standing struct {
 func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	resp, err := coordinator.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
-		request.Range(&pb.RangeRequest{Key: []byte(keyLayout)}),
-		request.Range(&pb.RangeRequest{Key: []byte(keyFrozen), CountOnly: true}),
-		readRecords,
-	}})
+	resp, err := coordinator.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Get(keyLayout), request.Get(keyFrozen), readRecords}})
 	found, err := recordsFrom(resp, wire.WithMember("", err))
 	if err != nil {
 		return Standing{}, err
@@ -58,100 +63,127 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 	s := Standing{
 		EtcdID:  resp.Header.GetClusterId(),
 		Cluster: found.cluster(),
-		Frozen:  resp.Responses[1].GetResponseRange().GetCount() > 0,
+		Layout:  request.Found(resp.Responses[0]).GetValue(),
+		Frozen:  request.Found(resp.Responses[1]) != nil,
 		Intent:  found.intent,
 		found:   found,
 	}
-	for _, kv := range resp.Responses[0].GetResponseRange().GetKvs() {
-		s.Layout = kv.Value
-	}
 	if found.epochRaw != nil {
-		s.Version, s.Now = max(found.epoch.Layout, 1), found.clock()
+		s.Version, s.Epoch, s.Now = max(found.epoch.Layout, 1), found.epoch.Epoch, found.clock()
 	}
 	return s, nil
 }
 
-// freezeAbove returns the epoch of a freeze that is above the members' epoch, and
-// above all that the coordinator knows. It skips the freeze that would end the
-// highest, which a mover may have begun.
-func (s Standing) freezeAbove(members int64) int64 {
+// FreezeEpoch returns the epoch of a freeze that suspends s, given the highest epoch of
+// a member. That is the one after the clock's, if the clock is not behind. Otherwise it
+// skips that one, because a mover of release 0.4 may have deleted the clock, and takes
+// every member in that epoch for one that it has raised itself.
+func (s Standing) FreezeEpoch(members int64) int64 {
+	if s.Epoch > 0 && s.Epoch >= members {
+		return format.FreezeEpoch(s.Epoch)
+	}
 	ended, _ := s.found.ended()
-	return format.FreezeEpoch(format.NextEpoch(max(members, s.found.epoch.Epoch, s.found.claim, ended+1)))
+	return format.FreezeEpoch(format.NextEpoch(max(members, s.found.claim, ended+1)))
 }
 
 // Shown is the highest epoch, and the highest stamp or fence, that members have shown.
 type Shown struct{ Epoch, Stamp int64 }
 
-// keepsUpWith reports whether records prove that the coordinator has lost nothing. They
-// must have been read after the members. A held clock stands still, and proves nothing.
-func (r *records) keepsUpWith(members Shown) bool {
+// KeepsUpWith reports whether the coordinator has lost nothing, as far as its records
+// show. s must have been read after the members. A held clock stands still, so only its
+// epoch counts, as when a hold is revoked.
+func (s Standing) KeepsUpWith(members Shown) bool {
+	r := s.found
 	if r.epochRaw != nil {
-		return !r.damaged && !r.ownership.Held && r.epoch.Epoch >= members.Epoch && r.clock() >= members.Stamp
+		return !r.damaged && s.Epoch >= members.Epoch && (r.ownership.Held || s.Now >= members.Stamp)
 	}
 	ended, err := r.ended()
 	return err == nil && ended > 0 && members.Epoch <= max(format.FreezeEpoch(ended), r.claim)
 }
 
-// AwaitThaw waits until no freezer asks the others to wait. It ends the freeze of
-// one that shows no activity for FreezeTimeout.
-func (c *Clock) AwaitThaw(ctx context.Context) error { return c.awaitThaw(ctx) }
+// CheckVacant returns a *ForeignCoordinatorError unless an etcd is empty, but for what
+// a suspension of the meta cluster has left there. That may have an intent only if
+// intended is set.
+func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended bool) error {
+	if _, err := Inspect(ctx, etcd, cluster); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	defer cancel()
+	resp, err := etcd.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true, Limit: 4})
+	for _, kv := range resp.GetKvs() {
+		if key := string(kv.Key); key != keyIncarnation && key != keyFrozen && (!intended || key != keyRevoked) {
+			return &ForeignCoordinatorError{Key: kv.Key}
+		}
+	}
+	return wire.WithMember("", err)
+}
 
-// Suspension is a freeze whose members the caller raises.
+// Suspension ends a coordinator's clock and any rebuild, and leaves a note that asks
+// the other processes to wait. It is not safe for concurrent use.
 type Suspension struct {
-	// Epoch is that of the freeze. It is the caller's alone once the caller has
-	// raised each member to it from the epoch that it had read before Suspend.
-	Epoch int64
+	Coordinator pb.KVClient
+	ClusterID   uint64 // the meta cluster's id
+	// Intact is the epoch of the freeze if the coordinator has lost nothing. If it is 0,
+	// the next rebuild calls Config.Restore.
+	Intact int64
+	Intent []byte // may be nil
 
-	c        *Clock
-	note     string // the beginning of the note
+	note     string // the beginning of the note; empty unless there may be one
 	stop     context.CancelFunc
 	renewing sync.WaitGroup
 }
 
-// Suspend ends any clock and any rebuild, and records an intent. It fails with
-// ErrOvertaken if the coordinator is frozen, or has changed since s was read.
-// margin is how many more freezes to skip. The caller must call Thaw on the result.
-func (c *Clock) Suspend(
-	ctx context.Context, s Standing, members Shown, margin int64, intent []byte,
-) (*Suspension, error) {
-	now, err := c.readRecords(ctx)
-	if err != nil {
-		return nil, err
-	}
-	f := &Suspension{Epoch: s.freezeAbove(members.Epoch) + 2*margin, c: c, note: rand.Text()}
-	var ended int64 // 0 makes the next rebuild call Config.Restore
-	if now.keepsUpWith(members) {
-		ended = f.Epoch - 1
-	}
-	record := fmt.Appendf(encodeClaim(ended), "%s%s", intentMark, intent)
-	// The incarnation tells processes that start which meta cluster this is.
-	incarnation := incarnationRecord{Nonce: rand.Text(), Cluster: c.cfg.ClusterID}.encode()
-	resp, err := c.exchange(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{
+// Begin begins the suspension. Unless from is nil, it fails with ErrOvertaken if the
+// coordinator is frozen, or has changed since from was read. The caller must call Thaw
+// afterwards, also after an error.
+func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
+	s.note = rand.Text()
+	// A new incarnation fails every rebuild that has begun. It also tells processes that
+	// start which meta cluster this is.
+	incarnation := incarnationRecord{Nonce: rand.Text(), Cluster: s.ClusterID}.encode()
+	req := &pb.TxnRequest{Success: []*pb.RequestOp{
+		// etcd rejects a transaction that puts a key within a range that it deletes.
+		deleteRecords(clockPrefix, keyRevoked),
+		s.recordEnd(from),
+		deleteRecords(keyRevoked+"\x00", keyIncarnation),
+		put(keyIncarnation, incarnation),
+		deleteRecords(keyIncarnation+"\x00", clockEnd),
+		put(keyFrozen, []byte(s.note)),
+	}}
+	if from != nil {
+		was := from.found
+		if err := was.check(s.ClusterID); err != nil {
+			return err
+		}
+		req.Compare = []*pb.Compare{
 			absent(keyFrozen),
-			unchanged(keyEpoch, s.found.epochRaw, s.found.epochRaw != nil),
-			unchanged(keyRevoked, s.found.revokedRaw, s.found.revoked),
-		},
-		Success: []*pb.RequestOp{
-			// etcd rejects a transaction that puts a key within a range that it deletes.
-			deleteRecords(clockPrefix, keyRevoked),
-			put(keyRevoked, record),
-			deleteRecords(keyRevoked+"\x00", keyIncarnation),
-			put(keyIncarnation, incarnation),
-			deleteRecords(keyIncarnation+"\x00", clockEnd),
-			put(keyFrozen, []byte(f.note)),
-		},
-	})
+			unchanged(keyIncarnation, was.incarnationRaw, was.incarnationRaw != nil),
+			unchanged(keyEpoch, was.epochRaw, was.epochRaw != nil),
+			unchanged(keyRevoked, was.revokedRaw, was.revoked),
+		}
+	}
+	resp, err := senderTo(s.Coordinator)(ctx, req)
 	if err == nil && !resp.Succeeded {
-		return nil, ErrOvertaken
+		s.note = ""
+		return ErrOvertaken
 	}
-	ctx, f.stop = context.WithCancel(ctx)
-	if err != nil {
-		f.Thaw(ctx)
-		return nil, err
+	return err
+}
+
+// recordEnd returns the operation that writes keyRevoked; see records.intact.
+func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
+	ended := max(s.Intact-1, 0)
+	if from != nil && s.Intact == format.FreezeEpoch(from.Epoch) {
+		ended = from.Epoch // That holds even if the freezer dies before it raises a member.
 	}
-	f.renewing.Go(func() { f.renew(ctx) })
-	return f, nil
+	switch {
+	case len(s.Intent) > 0:
+		return put(keyRevoked, fmt.Appendf(encodeClaim(ended), "%s%s", intentMark, s.Intent))
+	case ended > 0:
+		return put(keyRevoked, encodeClaim(ended))
+	}
+	return deleteRecords(keyRevoked, "")
 }
 
 // unchanged holds while a record has a value or, unless it exists, stays absent.
@@ -162,38 +194,40 @@ func unchanged(key string, value []byte, exists bool) *pb.Compare {
 	return valueIs(key, value)
 }
 
-// ownsNote holds while the note is that of f.
-func (f *Suspension) ownsNote() []*pb.Compare {
-	return []*pb.Compare{
-		request.ValueAbove([]byte(keyFrozen), []byte(f.note[:len(f.note)-1])),
-		request.ValueBelow([]byte(keyFrozen), []byte(f.note+"~")),
-	}
-}
-
-// renew changes the note until ctx ends. A process that overtook a slow suspension
-// could only begin the same work again.
-func (f *Suspension) renew(ctx context.Context) {
-	for n := 0; syncutil.Pause(ctx, renewInterval) == nil; n++ {
-		sending, cancel := context.WithTimeout(ctx, time.Second)
-		_, _ = f.c.exchange(sending, &pb.TxnRequest{
-			Compare: f.ownsNote(),
-			Success: []*pb.RequestOp{put(keyFrozen, fmt.Appendf(nil, "%s %d", f.note, n))},
-		})
-		cancel()
-	}
-}
-
-// Thaw lets the other processes go on, even if ctx has ended. If it fails, they do
-// so after FreezeTimeout.
-func (f *Suspension) Thaw(ctx context.Context) {
-	f.stop()
-	f.renewing.Wait()
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+// onNote runs an operation while the note is that of s. It may fail.
+func (s *Suspension) onNote(ctx context.Context, op *pb.RequestOp) {
+	ctx, cancel := context.WithTimeout(ctx, noteTimeout)
 	defer cancel()
-	_, _ = f.c.exchange(ctx, &pb.TxnRequest{
-		Compare: f.ownsNote(),
-		Success: []*pb.RequestOp{deleteRecords(keyFrozen, "")},
+	_, _ = s.Coordinator.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{
+			request.ValueAbove([]byte(keyFrozen), []byte(s.note[:len(s.note)-1])),
+			request.ValueBelow([]byte(keyFrozen), []byte(s.note+"~")),
+		},
+		Success: []*pb.RequestOp{op},
 	})
+}
+
+// KeepAlive makes the other processes wait until Thaw is called or ctx ends, instead of
+// for FreezeTimeout. Call it after Begin has succeeded.
+func (s *Suspension) KeepAlive(ctx context.Context) {
+	ctx, s.stop = context.WithCancel(ctx)
+	s.renewing.Go(func() {
+		for n := 0; syncutil.Pause(ctx, renewInterval) == nil; n++ {
+			s.onNote(ctx, put(keyFrozen, fmt.Appendf(nil, "%s %d", s.note, n)))
+		}
+	})
+}
+
+// Thaw lets the other processes go on, even if ctx has ended. If it fails, they do so
+// after FreezeTimeout.
+func (s *Suspension) Thaw(ctx context.Context) {
+	if s.stop != nil {
+		s.stop()
+		s.renewing.Wait()
+	}
+	if s.note != "" {
+		s.onNote(context.WithoutCancel(ctx), deleteRecords(keyFrozen, ""))
+	}
 }
 
 // Resume makes one attempt to create the clock unless there is one, without waiting

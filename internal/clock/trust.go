@@ -16,7 +16,7 @@ import (
 // could not reach it. Members reject writes with its stamps, but a read would
 // trust it and miss later writes. So a process trusts its coordinator only for a
 // while after a member has shown that no later epoch has begun, and such a
-// replacer waits for longer than that in its freeze (handover.go).
+// replacer waits for longer than that in its freeze (DistrustWait).
 
 // trustPeriod counts from when the request to the member was sent.
 const trustPeriod = 3 * monitorInterval

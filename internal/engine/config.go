@@ -24,9 +24,6 @@ type Config struct {
 	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
 	// Register lists the process on the coordinator; see package registry.
 	Register bool
-	// Repairing lets the process use members that had foreign writes before it
-	// started, so that it can undo them.
-	Repairing bool
 
 	MaxTxnOps        int           // upper bound; see topologyWithTxnOps
 	Timeout          time.Duration // for one request to a member

@@ -78,7 +78,7 @@ func newConnections(stopper *syncutil.Stopper, cfg Config) *connections {
 	c := &connections{
 		stopper:    stopper,
 		logger:     cfg.Logger,
-		monitor:    damage.NewMonitor(cfg.Logger, cfg.Repairing),
+		monitor:    damage.NewMonitor(cfg.Logger, false),
 		dial:       cfg.Dial,
 		configured: map[string]*connection{},
 		added:      map[memberID]addedMember{},

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
@@ -185,38 +184,6 @@ func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err err
 		}
 	}
 	return nil
-}
-
-// judgeByWitnesses returns a monitor with the witnesses of a coordinator that is being
-// replaced. It fails if a member has gone back: the next clock would start too low,
-// and its fences would hide the rollback.
-func (e *Engine) judgeByWitnesses(ctx context.Context, coordinator pb.KVClient) (*damage.Monitor, error) {
-	monitor := damage.NewMonitor(e.Process.logger, false)
-	monitor.Follow(e.record, coordinator)
-	loading, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	_ = monitor.Load(loading) // The coordinator may be failing, which is why it is replaced.
-	ctx, cancel = context.WithTimeout(ctx, e.Process.timeout)
-	defer cancel()
-	return monitor, syncutil.FanOut(ctx, len(e.record.Members), func(ctx context.Context, i int) error {
-		m := e.record.Members[i]
-		id, guard := monitor.Identity(e.record, m), monitor.Guard(m.Number)
-		_, err := e.clusters[m.Name].only(id).PlainKV().Range(ctx, id.Probe())
-		if guard.Observe(err); !guard.HasRecords() {
-			return guard.Damage()
-		}
-		return wire.WithMember(m.Name, err)
-	})
-}
-
-// carryOver stores a monitor's witnesses on the coordinator of t.
-func (p *Process) carryOver(ctx context.Context, m *damage.Monitor, t format.TopologyRecord, coordinator pb.KVClient) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	m.Follow(t, coordinator)
-	if err := m.Flush(ctx); err != nil {
-		p.logger.Warn("could not copy the witnesses to the new coordinator; running processes will", zap.Error(err))
-	}
 }
 
 // closing reports whether the engine has stopped because its process was closed

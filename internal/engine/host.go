@@ -28,7 +28,8 @@ func (h host) View(ctx context.Context) (v *reshard.View, err error) {
 		v = &reshard.View{
 			TopologyRecord: e.record,
 			Clock:          e.Clock,
-			Drain:          e.cross.Drain,
+			Coordinator:    e.coordinator().PlainKV(),
+			MaxTxnOps:      e.maxTxnOps,
 			CompleteLease:  e.Leases.Complete,
 			Witness:        e.witnessJoining,
 			Context:        e.Stopper.Context(),

@@ -16,3 +16,16 @@ func (t TopologyRecord) WithCoordinator(etcdID uint64, endpoints []string) Topol
 	t.CoordinatorID, t.Resharding = etcdID, &state
 	return t
 }
+
+// AfterSuccession returns the version that follows t if its period ends at a boundary, and
+// another coordinator is recorded. members has endpoints for those that have none yet. A
+// move that is copying becomes aborting, because its records belong to one version.
+func (t TopologyRecord) AfterSuccession(etcdID uint64, endpoints []string, members map[string][]string, b Boundary) TopologyRecord {
+	next, state := t, t.State()
+	next.Format, next.Resharding = max(t.Format, TopologyFormatResharded), &state
+	if state.Stage == StageCopying {
+		state.Stage = StageAborting
+	}
+	state.Endpoints = merged(members, state.Endpoints)
+	return t.Advance(next.WithCoordinator(etcdID, endpoints), b)
+}

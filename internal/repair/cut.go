@@ -3,94 +3,79 @@ package repair
 import (
 	"context"
 	"errors"
-	"time"
+	"maps"
+	"slices"
 
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/change"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
-	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // errHarmed means that a foreign write has interrupted a round.
 var errHarmed = errors.New("metaetcd: a member has been damaged during the repair")
 
-// cut commits the cut of sites on which undo has returned.
-func (r *run) cut(ctx context.Context, c Clusters, sites []*site) error {
-	// Missing records may have hidden that a member has gone back, too.
-	err := each(ctx, sites, func(s *site, ctx context.Context) error {
-		if !s.touchedRecords() {
-			return nil
-		}
-		d, err := s.judge(ctx)
-		if err == nil && d != nil && !d.Lasting() {
-			return beyondRepair(d)
-		}
-		return err
-	})
-	if err != nil {
-		return err
+// cut commits the cut of the damaged ones among all sites, on which undo has returned, and
+// creates the next clock.
+func (r *run) cut(ctx context.Context, c Clusters, all, damaged []*site) error {
+	t, coordinator := c.Topology, topology.CoordinatorOf(c.Topology)
+	spec := format.CutSpec{Members: map[string]*format.Replacement{}, Endpoints: map[string][]string{}}
+	verified := map[string]int64{}
+	cut := change.Change{
+		Topology:    t,
+		Coordinator: wire.KVOf(c.Coordinator, coordinator),
+		Logger:      r.Logger,
+		Frozen: func(ctx context.Context, _ int64) error {
+			err := each(ctx, damaged, (*site).undo)
+			for _, s := range damaged {
+				spec.Members[s.Name], verified[s.Name] = nil, s.followed
+			}
+			return err
+		},
+		Next: func(_ int64, b format.Boundary) (format.TopologyRecord, error) {
+			// The boundary was read later. A foreign write in between must remain above the
+			// cut, where processes find it.
+			maps.Copy(b.Revisions, verified)
+			return t.AfterCut(spec, b)
+		},
 	}
-	p, err := r.open(ctx, c)
-	if err == nil {
-		defer p.Close()
-		// The engine's stream ends at a new foreign write, and the freeze would wait.
-		e := p.Now()
-		within, done := e.UntilHarmed(ctx)
-		if err = e.Damage(); err == nil {
-			err = p.NewMover().Cut(within, c.Topology.Version(), func(ctx context.Context) (map[string]int64, error) {
-				return settle(ctx, sites)
-			})
-		}
-		err = done(err)
-	}
-	switch d, damaged := errors.AsType[*damage.Error](err); {
-	case errors.As(err, new(irreparable)):
-		return err
-	case damaged && d.Lasting():
-		return errHarmed
-	case damaged: // The log has not explained all that the member lacks.
-		return beyondRepair(d)
-	}
-	if err != nil {
-		// A later version may have members for which the engine has no clients.
-		if now, failed := r.Current(ctx); failed == nil && now.Topology.Version() > c.Topology.Version() {
-			return clock.ErrSuperseded
-		}
-	}
-	return err
-}
-
-// settle undoes the latest foreign writes, and returns for each site the revision up
-// to which none is left.
-func settle(ctx context.Context, sites []*site) (map[string]int64, error) {
-	err := each(ctx, sites, (*site).undo)
-	settled := map[string]int64{}
-	for _, s := range sites {
-		settled[s.name] = s.followed
-	}
-	return settled, err
-}
-
-// open starts a process that serves no requests, and ignores earlier foreign writes.
-func (r *run) open(ctx context.Context, c Clusters) (_ *engine.Process, err error) {
-	cfg := engine.Config{
-		Coordinator:      c.Coordinator,
-		Repairing:        true,
-		MaxTxnOps:        translate.MaxTxnOps,
-		Timeout:          r.Timeout,
-		CacheEntries:     1 << 10,
-		LogBytes:         1 << 20,
-		ProgressInterval: time.Minute,
-		Logger:           r.Logger,
-	}
-	for name, client := range c.Members {
-		cfg.Members = append(cfg.Members, engine.Member{Name: name, Client: client})
-	}
-	if cfg.Metrics, err = engine.NewMetrics(nil, engine.NewGauges()); err != nil {
-		return nil, err
+	for _, s := range all {
+		cut.Members = append(cut.Members, clock.Member{Name: s.Name, KV: s.KV})
+		spec.Endpoints[s.Name] = wire.Endpoints(c.Members[s.Name])
 	}
 	// It may have to wait for the freeze of a repair that was interrupted.
-	ctx, cancel := context.WithTimeout(ctx, r.Timeout+2*clock.FreezeTimeout)
+	within, cancel := context.WithTimeout(ctx, r.Timeout+2*clock.FreezeTimeout)
 	defer cancel()
-	return engine.Open(ctx, cfg)
+	again := syncutil.RetryPolicy{Retryable: change.Interrupted}
+	done, err := syncutil.Retry(within, again, func(ctx context.Context) (change.Result, error) { return change.Commit(ctx, cut) })
+	if err != nil {
+		return explain(ctx, all, err)
+	}
+	if err := change.Resume(within, cut, done.Next, wire.LeaseOf(c.Coordinator, coordinator)); err != nil {
+		r.Logger.Warn("could not create the clock after the cut; the next process will", zap.Error(err))
+	}
+	return nil
+}
+
+// explain returns errHarmed if a new foreign write may be why a cut has failed.
+func explain(ctx context.Context, sites []*site, failure error) error {
+	if errors.Is(failure, clock.ErrSuperseded) || errors.Is(failure, ErrStillWritten) || errors.As(failure, new(irreparable)) {
+		return failure
+	}
+	harmed := slices.ContainsFunc(sites, func(s *site) bool {
+		before := s.foreign
+		return s.follow(ctx) == nil && s.foreign > before
+	})
+	if harmed {
+		return errHarmed
+	}
+	if d, ok := errors.AsType[*damage.Error](failure); ok { // The log has not explained all that the member lacks.
+		return beyondRepair(d)
+	}
+	return failure
 }

@@ -171,8 +171,9 @@ func TestACutDoesNotHideAWriteInItsFreeze(t *testing.T) {
 		_, err := repair.Run(w.bounded(), w.config(
 			func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				epoch, _, _ := format.ParsePair(w.etcds["a"].Get(format.KeyFence))
-				read, ok := req.(*pb.RangeRequest)
-				if ok && string(read.Key) == format.KeyCompacted && format.IsFreeze(epoch) && !written.Swap(true) {
+				txn, _ := req.(*pb.TxnRequest)
+				seals := len(txn.GetSuccess()) == 1 && string(txn.Success[0].GetRequestRange().GetKey()) == format.KeyCompacted
+				if seals && format.IsFreeze(epoch) && !written.Swap(true) {
 					w.etcds["a"].ShowUntil(w.etcds["a"].Revision()) // No stream sees it before the commit.
 					w.direct("a").delete("a/later", "")
 					time.AfterFunc(time.Second, func() { w.etcds["a"].ShowUntil(0) })

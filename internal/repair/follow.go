@@ -5,10 +5,10 @@ import (
 	"context"
 	"fmt"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -19,14 +19,15 @@ const phase = "repairing"
 
 // follow reads the member's log up to its current revision.
 func (s *site) follow(ctx context.Context) error {
-	resp, err := s.rangeOf(ctx, &pb.RangeRequest{Key: []byte(format.KeyMove), CountOnly: true})
+	resp, err := s.Txn(ctx, request.Only(request.Get(format.KeyMove)))
 	if err != nil {
 		return err
 	}
 	now := resp.Header.GetRevision()
+	s.Adopt(request.Found(resp.Responses[0]).GetModRevision()) // Repairs share the record, and learn of each other from the log.
 	compacted, err := damage.Revisions(ctx, s.log, s.followed, now, s.apply)
 	if err != nil {
-		return wire.WithMember(s.name, err)
+		return wire.WithMember(s.Name, err)
 	}
 	if s.followed, s.guarded = now, now; compacted == 0 {
 		return nil
@@ -68,7 +69,7 @@ func (s *site) apply(r mergedlog.MemberRevision, foreign bool) error {
 		case kind == format.KindMove:
 		case kind == format.KindImport && ev.Type == mvccpb.Event_PUT && !byRepair:
 			// What follows is no foreign write, though it looks like one.
-			return fmt.Errorf("its replacement has begun: run `metaetcd member replace %s` again", s.name)
+			return fmt.Errorf("its replacement has begun: run `metaetcd member replace %s` again", s.Name)
 		case foreign:
 			s.touch(key, r.Rev)
 			s.note(key, r.Rev, ev.Type == mvccpb.Event_DELETE)
@@ -100,7 +101,7 @@ func (s *site) touch(key []byte, rev int64) {
 // note adds a foreign write to the changes, unless the key has an earlier one.
 func (s *site) note(key []byte, rev int64, deleted bool) {
 	if earlier, ok := s.changes[string(key)]; !ok || rev < earlier.Revision {
-		s.changes[string(key)] = Change{Member: s.name, Key: format.QuotedKey(key), Revision: rev, Deleted: deleted}
+		s.changes[string(key)] = Change{Member: s.Name, Key: format.QuotedKey(key), Revision: rev, Deleted: deleted}
 	}
 }
 

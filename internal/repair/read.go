@@ -8,8 +8,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -80,24 +78,18 @@ func (s *site) recount(ctx context.Context, keys []string, states []*mvccpb.KeyV
 // that is nil, a key that is absent, and a revision that is below s.readable when
 // read returns.
 func (s *site) read(ctx context.Context, reads []*pb.RangeRequest) ([]*mvccpb.KeyValue, error) {
-	kvs, req := make([]*mvccpb.KeyValue, len(reads)), &pb.TxnRequest{}
-	var sent []int
+	kvs := make([]*mvccpb.KeyValue, len(reads))
+	var sent []*pb.RangeRequest
+	var places []int
 	for i, r := range reads {
 		if r != nil && (r.Revision == 0 || r.Revision >= s.readable) {
-			sent, req.Success = append(sent, i), append(req.Success, request.Range(r))
+			sent, places = append(sent, r), append(places, i)
 		}
 	}
-	if len(sent) == 0 {
-		return kvs, nil
-	}
-	var resp *pb.TxnResponse
-	err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
-		resp, err = s.kv.Txn(ctx, req)
-		return err
-	})
+	found, err := s.Get(ctx, sent, 2*maxChunk)
 	switch compacted := errors.Is(err, rpctypes.ErrGRPCCompacted); {
-	case len(sent) > 1 && (compacted || tooLarge(err)):
-		half := sent[len(sent)/2]
+	case compacted && len(sent) > 1: // Find out which are.
+		half := places[len(places)/2]
 		first, err := s.read(ctx, reads[:half])
 		if err != nil {
 			return nil, err
@@ -105,15 +97,13 @@ func (s *site) read(ctx context.Context, reads []*pb.RangeRequest) ([]*mvccpb.Ke
 		second, err := s.read(ctx, reads[half:])
 		return append(first, second...), err
 	case compacted:
-		s.readable = reads[sent[0]].Revision + 1
+		s.readable = sent[0].Revision + 1
 		return kvs, nil
 	case err != nil:
-		return nil, wire.WithMember(s.name, err)
+		return nil, err
 	}
-	for n, i := range sent {
-		for _, kv := range resp.Responses[n].GetResponseRange().GetKvs() {
-			kvs[i] = kv
-		}
+	for n, i := range places {
+		kvs[i] = found[n]
 	}
 	return kvs, nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -201,7 +202,7 @@ func (r *run) round(ctx context.Context, c Clusters) (done bool, err error) {
 	for _, s := range sites {
 		r.judged[s.number] = s.followed
 	}
-	return false, r.cut(ctx, c, damaged)
+	return false, r.cut(ctx, c, sites, damaged)
 }
 
 // gather returns the witnesses. If the coordinator fails, it returns the members'
@@ -262,9 +263,9 @@ func (r *run) survey(ctx context.Context, stopper *syncutil.Stopper, c Clusters,
 // foreign write, and gets its latest outcome.
 func (r *run) collect(sites []*site) {
 	for _, s := range sites {
-		r.members[s.name] = true
+		r.members[s.Name] = true
 		for key, change := range s.changes {
-			id := changeID{s.name, key}
+			id := changeID{s.Name, key}
 			if earlier, ok := r.changes[id]; ok {
 				change.Revision, change.Deleted = earlier.Revision, earlier.Deleted
 			}
@@ -273,7 +274,7 @@ func (r *run) collect(sites []*site) {
 			}
 		}
 		if gap, ok := s.gap(); ok {
-			r.gaps[s.name] = gap
+			r.gaps[s.Name] = gap
 		}
 	}
 }
@@ -285,11 +286,5 @@ func each(ctx context.Context, sites []*site, f func(*site, context.Context) err
 
 // ask repeats an idempotent step while a cluster is unavailable, up to the timeout.
 func (c *Config) ask(ctx context.Context, step func(context.Context) error) error {
-	within, cancel := context.WithTimeout(ctx, c.Timeout)
-	defer cancel()
-	err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(within, step)
-	if err != nil && within.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("no response within %v: %w", c.Timeout, err)
-	}
-	return err
+	return maintain.Etcd{Patience: c.Timeout}.Do(ctx, step)
 }

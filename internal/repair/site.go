@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -26,16 +26,15 @@ import (
 // site is one member in one round. All revisions are the member's own. It is not
 // safe for concurrent use.
 type site struct {
-	cfg      *Config
-	clusters Clusters
-	name     string
-	number   int
-	owns     func(key []byte) bool
-	start    int64 // of the member's latest cut, or 0
-	witness  damage.Witness
-	servers  *wire.Servers
-	kv       pb.KVClient
-	log      history.Member
+	cfg             *Config
+	clusters        Clusters
+	number          int
+	owns            func(key []byte) bool
+	start           int64 // of the member's latest cut, or 0
+	witness         damage.Witness
+	servers         *wire.Servers
+	maintain.Writer // guarded by the move record
+	log             history.Member
 
 	failure   error // why the member cannot be repaired now, or nil
 	first     int64 // the first foreign revision, or 0 if the member is intact
@@ -54,13 +53,11 @@ type site struct {
 	overwritten map[string]overwrites
 
 	record format.MoveRecord // the latest on the member
-	// guarded is a revision since which only this site may have written the member's
-	// move record or topology.
+	// guarded is a revision since which only this site may have written the topology.
 	guarded int64
 	claimed bool // the site has written the move record
 	// failingSince is when commits began to get no response, if the last got none.
 	failingSince time.Time
-	chunk        int // keys per request
 }
 
 func newSite(
@@ -71,7 +68,7 @@ func newSite(
 	s := &site{
 		cfg:         cfg,
 		clusters:    c,
-		name:        name,
+		Writer:      maintain.Writer{Etcd: maintain.Etcd{Name: name, Patience: cfg.Timeout}, Guard: format.KeyMove},
 		number:      c.Topology.NumberOf(name),
 		owns:        func(key []byte) bool { return ring.MemberOf(key) == index },
 		start:       start,
@@ -82,7 +79,6 @@ func newSite(
 		dirty:       map[string]struct{}{},
 		overwritten: map[string]overwrites{},
 		changes:     map[string]Change{},
-		chunk:       maxChunk,
 	}
 	s.admit(topology.IdentityByName(c.Topology, name))
 	return s
@@ -91,7 +87,7 @@ func newSite(
 // admit sends later requests only to the servers that have an identity.
 func (s *site) admit(id wire.Identity) {
 	only := s.servers.Only(id)
-	s.kv, s.log = only.KV(), history.NewMember(only.KV(), only.Watches(), nil)
+	s.KV, s.log = only.KV(), history.NewMember(only.KV(), only.Watches(), nil)
 }
 
 func (s *site) close() { s.servers.Close() }
@@ -115,15 +111,15 @@ func (id pastIdentity) Probe() *pb.RangeRequest {
 // judge returns the member's damage, or nil.
 func (s *site) judge(ctx context.Context) (*damage.Error, error) {
 	// Judge may have a long log to read, so only this request has a time limit.
-	client := s.clusters.Members[s.name]
+	client := s.clusters.Members[s.Name]
 	err := s.cfg.ask(ctx, func(ctx context.Context) error {
 		_, err := wire.KV(client).Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
 		return err
 	})
 	if err != nil {
-		return nil, wire.WithMember(s.name, err)
+		return nil, wire.WithMember(s.Name, err)
 	}
-	return damage.Witnesses{s.number: s.witness}.Judge(ctx, client, s.clusters.Topology, s.name)
+	return damage.Witnesses{s.number: s.witness}.Judge(ctx, client, s.clusters.Topology, s.Name)
 }
 
 // survey finds the member's foreign writes. If judged is not 0, an earlier round has
@@ -156,11 +152,11 @@ func (s *site) survey(ctx context.Context, judged int64) error {
 	}
 	if s.followed == 0 {
 		err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
-			s.followed, err = damage.Origin(ctx, s.kv)
+			s.followed, err = damage.Origin(ctx, s.KV)
 			return err
 		})
 		if err != nil {
-			return wire.WithMember(s.name, err)
+			return wire.WithMember(s.Name, err)
 		}
 	}
 	if judged > 0 {
@@ -201,18 +197,18 @@ func (e irreparable) Unwrap() error { return e.damage }
 // admitByPast admits an etcd that may lack records if it was this member before, and
 // fails otherwise.
 func (s *site) admitByPast(ctx context.Context, verdict *damage.Error) error {
-	id := pastIdentity{topology.IdentityByName(s.clusters.Topology, s.name), max(s.followed, s.start)}
+	id := pastIdentity{topology.IdentityByName(s.clusters.Topology, s.Name), max(s.followed, s.start)}
 	s.admit(id)
 	var resp *pb.RangeResponse
 	err := s.cfg.ask(ctx, func(ctx context.Context) (err error) {
-		resp, err = wire.KV(s.clusters.Members[s.name]).Range(ctx, id.Probe())
+		resp, err = wire.KV(s.clusters.Members[s.Name]).Range(ctx, id.Probe())
 		return err
 	})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.Is(err, rpctypes.ErrGRPCFutureRev) ||
 		err == nil && id.Check(resp) != nil {
 		return beyondRepair(verdict)
 	}
-	return wire.WithMember(s.name, err)
+	return wire.WithMember(s.Name, err)
 }
 
 // readTopology returns the member's topology record, or nil. It also reads the move
@@ -234,9 +230,6 @@ func (s *site) checkVersion(stored []byte) error {
 	return nil
 }
 
-// scanPage is the most keys that scanKeys reads at once.
-const scanPage = 10_000
-
 // scanKeys finds the keys that show by themselves that they are foreign. Their
 // revisions may precede the witness's, or be compacted. It makes follow begin before
 // them, but not before the revision that created the member.
@@ -247,15 +240,10 @@ func (s *site) scanKeys(ctx context.Context, created int64) error {
 		if err != nil {
 			return err
 		}
-		index := slices.Index(ring.Names(), s.name)
+		index := slices.Index(ring.Names(), s.Name)
 		isStray = func(key []byte) bool { return ring.MemberOf(key) == index }
 	}
-	all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: scanPage}
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return s.rangeOf(ctx, r) }
-	for page, err := range request.Pages(all, read) {
-		if err != nil {
-			return err
-		}
+	return s.Scan(ctx, []byte(format.FirstUserKey), []byte{0}, false, func(page *pb.RangeResponse) error {
 		for _, kv := range page.Kvs {
 			if isOurs(kv) && (s.owns(kv.Key) || isStray(kv.Key)) {
 				continue
@@ -270,22 +258,14 @@ func (s *site) scanKeys(ctx context.Context, created int64) error {
 				s.followed = min(s.followed, rev-1)
 			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // isOurs reports whether metaetcd could have stored a user key like this.
 func isOurs(kv *mvccpb.KeyValue) bool {
 	_, _, err := format.ParseHeader(kv.Value)
 	return err == nil && kv.Lease == 0
-}
-
-func (s *site) rangeOf(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
-	err = s.cfg.ask(ctx, func(ctx context.Context) (err error) {
-		resp, err = s.kv.Range(ctx, r)
-		return err
-	})
-	return resp, wire.WithMember(s.name, err)
 }
 
 func isRecord(key string) bool { return format.KindOf([]byte(key)) != format.KindUser }
@@ -296,7 +276,7 @@ func (s *site) touchedRecords() bool {
 
 // damage describes the member's foreign writes for its witness.
 func (s *site) damage() *damage.Error {
-	d := &damage.Error{Member: s.name, Kind: damage.Foreign, Revision: s.first}
+	d := &damage.Error{Member: s.Name, Kind: damage.Foreign, Revision: s.first}
 	if s.touchedRecords() {
 		d.Kind = damage.BadRecords
 	}
@@ -306,7 +286,7 @@ func (s *site) damage() *damage.Error {
 // gap returns the revisions that may have foreign writes, and were compacted before
 // they were read.
 func (s *site) gap() (Gap, bool) {
-	gap := Gap{Member: s.name, From: s.unjudged, To: s.compacted}
+	gap := Gap{Member: s.Name, From: s.unjudged, To: s.compacted}
 	if f := s.witness.Foreign; f != nil {
 		gap.Keys = f.Keys
 	}

@@ -2,6 +2,7 @@ package repair
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,10 +12,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -37,7 +38,7 @@ type edit struct {
 
 // plan finds the outcomes of all changes, without writing.
 func (s *site) plan(ctx context.Context) error {
-	for keys := range slices.Chunk(slices.Sorted(maps.Keys(s.dirty)), s.chunk) {
+	for keys := range slices.Chunk(slices.Sorted(maps.Keys(s.dirty)), maxChunk) {
 		if _, err := s.edits(ctx, keys); err != nil {
 			return err
 		}
@@ -56,96 +57,90 @@ func (s *site) undo(ctx context.Context) error {
 		}
 		if s.foreign > before {
 			if disturbances++; disturbances == maxDisturbances {
-				return wire.WithMember(s.name, ErrStillWritten)
+				return wire.WithMember(s.Name, ErrStillWritten)
 			}
 		}
 		if s.claimed && len(s.dirty) == 0 {
 			return nil
 		}
-		switch complete, err := s.pass(ctx); {
-		case err != nil:
-			return err
-		case complete:
+		switch err := s.pass(ctx); {
+		case err == nil:
 			retry.Reset()
+		case !errors.Is(err, maintain.ErrRejected):
+			return err
 		case !retry.Wait(ctx):
 			return ctx.Err()
 		}
 	}
 }
 
-// pass is not complete if something that it depends on has changed.
-func (s *site) pass(ctx context.Context) (complete bool, err error) {
+// pass fails with maintain.ErrRejected if something that it depends on has changed.
+func (s *site) pass(ctx context.Context) error {
 	if !s.claimed { // This rejects what an earlier repair or a mover still has in flight.
-		if s.claimed, err = s.commit(ctx, nil); !s.claimed {
-			return false, err
+		if err := s.commit(ctx, nil); err != nil {
+			return err
 		}
+		s.claimed = true
 	}
 	// Records sort first, and a key is restored only after the record of its lease.
-	for keys := slices.Sorted(maps.Keys(s.dirty)); len(keys) > 0; {
-		chunk := keys[:min(s.chunk, len(keys))]
-		if users := slices.IndexFunc(chunk, func(key string) bool { return !isRecord(key) }); users > 0 {
-			chunk = chunk[:users]
-		}
-		edits, err := s.edits(ctx, chunk)
-		if err != nil {
-			return false, err
-		}
-		if len(edits) > 0 {
-			switch applied, err := s.commit(ctx, edits); {
-			case tooLarge(err) && len(chunk) > 1:
-				s.chunk = len(chunk) / 2
-				continue
-			case tooLarge(err):
-				return false, fmt.Errorf("%w: raise its --max-request-bytes to restore the key %.100q", err, chunk[0])
-			case !applied:
-				return false, err
+	keys := slices.Sorted(maps.Keys(s.dirty))
+	records, _ := slices.BinarySearch(keys, format.FirstUserKey)
+	for _, kind := range [][]string{keys[:records], keys[records:]} {
+		for chunk := range slices.Chunk(kind, maxChunk) {
+			if err := wire.Halve(chunk, func(part []string) error { return s.advance(ctx, part) }); err != nil {
+				return err
 			}
 		}
-		for _, key := range chunk {
-			delete(s.dirty, key)
-		}
-		keys = keys[len(chunk):]
 	}
-	return true, nil
+	return nil
+}
+
+// advance takes some dirty keys one step further, in one transaction.
+func (s *site) advance(ctx context.Context, keys []string) error {
+	edits, err := s.edits(ctx, keys)
+	if err == nil && len(edits) > 0 {
+		err = s.commit(ctx, edits)
+	}
+	switch {
+	case wire.TooLarge(err):
+		return fmt.Errorf("%w: raise its --max-request-bytes to restore the key %.100q", err, keys[0])
+	case err != nil:
+		return err
+	}
+	for _, key := range keys {
+		delete(s.dirty, key)
+	}
+	return nil
 }
 
 // commit sends edits together with a move record, which tells processes that the
-// revision is not foreign. If it returns neither true nor an error, the edits may
-// still be applied, but not after a later commit.
-func (s *site) commit(ctx context.Context, edits []edit) (applied bool, err error) {
+// revision is not foreign. After maintain.ErrRejected, the edits may still be applied,
+// but not after a later commit.
+func (s *site) commit(ctx context.Context, edits []edit) error {
 	version := s.clusters.Topology.Version()
 	next := format.MoveRecord{Version: version, Run: s.record.Run, Sequence: s.record.Sequence + 1, Phase: phase}
 	if s.record.Phase != phase { // A mover finds that it has been taken over.
 		next.Run++
 	}
-	req := &pb.TxnRequest{
-		Compare: []*pb.Compare{
-			request.ModBelow([]byte(format.KeyMove), nil, s.guarded+1),
-			request.ModBelow([]byte(format.KeyTopology), nil, s.guarded+1),
-		},
-		Success: []*pb.RequestOp{put([]byte(format.KeyMove), next.Encode())},
-	}
+	req := &pb.TxnRequest{Compare: []*pb.Compare{request.ModBelow([]byte(format.KeyTopology), nil, s.guarded+1)}}
 	for _, e := range edits {
 		req.Compare, req.Success = append(req.Compare, e.pins...), append(req.Success, e.ops...)
 	}
 	within, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
-	resp, err := s.kv.Txn(within, req)
-	if err != nil {
-		if s.failingSince.IsZero() {
-			s.failingSince = time.Now()
+	resp, err := s.Send(within, req, next.Encode())
+	if resp != nil {
+		s.failingSince = time.Time{}
+	} else if wire.IsTransient(err) || status.Code(err) == codes.Unknown { // in doubt
+		s.failingSince = cmp.Or(s.failingSince, time.Now())
+		if ctx.Err() == nil && time.Since(s.failingSince) < s.cfg.Timeout {
+			return maintain.ErrRejected
 		}
-		inDoubt := wire.IsTransient(err) || status.Code(err) == codes.Unknown
-		if inDoubt && ctx.Err() == nil && time.Since(s.failingSince) < s.cfg.Timeout {
-			return false, nil
-		}
-		return false, wire.WithMember(s.name, err)
 	}
-	s.failingSince = time.Time{}
-	if resp.Succeeded {
-		s.record, s.guarded = next, resp.Header.GetRevision()
+	if err == nil {
+		s.record, s.guarded = next, s.Revision()
 	}
-	return resp.Succeeded, nil
+	return err
 }
 
 // edits returns the next steps for those of the keys that need any, and notes the
@@ -264,9 +259,3 @@ func leaseOf(kv *mvccpb.KeyValue) int64 {
 }
 
 func put(key, value []byte) *pb.RequestOp { return request.Put(&pb.PutRequest{Key: key, Value: value}) }
-
-// tooLarge reports whether a smaller request might succeed.
-func tooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || errors.Is(err, rpctypes.ErrGRPCTooManyOps) ||
-		status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err) && !wire.IsTransient(err)
-}

@@ -2,17 +2,14 @@ package replace
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/change"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -23,15 +20,15 @@ import (
 func (cfg Config) source() string { return strings.TrimSpace("metaetcd member replace " + cfg.Source) }
 
 // newClaim returns the claim for a target that holds s.
-func (r *Replacement) newClaim(name, run string, s state) format.ImportRecord {
+func (r *Replacement) newClaim(name, run string, s holding) format.ImportRecord {
 	replaces := &format.Replaces{Member: name, AsIs: r.cfg.asIs(name)}
 	claim := format.ImportRecord{Source: r.cfg.source(), Run: run, Topology: r.Topology, Replaces: replaces}
 	if replaces.AsIs {
-		claim.Topology = *s.known()
+		claim.Topology = *s.Known()
 	}
-	runs := []string{r.newest.State().Cuts[name].Run, s.run()}
-	if s.claim != nil && s.topology == nil {
-		runs = append(runs, s.claim.Replaces.Runs...)
+	runs := []string{r.newest.State().Cuts[name].Run, s.Run()}
+	if s.Claim != nil && s.Topology == nil {
+		runs = append(runs, s.Claim.Replaces.Runs...)
 	}
 	slices.Sort(runs)
 	replaces.Runs = slices.DeleteFunc(slices.Compact(runs), func(run string) bool { return run == "" })
@@ -46,7 +43,7 @@ func (r *Replacement) Claim(ctx context.Context) error {
 		return nil
 	}
 	for _, e := range r.members {
-		if r.targets[e.name] == nil {
+		if r.targets[e.Name] == nil {
 			continue
 		}
 		if err := r.claim(ctx, e); err != nil {
@@ -57,34 +54,32 @@ func (r *Replacement) Claim(ctx context.Context) error {
 }
 
 func (r *Replacement) claim(ctx context.Context, e *etcd) error {
-	run := r.claims[e.name].Run
+	run := r.claims[e.Name].Run
 	for retry := (syncutil.Backoff{}); ; {
 		s, err := e.peek(ctx)
 		switch {
-		case err != nil || s.run() == run:
+		case err != nil || s.Run() == run:
 			return err
-		case s.topology != nil && s.claim != nil && !r.cfg.asIs(e.name):
+		case s.Topology != nil && s.Claim != nil && !r.cfg.asIs(e.Name):
 			return topology.ErrTakenOver // Another run has made it the member since Prepare.
 		}
-		if err := r.checkTarget(e.name, s); err != nil {
+		if err := r.checkTarget(e.Name, s); err != nil {
 			return err
 		}
-		r.claims[e.name] = r.newClaim(e.name, run, s)
+		r.claims[e.Name] = r.newClaim(e.Name, run, s)
 		req := &pb.TxnRequest{
-			Compare: s.unchanged(),
-			Success: []*pb.RequestOp{put(format.KeyImport, r.claims[e.name].Encode())},
+			Compare: s.Unchanged(),
+			Success: []*pb.RequestOp{request.Set(format.KeyImport, r.claims[e.Name].Encode())},
 		}
 		switch key := []byte(format.KeyImport); {
-		case r.cfg.asIs(e.name):
+		case r.cfg.asIs(e.Name):
 			req.Success = append(req.Success, remove([]byte(format.KeyTopology), nil))
 		case s.first == nil:
 			req.Compare = append(req.Compare, request.Absent(anyKey, anyKey))
 		default: // etcd rejects a transaction that puts a key within a range that it deletes.
 			req.Success = append(req.Success, remove(anyKey, key), remove(append(slices.Clip(key), 0), anyKey))
 		}
-		resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.TxnResponse, error) {
-			return e.txn(ctx, req)
-		})
+		resp, err := e.Txn(ctx, req)
 		if err != nil || resp.Succeeded {
 			return err
 		}
@@ -96,7 +91,7 @@ func (r *Replacement) claim(ctx context.Context, e *etcd) error {
 
 // KV returns the KV service of the member at an index of Names. For a target, it
 // reaches only the etcd that Prepare has checked.
-func (r *Replacement) KV(member int) pb.KVClient { return r.members[member].kv }
+func (r *Replacement) KV(member int) pb.KVClient { return r.members[member].KV }
 
 // Guard returns the compares that every write to a target must include. They hold
 // from Claim until another run takes over, or the target has become the member.
@@ -112,71 +107,39 @@ func (r *Replacement) Guard(member int) []*pb.Compare {
 func (r *Replacement) Renew(member int) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: r.Guard(member),
-		Success: []*pb.RequestOp{put(format.KeyImport, r.claims[r.Names[member]].Encode())},
+		Success: []*pb.RequestOp{request.Set(format.KeyImport, r.claims[r.Names[member]].Encode())},
 	}
 }
 
-// editor writes to a target until the claim is renewed.
-type editor struct {
-	*etcd
-	revision int64 // of the claim
-}
-
-// renew keeps all earlier writes from a target, and returns an editor for it.
-func (r *Replacement) renew(ctx context.Context, member int) (editor, error) {
+// writer returns a writer for a target. It keeps all earlier writes from the target once it
+// has settled.
+func (r *Replacement) writer(member int) *maintain.Writer {
 	e := r.members[member]
-	// Only one of the attempts takes effect, or a late one would renew it again.
-	return syncutil.Retry(ctx, persist, func(ctx context.Context) (editor, error) {
-		for {
-			s, err := e.read(ctx)
-			if err != nil {
-				return editor{}, err
-			}
-			if s.run() != r.claims[e.name].Run || s.topologyRev != 0 {
-				return editor{}, topology.ErrTakenOver
-			}
-			req := r.Renew(member)
-			req.Compare = s.unchanged()
-			if resp, err := e.txn(ctx, req); err != nil || resp.Succeeded {
-				return editor{e, resp.GetHeader().GetRevision()}, err
-			}
+	// Only one of the attempts takes effect, or a late one would renew the claim again.
+	renew := func(ctx context.Context) (int64, error) {
+		ctx, cancel := context.WithTimeout(ctx, maintain.RequestTimeout)
+		defer cancel()
+		s, err := change.ReadState(ctx, e.Name, e.KV)
+		if err != nil {
+			return 0, err
 		}
-	})
-}
-
-const (
-	// editsPerTxn leaves room for a nested transaction within topology.MinTxnOps.
-	editsPerTxn = 16
-	// maxEditing limits the concurrent transactions of an editor.
-	maxEditing = 32
-)
-
-// apply sends idempotent operations on distinct keys, in any order.
-func (w editor) apply(ctx context.Context, ops []*pb.RequestOp) error {
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxEditing)
-	for some := range slices.Chunk(ops, editsPerTxn) {
-		g.Go(func() error { return w.send(ctx, some) })
-	}
-	return g.Wait()
-}
-
-func (w editor) send(ctx context.Context, ops []*pb.RequestOp) error {
-	guard := state{claimRev: w.revision}.unchanged()
-	resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.TxnResponse, error) {
-		return w.txn(ctx, &pb.TxnRequest{Compare: guard, Success: ops})
-	})
-	tooLarge := errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || status.Code(err) == codes.ResourceExhausted
-	if half := len(ops) / 2; tooLarge && half > 0 {
-		if err := w.send(ctx, ops[:half]); err != nil {
-			return err
+		if s.Run() != r.claims[e.Name].Run || s.TopologyRev != 0 {
+			return 0, topology.ErrTakenOver
 		}
-		return w.send(ctx, ops[half:])
+		req := r.Renew(member)
+		req.Compare = s.Unchanged()
+		resp, err := e.Txn(ctx, req)
+		if err == nil && !resp.Succeeded {
+			err = maintain.ErrRejected
+		}
+		return resp.GetHeader().GetRevision(), err
 	}
-	if err == nil && !resp.Succeeded {
-		return topology.ErrTakenOver
+	return &maintain.Writer{
+		Etcd:     e.Etcd,
+		Guard:    format.KeyImport,
+		Compares: []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil)},
+		Renew:    func(ctx context.Context) (int64, error) { return syncutil.Retry(ctx, maintain.Again, renew) },
 	}
-	return err
 }
 
 // unlessChanged runs an operation unless a key has been put since it was read. A

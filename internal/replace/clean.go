@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -59,30 +60,30 @@ func (r *Replacement) countDeletions(ctx context.Context, v *view) (err error) {
 	r.Deletions = map[string]int{}
 	ownerThen := map[string]func([]byte) string{} // in the layout of each target's own data
 	for i, e := range v.members {
-		if own := v.states[i].known(); own != nil && r.targets[e.name] != nil && r.cfg.asIs(e.name) {
-			if ownerThen[e.name], err = ownerIn(own.Layout()); err != nil {
+		if own := v.States[i].Known(); own != nil && r.targets[e.Name] != nil && r.cfg.asIs(e.Name) {
+			if ownerThen[e.Name], err = ownerIn(own.Layout()); err != nil {
 				return err
 			}
 		}
 	}
 	owned := func(name string, key []byte) bool { return ownerThen[name] != nil && ownerThen[name](key) == name }
 	for _, e := range v.members {
-		if ownerThen[e.name] == nil {
+		if ownerThen[e.Name] == nil {
 			continue
 		}
-		kept, err := keeps(v.base, e.name, v.limit())
+		kept, err := keeps(v.base, e.Name, v.limit())
 		if err != nil {
 			return err
 		}
-		err = e.scan(ctx, []byte(format.FirstUserKey), anyKey, func(page []*mvccpb.KeyValue) error {
-			for _, kv := range page {
+		err = e.Scan(ctx, []byte(format.FirstUserKey), anyKey, false, func(page *pb.RangeResponse) error {
+			for _, kv := range page.Kvs {
 				stamp, ok := kept(kv)
 				if !ok {
-					r.Deletions[e.name]++
+					r.Deletions[e.Name]++
 				}
 				now := r.Names[r.Ring.MemberOf(kv.Key)]
-				if stamp != 0 && r.targets[now] != nil && owned(e.name, kv.Key) && !owned(now, kv.Key) && !r.cfg.Force {
-					return invalid(e.name, "its data is older than a move, and keys such as %q belong to "+
+				if stamp != 0 && r.targets[now] != nil && owned(e.Name, kv.Key) && !owned(now, kv.Key) && !r.cfg.Force {
+					return invalid(e.Name, "its data is older than a move, and keys such as %q belong to "+
 						"member %s now, so they would be lost: load a backup, or accept that with --force. "+
 						"If no member survives, wipe the coordinator and name only the members of that time",
 						kv.Key, now)
@@ -99,14 +100,14 @@ func (r *Replacement) countDeletions(ctx context.Context, v *view) (err error) {
 
 // clean deletes the keys that a target does not keep, and detaches the others from etcd
 // leases.
-func (r *Replacement) clean(ctx context.Context, w editor, t format.TopologyRecord, limit int64) error {
-	kept, err := keeps(t, w.name, limit)
+func (r *Replacement) clean(ctx context.Context, w *maintain.Writer, t format.TopologyRecord, limit int64) error {
+	kept, err := keeps(t, w.Name, limit)
 	if err != nil {
 		return err
 	}
-	return w.scan(ctx, []byte(format.FirstUserKey), anyKey, func(page []*mvccpb.KeyValue) error {
+	return w.Scan(ctx, []byte(format.FirstUserKey), anyKey, false, func(page *pb.RangeResponse) error {
 		var ops []*pb.RequestOp
-		for _, kv := range page {
+		for _, kv := range page.Kvs {
 			stamp, ok := kept(kv)
 			if !ok {
 				ops = append(ops, unlessChanged(kv, remove(kv.Key, nil)))
@@ -118,6 +119,6 @@ func (r *Replacement) clean(ctx context.Context, w editor, t format.TopologyReco
 				ops = append(ops, unlessChanged(kv, request.Put(&pb.PutRequest{Key: kv.Key, IgnoreValue: true})))
 			}
 		}
-		return w.apply(ctx, ops)
+		return w.Apply(ctx, ops)
 	})
 }

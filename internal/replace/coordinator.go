@@ -53,8 +53,8 @@ func (c *cutter) checkCoordinator(v *view) error {
 	if c.intent.committedIn(c.newest) {
 		t = c.newest
 	}
-	if v.standing.EtcdID != t.CoordinatorID {
-		return topology.WrongCoordinator(t, hex(v.standing.EtcdID))
+	if v.Standing.EtcdID != t.CoordinatorID {
+		return topology.WrongCoordinator(t, hex(v.Standing.EtcdID))
 	}
 	return nil
 }

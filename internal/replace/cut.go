@@ -10,15 +10,15 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/change"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/kv/crosstxn"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -66,13 +66,8 @@ func overtaken(err error) bool {
 	return errors.Is(err, clock.ErrOvertaken) || errors.Is(err, clock.ErrSuperseded)
 }
 
-const (
-	// attemptTimeout limits one attempt, from the survey to the new clock.
-	attemptTimeout = 30 * time.Second
-	// blindMargin is how many freezes are skipped if no member survives. Nothing then
-	// shows which epochs and versions the processes may have seen.
-	blindMargin = 1000
-)
+// attemptTimeout limits one attempt, from the survey to the new clock.
+const attemptTimeout = 30 * time.Second
 
 // cutter carries out an intent.
 type cutter struct {
@@ -86,11 +81,7 @@ type cutter struct {
 func (c *cutter) attempt(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	stopper := syncutil.NewStopper(ctx)
-	defer stopper.Stop(nil)
-	coordinator := clock.New(c.clockConfig()) //nolint:contextcheck // it is closed below
-	defer coordinator.Close()
-	if err := coordinator.AwaitThaw(ctx); err != nil {
+	if err := clock.AwaitThaw(ctx, c.coordinator, c.cfg.Logger); err != nil {
 		return err
 	}
 	v, err := c.survey(ctx)
@@ -100,192 +91,98 @@ func (c *cutter) attempt(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case c.finishing && len(v.standing.Intent) == 0:
+	case c.finishing && len(v.Standing.Intent) == 0:
+		return nil
+	case c.intent.committedIn(c.newest) && v.Standing.Version >= c.newest.Version():
 		return nil
 	case c.intent.committedIn(c.newest):
-		return c.resume(ctx, stopper, v)
+		return c.resume(ctx, v, c.newest)
 	}
 	if err := c.check(v); err != nil {
 		return err
 	}
-	var margin int64
-	if len(c.targets) == len(v.members) {
-		margin = blindMargin
+	done, err := change.Commit(ctx, c.cut(v))
+	c.report.Paused += done.Paused
+	c.report.DroppedParts += done.Loss.Parts
+	c.report.FreedLocks += done.Loss.Locks
+	if d, ok := errors.AsType[*damage.Error](err); ok {
+		return &topology.Error{Kind: topology.ErrLostMember, Member: d.Member, Got: d.Cause() + nameItToo}
 	}
-	c.intent.Floor = max(c.intent.Floor, v.highest())
-	began := time.Now()
-	freeze, err := coordinator.Suspend(ctx, v.standing, v.shown(), margin, c.intent.encode())
-	if err != nil {
-		return err
-	}
-	defer func() {
-		freeze.Thaw(ctx)
-		c.report.Paused += time.Since(began)
-	}()
-	if err := c.cut(ctx, stopper, v, freeze.Epoch); err != nil {
-		return err
-	}
-	c.cfg.Logger.Info("replaced members",
-		zap.Strings("members", c.intent.names()), zap.Int64("version", c.newest.Version()))
-	return c.resume(ctx, stopper, v)
+	return err
 }
 
-// shown returns what the members show, or have shown to their witnesses.
-func (v *view) shown() (all clock.Shown) {
-	for _, s := range v.states {
-		all.Epoch, all.Stamp = max(all.Epoch, s.epoch), max(all.Stamp, s.highest)
-	}
-	for _, w := range v.witnesses {
-		all.Epoch, all.Stamp = max(all.Epoch, w.Epoch), max(all.Stamp, w.Highest)
+// clusters returns the part of a change that names the clusters of a view.
+func (c *cutter) clusters(v *view) change.Change {
+	all := change.Change{Topology: v.base, Coordinator: c.coordinator, Logger: c.cfg.Logger}
+	for _, m := range v.members {
+		all.Members = append(all.Members, clock.Member{Name: m.Name, KV: m.KV})
 	}
 	return all
 }
 
-// highest returns the highest revision that any cluster knows of.
-func (v *view) highest() int64 { return max(v.standing.Now, v.base.State().First, v.shown().Stamp) }
+// cut returns the change that makes the targets members. The freeze surveys the clusters
+// itself, so it brings v up to date.
+func (c *cutter) cut(v *view) change.Change {
+	cut := c.clusters(v)
+	cut.Lost = c.intent.names()
+	if c.adopting() {
+		cut.Succession = &change.Succession{}
+	}
+	cut.Check = func(now change.Survey) ([]byte, error) {
+		v.Survey = now
+		c.intent.Floor = max(c.intent.Floor, v.highest())
+		return c.intent.encode(), c.check(v)
+	}
+	cut.Records = func(ctx context.Context) ([]*pb.RequestOp, error) { return c.nextUsers(ctx, v) }
+	cut.Next = func(epoch int64, b format.Boundary) (format.TopologyRecord, error) {
+		next, err := v.base.AfterCut(c.spec(v, epoch, c.nextHome(v)), b)
+		if err == nil && c.adopting() {
+			next = next.WithCoordinator(c.adoption.to, wire.Endpoints(c.cfg.Coordinator))
+		}
+		return next, err
+	}
+	cut.Committed = func(ctx context.Context, next format.TopologyRecord) error {
+		c.learn(&next)
+		return c.resume(ctx, v, next)
+	}
+	return cut
+}
 
-func (c *cutter) survives(v *view, member int) bool { return c.targets[v.members[member].name] == nil }
+// resume creates the clock of t. Any process could, but perhaps none of them can reach the
+// targets. They would all wait then, instead of serving the survivors' keys.
+func (c *cutter) resume(ctx context.Context, v *view, t format.TopologyRecord) error {
+	return change.Resume(ctx, c.clusters(v), t, wire.LeaseOf(c.cfg.Coordinator, topology.CoordinatorOf(t)))
+}
+
+// highest returns the highest revision that any cluster knows of.
+func (v *view) highest() int64 { return v.Highest(v.base) }
+
+func (c *cutter) survives(v *view, member int) bool { return c.targets[v.members[member].Name] == nil }
 
 // check fails if the intent no longer fits the clusters.
 func (c *cutter) check(v *view) error {
 	for i, m := range v.members {
-		s, current := v.states[i], c.newest.State().Cuts[m.name].Run
+		s, current := v.States[i], c.newest.State().Cuts[m.Name].Run
 		switch {
 		case c.survives(v, i):
-		case s.run() != c.intent.Targets[m.name].Run, s.topologyRev != 0,
-			current != "" && !slices.Contains(s.claim.Replaces.Runs, current):
+		case s.Run() != c.intent.Targets[m.Name].Run, s.TopologyRev != 0,
+			current != "" && !slices.Contains(s.Claim.Replaces.Runs, current):
 			return topology.ErrTakenOver
 		}
 	}
 	if c.placementIn(v) != c.intent.Placement {
 		return ErrChanged
 	}
-	if recorded, _ := parseIntent(v.standing.Intent); c.finishing && !sameTargets(recorded, c.intent) {
+	if recorded, _ := parseIntent(v.Standing.Intent); c.finishing && !sameTargets(recorded, c.intent) {
 		return clock.ErrOvertaken
 	}
 	return cmp.Or(c.checkSurvivors(v), c.checkCompetitors(v))
 }
 
-// cut freezes the members and commits the next version. Each step needs the earlier
-// ones to be complete on all members.
-func (c *cutter) cut(ctx context.Context, stopper *syncutil.Stopper, v *view, epoch int64) error {
-	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
-		return c.freeze(ctx, v, i, epoch)
-	})
-	if err != nil {
-		return err
-	}
-	if c.adopting() { // The old coordinator may still have a clock.
-		if err := syncutil.Pause(ctx, clock.DistrustWait); err != nil {
-			return err
-		}
-	}
-	var users format.Auth
-	g, gctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return c.drain(gctx, stopper, v, epoch) })
-	g.Go(func() (err error) {
-		users, err = c.nextUsers(gctx, v)
-		return err
-	})
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	b, err := c.seal(ctx, v, epoch, users)
-	if err != nil {
-		return err
-	}
-	home := c.nextHome(v)
-	next, err := v.base.AfterCut(c.spec(v, epoch, v.members[home].name), b)
-	if err != nil {
-		return err
-	}
-	if c.adopting() {
-		next = next.WithCoordinator(c.adoption.to, wire.Endpoints(c.cfg.Coordinator))
-	}
-	next.Member, next.Replacing = v.members[home].name, nil
-	resp, err := v.members[home].txn(ctx, &pb.TxnRequest{
-		Compare: c.inFreeze(v, home, epoch),
-		Success: []*pb.RequestOp{put(format.KeyTopology, next.Encode())},
-	})
-	if err == nil && !resp.Succeeded {
-		err = clock.ErrOvertaken
-	}
-	if err == nil {
-		c.learn(&next)
-	}
-	return err
-}
-
-// freeze raises a member to the epoch of the freeze, if it still has the epoch and
-// the topology that the survey has read. That excludes any other freezer, and any
-// clock. A survivor also records that the targets' members are given up.
-func (c *cutter) freeze(ctx context.Context, v *view, member int, epoch int64) error {
-	e, read := v.members[member], v.states[member]
-	for s := read; s.epoch == read.epoch && s.topologyRev == read.topologyRev && s.claimRev == read.claimRev; {
-		req := &pb.TxnRequest{
-			Compare: append(s.unchanged(), request.ValueIs([]byte(format.KeyFence), s.fenceRaw)),
-			Success: append(readState(), put(format.KeyFence, format.Pair(epoch, s.fence))),
-			Failure: readState(),
-		}
-		if c.survives(v, member) {
-			barred := v.base
-			barred.Member, barred.Replacing = e.name, c.intent.names()
-			req.Success = append(req.Success, put(format.KeyTopology, barred.Encode()))
-		}
-		resp, err := e.txn(ctx, req)
-		if err != nil {
-			return err
-		}
-		if s = parseState(resp); resp.Succeeded {
-			v.states[member] = s
-			return nil
-		}
-		if s.fenceRaw == nil {
-			break
-		}
-	}
-	return clock.ErrOvertaken
-}
-
-// inFreeze holds on a member until the freeze ends, or another run claims it.
-func (c *cutter) inFreeze(v *view, member int, epoch int64) []*pb.Compare {
-	return append(request.InEpoch(epoch), request.ModIs([]byte(format.KeyImport), v.states[member].claimRev))
-}
-
-// drain finishes the transactions, as far as their members have survived.
-func (c *cutter) drain(ctx context.Context, stopper *syncutil.Stopper, v *view, epoch int64) error {
-	ring, err := topology.RingOf(v.base)
-	if err != nil {
-		return err
-	}
-	replaced := func(number int) bool {
-		i, err := ring.Member(number)
-		return err != nil || !c.survives(v, i)
-	}
-	kept := func(number int) bool {
-		i, err := ring.Member(number)
-		return err == nil && (c.survives(v, i) || v.states[i].claim.Replaces.AsIs)
-	}
-	loss, drained, err := crosstxn.DrainSurvivors(ctx, crosstxn.Config{
-		Stopper:   stopper,
-		Members:   c.handles(stopper, v),
-		Ring:      ring,
-		MaxTxnOps: topology.MinTxnOps,
-		Timeout:   requestTimeout,
-		Logger:    c.cfg.Logger,
-	}, epoch, v.highest(), kept, replaced)
-	c.report.DroppedParts += loss.Parts
-	c.report.FreedLocks += loss.Locks
-	if err == nil && !drained {
-		return clock.ErrOvertaken
-	}
-	return err
-}
-
-// nextUsers returns the newest users and roles, two generations later: a server may
-// remember one that only a lost home has had. The targets' count only if no member
-// survives, because another client may have written them.
-func (c *cutter) nextUsers(ctx context.Context, v *view) (format.Auth, error) {
+// nextUsers returns operations that store the newest users and roles, two generations
+// later: a server may remember one that only a lost home has had. The targets' count only
+// if no member survives, because another client may have written them.
+func (c *cutter) nextUsers(ctx context.Context, v *view) ([]*pb.RequestOp, error) {
 	all, blind := make([]format.Auth, len(v.members)+1), len(c.targets) == len(v.members)
 	err := syncutil.FanOut(ctx, len(all), func(ctx context.Context, i int) (err error) {
 		if i == len(v.members) {
@@ -295,72 +192,35 @@ func (c *cutter) nextUsers(ctx context.Context, v *view) (format.Auth, error) {
 		if !blind && !c.survives(v, i) {
 			return nil
 		}
-		resp, err := v.members[i].txn(ctx, &pb.TxnRequest{Success: request.ReadAuth(true)})
+		resp, err := v.members[i].Txn(ctx, &pb.TxnRequest{Success: request.ReadAuth(true)})
 		if err == nil {
 			all[i], err = request.ParseAuth(resp.Responses)
 		}
-		return wire.WithMember(v.members[i].name, err)
+		return wire.WithMember(v.members[i].Name, err)
 	})
 	users := slices.MaxFunc(all, func(a, b format.Auth) int { return cmp.Compare(a.Generation, b.Generation) })
-	if users.Generation > 0 {
-		users.AuthVersion = format.AuthVersion{Generation: users.Generation + 2, Nonce: rand.Text()}
-	}
-	return users, err
-}
-
-// seal gives the members the users, and returns the state in which the period ends.
-func (c *cutter) seal(ctx context.Context, v *view, epoch int64, users format.Auth) (format.Boundary, error) {
-	ops := append([]*pb.RequestOp{get(format.KeyCompacted)}, request.PutAuth(users)...)
 	if users.Generation == 0 {
-		ops = append(ops[:1], remove([]byte(format.KeyAuth), nil), remove([]byte(format.KeyAuthState), nil))
+		return []*pb.RequestOp{remove([]byte(format.KeyAuth), nil), remove([]byte(format.KeyAuthState), nil)}, err
 	}
-	responses := make([]*pb.TxnResponse, len(v.members))
-	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) (err error) {
-		responses[i], err = v.members[i].txn(ctx, &pb.TxnRequest{Compare: c.inFreeze(v, i, epoch), Success: ops})
-		if err == nil && !responses[i].Succeeded {
-			return clock.ErrOvertaken
-		}
-		return err
-	})
-	if err != nil {
-		return format.Boundary{}, err
-	}
-	b := format.Boundary{Last: v.highest(), Compacted: v.base.State().CompactedRevision, Revisions: map[string]int64{}}
-	for i, resp := range responses {
-		compacted, err := format.ParseNumber(found(resp.Responses[0]).GetValue())
-		if err != nil {
-			return b, wire.WithMember(v.members[i].name, err)
-		}
-		b.Compacted, b.Revisions[v.members[i].name] = max(b.Compacted, compacted), resp.Header.GetRevision()
-	}
-	return b, nil
+	users.AuthVersion = format.AuthVersion{Generation: users.Generation + 2, Nonce: rand.Text()}
+	return request.PutAuth(users), err
 }
 
-// nextHome returns the member on which the cut commits: the home, or else a survivor.
-// A lost home may have committed a switch, so one that is in both layouts comes
-// first. The rebuild of either then ends the freeze there.
-func (c *cutter) nextHome(v *view) int {
-	rank := func(i int) int {
-		name, other := v.members[i].name, v.base.State().Other
-		switch {
-		case !c.survives(v, i) && name != v.base.Home():
-			return 0
-		case !c.survives(v, i):
-			return 1
-		case name == v.base.Home():
-			return 4
-		case other != nil && other.Number(name) != 0:
-			return 3
-		}
-		return 2
+// nextHome returns the member on which the cut commits. It prefers:
+//
+//  1. the home, if it survives;
+//  2. a survivor that is in both layouts, because a lost home may have committed a switch,
+//     and the rebuild of either layout then ends the freeze there;
+//  3. any survivor;
+//  4. the home's target.
+func (c *cutter) nextHome(v *view) string {
+	home, other := v.base.Home(), v.base.State().Other
+	survivors := slices.DeleteFunc(v.base.Layout().Names(), func(name string) bool { return c.targets[name] != nil })
+	if len(survivors) == 0 || slices.Contains(survivors, home) {
+		return home
 	}
-	best := 0
-	for i := range v.members {
-		if rank(i) > rank(best) {
-			best = i
-		}
-	}
-	return best
+	inBoth := slices.IndexFunc(survivors, func(name string) bool { return other != nil && other.Number(name) != 0 })
+	return survivors[max(inBoth, 0)]
 }
 
 // spec describes the cut.
@@ -377,10 +237,10 @@ func (c *cutter) spec(v *view, epoch int64, home string) format.CutSpec {
 		Endpoints: c.intent.Endpoints,
 	}
 	for i, m := range v.members {
-		if target, ok := c.intent.Targets[m.name]; ok {
-			spec.Members[m.name] = &format.Replacement{
-				Number:    v.base.State().LastNumber + len(spec.Members) + 1,
-				EtcdID:    hex(v.states[i].etcdID),
+		if target, ok := c.intent.Targets[m.Name]; ok {
+			spec.Members[m.Name] = &format.Replacement{
+				Number:    max(v.base.State().LastNumber, v.Witnesses.LastNumber()) + len(spec.Members) + 1,
+				EtcdID:    hex(v.States[i].EtcdID),
 				Run:       target.Run,
 				Endpoints: target.Endpoints,
 			}

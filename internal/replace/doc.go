@@ -9,11 +9,14 @@
 //  2. Claim puts an import record on each new etcd, a target (claim.go). The
 //     caller then loads keys.
 //  3. Commit gives the targets their records (furnish.go, clean.go).
-//  4. It records an intent on the coordinator, freezes the survivors and the
-//     targets, finishes the transactions, and commits a cut (cut.go).
-//  5. It creates the clock of the new version (resume.go).
+//  4. It records an intent on the coordinator, and commits a cut in a freeze of
+//     the survivors and the targets (cut.go, package change).
+//  5. It creates the clock of the new version.
 //
 // From the intent on, Finish lets any process do steps 4 and 5.
+//
+// [Coordinator] replaces the coordinator instead (succession.go), and
+// Config.NewCoordinator does both in one cut (coordinator.go).
 //
 // # Invariants
 //

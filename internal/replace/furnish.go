@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -32,8 +33,8 @@ func (r *Replacement) furnish(ctx context.Context) error {
 	r.intent.Floor = max(r.intent.Floor, v.highest())
 	survivors := map[string]pb.KVClient{}
 	for _, m := range v.members {
-		if r.targets[m.name] == nil {
-			survivors[m.name] = m.kv
+		if r.targets[m.Name] == nil {
+			survivors[m.Name] = m.KV
 		}
 	}
 	leases, err := lease.TakeCensus(ctx, r.coordinator, survivors)
@@ -45,8 +46,8 @@ func (r *Replacement) furnish(ctx context.Context) error {
 		if r.targets[name] == nil {
 			continue
 		}
-		w, err := r.renew(ctx, i)
-		if err != nil {
+		w := r.writer(i)
+		if err := w.Settle(ctx); err != nil {
 			return err
 		}
 		if r.cfg.asIs(name) {
@@ -58,10 +59,7 @@ func (r *Replacement) furnish(ctx context.Context) error {
 			err = r.writeRecords(ctx, w, r.Ring.SlotsOf(i), limit)
 		}
 		if err == nil {
-			err = r.writeLeases(ctx, w, leases, v.states[i].claimRev)
-		}
-		if err == nil {
-			_, err = r.renew(ctx, i)
+			err = r.writeLeases(ctx, w, leases, v.States[i].ClaimRev)
 		}
 		if err != nil {
 			return err
@@ -72,24 +70,24 @@ func (r *Replacement) furnish(ctx context.Context) error {
 
 // dropHistory compacts what an etcd has held before. An etcd user that may not
 // compact can still replace a member, because no reader looks below the cut.
-func dropHistory(ctx context.Context, w editor) error {
-	err := persist.Do(ctx, func(ctx context.Context) error {
-		_, err := w.kv.Compact(ctx, &pb.CompactionRequest{Revision: w.revision})
+func dropHistory(ctx context.Context, w *maintain.Writer) error {
+	err := maintain.Persist.Do(ctx, func(ctx context.Context) error {
+		_, err := w.KV.Compact(ctx, &pb.CompactionRequest{Revision: w.Revision()})
 		return err
 	})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
 		return nil
 	}
-	return wire.WithMember(w.name, err)
+	return wire.WithMember(w.Name, err)
 }
 
 // writeRecords creates the records that a target lacks. It resets or deletes those
 // that metaetcd cannot have written.
-func (r *Replacement) writeRecords(ctx context.Context, w editor, slots []int, limit int64) error {
+func (r *Replacement) writeRecords(ctx context.Context, w *maintain.Writer, slots []int, limit int64) error {
 	needed := topology.InitialRecords(slots)
 	var invalid, missing []*pb.RequestOp
-	err := w.scan(ctx, anyKey, []byte(format.FirstUserKey), func(page []*mvccpb.KeyValue) error {
-		for _, kv := range page {
+	err := w.Scan(ctx, anyKey, []byte(format.FirstUserKey), false, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
 			if isValid(kv, limit) {
 				delete(needed, string(kv.Key))
 			} else {
@@ -99,7 +97,7 @@ func (r *Replacement) writeRecords(ctx context.Context, w editor, slots []int, l
 		return nil
 	})
 	if err == nil {
-		err = w.apply(ctx, invalid)
+		err = w.Apply(ctx, invalid)
 	}
 	if err != nil {
 		return err
@@ -107,26 +105,26 @@ func (r *Replacement) writeRecords(ctx context.Context, w editor, slots []int, l
 	for key, value := range needed {
 		missing = append(missing, request.Create(&pb.PutRequest{Key: []byte(key), Value: value}))
 	}
-	return w.apply(ctx, missing)
+	return w.Apply(ctx, missing)
 }
 
 // writeLeases gives a target a record of every live lease, and of every lease that its
 // keys name. Its records from after the revision claimed may be newer than the census.
-func (r *Replacement) writeLeases(ctx context.Context, w editor, leases lease.Census, claimed int64) error {
+func (r *Replacement) writeLeases(ctx context.Context, w *maintain.Writer, leases lease.Census, claimed int64) error {
 	var ops []*pb.RequestOp
 	has := map[int64]bool{}
 	key, end := format.LeaseRange()
-	err := w.scan(ctx, key, end, func(page []*mvccpb.KeyValue) error {
-		for _, kv := range page {
+	err := w.Scan(ctx, key, end, false, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
 			own, err := format.ParseLease(kv.Value)
 			if err != nil {
-				return wire.WithMember(w.name, err)
+				return wire.WithMember(w.Name, err)
 			}
 			id := format.LeaseOf(kv.Key)
 			has[id] = true
 			if !own.Dead && kv.ModRevision < claimed && leases.Ended(id, own.Grant) {
 				own.Dead = true
-				ops = append(ops, unlessChanged(kv, put(string(kv.Key), own.Encode())))
+				ops = append(ops, unlessChanged(kv, request.Set(string(kv.Key), own.Encode())))
 				r.report.EndedLeases++
 			}
 		}
@@ -144,8 +142,8 @@ func (r *Replacement) writeLeases(ctx context.Context, w editor, leases lease.Ce
 		}
 	}
 	key, end = format.AllAttachedRange()
-	err = w.scan(ctx, key, end, func(page []*mvccpb.KeyValue) error {
-		for _, kv := range page {
+	err = w.Scan(ctx, key, end, false, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
 			if id := format.LeaseOf(kv.Key); !has[id] {
 				create(id)
 			}
@@ -160,7 +158,7 @@ func (r *Replacement) writeLeases(ctx context.Context, w editor, leases lease.Ce
 			create(id)
 		}
 	}
-	return w.apply(ctx, ops)
+	return w.Apply(ctx, ops)
 }
 
 // isValid reports whether metaetcd can have written a record. No revision in it
@@ -208,8 +206,8 @@ func (s *surveyor) placementIn(v *view) string {
 	describe := func(l format.Layout) string { return fmt.Sprintf("%s %q", l.Digest(), l.Names()) }
 	placement := describe(v.base.Layout())
 	for i, m := range v.members {
-		claim, other := v.states[i].claim, v.base.State().Other
-		if s.targets[m.name] != nil && claim != nil && claim.Replaces.AsIs && other != nil {
+		claim, other := v.States[i].Claim, v.base.State().Other
+		if s.targets[m.Name] != nil && claim != nil && claim.Replaces.AsIs && other != nil {
 			return placement + " and " + describe(*other) // for its strays
 		}
 	}

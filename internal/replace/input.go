@@ -18,17 +18,17 @@ import (
 // checkDistinct rejects a target whose etcd is given twice.
 func (r *Replacement) checkDistinct(v *view) error {
 	for i, m := range v.members {
-		id, other := v.states[i].etcdID, ""
-		if id == v.standing.EtcdID {
+		id, other := v.States[i].EtcdID, ""
+		if id == v.Standing.EtcdID {
 			other = "the coordinator"
 		}
-		for j, s := range v.states {
-			if j != i && s.etcdID == id {
-				other = "member " + v.members[j].name
+		for j, s := range v.States {
+			if j != i && s.EtcdID == id {
+				other = "member " + v.members[j].Name
 			}
 		}
-		if other != "" && r.targets[m.name] != nil {
-			return &topology.Error{Kind: topology.ErrSameCluster, Member: m.name, Got: hex(id) + ", as " + other}
+		if other != "" && r.targets[m.Name] != nil {
+			return &topology.Error{Kind: topology.ErrSameCluster, Member: m.Name, Got: hex(id) + ", as " + other}
 		}
 	}
 	return nil
@@ -39,10 +39,10 @@ func (r *Replacement) checkDistinct(v *view) error {
 func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
 		func(ctx context.Context) (*damage.Error, error) {
-			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.name)
+			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.Name)
 		})
 	if d != nil && d.Kind != damage.Foreign {
-		return &topology.Error{Kind: topology.ErrLostMember, Member: e.name, Got: d.Cause() + nameItToo}
+		return &topology.Error{Kind: topology.ErrLostMember, Member: e.Name, Got: d.Cause() + nameItToo}
 	}
 	return err
 }
@@ -50,9 +50,9 @@ func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
 // checkLost returns ErrIntact if a member would lose data that it still serves. A target
 // that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
 func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
-	conns := r.cfg.Directory.Addresses(ctx, r.newest, target.name)
-	targeted := r.cfg.Directory.Of(target.name, target.client).Only(topology.IdentityByName(r.newest, target.name))
-	asIs := r.cfg.asIs(target.name)
+	conns := r.cfg.Directory.Addresses(ctx, r.newest, target.Name)
+	targeted := r.cfg.Directory.Of(target.Name, target.client).Only(topology.IdentityByName(r.newest, target.Name))
+	asIs := r.cfg.asIs(target.Name)
 	if !asIs {
 		conns = append(conns, targeted)
 	}
@@ -69,11 +69,11 @@ func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 			}
 			return fmt.Errorf("metaetcd: member %s: %w at %q, and %q is a copy or a predecessor: "+
 				"name the former, or switch it off",
-				target.name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
+				target.Name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
 		}
-		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), target.name)
+		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), target.Name)
 		if d == nil && err == nil {
-			return fmt.Errorf("metaetcd: member %s: %w, at %q", target.name, ErrIntact, wire.Endpoints(cli))
+			return fmt.Errorf("metaetcd: member %s: %w, at %q", target.Name, ErrIntact, wire.Endpoints(cli))
 		}
 		return err
 	})
@@ -93,21 +93,21 @@ func probe(ctx context.Context, conn *directory.Conn) (*pb.ResponseHeader, error
 
 // checkTarget rejects an etcd that holds anything but what the member is to keep, or
 // what an unfinished run has loaded for it.
-func (r *Replacement) checkTarget(name string, s state) error {
-	t, own := r.newest, s.known()
+func (r *Replacement) checkTarget(name string, s holding) error {
+	t, own := r.newest, s.Known()
 	holds := ""
 	switch {
-	case own != nil && s.topology != nil:
-		holds = s.topology.Member
+	case own != nil && s.Topology != nil:
+		holds = s.Topology.Member
 	case own != nil:
-		holds = s.claim.Replaces.Member
+		holds = s.Claim.Replaces.Member
 	}
 	// What a run has loaded is the member's data only if a cut names the run.
-	isData := s.topology != nil || s.claim != nil && (s.claim.Replaces.AsIs || s.run() == t.State().Cuts[name].Run)
+	isData := s.Topology != nil || s.Claim != nil && (s.Claim.Replaces.AsIs || s.Run() == t.State().Cuts[name].Run)
 	kind, got := topology.ErrNotEmpty, ""
 	switch asIs := r.cfg.asIs(name); {
-	case s.unreadable != nil:
-		got = "a topology record that cannot be read: " + s.unreadable.Error()
+	case s.Unreadable != nil:
+		got = "a topology record that cannot be read: " + s.Unreadable.Error()
 	case s.first == nil && asIs:
 		kind, got = topology.ErrLostMember, "an empty etcd, so there is nothing to take as it is"
 	case s.first == nil:

@@ -63,11 +63,11 @@ func (in intent) committedIn(t format.TopologyRecord) bool {
 // for lost, and both would commit.
 func (s *surveyor) checkCompetitors(v *view) error {
 	var givenUp []string
-	if other, err := parseIntent(v.standing.Intent); err == nil && !other.committedIn(s.newest) {
+	if other, err := parseIntent(v.Standing.Intent); err == nil && !other.committedIn(s.newest) {
 		givenUp = other.names()
 	}
-	for _, state := range v.states {
-		if t := state.topology; t != nil && t.Version() == s.newest.Version() {
+	for _, state := range v.States {
+		if t := state.Topology; t != nil && t.Version() == s.newest.Version() {
 			givenUp = append(givenUp, t.Replacing...)
 		}
 	}

@@ -12,8 +12,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/change"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -127,13 +129,13 @@ func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
 	run := rand.Text()
 	r.intent = intent{Targets: map[string]intendedEtcd{}, Endpoints: map[string][]string{}}
 	for _, m := range r.members {
-		if r.targets[m.name] == nil {
-			r.intent.Endpoints[m.name] = wire.Endpoints(m.client)
+		if r.targets[m.Name] == nil {
+			r.intent.Endpoints[m.Name] = wire.Endpoints(m.client)
 			continue
 		}
 		// Each claim has a run of its own, so that it identifies one etcd.
-		r.claims[m.name] = r.newClaim(m.name, run+"/"+m.name, held[m.name])
-		r.intent.Targets[m.name] = intendedEtcd{Run: r.claims[m.name].Run, Endpoints: wire.Endpoints(m.client)}
+		r.claims[m.Name] = r.newClaim(m.Name, run+"/"+m.Name, held[m.Name])
+		r.intent.Targets[m.Name] = intendedEtcd{Run: r.claims[m.Name].Run, Endpoints: wire.Endpoints(m.client)}
 	}
 	return r, nil
 }
@@ -149,16 +151,16 @@ func (r *Replacement) Replaces(member int) bool {
 func (r *Replacement) Client(member int) *clientv3.Client { return r.members[member].client }
 
 // connectTargets sets r.targets, and returns what each holds.
-func (r *Replacement) connectTargets(ctx context.Context) (map[string]state, error) {
-	held := map[string]state{}
+func (r *Replacement) connectTargets(ctx context.Context) (map[string]holding, error) {
+	held := map[string]holding{}
 	for _, name := range slices.Sorted(maps.Keys(r.cfg.Targets)) {
 		conn := r.cfg.Directory.Of(name, r.cfg.Targets[name])
 		s, err := newEtcd(conn).peek(ctx)
 		if err != nil {
 			return nil, err
 		}
-		conn = conn.Only(topology.EtcdIdentity(s.etcdID))
-		err = persist.Do(ctx, func(ctx context.Context) error {
+		conn = conn.Only(topology.EtcdIdentity(s.EtcdID))
+		err = maintain.Persist.Do(ctx, func(ctx context.Context) error {
 			return topology.CheckSupported(ctx, conn.Member())
 		})
 		if err != nil {
@@ -171,8 +173,8 @@ func (r *Replacement) connectTargets(ctx context.Context) (map[string]state, err
 
 // discover finds the meta cluster, and the newest version of its topology that any
 // cluster has. Configured members may have left, so it does not wait for all.
-func (r *Replacement) discover(ctx context.Context, held map[string]state) error {
-	standing, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (clock.Standing, error) {
+func (r *Replacement) discover(ctx context.Context, held map[string]holding) error {
+	standing, err := syncutil.Retry(ctx, maintain.Persist, func(ctx context.Context) (clock.Standing, error) {
 		return clock.ReadStanding(ctx, r.coordinator)
 	})
 	if err != nil {
@@ -198,11 +200,11 @@ func (r *Replacement) discover(ctx context.Context, held map[string]state) error
 
 // search sets r.newest. The coordinator decides between meta clusters, if it can. What
 // the targets hold comes last, because they may be wrong.
-func (r *Replacement) search(ctx context.Context, standing clock.Standing, held map[string]state) (err error) {
+func (r *Replacement) search(ctx context.Context, standing clock.Standing, held map[string]holding) (err error) {
 	search := directory.Search{Skip: slices.Sorted(maps.Keys(held))}
-	known := []*format.TopologyRecord{copyIn(standing)}
+	known := []*format.TopologyRecord{change.Copy(standing)}
 	for _, name := range search.Skip {
-		known = append(known, held[name].known())
+		known = append(known, held[name].Known())
 	}
 	served := func(t format.TopologyRecord) bool { return standing.Cluster == 0 || t.ClusterID == standing.Cluster }
 	search.Accept = served
@@ -242,20 +244,20 @@ const nameItToo = "; a replacement needs all other members, so if it is lost too
 // be finished. A target that is taken as it is may have been restored again since, so
 // that run never counts.
 func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
-	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.standing.Version != 0 {
+	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.Standing.Version != 0 {
 		return in, false
 	}
-	recorded, _ := parseIntent(v.standing.Intent)
+	recorded, _ := parseIntent(v.Standing.Intent)
 	in.Targets = map[string]intendedEtcd{}
 	for i, m := range v.members {
-		if r.targets[m.name] == nil {
+		if r.targets[m.Name] == nil {
 			continue
 		}
-		claim := v.states[i].claim
+		claim := v.States[i].Claim
 		if claim == nil || claim.Source != r.cfg.source() {
 			return in, false
 		}
-		in.Targets[m.name] = intendedEtcd{Run: claim.Run}
+		in.Targets[m.Name] = intendedEtcd{Run: claim.Run}
 	}
 	if sameTargets(recorded, in) {
 		earlier := cutter{surveyor: r.surveyor, intent: recorded}
@@ -263,5 +265,5 @@ func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
 	}
 	// After a commit, the coordinator may have lost the intent.
 	return in, in.committedIn(r.newest) &&
-		slices.ContainsFunc(v.states, func(s state) bool { return s.topology == nil })
+		slices.ContainsFunc(v.States, func(s change.State) bool { return s.Topology == nil })
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/internal/change"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -19,7 +21,7 @@ func threeMembers(lost []string, other ...string) (*cutter, *view) {
 	v := &view{base: format.TopologyRecord{Compacted: 1, Resharding: state}}
 	for i, name := range []string{"a", "b", "c"} {
 		v.base.Members = append(v.base.Members, format.TopologyMember{Number: i + 1, Name: name})
-		v.members = append(v.members, &etcd{name: name})
+		v.members = append(v.members, &etcd{Etcd: maintain.Etcd{Name: name}})
 	}
 	if len(other) > 0 {
 		state.Other = &format.Layout{}
@@ -45,13 +47,13 @@ func TestCutCommitsWhereEveryRebuildMeetsIt(t *testing.T) {
 		{lost: []string{"a", "b", "c"}, want: "a"},
 	} {
 		c, v := threeMembers(tc.lost, tc.other...)
-		require.Equal(t, tc.want, v.members[c.nextHome(v)].name, "%+v", tc)
+		require.Equal(t, tc.want, c.nextHome(v), "%+v", tc)
 	}
 }
 
 func TestEachFreezeGivesAnotherVersion(t *testing.T) {
 	c, v := threeMembers([]string{"a", "c"})
-	v.states = make([]state, len(v.members))
+	v.States = make([]change.State, len(v.members))
 	// The lost home may have committed a third version in the second freeze.
 	epoch, last := format.FreezeEpoch(format.NextEpoch(format.FreezeEpoch(1))), int64(3)
 	for range 3 {

@@ -11,6 +11,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/change"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
@@ -30,13 +31,11 @@ type surveyor struct {
 	mu sync.Mutex // for newest, during a survey
 }
 
-// view is the state of all clusters. The coordinator was read first.
+// view is the state of all clusters. Its States are parallel to members.
 type view struct {
-	standing  clock.Standing
-	witnesses map[int]damage.Witness // by member number
-	base      format.TopologyRecord  // the topology that the cut follows; see baseFor
-	members   []*etcd                // of base, sorted by name, with the targets in their places
-	states    []state                // parallel to members
+	change.Survey
+	base    format.TopologyRecord // the topology that the cut follows; see baseFor
+	members []*etcd               // of base, sorted by name, with the targets in their places
 }
 
 func newSurveyor(cfg Config) *surveyor {
@@ -64,14 +63,6 @@ func (s *surveyor) follow(t format.TopologyRecord) {
 	s.coordinator = wire.KVOf(s.cfg.Coordinator, topology.CoordinatorOf(s.withOwnCoordinator()))
 }
 
-// copyIn returns the coordinator's copy of the topology, or nil.
-func copyIn(standing clock.Standing) *format.TopologyRecord {
-	if t, err := format.ParseTopology(standing.Layout); err == nil {
-		return &t
-	}
-	return nil
-}
-
 // errLater restarts a survey that has found a later version.
 var errLater = errors.New("the topology has a later version")
 
@@ -83,12 +74,12 @@ func (s *surveyor) survey(ctx context.Context) (*view, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.learn(copyIn(standing))
+		s.learn(change.Copy(standing))
 		witnesses, err := damage.ReadWitnesses(ctx, s.coordinator, s.newest.ClusterID)
 		if err != nil {
 			return nil, err
 		}
-		v := &view{standing: standing, witnesses: witnesses}
+		v := &view{Survey: change.Survey{Standing: standing, Witnesses: witnesses}}
 		if err := s.surveyMembers(ctx, v); !errors.Is(err, errLater) {
 			return v, err
 		}
@@ -99,7 +90,7 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 	t := s.newest
 	names := append(t.Layout().Names(), slices.Collect(maps.Keys(s.targets))...)
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	v.members, v.states = make([]*etcd, len(names)), make([]state, len(names))
+	v.members, v.States = make([]*etcd, len(names)), make([]change.State, len(names))
 	err := syncutil.FanOut(ctx, len(names), func(ctx context.Context, i int) (err error) {
 		if v.members[i] = s.targets[names[i]]; v.members[i] == nil {
 			conn, err := s.cfg.Directory.Find(ctx, t, names[i], silenceTimeout)
@@ -108,7 +99,7 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 			}
 			v.members[i] = newEtcd(conn)
 		}
-		if v.states[i], err = v.members[i].read(ctx); err == nil && s.learn(v.states[i].known()) {
+		if v.States[i], err = change.ReadState(ctx, names[i], v.members[i].KV); err == nil && s.learn(v.States[i].Known()) {
 			return errLater
 		}
 		return err
@@ -119,10 +110,10 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 	if err != nil {
 		return err
 	}
-	held := map[string]state{}
+	held := map[string]holding{}
 	for i, name := range names {
 		if s.targets[name] != nil {
-			held[name] = v.states[i]
+			held[name] = holding{State: v.States[i]}
 		}
 	}
 	v.base = baseFor(t, held)
@@ -133,19 +124,19 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 // is the newest, unless all members are restored from their own snapshots, and those
 // are older than a move. The layout must then be theirs again, or the keys that have
 // moved would count as strays.
-func baseFor(t format.TopologyRecord, held map[string]state) format.TopologyRecord {
+func baseFor(t format.TopologyRecord, held map[string]holding) format.TopologyRecord {
 	names := slices.Sorted(maps.Keys(held))
 	if slices.ContainsFunc(t.Members, func(m format.TopologyMember) bool { return !slices.Contains(names, m.Name) }) {
 		return t
 	}
 	var restored *format.TopologyRecord
 	for _, s := range held {
-		asIs := s.topology != nil || s.claim != nil && s.claim.Replaces.AsIs
-		if !asIs || s.known().ClusterID != t.ClusterID {
+		asIs := s.Topology != nil || s.Claim != nil && s.Claim.Replaces.AsIs
+		if !asIs || s.Known().ClusterID != t.ClusterID {
 			return t
 		}
-		if restored == nil || s.known().Version() > restored.Version() {
-			restored = s.known()
+		if restored == nil || s.Known().Version() > restored.Version() {
+			restored = s.Known()
 		}
 	}
 	if restored.Layout().SameAs(t.Layout()) || !slices.Equal(restored.Layout().Names(), names) {
@@ -185,25 +176,15 @@ func (s *surveyor) checkNames(t format.TopologyRecord) error {
 	return nil
 }
 
-// checkSurvivors rejects a survivor that has lost data, which the cut would hide for
-// good, or that another run has claimed.
+// checkSurvivors rejects a survivor that another run has claimed. The freeze rejects one
+// that has gone back.
 func (s *surveyor) checkSurvivors(v *view) error {
 	for i, m := range v.members {
-		has, run := v.states[i], v.base.State().Cuts[m.name].Run
-		seen, got := v.witnesses[v.base.Layout().Number(m.name)], ""
-		switch {
-		case s.targets[m.name] != nil:
-			continue
-		case run != "" && has.run() != run, run == "" && has.topology == nil:
-			got = "an etcd that has been emptied, or claimed by another replacement"
-		case has.fenceRaw == nil:
-			got = "an etcd without a fence"
-		case has.revision < seen.Revision, has.epoch < seen.Epoch, has.highest < seen.Highest:
-			got = "an etcd that has gone back, as if restored from a snapshot"
-		default:
-			continue
+		has, run := v.States[i], v.base.State().Cuts[m.Name].Run
+		if s.targets[m.Name] == nil && (run != "" && has.Run() != run || run == "" && has.Topology == nil) {
+			const got = "an etcd that has been emptied, or claimed by another replacement"
+			return &topology.Error{Kind: topology.ErrLostMember, Member: m.Name, Got: got + nameItToo}
 		}
-		return &topology.Error{Kind: topology.ErrLostMember, Member: m.name, Got: got + nameItToo}
 	}
 	return nil
 }

@@ -38,13 +38,12 @@ func (m *Mover) ExcludeOldReleases(ctx context.Context) error {
 // auth reads the version of the member's users and roles and, if asked, their
 // state.
 func (m *Member) auth(ctx context.Context, state bool) (format.Auth, error) {
-	return syncutil.Retry(ctx, persist, func(ctx context.Context) (a format.Auth, err error) {
-		resp, err := m.KV.Txn(ctx, &pb.TxnRequest{Success: request.ReadAuth(state)})
-		if err == nil {
-			a, err = request.ParseAuth(resp.Responses)
-		}
-		return a, wire.WithMember(m.Name, err)
-	})
+	resp, err := m.etcd().Txn(ctx, &pb.TxnRequest{Success: request.ReadAuth(state)})
+	if err != nil {
+		return format.Auth{}, err
+	}
+	a, err := request.ParseAuth(resp.Responses)
+	return a, wire.WithMember(m.Name, err)
 }
 
 // authEdits returns the operations that give the targets the newest users and

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -40,7 +41,7 @@ func (mv *move) keepUp(ctx context.Context) error {
 // awaitProcesses waits until all processes have reached the new members.
 func (mv *move) awaitProcesses(ctx context.Context) error {
 	for {
-		unready, err := syncutil.Retry(ctx, persist, func(ctx context.Context) ([]string, error) {
+		unready, err := syncutil.Retry(ctx, maintain.Persist, func(ctx context.Context) ([]string, error) {
 			return mv.Host.Unready(ctx, mv.view.Version())
 		})
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -63,7 +64,8 @@ func (mv *move) open(ctx context.Context) (from format.MoveRecord, err error) {
 		mv.sources = append(mv.sources, mv.members[name])
 	}
 	for _, name := range v.Joining() {
-		if err := persist.Do(ctx, func(ctx context.Context) error { return topology.Join(ctx, mv.members[name].Member, v.TopologyRecord) }); err != nil {
+		join := func(ctx context.Context) error { return topology.Join(ctx, mv.members[name].Member, v.TopologyRecord) }
+		if err := maintain.Persist.Do(ctx, join); err != nil {
 			return from, err
 		}
 	}
@@ -86,9 +88,9 @@ func (mv *move) eachTarget(ctx context.Context, f func(ctx context.Context, w *w
 	})
 }
 
-// ready is writer.ready for all targets.
+// ready makes sure that no earlier transaction can still commit on a target.
 func (mv *move) ready(ctx context.Context) error {
-	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error { return w.ready(ctx) })
+	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error { return w.guarded.Settle(ctx) })
 }
 
 // createSlots creates the slot records that a target lacks for the next layout.
@@ -96,7 +98,7 @@ func (mv *move) ready(ctx context.Context) error {
 // next period's stamps are above it.
 func (mv *move) createSlots(ctx context.Context, w *writer) error {
 	key, end := format.SlotRange()
-	resp, err := w.read(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true})
+	resp, err := w.etcd().Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true})
 	if err != nil {
 		return err
 	}
@@ -157,7 +159,7 @@ func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, t te
 // dropOrphans deletes the strays on a target that their sources do not have. On a
 // joining member it also deletes keys that are not to move there.
 func (mv *move) dropOrphans(ctx context.Context, w *writer) error {
-	if err := w.ready(ctx); err != nil { // A late copy could follow the scan.
+	if err := w.guarded.Settle(ctx); err != nil { // A late copy could follow the scan.
 		return err
 	}
 	joining := w.joining()
@@ -195,7 +197,7 @@ func (mv *move) verifyAndSwitch(ctx context.Context) (err error) {
 	defer mv.follower.stop()
 	for _, w := range mv.targets {
 		if w.joining() {
-			if err := mv.view.Witness(ctx, w.Name, w.storedAt); err != nil {
+			if err := mv.view.Witness(ctx, w.Name, w.guarded.Revision()); err != nil {
 				return err
 			}
 			w.compactor = newCompactor(mv.follower.stopper, w.Member, mv.Logger) //nolint:contextcheck // the stopper's context derives from ctx

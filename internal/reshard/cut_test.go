@@ -1,7 +1,6 @@
 package reshard_test
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -11,8 +10,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/change"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -28,10 +30,23 @@ func byPrefix(names ...string) metaetcd.Layout {
 // cut cuts a member, and returns the revision since which it can be read.
 func (n *node) cut(name string) int64 {
 	n.f.t.Helper()
-	require.NoError(n.f.t, n.process.NewMover().Cut(n.f.bounded(), int64(n.topology().Version),
-		func(context.Context) (map[string]int64, error) {
-			return map[string]int64{name: n.f.etcd(name).Revision()}, nil
-		}))
+	ctx, e := n.f.bounded(), n.process.Now()
+	_, err := change.Commit(ctx, change.Change{
+		Topology:    e.Record(),
+		Coordinator: wire.KV(e.CoordinatorClient()),
+		Members:     e.Clock.PrepareFreeze(ctx),
+		Logger:      zap.NewNop(),
+		Next: func(_ int64, b format.Boundary) (format.TopologyRecord, error) {
+			spec := format.CutSpec{Members: map[string]*format.Replacement{name: nil}, Endpoints: map[string][]string{}}
+			for _, m := range e.MemberClients() {
+				spec.Endpoints[m.Name] = m.Client.Endpoints()
+			}
+			return e.Record().AfterCut(spec, b)
+		},
+	})
+	require.NoError(n.f.t, err)
+	_, err = n.Revision(ctx)
+	require.NoError(n.f.t, err)
 	return n.process.Now().Record().Since(name)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -95,7 +96,7 @@ func editOf(
 // order does not matter, because a later change of either side comes with an
 // event on the source.
 func (w *writer) readBoth(ctx context.Context, strays []stray) (originals, copies []*mvccpb.KeyValue, err error) {
-	if err := w.ready(ctx); err != nil {
+	if err := w.guarded.Settle(ctx); err != nil {
 		return nil, nil, err
 	}
 	places := map[*Member][]int{}
@@ -188,33 +189,33 @@ func (w *writer) pack(edits []edit) (groups []*pb.RequestOp, groupOf []int) {
 // apply commits edits in as few transactions as fit. It returns the strays that
 // must be read again, and the bytes that it has put.
 func (w *writer) apply(ctx context.Context, edits []edit) (again []stray, written int, err error) {
-	for limit := len(edits); len(edits) > 0; {
-		groups, groupOf := w.pack(edits[:min(limit, len(edits))])
-		resp, err := w.commit(ctx, []*pb.Compare{unlocked()}, groups)
-		applied := func(i int) bool { return resp != nil && resp.Responses[groupOf[i]].GetResponseTxn().GetSucceeded() }
-		if tooLarge(err) && len(groupOf) > 1 {
-			limit = len(groupOf) / 2
-			continue
-		}
-		if tooLarge(err) {
-			var ok bool
-			ok, err = w.applyLarge(ctx, edits[0])
-			edits[0].again, applied = true, func(int) bool { return ok }
-		}
-		if err != nil {
-			return nil, written, err
-		}
-		for i, e := range edits[:len(groupOf)] {
-			if applied(i) {
-				written += e.bytes
+	for len(edits) > 0 && err == nil {
+		_, fitting := w.pack(edits)
+		err = wire.Halve(edits[:len(fitting)], func(part []edit) error {
+			groups, groupOf := w.pack(part)
+			resp, err := w.commit(ctx, []*pb.Compare{unlocked()}, groups)
+			applied := func(i int) bool { return resp != nil && resp.Responses[groupOf[i]].GetResponseTxn().GetSucceeded() }
+			if wire.TooLarge(err) && len(part) == 1 {
+				var ok bool
+				ok, err = w.applyLarge(ctx, part[0])
+				part[0].again, applied = true, func(int) bool { return ok }
 			}
-			if !applied(i) || e.again {
-				again = append(again, e.stray)
+			if err != nil {
+				return err
 			}
-		}
-		edits = edits[len(groupOf):]
+			for i, e := range part {
+				if applied(i) {
+					written += e.bytes
+				}
+				if !applied(i) || e.again {
+					again = append(again, e.stray)
+				}
+			}
+			return nil
+		})
+		edits = edits[len(fitting):]
 	}
-	return again, written, nil
+	return again, written, err
 }
 
 // unlocked keeps a range delete that is under way from hitting a later copy.
@@ -227,7 +228,7 @@ func unlocked() *pb.Compare { return request.ValueIs([]byte(format.KeyLock), nil
 func (w *writer) applyLarge(ctx context.Context, e edit) (bool, error) {
 	for _, op := range e.ops {
 		resp, err := w.commitTerse(ctx, []*pb.Compare{unlocked()}, op)
-		if tooLarge(err) {
+		if wire.TooLarge(err) {
 			err = fmt.Errorf("%w: the key %.100q has %d bytes with its value: "+
 				"raise the member's --max-request-bytes and the client's limit, or abort the move", err, e.key, e.bytes)
 		}
@@ -289,7 +290,8 @@ func (m *Mover) equalizeChunk(ctx context.Context, w *writer, strays []stray) (c
 		var written int
 		strays, written, err = w.apply(ctx, edits)
 		m.progress.wrote(written)
-		if m.OnWritten(written); err != nil {
+		m.OnWritten(written)
+		if err != nil {
 			return 0, err
 		}
 	}

@@ -44,9 +44,9 @@ type Host interface {
 // View is one version of the topology, as the host uses it.
 type View struct {
 	format.TopologyRecord
-	Clock *clock.Clock
-	// Drain is crosstxn.Runner.Drain.
-	Drain func(ctx context.Context, epoch int64, start func() (int64, error)) (bool, error)
+	Clock       *clock.Clock
+	Coordinator pb.KVClient
+	MaxTxnOps   int // the lowest of the members
 	// CompleteLease is lease.Lessor.Complete.
 	CompleteLease func(ctx context.Context, id int64) error
 	// Witness is damage.Joining for a member of the next layout.

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -62,9 +63,9 @@ func leaseKeys(ids []int64) [][]byte {
 
 // leasesIn returns the leases that a range of records or of entries names.
 func (m *Member) leasesIn(ctx context.Context, key, end []byte) (ids []int64, err error) {
-	err = m.scanRange(ctx, key, end, func(keys [][]byte) error {
-		for _, key := range keys {
-			if id := format.LeaseOf(key); len(ids) == 0 || ids[len(ids)-1] != id {
+	err = m.etcd().Scan(ctx, key, end, true, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
+			if id := format.LeaseOf(kv.Key); len(ids) == 0 || ids[len(ids)-1] != id {
 				ids = append(ids, id)
 			}
 		}
@@ -89,7 +90,7 @@ func (mv *move) copyAllLeases(ctx context.Context) error {
 		all = append(all, ids...)
 	}
 	slices.Sort(all)
-	for ids := range slices.Chunk(slices.Compact(all), scanPage) {
+	for ids := range slices.Chunk(slices.Compact(all), maintain.ScanPage) {
 		mv.follower.putBack(changes{leases: ids})
 		if err := mv.keepUp(ctx); err != nil {
 			return err

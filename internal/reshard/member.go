@@ -3,31 +3,15 @@ package reshard
 import (
 	"context"
 	"errors"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
-
-const (
-	// requestTimeout limits one attempt of a request.
-	requestTimeout = 10 * time.Second
-	// scanPage is the number of keys that a scan reads at once, without values.
-	// etcd counts the rest of the range for each request, so it must not be small.
-	scanPage = 10_000
-	// maxReads limits the concurrent requests with which get reads one member.
-	maxReads = 64
-)
-
-// persist repeats an idempotent step while a member is unavailable.
-var persist = syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: requestTimeout}
 
 func isMismatch(err error) bool { return errors.As(err, new(*topology.Error)) }
 
@@ -44,24 +28,19 @@ func (m *Mover) connect(ctx context.Context, v *View, names []string) (map[strin
 	return members, nil
 }
 
-// read reads a range linearizably.
-func (m *Member) read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
-	return syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.RangeResponse, error) {
-		resp, err := m.KV.Range(ctx, req)
-		return resp, wire.WithMember(m.Name, err)
-	})
-}
+// etcd returns the member as package maintain takes it.
+func (m *Member) etcd() maintain.Etcd { return maintain.Etcd{Name: m.Name, KV: m.KV} }
 
 // revision returns the member's current revision.
 func (m *Member) revision(ctx context.Context) (int64, error) {
-	resp, err := m.read(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence), CountOnly: true})
+	resp, err := m.etcd().Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyFence), CountOnly: true})
 	return resp.GetHeader().GetRevision(), err
 }
 
 // compacted returns the member's record of the compacted revision, and its own
 // current revision.
 func (m *Member) compacted(ctx context.Context) (compacted, rev int64, err error) {
-	resp, err := m.read(ctx, &pb.RangeRequest{Key: []byte(format.KeyCompacted)})
+	resp, err := m.etcd().Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyCompacted)})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -72,65 +51,24 @@ func (m *Member) compacted(ctx context.Context) (compacted, rev int64, err error
 	return compacted, resp.Header.GetRevision(), wire.WithMember(m.Name, err)
 }
 
-// get reads keys linearizably, in concurrent requests. An element is nil if its
-// key is absent.
+// get reads keys linearizably. An element is nil if its key is absent.
 func (m *Member) get(ctx context.Context, keys [][]byte, keysOnly bool) ([]*mvccpb.KeyValue, error) {
-	kvs := make([]*mvccpb.KeyValue, len(keys))
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxReads)
-	for from := 0; from < len(keys); from += m.MaxTxnOps {
-		to := min(from+m.MaxTxnOps, len(keys))
-		g.Go(func() error { return m.getInto(ctx, kvs[from:to], keys[from:to], keysOnly) })
+	reads := make([]*pb.RangeRequest, len(keys))
+	for i, key := range keys {
+		reads[i] = &pb.RangeRequest{Key: key, KeysOnly: keysOnly}
 	}
-	return kvs, g.Wait()
+	return m.etcd().Get(ctx, reads, m.MaxTxnOps)
 }
 
-// getInto reads keys in one request, or in several if that is too large.
-func (m *Member) getInto(ctx context.Context, kvs []*mvccpb.KeyValue, keys [][]byte, keysOnly bool) error {
-	req := &pb.TxnRequest{}
-	for _, key := range keys {
-		req.Success = append(req.Success, request.Range(&pb.RangeRequest{Key: key, KeysOnly: keysOnly}))
-	}
-	resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.TxnResponse, error) {
-		resp, err := m.KV.Txn(ctx, req)
-		return resp, wire.WithMember(m.Name, err)
-	})
-	if half := len(keys) / 2; tooLarge(err) && half > 0 {
-		if err := m.getInto(ctx, kvs[:half], keys[:half], keysOnly); err != nil {
-			return err
-		}
-		return m.getInto(ctx, kvs[half:], keys[half:], keysOnly)
-	}
-	for i, r := range resp.GetResponses() {
-		for _, kv := range r.GetResponseRange().GetKvs() {
-			kvs[i] = kv
-		}
-	}
-	return err
-}
-
-// scan passes the member's user keys from a key on to fn, a page at a time. Each
-// page is read at the current revision, so a compaction does not disturb it.
+// scan passes the member's user keys from a key on to fn, a page at a time.
 func (m *Member) scan(ctx context.Context, from []byte, fn func(keys [][]byte) error) error {
-	return m.scanRange(ctx, from, []byte{0}, fn)
-}
-
-// scanRange is scan for any range.
-func (m *Member) scanRange(ctx context.Context, from, end []byte, fn func(keys [][]byte) error) error {
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.read(ctx, r) }
-	for resp, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, KeysOnly: true, Limit: scanPage}, read) {
-		if err != nil {
-			return err
-		}
-		keys := make([][]byte, len(resp.Kvs))
-		for i, kv := range resp.Kvs {
+	return m.etcd().Scan(ctx, from, []byte{0}, true, func(page *pb.RangeResponse) error {
+		keys := make([][]byte, len(page.Kvs))
+		for i, kv := range page.Kvs {
 			keys[i] = kv.Key
 		}
-		if err := fn(keys); err != nil {
-			return err
-		}
-	}
-	return nil
+		return fn(keys)
+	})
 }
 
 // firstKey is where a scan of all user keys begins.

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -92,7 +93,7 @@ func (m *Mover) rejoin(ctx context.Context, v *View, p proposal) error {
 			}
 			continue
 		}
-		if err := persist.Do(ctx, func(ctx context.Context) error { return checkJoined(ctx, v, given) }); err != nil {
+		if err := maintain.Persist.Do(ctx, func(ctx context.Context) error { return checkJoined(ctx, v, given) }); err != nil {
 			return err
 		}
 		m.Host.Adopt(v.TopologyRecord, name, cli)
@@ -118,7 +119,7 @@ func checkJoined(ctx context.Context, v *View, given *Member) error {
 // checkSameMember rejects a client that is given for a member's name, but leads
 // to another etcd.
 func checkSameMember(ctx context.Context, v *View, given *Member) error {
-	err := persist.Do(ctx, func(ctx context.Context) error {
+	err := maintain.Persist.Do(ctx, func(ctx context.Context) error {
 		_, err := topology.Read(ctx, given.Member, v.TopologyRecord, 0)
 		return err
 	})
@@ -201,7 +202,7 @@ func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]
 	}
 	clusters := map[uint64]string{v.CoordinatorID: "the coordinator"}
 	for _, name := range append(v.Layout().Names(), joining...) {
-		resp, err := members[name].read(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+		resp, err := members[name].etcd().Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
 		if err != nil {
 			return nil, err
 		}
@@ -214,7 +215,7 @@ func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]
 			}
 		}
 		clusters[id], members[name].etcdID = "member "+name, id
-		if err := persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, members[name]) }); err != nil {
+		if err := maintain.Persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, members[name]) }); err != nil {
 			return nil, err
 		}
 	}

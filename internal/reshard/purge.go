@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -70,7 +71,7 @@ func (m *Mover) dismiss(ctx context.Context, v *View) {
 		defer cancel()
 		joined, err := m.Host.Connect(ctx, v.TopologyRecord, names[i])
 		if err == nil {
-			err = persist.Do(ctx, func(ctx context.Context) error {
+			err = maintain.Persist.Do(ctx, func(ctx context.Context) error {
 				return topology.Dismiss(ctx, joined.Member, v.TopologyRecord)
 			})
 		}

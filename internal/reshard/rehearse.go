@@ -32,7 +32,6 @@ const (
 // rehearse runs a step's work outside a freeze, until the time that it takes
 // stops shrinking. It fails with ErrTooSlow if a freeze would overrun.
 func rehearse(ctx context.Context, v *View, s step, members map[string]*Member) error {
-	v.Clock.PrepareFreeze(ctx)
 	shortest := time.Duration(math.MaxInt64)
 	for misses := 0; ; {
 		trip, err := roundTrip(ctx, v, members)

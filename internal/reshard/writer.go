@@ -1,20 +1,16 @@
 package reshard
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -29,12 +25,9 @@ const maxRecords = 1024
 // safe for concurrent use.
 type writer struct {
 	*Member
-	view   *View
-	record format.MoveRecord // for the next transaction, except for its sequence
-	// stored is the member's record, or nil if a transaction may still be on its
-	// way there. storedAt is its mod revision.
-	stored   []byte
-	storedAt int64
+	view    *View
+	record  format.MoveRecord // for the next transaction, except for its sequence
+	guarded maintain.Writer   // by the move record
 	// freeze is the epoch of the mover's own freeze while it lasts, or else 0.
 	freeze int64
 	chunks chunker
@@ -60,6 +53,8 @@ func claim(
 	mine := format.MoveRecord{Version: v.Version(), Nonce: rand.Text()}
 	for _, name := range names {
 		w := &writer{Member: members[name], view: v}
+		renew := func(ctx context.Context) (int64, error) { return w.renew(ctx, false) }
+		w.guarded = maintain.Writer{Etcd: w.etcd(), Guard: format.KeyMove, Renew: renew}
 		found, _, _, err := w.readRecord(ctx)
 		if err != nil {
 			return nil, furthest, err
@@ -75,7 +70,9 @@ func claim(
 	mine.Source, mine.Key, mine.Keys = furthest.Source, furthest.Key, furthest.Keys
 	return ws, furthest, syncutil.FanOut(ctx, len(ws), func(ctx context.Context, i int) error {
 		ws[i].record = mine
-		return ws[i].settle(ctx, true)
+		revision, err := ws[i].renew(ctx, true)
+		ws[i].guarded.Adopt(revision)
+		return err
 	})
 }
 
@@ -113,28 +110,27 @@ func (w *writer) readRecord(
 	return found, unchanged, kvs[0] != nil, wire.WithMember(w.Name, err)
 }
 
-// settle advances the member's record, so that no earlier transaction can commit.
-// Unless takeOver is set, the record must be this mover's.
-func (w *writer) settle(ctx context.Context, takeOver bool) error {
-	for retry := (syncutil.Backoff{}); ; {
+// renew advances the member's record, so that no earlier transaction can commit, and
+// returns its revision. Unless takeOver is set, the record must be this mover's.
+func (w *writer) renew(ctx context.Context, takeOver bool) (int64, error) {
+	return syncutil.Retry(ctx, maintain.Again, func(ctx context.Context) (int64, error) {
 		found, unchanged, exists, err := w.readRecord(ctx)
 		switch order := found.Compare(w.record); {
 		case err != nil:
-			return err
+			return 0, err
 		case order > 0:
-			return ErrTakenOver
+			return 0, ErrTakenOver
 		case !takeOver && (!exists || order < 0):
-			return fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to copy it anew",
-				w.Name)
+			return 0, fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to copy it anew", w.Name)
 		}
-		w.record.Sequence = max(w.record.Sequence, found.Sequence)
-		if resp, err := w.send(ctx, unchanged, nil); resp.GetSucceeded() || err != nil && !wire.IsTransient(err) {
-			return err
+		w.record.Sequence = max(w.record.Sequence, found.Sequence) + 1
+		put := request.Set(format.KeyMove, w.record.Encode())
+		resp, err := w.etcd().Txn(ctx, &pb.TxnRequest{Compare: unchanged, Success: []*pb.RequestOp{put}})
+		if err == nil && !resp.Succeeded {
+			err = maintain.ErrRejected
 		}
-		if !retry.Wait(ctx) {
-			return ctx.Err()
-		}
-	}
+		return resp.GetHeader().GetRevision(), err
+	})
 }
 
 // note puts the mover's progress into the next record.
@@ -142,78 +138,40 @@ func (w *writer) note(p Progress) {
 	w.record.Phase, w.record.Keys, w.record.TotalKeys = string(p.Phase), p.Keys, p.TotalKeys
 }
 
-// ready makes sure that no earlier transaction can still commit. Call it before
-// reading what a transaction is to depend on.
-func (w *writer) ready(ctx context.Context) error {
-	if w.stored != nil {
-		return nil
-	}
-	return w.settle(ctx, false)
-}
-
-// send sends operations together with the next record.
-func (w *writer) send(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (*pb.TxnResponse, error) {
-	w.record.Sequence++
-	next, before := w.record.Encode(), w.stored
-	w.stored = nil
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	resp, err := w.KV.Txn(ctx, &pb.TxnRequest{
-		Compare: compares,
-		Success: append(slices.Clip(ops), request.Put(&pb.PutRequest{Key: []byte(format.KeyMove), Value: next})),
-		Failure: []*pb.RequestOp{
-			request.Range(&pb.RangeRequest{Key: []byte(format.KeyMove)}),
-			request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
-		},
-	})
-	switch {
-	case err != nil:
-		if tooLarge(err) { // It was rejected, because no response here is large.
-			w.stored = before
-		}
-		return nil, wire.WithMember(w.Name, err)
-	case resp.Succeeded:
-		w.stored, w.storedAt = next, resp.Header.GetRevision()
-	case bytes.Equal(valueAt(resp, 0), before):
-		w.stored = before
-	}
-	return resp, nil
-}
-
-func valueAt(resp *pb.TxnResponse, i int) []byte {
-	for _, kv := range resp.Responses[i].GetResponseRange().GetKvs() {
-		return kv.Value
-	}
-	return nil
-}
-
 // commit applies operations if the compares hold, no other mover has taken over,
 // and no freeze but the mover's own has begun. If it returns neither a response
 // nor an error, they may have been applied or not, but will not be later: the
 // caller must read again.
 func (w *writer) commit(ctx context.Context, compares []*pb.Compare, ops []*pb.RequestOp) (*pb.TxnResponse, error) {
-	if w.stored == nil { // The caller's reads may predate a late transaction.
-		return nil, w.settle(ctx, false)
+	if !w.guarded.Settled() { // The caller's reads may predate a late transaction.
+		return nil, w.guarded.Settle(ctx)
 	}
 	limit := format.FreezeEpoch(w.view.Clock.Epoch())
 	if w.freeze != 0 {
 		limit = w.freeze + 1
 	}
-	compares = append(slices.Clip(compares), request.ModIs([]byte(format.KeyMove), w.storedAt),
-		request.EpochBelow(limit))
-	resp, err := w.send(ctx, compares, ops)
+	w.record.Sequence++
+	req := &pb.TxnRequest{
+		Compare: append(slices.Clip(compares), request.EpochBelow(limit)),
+		Success: ops,
+		Failure: []*pb.RequestOp{request.Get(format.KeyMove), request.Get(format.KeyFence)},
+	}
+	sending, cancel := context.WithTimeout(ctx, maintain.RequestTimeout)
+	defer cancel()
+	resp, err := w.guarded.Send(sending, req, w.record.Encode())
 	switch {
-	case err != nil && !wire.IsTransient(err):
-		return nil, err
-	case w.stored == nil:
-		return nil, w.settle(ctx, false)
-	case resp.Succeeded:
+	case err == nil:
 		if w.compactor != nil && w.freeze == 0 {
-			w.compactor.wrote(proto.Size(&pb.TxnRequest{Success: ops})+len(w.stored), w.storedAt)
+			w.compactor.wrote(proto.Size(req), w.guarded.Revision())
 		}
 		return resp, nil
+	case !maintain.Again.Retryable(err):
+		return nil, err
+	case resp == nil || request.Found(resp.Responses[0]).GetModRevision() != w.guarded.Revision():
+		return nil, w.guarded.Settle(ctx)
 	}
-	switch epoch, _, err := format.ParsePair(valueAt(resp, 1)); {
+	w.guarded.Adopt(w.guarded.Revision()) // Another compare has failed.
+	switch epoch, _, err := format.ParsePair(request.Found(resp.Responses[1]).GetValue()); {
 	case err != nil || epoch < limit:
 		return nil, wire.WithMember(w.Name, err)
 	case w.freeze != 0:
@@ -265,10 +223,4 @@ func (w *writer) persistAll(ctx context.Context, ops []*pb.RequestOp, last ...*p
 		}
 	}
 	return nil
-}
-
-// tooLarge reports whether a request or its response exceeded a size limit.
-func tooLarge(err error) bool {
-	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) ||
-		status.Code(err) == codes.ResourceExhausted && !wire.IsFull(err) && !wire.IsTransient(err)
 }

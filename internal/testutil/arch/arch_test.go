@@ -46,7 +46,9 @@ var layers = []layer{
 
 	{name: "clock", imports: "cluster/wire"},
 	{name: "cluster/topology", imports: "clock cluster/wire"},
+	{name: "cluster/directory", imports: "clock cluster/topology cluster/wire"},
 	{name: "cluster/registry", imports: "clock cluster/wire"},
+	{name: "cluster/maintain", imports: "cluster/wire"},
 	{name: "kv/commit", imports: "cluster/wire kv/translate log/mergedlog"},
 	{name: "log/history", imports: "cluster/wire log/mergedlog"},
 	{name: "watch", imports: "log/history log/mergedlog"},
@@ -57,17 +59,20 @@ var layers = []layer{
 	{name: "log/feed", imports: "clock cluster/damage cluster/member cluster/wire lease log/history log/mergedlog"},
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
-	{name: "kv/write", imports: "cluster/member kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
+	{name: "kv/write", imports: "cluster/member cluster/wire kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "authstore", imports: "clock cluster/member cluster/registry cluster/wire lease"},
-	{name: "reshard", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
-	{name: "replace", imports: "authstore clock cluster/damage cluster/member cluster/topology cluster/wire " +
-		"kv/crosstxn lease"},
-	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/member cluster/registry cluster/topology cluster/wire " +
-		"kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed log/history log/mergedlog replace reshard watch"},
-	{name: "repair", imports: "clock cluster/damage cluster/registry cluster/topology cluster/wire engine " +
-		"kv/translate log/history log/mergedlog"},
+	{name: "change", imports: "clock cluster/damage cluster/member cluster/topology cluster/wire kv/crosstxn lease"},
+	{name: "reshard", imports: "change clock cluster/maintain cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
+	{name: "replace", imports: "authstore change clock cluster/damage cluster/directory cluster/maintain cluster/topology " +
+		"cluster/wire lease"},
+	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/directory cluster/member cluster/registry " +
+		"cluster/topology cluster/wire kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed " +
+		"log/history log/mergedlog replace reshard watch"},
+	{name: "repair", imports: "change clock cluster/damage cluster/maintain cluster/registry cluster/topology cluster/wire " +
+		"log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
-	{name: "", imports: "authstore bridge clock cluster/member cluster/topology cluster/wire engine kv/commit kv/translate reshard service"},
+	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire engine kv/commit " +
+		"kv/translate replace reshard service"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},

@@ -32,7 +32,8 @@ func replaceCommand() *cobra.Command {
 be retired. It needs every member, and uses the configured coordinator's credentials for the new one.
 
 Running processes connect to the URLs. Keys, revisions and watches are unaffected, and every lease starts again with
-its full TTL. If the command is interrupted, run it again.`,
+its full TTL. If the command is interrupted, run it again. If the processes cannot use the URLs, run it again with
+others of the same etcd.`,
 		Example:           "  metaetcd coordinator replace http://10.0.0.9:2379 --config cluster.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -65,6 +66,8 @@ type Result struct {
 	Endpoints   []string `json:"endpoints"`
 	OldStopped  bool     `json:"old_stopped"`
 	MoveAborted bool     `json:"move_aborted"`
+	// NewEndpoints says that the etcd was the coordinator already, under other endpoints.
+	NewEndpoints bool `json:"new_endpoints,omitempty"`
 }
 
 func replace(ctx context.Context, flags *connect.Flags, endpoints []string, lg *zap.Logger) (Result, error) {
@@ -86,11 +89,12 @@ func replace(ctx context.Context, flags *connect.Flags, endpoints []string, lg *
 	}
 	change, err := metaetcd.ReplaceCoordinator(ctx, cfg, next)
 	return Result{
-		Old:         strconv.FormatUint(change.From, 16),
-		New:         strconv.FormatUint(change.To, 16),
-		Endpoints:   next.Endpoints(),
-		OldStopped:  change.OldStopped,
-		MoveAborted: change.MoveAborted,
+		Old:          strconv.FormatUint(change.From, 16),
+		New:          strconv.FormatUint(change.To, 16),
+		Endpoints:    next.Endpoints(),
+		OldStopped:   change.OldStopped,
+		MoveAborted:  change.MoveAborted,
+		NewEndpoints: change.NewEndpoints,
 	}, err
 }
 
@@ -103,6 +107,8 @@ func (r Result) table() cli.Table {
 
 func (r Result) advise(w io.Writer) {
 	switch {
+	case r.NewEndpoints:
+		fmt.Fprintln(w, "This etcd was the coordinator already. Its new endpoints are recorded, and running processes follow.")
 	case r.Old == r.New:
 		fmt.Fprintln(w, "This etcd is the coordinator already.")
 	case r.OldStopped:
