@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/probe"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
@@ -37,6 +38,7 @@ func commands() []*cobra.Command {
 		snapshotcmd.Command(),
 		backupcmd.Command(),
 		check.Command(),
+		probe.Command(),
 		repair.Command(),
 		upgrade.Command(),
 		buildinfo.Command(),
