@@ -1,5 +1,6 @@
 #!/bin/sh
-# Creates the certificates of a meta cluster:
+# Creates the certificates of a meta cluster, for a year. `metaetcd certificates`
+# does so without openssl, for ten years, and can renew those of this script.
 #
 #   certificates.sh [FOLDER [NAME[=HOST,…]…]]
 #   certificates.sh pki ash-0 10.0.0.2 ash-2=10.0.0.3,ash.example.com metaetcd=10.0.0.9
@@ -12,7 +13,7 @@
 # One CA signs for the etcd servers and for metaetcd as their client. A second
 # signs for metaetcd's server and its users. Existing certificates are kept, so
 # you can add a name later; delete one to replace it. Keep FOLDER/authorities
-# offline.
+# offline, and bring it back for that.
 set -euf
 umask 077
 folder=${1:-pki}
@@ -50,6 +51,8 @@ authority() { # NAME
 certificate() { # FOLDER AUTHORITY NAME[=HOST,…] USAGES
 	to=$folder/$1 ca=$folder/authorities/$2
 	if [ -s "$to/tls.crt" ]; then
+		openssl x509 -checkend 2592000 -noout -in "$to/tls.crt" >/dev/null ||
+			echo "certificates.sh: $to/tls.crt ends within 30 days: delete it and run this again" >&2
 		case $3 in *=*) echo "certificates.sh: $to/tls.crt exists, and keeps its hosts" >&2 ;; esac
 		return
 	fi
@@ -72,6 +75,14 @@ for name; do
 	metaetcd) serve=$name ;;
 	esac
 	alt_names "$name" >/dev/null
+done
+
+# A new CA would sign certificates that the existing ones do not trust.
+for ca in clusters users; do
+	if [ ! -s "$folder/authorities/$ca.crt" ] || [ ! -s "$folder/authorities/$ca.key" ]; then
+		signed=$(find "$folder/." -name authorities -prune -o \( -name '*.crt' -o -name '*.pem' \) -print 2>/dev/null || true)
+		[ -z "$signed" ] || die "$folder has certificates, but not their CA: bring back $folder/authorities"
+	fi
 done
 
 mkdir -p "$folder/authorities"

@@ -80,6 +80,25 @@ func TestCertificatesRejectBadNames(t *testing.T) {
 	require.Contains(t, out, "10.0.0.256")
 }
 
+// With the authorities offline, a new name must not get a certificate from a new one.
+func TestCertificatesNeedTheirAuthority(t *testing.T) {
+	t.Parallel()
+	pki := t.TempDir()
+	out, err := certificatesScript(t, pki, "ash")
+	require.NoError(t, err, out)
+	authorities, offline := filepath.Join(pki, "authorities"), filepath.Join(t.TempDir(), "offline")
+	require.NoError(t, os.Rename(authorities, offline))
+	out, err = certificatesScript(t, pki, "birch")
+	require.Error(t, err)
+	require.Contains(t, out, "but not their CA")
+	require.NoDirExists(t, authorities)
+	require.NoDirExists(t, filepath.Join(pki, "birch"))
+
+	require.NoError(t, os.Rename(offline, authorities))
+	out, err = certificatesScript(t, pki, "birch")
+	require.NoError(t, err, out)
+}
+
 // Three servers form a cluster whose peers require certificates.
 func TestCertificatesWorkBetweenPeers(t *testing.T) {
 	t.Parallel()
