@@ -2,7 +2,7 @@
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: @SELF@}
-patches: {directory: /etc/metaetcd/stock} # or /etc/metaetcd/linked
+patches: {directory: /etc/metaetcd/@PATCH@}
 ---
 # kubeadm stores this part in the cluster, and writes the API server's manifest
 # from it at every join and upgrade. It does not store the patches.
@@ -13,6 +13,6 @@ controlPlaneEndpoint: @ENDPOINT@
 etcd:
   external:
     endpoints: [https://127.0.0.1:23790] # `metaetcd serve` on each host
-    caFile: /etc/metaetcd/pki/user/ca.crt
-    certFile: /etc/metaetcd/pki/user/tls.crt
-    keyFile: /etc/metaetcd/pki/user/tls.key
+    caFile: /etc/metaetcd/pki/users-ca.crt
+    certFile: /etc/metaetcd/pki/user.pem
+    keyFile: /etc/metaetcd/pki/user.pem

@@ -7,8 +7,6 @@ spec:
       args: [--metaetcd-config=/etc/metaetcd/metaetcd.yaml]
       readinessProbe: {httpGet: {path: "/readyz?exclude=etcd-readiness"}}
       volumeMounts:
-        - {name: metaetcd-config, mountPath: /etc/metaetcd/metaetcd.yaml, readOnly: true}
-        - {name: metaetcd-pki, mountPath: /etc/metaetcd/pki/metaetcd/clusters, readOnly: true}
+        - {name: metaetcd, mountPath: /etc/metaetcd, readOnly: true}
   volumes:
-    - {name: metaetcd-config, hostPath: {type: File, path: /etc/metaetcd/metaetcd.yaml}}
-    - {name: metaetcd-pki, hostPath: {type: Directory, path: /etc/metaetcd/pki/metaetcd/clusters}}
+    - {name: metaetcd, hostPath: {type: Directory, path: /etc/metaetcd}}

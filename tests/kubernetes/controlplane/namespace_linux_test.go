@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,15 +23,25 @@ func isolate(t *testing.T, test func(*testing.T)) {
 	}
 	if os.Getenv(isolatedEnv) != "" {
 		require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
+		execute(t, "mount", "--make-rprivate", "/")
+		execute(t, "mount", "-t", "proc", "proc", "/proc")
 		execute(t, "ip", "link", "set", "lo", "up")
 		execute(t, "mount", "-t", "tmpfs", "tmpfs", "/run")
 		test(t)
 		return
 	}
-	cmd := exec.CommandContext(t.Context(), "unshare", slices.Concat(
-		[]string{"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"},
-		os.Args, []string{"-test.run=^" + t.Name() + "$", "-test.count=1"},
-	)...)
+	ids := 1
+	if os.Getuid() == 0 {
+		ids = 1 << 16 // pods can have users of their own
+	}
+	cmd := exec.CommandContext(t.Context(), os.Args[0], slices.Concat(os.Args[1:], []string{"-test.run=^" + t.Name() + "$", "-test.count=1"})...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:                 syscall.CLONE_NEWUSER | syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWPID,
+		UidMappings:                []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: ids}},
+		GidMappings:                []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: ids}},
+		GidMappingsEnableSetgroups: ids > 1,
+		Pdeathsig:                  syscall.SIGKILL,
+	}
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), isolatedEnv+"=1"), t.Output(), t.Output()
 	require.NoError(t, cmd.Run())
 }
