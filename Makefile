@@ -78,8 +78,9 @@ kube-apiserver: ## bin/kube-apiserver: Kubernetes' API server with --metaetcd-co
 DOCKER ?= docker
 
 .PHONY: image
-image: ## the image localhost/metaetcd (DOCKER=podman)
-	$(DOCKER) build --build-arg VERSION="$$(scripts/version.sh)" --tag localhost/metaetcd .
+image: ## the image localhost/metaetcd, tagged with the version and as latest (DOCKER=podman)
+	version=$(or $(VERSION),$$(scripts/version.sh)) && \
+		$(DOCKER) build --build-arg VERSION="$$version" --tag "localhost/metaetcd:$$(echo "$$version" | tr + _)" --tag localhost/metaetcd .
 
 .PHONY: image-kube-apiserver
 image-kube-apiserver: ### the image localhost/metaetcd-kube-apiserver, tagged with Kubernetes' version
@@ -95,13 +96,13 @@ test-kube-apiserver: ### that server starts without a member and stops in order;
 STOCK_DIR = $(if $(KUBE_BIN),$(abspath $(KUBE_BIN))/)
 need-stock = for name in $(1); do command -v "$(STOCK_DIR)$$name" >/dev/null || { \
 	echo "$$name is not in $(or $(KUBE_BIN),PATH). Install Kubernetes' binaries, and name their directory:"; \
-	echo "  micromamba create -p DIR -c conda-forge kubernetes-server"; \
+	echo "  micromamba create -p DIR -c conda-forge kubernetes-{server,node,client,helm}"; \
 	echo "  make $@ KUBE_BIN=DIR/bin"; exit 1; } >&2; done
 KUBE_FLAGS = -metaetcd "$(CURDIR)/bin/metaetcd" -linked "$(CURDIR)/bin/kube-apiserver" -kube-bin "$(STOCK_DIR)"
 
 .PHONY: test-kube
-test-kube: ## docs/kubernetes.md and kubeadm.md on real control planes, under faults (KUBE_BIN=dir KUBE='-run Stock')
-	@$(call need-stock,kube-apiserver kube-controller-manager kube-scheduler kubeadm)
+test-kube: ## the pages on Kubernetes, kubeadm, Helm and tenants on real control planes, under faults (KUBE_BIN=dir KUBE='-run Stock')
+	@$(call need-stock,kube-apiserver kube-controller-manager kube-scheduler kubeadm kubelet kubectl helm)
 	@$(MAKE) --no-print-directory kube-apiserver $(if $(KUBE),,test-kube-apiserver)
 	go build -o bin/metaetcd ./cmd/metaetcd
 	go build -o bin/etcd go.etcd.io/etcd/server/v3
@@ -140,7 +141,7 @@ pin: ## for maintainers: make the published modules require each other at HEAD
 	@scripts/modules.sh pin
 
 .PHONY: dist
-dist: ## archives, Debian packages and checksums in dist/ (PLATFORMS=linux/amd64 VERSION=v0.1.0)
+dist: ## archives, Debian packages, the Helm chart and checksums in dist/ (PLATFORMS=linux/amd64 VERSION=v0.1.0)
 	@scripts/dist.sh
 
 .PHONY: fmt

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
 # Builds the files of a release: an archive for each platform, a Debian package
-# for each Linux platform, and their checksums. These variables configure it:
+# for each Linux platform, the Helm chart, and their checksums. These variables
+# configure it:
 #
 #   DIST         the output directory
 #   PLATFORMS    pairs of GOOS/GOARCH
 #   VERSION      what `metaetcd version` prints
+#   IMAGE        the repository of the chart's image
 #   BUILD_FLAGS  further flags for go build
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -52,7 +54,15 @@ chmod -R a+rX "$temp/common"
 owner=(--uid 0 --gid 0 --no-xattrs)
 [[ $(tar --version) != *GNU* ]] || owner=(--owner=0 --group=0)
 
-files=()
+# A chart's archive is its directory. The copy has files in place of the links.
+chart=$temp/chart/metaetcd
+mkdir "$temp/chart"
+cp -RL deploy/helm/metaetcd "$chart"
+sed "/^#/d; s/^version: .*/version: ${version#v}/; s/^appVersion: .*/appVersion: ${version/+/_}/" deploy/helm/metaetcd/Chart.yaml >"$chart/Chart.yaml"
+sed "s|localhost/metaetcd|${IMAGE:-&}|" deploy/helm/metaetcd/values.yaml >"$chart/values.yaml"
+files=("metaetcd-${version#v}.tgz")
+COPYFILE_DISABLE=1 tar -C "$temp/chart" "${owner[@]}" --numeric-owner -czf "$dist/${files[0]}" metaetcd
+
 for platform in $platforms; do
 	name=metaetcd_${version#v}_${platform/\//_}
 	echo "== $name"

@@ -32,7 +32,7 @@ jobs:
           check-latest: true
           cache: false
       - run: scripts/modules.sh check
-      - run: make dist
+      - run: make dist IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
       - uses: docker/setup-buildx-action@v3
       - name: Publish the image
         run: |

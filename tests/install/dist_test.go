@@ -25,7 +25,7 @@ func TestDist(t *testing.T) {
 		"BUILD_FLAGS=", "CGO_ENABLED="+here.run("go", "env", "CGO_ENABLED"))
 	name := "metaetcd_" + version[1:] + "_" + runtime.GOOS + "_" + runtime.GOARCH
 
-	files := []string{name + ".tar.gz"}
+	files := []string{"metaetcd-" + version[1:] + ".tgz", name + ".tar.gz"}
 	if runtime.GOOS == "linux" {
 		files = append(files, name+".deb")
 	}
@@ -37,6 +37,12 @@ func TestDist(t *testing.T) {
 
 	elsewhere := t.TempDir()
 	dist.run("tar", "-xzf", files[0], "-C", elsewhere)
+	chart := here.in(filepath.Join(elsewhere, "metaetcd"))
+	require.Contains(t, chart.read("Chart.yaml"), "\nversion: "+version[1:]+"\nappVersion: "+version+"\n")
+	require.Equal(t, here.read("deploy/helm/metaetcd/values.yaml"), chart.read("values.yaml"))
+	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), chart.read("files/alerts.yaml"))
+
+	dist.run("tar", "-xzf", files[1], "-C", elsewhere)
 	archive := here.in(filepath.Join(elsewhere, name))
 	requireWorks(t, filepath.Join(archive.dir, "metaetcd"), regexp.QuoteMeta(version))
 	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/kubeadm/configure.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
@@ -48,7 +54,7 @@ func TestDist(t *testing.T) {
 		if _, err := exec.LookPath("dpkg-deb"); err != nil || runtime.GOOS != "linux" {
 			t.Skip("needs Linux and dpkg-deb")
 		}
-		inspectPackage(t, filepath.Join(dist.dir, files[1]), archive)
+		inspectPackage(t, filepath.Join(dist.dir, files[2]), archive)
 	})
 }
 
@@ -85,7 +91,7 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
 	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), root.read("usr/share/metaetcd/prometheus/alerts.yaml"))
 
-	for _, unit := range []string{"metaetcd.service", "metaetcd-backup.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
+	for _, unit := range []string{"metaetcd-node.service", "metaetcd.service", "metaetcd-backup.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {
 		text := root.read("usr/lib/systemd/system/" + unit)
 		require.Equal(t, here.read("deploy/systemd/"+unit), text)
 		require.Regexp(t, `(?m)^ExecStart=\w+( |$)`, text, "systemd must search for the program, which may be in /usr/bin or /usr/local/bin")

@@ -1,0 +1,82 @@
+{{/* The values of the coordinator and of each member, with their defaults and endpoints, as {"all": […]}. */}}
+{{- define "metaetcd.clusters" -}}
+{{- $all := list }}
+{{- $names := dict }}
+{{- $external := hasKey .Values.coordinator "endpoints" }}
+{{- range $own := prepend .Values.members (merge (dict "name" "coordinator") .Values.coordinator) }}
+  {{- $cluster := mergeOverwrite (deepCopy $.Values.etcd) (deepCopy $own) }}
+  {{- if hasKey $names $own.name }}{{ fail (printf "members: %s is listed twice" $own.name) }}{{ end }}
+  {{- $_ := set $names $own.name true }}
+  {{- if ne $external (hasKey $own "endpoints") }}{{ fail "give endpoints for the coordinator and every member, or for none" }}{{ end }}
+  {{- if not $external }}
+    {{- $endpoints := list }}
+    {{- range until (int $cluster.servers) }}
+      {{- $endpoints = append $endpoints (printf "https://%s-%s-%d.%s:2379" (include "metaetcd.name" $) $own.name . (include "metaetcd.etcdDomain" $)) }}
+    {{- end }}
+    {{- $_ = set $cluster "endpoints" $endpoints }}
+  {{- end }}
+  {{- $all = append $all $cluster }}
+{{- end }}
+{{- range .Values.placement }}
+  {{- range .members }}
+    {{- if not (hasKey $names .) }}{{ fail (printf "placement: %s is not among the members" .) }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- toJson (dict "all" $all) }}
+{{- end }}
+
+{{/* The layout that the values ask for. */}}
+{{- define "metaetcd.wanted" -}}
+{{- $members := list }}
+{{- range rest (include "metaetcd.clusters" . | fromJson).all }}
+  {{- if not .spare }}{{ $members = append $members (pick . "name" "endpoints") }}{{ end }}
+{{- end }}
+{{- if not $members }}{{ fail "members: all are spares" }}{{ end }}
+{{- $layout := dict "members" $members "segments" .Values.segments }}
+{{- with .Values.placement }}{{ $_ := set $layout "placement" . }}{{ end }}
+{{- toJson $layout }}
+{{- end }}
+
+{{/*
+The layout that processes start with: that of the first install. A meta cluster
+accepts its first file after any move, but not one with a layout that it has
+never had. Once all those members are gone, the wanted layout takes its place.
+*/}}
+{{- define "metaetcd.founded" -}}
+{{- $layout := include "metaetcd.wanted" . | fromJson }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (include "metaetcd.name" .) }}
+  {{- $first := get .data "founded.json" | fromJson }}
+  {{- range $member := $first.members }}
+    {{- range (include "metaetcd.clusters" $ | fromJson).all }}
+      {{- if eq .name $member.name }}
+        {{- $_ := set $member "endpoints" .endpoints }}
+        {{- $layout = $first }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- toJson $layout }}
+{{- end }}
+
+{{/* Takes the root and a layout, and renders a configuration file. Clusters that the layout lacks are its spares. */}}
+{{- define "metaetcd.file" -}}
+{{- $root := first . }}
+{{- $file := merge (last . | fromJson) (deepCopy $root.Values.config) }}
+{{- $_ := merge $file (dict "cacert" "/pki/clusters/ca.crt" "cert" "/pki/clusters/tls.crt" "key" "/pki/clusters/tls.key") }}
+{{- range $cluster := (include "metaetcd.clusters" $root | fromJson).all }}
+  {{- $entry := pick $cluster "name" "endpoints" }}
+  {{- $listed := eq $cluster.name "coordinator" }}
+  {{- if $listed }}{{ $_ = set $file "coordinator" (unset $entry "name") }}{{ end }}
+  {{- range $file.members }}
+    {{- if eq .name $cluster.name }}{{ $entry = . }}{{ $listed = true }}{{ end }}
+  {{- end }}
+  {{- if not $listed }}{{ $_ = set $file "spares" (append ($file.spares | default list) $entry) }}{{ end }}
+  {{- with $cluster.flags }}{{ $_ = set $entry "etcd-flags" . }}{{ end }}
+{{- end }}
+{{- toYaml $file }}
+{{- end }}
+
+{{/* Changes whenever processes must read their file again. */}}
+{{- define "metaetcd.checksum" -}}
+{{ include "metaetcd.file" (list . (include "metaetcd.founded" .)) | sha256sum }}
+{{- end }}

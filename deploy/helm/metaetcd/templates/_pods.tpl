@@ -1,0 +1,104 @@
+{{/* The prefix of all names. It leaves room for a member's name and a StatefulSet's suffixes. */}}
+{{- define "metaetcd.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-metaetcd" .Release.Name) (contains "metaetcd" .Release.Name) }}
+{{- if gt (len $name) 35 }}{{ fail (printf "the name %s has more than 35 characters: choose a shorter release name" $name) }}{{ end }}
+{{- $name }}
+{{- end }}
+
+{{/* Takes the root and a component. Selectors and claims cannot change, so no label has a version. */}}
+{{- define "metaetcd.labels" -}}
+app.kubernetes.io/name: metaetcd
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{- define "metaetcd.serveHost" -}}
+{{ include "metaetcd.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{/* All etcd servers share one domain, so that one certificate covers members that are added later. */}}
+{{- define "metaetcd.etcdDomain" -}}
+{{ include "metaetcd.name" . }}-etcd.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Takes the root, and clusters, serve or user. */}}
+{{- define "metaetcd.secret" -}}
+{{ get (first .).Values.certificates.secrets (last .) | default (printf "%s-%s" (include "metaetcd.name" (first .)) (last .)) }}
+{{- end }}
+
+{{/* Takes the root and the values of a component. */}}
+{{- define "metaetcd.pod" -}}
+{{- $values := last . -}}
+automountServiceAccountToken: false
+{{- /* Variables such as METAETCD_PORT would be taken for flags. */}}
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- with (first .).Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the same. */}}
+{{- define "metaetcd.container" -}}
+{{- $root := first . -}}
+image: {{ printf "%s:%s" $root.Values.image.repository ($root.Values.image.tag | default $root.Chart.AppVersion) | quote }}
+imagePullPolicy: {{ $root.Values.image.pullPolicy }}
+resources: {{ toJson ((last .).resources | default dict) }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{- define "metaetcd.probes" -}}
+livenessProbe:
+  httpGet: {port: metrics, path: /livez}
+  timeoutSeconds: 15
+  failureThreshold: 8
+readinessProbe:
+  httpGet: {port: metrics, path: /readyz}
+  periodSeconds: 2
+  timeoutSeconds: 5
+  failureThreshold: 5
+{{- end }}
+
+{{/* What every process needs to reach the clusters. */}}
+{{- define "metaetcd.mounts" -}}
+- {name: config, mountPath: /etc/metaetcd, readOnly: true}
+- {name: clusters, mountPath: /pki/clusters, readOnly: true}
+{{- end }}
+
+{{- define "metaetcd.volumes" -}}
+- {name: config, configMap: {name: {{ include "metaetcd.name" . }}}}
+- {name: clusters, secret: {secretName: {{ include "metaetcd.secret" (list . "clusters") | quote }}, defaultMode: 288}}
+{{- end }}
+
+{{/* Renders a map as arguments. JSON keeps large numbers whole. */}}
+{{- define "metaetcd.flags" -}}
+{{- range $name, $value := . }}
+- {{ printf "--%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the values `storage`. */}}
+{{- define "metaetcd.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .size }}}}
+{{- with .className }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}

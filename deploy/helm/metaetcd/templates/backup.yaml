@@ -1,0 +1,61 @@
+{{- if .Values.backup.enabled }}
+{{- $backup := .Values.backup }}
+{{- $name := printf "%s-backup" (include "metaetcd.name" .) }}
+{{- $labels := include "metaetcd.labels" (list . "backup") }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  replicas: 1
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+      annotations:
+        checksum/config: {{ include "metaetcd.checksum" . }}
+    spec:
+      {{- include "metaetcd.pod" (list . $backup) | nindent 6 }}
+      {{- with $backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      containers:
+        - name: backup
+          {{- include "metaetcd.container" (list . $backup) | nindent 10 }}
+          args:
+            - backup
+            - run
+            - {{ printf "--to=%s" ($backup.to | default "/backup/metaetcd") | quote }}
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            {{- include "metaetcd.flags" $backup.flags | indent 12 }}
+          env:
+            - {name: METAETCD_CONFIG, value: /etc/metaetcd/metaetcd.yaml}
+          {{- with $backup.envSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+          {{- end }}
+          ports:
+            - {name: metrics, containerPort: 2381}
+          volumeMounts:
+            {{- include "metaetcd.mounts" . | nindent 12 }}
+            - {name: tmp, mountPath: /tmp}
+            {{- if not $backup.to }}
+            - {name: backup, mountPath: /backup}
+            {{- end }}
+      volumes:
+        {{- include "metaetcd.volumes" . | nindent 8 }}
+        - {name: tmp, emptyDir: {}}
+{{- if not $backup.to }}
+        - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}
+spec: {{- include "metaetcd.claim" $backup.storage | nindent 2 }}
+{{- end }}
+{{- end }}

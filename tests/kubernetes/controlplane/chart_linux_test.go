@@ -1,0 +1,259 @@
+package controlplane_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+const (
+	chartNamespace = "store"
+	chartService   = "metaetcd." + chartNamespace + ".svc.cluster.local"
+)
+
+// chartSite is a cluster of one control plane host and two workers, all of
+// which take pods.
+type chartSite struct {
+	*kubeadmSite
+	dns directory
+}
+
+func TestChart(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root, because the pods have a user of their own")
+	}
+	isolate(t, func(t *testing.T) {
+		s := &chartSite{kubeadmSite: newKubeadmSite(t)}
+		step(t, "create a cluster", s.create)
+		step(t, "install", func(t *testing.T) { s.helm(t, "install") })
+		step(t, "helm test", func(t *testing.T) { s.runHelm(t, "test", "metaetcd") })
+
+		w := writeSteadily(t, etcdStore(s.dial(t)))
+		w.step(t, "a rolling upgrade", func(t *testing.T) {
+			s.helm(t, "upgrade", "--set=image.tag=next,backup.enabled=true")
+		})
+		w.step(t, "a drained host", func(t *testing.T) {
+			s.kubectl(t, "drain host-3 --force --delete-emptydir-data --timeout=3m")
+			w.check(t)
+			s.kubectl(t, "uncordon host-3")
+			s.awaitPods(t)
+		})
+		w.step(t, "a deleted volume", func(t *testing.T) {
+			s.kubectl(t, "delete pvc data-metaetcd-ash-0 --wait=false")
+			s.kubectl(t, "delete pod metaetcd-ash-0")
+			s.awaitPods(t)
+		})
+		w.step(t, "every pod is deleted at once", func(t *testing.T) {
+			s.kubectl(t, "delete pod --all --wait=false --grace-period=1")
+			s.awaitPods(t)
+		})
+		w.step(t, "one more member", func(t *testing.T) {
+			s.follow(t, s.helm(t, "upgrade", members("ash", "birch", "cedar", "dogwood")), "member add")
+			require.Contains(t, s.command(t, "member list"), "dogwood")
+		})
+		w.step(t, "a member with keys is taken out, and put back", func(t *testing.T) {
+			notes := s.runHelm(t, "upgrade", "metaetcd", chart, "--reuse-values", members("ash", "birch", "dogwood"))
+			require.Contains(t, notes, "The member cedar is not in your values")
+			s.helm(t, "upgrade", members("ash", "birch", "cedar", "dogwood"))
+			s.follow(t, notes, "member remove")
+		})
+		w.step(t, "uninstall, and install again", func(t *testing.T) {
+			s.runHelm(t, "uninstall", "metaetcd", "--cascade=foreground", "--wait")
+			s.helm(t, "install", members("ash", "birch", "cedar", "dogwood"))
+			s.command(t, "check")
+		})
+		step(t, "an upgrade without a certificate, or to fewer servers, is refused", func(t *testing.T) {
+			s.helmFails(t, "fewer could lose their quorum", "--set=etcd.servers=1")
+			s.kubectl(t, "delete secret metaetcd-clusters")
+			s.helmFails(t, "a new authority would lock out")
+		})
+	})
+}
+
+var chart = filepath.Join(top, "deploy", "helm", "metaetcd")
+
+func members(names ...string) string {
+	return `--set-json=members=[{"name":"` + strings.Join(names, `"},{"name":"`) + `"}]`
+}
+
+// volume is a local volume, which stands in for a provisioner's.
+const volume = `
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: %[1]s-%[2]d}
+spec:
+  storageClassName: local
+  capacity: {storage: 1Ti}
+  accessModes: [ReadWriteOnce]
+  local: {path: /volumes/%[2]d}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [%[1]s]}]}]}}`
+
+func (s *chartSite) create(t *testing.T) {
+	s.prepare(t, "--members=ash")
+	s.initialize(t)
+	asWorker, _, _ := strings.Cut(s.joining, "--control-plane")
+	storage := `
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: kubernetes.io/no-provisioner
+volumeBindingMode: WaitForFirstConsumer`
+	for i, h := range s.hosts {
+		if i > 0 {
+			h.run(t, asWorker)
+		}
+		for n := range 6 {
+			require.NoError(t, os.MkdirAll(h.path(fmt.Sprint("/volumes/", n)), 0o755))
+			storage += fmt.Sprintf(volume, h.name, n)
+		}
+	}
+	s.kubectl(t, "apply --filename=- <<'EOF'"+storage+"\nEOF")
+	s.kubectl(t, "taint node host-1 node-role.kubernetes.io/control-plane-")
+	s.kubectl(t, "create namespace "+chartNamespace)
+	s.kubectl(t, "label namespace "+chartNamespace+" pod-security.kubernetes.io/enforce=restricted")
+	s.dns = serveDNS(t, s.client, chartNamespace)
+}
+
+func (s *chartSite) kubectl(t *testing.T, args string) {
+	t.Helper()
+	s.hosts[0].kubectl(t, "--namespace="+chartNamespace+" "+args)
+}
+
+func (s *chartSite) helmCommand(t *testing.T, args ...string) []string {
+	return append([]string{
+		"env", "-i", "HOME=" + t.TempDir(), stockBinary(t, "helm"),
+		"--kubeconfig=" + s.hosts[0].path("/etc/kubernetes/admin.conf"), "--namespace=" + chartNamespace,
+	}, args...)
+}
+
+func (s *chartSite) runHelm(t *testing.T, args ...string) string {
+	t.Helper()
+	return execute(t, s.helmCommand(t, args...)...)
+}
+
+// helm installs or upgrades the release, waits for its pods, and returns the notes.
+func (s *chartSite) helm(t *testing.T, verb string, args ...string) string {
+	t.Helper()
+	if verb == "upgrade" {
+		args = append(args, "--reuse-values")
+	}
+	notes := s.runHelm(t, append([]string{verb, "metaetcd", chart}, args...)...)
+	s.awaitPods(t)
+	return notes
+}
+
+func (s *chartSite) helmFails(t *testing.T, message string, args ...string) {
+	t.Helper()
+	upgrade := s.helmCommand(t, append([]string{"upgrade", "metaetcd", chart, "--reuse-values"}, args...)...)
+	require.Contains(t, execute(t, append([]string{"sh", "-c", `! "$@"`, "sh"}, upgrade...)...), message)
+}
+
+// awaitPods waits until every pod is up to date and ready, and none is being deleted.
+func (s *chartSite) awaitPods(t *testing.T) {
+	t.Helper()
+	apps, all := s.client.AppsV1(), metav1.ListOptions{}
+	sets, err := apps.StatefulSets(chartNamespace).List(t.Context(), all)
+	require.NoError(t, err)
+	eventually(t, "no pod is being deleted", func() error {
+		pods, err := s.client.CoreV1().Pods(chartNamespace).List(t.Context(), all)
+		for _, pod := range pods.Items {
+			if pod.DeletionTimestamp != nil {
+				return fmt.Errorf("%s is", pod.Name)
+			}
+		}
+		return err
+	})
+	for _, listed := range sets.Items {
+		eventually(t, listed.Name+" is ready", func() error {
+			set, err := apps.StatefulSets(chartNamespace).Get(t.Context(), listed.Name, metav1.GetOptions{})
+			if err == nil && !settled(set) {
+				return fmt.Errorf("its status is %+v", set.Status)
+			}
+			return err
+		})
+	}
+	s.kubectl(t, "rollout status deployment --timeout=2m")
+}
+
+func settled(set *appsv1.StatefulSet) bool {
+	status, want := set.Status, *set.Spec.Replicas
+	return status.ObservedGeneration == set.Generation && status.UpdatedReplicas == want && status.ReadyReplicas == want
+}
+
+// dial returns a client of the Service, with the certificate that the chart has made.
+func (s *chartSite) dial(t *testing.T) *clientv3.Client {
+	t.Helper()
+	const address = "127.0.0.1:2379"
+	balance(t, address, func() string {
+		for _, pod := range s.dns.lookup(chartService) {
+			return pod + ":2379"
+		}
+		return ""
+	})
+	secret, err := s.client.CoreV1().Secrets(chartNamespace).Get(t.Context(), "metaetcd-user", metav1.GetOptions{})
+	require.NoError(t, err)
+	pair, err := tls.X509KeyPair(secret.Data[corev1.TLSCertKey], secret.Data[corev1.TLSPrivateKeyKey])
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	require.True(t, roots.AppendCertsFromPEM(secret.Data["ca.crt"]))
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{"https://localhost:2379"}, TLS: &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots},
+		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second, Logger: zap.NewNop(),
+		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff: backoff.Config{BaseDelay: pollInterval, MaxDelay: pollInterval}, MinConnectTimeout: 5 * time.Second,
+		})},
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// follow runs the command of the notes that begins with the given words.
+func (s *chartSite) follow(t *testing.T, notes, words string) {
+	t.Helper()
+	match := regexp.MustCompile(`-- metaetcd (` + words + `.*)`).FindStringSubmatch(notes)
+	require.NotNil(t, match, notes)
+	s.command(t, match[1])
+}
+
+// command stands in for `kubectl exec`, which the runtime lacks. It runs
+// metaetcd in a pod like those of `serve`, and returns its output.
+func (s *chartSite) command(t *testing.T, args string) string {
+	t.Helper()
+	serve, err := s.client.AppsV1().Deployments(chartNamespace).Get(t.Context(), "metaetcd-serve", metav1.GetOptions{})
+	require.NoError(t, err)
+	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{GenerateName: "command-"}, Spec: serve.Spec.Template.Spec}
+	pod.Spec.RestartPolicy, pod.Spec.NodeName, pod.Spec.TopologySpreadConstraints = corev1.RestartPolicyNever, s.hosts[0].name, nil
+	c := &pod.Spec.Containers[0]
+	c.Args, c.LivenessProbe, c.ReadinessProbe = strings.Fields(args), nil, nil
+	pods := s.client.CoreV1().Pods(chartNamespace)
+	pod, err = pods.Create(t.Context(), pod, metav1.CreateOptions{})
+	require.NoError(t, err)
+	name := pod.Name
+	eventually(t, "metaetcd "+args+" ends", func() error {
+		pod, err = pods.Get(t.Context(), name, metav1.GetOptions{})
+		if err == nil && pod.Status.Phase != corev1.PodSucceeded && pod.Status.Phase != corev1.PodFailed {
+			return fmt.Errorf("it is %s", pod.Status.Phase)
+		}
+		return err
+	})
+	out := readFile(t, s.hosts[0].logs, name+".log")
+	require.Equal(t, corev1.PodSucceeded, pod.Status.Phase, out)
+	return out
+}
