@@ -287,7 +287,7 @@ func (f *failureNoter) Read(p []byte) (int, error) {
 		return 0, f.err
 	}
 	n, err := f.Reader.Read(p)
-	if err != nil && !errors.Is(err, io.EOF) {
+	if err != nil && err != io.EOF { // a failed request may wrap io.EOF
 		f.err = err
 	}
 	return n, err

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -197,7 +198,7 @@ func (s interrupted) Open(ctx context.Context, name string) (io.ReadCloser, erro
 	if err != nil || !strings.HasSuffix(name, kindSnapshot) {
 		return r, err
 	}
-	return io.NopCloser(io.MultiReader(io.LimitReader(r, 20), iotest.ErrReader(iotest.ErrTimeout))), nil
+	return io.NopCloser(io.MultiReader(io.LimitReader(r, 20), iotest.ErrReader(errors.Join(iotest.ErrTimeout, io.EOF)))), nil
 }
 
 // expire applies retention. A process that dies meanwhile must leave no hole.

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -128,4 +129,18 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 			require.True(t, kv.Lease == 0 || leases[clientv3.LeaseID(kv.Lease)] > 0, "%q has lost its lease", kv.Key)
 		}
 	}
+
+	// Everything is deleted, and comes back.
+	contents := func() (all []string) {
+		for kv, err := range snapshot.Pairs(t.Context(), reader, 0) {
+			require.NoError(t, err)
+			all = append(all, fmt.Sprintf("%q=%q lease %x", kv.Key, kv.Value, kv.Lease))
+		}
+		return all
+	}
+	want := contents()
+	_, err := reader.Delete(t.Context(), "/", clientv3.WithPrefix())
+	require.NoError(t, err)
+	require.NoError(t, PutBack(t.Context(), reader, restore(t, s.target, Point{}), PutBackOptions{Out: io.Discard, Timeout: waitTimeout}))
+	require.Equal(t, want, contents())
 }

@@ -375,6 +375,7 @@ func TestOnlyOneHistory(t *testing.T) {
 		require.NoError(t, cli.Close())
 		for i, server := range servers {
 			server.Restore(saved[i])
+			server.Bump(0) // it has no history, and a watch must be told so
 		}
 		return s, lost
 	}
