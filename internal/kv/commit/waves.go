@@ -9,8 +9,9 @@ import (
 
 // A wave is one allocation of stamps for the pending operations of all queues.
 // With several writing processes, a write costs mostly its share of the messages
-// to the coordinator and to the member. Waves make both fewer: three processes
-// commit a third more than when each queue allocates as soon as it can.
+// to the coordinator and to the member. Waves make both fewer. In tests/bench, the
+// puts of several processes gain 30% and their swaps 15%, mostly from the wait for
+// batches in flight.
 //
 // A wave waits only before its allocation, so it holds up no reader.
 
