@@ -9,8 +9,10 @@ import (
 	"github.com/spf13/pflag"
 	"k8s.io/apiserver/pkg/server/options"
 	"k8s.io/apiserver/pkg/storage/storagebackend"
+	"k8s.io/component-base/metrics/legacyregistry"
 
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/expiry"
 )
 
 // Options holds the flag --metaetcd-config. Without the flag, its methods and
@@ -86,6 +88,10 @@ func (o *Options) Open(ctx context.Context) (*Store, error) {
 		return nil, errors.Join(err, clusters.Close())
 	}
 	s.clusters = clusters
+	// That fails only if another store of the process reports its files.
+	if files := expiry.Files(o.file.CertificateFiles()...); legacyregistry.Registerer().Register(files) == nil {
+		s.certificates = files
+	}
 	return s, nil
 }
 

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/apiserver/pkg/storage/etcd3/metrics"
 	"k8s.io/component-base/metrics/legacyregistry"
 	"k8s.io/klog/v2"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 )
 
 // sizeTimeout is how long a scrape waits for the clusters, as upstream does.
@@ -58,7 +59,7 @@ func (sizeCollector) Collect(ch chan<- prometheus.Metric) {
 	var wg sync.WaitGroup
 	for name, cli := range clusters {
 		wg.Go(func() {
-			status, err := pb.NewMaintenanceClient(cli.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+			status, err := wire.Status(cli)(ctx)
 			var size prometheus.Metric
 			if err == nil {
 				size, err = prometheus.NewConstMetric(sizeDesc, prometheus.GaugeValue, float64(status.DbSize), name)

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/server/healthz"
@@ -38,13 +39,14 @@ const (
 // Store is the meta cluster behind an API server. It is safe for concurrent
 // use. The methods of a nil Store do nothing.
 type Store struct {
-	meta        *metaetcd.Client
-	clusters    io.Closer // nil if the caller owns the etcd clients
-	endpoint    string
-	prefix      string // of the server's keys
-	health      *clusterHealth
-	stopMonitor func()
-	removeRoute func()
+	meta         *metaetcd.Client
+	clusters     io.Closer            // nil if the caller owns the etcd clients
+	certificates prometheus.Collector // of their files; may be nil
+	endpoint     string
+	prefix       string // of the server's keys
+	health       *clusterHealth
+	stopMonitor  func()
+	removeRoute  func()
 	// startedDegraded reports whether there was a problem while the server was
 	// being built. It is checked once, so that all parts of the server agree.
 	startedDegraded func() bool
@@ -193,6 +195,9 @@ func (s *Store) shutDown() error {
 	sized.CompareAndSwap(s, nil)
 	err := s.meta.Close() // ends a check of the monitor
 	s.stopMonitor()
+	if s.certificates != nil {
+		legacyregistry.Registerer().Unregister(s.certificates)
+	}
 	if s.clusters != nil {
 		err = errors.Join(err, s.clusters.Close())
 	}
