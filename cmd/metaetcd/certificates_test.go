@@ -17,14 +17,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// certificates names the files of a CA, and of a certificate that it signed for
+// certificateFiles names the files of a CA, and of a certificate that it signed for
 // loopback servers and clients.
-type certificates struct{ ca, cert, key string }
+type certificateFiles struct{ ca, cert, key string }
 
 // makeCertificates writes new certificates to dir, replacing any old ones.
-func makeCertificates(t *testing.T, dir string) certificates {
+func makeCertificates(t *testing.T, dir string) certificateFiles {
 	t.Helper()
-	c := certificates{filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")}
+	c := certificateFiles{filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")}
 	authority := &x509.Certificate{
 		SerialNumber: serial(t), Subject: pkix.Name{CommonName: "authority"}, NotAfter: time.Now().Add(time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,

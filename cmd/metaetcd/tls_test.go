@@ -42,7 +42,7 @@ func TestMutualTLS(t *testing.T) {
 		args = append(args, strings.ReplaceAll(flag, "http://", "https://"))
 	}
 	server := startServing(t, args...)
-	own := func(c certificates) []string {
+	own := func(c certificateFiles) []string {
 		return []string{"--cacert=" + c.ca, "--cert=" + c.cert, "--key=" + c.key}
 	}
 	ctl := newEtcdctl(t, server.url, own(outer)...)
@@ -51,7 +51,7 @@ func TestMutualTLS(t *testing.T) {
 	t.Run("leases and locks", func(t *testing.T) { leases(t, ctl) })
 	t.Run("maintenance", func(t *testing.T) { maintenance(t, ctl, server.url) })
 
-	client := func(c certificates) *http.Client {
+	client := func(c certificateFiles) *http.Client {
 		cfg, err := transport.TLSInfo{TrustedCAFile: c.ca, CertFile: c.cert, KeyFile: c.key}.ClientConfig()
 		require.NoError(t, err)
 		tr := &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: true, DisableKeepAlives: true}
