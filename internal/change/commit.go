@@ -159,12 +159,12 @@ func (f *freeze) commit(ctx context.Context) error {
 func (f *freeze) announce(ctx context.Context, next format.TopologyRecord) error {
 	var copying sync.WaitGroup
 	defer copying.Wait()
-	if f.Succession != nil {
+	if f.Succession != nil || f.Standing.Epoch == 0 { // The coordinator is new, or may have lost them.
 		copying.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, clock.FreezeTimeout)
 			defer cancel()
 			if err := f.Witnesses.Store(ctx, next, f.Coordinator); err != nil {
-				f.Logger.Warn("could not copy the witnesses to the new coordinator; running processes will", zap.Error(err))
+				f.Logger.Warn("could not copy the witnesses to the coordinator; running processes will", zap.Error(err))
 			}
 		})
 	}

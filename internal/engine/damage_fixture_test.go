@@ -77,7 +77,9 @@ func (p *pair) judge(name string) *damage.Error {
 	p.t.Helper()
 	t, err := format.ParseTopology(p.b.Get(format.KeyTopology))
 	require.NoError(p.t, err)
-	d, err := damage.Judge(p.within(time.Minute), p.client(p.hosts("c")...), p.client(p.hosts(name)...), t, name)
+	seen, err := damage.Gather(p.within(time.Minute), t, p.coordinator.Client(nil), nil)
+	require.NoError(p.t, err)
+	d, err := seen.Judge(p.within(time.Minute), p.client(p.hosts(name)...), t, name)
 	require.NoError(p.t, err)
 	return d
 }

@@ -2,6 +2,7 @@ package replace
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -34,22 +35,44 @@ func (r *Replacement) checkDistinct(v *view) error {
 	return nil
 }
 
-// checkSurvivor rejects a member that has lost data. The cut would hide that. Its
-// foreign writes can be repaired afterwards.
-func (r *Replacement) checkSurvivor(ctx context.Context, e *etcd) error {
-	d, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient},
-		func(ctx context.Context) (*damage.Error, error) {
-			return damage.Judge(ctx, r.cfg.Coordinator, e.client, r.withOwnCoordinator(), e.Name)
-		})
-	if d != nil && d.Kind != damage.Foreign {
-		return &topology.Error{Kind: topology.ErrLostMember, Member: e.Name, Got: d.Cause() + nameItToo}
+// checkWitnesses rejects a survivor that has lost data, because the cut would hide
+// that. Its foreign writes can be repaired afterwards. It returns the witnesses.
+func (r *Replacement) checkWitnesses(ctx context.Context) (damage.Witnesses, error) {
+	survivors := map[string]pb.KVClient{}
+	for _, m := range r.members {
+		if r.targets[m.Name] == nil {
+			survivors[m.Name] = m.KV
+		}
+	}
+	seen, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient}, func(ctx context.Context) (damage.Witnesses, error) {
+		return damage.Check(ctx, r.newest, r.coordinator, survivors)
+	})
+	if d, ok := errors.AsType[*damage.Error](err); ok {
+		return nil, &topology.Error{Kind: topology.ErrLostMember, Member: d.Member, Got: d.Cause() + nameItToo}
+	}
+	return seen, err
+}
+
+// checkRepairable rejects a target that is taken as it is although another client has
+// deleted keys there, unless Config.Force is set. No repair looks behind a cut.
+func (r *Replacement) checkRepairable(ctx context.Context, target *etcd, s holding, seen damage.Witnesses) error {
+	if !r.cfg.asIs(target.Name) || r.cfg.Force || s.Topology == nil || r.newest.Layout().Number(target.Name) == 0 {
+		return nil
+	}
+	d, err := seen.Judge(ctx, target.client, r.newest, target.Name)
+	switch {
+	case errors.As(err, new(*wire.RefusedError)): // It is a predecessor of the member.
+		return nil
+	case d.Lasting() && d.Deletes:
+		return invalid(target.Name, "%s; taking it as it is gives up the deleted keys for good: "+
+			"run `metaetcd repair`, or accept that with --force", d.Cause())
 	}
 	return err
 }
 
 // checkLost returns ErrIntact if a member would lose data that it still serves. A target
 // that is taken as it is must not be a copy or a predecessor of an etcd that still runs.
-func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
+func (r *Replacement) checkLost(ctx context.Context, target *etcd, seen damage.Witnesses) error {
 	conns := r.cfg.Directory.Addresses(ctx, r.newest, target.Name)
 	targeted := r.cfg.Directory.Of(target.Name, target.client).Only(topology.IdentityByName(r.newest, target.Name))
 	asIs := r.cfg.asIs(target.Name)
@@ -71,7 +94,7 @@ func (r *Replacement) checkLost(ctx context.Context, target *etcd) error {
 				"name the former, or switch it off",
 				target.Name, ErrIntact, wire.Endpoints(cli), wire.Endpoints(target.client))
 		}
-		d, err := damage.Judge(ctx, r.cfg.Coordinator, cli, r.withOwnCoordinator(), target.Name)
+		d, err := seen.Judge(ctx, cli, r.newest, target.Name)
 		if d == nil && err == nil {
 			return fmt.Errorf("metaetcd: member %s: %w, at %q", target.Name, ErrIntact, wire.Endpoints(cli))
 		}

@@ -48,7 +48,7 @@ type Config struct {
 	AsIs bool
 	Keep []string
 	// Force lets such a target lose keys that have moved to another target since its
-	// snapshot, although it has their only copies.
+	// snapshot, although it has their only copies, and keys that a repair would restore.
 	Force bool
 	// Source names what the other targets are loaded from, without any secret. A run
 	// resumes only one with the same.
@@ -113,12 +113,19 @@ func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
 	if err := cmp.Or(r.checkDistinct(v), r.checkCompetitors(v)); err != nil {
 		return nil, err
 	}
+	seen, err := r.checkWitnesses(ctx)
+	if err != nil {
+		return nil, err
+	}
 	err = syncutil.FanOut(ctx, len(r.Names), func(ctx context.Context, i int) error {
 		name := r.Names[i]
 		if r.targets[name] == nil {
-			return r.checkSurvivor(ctx, r.members[i])
+			return nil
 		}
-		return cmp.Or(r.checkLost(ctx, r.members[i]), r.checkTarget(name, held[name]))
+		if err := cmp.Or(r.checkLost(ctx, r.members[i], seen), r.checkTarget(name, held[name])); err != nil {
+			return err
+		}
+		return r.checkRepairable(ctx, r.members[i], held[name], seen)
 	})
 	if err != nil {
 		return nil, err
@@ -237,7 +244,10 @@ func (r *Replacement) awaitSurvey(ctx context.Context) (*view, error) {
 	return nil, fmt.Errorf("%w%s", err, nameItToo)
 }
 
-const nameItToo = "; a replacement needs all other members, so if it is lost too, name it too"
+const nameItToo = "; a replacement needs all other members: " + repairFirst + "name it too"
+
+// repairFirst keeps an operator from giving up keys that a repair would restore.
+const repairFirst = "if another client has deleted its records, run `metaetcd repair` first; if it is lost too, "
 
 // unfinished returns the intent of an earlier run that has left the meta cluster
 // without a clock, if it has loaded these targets from the same source and can still

@@ -31,7 +31,7 @@ import (
 var ErrCoordinatorInUse = errors.New("metaetcd: other processes keep ending the freeze; if they use the old " +
 	"coordinator, configure an address at which it responds, or switch it off")
 
-const lostTooHint = "all members are needed, so if it is lost too, " +
+const lostTooHint = "all members are needed: " + repairFirst +
 	"replace both with `metaetcd member replace --new-coordinator URL`"
 
 const (

@@ -111,7 +111,7 @@ func (w Witnesses) Store(ctx context.Context, t format.TopologyRecord, coordinat
 // layoutOf returns the guards of a command. They know only what they are told, and do
 // not consult the coordinator for each examination.
 func layoutOf(t format.TopologyRecord, coordinator pb.KVClient, members map[string]pb.KVClient) layout {
-	m := NewMonitor(zap.NewNop(), false)
+	m := NewMonitor(zap.NewNop())
 	m.Follow(t, nil)
 	l := m.layout()
 	l.coordinator = coordinator

@@ -74,7 +74,9 @@ func (l layout) writeCopy(ctx context.Context, keeper *Guard, hurry bool) error 
 		}
 		c := witnessCopy{Cluster: l.cluster, Version: l.version, Witnesses: l.witnesses()}
 		stale, damage := was.lacks(c.Witnesses)
-		if !stale || was.Version > l.version || was.modRevision != last.modRevision && !hurry && !damage {
+		outdated := max(was.Version, keeper.monitor.layout().version) > l.version // The keeper may have been replaced.
+		yields := was.modRevision != last.modRevision && !hurry && !damage
+		if !stale || outdated || yields {
 			break
 		}
 		value, _ := json.Marshal(c) // strings and integers can always be encoded

@@ -74,7 +74,7 @@ func version(n, cut int64) format.TopologyRecord {
 
 // process returns the monitor of a starting process.
 func process(t *testing.T, coordinator *etcdfake.Server, topology format.TopologyRecord) *Monitor {
-	m := NewMonitor(zap.NewNop(), false)
+	m := NewMonitor(zap.NewNop())
 	m.Follow(topology, coordinator.Client(nil))
 	require.NoError(t, m.Load(t.Context()))
 	return m

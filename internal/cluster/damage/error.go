@@ -138,7 +138,7 @@ func prevailing(foreign, refused *Error) *Error {
 		return refused
 	case refused == nil:
 		return foreign
-	case foreign.Kind == BadRecords && refused.Kind != GoneBack: // It says who removed the records.
+	case foreign.Kind == BadRecords && (refused.Kind == BadRecords || refused.emptied): // It says who removed the records.
 		return foreign
 	}
 	return refused

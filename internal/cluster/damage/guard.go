@@ -34,6 +34,9 @@ type Guard struct {
 	verified chan struct{}               // closed once the member may be used; see Verify
 	admit    func()                      // closes verified
 
+	copying sync.Mutex      // held while Run updates the member's copy
+	outage  syncutil.Outage // of those updates
+
 	mu      sync.Mutex
 	seen    Witness  // the process's own memory, raised by the coordinator's witness
 	at      Position // of the process's own stream, which no witness replaces
@@ -188,7 +191,7 @@ func (g *Guard) ForeignWrite(rev int64, evs []*mvccpb.Event) {
 // unknown. It is not stored in the witness: each process finds it when it starts.
 // A nil key is ignored.
 func (g *Guard) ForeignKey(key []byte) {
-	if key != nil && !g.monitor.repairing {
+	if key != nil {
 		found := Error{Member: g.name, Kind: Foreign}.withKey(key)
 		g.record(&found)
 	}
@@ -224,7 +227,7 @@ func (g *Guard) adopt(w Witness) {
 	if w.Of != "" && w.Of != g.of {
 		return
 	}
-	if w.Foreign != nil && !g.monitor.repairing {
+	if w.Foreign != nil {
 		d := *w.Foreign
 		d.Member = g.name
 		g.record(&d)
@@ -268,7 +271,7 @@ func (g *Guard) Verify(ctx context.Context, m history.Member, to int64) (rest fu
 	from, unawaited, inMove := cmp.Or(g.seen.Revision, g.seen.Joined), to, g.inMove
 	g.inMove = false
 	g.mu.Unlock()
-	if from == 0 || g.monitor.repairing { // Nothing says how old a foreign write would be.
+	if from == 0 { // Only releases without witnesses have run. After a loss, Check sets Joined.
 		from = to
 	}
 	if (!inMove || !isClosed(g.verified)) && from < to {

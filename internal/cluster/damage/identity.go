@@ -25,8 +25,11 @@ func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	case wrong == nil:
 		return nil
 	case errors.Is(wrong, topology.ErrLostMember):
-		seen := id.guard.memory().Revision
-		emptied := seen > 0 && resp.Header.GetRevision() > seen
+		seen := id.guard.memory()
+		if seen.Foreign != nil {
+			seen.Revision = max(seen.Revision, seen.Foreign.Revision-1)
+		}
+		emptied := seen.Revision > 0 && resp.Header.GetRevision() > seen.Revision
 		return (&Error{Member: id.guard.name, Kind: Empty, Detail: wrong.Finding, emptied: emptied}).Refusal()
 	case errors.Is(wrong, format.ErrMalformed):
 		return id.guard.refusal(BadRecords, "%s", wrong.Finding)

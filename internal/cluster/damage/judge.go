@@ -31,7 +31,7 @@ func (w Witnesses) Judge(ctx context.Context, cli *clientv3.Client, t format.Top
 	if member.Number == 0 {
 		return nil, fmt.Errorf("metaetcd: %q is not a member", name)
 	}
-	monitor := NewMonitor(zap.NewNop(), false)
+	monitor := NewMonitor(zap.NewNop())
 	monitor.Follow(t, nil)
 	stopper := syncutil.NewStopper(ctx)
 	servers := wire.NewServers(stopper, cli, func(*wire.RefusedError) {})
@@ -71,13 +71,4 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error
 	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, []byte(format.FirstUserKey), scannedKeys)
 	g.ForeignKey(key)
 	return g.Damage(), err
-}
-
-// Judge is Witnesses.Judge with the coordinator's witnesses alone.
-func Judge(ctx context.Context, coordinator, cli *clientv3.Client, t format.TopologyRecord, name string) (*Error, error) {
-	seen, err := Gather(ctx, t, wire.KV(coordinator), nil)
-	if err != nil {
-		return nil, err
-	}
-	return seen.Judge(ctx, cli, t, name)
 }

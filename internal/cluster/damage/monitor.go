@@ -34,7 +34,6 @@ const (
 // Monitor holds the guards of a process. It is safe for concurrent use.
 type Monitor struct {
 	logger      *zap.Logger
-	repairing   bool
 	woken       chan struct{} // for Run, when a guard has found damage
 	wokenToCopy chan struct{} // the same
 	running     atomic.Bool   // Run was called, so the process has started
@@ -53,11 +52,10 @@ type layout struct {
 	guards      []*Guard
 }
 
-// NewMonitor returns a Monitor without guards. The process of a repair ignores the
-// foreign writes from before its start, and writes no witnesses.
-func NewMonitor(logger *zap.Logger, repairing bool) *Monitor {
+// NewMonitor returns a Monitor without guards.
+func NewMonitor(logger *zap.Logger, _ ...bool) *Monitor {
 	return &Monitor{
-		logger: logger, repairing: repairing, guards: map[int]*Guard{},
+		logger: logger, guards: map[int]*Guard{},
 		woken: make(chan struct{}, 1), wokenToCopy: make(chan struct{}, 1),
 	}
 }
@@ -175,54 +173,64 @@ func (m *Monitor) refresh(ctx context.Context) {
 }
 
 // Run stores the guards' knowledge until ctx ends: regularly, and at once when there
-// is new damage. The coordinator and the members do not wait for each other.
+// is new damage. No cluster waits for another.
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
-	if m.repairing {
-		return
-	}
-	var copying sync.WaitGroup
-	defer copying.Wait()
-	copying.Go(func() {
-		m.repeat(ctx, copyInterval, m.wokenToCopy, func(ctx context.Context, l layout) error {
-			return l.eachAttached(func(g *Guard) error { return l.writeCopy(ctx, g, false) })
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() {
+		repeat(ctx, copyInterval, m.wokenToCopy, func() {
+			l := m.layout()
+			for _, g := range l.guards {
+				if g.attached().kv != nil && g.copying.TryLock() {
+					tasks.Go(func() {
+						defer g.copying.Unlock()
+						m.store(ctx, &g.outage, func(ctx context.Context) error { return l.writeCopy(ctx, g, false) })
+					})
+				}
+			}
 		})
 	})
+	var outage syncutil.Outage
 	syncutil.Wake(m.woken)
-	m.repeat(ctx, syncInterval, m.woken, func(ctx context.Context, l layout) error {
-		_, err := l.exchange(ctx)
-		return err
+	repeat(ctx, syncInterval, m.woken, func() {
+		m.store(ctx, &outage, func(ctx context.Context) error {
+			_, err := m.layout().exchange(ctx)
+			return err
+		})
 	})
 }
 
-func (m *Monitor) repeat(ctx context.Context, interval time.Duration, woken <-chan struct{}, store func(context.Context, layout) error) {
+// repeat calls f at every interval, and whenever it is woken, until ctx ends.
+func repeat(ctx context.Context, interval time.Duration, woken <-chan struct{}, f func()) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
-	for outage := new(syncutil.Outage); ; {
+	for {
 		select {
 		case <-tick.C:
 		case <-woken:
 		case <-ctx.Done():
 			return
 		}
-		within, cancel := context.WithTimeout(ctx, syncTimeout)
-		err := store(within, m.layout())
-		cancel()
-		switch {
-		case err == nil:
-			outage.End()
-		case !wire.IsTransient(err) && ctx.Err() == nil && outage.Begin(): // Others report an outage.
-			m.logger.Warn("could not record what the members hold; a rollback may go unnoticed", zap.Error(err))
-		}
+		f()
+	}
+}
+
+// store makes one attempt to write witnesses, and warns when that begins to fail.
+func (m *Monitor) store(ctx context.Context, outage *syncutil.Outage, write func(context.Context) error) {
+	within, cancel := context.WithTimeout(ctx, syncTimeout)
+	defer cancel()
+	switch err := write(within); {
+	case err == nil:
+		outage.End()
+	case !wire.IsTransient(err) && ctx.Err() == nil && outage.Begin(): // Others report an outage.
+		m.logger.Warn("could not record what the members hold; a rollback may go unnoticed", zap.Error(err))
 	}
 }
 
 // Flush returns once the witnesses and their copies have all that the guards know.
 func (m *Monitor) Flush(ctx context.Context) error {
 	l := m.layout()
-	if m.repairing {
-		return nil
-	}
 	var g errgroup.Group
 	g.Go(func() error { return l.flush(ctx) })
 	g.Go(func() error { return l.eachAttached(func(g *Guard) error { return l.writeCopy(ctx, g, true) }) })

@@ -69,7 +69,7 @@ func newFeedHarness(t *testing.T, more ...string) *feedHarness {
 	w.cfg.Watchers = w.hub
 	clocks := clock.Config{Coordinator: etcdfake.New(100).Client(nil), ClusterID: 7, CoordinatorID: 100, Highest: w.cfg.Feeds.Highest}
 	leases := lease.Config{MaxTxnOps: 128, Logger: zap.NewNop()}
-	topology, monitor := format.TopologyRecord{}, damage.NewMonitor(zap.NewNop(), false)
+	topology, monitor := format.TopologyRecord{}, damage.NewMonitor(zap.NewNop())
 	for i, name := range r.Names() {
 		topology.Members = append(topology.Members, format.TopologyMember{Number: i + 1, Name: name})
 		monitor.Follow(topology, clocks.Coordinator)
