@@ -37,6 +37,7 @@ type Server struct {
 	full      bool
 	rev       int64
 	compacted int64
+	restored  int64    // earlier revisions cannot be read, as if they were compacted
 	keys      []string // sorted
 	kvs       map[string]*mvccpb.KeyValue
 	leases    map[int64]bool
@@ -76,6 +77,7 @@ func (s *Server) Restore(from Snapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.rev, s.compacted, s.keys, s.kvs = from.rev, 0, slices.Clone(from.keys), maps.Clone(from.kvs)
+	s.restored = from.rev
 	if s.kvs == nil {
 		s.kvs = make(map[string]*mvccpb.KeyValue)
 	}

@@ -67,7 +67,7 @@ func (s *Server) checkRevision(rev int64) error {
 	switch {
 	case rev <= 0:
 		return nil
-	case rev < s.compacted:
+	case rev < max(s.compacted, s.restored):
 		return rpctypes.ErrGRPCCompacted
 	case s.history == nil || rev < s.history.first:
 		return status.Error(codes.Unimplemented, "etcdfake: no history")
