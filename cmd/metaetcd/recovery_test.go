@@ -360,6 +360,13 @@ func (g *guillotine) isStep(txn *pb.TxnRequest) bool {
 // run runs a command, and reports whether it came to more than the given number
 // of writes.
 func (g *guillotine) run(t *testing.T, writes int, args []string) (killed bool) {
+	killed, o := g.try(t, writes, args)
+	require.True(t, killed || o.code == 0, o.stderr)
+	return killed
+}
+
+// try is run for a command that may fail. The outcome has all output in stderr.
+func (g *guillotine) try(t *testing.T, writes int, args []string) (killed bool, o outcome) {
 	ctx, cancel := context.WithCancel(bounded(t))
 	defer cancel()
 	g.mu.Lock()
@@ -370,9 +377,7 @@ func (g *guillotine) run(t *testing.T, writes int, args []string) (killed bool) 
 	g.mu.Lock()
 	g.fall = nil
 	g.mu.Unlock()
-	killed = g.fallen.Swap(false)
-	require.True(t, killed || code == 0, output.String())
-	return killed
+	return g.fallen.Swap(false), outcome{code: code, stderr: output.String()}
 }
 
 // The command is killed before each of its writes. The spared members serve again
