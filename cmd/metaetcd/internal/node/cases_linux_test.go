@@ -27,7 +27,7 @@ func TestCaseFounding(t *testing.T) {
 		resolve(b)
 		a.start()
 		b.start()
-		a.awaitLog("waiting to hear from host3.test")
+		a.awaitLog(`waiting to hear from host3.test \(the name does not resolve`)
 		resolve(c)
 		a.awaitLog(`host3.test \(connection refused`)
 		c.start("--config", w.write(w.path("other.yaml"), w.file(a, c)))
@@ -72,9 +72,7 @@ func TestCaseHostsComeInTurn(t *testing.T) {
 		l.survive("it becomes a member", nothing, func() {
 			w.succeed("member", "add", "cedar="+endpoints("cedar", w.hosts...), "--config", w.config())
 		})
-		l.end()
-		l.begin()
-		l.awaitWrites()
+		l.restart()
 		require.Empty(t, l.lost())
 	})
 }
@@ -309,20 +307,33 @@ func TestCaseLaggingSurvivor(t *testing.T) {
 			w.succeed(survivor.flags("node", "force", name)...)
 		}
 		w.awaitWhole()
+		w.await("a new coordinator", func() bool {
+			return slices.ContainsFunc(w.hosts, func(h *host) bool { return h.actions("replace_coordinator", "coordinator") > 0 })
+		})
 		before := l.counts()
 		l.begin()
-		w.await("status to name the remedy", func() bool {
-			out, _ := w.call("status", "--config", w.config())
-			return strings.Contains(out, "metaetcd repair") || strings.Contains(out, "member replace")
-		})
+		w.await("serve to refuse the members", func() bool { return strings.Contains(l.serves[0].output(), "has lost its record") })
 		require.Equal(t, before, l.counts(), "a forced member was written before it was cut")
-		w.await("the replacement", func() bool {
-			out, err := w.call("member", "replace", "ash", "birch", "--as-is", "--config", w.config())
-			t.Log(out)
-			return err == nil
-		})
-		l.awaitWrites()
+		w.succeed("member", "replace", "ash", "birch", "--as-is", "--config", w.config())
+		l.restart()
 		require.NotEmpty(t, l.lost(), "the survivor did not lag")
+	})
+}
+
+func TestCaseTwoHostsStayAway(t *testing.T) {
+	isolate(t, func(w *world) {
+		l, survivor := w.running(), w.hosts[2]
+		each(w.hosts[:2], (*host).crash)
+		for _, name := range w.clusters {
+			survivor.awaitLog(`no quorum; waiting for .*"etcd":"` + name)
+			w.succeed(survivor.flags("node", "force", name)...)
+		}
+		w.succeed("coordinator", "replace", endpoints("coordinator", survivor), "--config", w.config())
+		w.succeed("member", "replace", "--as-is", "--config", w.config(),
+			"ash="+endpoints("ash", survivor), "birch="+endpoints("birch", survivor))
+		l.restart() // no cluster that they know is left to tell them of the change
+		t.Log("force lost", len(l.lost()), "writes")
+		l.survive("both return with their data", nothing, func() { each(w.hosts[:2], start) })
 	})
 }
 

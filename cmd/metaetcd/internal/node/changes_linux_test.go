@@ -101,9 +101,7 @@ func TestCaseAdoptsSystemdAndGrows(t *testing.T) {
 			}
 		})
 
-		l.end()
-		l.begin()
-		l.awaitWrites()
+		l.restart()
 
 		// With the old file, an empty server takes itself for the whole cluster.
 		h := w.hosts[1]

@@ -196,8 +196,8 @@ func (c *cluster) probe(ctx context.Context, self int) answers {
 
 // rootCause drops the addresses from an error, whose ports would differ each time.
 func rootCause(err error) error {
-	if dns, ok := errors.AsType[*net.DNSError](err); ok {
-		return errors.New(dns.Err)
+	if _, ok := errors.AsType[*net.DNSError](err); ok {
+		return errors.New("the name does not resolve")
 	}
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)

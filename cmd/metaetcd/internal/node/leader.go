@@ -27,6 +27,9 @@ const (
 	replaceTimeout    = 5 * time.Minute
 	// choreDelay is the pause after a chore has failed, or has stalled a server.
 	choreDelay = 10 * time.Second
+	// inUseDelay is the pause after finding that processes use another coordinator.
+	// Each attempt to replace it holds up their requests.
+	inUseDelay = 10 * time.Minute
 )
 
 // lead does the chores until ctx ends.
@@ -53,6 +56,9 @@ func (s *server) lead(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.chores.note(s.lg, stuck(run, "%v", err))
 			delay = choreDelay
+		}
+		if errors.Is(err, metaetcd.ErrCoordinatorInUse) {
+			delay = inUseDelay
 		}
 	}
 }

@@ -70,6 +70,12 @@ func (l *load) end() {
 	}
 }
 
+func (l *load) restart() {
+	l.end()
+	l.begin()
+	l.awaitWrites()
+}
+
 func (l *load) keepWriting(ctx context.Context, writer int, client *clientv3.Client) {
 	for last := time.Now(); ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		l.mu.Lock()

@@ -15,7 +15,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 )
 
 // commandEnv makes the test binary act as the command, so that nothing has to be built.
@@ -29,7 +28,7 @@ func TestMain(m *testing.M) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	root := &cobra.Command{Use: "metaetcd", SilenceUsage: true}
-	root.AddCommand(certificates.Command(), node.Command(), serve.Command(), status.Command(), member.Command(), coordinator.Command())
+	root.AddCommand(certificates.Command(), node.Command(), serve.Command(), member.Command(), coordinator.Command())
 	root.SetContext(ctx)
 	if err := cli.Execute(root, os.Args[1:]); err != nil {
 		os.Exit(1)

@@ -16,6 +16,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -30,6 +31,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/spf13/pflag"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"go.uber.org/zap"
@@ -177,6 +179,22 @@ func (c *cluster) checkCertificate(host string) error {
 	return nil
 }
 
+// serveURLs returns the URLs that serve will listen on.
+func (n *node) serveURLs() []string {
+	if n.serve == nil {
+		return nil
+	}
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	fs.ParseErrorsAllowlist.UnknownFlags = true
+	inFile := func(flag string) string { return strings.Join(n.file.ServeValues(flag), ",") }
+	clients := fs.String("listen-client-urls",
+		cmp.Or(os.Getenv("METAETCD_LISTEN_CLIENT_URLS"), inFile("listen-client-urls"), "http://127.0.0.1:2379"), "")
+	probes := fs.String("listen-metrics-urls", inFile("listen-metrics-urls"), "")
+	fs.SetOutput(io.Discard)
+	_ = fs.Parse(n.serve) // serve has checked them
+	return configfile.SplitList(*clients, *probes)
+}
+
 // checkPorts binds all ports of the node and its children at once.
 func (n *node) checkPorts() error {
 	type port struct{ user, address string }
@@ -188,12 +206,9 @@ func (n *node) checkPorts() error {
 	for _, address := range n.probes {
 		ports = append(ports, port{"--listen-metrics-urls", address})
 	}
-	for _, flag := range []string{"listen-client-urls", "listen-metrics-urls"} {
-		overridden := slices.ContainsFunc(n.serve, func(arg string) bool { return strings.Contains(arg, flag) })
-		for _, text := range n.file.ServeValues(flag) {
-			if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.Scheme, "http") && n.serve != nil && !overridden {
-				ports = append(ports, port{"serve", u.Host})
-			}
+	for _, text := range n.serveURLs() {
+		if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.Scheme, "http") {
+			ports = append(ports, port{"serve", u.Host})
 		}
 	}
 	for i, p := range ports {

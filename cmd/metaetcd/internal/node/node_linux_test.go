@@ -94,6 +94,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 		{good, "-- --name=a", "need --serve"},
 		{good, "--serve -- --nmae=a", "unknown flag: --nmae"},
 		{good + "  listen-client-urls: https://" + h.ip + ":12410", "--serve", "port 12410 is both for ash and for serve"},
+		{good, "--serve -- --listen-client-urls http://" + h.ip + ":12400", "port 12400 is both for coordinator and for serve"},
 		{strings.Replace(good, "12410", "12401", 1), "", "port 12401 is both for the peers of coordinator and for ash"},
 		{strings.Replace(good, "12410", "12420", 1), "", "the port for the peers of ash: listen tcp"},
 		{strings.Replace(good, "name: ash", "name: ../ash", 1), "", "cannot name a directory"},
@@ -103,7 +104,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 		{strings.ReplaceAll(good, "metaetcd/clusters", "metaetcd/users"), "", "incompatible key usage"},
 		{good + "etcd-flags: {quota-bytes: 1}", "", "flag provided but not defined: -quota-bytes"},
 		{good + "etcd-flags: {heartbeat-interval: soon}", "", "invalid value"},
-		{good + "etcd-flags: {force-new-cluster: true}", "", "line 11, column 14: etcd-flags: only the node may set force-new-cluster"},
+		{good + "etcd-flags: {force-new-cluster: true}", "", "line 12, column 14: etcd-flags: only the node may set force-new-cluster"},
 		{good + "etcd-flags: {--force-new-cluster: true}", "", "without its dashes"},
 		{good + "etcd-flags: {auto-compaction-retention: 1h}", "", "history that metaetcd needs"},
 	} {

@@ -138,7 +138,7 @@ func (s *site) orderForce(cmd *cobra.Command, args []string) error {
 			return errors.New("the node has not finished yet, and keeps trying: see its log")
 		}
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s has a quorum again. Next, run `%s`.\n", c.name, next)
+	fmt.Fprintf(cmd.OutOrStdout(), "%s has a quorum again. Once all clusters have one, run `%s`.\n", c.name, next)
 	return nil
 }
 

@@ -242,6 +242,7 @@ func (s *server) force(ctx context.Context, has data) error {
 		_, err := client.Delete(once, format.KeyLock)
 		cancel()
 		if err == nil {
+			s.hadQuorum = time.Now()
 			return s.disk.dropOrder()
 		}
 		if syncutil.Pause(ctx, interval/4) != nil || !s.etcd.running() || time.Now().After(deadline) {

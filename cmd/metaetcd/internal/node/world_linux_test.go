@@ -121,7 +121,8 @@ func (w *world) file(hosts ...*host) string {
 	for _, name := range w.clusters[1:] {
 		text += fmt.Sprintf("  - {name: %s, endpoints: %q}\n", name, endpoints(name, hosts...))
 	}
-	return text + `cacert: pki/metaetcd/clusters/ca.crt
+	return text + `slots: 32
+cacert: pki/metaetcd/clusters/ca.crt
 cert: pki/metaetcd/clusters/tls.crt
 key: pki/metaetcd/clusters/tls.key
 serve:
@@ -146,7 +147,8 @@ func command(ctx context.Context, prefix []string, args ...string) *exec.Cmd {
 	self, _ := os.Executable()
 	argv := slices.Concat(prefix, []string{self}, args)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), commandEnv+"=1"), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Env = append(os.Environ(), commandEnv+"=1", "GOMAXPROCS=1") // a world has a dozen processes
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return cmd
 }
 
