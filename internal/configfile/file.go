@@ -9,6 +9,7 @@ package configfile
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -85,6 +86,13 @@ func Read(path string) (*File, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return f, nil
+}
+
+// Clone returns a copy whose fields and settings can be set without affecting f.
+func (f *File) Clone() *File {
+	clone := *f
+	clone.settings = maps.Clone(f.settings)
+	return &clone
 }
 
 // Names returns the names of the members.

@@ -244,6 +244,24 @@ func TestCaseCoordinatorIsWiped(t *testing.T) {
 	})
 }
 
+// The file still lists a member that has left, and is switched off.
+func TestCaseFormerMemberIsOff(t *testing.T) {
+	isolate(t, func(w *world) {
+		l := w.running()
+		w.succeed("member", "remove", "birch", "--config", w.config())
+		now, err := l.clients[0].Put(t.Context(), "k", "")
+		require.NoError(t, err)
+		_, err = l.clients[0].Compact(t.Context(), now.Header.Revision)
+		require.NoError(t, err)
+		w.write(w.config(), strings.Replace(w.file(w.hosts...), endpoints("birch", w.hosts...), endpoints("birch", w.newHost()), 1))
+		w.clusters = w.clusters[:2]
+		l.survive("the coordinator loses two servers", func() {
+			w.hosts[2].stop()
+			w.hosts[2].start()
+		}, func() { emptyCoordinator(w.hosts[:2]) })
+	})
+}
+
 func TestCaseOldCoordinatorReturns(t *testing.T) {
 	isolate(t, func(w *world) {
 		l := w.running()

@@ -23,7 +23,6 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/metaetcd/metaetcd/internal/configfile"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -256,12 +255,4 @@ func raftMembers(listed []*pb.Member) (all []raftMember) {
 		all = append(all, raftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
 	}
 	return all
-}
-
-// hasQuorum asks only the client ports, because no node need run the cluster.
-func (c *cluster) hasQuorum(ctx context.Context) bool {
-	_, failures := syncutil.Quickest(ctx, len(c.servers), func(ctx context.Context, i int) (answer, error) {
-		return c.askQuorum(ctx, c.servers[i])
-	})
-	return len(failures) == 0
 }

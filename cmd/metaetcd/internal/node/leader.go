@@ -5,15 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/spf13/pflag"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -24,7 +21,6 @@ const (
 	// minFree is the least that is worth a defragmentation.
 	minFree           = 100_000_000
 	defragmentTimeout = 10 * time.Minute
-	replaceTimeout    = 5 * time.Minute
 	// choreDelay is the pause after a chore has failed, or has stalled a server.
 	choreDelay = 10 * time.Second
 	// inUseDelay is the pause after finding that processes use another coordinator.
@@ -72,70 +68,6 @@ func (s *server) status(ctx context.Context, at address) (*pb.StatusResponse, er
 func (s *server) leads(ctx context.Context) bool {
 	status, err := s.status(ctx, s.address())
 	return err == nil && status.Leader == status.Header.GetMemberId()
-}
-
-// becomeCoordinator makes the meta cluster adopt a coordinator that the nodes have
-// founded anew. done reports that the members record its cluster ID.
-func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
-	defer cancel()
-	flags := connect.AddFlags(pflag.NewFlagSet("", pflag.ContinueOnError))
-	flags.DefaultTo(s.file)
-	meta, err := flags.Dial(ctx, zap.NewNop())
-	if err != nil {
-		return false, err
-	}
-	defer func() { _ = meta.Close() }()
-	t, err := meta.Topology(ctx)
-	if errors.Is(err, connect.ErrNoMetaCluster) {
-		return false, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("cannot read which coordinator the members record: %w", err)
-	}
-	id, recorded := servers[s.self].clusterID, t.CoordinatorEndpoints()
-	if t.CoordinatorID == id {
-		return true, nil
-	}
-	if len(servers.of(id).quorums()) < len(servers) {
-		s.chores.note(s.lg, because(wait, "this coordinator is new, and is adopted once all of its servers have joined"))
-		return false, nil
-	}
-	unlisted := slices.DeleteFunc(slices.Clone(recorded), func(e string) bool { return slices.Contains(s.Endpoints, e) })
-	if len(recorded) > 0 && len(unlisted) == len(recorded) || s.answersAt(ctx, meta, unlisted, t.CoordinatorID) {
-		return false, fmt.Errorf("the members record a coordinator at %s: correct the file, or run `metaetcd coordinator replace %s`",
-			strings.Join(recorded, ","), s.list())
-	}
-	cfg, _, err := meta.Config(ctx)
-	if err != nil {
-		return false, err
-	}
-	change, err := metaetcd.ReplaceCoordinator(ctx, cfg, cfg.Coordinator)
-	if _, refused := errors.AsType[*metaetcd.TopologyError](err); refused {
-		return false, fmt.Errorf("the members refuse this coordinator: %w; if it is an earlier one, remove %s on all of its hosts",
-			err, s.disk.home())
-	}
-	if err != nil {
-		return false, fmt.Errorf("cannot replace the coordinator: %w", err)
-	}
-	s.metrics.actions.WithLabelValues(s.name, "replace_coordinator").Inc()
-	s.lg.Warn("the coordinator had lost its data, and is replaced", zap.Bool("move_aborted", change.MoveAborted))
-	return true, nil
-}
-
-// answersAt reports whether an etcd cluster answers at one of the endpoints.
-func (s *server) answersAt(ctx context.Context, meta *connect.Clusters, endpoints []string, clusterID uint64) bool {
-	if len(endpoints) == 0 {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	client, err := meta.DialCoordinator(ctx, endpoints)
-	if err != nil {
-		return false
-	}
-	id, err := meta.ClusterID(ctx, client)
-	return err == nil && id == clusterID
 }
 
 // defragment defragments at most one follower, which serves nothing meanwhile. If

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -112,6 +111,10 @@ func (s *server) observe(ctx context.Context, has data) (now situation, err erro
 	if s.placeholder != nil {
 		now.quiet, now.caller = s.placeholder.quiet()
 	}
+	now.leaderless = time.Since(s.hadQuorum)
+	if now.coordinator && has.kind == hasLog && now.leaderless >= shortPatience {
+		now.lostMembers = s.lostMembers(ctx) // before the probe, which must be fresh
+	}
 	now.servers = s.probe(ctx, s.self)
 
 	quorums := now.servers.quorums()
@@ -119,11 +122,7 @@ func (s *server) observe(ctx context.Context, has data) (now situation, err erro
 		quorums = quorums.of(has.clusterID)
 	}
 	if has.kind != hasLog || len(quorums) > 0 {
-		s.hadQuorum = time.Now()
-	}
-	now.leaderless = time.Since(s.hadQuorum)
-	if now.coordinator && now.leaderless >= shortPatience {
-		now.lostMembers = s.lostMembers(ctx)
+		s.hadQuorum, now.leaderless = time.Now(), 0
 	}
 	if order != "" && (!now.ordered || len(quorums) > 0) {
 		now.ordered, err = false, errors.Join(err, s.disk.dropOrder())
@@ -249,20 +248,6 @@ func (s *server) force(ctx context.Context, has data) error {
 			return err
 		}
 	}
-}
-
-// lostMembers returns the names of the members that have no quorum.
-func (n *node) lostMembers(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	lost := make([]string, len(n.clusters))
-	_ = syncutil.FanOutAll(len(n.clusters), func(i int) error {
-		if c := n.clusters[i]; c.name != coordinatorName && !c.spare && !c.hasQuorum(ctx) {
-			lost[i] = c.name
-		}
-		return nil
-	})
-	return slices.DeleteFunc(lost, func(name string) bool { return name == "" })
 }
 
 // journal logs a decision when it changes, and again each minute while it lasts.

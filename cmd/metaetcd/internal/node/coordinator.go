@@ -1,0 +1,126 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/pflag"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file has all that a node does with the meta cluster: it looks at the members
+// before the coordinator starts again, and has them adopt it afterwards.
+
+const (
+	topologyTimeout = 5 * time.Second
+	replaceTimeout  = 5 * time.Minute
+)
+
+func (n *node) dialMeta(ctx context.Context) (*connect.Clusters, error) {
+	flags := connect.AddFlags(pflag.NewFlagSet("", pflag.ContinueOnError))
+	flags.DefaultTo(n.file.Clone()) // Dial changes it
+	return flags.Dial(ctx, zap.NewNop())
+}
+
+// lostMembers returns the names of the members that have no quorum. It goes by the
+// topology, because the file may have a member that has left, and lack one that was added.
+func (n *node) lostMembers(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
+	defer cancel()
+	meta, err := n.dialMeta(ctx)
+	if err != nil {
+		return n.file.Names()
+	}
+	defer func() { _ = meta.Close() }()
+	t, err := meta.Topology(ctx)
+	if errors.Is(err, connect.ErrNoMetaCluster) {
+		return nil
+	}
+	if err != nil {
+		return n.file.Names()
+	}
+	lost := slices.Clone(t.Layout().Names())
+	_ = syncutil.FanOutAll(len(lost), func(i int) error {
+		members, err := meta.MembersOf(ctx, t, []string{lost[i]})
+		if err == nil {
+			_, err = members[0].Client.Get(clientv3.WithRequireLeader(ctx), format.KeyTopology, clientv3.WithCountOnly())
+		}
+		if err == nil {
+			lost[i] = ""
+		}
+		return err
+	})
+	return slices.DeleteFunc(lost, func(name string) bool { return name == "" })
+}
+
+// becomeCoordinator makes the meta cluster adopt a coordinator that the nodes have
+// founded anew. done reports that the members record its cluster ID.
+func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
+	defer cancel()
+	meta, err := s.dialMeta(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = meta.Close() }()
+	t, err := meta.Topology(ctx)
+	if errors.Is(err, connect.ErrNoMetaCluster) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("cannot read which coordinator the members record: %w", err)
+	}
+	id, recorded := servers[s.self].clusterID, t.CoordinatorEndpoints()
+	if t.CoordinatorID == id {
+		return true, nil
+	}
+	if len(servers.of(id).quorums()) < len(servers) {
+		s.chores.note(s.lg, because(wait, "this coordinator is new, and is adopted once all of its servers have joined"))
+		return false, nil
+	}
+	unlisted := slices.DeleteFunc(slices.Clone(recorded), func(e string) bool { return slices.Contains(s.Endpoints, e) })
+	if len(recorded) > 0 && len(unlisted) == len(recorded) || s.answersAt(ctx, meta, unlisted, t.CoordinatorID) {
+		return false, fmt.Errorf("the members record a coordinator at %s: correct the file, or run `metaetcd coordinator replace %s`",
+			strings.Join(recorded, ","), s.list())
+	}
+	cfg, _, err := meta.Config(ctx)
+	if err != nil {
+		return false, err
+	}
+	change, err := metaetcd.ReplaceCoordinator(ctx, cfg, cfg.Coordinator)
+	if _, refused := errors.AsType[*metaetcd.TopologyError](err); refused {
+		return false, fmt.Errorf("the members refuse this coordinator: %w; if it is an earlier one, remove %s on all of its hosts",
+			err, s.disk.home())
+	}
+	if err != nil {
+		return false, fmt.Errorf("cannot replace the coordinator: %w", err)
+	}
+	s.metrics.actions.WithLabelValues(s.name, "replace_coordinator").Inc()
+	s.lg.Warn("the coordinator had lost its data, and is replaced", zap.Bool("move_aborted", change.MoveAborted))
+	return true, nil
+}
+
+// answersAt reports whether an etcd cluster answers at one of the endpoints.
+func (s *server) answersAt(ctx context.Context, meta *connect.Clusters, endpoints []string, clusterID uint64) bool {
+	if len(endpoints) == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	client, err := meta.DialCoordinator(ctx, endpoints)
+	if err != nil {
+		return false
+	}
+	id, err := meta.ClusterID(ctx, client)
+	return err == nil && id == clusterID
+}
