@@ -97,7 +97,8 @@ func Open(ctx context.Context, location string) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.narrow(only); len(c.chains) > 0 {
+	c.narrow(only)
+	if len(c.chains) > 0 {
 		return c, nil
 	}
 	return nil, fmt.Errorf("%s has no backup of `metaetcd backup run`", strings.TrimSuffix(s.String()+"/"+only, "/"))

@@ -84,7 +84,8 @@ func TestCopyOfALiveBackup(t *testing.T) {
 	run.reach(s.put(cli, "/a/x", ""))
 	run.stop()
 	for name := range copied.files {
-		if delete(copied.files, name); s.target.files[name] != nil {
+		delete(copied.files, name)
+		if s.target.files[name] != nil {
 			copied.files[name] = s.target.files[name]
 		}
 	}

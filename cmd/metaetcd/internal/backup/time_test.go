@@ -16,10 +16,8 @@ import (
 const twoDays = 48 * 60 // minutes
 
 // late adds a segment that ends a gap.
-func (w *writer) late(since, at int, revision int64) *file {
-	f := w.segment(at, revision)
-	w.put(gapMark{f, minute(since)}.name(), nil)
-	return f
+func (w *writer) late(since, at int, revision int64) {
+	w.put(gapMark{w.segment(at, revision), minute(since)}.name(), nil)
 }
 
 // steppingClock is a wall clock that a test can set.
@@ -42,7 +40,7 @@ func TestClock(t *testing.T) {
 			wall.offset.Store(int64(step.wall))
 			c.now()
 			time.Sleep(step.lasts)
-			require.Equal(t, step.want, c.now().Sub(time.Now()), "step %d", i)
+			require.Equal(t, step.want, time.Until(c.now()), "step %d", i)
 		}
 	})
 }
@@ -157,7 +155,8 @@ func TestGaps(t *testing.T) {
 			delete(target.files, target.names(kindHead)[0])
 			w.segment(10, 20)
 			w.head(12)
-			if w.run = "second"; unmarked {
+			w.run = "second"
+			if unmarked {
 				w.segment(60, 50)
 			} else {
 				w.late(12, 59, 40)

@@ -89,7 +89,8 @@ func TestS3Credentials(t *testing.T) {
 		case r.Method == http.MethodPost && r.FormValue("WebIdentityToken") == "token":
 			fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">
 				<AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>web</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>
-				<Expiration>%s</Expiration></Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, expiration)
+				<Expiration>%s</Expiration></Credentials>
+				</AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, expiration)
 		default:
 			signed <- r.Header.Get("Authorization")
 		}
@@ -186,7 +187,8 @@ func TestS3ReadsOutlastBrokenConnections(t *testing.T) {
 		if !strings.HasSuffix(r.URL.Path, "hopeless") {
 			fmt.Fprint(w, object[from:from+4])
 		}
-		if w.(http.Flusher).Flush(); from == 4 {
+		w.(http.Flusher).Flush()
+		if from == 4 {
 			<-r.Context().Done()
 		}
 	})
