@@ -4,12 +4,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/backupcmd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/certificates"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer/importercmd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
@@ -22,25 +21,26 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/upgrade"
 )
 
-// commands returns the subcommands. Each has its own package under internal/.
+// commands returns the subcommands. Their packages under internal/ do not import each
+// other, so what one needs of another is passed here.
 func commands() []*cobra.Command {
 	return []*cobra.Command{
-		dev.Command(),
+		dev.Command(serve.Command().Flags()),
 		certificates.Command(),
 		node.Command(),
 		serve.Command(),
 		status.Command(),
-		member.Command(),
+		member.Command(reshard.AddCommand(), reshard.UpdateCommand(), reshard.RemoveCommand()),
 		coordinator.Command(),
 		reshard.Command(),
 		placement.Command(),
-		importer.Command(),
+		importercmd.Command(),
 		snapshotcmd.Command(),
 		backupcmd.Command(),
 		check.Command(),
 		probe.Command(),
 		repair.Command(),
 		upgrade.Command(),
-		buildinfo.Command(),
+		versionCommand(),
 	}
 }

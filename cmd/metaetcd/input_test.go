@@ -24,7 +24,7 @@ func configFlag(t *testing.T, text string) string {
 }
 
 func TestEverySettingIsAFlag(t *testing.T) {
-	for _, cmd := range []*cobra.Command{serve.Command(), dev.Command()} {
+	for _, cmd := range []*cobra.Command{serve.Command(), dev.Command(serve.Command().Flags())} {
 		for _, s := range configfile.Settings() {
 			require.NotNil(t, cmd.Flags().Lookup(s.Name), "%s --%s", cmd.Name(), s.Name)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -46,7 +47,7 @@ func interruptAt(t *testing.T, text string, args ...string) string {
 	return stderr.String()
 }
 
-func states(t reshard.Topology) string {
+func states(t roster.Topology) string {
 	var all []string
 	for _, m := range t.Members {
 		all = append(all, m.Name+" "+string(m.State))
@@ -95,7 +96,7 @@ func TestMoveWithTheCommands(t *testing.T) {
 	listing := serve(all) // as a process would whose credentials for the new member differ
 	read(listing)
 	require.Zero(t, listing.stop())
-	require.Equal(t, "member-0 active, member-1 active", states(printed[reshard.Topology](t, 0, "reshard", "abort", old)))
+	require.Equal(t, "member-0 active, member-1 active", states(printed[roster.Topology](t, 0, "reshard", "abort", old)))
 	require.Empty(t, storedOn(t, two))
 
 	// The switch waits for a process that cannot reach the new member. The same
@@ -107,7 +108,7 @@ func TestMoveWithTheCommands(t *testing.T) {
 	require.NoError(t, err)
 	interruptAt(t, `to reach ["member-2"]`, append(add, "--rate=200kB")...)
 	require.NoError(t, lagging.Close())
-	require.Equal(t, "member-0 active, member-1 active, member-2 active", states(printed[reshard.Topology](t, 0, add...)))
+	require.Equal(t, "member-0 active, member-1 active, member-2 active", states(printed[roster.Topology](t, 0, add...)))
 	require.Len(t, storedOn(t, two), int(plan[2].After.Keys))
 	read(server)
 	setAlarm(t, two, pb.AlarmRequest_ACTIVATE)
@@ -120,10 +121,10 @@ func TestMoveWithTheCommands(t *testing.T) {
 	require.Contains(t, o.stderr, "Keep member-0 running")
 	to := fileOf(t, cluster, "placement: [{prefix: /jobs/, members: [member-2]}]", two)
 	interruptAt(t, "1/3 copying", "reshard", "--to", to, "--rate=2kB")
-	require.Equal(t, "member-0 retired, member-1 retired, member-2 active", states(printed[reshard.Topology](t, 0, "reshard", "continue", old)))
+	require.Equal(t, "member-0 retired, member-1 retired, member-2 active", states(printed[roster.Topology](t, 0, "reshard", "continue", old)))
 	_, err = dial(t, server.url).Compact(bounded(t), read(server).Header.Revision)
 	require.NoError(t, err)
-	require.Equal(t, "member-2 active", states(printed[reshard.Topology](t, 0, "reshard", "status", old)))
+	require.Equal(t, "member-2 active", states(printed[roster.Topology](t, 0, "reshard", "status", old)))
 
 	zero.Stop()
 	_, err = one.Client(t).Delete(bounded(t), "", clientv3.WithPrefix()) // emptied, but still running

@@ -12,28 +12,29 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"go.uber.org/zap"
-
+	"github.com/spf13/pflag"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 )
 
 type command struct {
-	members  int
-	settings *connect.Settings
-	dir      string
-	server   *server.Options
-	log      *cli.Log
+	serveFlags *pflag.FlagSet
+	members    int
+	settings   *connect.Settings
+	dir        string
+	server     *server.Options
+	log        *cli.Log
 }
 
-// Command returns `metaetcd dev`.
-func Command() *cobra.Command {
+// Command returns `metaetcd dev`. serveFlags are those of `metaetcd serve`, which name the
+// keys of the file's serve section.
+func Command(serveFlags *pflag.FlagSet) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a whole meta cluster in one process, for development",
@@ -47,7 +48,7 @@ credentials.`,
   etcdctl put /greeting hello`,
 		Args: cobra.NoArgs,
 	}
-	c := &command{}
+	c := &command{serveFlags: serveFlags}
 	cmd.Flags().IntVar(&c.members, "members", 3, "number of members")
 	cmd.Flags().StringVar(&c.dir, "data-dir", "",
 		"`directory` to keep the data in between runs (default: a temporary one)")
@@ -69,7 +70,7 @@ func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, 
 	if c.members < 1 {
 		return cfg, nil, cli.Usagef("--members is %d, but a meta cluster needs at least one", c.members)
 	}
-	if err := c.settings.ApplyServeSection(serve.Command().Flags()); err != nil {
+	if err := c.settings.ApplyServeSection(c.serveFlags); err != nil {
 		return cfg, nil, err
 	}
 	file, err := c.settings.File()
@@ -112,7 +113,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 	if err != nil {
 		return err
 	}
-	registry := serve.Registry()
+	registry := server.Registry()
 	cfg.Coordinator, cfg.Members, cfg.Logger, cfg.Metrics = etcds.coordinator, etcds.members, lg, registry
 	meta, err := metaetcd.New(ctx, cfg)
 	if err != nil {
@@ -122,8 +123,8 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
 		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
-	return serve.Serve(ctx, c.server, ports, server.Config{
-		Meta: meta, Clusters: serve.Clusters(meta), Metrics: registry, Logger: lg,
+	return c.server.Serve(ctx, ports, server.Config{
+		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg,
 	})
 }
 

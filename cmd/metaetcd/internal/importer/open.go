@@ -18,8 +18,8 @@ import (
 
 // BackupFlags say how to read a backup. `import` and `member replace` share them.
 type BackupFlags struct {
-	tempDir       string
-	skipHashCheck bool
+	TempDir       string
+	SkipHashCheck bool
 	moment        *backup.PointFlags
 	point         backup.Point // Check sets it
 }
@@ -27,9 +27,9 @@ type BackupFlags struct {
 // AddBackupFlags adds --temp-dir, --skip-hash-check, --to-revision and --to-time.
 func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	f := &BackupFlags{}
-	fs.BoolVar(&f.skipHashCheck, "skip-hash-check", false,
+	fs.BoolVar(&f.SkipHashCheck, "skip-hash-check", false,
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
-	fs.StringVar(&f.tempDir, "temp-dir", "",
+	fs.StringVar(&f.TempDir, "temp-dir", "",
 		"`directory` for temporary files, which are as large as the source (default: the system's)")
 	f.moment = backup.AddPointFlags(fs)
 	return f
@@ -50,7 +50,7 @@ func (f *BackupFlags) Check(paths ...string) (err error) {
 		}
 	}
 	switch {
-	case continuous > 0 && continuous == len(paths) && f.skipHashCheck:
+	case continuous > 0 && continuous == len(paths) && f.SkipHashCheck:
 		return cli.Usagef("--skip-hash-check is for a snapshot: a continuous backup is always checked")
 	case continuous == 0 && !f.point.IsZero():
 		return cli.Usagef("--to-revision and --to-time need --from with the directory of `metaetcd backup run`")
@@ -95,12 +95,12 @@ func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Ba
 	if isContinuous(path) {
 		return f.openContinuous(ctx, path, out)
 	}
-	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.skipHashCheck})
+	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.TempDir, SkipHashCheck: f.SkipHashCheck})
 	if err != nil {
 		return nil, err
 	}
 	warnAbout(out, r)
-	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.tempDir}, nil
+	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.TempDir}, nil
 }
 
 func (f *BackupFlags) openContinuous(ctx context.Context, location string, out io.Writer) (*Backup, error) {
@@ -108,7 +108,7 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 	if err != nil {
 		return nil, err
 	}
-	r, err := c.Restore(ctx, f.point, f.tempDir, out)
+	r, err := c.Restore(ctx, f.point, f.TempDir, out)
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +118,7 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 	if f.point.IsZero() {
 		name = fmt.Sprintf("backup %x", r.MetaCluster)
 	}
-	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r, tempDir: f.tempDir}, nil
+	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r, tempDir: f.TempDir}, nil
 }
 
 // warnAbout prints what an import does not carry over from a snapshot as it is.

@@ -13,14 +13,16 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
-// Command returns `metaetcd member` and its subcommands.
-func Command() *cobra.Command {
+// Command returns `metaetcd member` and its subcommands. Those that commit through a
+// mover are passed in.
+func Command(moves ...*cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove the members of a meta cluster"}
-	cmd.AddCommand(listCommand(), reshard.AddCommand(), reshard.UpdateCommand(), replaceCommand(), reshard.RemoveCommand())
+	cmd.AddCommand(listCommand())
+	cmd.AddCommand(moves...)
+	cmd.AddCommand(replaceCommand())
 	return cmd
 }
 

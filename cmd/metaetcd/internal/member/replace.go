@@ -18,7 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -311,7 +311,7 @@ func (r *replacement) selectKeys(ctx context.Context, backup *importer.Backup) (
 // checkProcesses fails if the replacement would stop running processes, unless it
 // is forced. It warns of endpoints that processes on other hosts cannot use.
 func (r *replacement) checkProcesses(ctx context.Context) error {
-	processes, err := reshard.Processes(ctx, r.dialed)
+	processes, err := roster.Processes(ctx, r.dialed)
 	if err != nil {
 		return err
 	}
@@ -319,7 +319,7 @@ func (r *replacement) checkProcesses(ctx context.Context) error {
 	for _, name := range r.names() {
 		recorded = append(recorded, metaetcd.MemberInfo{Name: name, Endpoints: r.targets[name].Endpoints()})
 	}
-	for _, m := range reshard.LocalEndpoints(r.dialed, processes, recorded) {
+	for _, m := range roster.LocalEndpoints(r.dialed, processes, recorded) {
 		fmt.Fprintf(r.side, "warning: member %s: %s is recorded, but works only on this host. "+
 			"Processes elsewhere must list the new etcd in their configuration.\n", m.Name, m.Endpoints[0])
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
@@ -177,7 +178,7 @@ type session struct {
 	clusters  *connect.Clusters
 	meta      *metaetcd.Client
 	before    metaetcd.Topology
-	processes []Process // the others, when the command began
+	processes []roster.Process // the others, when the command began
 }
 
 // run opens the meta cluster, and calls do.
@@ -211,7 +212,7 @@ func (s *session) open(ctx context.Context) (err error) {
 	if err := s.clusters.OmitCandidates(ctx); err != nil {
 		return err
 	}
-	if s.processes, err = Processes(ctx, s.clusters); err != nil {
+	if s.processes, err = roster.Processes(ctx, s.clusters); err != nil {
 		return err
 	}
 	s.meta, err = s.clusters.Open(ctx, func(cfg *metaetcd.Config) {

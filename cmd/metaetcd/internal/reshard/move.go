@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
 
@@ -60,8 +61,8 @@ func (s *session) conclude(ctx context.Context, next string) error {
 	if err != nil {
 		return fmt.Errorf("the move has ended, but its result cannot be read: %w", err)
 	}
-	report := Describe(after, nil)
-	if err := s.output.Print(s.out, report, report.memberTable()); err != nil {
+	report := roster.Describe(after, nil)
+	if err := s.output.Print(s.out, report, report.MemberTable()); err != nil {
 		return err
 	}
 	if after.Version == s.before.Version {
@@ -73,7 +74,7 @@ func (s *session) conclude(ctx context.Context, next string) error {
 }
 
 func (s *session) status() error {
-	report := Describe(s.before, s.processes)
+	report := roster.Describe(s.before, s.processes)
 	if err := s.output.Print(s.out, report, report.Tables()...); err != nil {
 		return err
 	}

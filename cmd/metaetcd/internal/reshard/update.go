@@ -9,6 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
@@ -56,8 +57,8 @@ func (s *session) update(ctx context.Context, members []metaetcd.Member) error {
 	if err != nil {
 		return fmt.Errorf("the update has ended, but its result cannot be read: %w", err)
 	}
-	report := Describe(after, nil)
-	if err := s.output.Print(s.out, report, report.memberTable()); err != nil {
+	report := roster.Describe(after, nil)
+	if err := s.output.Print(s.out, report, report.MemberTable()); err != nil {
 		return err
 	}
 	outcome := "The endpoints are recorded."

@@ -5,12 +5,9 @@ package serve
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"go.opentelemetry.io/otel"
@@ -18,11 +15,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/expiry"
 )
 
@@ -106,7 +101,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	registry := Registry()
+	registry := server.Registry()
 	registry.MustRegister(expiry.Files(append(c.clusters.CertificateFiles(), c.server.CertificateFiles()...)...))
 	c.server.AnswerProbes(ctx, ports, registry, lg)
 	meta, err := c.clusters.OpenOrCreate(ctx, lg, func(cfg *metaetcd.Config) {
@@ -122,18 +117,13 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 		return errors.Join(err, ports.Close())
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
-	return Serve(ctx, c.server, ports, server.Config{
+	return c.server.Serve(ctx, ports, server.Config{
 		Meta:     meta.Client,
-		Clusters: Clusters(meta.Client),
+		Clusters: server.Clusters(meta.Client),
 		Metrics:  registry,
 		Logger:   lg,
 		Tracing:  spans,
 	})
-}
-
-// Clusters returns a server.Config.Clusters that follows the topology.
-func Clusters(meta *metaetcd.Client) func() []survey.Cluster {
-	return func() []survey.Cluster { return survey.Clusters(meta.CoordinatorClient(), meta.MemberClients()) }
 }
 
 // shutDown flushes the remaining spans if the collector is reachable.
@@ -141,37 +131,4 @@ func shutDown(ctx context.Context, spans *sdktrace.TracerProvider) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	_ = spans.Shutdown(ctx)
-}
-
-// Registry returns a registry with the Go and process collectors.
-func Registry() *prometheus.Registry {
-	r := prometheus.NewRegistry()
-	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return r
-}
-
-// shutdownTimeout limits how long a stopping server waits for requests in
-// flight.
-const shutdownTimeout = 10 * time.Second
-
-// Serve serves until the server fails, or until ctx ends, in which case it
-// returns nil.
-func Serve(ctx context.Context, o *server.Options, ports *server.Ports, cfg server.Config) error {
-	s, err := o.New(ctx, ports, cfg)
-	if err != nil {
-		return err
-	}
-	defer func() {
-		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
-		defer cancel()
-		s.Stop(stopping)
-	}()
-	cfg.Logger.Info("serving", zap.Strings("urls", ports.URLs()), zap.String("version", buildinfo.Version()))
-	select {
-	case <-ctx.Done():
-		cfg.Logger.Info("stopping")
-		return nil
-	case err := <-s.Failed():
-		return fmt.Errorf("the server failed: %w", err)
-	}
 }

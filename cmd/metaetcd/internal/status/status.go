@@ -21,7 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -32,8 +32,8 @@ type Status struct {
 	Meta    *Meta    `json:"meta,omitempty"` // nil if it cannot be opened
 	Servers []Server `json:"servers"`
 
-	Topology *reshard.Topology `json:"topology,omitempty"` // nil like Meta
-	Damaged  []Damage          `json:"damaged,omitempty"`
+	Topology *roster.Topology `json:"topology,omitempty"` // nil like Meta
+	Damaged  []Damage         `json:"damaged,omitempty"`
 	// Warnings tell of missing voters, learners, and certificates that expire soon.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -237,7 +237,7 @@ func ask(ctx context.Context, clusters *connect.Clusters) ([]survey.Server, form
 
 // open opens the meta cluster and fills in s.Meta and s.Topology.
 func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology format.TopologyRecord) error {
-	processes, err := reshard.Processes(ctx, clusters)
+	processes, err := roster.Processes(ctx, clusters)
 	if err != nil {
 		return err
 	}
@@ -285,7 +285,7 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 	defer cancel()
 	t, err := meta.Topology(ctx)
 	if err == nil {
-		s.Topology = reshard.Describe(t, processes)
+		s.Topology = roster.Describe(t, processes)
 	}
 	return err
 }

@@ -1,4 +1,5 @@
-package importer
+// Package importercmd implements `metaetcd import`.
+package importercmd
 
 import (
 	"bufio"
@@ -15,12 +16,13 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 )
 
 type command struct {
 	clusters  *connect.Flags
 	from      *connect.Source
-	backup    *BackupFlags
+	backup    *importer.BackupFlags
 	follow    bool
 	dryRun    bool
 	bump      int64
@@ -68,7 +70,7 @@ source was written to after the cutover, it fails; run it without --follow to ig
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
-	c.backup = AddBackupFlags(cmd.Flags())
+	c.backup = importer.AddBackupFlags(cmd.Flags())
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
 	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
@@ -113,7 +115,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	if c.follow && len(files) > 0 {
 		return cli.Usagef("--follow needs an etcd, but %s is a file", files[0])
 	}
-	if c.backup.skipHashCheck && len(files) == 0 {
+	if c.backup.SkipHashCheck && len(files) == 0 {
 		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
 	}
 	if c.skipPasswords && c.from.File() != "" {
@@ -131,14 +133,14 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
-	cfg := Config{
+	cfg := importer.Config{
 		Bump: c.bump, SkipReserved: c.skipReserved, SkipPasswords: c.skipPasswords, SkipAuth: c.skipAuth,
-		DryRun: c.dryRun, Out: out, TempDir: c.backup.tempDir, Timeout: c.clusters.Timeout(),
+		DryRun: c.dryRun, Out: out, TempDir: c.backup.TempDir, Timeout: c.clusters.Timeout(),
 	}
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err
 	}
-	var sources []Prefixed
+	var sources []importer.Prefixed
 	for _, from := range c.from.All() {
 		s, closer, openErr := c.open(ctx, from, out)
 		if openErr != nil {
@@ -160,21 +162,21 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		defer stop()
 		cfg.CutOver = cut
 	}
-	return Run(ctx, cfg)
+	return importer.Run(ctx, cfg)
 }
 
 // open opens a backup, or connects to an etcd.
-func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer) (Prefixed, io.Closer, error) {
+func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer) (importer.Prefixed, io.Closer, error) {
 	if from.File() == "" {
 		etcd, name, err := from.Dial(ctx, c.clusters.Timeout(), zap.NewNop())
-		return Prefixed{etcd, name, from.Prefixes}, etcd, err
+		return importer.Prefixed{Source: etcd, Name: name, Prefixes: from.Prefixes}, etcd, err
 	}
 	backup, err := c.backup.Open(ctx, from.File(), out)
 	if err != nil {
-		return Prefixed{}, nil, err
+		return importer.Prefixed{}, nil, err
 	}
 	c.highest = max(c.highest, backup.Highest)
-	return Prefixed{backup.Source, backup.Name, from.Prefixes}, backup, nil
+	return importer.Prefixed{Source: backup.Source, Name: backup.Name, Prefixes: from.Prefixes}, backup, nil
 }
 
 // cutOver returns a channel that is closed when in yields a line or the cutover

@@ -1,0 +1,25 @@
+package main
+
+import (
+	"fmt"
+	"runtime"
+
+	"github.com/spf13/cobra"
+	etcdversion "go.etcd.io/etcd/api/v3/version"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
+)
+
+// versionCommand returns `metaetcd version`.
+func versionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "version",
+		Short: "Print the versions of metaetcd, and of the etcd and Go that it was built with",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "metaetcd version %s\netcd version %s\ngo version %s %s/%s\n",
+				buildinfo.Version(), etcdversion.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+			return err
+		},
+	}
+}
