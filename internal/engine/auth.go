@@ -28,7 +28,7 @@ func (e *Engine) authView() authstore.View {
 		Members:     e.Members,
 		Home:        e.id.Home,
 		Clock:       e.Clock,
-		Coordinator: e.clusters[coordinatorName].KV(),
+		Coordinator: e.coordinator().KV(),
 		ClusterID:   e.id.ClusterID,
 		Leases:      e.Leases,
 		Keys:        e.Reads,

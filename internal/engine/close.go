@@ -58,7 +58,7 @@ func (p *Process) Close() {
 			e.flushWitnesses()
 		}
 		p.stopper.Wait() // also for superseded engines, which shut down there
-		p.conns.close()
+		p.dir.Close()
 		p.Metrics.Unregister()
 	})
 }

@@ -7,6 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
@@ -40,7 +41,4 @@ type Config struct {
 }
 
 // Member is a member's name and client.
-type Member struct {
-	Name   string
-	Client *clientv3.Client
-}
+type Member = directory.Member

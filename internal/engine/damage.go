@@ -24,10 +24,10 @@ import (
 // guard gives each member its guard, and restricts its connection to servers that
 // are not damaged. A starting process first learns what earlier ones have seen.
 func (e *Engine) guard(ctx context.Context, id topology.Info) error {
-	monitor := e.Process.conns.monitor
-	monitor.Follow(id.Record, e.clusters[coordinatorName].PlainKV())
+	monitor := e.Process.monitor
+	monitor.Follow(id.Record, e.coordinator().PlainKV())
 	for _, m := range id.Record.Members {
-		conn := e.clusters[m.Name].only(monitor.Identity(id.Record, m))
+		conn := e.clusters[m.Name].Only(monitor.Identity(id.Record, m))
 		e.clusters[m.Name] = conn
 		monitor.Guard(m.Number).Attach(conn.PlainKV(), conn.Forget)
 	}
@@ -61,7 +61,7 @@ func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int)
 	}
 	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	m := e.clusters[name].topologyMember(name)
+	m := e.clusters[name].Member()
 	resp, err := m.KV.Range(ctx, &pb.RangeRequest{Key: key})
 	if err != nil || len(resp.Kvs) == 0 {
 		return
@@ -217,5 +217,5 @@ func (e *Engine) flushWitnesses() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), member.CloseTimeout)
 	defer cancel()
-	_ = e.Process.conns.monitor.Flush(ctx) // The witnesses are then up to a second older.
+	_ = e.Process.monitor.Flush(ctx) // The witnesses are then up to a second older.
 }

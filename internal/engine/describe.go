@@ -62,8 +62,8 @@ func (e *Engine) describe() Description {
 	}
 	for _, m := range members {
 		d.Endpoints[m.Name] = slices.Clone(state.Endpoints[m.Name])
-		if conn := e.Process.conns.known(e.record, m); conn != nil {
-			d.Endpoints[m.Name] = conn.endpoints()
+		if conn := e.Process.dir.Known(e.record, m.Name); conn != nil {
+			d.Endpoints[m.Name] = conn.Endpoints()
 		}
 	}
 	return d
@@ -81,10 +81,7 @@ func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	phase := func(r format.MoveRecord) int { return slices.Index(reshard.Phases, reshard.Phase(r.Phase)) }
 	names := append(e.record.Layout().Names(), e.record.Joining()...)
 	_ = syncutil.FanOutAll(len(names), func(i int) error {
-		conn, err := e.Process.conns.member(ctx, e.record, format.TopologyMember{
-			Number: e.record.NumberOf(names[i]),
-			Name:   names[i],
-		})
+		conn, err := e.Process.member(ctx, e.record, names[i])
 		if err != nil {
 			return err
 		}

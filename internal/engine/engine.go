@@ -57,10 +57,10 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
 		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.Process.logger,
-		SingleServer: len(e.coordinator().endpoints()) < 2,
-		Watches:      pb.NewWatchClient(e.clusters[coordinatorName].Conn()),
+		SingleServer: len(e.coordinator().Endpoints()) < 2,
+		Watches:      pb.NewWatchClient(e.coordinator().Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
-		Check:        e.Process.conns.monitor.Check,
+		Check:        e.Process.monitor.Check,
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {
 			return e.Leases.Restore(damage.RecordsOnly(ctx), lifecycle)
 		},

@@ -6,13 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -63,7 +57,7 @@ func (e *Engine) Health(ctx context.Context) error {
 func (e *Engine) coordinatorHealth(ctx context.Context) error {
 	var alarm error
 	var wg sync.WaitGroup
-	wg.Go(func() { alarm = alarms(ctx, "", e.clusters[coordinatorName]) })
+	wg.Go(func() { alarm = e.coordinator().Alarms(ctx) })
 	err := e.Clock.Ping(ctx)
 	wg.Wait()
 	if err != nil {
@@ -76,7 +70,7 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 	var records, alarm, foreign error
 	var wg sync.WaitGroup
 	wg.Go(func() { records = e.guards[m.Index].Examine(ctx) })
-	wg.Go(func() { alarm = alarms(ctx, m.Name, e.clusters[m.Name]) })
+	wg.Go(func() { alarm = e.clusters[m.Name].Alarms(ctx) })
 	wg.Go(func() {
 		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool {
 			return e.ring.MemberOf(key) == m.Index
@@ -90,29 +84,6 @@ func (e *Engine) memberHealth(ctx context.Context, m *member.Member) error {
 		return records
 	}
 	return errors.Join(alarm, foreign)
-}
-
-// alarms returns a cluster's alarms as errors. It returns nil if the etcd user
-// may not read them.
-func alarms(ctx context.Context, member string, conn *connection) error {
-	st, err := conn.Status(ctx)
-	reported := st.GetErrors()
-	switch status.Code(err) {
-	case codes.PermissionDenied:
-		reported, err = conn.ListAlarms(ctx)
-	case codes.Unauthenticated, codes.Unimplemented:
-		return nil
-	}
-	if err != nil {
-		return wire.WithMember(member, err)
-	}
-	text, errs := strings.Join(reported, "\n"), []error(nil)
-	for alarm, err := range map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrGRPCNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrGRPCCorrupt} {
-		if strings.Contains(text, alarm.String()) {
-			errs = append(errs, &wire.Error{Member: member, Err: err})
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // foreignScanKeys is how many keys of each member one call of Health checks.

@@ -7,6 +7,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -48,17 +49,17 @@ func (e *Engine) confirm(ctx context.Context) error {
 }
 
 func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string) (*reshard.Member, error) {
-	conn, err := h.conns.member(ctx, t, format.TopologyMember{Number: t.NumberOf(name), Name: name})
+	conn, err := h.member(ctx, t, name)
 	if err != nil {
 		return nil, err
 	}
 	if slices.Contains(t.Joining(), name) {
 		id := topology.IdentityByName(t, name)
 		id.Joining = t.State().EtcdIDs[name]
-		conn = conn.only(id)
+		conn = conn.Only(id)
 	}
-	m := h.member(ctx, name, conn)
-	if guard := h.conns.monitor.Guard(t.Layout().Number(name)); guard != nil {
+	m := h.wrap(ctx, conn)
+	if guard := h.monitor.Guard(t.Layout().Number(name)); guard != nil {
 		if guard.Damage().Lasting() {
 			return nil, guard.ErrWithKeys()
 		}
@@ -68,32 +69,28 @@ func (h host) Connect(ctx context.Context, t format.TopologyRecord, name string)
 }
 
 func (h host) Wrap(ctx context.Context, name string, cli *clientv3.Client) *reshard.Member {
-	return h.member(ctx, name, h.conns.of(cli))
+	return h.wrap(ctx, h.dir.Of(name, cli))
 }
 
-func (h host) member(ctx context.Context, name string, conn *connection) *reshard.Member {
-	if conn.txnOps.Load() == 0 {
-		if limit, known := h.txnOpsOf(ctx, conn.only(nil), h.cfg.MaxTxnOps); known {
-			conn.txnOps.Store(int64(limit))
-		}
-	}
+func (h host) wrap(ctx context.Context, conn *directory.Conn) *reshard.Member {
 	m := &reshard.Member{
-		Member:    conn.topologyMember(name),
+		Member:    conn.Member(),
 		History:   history.NewMember(conn.KV(), conn.Watches(), nil),
-		Endpoints: conn.endpoints(),
-		MaxTxnOps: int(conn.txnOps.Load()),
+		Endpoints: conn.Endpoints(),
+		MaxTxnOps: conn.MaxTxnOps(ctx, h.timeout, h.cfg.MaxTxnOps),
 		Status:    conn.Status,
-		Alarms:    func(ctx context.Context) error { return alarms(ctx, name, conn) },
+		Alarms:    conn.Alarms,
 	}
 	m.KV = conn.KV()
-	if m.MaxTxnOps == 0 { // it does not respond
-		m.MaxTxnOps = topology.MinTxnOps
-	}
 	return m
 }
 
 func (h host) Adopt(t format.TopologyRecord, name string, cli *clientv3.Client) {
-	h.conns.adopt(t, format.TopologyMember{Number: t.NumberOf(name), Name: name}, cli, false)
+	h.dir.Adopt(t, name, cli)
+}
+
+func (h host) Address(ctx context.Context, t format.TopologyRecord, name string) []string {
+	return h.dir.Address(ctx, t, name)
 }
 
 func (h host) Unready(ctx context.Context, version int64) (unready []string, err error) {
@@ -147,13 +144,12 @@ func (e *Engine) announce() {
 func (e *Engine) reach(ctx context.Context, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	conn, err := e.Process.conns.member(ctx, e.record,
-		format.TopologyMember{Number: e.record.NumberOf(name), Name: name})
+	conn, err := e.Process.member(ctx, e.record, name)
 	if err != nil {
 		return err
 	}
 	// It has no identity until the mover has made it join.
-	t, err := topology.Read(ctx, conn.only(nil).topologyMember(name), e.record, 0)
+	t, err := topology.Read(ctx, conn.Only(nil).Member(), e.record, 0)
 	if err == nil && t.Version() < e.record.Version() {
 		return fmt.Errorf("metaetcd: member %s has the records of an earlier move", name)
 	}

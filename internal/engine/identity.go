@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
@@ -22,27 +21,10 @@ import (
 // etcd, while the cluster's other servers are in use.
 var ErrWrongEndpoint = errors.New("the cluster's other endpoints are used")
 
-// only returns the same connection, but it reaches only servers with the
-// identity.
-func (c *connection) only(id wire.Identity) *connection {
-	return &connection{Servers: c.Only(id), clientState: c.clientState}
-}
-
-// topologyMember returns the connection as a member for package topology.
-func (c *connection) topologyMember(name string) topology.Member {
-	return topology.Member{
-		Name:        name,
-		KV:          c.PlainKV(),
-		Only:        func(id wire.Identity) pb.KVClient { return c.Only(id).PlainKV() },
-		Version:     c.Version,
-		CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, c.client) },
-	}
-}
-
 // identify restricts the engine's connections to the recorded clusters.
 // The first engine learns them only by opening the topology.
 func (e *Engine) identify(ctx context.Context, id topology.Info) error {
-	e.clusters[coordinatorName] = e.coordinator().only(topology.CoordinatorOf(id.Record))
+	e.clusters[coordinatorName] = e.coordinator().Only(topology.CoordinatorOf(id.Record))
 	return e.guard(ctx, id)
 }
 

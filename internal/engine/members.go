@@ -1,15 +1,14 @@
 package engine
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"maps"
 
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -42,7 +41,7 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	}
 	e.inDoubt = mergedlog.NewInDoubtWrites(len(e.id.Names), ring.Slot)
 	for i, name := range e.id.Names {
-		cfg := e.memberConfig(e.clusters[name], name, i, member.NewStrays(ring, other, i))
+		cfg := e.memberConfig(e.clusters[name], i, member.NewStrays(ring, other, i))
 		cfg.KV, cfg.Epoch = e.guards[i].KV(cfg.KV, e.unchecked[i]), func() int64 { return e.Clock.Epoch() }
 		cfg.OnRevision = func(member int, rev int64) {
 			e.inDoubt.Reached(member, rev)
@@ -56,51 +55,6 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	return nil
 }
 
-// connect sets e.clusters, and e.record if t is not nil.
-func (e *Engine) connect(ctx context.Context, t *format.TopologyRecord) (err error) {
-	if t == nil {
-		e.clusters = maps.Clone(e.Process.conns.configured)
-		e.clusters[coordinatorName] = e.Process.lastCoordinator()
-		return nil
-	}
-	if old := e.Process.Now(); old != nil && old.leavesCoordinator(*t) {
-		old.Leases.Stop() // Its keep-alives would renew timers that no longer count.
-	}
-	if err := e.connectMembers(ctx, *t); err != nil {
-		return err
-	}
-	e.seekUnreached() //nolint:contextcheck // it continues after open
-	e.clusters[coordinatorName], err = e.connectCoordinator(ctx)
-	return err
-}
-
-// connectMembers sets e.record, and its members in e.clusters.
-func (e *Engine) connectMembers(ctx context.Context, t format.TopologyRecord) (err error) {
-	e.record, e.clusters = t, map[string]*connection{}
-	if err := e.connectReplaced(ctx); err != nil {
-		return err
-	}
-	for _, m := range t.Members {
-		if e.clusters[m.Name] != nil {
-			continue
-		}
-		if e.clusters[m.Name], err = e.Process.conns.member(ctx, t, m); err != nil {
-			return cmp.Or(e.laterOnCoordinator(ctx), err) // The member may have left since.
-		}
-	}
-	return nil
-}
-
-// laterOnCoordinator returns a *topology.LaterVersionError if the coordinator
-// responds with a later version than the engine's, and otherwise nil.
-func (e *Engine) laterOnCoordinator(ctx context.Context) error {
-	stored, _ := clock.ReadLayout(ctx, e.Process.lastCoordinator().PlainKV())
-	if t, err := format.ParseTopology(stored); err == nil && t.ClusterID == e.record.ClusterID && t.Version() > e.record.Version() {
-		return &topology.LaterVersionError{Record: t}
-	}
-	return nil
-}
-
 // spec returns the configured placement.
 func (p *Process) spec() topology.Spec {
 	return topology.Spec{Slots: p.cfg.Slots, Policy: p.cfg.Policy, Rules: p.cfg.Rules}
@@ -109,17 +63,14 @@ func (p *Process) spec() topology.Spec {
 // topologyMembers returns the members that the engine is connected to. A
 // configuration keeps its duplicates, which topology.Open reports.
 func (e *Engine) topologyMembers() (members []topology.Member) {
-	add := func(name string, conn *connection) {
-		members = append(members, conn.topologyMember(name))
-	}
 	if e.record.Resharding == nil {
-		for _, m := range e.Process.cfg.Members {
-			add(m.Name, e.Process.conns.configured[m.Name])
+		for _, conn := range e.Process.dir.Configured() {
+			members = append(members, conn.Member())
 		}
 		return members
 	}
 	for _, m := range e.record.Members {
-		add(m.Name, e.clusters[m.Name])
+		members = append(members, e.clusters[m.Name].Member())
 	}
 	return members
 }
@@ -177,7 +128,8 @@ func (e *Engine) clockLayout() clock.Layout {
 }
 
 // memberConfig returns the configuration of a member that is only read.
-func (e *Engine) memberConfig(conn *connection, name string, index int, strays *member.Strays) member.Config {
+func (e *Engine) memberConfig(conn *directory.Conn, index int, strays *member.Strays) member.Config {
+	name := conn.Name
 	return member.Config{
 		Index:       index,
 		Name:        name,
@@ -201,7 +153,7 @@ func (e *Engine) memberConfig(conn *connection, name string, index int, strays *
 func (e *Engine) MemberClients() []Member {
 	members := make([]Member, len(e.Members))
 	for i, m := range e.Members {
-		members[i] = Member{Name: m.Name, Client: e.clusters[m.Name].client}
+		members[i] = Member{Name: m.Name, Client: e.clusters[m.Name].Client}
 	}
 	return members
 }

@@ -142,10 +142,10 @@ func (e *Engine) raiseHomeLater(rev int64) {
 func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
 	reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
 	defer cancel()
-	if !errors.Is(alarms(reqCtx, "", e.clusters[coordinatorName]), rpctypes.ErrGRPCNoSpace) {
+	if !errors.Is(e.coordinator().Alarms(reqCtx), rpctypes.ErrGRPCNoSpace) {
 		return nil
 	}
-	kv := e.clusters[coordinatorName].PlainKV()
+	kv := e.coordinator().PlainKV()
 	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	if err == nil {
 		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: physical})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -45,7 +46,7 @@ type Engine struct {
 	unreached []string        // the members whose replacements did not respond when the engine opened
 	guards    []*damage.Guard // parallel to Members
 	ring      *keyspace.Ring
-	clusters  map[string]*connection // by member name or coordinatorName
+	clusters  map[string]*directory.Conn // by member name or coordinatorName
 	maxTxnOps int
 	opened    time.Time
 
@@ -110,7 +111,7 @@ func (e *Engine) wire() {
 	e.cache = member.NewStateCache(e.Process.cfg.CacheEntries)
 	// The clock hedges slow allocations itself, so it does not need hung-server
 	// detection.
-	e.Clock = clock.New(e.clockConfig(e.Process.Tracer.KV(e.clusters[coordinatorName].PlainKV(), tracing.Coordinator)))
+	e.Clock = clock.New(e.clockConfig(e.Process.Tracer.KV(e.coordinator().PlainKV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.

@@ -57,18 +57,17 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 			members = append(members, nil)
 			continue
 		}
-		m := format.TopologyMember{Number: ring.Number(i), Name: name}
 		// The engine has not looked for the replacement of a member that has left since.
 		if e.record.State().Cuts[name].Run != "" && e.clusters[name] == nil {
-			if _, err := e.Process.conns.findReplacement(ctx, e.record, m, e.Process.timeout); err != nil {
+			if _, err := e.Process.dir.Find(ctx, e.record, name, e.Process.timeout); err != nil {
 				return nil, err
 			}
 		}
-		conn, err := e.Process.conns.member(ctx, e.record, m)
+		conn, err := e.Process.member(ctx, e.record, name)
 		if err != nil {
 			return nil, err
 		}
-		members = append(members, member.New(e.memberConfig(conn, name, i, member.NewStrays(ring, other, i))))
+		members = append(members, member.New(e.memberConfig(conn, i, member.NewStrays(ring, other, i))))
 	}
 	cache := member.NewStateCache(pastCacheEntries)
 	return e.feedCfg.PastView(period, feed.Layout{Members: members, Ring: ring, Cache: cache})

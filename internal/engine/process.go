@@ -3,7 +3,9 @@ package engine
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +16,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -35,7 +39,8 @@ type Process struct {
 	memberID uint64 // for response headers
 
 	stopper      *syncutil.Stopper
-	conns        *connections
+	dir          *directory.Directory
+	monitor      *damage.Monitor
 	hub          *watch.Hub
 	shared       feed.Shared
 	closed       syncutil.Watermark     // see Closed
@@ -67,9 +72,9 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 
 		_ = e.Clock.EndOtherHold(ctx) // the clock's monitor tries again
 	}
-	p.stopper.Spawn(func() { p.conns.monitor.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
+	p.stopper.Spawn(func() { p.monitor.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
 	if cfg.Dial != nil {
-		p.stopper.Spawn(p.closeDeparted)
+		p.stopper.Spawn(p.prune)
 	}
 	return p, nil
 }
@@ -84,11 +89,12 @@ func newProcess(cfg Config) *Process {
 		memberID: rand.Uint64() | 1,
 		stopper:  syncutil.NewStopper(context.Background()),
 		replaced: notify.NewNotifier(),
+		dir:      directory.New(directory.Config{Coordinator: cfg.Coordinator, Members: cfg.Members, Dial: cfg.Dial, Logger: cfg.Logger}),
+		monitor:  damage.NewMonitor(cfg.Logger, false),
 	}
 	if cfg.Register {
 		p.registration = p.newRegistration()
 	}
-	p.conns = newConnections(p.stopper, cfg)
 	p.hub = watch.New(p.stopper, watch.Options{
 		ProgressInterval: cfg.ProgressInterval,
 		Leaders:          watchLeaders{p},
@@ -174,6 +180,18 @@ func (p *Process) reopenNewest(t *format.TopologyRecord) *Engine {
 		}
 		if syncutil.Pause(ctx, reopenDelay) != nil {
 			return nil
+		}
+	}
+}
+
+// pruneInterval is the time between two checks for clients that nothing needs.
+const pruneInterval = 5 * time.Second
+
+// prune closes such clients until the process stops. A superseded engine may need any.
+func (p *Process) prune() {
+	for syncutil.Pause(p.stopper.Context(), pruneInterval) == nil {
+		if e := p.Now(); p.superseded.Load() == 0 {
+			p.dir.Prune(e.record, e.Feeds.Compacted.Load(), slices.Collect(maps.Values(e.clusters)))
 		}
 	}
 }

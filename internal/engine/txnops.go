@@ -5,13 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sort"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -47,7 +44,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	limits := slices.Repeat([]int{e.maxTxnOps}, len(members))
 	_ = syncutil.FanOutAll(len(limits), func(i int) error {
 		if name := members[i].Name; !slices.Contains(skip, name) {
-			limits[i], _ = e.Process.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps)
+			limits[i], _ = e.clusters[name].TxnOps(ctx, e.Process.timeout, e.maxTxnOps)
 		}
 		return nil
 	})
@@ -68,7 +65,7 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 // checkTxnOps checks the limit of a member that was unavailable during Open,
 // when it is too late to adopt it.
 func (e *Engine) checkTxnOps(ctx context.Context, name string) error {
-	if limit, _ := e.Process.txnOpsOf(ctx, e.clusters[name], e.maxTxnOps); limit < e.maxTxnOps {
+	if limit, _ := e.clusters[name].TxnOps(ctx, e.Process.timeout, e.maxTxnOps); limit < e.maxTxnOps {
 		return tooFewTxnOps(name, limit, e.maxTxnOps)
 	}
 	return nil
@@ -80,23 +77,4 @@ func tooFewTxnOps(name string, limit, want int) error {
 		problem += ", or restart this process, which then adopts the limit"
 	}
 	return &topology.Error{Kind: topology.ErrConfig, Member: name, Got: problem}
-}
-
-// txnOpsOf returns a member's --max-txn-ops, or bound if that is lower. known is
-// false, and the result is bound, if the member does not respond. etcd does not
-// report its limit, so txnOpsOf tries transactions that only compare. Usually one
-// is enough.
-func (p *Process) txnOpsOf(ctx context.Context, conn *connection, bound int) (limit int, known bool) {
-	kv := conn.PlainKV()
-	try := func(ops int) error {
-		ctx, cancel := context.WithTimeout(ctx, p.timeout)
-		defer cancel()
-		_, err := kv.Txn(ctx,
-			&pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{request.Absent([]byte{0}, nil)}, ops)})
-		return err
-	}
-	if err := try(bound); !errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
-		return bound, err == nil
-	}
-	return sort.Search(bound-1, func(n int) bool { return errors.Is(try(n+1), rpctypes.ErrGRPCTooManyOps) }), true
 }

@@ -36,6 +36,8 @@ type Host interface {
 	// Adopt makes the process use that client for a member that t adds. It has no
 	// effect if t is never committed.
 	Adopt(t format.TopologyRecord, name string, cli *clientv3.Client)
+	// Address returns the endpoints to record for a member; see directory.Directory.Address.
+	Address(ctx context.Context, t format.TopologyRecord, name string) []string
 	// Unready describes the processes that have not reached all members of a
 	// version yet.
 	Unready(ctx context.Context, version int64) ([]string, error)

@@ -137,6 +137,9 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal) error {
 		return err
 	}
 	next := copying(v.TopologyRecord, p.layout, members)
+	for _, name := range leaving(v.Layout(), p.layout) { // Configurations will drop it, and reads of the past need it.
+		next.Resharding.Endpoints[name] = m.Host.Address(ctx, v.TopologyRecord, name)
+	}
 	if err := checkSize(ctx, v, next, members[v.Home()]); err != nil {
 		return err
 	}

@@ -2,13 +2,18 @@ package directory
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -32,6 +37,46 @@ func (d *Directory) Address(ctx context.Context, t format.TopologyRecord, name s
 	}
 	return own
 }
+
+// newAddressTimeout is how long a member's new endpoints may take to respond. A wrong
+// one should fail quickly.
+const newAddressTimeout = 5 * time.Second
+
+// CheckAddress fails unless most endpoints of m's client lead to the member, and
+// none to another etcd.
+func (d *Directory) CheckAddress(ctx context.Context, t format.TopologyRecord, m Member) error {
+	named := Named(t, m.Name)
+	if named.Number == 0 {
+		return &topology.Error{
+			Kind:   topology.ErrUnknownMember,
+			Member: m.Name,
+			Want:   fmt.Sprintf("one of %q", t.Layout().Names()),
+		}
+	}
+	id := topology.IdentityOf(t, named)
+	old := d.atRecorded(ctx, t, m.Name)
+	ctx, cancel := context.WithTimeout(ctx, newAddressTimeout)
+	defer cancel()
+	replies, err := wire.Identify(ctx, m.Client, id)
+	if err != nil {
+		return wire.WithMember(m.Name, err)
+	}
+	if skipped := wire.Failures(replies); skipped != nil {
+		d.cfg.Logger.Warn("recording endpoints that could not be checked", zap.String("member", m.Name), zap.Error(skipped))
+	}
+	for _, r := range replies {
+		// A restored snapshot has the member's identity too.
+		if old != nil && r.Err == nil && (r.Value.GetClusterId() != old.ClusterId || r.Value.GetRevision() < old.Revision) {
+			return &topology.Error{
+				Kind:   topology.ErrConfig,
+				Member: m.Name,
+				Got:    "the new endpoints lead to a copy of its data: it still runs at the recorded ones",
+			}
+		}
+	}
+	return nil
+}
+
 
 // atRecorded returns the header of a response from a member's recorded endpoints, or
 // nil if the member is not there.

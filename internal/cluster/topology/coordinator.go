@@ -40,7 +40,7 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 		if o.importing {
 			return nil
 		}
-		return LaterCoordinator(ctx, o.members, known)
+		return laterCoordinator(ctx, o.members, known)
 	}
 	inspecting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -72,10 +72,10 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 	}
 }
 
-// LaterCoordinator returns a *LaterVersionError if a member soon responds with a
+// laterCoordinator returns a *LaterVersionError if a member soon responds with a
 // later version than known that has a replaced coordinator, and otherwise nil. If
 // known has no ClusterID, any will do.
-func LaterCoordinator(ctx context.Context, members []Member, known format.TopologyRecord) error {
+func laterCoordinator(ctx context.Context, members []Member, known format.TopologyRecord) error {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	t, failures := syncutil.Quickest(ctx, len(members), func(
