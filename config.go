@@ -143,7 +143,7 @@ type Config struct {
 }
 
 // engine converts cfg to the engine's configuration.
-func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
+func (cfg *Config) engine() engine.Config {
 	e := engine.Config{
 		Coordinator:      cfg.Coordinator,
 		Register:         true,
@@ -158,7 +158,7 @@ func (cfg *Config) engine(counters *engine.Metrics) engine.Config {
 		ProgressInterval: cfg.ProgressInterval,
 		Canary:           cfg.Canary,
 		Logger:           cfg.Logger,
-		Metrics:          counters,
+		Metrics:          cfg.Metrics,
 		Tracer:           tracing.New(cfg.Tracing),
 	}
 	if cfg.Dial != nil {
@@ -245,8 +245,8 @@ func (a AutoCompaction) validate() error {
 func (a AutoCompaction) start(p *engine.Process) {
 	switch {
 	case a.Period > 0:
-		p.CompactByAge(a.Period)
+		p.AutoCompact().ByAge(a.Period)
 	case a.Revisions > 0:
-		p.CompactByCount(a.Revisions)
+		p.AutoCompact().ByCount(a.Revisions)
 	}
 }

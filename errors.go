@@ -12,9 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
-	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/observe"
 )
 
 // ErrClosed is returned by requests that are waiting when the client is closed,
@@ -50,14 +50,14 @@ var ErrReservedKey error = translate.ErrReservedKey
 // Health returns it only if it finds no other problem. A health check that
 // should pass with outdated servers can therefore ignore any error that matches
 // it.
-var ErrOutdatedServer error = engine.ErrOutdatedServer
+var ErrOutdatedServer error = observe.ErrOutdatedServer
 
 // ErrWrongEndpoint warns that an endpoint of a member or of the coordinator
 // leads to another etcd. The client sends no requests there, and uses the
 // cluster's other endpoints. The error names the endpoint and what is there.
 //
 // Like [ErrOutdatedServer], Health returns it only if it finds no other problem.
-var ErrWrongEndpoint error = engine.ErrWrongEndpoint
+var ErrWrongEndpoint error = observe.ErrWrongEndpoint
 
 // TopologyError is returned by [New] for a configuration that is invalid or
 // does not match the existing meta cluster. Nothing has been written, unless

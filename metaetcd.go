@@ -76,12 +76,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 	if err := cfg.checkClients(); err != nil {
 		return nil, err
 	}
-	state := engine.NewGauges()
-	counters, err := engine.NewMetrics(cfg.Metrics, state)
-	if err != nil {
-		return nil, err
-	}
-	p, err := engine.Open(ctx, cfg.engine(counters))
+	p, err := engine.Open(ctx, cfg.engine())
 	if err != nil {
 		err = publicError(err)
 		if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
@@ -90,7 +85,6 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 		}
 		return nil, err
 	}
-	state.Observe(p)
 	cfg.AutoCompaction.start(p)    //nolint:contextcheck // it outlives the call
 	return newClient(p, &cfg), nil //nolint:contextcheck // its adapters outlive the call
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/observe"
 	"github.com/metaetcd/metaetcd/internal/replace"
 )
 
@@ -103,7 +104,7 @@ func (c *Client) Topology(ctx context.Context) (Topology, error) {
 	return t, err
 }
 
-func membersOf(d engine.Description) (members []MemberInfo, err error) {
+func membersOf(d observe.Description) (members []MemberInfo, err error) {
 	ring, err := topology.RingOf(d.TopologyRecord)
 	if err != nil {
 		return nil, err
@@ -128,7 +129,7 @@ func membersOf(d engine.Description) (members []MemberInfo, err error) {
 	return members, nil
 }
 
-func moveOf(d engine.Description) *Move {
+func moveOf(d observe.Description) *Move {
 	state := d.State()
 	if state.Stage == "" {
 		return nil
@@ -245,12 +246,7 @@ func ReplaceCoordinator(ctx context.Context, cfg Config, next *clientv3.Client) 
 	if err := cmp.Or(cfg.checkClients(), checkClient("", next)); err != nil {
 		return CoordinatorChange{}, err
 	}
-	e := cfg.engine(nil)
-	known := directory.Config{Coordinator: e.Coordinator, Dial: e.Dial, Logger: e.Logger}
-	for _, m := range e.Members {
-		known.Members = append(known.Members, directory.Member(m))
-	}
-	dir := directory.New(known) //nolint:contextcheck // it is closed below
+	dir := directory.New(cfg.engine().Clusters()) //nolint:contextcheck // it is closed below
 	defer dir.Close()
 	change, err := replace.Coordinator(ctx, dir, next, cfg.Logger)
 	return CoordinatorChange(change), publicError(err)

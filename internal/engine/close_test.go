@@ -22,9 +22,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // halfOpen returns an engine that has only its stopper and metrics.
 func halfOpen(t *testing.T, reg prometheus.Registerer) *Engine {
-	set, err := NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
+	p, err := newProcess(Config{Coordinator: clientv3.NewCtxClient(t.Context()), Metrics: reg, Logger: zap.NewNop()})
 	require.NoError(t, err)
-	p := newProcess(Config{Coordinator: clientv3.NewCtxClient(t.Context()), Metrics: set, Logger: zap.NewNop()})
 	e := &Engine{Process: p, Stopper: syncutil.NewStopper(p.stopper.Context())}
 	p.engine.Store(e)
 	return e

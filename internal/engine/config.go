@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -34,11 +35,14 @@ type Config struct {
 	ProgressInterval time.Duration // between a watch's progress notifications
 	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
-	// Metrics is already registered. The engine unregisters it on Close, or if
-	// Open fails.
-	Metrics *Metrics
-	Tracer  *tracing.Tracer
+	Metrics          prometheus.Registerer // may be nil
+	Tracer           *tracing.Tracer
 }
 
 // Member is a member's name and client.
 type Member = directory.Member
+
+// Clusters returns the part of cfg that a directory takes.
+func (cfg Config) Clusters() directory.Config {
+	return directory.Config{Coordinator: cfg.Coordinator, Members: cfg.Members, Dial: cfg.Dial, Logger: cfg.Logger}
+}

@@ -1,15 +1,26 @@
-// Package engine assembles one process of a meta cluster. An [Engine] has the
-// components for one version of the topology: it creates and connects them, and
-// opens and closes them in order. A [Process] has what outlives a version: the
-// connections, the watch hub and the metrics. It routes requests to its engine,
-// and replaces that when the topology changes.
+// Package engine assembles one process of a meta cluster, and routes its requests. An
+// [Engine] has the components for one version of the topology: it creates and connects
+// them, and opens and closes them in order. A [Process] has what outlives a version:
+// the directory of clusters, the monitor of damage, the watch hub and the metrics. It
+// routes requests to its engine, and replaces that when the topology changes.
 //
 //	write ── crosstxn ── read ── feed ── member
 //	  └──────── commit, clock, lease ───────┘
 //
-// open.go and close.go define the order of startup and shutdown, engine.go
-// supervises the feed, and process.go and route.go replace the engine. The package
-// also implements compaction, health checks and metrics.
+// The files, by job:
+//
+//   - Startup and shutdown: open.go and close.go give the order. connect.go,
+//     members.go, txnops.go and missing.go reach and check the clusters.
+//   - Assembly: engine.go configures the components and supervises the feed. past.go
+//     adds the layouts before a move, and damage.go each member's guard.
+//   - Routing: process.go replaces the engine, and route.go repeats a request on the
+//     next. leader.go, unavailable.go and identity.go end or explain one that waits for
+//     a cluster.
+//   - What outlives an engine: watch.go attaches the hub, auth.go the users, and
+//     host.go and update.go a mover.
+//
+// The engine itself dials nothing (package directory), commits no topology (change),
+// compacts nothing (compact) and reports nothing (observe).
 //
 // # Invariants
 //

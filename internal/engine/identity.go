@@ -3,9 +3,6 @@ package engine
 import (
 	"context"
 	"errors"
-	"fmt"
-	"maps"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -17,35 +14,11 @@ import (
 // This file keeps the requests of a process on the right servers, and reports
 // the wrong ones. The mechanism is wire.Servers.Only.
 
-// ErrWrongEndpoint is Health's warning about an endpoint that leads to another
-// etcd, while the cluster's other servers are in use.
-var ErrWrongEndpoint = errors.New("the cluster's other endpoints are used")
-
 // identify restricts the engine's connections to the recorded clusters.
 // The first engine learns them only by opening the topology.
 func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 	e.clusters[coordinatorName] = e.coordinator().Only(topology.CoordinatorOf(id.Record))
 	return e.guard(ctx, id)
-}
-
-// refusals returns an error for each endpoint of a cluster that is known to be
-// wrong, joined.
-func (e *Engine) refusals(name string) error {
-	var errs []error
-	for _, r := range e.clusters[name].Refusals() {
-		errs = append(errs, wire.WithMember(name, r))
-	}
-	return errors.Join(errs...)
-}
-
-// wrongEndpoints returns Health's warnings about wrong endpoints.
-func (e *Engine) wrongEndpoints() (warnings []error) {
-	for _, name := range slices.Sorted(maps.Keys(e.clusters)) {
-		for _, r := range e.clusters[name].Refusals() {
-			warnings = append(warnings, fmt.Errorf("%w; %w", wire.WithMember(name, r), ErrWrongEndpoint))
-		}
-	}
-	return warnings
 }
 
 // explain replaces the error of a request that has waited in vain for a member

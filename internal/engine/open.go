@@ -10,6 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/compact"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -19,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/observe"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
 )
@@ -29,13 +31,14 @@ type Engine struct {
 	Process *Process
 
 	// Stopper stops with the process, or with clock.ErrSuperseded.
-	Stopper *syncutil.Stopper
-	Members []*member.Member // sorted by name
-	Clock   *clock.Clock
-	Leases  *lease.Lessor
-	Feeds   *feed.Current
-	Reads   *read.Reader
-	Writes  *write.Writer
+	Stopper  *syncutil.Stopper
+	Members  []*member.Member // sorted by name
+	Clock    *clock.Clock
+	Leases   *lease.Lessor
+	Feeds    *feed.Current
+	Reads    *read.Reader
+	Writes   *write.Writer
+	Observed *observe.Subject
 
 	id     topology.Info
 	record format.TopologyRecord
@@ -50,17 +53,17 @@ type Engine struct {
 	maxTxnOps int
 	opened    time.Time
 
-	inDoubt *mergedlog.InDoubtWrites
-	commit  *commit.Pipeline
-	cache   *member.StateCache
-	cross   *crosstxn.Runner
-	feedCfg feed.Config
-	past    pastViews
+	inDoubt   *mergedlog.InDoubtWrites
+	commit    *commit.Pipeline
+	cache     *member.StateCache
+	cross     *crosstxn.Runner
+	feedCfg   feed.Config
+	past      pastViews
+	compactor *compact.Compactor
 
-	unfinished       syncutil.Outage // see finishReplacement
-	stopping         atomic.Bool
-	detach           func() bool  // keeps the process from retaining a stopped engine
-	pendingCompacted atomic.Int64 // see raiseHomeLater
+	unfinished syncutil.Outage // see finishReplacement
+	stopping   atomic.Bool
+	detach     func() bool // keeps the process from retaining a stopped engine
 }
 
 // coordinatorName is the coordinator's key in maps by member name.
@@ -83,9 +86,9 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 	if err := e.openTopology(ctx, t); err != nil {
 		return err
 	}
-	e.wire()          //nolint:contextcheck // the components outlive the call
-	e.checkVersions() //nolint:contextcheck // it continues after open
-	e.checkMissing()  //nolint:contextcheck // it continues after open
+	e.wire()                   //nolint:contextcheck // the components outlive the call
+	e.Observed.CheckVersions() //nolint:contextcheck // it continues after open
+	e.checkMissing()           //nolint:contextcheck // it continues after open
 	ctx, done := syncutil.Until(ctx, e.Stopper.Context())
 	defer func() { err = done(err) }()
 	if err := e.despiteDamage(ctx, e.Clock.Open); err != nil {
@@ -172,6 +175,36 @@ func (e *Engine) wire() {
 		Logger:       e.Process.logger,
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
+	e.compactor = compact.New(compact.Config{
+		Stopper:     e.Stopper,
+		Record:      e.record,
+		Members:     e.Members,
+		Guards:      e.guards,
+		Home:        e.home(),
+		Coordinator: e.coordinator(),
+		Clock:       e.Clock,
+		Feeds:       e.Feeds,
+		Reads:       e.Reads,
+		Timeout:     e.Process.timeout,
+		Logger:      e.Process.logger,
+	})
+	e.Observed = &observe.Subject{
+		Stopper:   e.Stopper,
+		Record:    e.record,
+		Ring:      e.ring,
+		Members:   e.Members,
+		Guards:    e.guards,
+		Clusters:  e.clusters,
+		Clock:     e.Clock,
+		Feeds:     e.Feeds,
+		Leases:    e.Leases,
+		Err:       e.Process.Err,
+		Directory: e.Process.dir,
+		Hub:       e.Process.hub,
+		Timeout:   e.Process.timeout,
+		Logger:    e.Process.logger,
+		Logged:    &e.Process.logged,
+	}
 	e.feedCfg = feed.Config{
 		Stopper:       e.Stopper,
 		Feeds:         e.Feeds,
@@ -203,3 +236,6 @@ func (e *Engine) wire() {
 // home returns the member that keeps the authoritative record of
 // the compacted revision.
 func (e *Engine) home() *member.Member { return e.Members[e.id.Home] }
+
+// Record returns the engine's version of the topology.
+func (e *Engine) Record() format.TopologyRecord { return e.record }

@@ -83,15 +83,3 @@ func ringsOf(layout format.Layout, otherLayout *format.Layout) (ring, other *key
 	}
 	return ring, other, err
 }
-
-// keepPast lowers the member revisions of a compaction to the ends of the periods
-// that remain readable. Later member revisions may lack their keys.
-func (e *Engine) keepPast(c compaction) {
-	for _, period := range e.record.State().Past {
-		for i := range c.memberRevs {
-			if end, ok := period.End[e.ring.Number(i)]; ok && period.Last >= c.rev {
-				c.memberRevs[i] = min(c.memberRevs[i], end)
-			}
-		}
-	}
-}

@@ -22,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/observe"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/tracing"
 	"github.com/metaetcd/metaetcd/internal/watch"
@@ -30,7 +31,7 @@ import (
 // Process is one process of a meta cluster. It has one Engine at a time, and
 // replaces it when the topology changes. It is safe for concurrent use.
 type Process struct {
-	Metrics *Metrics
+	Metrics *observe.Metrics
 	Tracer  *tracing.Tracer // nil without tracing
 
 	cfg      Config
@@ -52,14 +53,17 @@ type Process struct {
 	superseded atomic.Int32          // engines that are still shutting down
 	following  sync.WaitGroup        // the goroutine that replaces the engine
 
-	closing        sync.Once
-	outdatedLogged sync.Map // set of outdatedServer
+	closing sync.Once
+	logged  sync.Map // see observe.Subject
 }
 
 // Open starts a process, and creates the meta cluster if it is new. It returns
 // once the process can serve. After an error, nothing is left running.
 func Open(ctx context.Context, cfg Config) (*Process, error) {
-	p := newProcess(cfg) //nolint:contextcheck // the process outlives the call
+	p, err := newProcess(cfg) //nolint:contextcheck // the process outlives the call
+	if err != nil {
+		return nil, err
+	}
 	e, err := p.openNewest(ctx, nil)
 	if err != nil {
 		p.Close()
@@ -79,9 +83,8 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 	return p, nil
 }
 
-func newProcess(cfg Config) *Process {
+func newProcess(cfg Config) (_ *Process, err error) {
 	p := &Process{
-		Metrics:  cfg.Metrics,
 		Tracer:   cfg.Tracer,
 		cfg:      cfg,
 		timeout:  cfg.Timeout,
@@ -89,18 +92,29 @@ func newProcess(cfg Config) *Process {
 		memberID: rand.Uint64() | 1,
 		stopper:  syncutil.NewStopper(context.Background()),
 		replaced: notify.NewNotifier(),
-		dir:      directory.New(directory.Config{Coordinator: cfg.Coordinator, Members: cfg.Members, Dial: cfg.Dial, Logger: cfg.Logger}),
+		dir:      directory.New(cfg.Clusters()),
 		monitor:  damage.NewMonitor(cfg.Logger, false),
 	}
 	if cfg.Register {
 		p.registration = p.newRegistration()
+	}
+	if p.Metrics, err = observe.NewMetrics(cfg.Metrics, observe.NewGauges(p.observed)); err != nil {
+		return nil, err
 	}
 	p.hub = watch.New(p.stopper, watch.Options{
 		ProgressInterval: cfg.ProgressInterval,
 		Leaders:          watchLeaders{p},
 		Logger:           cfg.Logger,
 	})
-	return p
+	return p, nil
+}
+
+// observed returns the subject of the newest engine, or nil while there is none.
+func (p *Process) observed() *observe.Subject {
+	if e := p.Now(); e != nil {
+		return e.Observed
+	}
+	return nil
 }
 
 // openNewest opens an engine for the newest version of the topology. It starts

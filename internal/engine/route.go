@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"errors"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,8 +12,9 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/compact"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
-	"github.com/metaetcd/metaetcd/internal/tracing"
+	"github.com/metaetcd/metaetcd/internal/observe"
 )
 
 // Route calls serve with the current engine, and again with the next one if the
@@ -73,6 +73,20 @@ func (e *Engine) RequestError(ctx context.Context, err error) error {
 	return err
 }
 
+// Compact is [compact.Compactor.Compact], once the watchers have crossed over to e.
+func (e *Engine) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
+	within, cancel := e.Stopper.WithContext(ctx)
+	defer cancel()
+	e.waitAllSynced(within)
+	return e.compactor.Compact(ctx, r)
+}
+
+// AutoCompact returns the means to compact on a schedule until the process stops.
+func (p *Process) AutoCompact() compact.Auto {
+	now := func() *compact.Compactor { return p.Now().compactor }
+	return compact.Auto{Stopper: p.stopper, Logger: p.logger, Now: now, Compact: p.ServeCompact}
+}
+
 // ServeCompact is Engine.Compact through Serve.
 func (p *Process) ServeCompact(ctx context.Context, r *pb.CompactionRequest) (h *pb.ResponseHeader, err error) {
 	var begun bool // an earlier engine may have recorded the compaction
@@ -88,24 +102,19 @@ func (p *Process) ServeCompact(ctx context.Context, r *pb.CompactionRequest) (h 
 	return h, err
 }
 
-// Request tracks a user request for metrics and tracing.
-type Request struct {
-	p      *Process
-	method string
-	start  time.Time
-	span   tracing.Span
+// Begin starts tracking a user request; see [observe.Metrics.Begin].
+func (p *Process) Begin(ctx context.Context, method string) (context.Context, observe.Request) {
+	return p.Metrics.Begin(ctx, p.Tracer, method)
 }
 
-// Begin starts tracking a user request. method is etcd's name for it. The
-// caller must serve the request with the returned context, and then call End.
-func (p *Process) Begin(ctx context.Context, method string) (context.Context, Request) {
-	start := time.Now()
-	ctx, span := p.Tracer.Request(ctx, method)
-	return ctx, Request{p, method, start, span}
+// Describe returns the topology that is in force during the call.
+func (p *Process) Describe(ctx context.Context) (d observe.Description, err error) {
+	err = p.Route(ctx, func(ctx context.Context, e *Engine) (err error) {
+		d, err = e.Observed.Describe(ctx)
+		return err
+	})
+	return d, err
 }
 
-// End records that the request has ended with err.
-func (r Request) End(err error) {
-	r.p.Metrics.Request(r.method, r.start, err)
-	r.span.End(err)
-}
+// Health is [observe.Subject.Health].
+func (e *Engine) Health(ctx context.Context) error { return e.Observed.Health(ctx) }

@@ -25,7 +25,7 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 	// old address. So a process of its own commits, and this one follows it.
 	cfg := p.cfg
 	cfg.Coordinator, cfg.Members, cfg.Register = e.CoordinatorClient(), e.MemberClients(), false
-	cfg.Slots, cfg.Policy, cfg.Rules = 0, keyspace.Policy{}, nil
+	cfg.Slots, cfg.Policy, cfg.Rules, cfg.Metrics = 0, keyspace.Policy{}, nil, nil
 	endpoints := map[string][]string{}
 	for _, m := range members {
 		if err := p.dir.CheckAddress(ctx, e.record, m); err != nil {
@@ -35,9 +35,6 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 		if i := slices.Index(e.id.Names, m.Name); i >= 0 {
 			cfg.Members[i] = m
 		}
-	}
-	if cfg.Metrics, err = NewMetrics(nil, NewGauges()); err != nil {
-		return err
 	}
 	committer, err := Open(ctx, cfg)
 	if err != nil {

@@ -100,18 +100,3 @@ func (w *watcher) Close() error {
 	}
 	return errors.Join(errs...)
 }
-
-// timeoutWatchServer is a Watch service whose streams fail once one of the
-// members has been unavailable for Config.AwayTimeout.
-type timeoutWatchServer struct {
-	pb.UnsafeWatchServer
-	service *Watch
-	version int64
-	members []int
-}
-
-// Watch implements pb.WatchServer.
-func (s *timeoutWatchServer) Watch(stream pb.Watch_WatchServer) error {
-	err := s.service.Process.WatchWithTimeout(stream, s.version, s.members)
-	return s.service.Errors.OfRequest(stream.Context(), err)
-}

@@ -77,7 +77,6 @@ func (d *Directory) CheckAddress(ctx context.Context, t format.TopologyRecord, m
 	return nil
 }
 
-
 // atRecorded returns the header of a response from a member's recorded endpoints, or
 // nil if the member is not there.
 func (d *Directory) atRecorded(ctx context.Context, t format.TopologyRecord, name string) *pb.ResponseHeader {

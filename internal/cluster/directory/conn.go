@@ -98,6 +98,8 @@ func (c *Conn) Topology(ctx context.Context) (t format.TopologyRecord, err error
 	return t, nil
 }
 
+var alarmErrors = map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrGRPCNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrGRPCCorrupt}
+
 // Alarms returns the cluster's alarms as errors. It returns nil if the etcd user
 // may not read them.
 func (c *Conn) Alarms(ctx context.Context) error {
@@ -113,7 +115,7 @@ func (c *Conn) Alarms(ctx context.Context) error {
 		return wire.WithMember(c.Name, err)
 	}
 	text, errs := strings.Join(reported, "\n"), []error(nil)
-	for alarm, err := range map[pb.AlarmType]error{pb.AlarmType_NOSPACE: rpctypes.ErrGRPCNoSpace, pb.AlarmType_CORRUPT: rpctypes.ErrGRPCCorrupt} {
+	for alarm, err := range alarmErrors {
 		if strings.Contains(text, alarm.String()) {
 			errs = append(errs, &wire.Error{Member: c.Name, Err: err})
 		}

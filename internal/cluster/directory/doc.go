@@ -3,6 +3,7 @@
 //
 //   - search.go finds the newest version of the topology.
 //   - locate.go chooses between a configured client and the recorded endpoints.
+//   - address.go decides which endpoints are recorded for a member.
 //   - directory.go dials, and closes what it has dialed.
 //   - conn.go has the result: a connection to one cluster.
 //

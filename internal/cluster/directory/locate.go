@@ -62,7 +62,8 @@ func (p place) onlyConfigured() bool {
 }
 
 func (p place) missing(err error) error {
-	return &topology.Error{Kind: topology.ErrMissingMember, Member: p.name, Want: fmt.Sprintf("a client for %q", p.recorded), Got: err.Error()}
+	want := fmt.Sprintf("a client for %q", p.recorded)
+	return &topology.Error{Kind: topology.ErrMissingMember, Member: p.name, Want: want, Got: err.Error()}
 }
 
 // connect returns the connection to a place through a client, or nil if that is nil.

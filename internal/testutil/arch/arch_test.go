@@ -65,14 +65,17 @@ var layers = []layer{
 	{name: "reshard", imports: "change clock cluster/maintain cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
 	{name: "replace", imports: "authstore change clock cluster/damage cluster/directory cluster/maintain cluster/topology " +
 		"cluster/wire lease"},
+	{name: "compact", imports: "clock cluster/damage cluster/directory cluster/member cluster/wire kv/read log/feed"},
+	{name: "observe", imports: "clock cluster/damage cluster/directory cluster/member cluster/registry cluster/wire lease " +
+		"log/feed reshard watch"},
 	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/directory cluster/member cluster/registry " +
-		"cluster/topology cluster/wire kv/commit kv/crosstxn kv/read kv/translate kv/write lease log/feed " +
-		"log/history log/mergedlog replace reshard watch"},
+		"cluster/topology cluster/wire compact kv/commit kv/crosstxn kv/read kv/translate kv/write lease " +
+		"log/feed log/history log/mergedlog observe replace reshard watch"},
 	{name: "repair", imports: "change clock cluster/damage cluster/maintain cluster/registry cluster/topology cluster/wire " +
 		"log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
-	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire engine kv/commit " +
-		"kv/translate replace reshard service"},
+	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire engine " +
+		"kv/commit kv/translate observe replace reshard service"},
 	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},

@@ -122,9 +122,7 @@ func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engi
 	cfg := c.cfg
 	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
 	cfg.Register = c.Register
-	var err error
-	cfg.Metrics, err = engine.NewMetrics(reg, prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}))
-	require.NoError(c.t, err)
+	cfg.Metrics = reg
 	p, err := engine.Open(ctx, cfg)
 	if err != nil {
 		return nil, err

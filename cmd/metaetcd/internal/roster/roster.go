@@ -128,7 +128,8 @@ func (t *Topology) ProcessTables() []cli.Table {
 	}
 	table := cli.Table{Header: []string{"PROCESS", "HOST", "RELEASE", "TOPOLOGY", "HAS NOT REACHED"}}
 	for _, p := range t.Processes {
-		table.Rows = append(table.Rows, []string{fmt.Sprint("pid ", p.PID), p.Host, p.Release, fmt.Sprint(p.Version), strings.Join(p.Unreached, " ")})
+		table.Rows = append(table.Rows,
+			[]string{fmt.Sprint("pid ", p.PID), p.Host, p.Release, fmt.Sprint(p.Version), strings.Join(p.Unreached, " ")})
 	}
 	return []cli.Table{table}
 }

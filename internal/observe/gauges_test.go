@@ -1,4 +1,4 @@
-package engine_test
+package observe_test
 
 import (
 	"testing"
@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/observe"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
@@ -15,8 +15,7 @@ import (
 // and hide an unavailable member from alerts.
 func TestStoppedClientReportsOnlyUp(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		state, reg := engine.NewGauges(), prometheus.NewRegistry()
-		state.Observe(w.Process)
+		state, reg := observe.NewGauges(func() *observe.Subject { return w.Observed }), prometheus.NewRegistry()
 		require.NoError(t, reg.Register(state))
 		shown := func() map[string]float64 {
 			all, err := reg.Gather()

@@ -1,8 +1,9 @@
-package engine
+package compact
 
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -28,22 +29,22 @@ var errMemberFull = errors.New("metaetcd: a full or damaged member holds up the 
 
 // currentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
 // has to wait while a member is full, or if one is damaged.
-func (e *Engine) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
-	if rev > 0 && e.anyDamaged() {
+func (c *Compactor) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
+	if rev > 0 && slices.ContainsFunc(c.Members, c.isDamaged) {
 		return 0, errMemberFull
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var checks sync.WaitGroup
-	for _, m := range e.Members {
+	for _, m := range c.Members {
 		checks.Go(func() {
 			for syncutil.Pause(ctx, spaceCheckInterval) == nil {
-				if e.isDamaged(m.Index) || m.Full(ctx) {
+				if c.isDamaged(m) || m.Full(ctx) {
 					cancel(errMemberFull)
 				}
 			}
 		})
 	}
-	current, err := e.Reads.RevisionFor(ctx, f, rev)
+	current, err := c.Reads.RevisionFor(ctx, f, rev)
 	cancel(nil)
 	checks.Wait()
 	if err != nil && errors.Is(context.Cause(ctx), errMemberFull) {
@@ -58,39 +59,39 @@ func (e *Engine) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64)
 //
 // The plan stops at the highest revision that a member has recorded. Revisions
 // above it are empty, and a rebuilt clock may allocate them again.
-func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, err error) {
+func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (p plan, err error) {
 	var highest int64
-	c.memberRevs, c.damaged = make([]int64, len(e.Members)), map[int]error{}
-	for i, m := range e.Members {
-		if err := e.guards[i].Err(); err != nil {
-			c.damaged[i] = err
+	p.memberRevs, p.damaged = make([]int64, len(c.Members)), map[int]error{}
+	for i, m := range c.Members {
+		if err := c.Guards[i].Err(); err != nil {
+			p.damaged[i] = err
 			continue
 		}
 		r, err := member.RetryTransient(ctx, m.ReadRecords)
 		if err != nil {
-			return c, err
+			return p, err
 		}
-		highest, c.memberRevs[i], c.epoch = max(highest, r.Clock, r.Fence), r.Rev, max(c.epoch, r.Epoch)
-		e.Feeds.Compacted.Raise(r.Compacted)
+		highest, p.memberRevs[i], p.epoch = max(highest, r.Clock, r.Fence), r.Rev, max(p.epoch, r.Epoch)
+		c.Feeds.Compacted.Raise(r.Compacted)
 	}
-	if len(c.damaged) == len(e.Members) {
-		return c, c.damaged[0]
+	if len(p.damaged) == len(c.Members) {
+		return p, p.damaged[0]
 	}
-	if rev > max(highest, e.Feeds.Known()) {
-		now, _, err := e.Clock.Read(ctx)
+	if rev > max(highest, c.Feeds.Known()) {
+		now, _, err := c.Clock.Read(ctx)
 		if err != nil {
-			return c, err
+			return p, err
 		}
 		if rev > now {
-			return c, rpctypes.ErrGRPCFutureRev
+			return p, rpctypes.ErrGRPCFutureRev
 		}
 	}
-	c.rev = min(rev, highest)
-	return c, syncutil.FanOut(ctx, len(e.Members), func(ctx context.Context, i int) (err error) {
-		if _, damaged := c.damaged[i]; damaged {
+	p.rev = min(rev, highest)
+	return p, syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) (err error) {
+		if _, damaged := p.damaged[i]; damaged {
 			return nil
 		}
-		c.memberRevs[i], err = e.Members[i].LastRevisionUpTo(ctx, c.rev-1, c.memberRevs[i])
+		p.memberRevs[i], err = c.Members[i].LastRevisionUpTo(ctx, p.rev-1, p.memberRevs[i])
 		return err
 	})
 }
@@ -101,9 +102,9 @@ func (e *Engine) planFromMembers(ctx context.Context, rev int64) (c compaction, 
 // learn of the compaction only when a member rejects their reads.
 //
 // Either way the home member's record is raised in the background once it has space.
-func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error {
-	for _, m := range e.Members {
-		if m == e.home() || !m.Up() || e.isDamaged(m.Index) {
+func (c *Compactor) recordCompactedElsewhere(ctx context.Context, rev int64) error {
+	for _, m := range c.Members {
+		if m == c.Home || !m.Up() || c.isDamaged(m) {
 			continue
 		}
 		err := m.RaiseCompacted(ctx, rev)
@@ -111,25 +112,25 @@ func (e *Engine) recordCompactedElsewhere(ctx context.Context, rev int64) error 
 			continue
 		}
 		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			e.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
+			c.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
 		}
 		return err
 	}
-	e.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
+	c.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
 	return nil
 }
 
 // raiseHomeLater raises the home member's record to rev once the home member has space,
 // unless a later compaction comes first. Repeated calls share one goroutine.
-func (e *Engine) raiseHomeLater(rev int64) {
-	if e.pendingCompacted.Swap(rev) == rev {
+func (c *Compactor) raiseHomeLater(rev int64) {
+	if c.pendingCompacted.Swap(rev) == rev {
 		return
 	}
-	e.Stopper.Spawn(func() {
-		defer e.pendingCompacted.CompareAndSwap(rev, 0)
-		ctx := e.Stopper.Context()
-		for syncutil.Pause(ctx, spaceCheckInterval) == nil && e.Feeds.Compacted.Load() <= rev {
-			if !wire.IsFull(e.home().RaiseCompacted(ctx, rev)) {
+	c.Stopper.Spawn(func() {
+		defer c.pendingCompacted.CompareAndSwap(rev, 0)
+		ctx := c.Stopper.Context()
+		for syncutil.Pause(ctx, spaceCheckInterval) == nil && c.Feeds.Compacted.Load() <= rev {
+			if !wire.IsFull(c.Home.RaiseCompacted(ctx, rev)) {
 				return
 			}
 		}
@@ -139,13 +140,13 @@ func (e *Engine) raiseHomeLater(rev int64) {
 // compactFullCoordinator drops the coordinator's whole history if it reports
 // NOSPACE. The clock compacts it only as it advances, which it cannot do then.
 // A coordinator that is unavailable does not fail the compaction.
-func (e *Engine) compactFullCoordinator(ctx context.Context, physical bool) error {
-	reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+func (c *Compactor) compactFullCoordinator(ctx context.Context, physical bool) error {
+	reqCtx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	if !errors.Is(e.coordinator().Alarms(reqCtx), rpctypes.ErrGRPCNoSpace) {
+	if !errors.Is(c.Coordinator.Alarms(reqCtx), rpctypes.ErrGRPCNoSpace) {
 		return nil
 	}
-	kv := e.coordinator().PlainKV()
+	kv := c.Coordinator.PlainKV()
 	now, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	if err == nil {
 		_, err = kv.Compact(ctx, &pb.CompactionRequest{Revision: now.Header.Revision, Physical: physical})

@@ -1,4 +1,4 @@
-package engine_test
+package observe_test
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/observe"
 )
 
 func state() prometheus.Collector { return prometheus.NewGauge(prometheus.GaugeOpts{Name: "state"}) }
@@ -30,7 +30,7 @@ func counts(t *testing.T, reg *prometheus.Registry) map[string]float64 {
 			for _, l := range m.GetLabel() {
 				labels = append(labels, l.GetName()+"="+l.GetValue())
 			}
-			name := fmt.Sprintf("%s{%s}", strings.TrimPrefix(family.GetName(), engine.MetricsNamespace+"_"), strings.Join(labels, ","))
+			name := fmt.Sprintf("%s{%s}", strings.TrimPrefix(family.GetName(), observe.MetricsNamespace+"_"), strings.Join(labels, ","))
 			if n := m.GetCounter().GetValue() + float64(m.GetHistogram().GetSampleCount()); n > 0 {
 				out[name] = n
 			}
@@ -41,7 +41,7 @@ func counts(t *testing.T, reg *prometheus.Registry) map[string]float64 {
 
 func TestMetricsAreRecorded(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	m, err := engine.NewMetrics(reg, state())
+	m, err := observe.NewMetrics(reg, state())
 	require.NoError(t, err)
 
 	m.Request("Put", time.Now(), nil)
@@ -77,9 +77,9 @@ func TestMetricsAreRecorded(t *testing.T) {
 // another client can use the registry.
 func TestAllAreRegisteredOrNone(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	clash := prometheus.NewCounter(prometheus.CounterOpts{Namespace: engine.MetricsNamespace, Name: "fences_raised_total", Help: "another one of this name"})
+	clash := prometheus.NewCounter(prometheus.CounterOpts{Namespace: observe.MetricsNamespace, Name: "fences_raised_total", Help: "another one of this name"})
 	require.NoError(t, reg.Register(clash))
-	_, err := engine.NewMetrics(reg, state())
+	_, err := observe.NewMetrics(reg, state())
 	require.ErrorContains(t, err, "metaetcd: cannot register metrics")
 	require.True(t, reg.Unregister(clash))
 	left, err := reg.Gather()
@@ -88,7 +88,7 @@ func TestAllAreRegisteredOrNone(t *testing.T) {
 
 	reg = prometheus.NewRegistry()
 	for range 2 {
-		m, err := engine.NewMetrics(reg, state())
+		m, err := observe.NewMetrics(reg, state())
 		require.NoError(t, err)
 		all, err := reg.Gather()
 		require.NoError(t, err)
@@ -103,7 +103,7 @@ func TestAllAreRegisteredOrNone(t *testing.T) {
 
 // Metrics are safe to use without a registry.
 func TestWithoutARegistry(t *testing.T) {
-	m, err := engine.NewMetrics(nil, nil)
+	m, err := observe.NewMetrics(nil, nil)
 	require.NoError(t, err)
 	m.Request("Put", time.Now(), context.Canceled)
 	m.MemberRequest("ash", "txn", nil)

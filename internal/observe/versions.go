@@ -1,4 +1,4 @@
-package engine
+package observe
 
 import (
 	"context"
@@ -25,21 +25,21 @@ const versionCheckInterval = time.Second
 // outdatedServer identifies one warning, so that it is logged once.
 type outdatedServer struct{ member, endpoint, version string }
 
-// checkVersions logs the outdated servers of all clusters. It keeps asking
+// CheckVersions logs the outdated servers of all clusters. It keeps asking
 // those that have not responded yet: they must be known soon after they start,
 // because some versions crash on what newer ones accept.
-func (e *Engine) checkVersions() {
-	for name, servers := range e.clusters {
-		if _, complete := e.outdatedServers(name); complete {
+func (s *Subject) CheckVersions() {
+	for name, servers := range s.Clusters {
+		if _, complete := s.outdatedServers(name); complete {
 			continue
 		}
-		e.Stopper.Spawn(func() {
-			ctx := e.Stopper.Context()
+		s.Stopper.Spawn(func() {
+			ctx := s.Stopper.Context()
 			for complete := false; !complete && syncutil.Pause(ctx, versionCheckInterval) == nil; {
-				reqCtx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+				reqCtx, cancel := context.WithTimeout(ctx, s.Timeout)
 				_, _ = servers.Version(reqCtx) // an outage is reported elsewhere
 				cancel()
-				_, complete = e.outdatedServers(name)
+				_, complete = s.outdatedServers(name)
 			}
 		})
 	}
@@ -47,8 +47,8 @@ func (e *Engine) checkVersions() {
 
 // outdatedServers returns a warning for each outdated server of a cluster, and
 // logs the new ones. complete is true if every server has reported its version.
-func (e *Engine) outdatedServers(member string) (warnings []error, complete bool) {
-	versions, complete := e.clusters[member].Versions()
+func (s *Subject) outdatedServers(member string) (warnings []error, complete bool) {
+	versions, complete := s.Clusters[member].Versions()
 	for _, endpoint := range slices.Sorted(maps.Keys(versions)) {
 		version := versions[endpoint]
 		if !wire.Outdated(version) {
@@ -56,8 +56,8 @@ func (e *Engine) outdatedServers(member string) (warnings []error, complete bool
 		}
 		err := wire.WithMember(member, fmt.Errorf("%s runs %s: %w", endpoint, version, ErrOutdatedServer))
 		warnings = append(warnings, err)
-		if _, logged := e.Process.outdatedLogged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
-			e.Process.logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))
+		if _, logged := s.Logged.LoadOrStore(outdatedServer{member, endpoint, version}, true); !logged {
+			s.Logger.Warn("an etcd server is outdated; upgrade it", zap.Error(err))
 		}
 	}
 	return warnings, complete

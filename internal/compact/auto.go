@@ -1,4 +1,4 @@
-package engine
+package compact
 
 import (
 	"context"
@@ -22,61 +22,70 @@ const (
 const (
 	// minSampleInterval keeps a tiny retention from making the process spin.
 	minSampleInterval = 10 * time.Millisecond
-	// autoCompactTimeout limits how long one attempt waits for an unavailable
+	// autoTimeout limits how long one attempt waits for an unavailable
 	// cluster before the compactor logs a warning and tries again.
-	autoCompactTimeout = time.Minute
+	autoTimeout = time.Minute
 )
 
-// CompactByAge compacts the history that is older than period, until the
+// Auto compacts on a schedule, whichever version of the topology is in force.
+type Auto struct {
+	Stopper *syncutil.Stopper
+	Logger  *zap.Logger
+	Now     func() *Compactor // the newest
+	// Compact routes a request like a user's.
+	Compact func(context.Context, *pb.CompactionRequest) (*pb.ResponseHeader, error)
+}
+
+// ByAge compacts the history that is older than period, until the
 // process stops. It does so once per period, and at least every hour.
 //
 // The process notes which revision it knew of at what time, and compacts only
 // to one that it noted at least period ago. So it relies on no other clock, and
 // a restart or a lagging log can only make it keep more.
-func (p *Process) CompactByAge(period time.Duration) {
+func (a Auto) ByAge(period time.Duration) {
 	interval := min(period, maxPeriodicInterval)
 	var noted samples
 	var next time.Time // of the next compaction
-	p.stopper.Spawn(func() {
+	a.Stopper.Spawn(func() {
 		for {
-			noted.add(p.Now().Feeds.Known())
-			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && p.autoCompact(rev) {
+			noted.add(a.Now().Feeds.Known())
+			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && a.compactTo(rev) {
 				next = time.Now().Add(interval)
 			}
-			if syncutil.Pause(p.stopper.Context(), max(interval/samplesPerInterval, minSampleInterval)) != nil {
+			if syncutil.Pause(a.Stopper.Context(), max(interval/samplesPerInterval, minSampleInterval)) != nil {
 				return
 			}
 		}
 	})
 }
 
-// CompactByCount compacts all but the last n revisions every five minutes,
+// ByCount compacts all but the last n revisions every five minutes,
 // until the process stops.
-func (p *Process) CompactByCount(n int64) {
-	p.stopper.Spawn(func() {
-		for syncutil.Pause(p.stopper.Context(), revisionInterval) == nil {
-			e := p.Now()
-			p.autoCompact(e.record.Before(e.Feeds.Known(), n))
+func (a Auto) ByCount(n int64) {
+	a.Stopper.Spawn(func() {
+		for syncutil.Pause(a.Stopper.Context(), revisionInterval) == nil {
+			c := a.Now()
+			a.compactTo(c.Record.Before(c.Feeds.Known(), n))
 		}
 	})
 }
 
-// autoCompact compacts to rev, and reports whether the history below rev is
+// compactTo compacts to rev, and reports whether the history below rev is
 // gone. It is no failure if another process has compacted further.
-func (p *Process) autoCompact(rev int64) bool {
-	if rev <= p.Now().Feeds.Compacted.Load() {
+func (a Auto) compactTo(rev int64) bool {
+	if rev <= a.Now().Feeds.Compacted.Load() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(p.stopper.Context(), autoCompactTimeout)
+	ctx, cancel := context.WithTimeout(a.Stopper.Context(), autoTimeout)
 	defer cancel()
-	_, err := p.ServeCompact(ctx, &pb.CompactionRequest{Revision: rev})
+	_, err := a.Compact(ctx, &pb.CompactionRequest{Revision: rev})
 	switch {
 	case err == nil:
-		p.logger.Info("compacted automatically", zap.Int64("revision", rev))
+		a.Logger.Info("compacted automatically", zap.Int64("revision", rev))
 	case errors.Is(err, rpctypes.ErrGRPCCompacted):
 	default:
-		if !p.stopper.Stopped() {
-			p.logger.Warn("failed to compact automatically; trying again later",
+		if !a.Stopper.Stopped() {
+			a.Logger.Warn("failed to compact automatically; trying again later",
 				zap.Int64("revision", rev), zap.Error(err))
 		}
 		return false

@@ -1,6 +1,7 @@
-package engine
+package observe
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // Metrics holds the Prometheus counters and histograms of one process. They
@@ -143,6 +145,28 @@ func (m *Metrics) Unregister() {
 		m.reg.Unregister(col)
 	}
 	m.registered = nil
+}
+
+// Request tracks a user request for metrics and tracing.
+type Request struct {
+	metrics *Metrics
+	method  string
+	start   time.Time
+	span    tracing.Span
+}
+
+// Begin starts tracking a user request. method is etcd's name for it. The
+// caller must serve the request with the returned context, and then call End.
+func (m *Metrics) Begin(ctx context.Context, tracer *tracing.Tracer, method string) (context.Context, Request) {
+	start := time.Now()
+	ctx, span := tracer.Request(ctx, method)
+	return ctx, Request{m, method, start, span}
+}
+
+// End records that the request has ended with err.
+func (r Request) End(err error) {
+	r.metrics.Request(r.method, r.start, err)
+	r.span.End(err)
 }
 
 // Request records a user request that began at start and has just ended with

@@ -1,8 +1,6 @@
-package engine
+package observe
 
 import (
-	"sync/atomic"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
@@ -10,20 +8,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Gauges reports the engine's current state at each scrape.
+// Gauges reports a process's current state at each scrape.
 type Gauges struct {
-	p       atomic.Pointer[Process] // nil until the process is open
+	now     func() *Subject
 	servers serverGauges
 
-	up, coordinatorUp, memberUp, damaged, closed, highest, lag, watchers, lagging, events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
+	up, coordinatorUp, memberUp, damaged, closed, highest, lag, watchers, lagging                        *prometheus.Desc
+	events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
 
-// NewGauges returns gauges that report nothing until Observe is called.
-func NewGauges() *Gauges {
+// NewGauges returns gauges for the subject that now returns. They report nothing while
+// that is nil.
+func NewGauges(now func() *Subject) *Gauges {
 	desc := func(name, help string, labels ...string) *prometheus.Desc {
 		return prometheus.NewDesc(prometheus.BuildFQName(MetricsNamespace, "", name), help, labels, nil)
 	}
 	return &Gauges{
+		now:     now,
 		servers: newServerGauges(),
 		up:      desc("up", "1 while the client is running, 0 after it has stopped because of an error."),
 		coordinatorUp: desc("coordinator_up",
@@ -57,76 +58,75 @@ func NewGauges() *Gauges {
 	}
 }
 
-// Observe makes the gauges report the state of p.
-func (s *Gauges) Observe(p *Process) { s.p.Store(p) }
-
 // Describe implements prometheus.Collector.
-func (s *Gauges) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{s.up, s.coordinatorUp, s.memberUp, s.damaged, s.closed, s.highest, s.lag, s.watchers, s.lagging, s.events, s.logBytes, s.waiting, s.pending, s.grace, s.epoch, s.held, s.counted, s.fencedMarks, s.leases, s.version, s.stage} {
+func (g *Gauges) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{
+		g.up, g.coordinatorUp, g.memberUp, g.damaged, g.closed, g.highest, g.lag, g.watchers, g.lagging,
+		g.events, g.logBytes, g.waiting, g.pending, g.grace, g.epoch, g.held, g.counted, g.fencedMarks, g.leases, g.version, g.stage,
+	} {
 		ch <- d
 	}
-	s.servers.describe(ch)
+	g.servers.describe(ch)
 }
 
 // Collect implements prometheus.Collector.
-func (s *Gauges) Collect(ch chan<- prometheus.Metric) {
-	p := s.p.Load()
-	if p == nil {
+func (g *Gauges) Collect(ch chan<- prometheus.Metric) {
+	s := g.now()
+	if s == nil {
 		return
 	}
-	e := p.Now()
 	gauge := func(d *prometheus.Desc, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	boolGauge := func(d *prometheus.Desc, is bool, labels ...string) {
 		gauge(d, map[bool]float64{true: 1}[is], labels...)
 	}
-	stopped := p.Err() != nil
-	boolGauge(s.up, !stopped)
+	stopped := s.Err() != nil
+	boolGauge(g.up, !stopped)
 	if stopped {
 		return // the other values would be stale
 	}
 	clusters := map[string]*wire.Servers{}
-	for name, conn := range e.clusters {
+	for name, conn := range s.Clusters {
 		clusters[name] = conn.Servers
 	}
-	defer s.servers.collect(e.Stopper.Context(), ch, clusters) // last, because it may wait
-	state := e.Record().State()
-	gauge(s.version, float64(state.Version))
+	defer g.servers.collect(s.Stopper.Context(), ch, clusters) // last, because it may wait
+	state := s.Record.State()
+	gauge(g.version, float64(state.Version))
 	for _, stage := range []format.Stage{format.StageCopying, format.StagePurging, format.StageAborting} {
-		boolGauge(s.stage, state.Stage == stage, string(stage))
+		boolGauge(g.stage, state.Stage == stage, string(stage))
 	}
-	boolGauge(s.coordinatorUp, e.Clock.Available())
-	for _, m := range e.Members {
-		boolGauge(s.memberUp, m.Up(), m.Name)
-		d := e.guards[m.Index].Reported()
+	boolGauge(g.coordinatorUp, s.Clock.Available())
+	for _, m := range s.Members {
+		boolGauge(g.memberUp, m.Up(), m.Name)
+		d := s.Guards[m.Index].Reported()
 		for _, kind := range damage.Kinds {
-			boolGauge(s.damaged, d != nil && d.Kind == kind, m.Name, string(kind))
+			boolGauge(g.damaged, d != nil && d.Kind == kind, m.Name, string(kind))
 		}
 	}
-	f := e.Feeds.Now()
+	f := s.Feeds.Now()
 	if f == nil {
 		return
 	}
 	highest := f.Log.Highest()
-	gauge(s.closed, float64(f.Log.Closed()))
-	gauge(s.highest, float64(highest))
-	for _, m := range e.Members {
-		gauge(s.lag, float64(highest-f.Log.Position(m.Index).Clock), m.Name)
+	gauge(g.closed, float64(f.Log.Closed()))
+	gauge(g.highest, float64(highest))
+	for _, m := range s.Members {
+		gauge(g.lag, float64(highest-f.Log.Position(m.Index).Clock), m.Name)
 	}
-	watchers, lagging, events := p.hub.Stats()
-	gauge(s.watchers, float64(watchers))
-	gauge(s.lagging, float64(lagging))
-	ch <- prometheus.MustNewConstMetric(s.events, prometheus.CounterValue, float64(events))
+	watchers, lagging, events := s.Hub.Stats()
+	gauge(g.watchers, float64(watchers))
+	gauge(g.lagging, float64(lagging))
+	ch <- prometheus.MustNewConstMetric(g.events, prometheus.CounterValue, float64(events))
 	stats := f.Log.Stats()
-	gauge(s.logBytes, float64(stats.Bytes))
-	gauge(s.waiting, float64(stats.Waiting))
-	gauge(s.pending, float64(stats.Pending))
-	gauge(s.grace, f.Fencer.Grace().Seconds())
-	gauge(s.epoch, float64(e.Clock.Epoch()))
-	held, counted := e.Clock.Held()
-	gauge(s.held, map[bool]float64{true: 1}[held])
-	ch <- prometheus.MustNewConstMetric(s.counted, prometheus.CounterValue, float64(counted))
-	gauge(s.leases, float64(e.Leases.Cache().Count()))
-	ch <- prometheus.MustNewConstMetric(s.fencedMarks, prometheus.CounterValue, float64(f.Log.FencedMarks()))
+	gauge(g.logBytes, float64(stats.Bytes))
+	gauge(g.waiting, float64(stats.Waiting))
+	gauge(g.pending, float64(stats.Pending))
+	gauge(g.grace, f.Fencer.Grace().Seconds())
+	gauge(g.epoch, float64(s.Clock.Epoch()))
+	held, counted := s.Clock.Held()
+	gauge(g.held, map[bool]float64{true: 1}[held])
+	ch <- prometheus.MustNewConstMetric(g.counted, prometheus.CounterValue, float64(counted))
+	gauge(g.leases, float64(s.Leases.Cache().Count()))
+	ch <- prometheus.MustNewConstMetric(g.fencedMarks, prometheus.CounterValue, float64(f.Log.FencedMarks()))
 }

@@ -1,4 +1,4 @@
-package engine_test
+package compact_test
 
 import (
 	"testing"
@@ -25,7 +25,7 @@ func readAt(t *testing.T, e *engine.Engine, rev int64) error {
 func TestCompactByAgeKeepsThePeriodAndLittleMore(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		const period = 10 // seconds
-		w.Open().Process.CompactByAge(period * time.Second)
+		w.Open().Process.AutoCompact().ByAge(period * time.Second)
 		var restarting *engine.Engine
 		var revs []int64 // by second
 		for now := range 6 * period {
@@ -34,7 +34,7 @@ func TestCompactByAgeKeepsThePeriodAndLittleMore(t *testing.T) {
 					restarting.Process.Close()
 				}
 				restarting = w.Open()
-				restarting.Process.CompactByAge(period * time.Second)
+				restarting.Process.AutoCompact().ByAge(period * time.Second)
 			}
 			revs = append(revs, w.Put(w.Key(now%2, 0), "v"))
 			require.NoError(t, readAt(t, w.Engine, revs[max(now-period, 0)]), "second %d", now)
@@ -51,7 +51,7 @@ func TestCompactByAgeWaitsOnePeriodAfterTheStart(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		last := overwriteOnEachMember(w)
 		e := w.Open()
-		e.Process.CompactByAge(time.Minute)
+		e.Process.AutoCompact().ByAge(time.Minute)
 		time.Sleep(time.Minute - time.Millisecond)
 		require.NoError(t, readAt(t, e, last-1))
 		time.Sleep(time.Second)
@@ -63,8 +63,8 @@ func TestCompactByAgeWaitsOnePeriodAfterTheStart(t *testing.T) {
 func TestCompactByCountBesideAnotherCompactor(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		const keep = 3
-		w.Open().Process.CompactByCount(keep)
-		w.Open().Process.CompactByCount(1 << 40) // more than there are
+		w.Open().Process.AutoCompact().ByCount(keep)
+		w.Open().Process.AutoCompact().ByCount(1 << 40) // more than there are
 		afterNextRun := func(oldest int64) {
 			t.Helper()
 			time.Sleep(5*time.Minute + time.Second)
@@ -84,7 +84,7 @@ func TestCompactByCountBesideAnotherCompactor(t *testing.T) {
 func TestAutoCompactionResumesAfterAnOutage(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		last := overwriteOnEachMember(w)
-		w.Process.CompactByAge(time.Second)
+		w.Process.AutoCompact().ByAge(time.Second)
 		thaw := w.Gates[0].Freeze(nil)
 		time.Sleep(70 * time.Second) // longer than one attempt
 		thaw()

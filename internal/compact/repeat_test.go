@@ -1,4 +1,4 @@
-package engine_test
+package compact_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package engine
+package observe
 
 import (
 	"cmp"
@@ -25,44 +25,41 @@ type Description struct {
 	Move      format.MoveRecord // the latest of this version, if any
 }
 
-// Describe returns the topology that is in force during the call. It needs the
-// coordinator.
-func (p *Process) Describe(ctx context.Context) (d Description, err error) {
-	err = p.Route(ctx, func(ctx context.Context, e *Engine) (err error) {
-		ctx, cancel := e.Stopper.WithContext(ctx)
-		defer cancel()
-		if err := e.confirm(ctx); err != nil {
-			return err
-		}
-		d = e.describe()
-		if d.State().Stage != "" {
-			d.Move = e.latestMove(ctx)
-		}
-		d.Processes, err = member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
-			return registry.List(ctx, e.coordinator().PlainKV())
-		})
-		return err
+// Describe returns the subject's version of the topology, and fails unless that is in
+// force during the call. It needs the coordinator.
+func (s *Subject) Describe(ctx context.Context) (d Description, err error) {
+	ctx, cancel := s.Stopper.WithContext(ctx)
+	defer cancel()
+	if _, _, err := s.Clock.Read(ctx); err != nil {
+		return d, err
+	}
+	d = s.describe()
+	if d.State().Stage != "" {
+		d.Move = s.latestMove(ctx)
+	}
+	d.Processes, err = member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
+		return registry.List(ctx, s.coordinator().PlainKV())
 	})
 	return d, err
 }
 
-func (e *Engine) describe() Description {
-	state := e.record.State()
-	d := Description{TopologyRecord: e.record, Endpoints: map[string][]string{}}
-	members := slices.Clone(e.record.Members)
+func (s *Subject) describe() Description {
+	state := s.Record.State()
+	d := Description{TopologyRecord: s.Record, Endpoints: map[string][]string{}}
+	members := slices.Clone(s.Record.Members)
 	if state.Other != nil {
 		members = append(members, state.Other.Members...)
 	}
 	for _, period := range state.Past {
 		for _, m := range period.Layout.Members {
-			if period.Last >= e.Feeds.Compacted.Load() && e.record.Layout().Number(m.Name) == 0 && !slices.Contains(d.Retired, m.Name) {
+			if period.Last >= s.Feeds.Compacted.Load() && s.Record.Layout().Number(m.Name) == 0 && !slices.Contains(d.Retired, m.Name) {
 				d.Retired, members = append(d.Retired, m.Name), append(members, m)
 			}
 		}
 	}
 	for _, m := range members {
 		d.Endpoints[m.Name] = slices.Clone(state.Endpoints[m.Name])
-		if conn := e.Process.dir.Known(e.record, m.Name); conn != nil {
+		if conn := s.Directory.Known(s.Record, m.Name); conn != nil {
 			d.Endpoints[m.Name] = conn.Endpoints()
 		}
 	}
@@ -74,14 +71,14 @@ const moveTimeout = time.Second
 
 // latestMove returns the move record that shows the most progress, among those of
 // the members that respond.
-func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
+func (s *Subject) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	phase := func(r format.MoveRecord) int { return slices.Index(reshard.Phases, reshard.Phase(r.Phase)) }
-	names := append(e.record.Layout().Names(), e.record.Joining()...)
+	names := append(s.Record.Layout().Names(), s.Record.Joining()...)
 	_ = syncutil.FanOutAll(len(names), func(i int) error {
-		conn, err := e.Process.member(ctx, e.record, names[i])
+		conn, err := s.Directory.Assume(ctx, s.Record, names[i])
 		if err != nil {
 			return err
 		}
@@ -90,7 +87,8 @@ func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
 		defer mu.Unlock()
 		for _, kv := range resp.GetKvs() {
 			r, err := format.ParseMove(kv.Value)
-			if err == nil && r.Version == e.record.Version() && cmp.Or(r.Compare(latest), cmp.Compare(phase(r), phase(latest)), cmp.Compare(r.Keys, latest.Keys)) > 0 {
+			further := cmp.Or(r.Compare(latest), cmp.Compare(phase(r), phase(latest)), cmp.Compare(r.Keys, latest.Keys)) > 0
+			if err == nil && r.Version == s.Record.Version() && further {
 				latest = r
 			}
 		}
@@ -98,6 +96,3 @@ func (e *Engine) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	})
 	return latest
 }
-
-// Record returns the engine's version of the topology.
-func (e *Engine) Record() format.TopologyRecord { return e.record }

@@ -1,0 +1,45 @@
+// Package observe tells an operator how a process and its clusters are doing: metrics.go
+// counts events, gauges.go reports the state at each scrape, health.go and versions.go look
+// for problems, and describe.go reports the topology. It writes to no cluster.
+package observe
+
+import (
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/watch"
+)
+
+// Subject has the parts of an engine that are observed. It is safe for concurrent use.
+type Subject struct {
+	Stopper  *syncutil.Stopper
+	Record   format.TopologyRecord
+	Ring     *keyspace.Ring
+	Members  []*member.Member           // sorted by name
+	Guards   []*damage.Guard            // parallel to Members
+	Clusters map[string]*directory.Conn // by name, which is empty for the coordinator
+	Clock    *clock.Clock
+	Feeds    *feed.Current
+	Leases   *lease.Lessor
+
+	// The rest belongs to the process, and outlives the engine.
+	Err       func() error // why it has stopped, or nil
+	Directory *directory.Directory
+	Hub       *watch.Hub
+	Timeout   time.Duration // for one request to a cluster
+	Logger    *zap.Logger
+	Logged    *sync.Map // the warnings that are not logged again
+}
+
+func (s *Subject) coordinator() *directory.Conn { return s.Clusters[""] }
