@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -155,6 +156,21 @@ func (e *Engine) seekUnreached() {
 				return
 			}
 		})
+	}
+}
+
+// seekLater searches for a later version whenever no member's stream could deliver one,
+// until the engine stops. If all clusters have been replaced, the engine's connections
+// refuse them all, even at the same addresses.
+func (e *Engine) seekLater() {
+	ctx := e.Stopper.Context()
+	for syncutil.Pause(ctx, recheckDelay) == nil {
+		if slices.ContainsFunc(e.Members, (*member.Member).Up) {
+			continue
+		}
+		if later, ok := errors.AsType[*topology.LaterVersionError](e.Process.dir.Later(ctx, e.record)); ok {
+			e.supersede(&later.Record)
+		}
 	}
 }
 

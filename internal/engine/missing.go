@@ -17,9 +17,10 @@ import (
 // checkMissing checks each member that was unavailable during Open as soon as
 // it responds. A mismatch stops the process. Another etcd at the member's address
 // is one only during Open, which may be waiting for that member.
-// It also keeps checking the members that have foreign writes.
+// It also starts the checks that last as long as the engine.
 func (e *Engine) checkMissing() {
 	e.Stopper.Spawn(e.recheckDamaged)
+	e.Stopper.Spawn(e.seekLater)
 	for _, i := range e.id.Missing {
 		if e.guards[i].Damage() == nil {
 			e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
