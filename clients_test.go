@@ -61,7 +61,7 @@ func TestOnlyPlainClientsAreAccepted(t *testing.T) {
 			refused(c.AddMember(ctx, Member{"birch", odd}, Rebalance{}))
 			refused(c.UpdateMembers(ctx, Member{"ash", odd}))
 			cfg := Config{Dial: func(context.Context, MemberInfo) (*clientv3.Client, error) { return odd, nil }}
-			_, err = cfg.engine(nil).Dial(ctx, "birch", nil)
+			_, err = cfg.engine().Dial(ctx, "birch", nil)
 			refused(err)
 			require.Error(t, odd.Ctx().Err(), "a dialed client is closed")
 		})

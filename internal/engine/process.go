@@ -93,7 +93,7 @@ func newProcess(cfg Config) (_ *Process, err error) {
 		stopper:  syncutil.NewStopper(context.Background()),
 		replaced: notify.NewNotifier(),
 		dir:      directory.New(cfg.Clusters()),
-		monitor:  damage.NewMonitor(cfg.Logger, false),
+		monitor:  damage.NewMonitor(cfg.Logger),
 	}
 	if cfg.Register {
 		p.registration = p.newRegistration()

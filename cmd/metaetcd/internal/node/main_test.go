@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
 )
 
@@ -28,7 +29,8 @@ func TestMain(m *testing.M) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	root := &cobra.Command{Use: "metaetcd", SilenceUsage: true}
-	root.AddCommand(certificates.Command(), node.Command(), serve.Command(), member.Command(), coordinator.Command())
+	root.AddCommand(certificates.Command(), node.Command(), serve.Command(), coordinator.Command())
+	root.AddCommand(member.Command(reshard.AddCommand(), reshard.UpdateCommand()))
 	root.SetContext(ctx)
 	if err := cli.Execute(root, os.Args[1:]); err != nil {
 		os.Exit(1)
