@@ -31,9 +31,10 @@ func TestQueuesShareAnAllocation(t *testing.T) {
 	})
 }
 
-// The queues together have more pending operations than the clock allocates at once.
+// The queues together have more pending operations than the clock allocates at once, even
+// without the first, which may still have a batch in flight.
 func TestWaveFitsIntoOneAllocation(t *testing.T) {
-	const members, each = 5, 900
+	const members, each = 6, 820
 	bubble(t, members, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 4 * each })
 		open := c.clock.block()
