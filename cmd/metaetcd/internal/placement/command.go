@@ -29,13 +29,17 @@ type command struct {
 	output     *cli.Output
 	depth, top int
 	watch      time.Duration
+	tenants    bool
 }
 
-// The defaults with --from, whose one table is for writing rules.
+// The defaults with --from and --tenants, whose one table is for writing rules.
 const (
 	plainTop   = 20
 	plainWatch = 10 * time.Second
 )
+
+// tenantDepth makes /NAME/ a prefix.
+const tenantDepth = 2
 
 // Command returns `metaetcd placement`.
 func Command() *cobra.Command {
@@ -48,21 +52,25 @@ During a move, each key counts once, on its owner, and a last table shows the mo
 If a member cannot be read, the others are still shown, and the exit code is 1.
 With --watch, first count the puts and deletes for a while. Show them per second, and add the busiest prefixes.
 
-With --from, show the largest and the busiest prefixes of a plain etcd instead, to choose rules before you import it.
+With --tenants, sum each /NAME/ over all members instead, and show first the one that writes the most bytes.
+
+With --from, show the largest and the busiest prefixes of a plain etcd or of kine instead, to choose rules before you import it.
 
 With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
 		Example: `  metaetcd placement --config cluster.yaml
+  metaetcd placement --config cluster.yaml --tenants
   metaetcd placement --from https://old-etcd:2379 --watch 1m
   metaetcd placement /registry/pods/default/web-0 --config cluster.yaml`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	c := &command{flags: connect.AddFlags(cmd.Flags()), output: cli.AddOutputFlag(cmd.Flags())}
 	cmd.Flags().IntVar(&c.depth, "depth", 3,
-		"number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces")
+		fmt.Sprintf("number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces; with --tenants, %d", tenantDepth))
+	cmd.Flags().BoolVar(&c.tenants, "tenants", false, "sum each prefix over all members, the busiest first")
 	cmd.Flags().IntVar(&c.top, "top", 5,
-		fmt.Sprintf("number of largest prefixes, and of busiest, to show for each member; with --from, %d", plainTop))
+		fmt.Sprintf("number of largest prefixes, and of busiest, to show for each member; with --from or --tenants, %d", plainTop))
 	cmd.Flags().DurationVar(&c.watch, "watch", 0,
-		fmt.Sprintf("how long to count writes (default: not at all, and %s with --from)", plainWatch))
+		fmt.Sprintf("how long to count writes (default: not at all, and %s with --from or --tenants)", plainWatch))
 	c.source = connect.AddSourceFlags(cmd.Flags())
 	cmd.Flags().Lookup("from").Usage = "`URLs` of a plain etcd to read instead of a meta cluster, comma-separated"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -70,16 +78,20 @@ With KEY, show the member and the rule of that key, whether or not it exists. On
 		if err := c.check(args, plain); err != nil {
 			return err
 		}
-		if !plain {
-			return c.run(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
-		}
-		if !cmd.Flags().Changed("top") {
+		oneTable := plain || c.tenants
+		if oneTable && !cmd.Flags().Changed("top") {
 			c.top = plainTop
 		}
-		if !cmd.Flags().Changed("watch") {
+		if oneTable && !cmd.Flags().Changed("watch") {
 			c.watch = plainWatch
 		}
-		return c.runPlain(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+		if c.tenants && !cmd.Flags().Changed("depth") {
+			c.depth = tenantDepth
+		}
+		if plain {
+			return c.runPlain(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+		}
+		return c.run(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
@@ -92,6 +104,8 @@ func (c *command) check(args []string, plain bool) error {
 		return cli.Usagef("--dial-timeout must be more than 0")
 	case len(args) == 1 && (plain || c.watch > 0):
 		return cli.Usagef("KEY cannot be used with --from or --watch")
+	case c.tenants && (plain || len(args) == 1):
+		return cli.Usagef("--tenants cannot be used with KEY or --from; for a plain etcd, use --depth %d", tenantDepth)
 	case c.depth < 1:
 		return cli.Usagef("--depth must be more than 0")
 	case c.top < 0:
@@ -128,8 +142,15 @@ func (c *command) run(ctx context.Context, args []string, out, side io.Writer) e
 			result, tables = l, []cli.Table{l.table()}
 			return nil
 		}
+		window, tallies := Window{c.watch.Seconds()}, c.count(ctx, members, recorded, owners, side)
+		if c.tenants {
+			var tenants *Tenants
+			tenants, unread = sumTenants(window, c.top, tallies)
+			result, tables = tenants, []cli.Table{tenants.table()}
+			return nil
+		}
 		var report *Report
-		report, unread = c.count(ctx, members, recorded, owners, side)
+		report, unread = summarize(owners.Ring, moveOf(recorded), window, tallies)
 		result, tables = report, report.tables()
 		return nil
 	})

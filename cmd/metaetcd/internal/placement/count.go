@@ -37,15 +37,21 @@ type tally struct {
 	byRule        map[int]Size  // by the result of ring.RuleOf
 	writes        map[int]int64 // of owned keys, likewise
 	prefixes      ranking
-	err           error // if set, the counts are partial and are not reported
+	tenants       shares // nil without --tenants
+	err           error  // if set, the counts are partial and are not reported
 }
 
-func (t *tally) add(kv *mvccpb.KeyValue) {
+// sizeOf returns the size of a member's pair as users see it.
+func sizeOf(kv *mvccpb.KeyValue) Size {
 	value := kv.Value
 	if _, user, err := format.ParseHeader(value); err == nil { // `metaetcd check` reports the others
 		value = user
 	}
-	size := Size{Keys: 1, Bytes: int64(len(kv.Key) + len(value))}
+	return Size{Keys: 1, Bytes: int64(len(kv.Key) + len(value))}
+}
+
+func (t *tally) add(kv *mvccpb.KeyValue) {
+	size := sizeOf(kv)
 	owner, other := t.owners.Of(kv.Key)
 	if owner != t.name {
 		if t.strays.add(size); other == t.name {
@@ -62,22 +68,30 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 	t.byRule[rule] = sum
 	t.owned.add(size)
 	t.prefixes.add(kv.Key, size)
+	if t.tenants != nil {
+		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).held.add(size)
+	}
 }
 
 // addWrite ignores the copies and deletes by which a move changes other members
 // than a key's owner.
-func (t *tally) addWrite(key []byte) {
-	if owner, _ := t.owners.Of(key); owner == t.name {
-		t.writes[t.owners.Ring.RuleOf(key)]++
-		t.prefixes.addWrite(key)
+func (t *tally) addWrite(kv *mvccpb.KeyValue) {
+	if owner, _ := t.owners.Of(kv.Key); owner != t.name {
+		return
+	}
+	t.writes[t.owners.Ring.RuleOf(kv.Key)]++
+	t.prefixes.addWrite(kv.Key)
+	if t.tenants != nil {
+		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).written.add(sizeOf(kv))
 	}
 }
 
-// count reads all members concurrently. The error names those that it could not
-// read; the report is valid for the others.
+func (t *tally) unavailable() error { return fmt.Errorf("member %s is unavailable: %w", t.name, t.err) }
+
+// count reads all members concurrently.
 func (c *command) count(
 	ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer,
-) (*Report, error) {
+) []tally {
 	if c.watch > 0 {
 		fmt.Fprintf(side, "counting writes for %s\n", c.watch)
 	}
@@ -93,6 +107,9 @@ func (c *command) count(
 			byRule:   map[int]Size{},
 			writes:   map[int]int64{},
 			prefixes: ranking{separator: separator, depth: c.depth, top: c.top},
+		}
+		if c.tenants {
+			t.tenants = shares{}
 		}
 		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
 		if at < 0 {
@@ -118,9 +135,11 @@ func (c *command) count(
 	}
 	wg.Wait()
 	progress.Done()
-	return summarize(owners.Ring, moveOf(recorded), Window{c.watch.Seconds()}, tallies)
+	return tallies
 }
 
+// summarize returns a report that is valid for the members that could be read. The
+// error names the others.
 func summarize(ring *keyspace.Ring, move *Move, window Window, tallies []tally) (*Report, error) {
 	usage := func(index int, rule keyspace.Rule) RuleUsage {
 		u := RuleUsage{Rule: describe(ring, rule)}
@@ -160,7 +179,7 @@ func summarize(ring *keyspace.Ring, move *Move, window Window, tallies []tally) 
 		}
 		if t.err != nil {
 			m = Member{Name: t.name, Prefixes: []Prefix{}, Error: t.err.Error()}
-			unread = append(unread, fmt.Errorf("member %s is unavailable: %w", m.Name, t.err))
+			unread = append(unread, t.unavailable())
 		}
 		r.Members = append(r.Members, m)
 		switch {

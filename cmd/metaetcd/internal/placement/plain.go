@@ -42,9 +42,9 @@ func (c *command) runPlain(ctx context.Context, out, side io.Writer) error {
 	var writes int64
 	if c.watch > 0 {
 		fmt.Fprintf(side, "counting writes for %s\n", c.watch)
-		err := from.eachWrite(ctx, c.watch, func(key []byte) {
+		err := from.eachWrite(ctx, c.watch, func(kv *mvccpb.KeyValue) {
 			writes++
-			prefixes.addWrite(key)
+			prefixes.addWrite(kv.Key)
 		})
 		if err != nil {
 			return fmt.Errorf("--from: %w", err)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -28,9 +29,9 @@ func (e etcd) revision(ctx context.Context) (int64, error) {
 	return resp.GetHeader().GetRevision(), rpctypes.Error(err)
 }
 
-// eachWrite calls f with the user key of each put and delete during a window.
+// eachWrite calls f with the pair of each put and delete of a user key during a window.
 // The window is bounded by revisions, so a watch that lags misses none.
-func (e etcd) eachWrite(ctx context.Context, window time.Duration, f func(key []byte)) error {
+func (e etcd) eachWrite(ctx context.Context, window time.Duration, f func(*mvccpb.KeyValue)) error {
 	seen, err := e.revision(ctx)
 	if err != nil {
 		return err
@@ -64,7 +65,7 @@ func (e etcd) eachWrite(ctx context.Context, window time.Duration, f func(key []
 			}
 			for _, event := range resp.Events {
 				if seen = event.Kv.ModRevision; last == 0 || seen <= last {
-					f(event.Kv.Key)
+					f(event.Kv)
 				}
 			}
 		}

@@ -48,7 +48,7 @@ func TestALaggingWatchCountsAllWritesOrFails(t *testing.T) {
 		count := func(lag time.Duration) (writes int, err error) {
 			l := laggingEtcd{began: time.Now(), lag: lag}
 			from := etcd{kv: l, watcher: l, timeout: 10 * time.Second}
-			err = from.eachWrite(t.Context(), 10500*time.Millisecond, func([]byte) { writes++ })
+			err = from.eachWrite(t.Context(), 10500*time.Millisecond, func(*mvccpb.KeyValue) { writes++ })
 			return writes, err
 		}
 		for _, lag := range []time.Duration{0, 7 * time.Second} {
