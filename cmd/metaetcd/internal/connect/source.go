@@ -17,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -101,18 +102,27 @@ func exists(path string) bool {
 }
 
 // Dial connects to the etcd, which must respond within timeout. id identifies
-// its cluster.
+// its cluster. If it is kine, the client reads it as an etcd.
 func (s *Source) Dial(
 	ctx context.Context, timeout time.Duration, lg *zap.Logger,
 ) (client *clientv3.Client, id string, err error) {
-	client, err = configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}.Dial(ctx, s.cluster)
-	if err != nil {
+	dialer := configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}
+	if client, err = dialer.Dial(ctx, s.cluster); err != nil {
 		return nil, "", fmt.Errorf("%s: %w", s.flag, err)
 	}
 	once, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	resp, err := client.Get(clientv3.WithRequireLeader(once), format.FirstUserKey, clientv3.WithKeysOnly())
+	isKine := false
+	if err == nil && resp.Header.GetClusterId() == 0 {
+		isKine, err = kine.Detect(once, client)
+	}
 	switch {
+	case err == nil && isKine:
+		_ = client.Close()
+		dialer.Options = kine.DialOptions()
+		client, err = dialer.Dial(ctx, s.cluster)
+		return client, kine.Name, err
 	case err == nil:
 		err = s.checkOneCluster(ctx, client)
 	case errors.Is(err, context.DeadlineExceeded):

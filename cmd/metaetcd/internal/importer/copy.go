@@ -3,27 +3,61 @@ package importer
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 )
 
-// differences yields the changes that make the members match the sources at
-// a position. It skips keys that already match, so an interrupted import resumes
-// where it stopped.
-func (j *job) differences(ctx context.Context, at position) iter.Seq2[change, error] {
+// sortedPairs yields pairs in key order. An error is the last thing that it yields.
+type sortedPairs = iter.Seq2[*mvccpb.KeyValue, error]
+
+// counted reports each pair to progress.
+func counted(pairs sortedPairs, progress *cli.Progress) sortedPairs {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		for kv, err := range pairs {
+			if err == nil {
+				progress.Add(1)
+			}
+			if !yield(kv, err) {
+				return
+			}
+		}
+	}
+}
+
+// creations yields the changes that put pairs on members without any keys.
+func creations(pairs sortedPairs) iter.Seq2[change, error] {
 	return func(yield func(change, error) bool) {
-		theirs := make([]*cursor, len(j.target.members))
-		for i := range theirs {
+		for kv, err := range pairs {
+			if !yield(change{key: kv.GetKey(), now: kv}, err) {
+				return
+			}
+		}
+	}
+}
+
+// differences yields the changes that leave the members with exactly the wanted
+// pairs. It skips keys that already match, so an interrupted import resumes where
+// it stopped.
+func (t *target) differences(ctx context.Context, wanted sortedPairs) iter.Seq2[change, error] {
+	return func(yield func(change, error) bool) {
+		theirs := make([]*cursor, len(t.members))
+		for i, m := range t.members {
 			theirs[i] = &cursor{}
-			if j.filling.Begun {
-				c, stop := newCursor(j.target.pairs(ctx, i))
+			if m != nil {
+				c, stop := newCursor(readAhead(ctx, func(ctx context.Context) sortedPairs { return t.pairs(ctx, i) }))
 				defer stop()
 				theirs[i] = c
 			}
 		}
-		// surplus deletes a member's keys that the source lacks, up to the key
+		// surplus deletes a member's keys that are not wanted, up to the key
 		// below, or to the end if below is nil.
 		surplus := func(c *cursor, below []byte) bool {
 			for ; c.err == nil && c.kv != nil && (below == nil || bytes.Compare(c.kv.Key, below) < 0); c.next() {
@@ -33,13 +67,12 @@ func (j *job) differences(ctx context.Context, at position) iter.Seq2[change, er
 			}
 			return c.err == nil || yield(change{}, c.err)
 		}
-		for kv, err := range j.sources.pairs(ctx, at) {
+		for kv, err := range wanted {
 			if err != nil {
 				yield(change{}, err)
 				return
 			}
-			j.progress.Add(1)
-			c := theirs[j.filling.Ring.MemberOf(kv.Key)]
+			c := theirs[t.ring.MemberOf(kv.Key)]
 			if !surplus(c, kv.Key) {
 				return
 			}
@@ -63,6 +96,73 @@ func (j *job) differences(ctx context.Context, at position) iter.Seq2[change, er
 	}
 }
 
+// errDiffers means that the members and the source have different keys.
+var errDiffers = errors.New("the members differ from the source")
+
+// compare returns errDiffers unless the members have exactly the wanted pairs,
+// each on its own member.
+func (t *target) compare(ctx context.Context, wanted sortedPairs) error {
+	for c, err := range t.differences(ctx, wanted) {
+		if err != nil {
+			return err
+		}
+		return fmt.Errorf("%w in the key %.200q", errDiffers, c.key)
+	}
+	return nil
+}
+
+// readAhead yields the pairs that read does, and reads about a page ahead of its
+// caller. So the caller of several members does not wait for each in turn.
+func readAhead(ctx context.Context, read func(context.Context) sortedPairs) sortedPairs {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		ctx, cancel := context.WithCancel(ctx)
+		var reading errgroup.Group
+		defer func() {
+			cancel()
+			_ = reading.Wait()
+		}()
+		pages := make(chan []*mvccpb.KeyValue)
+		reading.Go(func() error {
+			defer close(pages)
+			return sendPages(ctx, read(ctx), pages)
+		})
+		for page := range pages {
+			for _, kv := range page {
+				if !yield(kv, nil) {
+					return
+				}
+			}
+		}
+		if err := reading.Wait(); err != nil {
+			yield(nil, err)
+		}
+	}
+}
+
+func sendPages(ctx context.Context, pairs sortedPairs, to chan<- []*mvccpb.KeyValue) error {
+	var page []*mvccpb.KeyValue
+	size := 0
+	send := func() error {
+		select {
+		case to <- page:
+			page, size = nil, 0
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for kv, err := range pairs {
+		if err == nil && size >= request.PageBytes {
+			err = send()
+		}
+		if err != nil {
+			return err
+		}
+		page, size = append(page, kv), size+proto.Size(kv)
+	}
+	return send()
+}
+
 // cursor iterates over key-value pairs. kv is nil at the end.
 type cursor struct {
 	kv   *mvccpb.KeyValue
@@ -70,7 +170,7 @@ type cursor struct {
 	pull func() (*mvccpb.KeyValue, error, bool)
 }
 
-func newCursor(pairs iter.Seq2[*mvccpb.KeyValue, error]) (c *cursor, stop func()) {
+func newCursor(pairs sortedPairs) (c *cursor, stop func()) {
 	c = &cursor{}
 	c.pull, stop = iter.Pull2(pairs)
 	c.next()

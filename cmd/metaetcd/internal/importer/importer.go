@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -21,6 +22,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -59,9 +61,8 @@ type Config struct {
 	// SkipAuth omits all users and roles, and leaves authentication disabled.
 	SkipAuth bool
 
-	DryRun  bool
-	Out     io.Writer // receives progress messages
-	TempDir string    // for temporary files; empty means the system default
+	DryRun bool
+	Out    io.Writer // receives progress messages
 
 	Timeout time.Duration // for the first responses of the target's clusters; 0 means none
 }
@@ -99,6 +100,10 @@ func runJob(ctx context.Context, cfg Config) error {
 	if cfg.CutOver != nil && slices.ContainsFunc(j.sources.list, func(s *source) bool { return s.etcd == nil }) {
 		return errors.New("only a running etcd can be followed")
 	}
+	if cfg.CutOver != nil && slices.ContainsFunc(j.sources.list, func(s *source) bool { return strings.HasPrefix(s.Name, kine.Name) }) {
+		return errors.New("kine cannot be followed, because each key that expires there looks like a write: " +
+			"stop its API servers, and import without --follow")
+	}
 	if err := j.survey(ctx); err != nil {
 		return err
 	}
@@ -112,7 +117,9 @@ func runJob(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if !j.filling.Done && j.filling.Sealed == 0 {
-		if err := j.target.checkSizes(ctx, j.sources.pairs(ctx, nil), j.Timeout); err != nil {
+		loads, err := j.target.checkSizes(ctx, j.sources.pairs(ctx, nil), j.Timeout)
+		j.describeLoads(loads)
+		if err != nil {
 			return err
 		}
 	}

@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
@@ -18,38 +16,45 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// checkSizes fails if a member would reject the largest pair that it is to get.
-// etcd does not report its limit, so each member is sent that pair in a
+// checkSizes returns what each member that is being filled is to get. It fails if
+// that exceeds a member's quota, or if a member would reject its largest pair.
+// etcd does not report that limit, so each member is sent the pair in a
 // transaction that changes nothing.
-func (t *target) checkSizes(
-	ctx context.Context, pairs iter.Seq2[*mvccpb.KeyValue, error], timeout time.Duration,
-) error {
-	largest, sizes := make([]change, len(t.members)), make([]int, len(t.members))
+func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time.Duration) ([]load, error) {
+	all := make([]load, len(t.members))
 	for kv, err := range pairs {
 		if err != nil {
-			return err
+			return nil, err
 		}
-		size := 2*len(kv.Key) + len(kv.Value) // the guard repeats the key
+		l, stored := &all[t.ring.MemberOf(kv.Key)], len(kv.Key)+len(kv.Value)
 		if kv.Lease != 0 {
-			size += len(kv.Key) // and so does the lease's entry
+			stored += len(kv.Key) // the lease's entry repeats the key
 		}
-		if i := t.ring.MemberOf(kv.Key); size > sizes[i] {
-			largest[i], sizes[i] = change{key: kv.Key, now: kv}, size
+		l.keys, l.bytes = l.keys+1, l.bytes+int64(stored)
+		if size := stored + len(kv.Key); size > l.largestSize { // and so does the guard
+			l.largest, l.largestSize = change{key: kv.Key, now: kv}, size
 		}
 	}
+	var loads []load
 	var rejections []string
-	for i, c := range largest {
-		if c.now == nil {
+	for i, l := range all {
+		if t.members[i] == nil {
 			continue
 		}
-		if err := t.checkSize(ctx, i, c, timeout); err != nil {
+		l.name, l.quota = t.names[i], t.readQuota(ctx, i, timeout)
+		loads = append(loads, l)
+		err := l.check()
+		if err == nil && l.keys > 0 {
+			err = t.checkSize(ctx, i, l.largest, timeout)
+		}
+		if err != nil {
 			rejections = append(rejections, err.Error())
 		}
 	}
 	if len(rejections) > 0 {
-		return errors.New(strings.Join(rejections, "; "))
+		return loads, errors.New(strings.Join(rejections, "; "))
 	}
-	return nil
+	return loads, nil
 }
 
 // checkSize returns nil only once the member has accepted a request of c's size.

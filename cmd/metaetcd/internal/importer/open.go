@@ -18,7 +18,7 @@ import (
 
 // BackupFlags say how to read a backup. `import` and `member replace` share them.
 type BackupFlags struct {
-	TempDir       string
+	tempDir       string
 	SkipHashCheck bool
 	moment        *backup.PointFlags
 	point         backup.Point // Check sets it
@@ -29,7 +29,7 @@ func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	f := &BackupFlags{}
 	fs.BoolVar(&f.SkipHashCheck, "skip-hash-check", false,
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
-	fs.StringVar(&f.TempDir, "temp-dir", "",
+	fs.StringVar(&f.tempDir, "temp-dir", "",
 		"`directory` for temporary files, which are as large as the source (default: the system's)")
 	f.moment = backup.AddPointFlags(fs)
 	return f
@@ -85,8 +85,6 @@ type Backup struct {
 	// its states. It is 0 for a snapshot.
 	Highest int64
 	io.Closer
-
-	tempDir string
 }
 
 // Open verifies and opens a snapshot, or one state of a continuous backup. It
@@ -95,12 +93,12 @@ func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Ba
 	if isContinuous(path) {
 		return f.openContinuous(ctx, path, out)
 	}
-	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.TempDir, SkipHashCheck: f.SkipHashCheck})
+	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.SkipHashCheck})
 	if err != nil {
 		return nil, err
 	}
 	warnAbout(out, r)
-	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r, tempDir: f.TempDir}, nil
+	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r}, nil
 }
 
 func (f *BackupFlags) openContinuous(ctx context.Context, location string, out io.Writer) (*Backup, error) {
@@ -108,7 +106,7 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 	if err != nil {
 		return nil, err
 	}
-	r, err := c.Restore(ctx, f.point, f.TempDir, out)
+	r, err := c.Restore(ctx, f.point, f.tempDir, out)
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +116,7 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 	if f.point.IsZero() {
 		name = fmt.Sprintf("backup %x", r.MetaCluster)
 	}
-	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r, tempDir: f.TempDir}, nil
+	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r}, nil
 }
 
 // warnAbout prints what an import does not carry over from a snapshot as it is.

@@ -12,7 +12,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
@@ -32,8 +31,8 @@ type Part struct {
 }
 
 // Part selects the keys that ring gives to the members that clients has, by
-// name. It checks that their etcds accept the largest pairs, each within
-// timeout, and writes nothing.
+// name. It checks the etcds' quotas and that they accept the largest pairs, each
+// within timeout, and writes nothing.
 func (b *Backup) Part(
 	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, timeout time.Duration,
 ) (*Part, error) {
@@ -51,17 +50,11 @@ func (b *Backup) Part(
 		backup:   b,
 		target:   newTarget(claim, ring, clients),
 	}
-	counted := func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range p.pairs(ctx) {
-			if err == nil {
-				p.Keys[p.target.names[ring.MemberOf(kv.Key)]]++
-			}
-			if !yield(kv, err) {
-				return
-			}
-		}
+	loads, err := p.target.checkSizes(ctx, p.pairs(ctx), timeout)
+	for _, l := range loads {
+		p.Keys[l.name] = l.keys
 	}
-	return p, p.target.checkSizes(ctx, counted, timeout)
+	return p, err
 }
 
 // ErrOwnSnapshot means that a backup has a member's or a coordinator's records,
@@ -91,19 +84,15 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 		total += n
 	}
 	progress := cli.NewProgress(out, "keys loaded", total)
-	err := p.target.apply(ctx, func(yield func(change, error) bool) {
-		for kv, err := range p.pairs(ctx) {
-			if !yield(change{key: kv.GetKey(), now: kv}, err) {
-				return
-			}
-			progress.Add(1)
-		}
-	})
+	err := p.target.apply(ctx, creations(counted(p.pairs(ctx), progress)))
 	progress.Done()
 	if err != nil {
 		return err
 	}
-	if err = p.verify(ctx); err != nil {
+	if err = p.target.compare(ctx, p.pairs(ctx)); errors.Is(err, errDiffers) {
+		err = fmt.Errorf("%w: something else writes to the new etcd", err)
+	}
+	if err != nil {
 		// Another run that has claimed the members has also changed their keys.
 		return cmp.Or(p.checkClaim(ctx), err)
 	}
@@ -120,27 +109,6 @@ func (p *Part) checkClaim(ctx context.Context) error {
 		if err := p.target.writers[i].Apply(ctx, read); err != nil {
 			return err
 		}
-	}
-	return nil
-}
-
-func (p *Part) verify(ctx context.Context) error {
-	var want, got uint32
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() (err error) {
-		want, err = snapshot.HashPairs(p.pairs(ctx), p.backup.tempDir)
-		return err
-	})
-	g.Go(func() (err error) {
-		got, err = snapshot.HashPairs(p.target.all(ctx), p.backup.tempDir)
-		return err
-	})
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	if want != got {
-		return fmt.Errorf("the loaded keys differ from the backup's, with the hash %08x against %08x: "+
-			"something else writes to the new etcd", got, want)
 	}
 	return nil
 }

@@ -6,14 +6,9 @@ import (
 	"fmt"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
-
-// errDiffers means that the members and the source have different keys.
-var errDiffers = errors.New("the members differ from the source")
 
 // sync copies the sources' keys, users and leases to the members. It returns a
 // position at which it has compared all keys.
@@ -81,7 +76,12 @@ func (j *job) copy(ctx context.Context, at position) error {
 		return err
 	}
 	j.progress = cli.NewProgress(j.Out, "keys copied", count)
-	err = j.target.apply(ctx, j.differences(ctx, at))
+	pairs := counted(j.sources.pairs(ctx, at), j.progress)
+	changes := creations(pairs)
+	if j.filling.Begun {
+		changes = j.target.differences(ctx, pairs)
+	}
+	err = j.target.apply(ctx, changes)
 	j.progress.Done()
 	j.filling.Begun = true
 	if err != nil {
@@ -93,25 +93,14 @@ func (j *job) copy(ctx context.Context, at position) error {
 	return err
 }
 
-// compare returns errDiffers unless the members have the hash that the sources
-// have at a position.
+// compare returns errDiffers unless the members match the sources at a position.
 func (j *job) compare(ctx context.Context, at position) error {
-	var want, got uint32
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() (err error) {
-		want, err = snapshot.HashPairs(j.sources.pairs(ctx, at), j.TempDir)
-		return err
-	})
-	g.Go(func() (err error) {
-		got, err = snapshot.HashPairs(j.target.all(ctx), j.TempDir)
-		return err
-	})
-	if err := g.Wait(); err != nil {
-		return err
+	err := j.target.compare(ctx, j.sources.pairs(ctx, at))
+	if errors.Is(err, errDiffers) {
+		return fmt.Errorf("%w at %v", err, at)
 	}
-	if want != got {
-		return fmt.Errorf("%w at %v, with the hash %08x against %08x", errDiffers, at, got, want)
+	if err == nil {
+		j.printf("verified: both sides have the same keys at %v", at)
 	}
-	j.printf("verified: both sides have the hash %08x at %v", want, at)
-	return nil
+	return err
 }

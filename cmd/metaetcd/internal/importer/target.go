@@ -43,6 +43,8 @@ type target struct {
 	members []pb.KVClient      // nil for a member that is not being filled
 	readers []clientv3.KV      // the same, but they wait for a member that restarts
 	writers []*maintain.Writer // the same, guarded by the `import` record
+
+	statuses []func(context.Context) (*pb.StatusResponse, error) // the same
 }
 
 // newTarget returns a target for the members that clients has, by name.
@@ -50,10 +52,11 @@ func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Cl
 	t := &target{claim: claim, ring: ring, names: ring.Names()}
 	n := len(t.names)
 	t.members, t.readers, t.writers = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]*maintain.Writer, n)
+	t.statuses = make([]func(context.Context) (*pb.StatusResponse, error), n)
 	for i, name := range t.names {
 		if client := clients[name]; client != nil {
 			t.members[i], t.readers[i] = claim.KV(i), clientv3.NewKVFromKVClient(claim.KV(i), client)
-			t.writers[i] = t.newWriter(i)
+			t.writers[i], t.statuses[i] = t.newWriter(i), wire.Status(client)
 		}
 	}
 	return t
@@ -218,22 +221,6 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 			}
 			if !yield(kv, err) {
 				return
-			}
-		}
-	}
-}
-
-// all yields the pairs of each member in turn.
-func (t *target) all(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
-	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		for i, m := range t.members {
-			if m == nil {
-				continue
-			}
-			for kv, err := range t.pairs(ctx, i) {
-				if !yield(kv, err) {
-					return
-				}
 			}
 		}
 	}

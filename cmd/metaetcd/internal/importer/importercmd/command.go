@@ -135,7 +135,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	cfg := importer.Config{
 		Bump: c.bump, SkipReserved: c.skipReserved, SkipPasswords: c.skipPasswords, SkipAuth: c.skipAuth,
-		DryRun: c.dryRun, Out: out, TempDir: c.backup.TempDir, Timeout: c.clusters.Timeout(),
+		DryRun: c.dryRun, Out: out, Timeout: c.clusters.Timeout(),
 	}
 	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
 		return err

@@ -1,0 +1,63 @@
+package importer
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+)
+
+// pageFactor is how many times the bytes of its pairs a database may take, because
+// its pages are not full.
+const pageFactor = 2
+
+// load is what a member is to get.
+type load struct {
+	name        string
+	keys, bytes int64
+	quota       int64  // as wire.Quota returns it
+	largest     change // by the size of its request
+	largestSize int
+}
+
+// readQuota returns a member's quota, or 0 if it does not tell. A timeout of 0
+// means none.
+func (t *target) readQuota(ctx context.Context, member int, timeout time.Duration) int64 {
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	st, _ := t.statuses[member](ctx) // the etcd user may lack the permission
+	return wire.Quota(st)
+}
+
+// check fails only if the keys cannot fit. Those of an etcd that is nearly full
+// must be able to return to one with the same quota.
+func (l load) check() error {
+	if l.quota <= 0 || l.bytes < l.quota {
+		return nil
+	}
+	return fmt.Errorf("member %s is to get %s, and its quota is %s: restart it with --quota-backend-bytes=%d or more, or give it fewer keys",
+		l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota)), pageFactor*l.bytes)
+}
+
+// describeLoads prints what each member is to get.
+func (j *job) describeLoads(loads []load) {
+	for _, l := range loads {
+		quota := "of its quota of " + humanize.Bytes(uint64(max(l.quota, 0)))
+		switch {
+		case l.quota == 0:
+			quota = "(it does not report its quota)"
+		case l.quota < 0:
+			quota = "(it has no quota)"
+		}
+		j.printf("member %s: %d keys, %s %s", l.name, l.keys, humanize.Bytes(uint64(l.bytes)), quota)
+		if l.bytes < l.quota && l.quota < pageFactor*l.bytes {
+			j.printf("warning: member %s may become full, because its database can take %s", l.name, humanize.Bytes(uint64(pageFactor*l.bytes)))
+		}
+	}
+}
