@@ -93,16 +93,23 @@ func Coordinator(ctx context.Context, dir *directory.Directory, next *clientv3.C
 }
 
 // anyTopology returns a version of the topology, which may be outdated. To look for the
-// newest would mean waiting for the old coordinator.
+// newest would mean waiting for the old coordinator. Without that, the first member decides
+// which meta cluster is meant, if it responds.
 func (s *succession) anyTopology(ctx context.Context) (format.TopologyRecord, error) {
-	if len(s.dir.Configured()) == 0 {
+	members := s.dir.Configured()
+	if len(members) == 0 {
 		return format.TopologyRecord{}, invalid("", "there are no members")
 	}
-	ctx, cancel := context.WithTimeout(ctx, maintain.RequestTimeout)
+	soon, cancel := context.WithTimeout(ctx, directory.Grace)
+	defer cancel()
+	if t, err := members[0].Topology(soon); err == nil {
+		return t, nil
+	}
+	ctx, cancel = context.WithTimeout(ctx, maintain.RequestTimeout)
 	defer cancel()
 	t, err := s.dir.Any(ctx, directory.Search{})
 	if errors.Is(err, directory.ErrNoTopology) {
-		err = &topology.Error{Kind: topology.ErrLostMember, Member: s.dir.Configured()[0].Name}
+		err = &topology.Error{Kind: topology.ErrLostMember, Member: members[0].Name}
 	}
 	return t, err
 }
