@@ -1,0 +1,88 @@
+package change_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/change"
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+)
+
+// idle returns a meta cluster of two members whose only process has written and closed.
+func idle(t *testing.T, beforeWrite func(*fakemeta.Cluster)) *fakemeta.Cluster {
+	c := fakemeta.New(t, 2)
+	e := c.Open()
+	beforeWrite(c)
+	fakemeta.Put(t, e, c.Key(1, 0), "v")
+	e.Process.Close()
+	return c
+}
+
+// naming returns a change of the first version that only records a name, as the
+// coordinator's endpoint.
+func naming(t *testing.T, c *fakemeta.Cluster, name string, via etcdfake.Interceptor) change.Change {
+	first, err := format.ParseTopology(c.Members[0].Get(format.KeyTopology))
+	require.NoError(t, err)
+	next := func(_ int64, b format.Boundary) (format.TopologyRecord, error) {
+		return first.AfterSuccession(first.CoordinatorID, []string{name}, nil, b), nil
+	}
+	named := change.Change{Topology: first, Coordinator: c.Coordinator.Client(via), Logger: zap.NewNop(), Next: next}
+	for i, m := range c.Members {
+		named.Members = append(named.Members, clock.Member{Name: fakemeta.Name(i), KV: m.Client(via)})
+	}
+	return named
+}
+
+// The first freezer sleeps before each of its requests in turn, while a second one runs.
+func TestOnlyOneOfTwoFreezersCommits(t *testing.T) {
+	for at, slept := int32(1), true; slept && !t.Failed(); at++ {
+		synctest.Test(t, func(t *testing.T) {
+			c := idle(t, func(*fakemeta.Cluster) {})
+			second, errs := naming(t, c, "second", nil), map[string]error{}
+			var sent atomic.Int32
+			var secondErr error
+			first := naming(t, c, "first", func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if sent.Add(1) == at {
+					_, secondErr = change.Commit(t.Context(), second)
+				}
+				return do()
+			})
+			_, errs["first"] = change.Commit(t.Context(), first)
+			if slept = sent.Load() >= at; slept {
+				errs["second"] = secondErr
+			}
+			stored, err := format.ParseTopology(c.Members[0].Get(format.KeyTopology))
+			require.NoError(t, err)
+			require.EqualValues(t, 2, stored.Version(), "request %d: %v", at, errs)
+			for name, err := range errs {
+				require.Equal(t, name == stored.CoordinatorEndpoints()[0], err == nil, "request %d: %v", at, errs)
+			}
+		})
+	}
+}
+
+func TestNoFreezeBeginsBesideAMemberThatHasGoneBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var saved etcdfake.Snapshot
+		c := idle(t, func(c *fakemeta.Cluster) { saved = c.Members[1].Save() })
+		c.Members[1].Restore(saved)
+		c.Coordinator.Wipe()
+		before := c.Members[1].Revision()
+		done, err := change.Commit(t.Context(), naming(t, c, "new", nil))
+		var d *damage.Error
+		require.ErrorAs(t, err, &d)
+		require.Equal(t, damage.GoneBack, d.Kind)
+		require.False(t, done.Frozen)
+		require.Equal(t, before, c.Members[1].Revision())
+	})
+}
