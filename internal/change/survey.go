@@ -86,6 +86,8 @@ func (f *freeze) survey(ctx context.Context) error {
 // readCoordinator reads the coordinator and the witnesses. Unless members are given up,
 // it also completes f.Topology on all, which fails if a replacement has frozen one.
 func (f *freeze) readCoordinator(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	if f.InUse == 0 { // The connections of a process reach no member that has gone back.
 		survivors, witnessed := map[string]pb.KVClient{}, f.Coordinator
 		for _, m := range f.Members {

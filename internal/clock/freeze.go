@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -53,11 +54,11 @@ const (
 	freezePollInterval = 5 * time.Millisecond
 )
 
-// PrepareFreeze makes the members' Highest quick, and returns the members. Its first
-// call may search a member's history, and later ones remember the result.
+// PrepareFreeze makes the members' Highest quick, and returns a copy of the members. Its
+// first call may search a member's history, and later ones remember the result.
 func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
 	_, _ = c.readStart(ctx, c.Epoch()) // The freeze reports any failure.
-	return c.cfg.Members
+	return slices.Clone(c.cfg.Members)
 }
 
 // endClock returns operations that delete the clock of an epoch, and record that the

@@ -55,6 +55,9 @@ func (m *Mover) commit(ctx context.Context, v *View, s step) error {
 			}
 		}
 		c.Members = v.Clock.PrepareFreeze(ctx)
+		for i, member := range c.Members { // Unlike the clock's clients, the mover's refuse a member with foreign writes.
+			c.Members[i].KV = members[member.Name].KV
+		}
 		if err := rehearse(ctx, v, s, members); err != nil {
 			return err
 		}
