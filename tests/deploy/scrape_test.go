@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -11,8 +10,10 @@ import (
 )
 
 var (
-	scrapeTarget = regexp.MustCompile(`"([\w-]+):(\d+)"`)
-	metricsURL   = regexp.MustCompile(`(?i)listen.metrics.urls\W+http://([\d.:]+)`)
+	// scrapeJob matches a job's name and the port of its first target.
+	scrapeJob  = regexp.MustCompile(`job_name: ([\w-]+)\n[^"\n]*"[\w-]+:(\d+)"`)
+	otherPort  = regexp.MustCompile(`have port (\d+)\.`)
+	metricsURL = regexp.MustCompile(`(?i)listen.metrics.urls\W+http://([\d.:]+)`)
 )
 
 // The Prometheus of the manual runs on another machine, without a certificate.
@@ -24,20 +25,24 @@ func TestDocumentedPrometheusReachesEveryService(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
+	page := read(filepath.Join(operations, "monitor.md"))
 	ports := map[string]string{}
-	for _, target := range scrapeTarget.FindAllStringSubmatch(read(filepath.Join(operations, "monitor.md")), -1) {
-		ports[target[1]] = target[2]
+	for _, job := range scrapeJob.FindAllStringSubmatch(page, -1) {
+		ports[job[1]] = job[2]
 	}
-	for host, file := range map[string]string{
-		"coordinator": "metaetcd-coordinator.service",
-		"ash":         "metaetcd-member@.service",
-		"birch":       "metaetcd-member@.service",
-		"cedar":       "metaetcd-member@.service",
-		"metaetcd":    "metaetcd.yaml",
+	other := otherPort.FindStringSubmatch(page)
+	require.NotNil(t, other, "the manual names no port for etcd servers without a node")
+
+	for file, port := range map[string]string{
+		"three-hosts.yaml":             ports["orders"],
+		"metaetcd.yaml":                ports["orders"],
+		"metaetcd-node.service":        ports["orders-nodes"],
+		"metaetcd-backup.service":      ports["orders-backup"],
+		"metaetcd-coordinator.service": other[1],
+		"metaetcd-member@.service":     other[1],
 	} {
-		require.Contains(t, ports, host, "the manual does not scrape it")
 		url := metricsURL.FindStringSubmatch(read(filepath.Join("../../deploy/systemd", file)))
 		require.NotNil(t, url, "%s has no URL for metrics", file)
-		require.Equal(t, net.JoinHostPort("0.0.0.0", ports[host]), url[1], file)
+		require.Equal(t, "0.0.0.0:"+port, url[1], file)
 	}
 }
