@@ -208,7 +208,7 @@ func (w *watchServer) catchUp(stream pb.Watch_WatchServer, o *watcher) error {
 			Header:          w.header(),
 			WatchId:         o.WatchId,
 			Canceled:        true,
-			CompactRevision: w.s.Compacted(),
+			CompactRevision: w.s.oldest(),
 		})
 	}
 	if err != nil {

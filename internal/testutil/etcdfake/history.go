@@ -86,6 +86,13 @@ func (s *Server) at(rev int64) ([]string, map[string]*mvccpb.KeyValue) {
 	return then.keys, then.kvs
 }
 
+// oldest returns the first revision that can be watched.
+func (s *Server) oldest() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return max(s.compacted, s.restored)
+}
+
 // changed returns a channel that is closed when watchers may have new events.
 func (s *Server) changed() <-chan struct{} {
 	s.mu.Lock()
@@ -100,7 +107,7 @@ func (s *Server) since(from int64) (found []revision, err error) {
 	switch {
 	case s.down:
 		return nil, status.Error(codes.Unavailable, "etcdfake: down")
-	case from < s.compacted:
+	case from < max(s.compacted, s.restored):
 		return nil, rpctypes.ErrGRPCCompacted
 	case from <= s.history.first:
 		from = s.history.first + 1
