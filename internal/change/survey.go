@@ -96,7 +96,7 @@ func (f *freeze) readCoordinator(ctx context.Context) (err error) {
 			}
 		}
 		if f.Succession != nil {
-			witnessed = f.Succession.Old
+			witnessed = f.oldIfItResponds(ctx)
 		}
 		if f.Witnesses, err = damage.Check(ctx, f.Topology, witnessed, survivors); err != nil {
 			return err
@@ -111,6 +111,21 @@ func (f *freeze) readCoordinator(ctx context.Context) (err error) {
 		g.Go(func() error { return Install(ctx, f.Members, f.Topology) })
 	}
 	return g.Wait()
+}
+
+// oldIfItResponds returns the coordinator that is being replaced, or nil. It may be
+// failing, which is why it is replaced.
+func (f *freeze) oldIfItResponds(ctx context.Context) pb.KVClient {
+	old := f.Succession.Old
+	if old == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, clock.FreezeTimeout)
+	defer cancel()
+	if _, err := damage.ReadWitnesses(ctx, old, f.Topology.ClusterID); err != nil {
+		return nil
+	}
+	return old
 }
 
 // intact reports whether the coordinator has lost nothing since the last clock was created.

@@ -70,15 +70,16 @@ func (g *Guard) searchAllUnlessWitnessed(ctx context.Context, kv pb.KVClient) er
 }
 
 // Check is Monitor.Check for a command that is about to freeze the survivors, which
-// are members of t, by name. The coordinator may be nil, or fail. Check writes nothing,
+// are members of t, by name. The coordinator is nil if it is lost. Check writes nothing,
 // and returns the witnesses of all members. If a survivor has lost data, the error is
 // its *Error. Foreign writes are no obstacle.
 func Check(ctx context.Context, t format.TopologyRecord, coordinator pb.KVClient, survivors map[string]pb.KVClient) (Witnesses, error) {
 	l := layoutOf(t, coordinator, survivors)
-	soon, cancel := context.WithTimeout(ctx, gatherTimeout)
-	defer cancel()
-	stored, _ := l.load(soon)
-	err := l.check(ctx)
+	stored, err := l.load(ctx)
+	if err != nil {
+		return nil, err
+	}
+	err = l.check(ctx)
 	if i := slices.IndexFunc(l.guards, func(g *Guard) bool { return !g.HasRecords() }); i >= 0 {
 		return nil, l.guards[i].Reported()
 	}

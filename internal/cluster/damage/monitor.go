@@ -53,7 +53,7 @@ type layout struct {
 }
 
 // NewMonitor returns a Monitor without guards.
-func NewMonitor(logger *zap.Logger, _ ...bool) *Monitor {
+func NewMonitor(logger *zap.Logger) *Monitor {
 	return &Monitor{
 		logger: logger, guards: map[int]*Guard{},
 		woken: make(chan struct{}, 1), wokenToCopy: make(chan struct{}, 1),
