@@ -30,6 +30,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -211,6 +212,16 @@ func (u *upgrade) rewrite(ctx context.Context, s *spool, side io.Writer) error {
 	if u.count(current) == 0 {
 		if _, err := u.coordinator.txn(ctx, request.Only(deletePrefix(oldClockPrefix))); err != nil {
 			return wire.WithMember("", err)
+		}
+		// Without witnesses, the next clock would skip revisions for fear of a rollback.
+		seen := damage.Witnesses{}
+		for _, m := range u.topology.Members {
+			seen[m.Number] = damage.Witness{Epoch: 1}
+		}
+		within, cancel := context.WithTimeout(ctx, u.coordinator.timeout)
+		defer cancel()
+		if err := seen.Store(within, u.topology, u.coordinator.kv); err != nil {
+			return err
 		}
 	}
 	return u.inOrder(func(m *member) error {
