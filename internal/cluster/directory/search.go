@@ -160,15 +160,16 @@ func (d *Directory) later(ctx context.Context, t format.TopologyRecord, skip []s
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var enough *time.Timer
+	enough := time.AfterFunc(time.Hour, cancel) // The first response shortens it.
+	defer enough.Stop()
+	responded := sync.OnceFunc(func() { enough.Reset(Grace) })
 	for _, r := range ask(ctx, sources) {
 		switch {
 		case r.err != nil || r.ClusterID != t.ClusterID:
 		case r.Version() > t.Version():
 			return r.TopologyRecord, true
-		case enough == nil:
-			enough = time.AfterFunc(Grace, cancel)
-			defer enough.Stop()
+		default:
+			responded()
 		}
 	}
 	return t, false

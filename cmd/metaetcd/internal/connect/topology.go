@@ -17,6 +17,8 @@ import (
 func (c *Clusters) Directory() *directory.Directory { return c.directories[len(c.directories)-1] }
 
 // list makes members the configured ones. Clients from earlier directories stay open.
+//
+//nolint:contextcheck,nolintlint // the directory lasts until Close; this hides it from the callers' checks
 func (c *Clusters) list(members []metaetcd.Member) {
 	slices.SortFunc(members, func(a, b metaetcd.Member) int { return strings.Compare(a.Name, b.Name) })
 	dial := c.dialed.Config.Dial
