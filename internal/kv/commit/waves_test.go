@@ -69,7 +69,10 @@ func putBesideABatch(t *testing.T, inFlight time.Duration, allocations ...time.D
 		first, began := p.later(ctx, slow), time.Now()
 		second := p.later(ctx, quick)
 		if !second.finished() {
-			require.Len(t, c.clock.takes, len(allocations)+1, "a wave that waits holds no stamp")
+			c.clock.mu.Lock()
+			takes := len(c.clock.takes)
+			c.clock.mu.Unlock()
+			require.Equal(t, len(allocations)+1, takes, "a wave that waits holds no stamp")
 		}
 		<-second.done
 		took = time.Since(began)
