@@ -10,7 +10,9 @@ import (
 // clients may not finish within the step limit.
 const maxLosses = 2
 
-func settings() Settings { return Settings{cross: 30, loss: 1, maxLoss: maxLosses, size: 1} }
+func settings() Settings {
+	return Settings{cross: 30, loss: 1, maxLoss: maxLosses, size: 1, speculate: true}
+}
 
 // heldClockSettings makes processes acquire the clock in every run.
 func heldClockSettings() Settings {

@@ -15,9 +15,9 @@ type detection struct {
 }
 
 // mutate disables a rule and runs up to n seeds, until one has a violation.
-// Processes hold the clock only if the rule is about that.
+// Processes hold the clock, or speculate, only if the rule is about that.
 func mutate(r *Rule, s Settings, from, n int64) detection {
-	s.hold = 0
+	s.hold, s.speculate = 0, r.flag[0] == 'g'
 	if r.flag[0] == 'h' || r.flag[0] == 'b' {
 		s.hold = 100
 	}

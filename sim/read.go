@@ -47,7 +47,7 @@ func (t *Task) readOp(op *Op) {
 	}
 	switch op.read {
 	case linearizableRead:
-		if t.fastGet(op) || w.coin(0.5) && t.readSpeculatively(op) {
+		if t.fastGet(op) || w.speculate && w.coin(0.5) && t.readSpeculatively(op) {
 			return
 		}
 		R := t.linearizableRevision(op.reads)

@@ -8,12 +8,13 @@ import (
 // Settings and a seed determine a run.
 type Settings struct {
 	RuleSet
-	cross   int     // percent of writes that may span members
-	loss    float64 // scales how often the coordinator is lost
-	maxLoss int     // limit on those losses
-	size    int     // scales the length of a run
-	hold    int     // percent of runs with a held clock
-	trace   bool    // print every step
+	cross     int     // percent of writes that may span members
+	loss      float64 // scales how often the coordinator is lost
+	maxLoss   int     // limit on those losses
+	size      int     // scales the length of a run
+	hold      int     // percent of runs with a held clock
+	speculate bool    // half of the linearizable reads are speculative
+	trace     bool    // print every step
 }
 
 // Rates are a run's probabilities, per step or per request.
