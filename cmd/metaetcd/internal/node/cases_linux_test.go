@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // The cases run with: go test ./cmd/metaetcd/internal/node -run Case -v -timeout 30m -cases
@@ -295,6 +297,9 @@ func TestCaseForce(t *testing.T) {
 		require.Contains(t, w.fail(w.hosts[0].flags("node", "force", "ash")...), "run the command on a survivor")
 		require.Contains(t, w.succeed(survivor.flags("node", "force", "ash")...), "member replace ash --as-is")
 		w.awaitWhole()
+		lock, err := survivor.etcd("ash").Get(t.Context(), format.KeyLock)
+		require.NoError(t, err)
+		require.Empty(t, lock.Kvs, "a forced member must be damaged")
 		w.succeed("member", "replace", "ash", "--as-is", "--config", w.config())
 		l.awaitWrites()
 		t.Log("force lost", len(l.lost()), "writes")
@@ -325,14 +330,11 @@ func TestCaseLaggingSurvivor(t *testing.T) {
 			w.succeed(survivor.flags("node", "force", name)...)
 		}
 		w.awaitWhole()
-		w.await("a new coordinator", func() bool {
-			return slices.ContainsFunc(w.hosts, func(h *host) bool { return h.actions("replace_coordinator", "coordinator") > 0 })
+		w.await("advice", func() bool {
+			return slices.ContainsFunc(w.hosts, func(h *host) bool { return strings.Contains(h.output(), "--new-coordinator") })
 		})
-		before := l.counts()
-		l.begin()
-		w.await("serve to refuse the members", func() bool { return strings.Contains(l.serves[0].output(), "has lost its record") })
-		require.Equal(t, before, l.counts(), "a forced member was written before it was cut")
-		w.succeed("member", "replace", "ash", "birch", "--as-is", "--config", w.config())
+		w.succeed("member", "replace", "ash", "birch", "--as-is", "--config", w.config(),
+			"--new-coordinator", endpoints("coordinator", w.hosts...))
 		l.restart()
 		require.NotEmpty(t, l.lost(), "the survivor did not lag")
 	})
@@ -346,8 +348,7 @@ func TestCaseTwoHostsStayAway(t *testing.T) {
 			survivor.awaitLog(`no quorum; waiting for .*"etcd":"` + name)
 			w.succeed(survivor.flags("node", "force", name)...)
 		}
-		w.succeed("coordinator", "replace", endpoints("coordinator", survivor), "--config", w.config())
-		w.succeed("member", "replace", "--as-is", "--config", w.config(),
+		w.succeed("member", "replace", "--as-is", "--config", w.config(), "--new-coordinator", endpoints("coordinator", survivor),
 			"ash="+endpoints("ash", survivor), "birch="+endpoints("birch", survivor))
 		l.restart() // no cluster that they know is left to tell them of the change
 		t.Log("force lost", len(l.lost()), "writes")

@@ -68,6 +68,8 @@ type cluster struct {
 	configfile.Cluster
 	servers []address // sorted
 
+	probeTimeout time.Duration
+
 	clients map[address]*clientv3.Client // set by connect, like http
 	http    *http.Client
 }
@@ -85,7 +87,7 @@ func clustersOf(file *configfile.File) ([]*cluster, error) {
 		if !plainName.MatchString(m.Name) || slices.ContainsFunc(all, func(c *cluster) bool { return c.name == m.Name }) {
 			return nil, fmt.Errorf("a node cannot name a directory %q: each cluster needs its own name, of letters, digits and ._-", m.Name)
 		}
-		c := &cluster{name: m.Name, spare: i > len(file.Members), Cluster: m.Cluster}
+		c := &cluster{name: m.Name, spare: i > len(file.Members), Cluster: m.Cluster, probeTimeout: probeTimeout}
 		if err := c.Resolve(file.Credentials); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.name, err)
 		}
@@ -167,7 +169,7 @@ func (c *cluster) close() {
 
 // probe asks all servers at once. self is the node's own, or -1.
 func (c *cluster) probe(ctx context.Context, self int) answers {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
 	defer cancel()
 	all := make(answers, len(c.servers))
 	var wg sync.WaitGroup

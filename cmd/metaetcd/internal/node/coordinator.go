@@ -103,7 +103,7 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 			err, s.disk.home())
 	}
 	if err != nil {
-		return false, fmt.Errorf("cannot replace the coordinator: %w", err)
+		return false, fmt.Errorf("cannot replace the coordinator: %w; to replace a member too, give `--new-coordinator %s`", err, s.list())
 	}
 	s.metrics.actions.WithLabelValues(s.name, "replace_coordinator").Inc()
 	s.lg.Warn("the coordinator had lost its data, and is replaced", zap.Bool("move_aborted", change.MoveAborted))

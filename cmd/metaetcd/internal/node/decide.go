@@ -256,7 +256,7 @@ func (s situation) withData() decision {
 	case !me.isAt(s.me()) && len(q.members) == 1:
 		return because(readdress, "the cluster's only server had the address %s", me).through(q, me.ID)
 	case !me.isAt(s.me()):
-		return stuck(run, "this is the data of %s: put the disk back there, or run `metaetcd node forget HOST` if the host has moved", me)
+		return reportSwapped(me)
 	case me.IsLearner && s.servers[s.self].state != running:
 		return because(run, "this server is a learner, and is starting") // a voter that is down could cost the quorum
 	case me.IsLearner:
@@ -270,6 +270,8 @@ func (s situation) withData() decision {
 // withoutQuorum decides for a server with data whose cluster has no quorum.
 func (s situation) withoutQuorum(foreign answers) decision {
 	emptied, missing := s.others().in(empty), s.others().in(silent)
+	known := s.servers[s.self].members
+	elsewhere := slices.IndexFunc(known, func(m raftMember) bool { return m.ID == s.data.memberID && !m.isAt(s.me()) })
 	switch {
 	case s.ordered && s.coordinator:
 		return because(discard, "the operator has ordered a new coordinator") // a lagging clock would reuse revisions
@@ -282,6 +284,8 @@ func (s situation) withoutQuorum(foreign answers) decision {
 	case len(emptied) > 0 && !s.coordinator:
 		return stuck(run, "no quorum, and no data on %s: bring the data back, or run `metaetcd node force %s` on the best survivor",
 			emptied, s.name)
+	case elsewhere >= 0 && len(known) > 1 && len(emptied)+len(foreign) == 0:
+		return reportSwapped(known[elsewhere]) // two swapped servers can keep each other from voting
 	case len(missing) > 0:
 		return because(run, "no quorum; waiting for %s", missing)
 	case len(emptied)+len(foreign) == 0, s.leaderless < patience && !s.mostVotersAre(emptied):
@@ -303,6 +307,10 @@ func (s situation) mostVotersAre(lost answers) bool {
 		}
 	}
 	return gone > 0 && voters-gone <= voters/2
+}
+
+func reportSwapped(me raftMember) decision {
+	return stuck(run, "this is the data of %s: put the disk back there, or run `metaetcd node forget HOST` if the host has moved", me)
 }
 
 // reportForeign keeps a member's data: the other cluster may have been founded

@@ -112,6 +112,7 @@ func TestDecide(t *testing.T) {
 		{"old servers outvote a forced one", x1, "*x! 1a 2b 3c, x! 1a 2b 3c, x! 3c", member, moveAside, 0, "removed", false},
 		{"the coordinator's was removed", x1, "*silent, x! 2b 3c, silent", coordinator, discard, 0, "removed", false},
 		{"a swapped disk", x1, "x! 1c 2a 3b, *silent, silent", member, run, 0, "data of https://c:2", true},
+		{"even without a quorum", x1, "*x 1b 2a 3c, x 1b 2a 3c, x 1b 2a 3c", member, run, 0, "data of https://b:2", true},
 		{"a sole server has moved", x1, "*x! 1z, empty, empty", member, readdress, 1, "", false},
 
 		{"a member has lost two", x1, "*x 1a 2b 3c, empty, empty", member, run, 0, "node force ash", true},

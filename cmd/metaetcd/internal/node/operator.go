@@ -28,6 +28,9 @@ func onSite(open func() (*site, error), do func(*site, *cobra.Command, []string)
 		if err != nil {
 			return err
 		}
+		for _, c := range s.clusters {
+			c.probeTimeout = changeTimeout // a command asks once, on new connections
+		}
 		defer s.disconnect()
 		if err := s.connect(cmd.Context()); err != nil {
 			return err
@@ -119,10 +122,11 @@ func (s *site) orderForce(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	loss := fmt.Sprintf("The writes to %s that this server lacks are lost, even acknowledged ones.", c.name)
-	next := fmt.Sprintf("metaetcd member replace %s --as-is", c.name)
+	next := fmt.Sprintf("`metaetcd member replace %s --as-is`, with all forced members in one command", c.name)
 	if c.name == coordinatorName {
 		loss = "The coordinator starts empty: it forgets how far the members have come, and a move is given up."
-		next = "metaetcd coordinator replace " + c.servers[c.indexOf(s.host)].client
+		own := c.servers[c.indexOf(s.host)].client
+		next = fmt.Sprintf("`metaetcd coordinator replace %s` or, with forced members, give their command `--new-coordinator %[1]s`", own)
 	}
 	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers must be gone for good: any that returns gives up its data.")
 	if err := confirm(cmd, fmt.Sprintf("Force %s on %s?", c.name, s.host)); err != nil {
@@ -138,7 +142,7 @@ func (s *site) orderForce(cmd *cobra.Command, args []string) error {
 			return errors.New("the node has not finished yet, and keeps trying: see its log")
 		}
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s has a quorum again. Once all clusters have one, run `%s`.\n", c.name, next)
+	fmt.Fprintf(cmd.OutOrStdout(), "%s has a quorum again. Once all clusters have one, run %s.\n", c.name, next)
 	return nil
 }
 

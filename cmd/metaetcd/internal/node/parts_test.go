@@ -94,7 +94,7 @@ func TestProbeIgnoresStrangers(t *testing.T) {
 		peer := httptest.NewUnstartedServer(nil)
 		defer peer.Close()
 		url := "http://" + peer.Listener.Addr().String()
-		c := &cluster{servers: []address{{host: "127.0.0.1", client: url, peer: url}}}
+		c := &cluster{servers: []address{{host: "127.0.0.1", client: url, peer: url}}, probeTimeout: time.Minute}
 		peer.Config.Handler = handlerAt(c.servers[0])
 		peer.Start()
 		require.NoError(t, c.connect(t.Context(), "", ""))

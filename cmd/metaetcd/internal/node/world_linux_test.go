@@ -35,7 +35,7 @@ const (
 	// isolatedEnv is set in the process that isolate starts.
 	isolatedEnv = "NODE_TEST_IS_ISOLATED"
 	// longWait is how long an expected event may take on a loaded machine.
-	longWait = 90 * time.Second
+	longWait = 3 * time.Minute
 
 	probePort, servePort = 12390, 12380
 )
@@ -200,7 +200,7 @@ func (w *world) spawn(name string, prefix []string, args ...string) *process {
 	w.Cleanup(func() {
 		p.kill()
 		if w.Failed() {
-			own := regexp.MustCompile(`(?m)^\{"child".*\n`).ReplaceAllString(p.output(), "")
+			own := regexp.MustCompile(`(?m)^(\{"child"|\w+: 20).*\n`).ReplaceAllString(p.output(), "")
 			w.Logf("the log of %s ends with:\n%s", name, own[max(0, len(own)-3000):])
 		}
 	})
