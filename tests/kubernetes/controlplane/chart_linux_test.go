@@ -180,6 +180,7 @@ func (s *chartSite) awaitPods(t *testing.T) {
 		return err
 	})
 	for _, listed := range sets.Items {
+		s.kubectl(t, "rollout status statefulset "+listed.Name+" --timeout=10m")
 		eventually(t, listed.Name+" is ready", func() error {
 			set, err := apps.StatefulSets(chartNamespace).Get(t.Context(), listed.Name, metav1.GetOptions{})
 			if err == nil && !settled(set) {

@@ -76,7 +76,7 @@ never had. Once all those members are gone, the wanted layout takes its place.
 {{- toYaml $file }}
 {{- end }}
 
-{{/* Changes whenever processes must read their file again. */}}
+{{/* Changes with either file, so that a command in a pod never reads an outdated one. */}}
 {{- define "metaetcd.checksum" -}}
-{{ include "metaetcd.file" (list . (include "metaetcd.founded" .)) | sha256sum }}
+{{ include (print .Template.BasePath "/config.yaml") . | sha256sum }}
 {{- end }}

@@ -40,8 +40,8 @@ spec:
     metadata:
       labels: {{- $labels | nindent 8 }}
       annotations:
-        # A member's servers restart only for changes of their own. The coordinator's also read the members.
-        checksum/config: {{ ternary (include "metaetcd.checksum" $) (pick . "endpoints" "flags" | toJson | sha256sum) $inMemory }}
+        # Servers restart only for changes of their own. The coordinator's must also find the members.
+        checksum/config: {{ list .endpoints .flags (ternary (include "metaetcd.founded" $) "" $inMemory) | toJson | sha256sum }}
     spec:
       {{- include "metaetcd.pod" (list $ .) | nindent 6 }}
       terminationGracePeriodSeconds: 45
