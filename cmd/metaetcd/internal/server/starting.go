@@ -21,7 +21,6 @@ var errStarting = errors.New("metaetcd: the server is waiting for its clusters; 
 // caller opens the meta cluster. The server is alive, but not ready. Afterwards,
 // pass the ports to New, or close them.
 func (o *Options) AnswerProbes(ctx context.Context, ports *Ports, metrics prometheus.Gatherer, lg *zap.Logger) {
-	o.warnOfEnvironment(ports, lg)
 	ports.frontend = o.newFrontend(ctx, ports, metrics, lg)
 }
 
