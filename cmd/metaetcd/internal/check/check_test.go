@@ -3,6 +3,7 @@ package check_test
 import (
 	"context"
 	"errors"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
@@ -56,7 +58,7 @@ func newFixture(t *testing.T) *fixture {
 	_, err = cli.Txn(t.Context()).Then(clientv3.OpPut("/a", ""), clientv3.OpPut("/b", ""), clientv3.OpPut("/c", ""), clientv3.OpDelete("/k/7")).Commit()
 	require.NoError(t, err)
 	require.NoError(t, cli.Close())
-	// With witnesses, the tests' direct writes would be findings of their own.
+	// With witnesses, the tests' lower records would count as a rollback.
 	_, err = target.Coordinator.Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
 	require.NoError(t, err)
 
@@ -64,6 +66,7 @@ func newFixture(t *testing.T) *fixture {
 	var names []string
 	for _, m := range target.Members {
 		w.members, names = append(w.members, m.Client), append(names, m.Name)
+		w.set(m.Client, format.KeySeen, nil)
 	}
 	w.ring, err = keyspace.NewRing(names, slots, keyspace.Policy{})
 	require.NoError(t, err)
@@ -81,15 +84,18 @@ func (w *fixture) get(cli *clientv3.Client, key string) []byte {
 	return append([]byte{}, resp.Kvs[0].Value...) // non-nil even if empty
 }
 
-// set writes a key directly to a cluster, or deletes it if value is nil.
+// set writes a key directly to a cluster, or deletes it if value is nil. It then
+// compacts, because a foreign write in the log would be a finding of its own.
 func (w *fixture) set(cli *clientv3.Client, key string, value []byte) {
-	var err error
+	op := clientv3.OpPut(key, string(value))
 	if value == nil {
-		_, err = cli.Delete(w.t.Context(), key)
-	} else {
-		_, err = cli.Put(w.t.Context(), key, string(value))
+		op = clientv3.OpDelete(key)
 	}
+	resp, err := cli.Txn(w.t.Context()).Then(op).Commit()
 	require.NoError(w.t, err)
+	if _, err = cli.Compact(w.t.Context(), resp.Header.Revision); !errors.Is(err, rpctypes.ErrCompacted) {
+		require.NoError(w.t, err)
+	}
 }
 
 func (w *fixture) check() []string {

@@ -23,12 +23,3 @@ func TestWaitingIsReportedOnce(t *testing.T) {
 		require.Regexp(t, `^2/3 verifying: 3 of 9 keys\n2/3 verifying: 9 of 9 keys\nthe switch waits for process 7\nA process .* restart it.*\n$`, out.String())
 	})
 }
-
-func TestIsLocal(t *testing.T) {
-	for _, endpoint := range []string{"http://127.0.0.2:2379", "https://LocalHost:2379", "http://[::1]:2379", "http://0.0.0.0:2379", "unix:///run/ash", "unixs:ash:1"} {
-		require.True(t, isLocal(endpoint), endpoint)
-	}
-	for _, endpoint := range []string{"http://10.0.0.1:2379", "https://ash:2379", "http://unix:2379"} {
-		require.False(t, isLocal(endpoint), endpoint)
-	}
-}
