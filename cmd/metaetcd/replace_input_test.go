@@ -108,7 +108,7 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 	refused("and use --as-is", name, "--from", d.snapshots[victim])
 	refused("the backup is of another meta cluster: it lacks what member member-0 has had", name, "--from", withoutOrigin(t, foreign))
 
-	// A backup of 4716c5da is recognized by the keys of the others.
+	// A backup of release 0.3 is recognized by the keys of the others.
 	old, before := withoutOrigin(t, d.backup), revisions()
 	o := d.replace(t, name, "--from", old, "--dry-run")
 	require.Zero(t, o.code, o.stderr)
@@ -133,7 +133,7 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 	require.Contains(t, d.replace(t, name, "--as-is", "--dry-run").stderr, "deleted: 1 keys")
 }
 
-// withoutOrigin returns a copy of a backup as 4716c5da would have saved it.
+// withoutOrigin returns a copy of a backup as release 0.3 would have saved it.
 func withoutOrigin(t *testing.T, backup string) (file string) {
 	data, err := os.ReadFile(backup)
 	require.NoError(t, err)

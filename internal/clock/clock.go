@@ -60,7 +60,7 @@ type Member struct {
 
 	// Highest returns the highest stamp that the member had received by a
 	// member revision, given its clock record there. It is correct even if
-	// release 087d858 has lowered that record. It may be nil.
+	// release 0.2 has lowered that record. It may be nil.
 	Highest func(ctx context.Context, rev int64, clock format.ClockRecord) (int64, error)
 }
 

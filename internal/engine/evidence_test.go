@@ -33,7 +33,7 @@ func (p *pair) doomed() (c *metaetcd.Client, kill func()) {
 	}
 }
 
-// forgetCopies makes the members look as if only release 97a91252 had run.
+// forgetCopies makes the members look as if only release 0.4 had run.
 func (p *pair) forgetCopies() {
 	for _, etcd := range []*etcdfake.Server{p.a, p.b} {
 		p.direct(etcd, kvtest.Delete(format.KeySeen, ""), kvtest.Put(format.KeyCompacted, etcd.Get(format.KeyCompacted)))

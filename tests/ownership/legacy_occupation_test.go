@@ -22,7 +22,7 @@ import (
 )
 
 // TestOccupierOfRelease runs current processes together with one of release
-// 087d858 that occupies the members, and after that process has died.
+// 0.2 that occupies the members, and after that process has died.
 func TestOccupierOfRelease(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles a release")

@@ -34,7 +34,7 @@ func (p Position) later(o Position) Position {
 }
 
 // positionOf returns the position that the records `fence` and `clock` show. The
-// fence also covers a clock record that release 087d858 has lowered.
+// fence also covers a clock record that release 0.2 has lowered.
 func positionOf(fence, clock *pb.RangeResponse) Position {
 	p := Position{Revision: fence.Header.GetRevision()}
 	for _, kv := range fence.Kvs {

@@ -1,6 +1,6 @@
 package crosstxn
 
-// A process of release 087d858 may "occupy" the members while it holds the
+// A process of release 0.2 may "occupy" the members while it holds the
 // clock: it locks each member as a whole, with a holder that names no primary,
 // and then decides transactions without locking their slots. Current processes
 // never do that. This file lets them coexist with such a process, and finishes

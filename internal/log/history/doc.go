@@ -42,6 +42,6 @@
 // R. C can then replace lo(R) as the base. Otherwise compaction has overtaken
 // the reader.
 //
-// Release 087d858 may have left the `clock` record too low or too high at some
+// Release 0.2 may have left the `clock` record too low or too high at some
 // revisions. legacy.go corrects both from the manifests.
 package history

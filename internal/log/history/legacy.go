@@ -10,7 +10,7 @@ import (
 )
 
 // The `clock` record equals the highest stamp that manifests have named, and
-// bisection relies on that. Release 087d858 can break the rule in two ways,
+// bisection relies on that. Release 0.2 can break the rule in two ways,
 // both with a part of a transaction that it sends without locks. This file
 // keeps reads correct on a member with such a history.
 //

@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// legacy writes member revisions as release 087d858 does, while no process
+// legacy writes member revisions as release 0.2 does, while no process
 // runs, and keeps a model of what they mean.
 type legacy struct {
 	*fakemeta.Cluster

@@ -19,7 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// damages are the histories that release 087d858 can leave on member 1. Each
+// damages are the histories that release 0.2 can leave on member 1. Each
 // follows the stamps 2 to 9 and uses 10 to 13.
 var damages = map[string]struct {
 	fault error

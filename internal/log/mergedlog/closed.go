@@ -49,7 +49,7 @@ func (l *Log) noteLimitLocked(m *member, c Lock) {
 		case s.began == 0: // The lock may be older than everything seen.
 			at = 0
 		case m.locks.occupied():
-			// A process of release 087d858 has locked the member for many
+			// A process of release 0.2 has locked the member for many
 			// transactions, which may be older than the lock's arrival suggests.
 			at = max(s.limits[WholeMember].at, l.closed.Load())
 		}

@@ -188,7 +188,7 @@ func (e *evidence) mark(mk mark, rev int64) {
 // member's state at rev.
 func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
-	// Release 087d858 may have lowered the clock with a part in a later epoch.
+	// Release 0.2 may have lowered the clock with a part in a later epoch.
 	notArrived := e.clock < of.stamp && (e.clockEpoch <= of.epoch || e.clockIsExact)
 	switch {
 	case q.after == rev, notArrived, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):

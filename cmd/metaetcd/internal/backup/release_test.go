@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// Release 0.4 (97a91252) wrote this backup: a run that was killed, one that took
+// Release 0.4 wrote this backup: a run that was killed, one that took
 // over after a pause, a second beside it, and a new chain after a compaction. The
 // JSON file has what the meta cluster itself returned at some moments. Never
 // change them.

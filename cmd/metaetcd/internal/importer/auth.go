@@ -41,7 +41,7 @@ func (j *job) surveyAuth(ctx context.Context) error {
 	state := "disabled"
 	if s.Enabled {
 		// A run that would import the keys without their protection, such as one of
-		// release 087d858, has another name and so cannot resume this one.
+		// release 0.2, has another name and so cannot resume this one.
 		state, j.authEnabled, j.Name = "enabled", true, j.Name+" with authentication"
 	}
 	j.printf("source: %d users and %d roles; authentication is %s", len(s.Users), len(s.Roles), state)
@@ -157,7 +157,7 @@ func liveAuth(ctx context.Context, etcd *clientv3.Client) (s authstate.State, er
 	if s.Users, err = liveUsers(ctx, etcd); err == nil {
 		s.Roles, err = liveRoles(ctx, etcd)
 	}
-	if status.Code(err) == codes.Unimplemented && !s.Enabled { // `metaetcd serve` of release 087d858
+	if status.Code(err) == codes.Unimplemented && !s.Enabled { // `metaetcd serve` of release 0.2
 		return authstate.State{}, nil
 	}
 	own := slices.IndexFunc(s.Users, func(u *authpb.User) bool { return string(u.Name) == etcd.Username })

@@ -54,7 +54,7 @@ All processes keep running. Keys of other members see one short pause. Earlier r
 their watchers list again. No revision is reused.
 
 The command checks everything before it writes anything, says what will be lost, and asks first on a terminal. If it is interrupted,
-run it again. Releases up to 4716c5da stop, and cannot open the meta cluster again.`,
+run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 		Example: `  metaetcd member replace birch --empty --config cluster.yaml
   metaetcd member replace birch=https://10.0.0.9:2379 --from backup.db --config cluster.yaml
   metaetcd member replace ash birch cedar --as-is --config cluster.yaml`,
@@ -80,7 +80,7 @@ run it again. Releases up to 4716c5da stop, and cannot open the meta cluster aga
 	fs.BoolVar(&f.dryRun, "dry-run", false, "run the checks, and say what would be lost, without writing")
 	fs.BoolVarP(&f.yes, "yes", "y", false, "do not ask, even on a terminal")
 	fs.BoolVar(&f.force, "force", false,
-		"go on even if that stops processes of release 4716c5da, or loses keys that have moved since a member's own snapshot, "+
+		"go on even if that stops processes of release 0.3, or loses keys that have moved since a member's own snapshot, "+
 			"or that a repair would restore")
 	f.backup = importer.AddBackupFlags(f.fromOnly)
 	f.fromOnly.BoolVar(&f.skipOriginCheck, "skip-origin-check", false,

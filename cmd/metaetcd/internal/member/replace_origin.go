@@ -29,7 +29,7 @@ func (r *replacement) checkRecordedOrigin(backup *importer.Backup) error {
 const comparedKeys = 1000
 
 // compareWithSurvivors checks a backup that names no meta cluster, as those of
-// 4716c5da do not. A key that has not changed since the backup's revision must be
+// release 0.3 do not. A key that has not changed since the backup's revision must be
 // in the backup exactly as it is now.
 func (r *replacement) compareWithSurvivors(ctx context.Context, backup *importer.Backup) error {
 	total := 0

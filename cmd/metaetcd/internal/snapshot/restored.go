@@ -38,7 +38,7 @@ type Restored struct {
 	Backend backend.Backend // has all of etcd's buckets; valid until Close; nil after Assemble
 
 	// MetaCluster is the ID of the meta cluster that was saved. It is 0 if an
-	// etcd, or a release up to 4716c5da, has written the snapshot.
+	// etcd, or a release up to 0.3, has written the snapshot.
 	MetaCluster uint64
 
 	Auth   authstate.State // with password hashes, and without a key for tokens

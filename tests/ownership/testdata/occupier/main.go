@@ -1,4 +1,4 @@
-// Command occupier is built against release 087d858. It writes two keys in one
+// Command occupier is built against release 0.2. It writes two keys in one
 // transaction until it occupies the members, and prints "ready" when it has
 // reached the state that its mode names. It runs until it is killed, or its
 // standard input closes.
