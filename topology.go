@@ -183,9 +183,10 @@ func (c *Client) CoordinatorClient() *clientv3.Client { return c.process.Now().C
 // keep their own client. The old endpoints need not work, but name all members
 // whose endpoints are dead in one call. Callers notice one short pause.
 //
-// Every new endpoint must respond and lead to its member. Otherwise nothing is
-// written, and the error is a [*MemberError] that names the endpoint, or a
-// [*TopologyError]. During a move, UpdateMembers fails with [ErrMoveInProgress].
+// Most of a member's new endpoints must respond, and none may lead to another etcd.
+// Otherwise nothing is written, and the error is a [*MemberError] that names the
+// endpoint, or a [*TopologyError]. During a move, UpdateMembers fails with
+// [ErrMoveInProgress].
 //
 // Endpoints are recorded from the first move on, or once authentication has
 // been enabled. Until then UpdateMembers only checks the new ones.
