@@ -87,7 +87,7 @@ linters:
   exclusions:
     generated: strict
     rules:
-      - path: (^|/)(metaetcdtest|tests|examples|sim)/
+      - path: (^|/)(metaetcdtest|tests|examples)/
         linters:
           - forbidigo
       - path: _test\.go$

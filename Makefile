@@ -1,6 +1,6 @@
 # Everything here needs only Go. The race detector also needs a C compiler.
 
-MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes examples examples/apiserver kube sim
+MODULES := . metaetcdtest cmd/metaetcd tests tests/kubernetes examples examples/apiserver kube
 PACKAGES := $(MODULES:%=./%/...)
 
 # cmd/kube-apiserver is not in go.work: its replacements would apply to every
@@ -45,7 +45,7 @@ demo: ## a ten-second tour: a coordinator and three members in one process
 
 .PHONY: test
 test: ## unit and model tests, and short runs on real etcd servers
-	$(TEST) -short $(QUICK) ./sim/...
+	$(TEST) -short $(QUICK) ./tests/sim/...
 
 .PHONY: test-all
 test-all: test-race test-integration ## the longer suites of CI: race detector, integration, releases and installation
@@ -184,8 +184,8 @@ test-secure: ### three suites over TLS, as a user who is not root (SECURE=./test
 
 .PHONY: sim
 sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
-	@cd sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)
-	@$(if $(SIM),,cd sim && go run ./reshard && $(TEST) ./...)
+	@cd tests/sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)
+	@$(if $(SIM),,cd tests/sim && go run ./reshard && $(TEST) ./...)
 
 .PHONY: kubernetes
 kubernetes: ### Kubernetes' own storage tests, on a plain etcd and on a meta cluster

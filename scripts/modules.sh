@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 
 readonly repository=github.com/metaetcd/metaetcd
 # Every other module of go.work is published.
-readonly unpublished='^(tests|examples|sim)(/|$)'
+readonly unpublished='^(tests|examples)(/|$)'
 
 export GOWORK=off
 temp=$(mktemp -d)

@@ -1,6 +1,6 @@
 // Package change commits the next version of the topology in a freeze. Moves, repairs and
 // the replacements of members and of the coordinator all use [Commit], which needs neither
-// a clock nor an engine. See docs/architecture/resharding.md, and its model in sim/reshard.
+// a clock nor an engine. See docs/architecture/resharding.md, and its model in tests/sim/reshard.
 //
 // survey.go reads the clusters before the freeze, commit.go has the freeze itself, and
 // resume.go creates the next clock for callers that cannot leave that to the processes.

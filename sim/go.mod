@@ -1,3 +1,0 @@
-module github.com/metaetcd/metaetcd/sim
-
-go 1.26
