@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// occupier sends the requests of release 0.2 that occupies two
+// occupier sends the requests of a process of 0.2 that occupies two
 // members. One request decides its two transactions, which have stamps 2 and 3.
 // Each puts one key on each member.
 type occupier struct {
