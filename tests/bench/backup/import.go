@@ -43,7 +43,8 @@ func (o *options) importTime(ctx context.Context) error {
 	}
 	slices.Sort(ratios)
 	ratio := ratios[len(ratios)/2]
-	fmt.Printf("import of %d keys: %.1f times etcdutl's restore (at most %.1f: %s)\n", o.keys[0], ratio, floorImport, verdict(ratio <= floorImport))
+	fmt.Printf("import of %d keys: %.1f times etcdutl's restore (at most %.1f: %s)\n",
+		o.keys[0], ratio, floorImport, verdict(ratio <= floorImport))
 	return os.Remove(file)
 }
 
@@ -69,7 +70,8 @@ func (o *options) saveEtcd(ctx context.Context, file string, keys int) (err erro
 	if err = errors.Join(err, side.Close()); err != nil {
 		return err
 	}
-	_, err = snapshot.SaveWithVersion(ctx, zap.NewNop(), clientv3.Config{Endpoints: []string{cluster.Members[0].Endpoint}, Logger: zap.NewNop()}, file)
+	from := clientv3.Config{Endpoints: []string{cluster.Members[0].Endpoint}, Logger: zap.NewNop()}
+	_, err = snapshot.SaveWithVersion(ctx, zap.NewNop(), from, file)
 	return err
 }
 
@@ -78,7 +80,8 @@ func (o *options) timeRestore(file string) (time.Duration, error) {
 	const name, peer = "restored", "http://127.0.0.1:2380" // nothing listens
 	dir, start := filepath.Join(o.work, name), time.Now()
 	err := etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
-		SnapshotPath: file, Name: name, OutputDataDir: dir, PeerURLs: []string{peer}, InitialCluster: name + "=" + peer, InitialClusterToken: name,
+		SnapshotPath: file, Name: name, OutputDataDir: dir,
+		PeerURLs: []string{peer}, InitialCluster: name + "=" + peer, InitialClusterToken: name,
 	})
 	took := time.Since(start)
 	return took, errors.Join(err, os.RemoveAll(dir))

@@ -30,7 +30,8 @@ func TestKeysMustFitTheQuota(t *testing.T) {
 	}
 
 	require.NoError(t, grow(1))
-	require.Contains(t, out.String(), "member member-0: 0 keys, 0 B of its quota of 2.0 MB\nmember member-1: 1 keys, 700 kB of its quota of 2.0 MB\n")
+	require.Contains(t, out.String(),
+		"member member-0: 0 keys, 0 B of its quota of 2.0 MB\nmember member-1: 1 keys, 700 kB of its quota of 2.0 MB\n")
 	require.NotContains(t, out.String(), "warning")
 	require.NoError(t, grow(2))
 	require.Contains(t, out.String(), "warning: member member-1 may become full")
