@@ -85,7 +85,7 @@ func New(ctx context.Context, cfg Config) (*Client, error) {
 		}
 		return nil, err
 	}
-	cfg.AutoCompaction.start(p)    //nolint:contextcheck // it outlives the call
+	cfg.AutoCompaction.start(p)
 	return newClient(p, &cfg), nil //nolint:contextcheck // its adapters outlive the call
 }
 

@@ -265,7 +265,7 @@ func (in *incident) run(args ...string) (output string, ok bool) {
 }
 
 var (
-	accusation = regexp.MustCompile("member replace (member-\\d)|(member-\\d)(?:: it)? is damaged")
+	accusation = regexp.MustCompile(`member replace (member-\d)|(member-\d)(?: it)? is damaged`)
 	// The operator takes the first way that is offered.
 	replaceAdvice = regexp.MustCompile("run `metaetcd member replace (member-\\d)` with (--as-is|--empty)")
 )

@@ -41,7 +41,7 @@ func TestFiles(t *testing.T) {
 		require.Len(t, families[0].Metric, 1)
 		return families[0].Metric[0].GetGauge().GetValue()
 	}
-	require.EqualValues(t, 300, scraped(leaf(300)))
+	require.EqualValues(t, 400, scraped(leaf(400)))
 	require.EqualValues(t, 200, scraped(leaf(300), authority(200)), "a chain ends with its weakest link")
 	require.EqualValues(t, 500, scraped(authority(100), authority(500)), "an old authority stays during its replacement")
 }

@@ -19,14 +19,13 @@ import (
 
 const revokedLease = 7
 
-// attach grants revokedLease and attaches keys. It returns the last revision.
-func attach(t *testing.T, w fakemeta.World, keys ...string) (rev int64) {
+// attach grants revokedLease and attaches keys.
+func attach(t *testing.T, w fakemeta.World, keys ...string) {
 	_, err := leasesOf(w).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: revokedLease, TTL: 3600})
 	require.NoError(t, err)
 	for _, key := range keys {
-		rev = fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", revokedLease))
+		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", revokedLease))
 	}
-	return rev
 }
 
 // startRevoke revokes revokedLease through e. It returns when all that can be done

@@ -105,10 +105,16 @@ func Origin(ctx context.Context, kv pb.KVClient) (origin int64, err error) {
 		case err != nil || len(resp.Kvs) == 0:
 			return origin, err
 		}
-		if t, err := format.ParseTopology(resp.Kvs[0].Value); origin > 0 && (err != nil || t.Layout().Number(t.Member) == 0) {
+		if origin > 0 && !isOfAMember(resp.Kvs[0].Value) {
 			break
 		}
 		origin = resp.Kvs[0].ModRevision
 	}
 	return origin, nil
+}
+
+// isOfAMember reports whether a topology record has its own etcd in its layout.
+func isOfAMember(record []byte) bool {
+	t, err := format.ParseTopology(record)
+	return err == nil && t.Layout().Number(t.Member) != 0
 }

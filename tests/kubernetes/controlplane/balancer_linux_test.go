@@ -39,22 +39,22 @@ func balance(t *testing.T, address string, pick func() string) {
 	}()
 }
 
-// fetch returns the body of a URL on the LAN, if its status is 200. Like a load
+// fetch fails unless a URL on the LAN has the status 200. Like a load
 // balancer, it verifies no certificate.
-func fetch(ctx context.Context, url string) (string, error) {
+func fetch(ctx context.Context, url string) error {
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return "", err
+		return err
 	}
 	resp, err := (&http.Client{Transport: transport, Timeout: 3 * time.Second}).Do(req)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
 	body, err := io.ReadAll(resp.Body)
 	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("GET %s: %s: %s", url, resp.Status, body)
+		return fmt.Errorf("GET %s: %s: %s", url, resp.Status, body)
 	}
-	return string(body), err
+	return err
 }

@@ -85,8 +85,7 @@ func TestKubeadm(t *testing.T) {
 		w.step(t, "an upgrade to the linked server", func(t *testing.T) {
 			third.run(t, s.configure("--linked", 1)+"\n"+strings.ReplaceAll(s.page["upgrade"], "/stock", "/linked"))
 			eventually(t, "it serves", func() error {
-				_, err := fetch(t.Context(), "https://"+third.address+":6443/readyz")
-				return err
+				return fetch(t.Context(), "https://"+third.address+":6443/readyz")
 			})
 			require.Contains(t, third.kubectl(t, "--server=https://$ADDRESS:6443 get --raw=/metrics"), "\nmetaetcd_up 1")
 		})
@@ -116,8 +115,7 @@ func (s *kubeadmSite) checks(ctx context.Context, h *host) (results []error) {
 		if check[2] != "" {
 			scheme = "https"
 		}
-		_, err := fetch(ctx, scheme+"://"+h.address+":"+check[1]+check[3])
-		results = append(results, err)
+		results = append(results, fetch(ctx, scheme+"://"+h.address+":"+check[1]+check[3]))
 	}
 	return results
 }
@@ -149,8 +147,7 @@ func (s *kubeadmSite) awaitRedundancy(t *testing.T) {
 	for _, h := range s.hosts {
 		for _, port := range []string{"23793", "23792"} {
 			eventually(t, h.name+" is ready", func() error {
-				_, err := fetch(t.Context(), "http://"+h.address+":"+port+"/readyz")
-				return err
+				return fetch(t.Context(), "http://"+h.address+":"+port+"/readyz")
 			})
 		}
 	}

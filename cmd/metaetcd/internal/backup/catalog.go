@@ -86,7 +86,7 @@ type Catalog struct {
 // location is one of a backup's own directories, the result has only that chain.
 func Open(ctx context.Context, location string) (*Catalog, error) {
 	var only string
-	if parent, last := filepath.Split(strings.TrimRight(location, "/"+string(filepath.Separator))); chainDir.MatchString(last) {
+	if parent, last := filepath.Split(strings.TrimRight(filepath.ToSlash(location), "/")); chainDir.MatchString(last) {
 		location, only = cmp.Or(strings.TrimSuffix(parent, "/"), parent, "."), last
 	}
 	s, err := store.Open(location)

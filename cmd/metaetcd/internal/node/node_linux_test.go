@@ -92,7 +92,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 		{good, "--listen-metrics-urls=http://" + h.ip + ":12401", "both for the peers of coordinator and for --listen-metrics-urls"},
 		{good, "--etcd=" + notEtcd, "is not etcd 3.6 or later"},
 		{good, "-- --name=a", "need --serve"},
-		{good, "--serve -- --nmae=a", "unknown flag: --nmae"},
+		{good, "--serve -- --no-such=a", "unknown flag: --no-such"},
 		{good + "  listen-client-urls: https://" + h.ip + ":12410", "--serve", "port 12410 is both for ash and for serve"},
 		{good, "--serve -- --listen-client-urls http://" + h.ip + ":12400", "port 12400 is both for coordinator and for serve"},
 		{strings.Replace(good, "12410", "12401", 1), "", "port 12401 is both for the peers of coordinator and for ash"},
