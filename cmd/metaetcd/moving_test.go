@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -284,14 +286,27 @@ func (w *moving) requireDamageFound(t *testing.T, on *metaetcdtest.Node, misplac
 	w.requireFound(t, on, "\x00mine", []byte("v"), "has reserved keys that metaetcd does not write")
 }
 
+// hideDirectWrites replaces the witnesses by ones that exempt the members' whole logs
+// from the search for foreign writes, which would be damage of their own.
+func (w *moving) hideDirectWrites(t *testing.T) {
+	recorded, coordinator := w.recorded(t), w.cluster.Coordinator.Client(t)
+	_, err := coordinator.Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
+	require.NoError(t, err)
+	exempt := damage.Witnesses{}
+	for i, member := range append(slices.Clone(w.cluster.Members[:2]), w.spare) {
+		_, err = member.Client(t).Delete(t.Context(), format.KeySeen)
+		require.NoError(t, err)
+		exempt[i+1] = damage.Witness{Joined: 1 << 40}
+	}
+	require.NoError(t, exempt.Store(t.Context(), recorded, wire.KV(coordinator)))
+}
+
 // requireFound puts a key directly on a member, or deletes it if value is nil, and
 // then undoes that. Meanwhile check must report exactly one problem there, or none
 // if want is empty.
 func (w *moving) requireFound(t *testing.T, on *metaetcdtest.Node, key string, value []byte, want string) {
 	t.Helper()
-	// With witnesses, the direct writes would be damage of their own.
-	_, err := w.cluster.Coordinator.Client(t).Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
-	require.NoError(t, err)
+	w.hideDirectWrites(t)
 	cli := on.Client(t)
 	before, err := cli.Get(t.Context(), key)
 	require.NoError(t, err)

@@ -350,7 +350,6 @@ func TestCaseTwoHostsStayAway(t *testing.T) {
 		}
 		w.succeed("member", "replace", "--as-is", "--config", w.config(), "--new-coordinator", endpoints("coordinator", survivor),
 			"ash="+endpoints("ash", survivor), "birch="+endpoints("birch", survivor))
-		l.restart() // no cluster that they know is left to tell them of the change
 		t.Log("force lost", len(l.lost()), "writes")
 		l.survive("both return with their data", nothing, func() { each(w.hosts[:2], start) })
 	})

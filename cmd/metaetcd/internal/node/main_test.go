@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	defer stop()
 	root := &cobra.Command{Use: "metaetcd", SilenceUsage: true}
 	root.AddCommand(certificates.Command(), node.Command(), serve.Command(), coordinator.Command())
-	root.AddCommand(member.Command(reshard.AddCommand(), reshard.UpdateCommand()))
+	root.AddCommand(member.Command(reshard.AddCommand(), reshard.RemoveCommand(), reshard.UpdateCommand()))
 	root.SetContext(ctx)
 	if err := cli.Execute(root, os.Args[1:]); err != nil {
 		os.Exit(1)
