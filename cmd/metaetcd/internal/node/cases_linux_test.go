@@ -351,7 +351,7 @@ func TestCaseTwoHostsStayAway(t *testing.T) {
 		w.succeed("member", "replace", "--as-is", "--config", w.config(), "--new-coordinator", endpoints("coordinator", survivor),
 			"ash="+endpoints("ash", survivor), "birch="+endpoints("birch", survivor))
 		t.Log("force lost", len(l.lost()), "writes")
-		l.survive("both return with their data", nothing, func() { each(w.hosts[:2], start) })
+		l.survive("both return with their members' data", nothing, func() { emptyCoordinator(w.hosts[:2]) })
 	})
 }
 
