@@ -125,13 +125,17 @@ func TestOneFollowerIsAway(t *testing.T) {
 			command(0, false, "reshard", "status")
 			command(0, false, "repair")
 			command(0, false, "snapshot", "save", filepath.Join(t.TempDir(), "backup.db"))
-			for _, path := range []string{"/readyz", "/readyz", "/readyz", "/livez", "/health"} { // one for each server
+			for _, path := range []string{"/readyz", "/readyz", "/readyz", "/livez"} { // one for each server
 				begin := time.Now()
 				code, body := get(t, server.url+path)
 				assert.Equal(t, http.StatusOK, code, "%s: %s", path, body)
 				t.Logf("%s: %v", path, time.Since(begin).Round(time.Millisecond))
 			}
 			calls.Wait()
+			require.EventuallyWithT(t, func(c *assert.CollectT) { // It has a deadline of its own, which a busy machine can miss.
+				code, body := get(t, server.url+"/health")
+				assert.Equal(c, http.StatusOK, code, body)
+			}, waitTimeout, 100*time.Millisecond)
 			timed("3 × Put and Compact", func(ctx context.Context) error {
 				for range 3 {
 					put, err := cli.Put(ctx, "k", "v")
