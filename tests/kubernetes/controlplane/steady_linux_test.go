@@ -2,8 +2,10 @@ package controlplane_test
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"maps"
+	"regexp"
 	"sync"
 	"testing"
 	"time"
@@ -84,9 +86,15 @@ func (w *steadyWriter) write(ctx context.Context, name string) {
 	w.pause, w.last = max(w.pause, time.Since(w.last)), time.Now()
 }
 
+var skippedSteps = flag.String("skip-steps", "", "a `regexp` for the steps under a steady writer to leave out")
+
 // step runs a part of a scenario, and then check.
 func (w *steadyWriter) step(t *testing.T, name string, run func(*testing.T)) {
 	t.Helper()
+	if *skippedSteps != "" && regexp.MustCompile(*skippedSteps).MatchString(name) {
+		t.Logf("skipped  %s", name)
+		return
+	}
 	step(t, name, run)
 	w.check(t)
 }
