@@ -41,6 +41,9 @@ type trap struct {
 
 // intercept is an etcdfake.Interceptor.
 func (p *process) intercept(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+	if _, scrape := req.(*pb.StatusRequest); scrape { // The tests read the metrics of frozen processes.
+		return do()
+	}
 	if err := p.pass(ctx, req, false); err != nil {
 		return nil, err
 	}
