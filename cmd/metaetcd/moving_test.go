@@ -293,10 +293,10 @@ func (w *moving) hideDirectWrites(t *testing.T) {
 	_, err := coordinator.Delete(t.Context(), damage.Prefix, clientv3.WithPrefix())
 	require.NoError(t, err)
 	exempt := damage.Witnesses{}
-	for i, member := range append(slices.Clone(w.cluster.Members[:2]), w.spare) {
+	for _, member := range append(slices.Clone(w.cluster.Members[:2]), w.spare) {
 		_, err = member.Client(t).Delete(t.Context(), format.KeySeen)
 		require.NoError(t, err)
-		exempt[i+1] = damage.Witness{Joined: 1 << 40}
+		exempt[recorded.Layout().Number(member.Name())] = damage.Witness{Joined: 1 << 40}
 	}
 	require.NoError(t, exempt.Store(t.Context(), recorded, wire.KV(coordinator)))
 }
