@@ -368,9 +368,7 @@ type patience struct {
 	// time. A process that rarely uses the clock gains nothing by holding it.
 	minStreak int
 
-	// Only tests set these. besideOthers ignores Config.Alone, and leaveHolds
-	// disables EndOtherHold.
-	besideOthers, leaveHolds bool
+	besideOthers bool // ignores Config.Alone; only tests set it
 }
 
 var acquireAfter = patience{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
@@ -386,4 +384,7 @@ func AcquireEagerly() {
 // only writer, and leave each other's holds alone until they need a stamp. Tests
 // use it to fail a holder at a chosen step while other processes run, which
 // otherwise takes a race. Call it before any clock is opened.
-func HoldBesideOthers() { acquireAfter.besideOthers, acquireAfter.leaveHolds = true, true }
+func HoldBesideOthers() {
+	acquireAfter.besideOthers = true
+	LeaveHolds.Store(true)
+}

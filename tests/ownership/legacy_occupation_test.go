@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
@@ -30,7 +31,6 @@ func TestOccupierOfRelease(t *testing.T) {
 	binary := release.Export(t, release.Second).Program(t, "testdata/occupier")
 	run := func(name string, test func(c *mixedCluster)) {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			test(newMixedCluster(t, binary))
 		})
 	}
@@ -120,13 +120,16 @@ func (c *mixedCluster) startOccupier(mode string) (kill func()) {
 	}
 }
 
-// crashOccupier leaves a decided transaction whose second part is missing.
+// crashOccupier leaves a decided transaction whose second part is missing. From
+// then on, the processes end its hold as they do outside these tests.
 func (c *mixedCluster) crashOccupier(mode string) {
 	kill := c.startOccupier(mode)
 	if mode == "in-doubt" {
 		c.await("the occupier trades the member's lock for a slot lock", func() bool { return c.leftovers(members-1) == "slot " })
 	}
 	kill()
+	clock.LeaveHolds.Store(false)
+	c.t.Cleanup(func() { clock.LeaveHolds.Store(true) })
 }
 
 // leftovers names the kinds of locks and decisions on a member.
