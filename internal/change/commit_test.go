@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -14,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
@@ -85,4 +87,52 @@ func TestNoFreezeBeginsBesideAMemberThatHasGoneBack(t *testing.T) {
 		require.False(t, done.Frozen)
 		require.Equal(t, before, c.Members[1].Revision())
 	})
+}
+
+// The copies went back with the members, so only the coordinator knows.
+func TestSlowCoordinatorStillWitnesses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var saved []etcdfake.Snapshot
+		c := idle(t, func(c *fakemeta.Cluster) { saved = []etcdfake.Snapshot{c.Members[0].Save(), c.Members[1].Save()} })
+		for i, m := range c.Members {
+			m.Restore(saved[i])
+		}
+		slow := naming(t, c, "new", nil)
+		var sent atomic.Int32
+		slow.Coordinator = c.Coordinator.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if sent.Add(1) == 1 && syncutil.Pause(ctx, 5*time.Second) != nil {
+				return nil, ctx.Err()
+			}
+			return do()
+		})
+		_, err := change.Commit(t.Context(), slow)
+		var d *damage.Error
+		require.ErrorAs(t, err, &d)
+		require.Equal(t, damage.GoneBack, d.Kind)
+	})
+}
+
+// A member hangs from each of its requests on in turn.
+func TestCommitEndsBesideAMemberThatHangs(t *testing.T) {
+	for at, hung := int32(1), true; hung && !t.Failed(); at++ {
+		synctest.Test(t, func(t *testing.T) {
+			c := idle(t, func(*fakemeta.Cluster) {})
+			hanging := naming(t, c, "new", nil)
+			var sent atomic.Int32
+			hanging.Members[1].KV = c.Members[1].Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if sent.Add(1) < at {
+					return do()
+				}
+				<-ctx.Done()
+				return nil, ctx.Err()
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			_, err := change.Commit(ctx, hanging)
+			require.NoError(t, ctx.Err(), "request %d", at)
+			if hung = sent.Load() >= at; !hung {
+				require.NoError(t, err)
+			}
+		})
+	}
 }

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
@@ -71,6 +72,7 @@ func (b binaries) testReadBack(t *testing.T) {
 
 			commit(s.decidedRevision(w.model))
 			s.verifyAndContinue(b, w.model)
+			require.Less(t, w.model.revision(), int64(format.CutGap), "the first clock has skipped revisions, as after a rollback")
 		})
 	}
 }
