@@ -214,8 +214,8 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 // Revocation tells at which revision the keys of a revoked lease were deleted.
 type Revocation struct {
 	Rev int64 // of the call's last delete, or 0
-	// Shared is set if another reaper may have deleted keys above Rev. Only the log
-	// can tell.
+	// Shared is set if another reaper or a writer may have taken keys from the lease
+	// above Rev. Only the log can tell.
 	Shared bool
 }
 

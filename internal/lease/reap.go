@@ -19,15 +19,18 @@ import (
 // reapResult is this process's share of a reap.
 type reapResult struct {
 	rev int64 // revision of its last delete, or 0
-	// settled has the members on which no other process has deleted a key of the
-	// lease above rev: the lease had none there when this process marked it dead,
-	// or this process made the last delete.
+	// settled has the members on which the lease has lost no key above rev: it had
+	// none there when this process marked it dead before that delete, or this process
+	// made the last delete.
 	settled    []int
 	removedAny bool // it removed a record
 }
 
 // add adds the result of a later attempt.
 func (r *reapResult) add(later reapResult) {
+	if r.rev > 0 && later.rev == 0 { // Its members may have lost keys between the two.
+		later.settled = nil
+	}
 	r.rev, r.removedAny = max(r.rev, later.rev), r.removedAny || later.removedAny
 	r.settled = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.settled, later.settled))))
 }

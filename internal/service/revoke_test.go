@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
@@ -75,6 +76,25 @@ func TestRevokeNamesItsDeletesAfterAnOutage(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The key on the member that was down outlives the reap's only delete.
+func TestRevokeCoversAKeyThatIsDeletedAfterAnOutage(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		attach(t, w, w.Key(0, 0), w.Key(1, 0))
+		w.Close()
+		var g fakemeta.Gate
+		w.Engine = w.OpenWithGate(&g)
+		w.Cluster.Members[1].SetDown(true)
+		wait := startRevoke(t, w.Engine)
+		resume := g.Freeze(func(r proto.Message) bool { return readsRecord(fmt.Sprint(r)) && !etcdfake.Writes(r) })
+		w.Cluster.Members[1].SetDown(false)
+		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(w.Key(1, 0), ""))
+		resume()
+		rev, err := wait()
+		require.NoError(t, err)
+		requireDeletedAt(t, w, w.Key(1, 0), rev)
+	})
 }
 
 // stallAt opens a process that stalls at the first request that matches, and at all
