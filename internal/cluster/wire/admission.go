@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -54,6 +55,7 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 		g.refuse(l, err)
 	case ctx.Err() != nil:
 		return nil, status.FromContextError(ctx.Err()).Err()
+	case errors.Is(err, rpctypes.ErrGRPCNoLeader): // another server may have one
 	case IsTransient(err): // the call would have failed in the same way
 		return nil, err
 	case len(g.cli.Endpoints()) > 1: // use the other servers for a while

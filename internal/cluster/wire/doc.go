@@ -5,8 +5,9 @@
 //
 // The package sends writes at most once (once.go), hedges slow reads
 // (hedge.go), splits reads whose responses are too large (chunked.go), avoids
-// hung servers (servers.go) and wrong ones (gate.go), receives watch streams
-// (stream.go), and asks each server on its own (askall.go).
+// servers that hang (servers.go), lack a leader (learner.go) or are wrong
+// (gate.go), receives watch streams (stream.go), and asks each server on its
+// own (askall.go).
 //
 // # Invariants
 //

@@ -177,6 +177,9 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 			return nil, err
 		case asked == l:
 			serializable = false
+			if len(g.cli.Endpoints()) > 1 { // A server that is cut off lags, and would keep the probe.
+				ctx = clientv3.WithRequireLeader(ctx)
+			}
 		}
 	}
 	if v := l.verdict.Load(); v != nil {

@@ -119,7 +119,10 @@ func read[Req proto.Message, Resp any](
 		Timer:       latency,
 		IsTransient: IsTransient,
 		Send: func(ctx context.Context) (none Resp, _ error) {
-			if attempts.Add(1) > maxBlindAttempts && scans(in) && allRespond(ctx, cli) {
+			switch attempt := attempts.Add(1); {
+			case attempt == 1 && !isSerializable(in): // If no server has a leader, the later ones wait for the election.
+				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
+			case attempt > maxBlindAttempts && scans(in) && allRespond(ctx, cli):
 				return none, errNoHungServer
 			}
 			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
@@ -149,6 +152,17 @@ func scans(in proto.Message) bool {
 		return slices.ContainsFunc(r.Success, func(op *pb.RequestOp) bool { return scans(op.GetRequestRange()) })
 	}
 	return false
+}
+
+// isSerializable reports whether a server without a leader serves a read.
+func isSerializable(in proto.Message) bool {
+	if txn, ok := in.(*pb.TxnRequest); ok {
+		return !slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), func(op *pb.RequestOp) bool {
+			return !op.GetRequestRange().GetSerializable()
+		})
+	}
+	r, _ := in.(*pb.RangeRequest)
+	return r.GetSerializable()
 }
 
 // writes reports whether a transaction may change anything.

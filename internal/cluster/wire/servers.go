@@ -149,7 +149,7 @@ func write[C, T any](
 			end(errHung)
 		}
 	})
-	resp, err := onAnyServer(func() (T, error) { return send(sending, via) })
+	resp, err := skipRejecting(sending, s.cli, func(ctx context.Context) (T, error) { return send(ctx, via) })
 	end(nil)
 	if !suspect.Stop() {
 		<-over
