@@ -168,7 +168,7 @@ func TestOneFollowerIsAway(t *testing.T) {
 // follower.
 func TestChangesWhileOneFollowerIsAway(t *testing.T) {
 	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("runs 45 servers; set METAETCD_LONG=1")
+		t.Skip("runs 54 servers; set METAETCD_LONG=1")
 	}
 	t.Parallel()
 	for name, fault := range followerFaults {
@@ -176,7 +176,7 @@ func TestChangesWhileOneFollowerIsAway(t *testing.T) {
 			t.Parallel()
 			three := []metaetcdtest.Option{metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3), metaetcdtest.WithUnsafeNoFsync()}
 			cluster, source := metaetcdtest.New(t, 1, three...), metaetcdtest.Plain(t, three...)
-			added, clock := cluster.Spare(), cluster.Spare()
+			added, clock, replacement := cluster.Spare(), cluster.Spare(), cluster.Spare()
 			etcd := source.Client(t)
 			for i := range 20 {
 				lease, err := etcd.Grant(bounded(t), 3600)
@@ -186,17 +186,29 @@ func TestChangesWhileOneFollowerIsAway(t *testing.T) {
 			for _, n := range append(cluster.Nodes(), source) {
 				defer fault(t, n, (n.Leader()+1)%3)()
 			}
+			timed := func(args ...string) {
+				begin := time.Now()
+				succeed(t, append(flagsOf(cluster), args...)...)
+				t.Logf("%s: %.14s: %v", name, strings.Join(args, " "), time.Since(begin).Round(time.Millisecond))
+			}
+			require.Contains(t, succeed(t, "placement", "--from="+urls(source), "--watch=100ms"), "all keys, 20,")
+			timed("import", "--from="+urls(source))
+			saved := t.TempDir()
+			startBackup(t, saved, flagsOf(cluster)...)()
 			for _, args := range [][]string{
-				{"import", "--from=" + urls(source)},
+				{"upgrade"},
 				{"member", "add", "oak=" + urls(added)},
 				{"member", "update", "oak=" + strings.ReplaceAll(urls(added), "127.0.0.1", "localhost")},
 				{"coordinator", "replace", urls(clock)},
 				{"member", "remove", "oak"},
 			} {
-				begin := time.Now()
-				succeed(t, append(flagsOf(cluster), args...)...)
-				t.Logf("%s: %.14s: %v", name, strings.Join(args, " "), time.Since(begin).Round(time.Millisecond))
+				timed(args...)
 			}
+			lost := cluster.Members[0]
+			lost.Cut()
+			timed("member", "replace", "--yes", lost.Name()+"="+urls(replacement), "--from="+saved, "--coordinator="+urls(clock))
+			moved := []string{"--coordinator=" + urls(clock), "--member=" + lost.Name() + "=" + urls(replacement)}
+			require.Contains(t, succeed(t, append(moved, "placement")...), lost.Name()+", 20,")
 		})
 	}
 }

@@ -55,8 +55,8 @@ func onAnyServer[T any](call func() (T, error)) (T, error) {
 // only endpoint is a configuration error, which the caller must see as final.
 //
 // It also moves on from a server that is cut off from its peers, which would keep
-// a write until its own timeout. Asked for a leader, it rejects the write unread.
-// If no server has a leader, the write waits for the election.
+// a call until its own timeout. Asked for a leader, it rejects the call unread.
+// If no server has a leader, the call waits for the election.
 func skipRejecting[T any](ctx context.Context, cli *clientv3.Client, call func(context.Context) (T, error)) (T, error) {
 	if len(cli.Endpoints()) < 2 {
 		return call(ctx)
@@ -86,9 +86,3 @@ func (l anyServerLease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest
 type anyServerStream struct{ grpc.ClientStream }
 
 func (s anyServerStream) RecvMsg(m any) error { return asUnavailable(s.ClientStream.RecvMsg(m)) }
-
-// Watcher is clientv3.NewWatcher, except that its watches move on to the next
-// server when a learner rejects them. The caller must close it.
-func Watcher(cli *clientv3.Client) clientv3.Watcher {
-	return clientv3.NewWatchFromWatchClient(pb.NewWatchClient(connOf(cli, nil)), cli)
-}

@@ -54,16 +54,6 @@ func TestStreamsMoveOnFromALearner(t *testing.T) {
 	require.True(t, wire.IsTransient(err), "%v", err)
 }
 
-func TestWatcherMovesOnFromALearner(t *testing.T) {
-	s := &rejecting{watchServer: watchServer{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
-	s.left.Store(3)
-	watcher := wire.Watcher((&server{addr: serve(t, func(g *grpc.Server) { pb.RegisterWatchServer(g, s) })}).dial(t, clientv3.Config{}))
-	defer func() { _ = watcher.Close() }()
-	got := <-watcher.Watch(t.Context(), "k")
-	require.NoError(t, got.Err())
-	require.Len(t, got.Events, 1)
-}
-
 func TestUnaryCallsMoveOnFromARejectingServer(t *testing.T) {
 	for _, rejection := range []error{rpctypes.ErrGRPCNotSupportedForLearner, rpctypes.ErrGRPCNotCapable} {
 		var left atomic.Int32

@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -102,7 +103,7 @@ func exists(path string) bool {
 }
 
 // Dial connects to the etcd, which must respond within timeout. id identifies
-// its cluster. If it is kine, the client reads it as an etcd.
+// its cluster. The client must only read. If it is kine, the client reads it as an etcd.
 func (s *Source) Dial(
 	ctx context.Context, timeout time.Duration, lg *zap.Logger,
 ) (client *clientv3.Client, id string, err error) {
@@ -134,5 +135,6 @@ func (s *Source) Dial(
 	if err != nil {
 		return nil, "", errors.Join(fmt.Errorf("%s: %w", s.flag, err), client.Close())
 	}
+	wire.ForReading(client)
 	return client, fmt.Sprintf("etcd cluster %x", resp.Header.ClusterId), nil
 }

@@ -11,7 +11,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -76,14 +75,8 @@ func (j *job) follow(ctx context.Context, from position) (position, error) {
 // watchSince watches all of a source's changes after since, until the caller
 // calls stop.
 func (s *source) watchSince(ctx context.Context, since int64) (watch clientv3.WatchChan, stop func()) {
-	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
-	watcher := wire.Watcher(s.etcd)
-	watch = watcher.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1),
-		clientv3.WithPrevKV())
-	return watch, func() {
-		cancel()
-		_ = watcher.Close()
-	}
+	ctx, stop = context.WithCancel(ctx)
+	return s.etcd.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithRev(since+1), clientv3.WithPrevKV()), stop
 }
 
 // response is what the watch of a source, by index, has delivered.

@@ -31,7 +31,7 @@ import (
 
 // Config configures an import.
 type Config struct {
-	Source snapshot.Source // a *clientv3.Client if CutOver is set
+	Source snapshot.Source // a *clientv3.Client if CutOver is set; see wire.ForReading
 	Name   string          // identifies the source; must match to resume
 	Target metaetcd.Config // the meta cluster to create
 

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -29,6 +30,7 @@ func TestFollowASourceWithALearner(t *testing.T) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainStreamInterceptor(toLearner))
 	}))
 	source := node.Client(t)
+	wire.ForReading(source)
 	node.AddLearner()
 	learner, err := clientv3.New(clientv3.Config{Endpoints: node.Endpoints()[1:]})
 	require.NoError(t, err)
@@ -40,7 +42,7 @@ func TestFollowASourceWithALearner(t *testing.T) {
 	cfg := importer.Config{Source: source, Name: "an etcd", Target: cluster.Config(), CutOver: cut, Out: out}
 	go func() { ended <- importer.Run(t.Context(), cfg) }()
 	out.wait(t, "press Enter", ended)
-	_, err = source.Put(t.Context(), "/followed", "v")
+	_, err = node.DirectClient(t).Put(t.Context(), "/followed", "v")
 	require.NoError(t, err)
 	close(cut)
 	require.NoError(t, <-ended, "%s", out)

@@ -1,0 +1,78 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// ForReading replaces the KV, Lease, Auth and Watcher of a client that is not in
+// use yet, with ones that get past a server that is a learner, hangs, or is cut
+// off from its peers. They send a call several times, so the caller must only read.
+func ForReading(cli *clientv3.Client) {
+	c := &readingConn{conn: connOf(cli, nil), cli: cli}
+	_, _ = cli.Lease.Close(), cli.Watcher.Close()
+	cli.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(c), cli)
+	cli.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(c), cli, 0)
+	cli.Auth = clientv3.NewAuthFromAuthClient(pb.NewAuthClient(c), cli)
+	cli.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(c), cli)
+}
+
+// untilServed repeats a read while its cluster is unavailable.
+var untilServed = syncutil.RetryPolicy{Retryable: IsTransient}
+
+// readingConn asks for a leader in every call. Without that, a server that is cut
+// off would list its stale leases, and keep a watch open without any events.
+type readingConn struct {
+	conn
+	cli     *clientv3.Client
+	latency HedgeTimer
+}
+
+func (c *readingConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	out := reply.(proto.Message)
+	kind := out.ProtoReflect().Type()
+	send := func(ctx context.Context, in proto.Message) (proto.Message, error) {
+		resp := kind.New().Interface() // attempts run at once
+		return resp, c.conn.Invoke(clientv3.WithRequireLeader(ctx), method, in, resp, slices.Clone(opts)...)
+	}
+	resp, err := syncutil.Retry(ctx, untilServed, func(ctx context.Context) (proto.Message, error) {
+		return read(ctx, c.cli, &c.latency, args.(proto.Message), send)
+	})
+	if err == nil {
+		proto.Merge(out, resp)
+	}
+	return err
+}
+
+func (c *readingConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	stream, err := c.conn.NewStream(clientv3.WithRequireLeader(ctx), desc, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return resumingStream{stream}, nil
+}
+
+// resumingStream hides that its server has lost its leader. clientv3 would end the
+// watches for that error, and resumes them on the next server for any other.
+type resumingStream struct{ grpc.ClientStream }
+
+func (s resumingStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+		return status.Error(codes.Unavailable, "the server has lost its leader")
+	}
+	return err
+}
