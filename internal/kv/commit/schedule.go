@@ -124,7 +124,9 @@ func (q *writeQueue) pick() (*batch, []*Op) {
 	var waiting map[keyHash]struct{}
 	rest := q.stamped[:0]
 	for _, op := range q.stamped {
-		if len(picked) < capacity && (size == 0 || size+op.Size <= q.p.cfg.MaxBytes) && (b.epoch == 0 || b.epoch == op.epoch) && (op.ready() || op.ctx.Err() != nil) && q.order.keysFree(op, waiting) {
+		fits := len(picked) < capacity && (size == 0 || size+op.Size <= q.p.cfg.MaxBytes)
+		sameEpoch := b.epoch == 0 || b.epoch == op.epoch
+		if fits && sameEpoch && (op.ready() || op.ctx.Err() != nil) && q.order.keysFree(op, waiting) {
 			b.epoch = op.epoch
 			size += op.Size
 			picked = append(picked, op)
