@@ -177,9 +177,6 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 			return nil, err
 		case asked == l:
 			serializable = false
-			if len(g.cli.Endpoints()) > 1 { // A server that is cut off lags, and would keep the probe.
-				ctx = clientv3.WithRequireLeader(ctx)
-			}
 		}
 	}
 	if v := l.verdict.Load(); v != nil {
@@ -192,6 +189,9 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 // connection, which it returns. A serializable probe refuses no server, because
 // the right one may lag.
 func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable bool) (*link, error) {
+	if !serializable && len(g.cli.Endpoints()) > 1 { // A server that is cut off would keep the probe waiting.
+		ctx = clientv3.WithRequireLeader(ctx)
+	}
 	req, a := g.id.Probe(), &admission{gate: g}
 	req.Serializable = serializable
 	resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
