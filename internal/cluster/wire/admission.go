@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -55,7 +54,7 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 		g.refuse(l, err)
 	case ctx.Err() != nil:
 		return nil, status.FromContextError(ctx.Err()).Err()
-	case errors.Is(err, rpctypes.ErrGRPCNoLeader): // another server may have one
+	case isNoLeader(err) && len(g.cli.Endpoints()) > 1: // another server may have one
 	case IsTransient(err): // the call would have failed in the same way
 		return nil, err
 	case len(g.cli.Endpoints()) > 1: // use the other servers for a while
@@ -189,6 +188,14 @@ type gatedKV struct {
 	retrying pb.KVClient // differs only in Range
 }
 
+// Range returns "no leader" at once. clientv3 would repeat the read a hundred
+// times, whereas skipRejecting lets it wait for the election.
 func (k gatedKV) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
+	if sendsRequireLeader(ctx) {
+		resp, err := k.KVClient.Range(ctx, in, opts...)
+		if isNoLeader(err) || status.Code(err) != codes.Unavailable {
+			return resp, err
+		}
+	}
 	return unary(ctx, k.gate, k.retrying.Range, in, opts...)
 }

@@ -98,6 +98,8 @@ func IsTransient(err error) bool {
 			// the latter during a leadership transfer
 			return true
 		}
+	} else if known, ok := errors.AsType[rpctypes.EtcdError](err); ok && known.Code() == codes.Unavailable {
+		return true // clientv3 returns the failure of a login in its own form
 	}
 	return errors.Is(err, context.DeadlineExceeded)
 }

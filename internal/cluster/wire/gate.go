@@ -189,7 +189,10 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 // connection, which it returns. A serializable probe refuses no server, because
 // the right one may lag.
 func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable bool) (*link, error) {
-	if !serializable && len(g.cli.Endpoints()) > 1 { // A server that is cut off would keep the probe waiting.
+	switch {
+	case serializable: // It needs no leader, even if the call that waits for it does.
+		ctx = withoutRequireLeader(ctx)
+	case len(g.cli.Endpoints()) > 1: // A server that is cut off would keep the probe waiting.
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	req, a := g.id.Probe(), &admission{gate: g}

@@ -120,7 +120,7 @@ func read[Req proto.Message, Resp any](
 		IsTransient: IsTransient,
 		Send: func(ctx context.Context) (none Resp, _ error) {
 			switch attempt := attempts.Add(1); {
-			case attempt == 1 && !isSerializable(in): // If no server has a leader, the later ones wait for the election.
+			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
 			case attempt > maxBlindAttempts && scans(in) && allRespond(ctx, cli):
 				return none, errNoHungServer
@@ -154,15 +154,18 @@ func scans(in proto.Message) bool {
 	return false
 }
 
-// isSerializable reports whether a server without a leader serves a read.
-func isSerializable(in proto.Message) bool {
-	if txn, ok := in.(*pb.TxnRequest); ok {
-		return !slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), func(op *pb.RequestOp) bool {
-			return !op.GetRequestRange().GetSerializable()
+// isLinearizable reports whether a request is a read of keys that a server without
+// a leader would keep waiting.
+func isLinearizable(in proto.Message) bool {
+	switch r := in.(type) {
+	case *pb.RangeRequest:
+		return !r.GetSerializable()
+	case *pb.TxnRequest:
+		return slices.ContainsFunc(slices.Concat(r.Success, r.Failure), func(op *pb.RequestOp) bool {
+			return isLinearizable(op.GetRequestRange())
 		})
 	}
-	r, _ := in.(*pb.RangeRequest)
-	return r.GetSerializable()
+	return false
 }
 
 // writes reports whether a transaction may change anything.

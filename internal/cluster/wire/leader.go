@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -18,4 +19,23 @@ const NoLeaderAfter = 5 * time.Second
 func RequiresLeader(ctx context.Context) bool {
 	values := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)
 	return len(values) > 0 && values[0] == rpctypes.MetadataHasLeader
+}
+
+// sendsRequireLeader reports whether a call with ctx asks its server for a leader.
+func sendsRequireLeader(ctx context.Context) bool {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return len(md.Get(rpctypes.MetadataRequireLeaderKey)) > 0
+}
+
+// withoutRequireLeader undoes clientv3.WithRequireLeader.
+func withoutRequireLeader(ctx context.Context) context.Context {
+	md, _ := metadata.FromOutgoingContext(ctx) // a copy
+	md.Delete(rpctypes.MetadataRequireLeaderKey)
+	return metadata.NewOutgoingContext(ctx, md)
+}
+
+// isNoLeader reports whether a server has rejected a call because it knows no
+// leader. The error has clientv3's form if the login before the call was rejected.
+func isNoLeader(err error) bool {
+	return errors.Is(err, rpctypes.ErrGRPCNoLeader) || errors.Is(err, rpctypes.ErrNoLeader)
 }

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"context"
-	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -62,7 +61,7 @@ func skipRejecting[T any](ctx context.Context, cli *clientv3.Client, call func(c
 		return call(ctx)
 	}
 	for range maxServerTries {
-		if v, err := call(clientv3.WithRequireLeader(ctx)); !rejectedByServer(err) && !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+		if v, err := call(clientv3.WithRequireLeader(ctx)); !rejectedByServer(err) && !isNoLeader(err) {
 			return v, err
 		}
 	}

@@ -2,11 +2,11 @@ package wire
 
 import (
 	"context"
-	"errors"
 	"slices"
+	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -28,8 +28,14 @@ func ForReading(cli *clientv3.Client) {
 	cli.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(c), cli)
 }
 
-// untilServed repeats a read while its cluster is unavailable.
-var untilServed = syncutil.RetryPolicy{Retryable: IsTransient}
+// throughAnElection returns the policy for one read. It gives up NoLeaderAfter
+// after the first failure, so that the user learns of a lost quorum.
+func throughAnElection() syncutil.RetryPolicy {
+	firstFailure := sync.OnceValue(time.Now)
+	return syncutil.RetryPolicy{Retryable: func(err error) bool {
+		return IsTransient(err) && time.Since(firstFailure()) < NoLeaderAfter
+	}}
+}
 
 // readingConn asks for a leader in every call. Without that, a server that is cut
 // off would list its stale leases, and keep a watch open without any events.
@@ -46,7 +52,7 @@ func (c *readingConn) Invoke(ctx context.Context, method string, args, reply any
 		resp := kind.New().Interface() // attempts run at once
 		return resp, c.conn.Invoke(clientv3.WithRequireLeader(ctx), method, in, resp, slices.Clone(opts)...)
 	}
-	resp, err := syncutil.Retry(ctx, untilServed, func(ctx context.Context) (proto.Message, error) {
+	resp, err := syncutil.Retry(ctx, throughAnElection(), func(ctx context.Context) (proto.Message, error) {
 		return read(ctx, c.cli, &c.latency, args.(proto.Message), send)
 	})
 	if err == nil {
@@ -71,7 +77,7 @@ type resumingStream struct{ grpc.ClientStream }
 
 func (s resumingStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
-	if errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+	if isNoLeader(err) {
 		return status.Error(codes.Unavailable, "the server has lost its leader")
 	}
 	return err
