@@ -209,3 +209,13 @@ func TestS3ReadsOutlastBrokenConnections(t *testing.T) {
 	require.NoError(t, b.List(t.Context(), regexp.MustCompile(`^d$`), func(f File) { files = append(files, f) }))
 	require.Equal(t, []File{{Name: "d/f", Size: 20}}, files)
 }
+
+// Reading the settings sends no request.
+func TestAMissingProfileDoesNotMeanAWS(t *testing.T) {
+	url := stubS3(t, http.NotFound)
+	t.Setenv("AWS_PROFILE", "mistyped")
+	openAt(t, url)
+	t.Setenv("AWS_ENDPOINT_URL", "")
+	_, err := readSettings()
+	require.ErrorIs(t, err, errNoProfile)
+}

@@ -44,6 +44,9 @@ func readSettings() (_ *settings, err error) {
 	if err := s.readProfile(); err != nil {
 		return nil, err
 	}
+	if s.lacksProfile() && s.endpointOf("s3") == "" { // The profile may have been meant to name a server other than AWS.
+		return nil, errNoProfile
+	}
 	s.endpoint, err = url.Parse(cmp.Or(s.endpointOf("s3"), "https://s3.amazonaws.com"))
 	if e := s.endpoint; err != nil || e.Scheme != "http" && e.Scheme != "https" || !isOnlyHost(e) {
 		return nil, errors.New("AWS_ENDPOINT_URL, or the profile's endpoint_url, must be like https://HOST or http://HOST:PORT")
@@ -106,6 +109,11 @@ func (s *settings) readProfile() error {
 	return nil
 }
 
+var errNoProfile = errors.New("AWS_PROFILE names no profile of ~/.aws/credentials or ~/.aws/config")
+
+// lacksProfile reports whether a profile was asked for, and not found.
+func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && os.Getenv("AWS_PROFILE") != "" }
+
 // key returns a key of the profile.
 func (s *settings) key(name string) (value string) {
 	for _, section := range s.profile {
@@ -159,8 +167,8 @@ func (s *settings) credentials(client *http.Client) (*credentials.Credentials, e
 	role.Container.CredentialsFullURI = os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")
 	role.Container.CredentialsRelativeURI = os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
 	switch instance := os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"); {
-	case len(s.profile) == 0 && os.Getenv("AWS_PROFILE") != "":
-		return nil, errors.New("there are no credentials for S3: AWS_PROFILE names no profile of ~/.aws/credentials or ~/.aws/config")
+	case s.lacksProfile():
+		return nil, fmt.Errorf("there are no credentials for S3: %w", errNoProfile)
 	case role.EKSIdentity.TokenFile != "":
 		role.Endpoint = s.endpointOf("sts")
 	case role.Container.CredentialsFullURI != "" || role.Container.CredentialsRelativeURI != "":
