@@ -129,8 +129,9 @@ func backUpAndRestore(t *testing.T, dir string) {
 
 	file := filepath.Join(t.TempDir(), "backup.db")
 	require.Contains(t, succeed(t, "backup", "export", dir, file), ": 1 keys at revision ")
-	require.Contains(t, succeed(t, "backup", "export", dir, file, fmt.Sprint("--to-revision=", good)),
-		fmt.Sprintf(": 12 keys at revision %d", good))
+	exported := succeed(t, "backup", "export", dir, file, fmt.Sprint("--to-revision=", good))
+	require.Contains(t, exported, fmt.Sprintf(": 12 keys at revision %d", good))
+	require.Contains(t, exported, fmt.Sprintf("--bump-revision=%d,", spans[0].ToRevision-good+1_000_000_000))
 	left, err := os.ReadDir(filepath.Dir(file))
 	require.NoError(t, err)
 	require.Len(t, left, 1, "temporary files remain")
@@ -153,6 +154,18 @@ func backUpAndRestore(t *testing.T, dir string) {
 		require.Equal(t, 1, o.code)
 		require.Contains(t, o.stderr, "has the backup of meta cluster")
 	}
+}
+
+// The second import must not pass for a repetition of the first.
+func TestImportOfAnotherSpan(t *testing.T) {
+	t.Parallel()
+	const dir = "internal/backup/testdata/release0.4"
+	importFrom := append(flagsOf(metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())), "import", "--from")
+	succeed(t, append(importFrom, dir)...)
+	require.Contains(t, succeed(t, append(importFrom, dir)...), "already complete")
+	o := call(t, append(importFrom, dir+"/20261227T105859.911Z-a0a2e12a60c40d61")...)
+	require.Equal(t, 1, o.code)
+	require.Contains(t, o.stderr, "wipe the members")
 }
 
 func TestContinuousBackupErrors(t *testing.T) {

@@ -110,6 +110,14 @@ func (c *Catalog) narrow(only string) {
 	c.chains = slices.DeleteFunc(c.chains, func(ch *chain) bool { return only != "" && ch.name != only })
 }
 
+// Directory returns the one of the backup's own directories that was opened, or ""
+// for the whole backup.
+func (c *Catalog) Directory() string { return c.only }
+
+// Bump is how far above Highest a restored cluster continues. It covers the
+// revisions that clients have seen and the backup has not.
+const Bump = 1_000_000_000
+
 // Highest returns the highest revision that any file of the backup mentions, also
 // one that is missing, or in another chain than the one that was opened.
 func (c *Catalog) Highest() int64 { return c.highest }

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -114,7 +115,7 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 	// so the import catches up, as it does with a running etcd.
 	name := "backup " + r.Sum
 	if f.point.IsZero() {
-		name = fmt.Sprintf("backup %x", r.MetaCluster)
+		name = "backup " + cmp.Or(c.Directory(), fmt.Sprintf("%x", r.MetaCluster))
 	}
 	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r}, nil
 }

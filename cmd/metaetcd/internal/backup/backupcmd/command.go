@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
 // Command returns `metaetcd backup`.
@@ -125,5 +126,13 @@ func export(ctx context.Context, location string, p backup.Point, path string, o
 		return err
 	}
 	defer func() { err = errors.Join(err, restored.Close()) }()
+	revision, err := snapshot.CurrentRevision(ctx, restored)
+	if err != nil {
+		return err
+	}
+	if later := c.Highest() - revision; later > 0 {
+		fmt.Fprintf(out, "the backup reaches revision %d: restore the file with --bump-revision=%d, so that no revision is reused\n",
+			c.Highest(), later+backup.Bump)
+	}
 	return restored.Save(ctx, path, out)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
@@ -36,10 +37,6 @@ type command struct {
 
 // maxBump leaves enough revisions for any realistic workload.
 const maxBump = 1 << 60
-
-// backupBump is the default bump for a continuous backup. Clients have seen the
-// revisions that were written after its last segment.
-const backupBump = 1_000_000_000
 
 // Command returns `metaetcd import`.
 func Command() *cobra.Command {
@@ -152,7 +149,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 	cfg.Source, cfg.Name, cfg.Prefixed = sources[0].Source, sources[0].Name, sources[1:]
 	cfg.Above = c.highest
 	if c.highest != 0 && !c.bumpGiven {
-		cfg.Bump = backupBump
+		cfg.Bump = backup.Bump
 	}
 	if c.bump != 0 && c.from.File() == "" { // a resumed import derives the cutover revision from the bump
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
@@ -171,12 +168,12 @@ func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer)
 		etcd, name, err := from.Dial(ctx, c.clusters.Timeout(), zap.NewNop())
 		return importer.Prefixed{Source: etcd, Name: name, Prefixes: from.Prefixes}, etcd, err
 	}
-	backup, err := c.backup.Open(ctx, from.File(), out)
+	b, err := c.backup.Open(ctx, from.File(), out)
 	if err != nil {
 		return importer.Prefixed{}, nil, err
 	}
-	c.highest = max(c.highest, backup.Highest)
-	return importer.Prefixed{Source: backup.Source, Name: backup.Name, Prefixes: from.Prefixes}, backup, nil
+	c.highest = max(c.highest, b.Highest)
+	return importer.Prefixed{Source: b.Source, Name: b.Name, Prefixes: from.Prefixes}, b, nil
 }
 
 // cutOver returns a channel that is closed when in yields a line or the cutover
