@@ -21,8 +21,9 @@
 //   - A restore to a revision gives the keys of that revision, or fails. It never
 //     crosses a missing or damaged file, and never takes the state before such a
 //     file for the newest.
-//   - A restore to a time has no write that was made after it. It says so if
-//     the time is in a gap, and never falls back into one.
+//   - A restore to a time has no write that was made after it, by the run's
+//     clock. It says so if another run's clock disagrees or the time is in a
+//     gap, and never falls back into one.
 //   - A step of the wall clock changes no order, schedule, deletion or age.
 //   - A chain has one history. No segment crosses a cut, or continues the chain
 //     of another meta cluster or of one that has gone back.

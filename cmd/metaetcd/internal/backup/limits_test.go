@@ -125,12 +125,17 @@ func TestOversizedRecord(t *testing.T) {
 	require.ErrorContains(t, verify(t, target), "it announces a record of more than 64 MiB")
 }
 
-// tenDays is a Store with the names of a segment for every two seconds.
-type tenDays struct{ store.Store }
+const segmentsPerDay = 43_200
 
-func (tenDays) List(_ context.Context, _ *regexp.Regexp, visit func(store.File)) error {
+// recorded is a Store with the names of a segment for every two seconds.
+type recorded struct {
+	store.Store
+	days int
+}
+
+func (r recorded) List(_ context.Context, _ *regexp.Regexp, visit func(store.File)) error {
 	f := file{chain: chainName(0xabc, minute(0)), position: position{1, minute(0)}}
-	for i := range checksum(10 * 43_200) {
+	for i := range checksum(r.days * segmentsPerDay) {
 		f.kind, f.from, f.parent, f.sum = kindSegment, f.revision, i, i+1
 		f.position = position{f.revision + 100, f.time.Add(2 * time.Second)}
 		visit(store.File{Name: f.name()})
@@ -142,9 +147,23 @@ func (tenDays) List(_ context.Context, _ *regexp.Regexp, visit func(store.File))
 	return nil
 }
 
+func TestMemoryOfACatalog(t *testing.T) {
+	live := func() int {
+		var memory runtime.MemStats
+		runtime.GC()
+		runtime.GC() // pools outlast the first
+		runtime.ReadMemStats(&memory)
+		return int(memory.HeapAlloc)
+	}
+	before := live()
+	c := catalogOf(t, recorded{days: 1})
+	require.Less(t, (live()-before)/segmentsPerDay, 200, "bytes for each file")
+	require.Len(t, c.List().Spans, 1)
+}
+
 func BenchmarkListTenDays(b *testing.B) {
 	for b.Loop() {
-		c, err := load(b.Context(), tenDays{})
+		c, err := load(b.Context(), recorded{days: 10})
 		require.NoError(b, err)
 		require.Len(b, c.List().Spans, 1)
 		var memory runtime.MemStats

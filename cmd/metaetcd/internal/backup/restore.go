@@ -102,6 +102,10 @@ func (r *replay) describe(out io.Writer) {
 		fmt.Fprintln(out, "warning: the run's clock was set back, and has passed --to-time more than once; "+
 			"check the revision with `metaetcd backup log`")
 	}
+	if r.disputed {
+		fmt.Fprintln(out, "warning: the clocks of two runs disagree, and by one of them this state has writes after --to-time; "+
+			"check the revision with `metaetcd backup log`")
+	}
 	if r.guessed > 0 {
 		fmt.Fprintf(out, "warning: the backup lacks the TTLs of %d leases, which get %d seconds\n",
 			r.guessed, unknownTTL)

@@ -58,6 +58,19 @@ type runner struct {
 	// Retention has seen this end of the backup since a monotonic time.
 	end      position
 	endSince time.Time
+	refused  atomic.Int64 // nanoseconds for which files have waited for the target since then
+}
+
+func newRunner(cfg Config) *runner {
+	if cfg.wall == nil {
+		cfg.wall = time.Now
+	}
+	cfg.stallLimit = cmp.Or(cfg.stallLimit, defaultStallLimit)
+	r := &runner{Config: cfg, clock: newClock(cfg.wall), metrics: newMetrics(cfg.Metrics), failing: map[string]*syncutil.Outage{}}
+	for _, step := range steps {
+		r.failing[step] = &syncutil.Outage{}
+	}
+	return r
 }
 
 // errStalled ends a watch that cannot catch up, such as one that needs the history
@@ -94,14 +107,7 @@ func (e fatalError) Unwrap() error { return e.error }
 // It outlasts the outages of the clusters and of the target. It fails if the
 // target or the configuration is wrong.
 func Run(ctx context.Context, cfg Config) error {
-	if cfg.wall == nil {
-		cfg.wall = time.Now
-	}
-	cfg.stallLimit = cmp.Or(cfg.stallLimit, defaultStallLimit)
-	r := &runner{Config: cfg, clock: newClock(cfg.wall), metrics: newMetrics(cfg.Metrics), failing: map[string]*syncutil.Outage{}}
-	for _, step := range steps {
-		r.failing[step] = &syncutil.Outage{}
-	}
+	r := newRunner(cfg)
 	listing, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	c, err := load(listing, r.Store)
@@ -296,6 +302,7 @@ func (r *runner) put(
 	ctx context.Context, step, name string, content io.ReaderAt, size int64, makeRoom func(context.Context),
 ) error {
 	for pause := r.Interval / 8; ; pause = min(2*pause, 2*r.Interval) {
+		begun := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, putTimeout+time.Duration(size)*putTimePerByte)
 		err := r.Store.Put(attempt, name, io.NewSectionReader(content, 0, size))
 		cancel()
@@ -316,6 +323,7 @@ func (r *runner) put(
 		if syncutil.Pause(ctx, pause) != nil {
 			return err
 		}
+		r.refused.Add(int64(time.Since(begun)))
 	}
 }
 

@@ -173,15 +173,17 @@ func (r *runner) deleteExpired(ctx context.Context) error {
 		return err
 	}
 	// A full target takes no segments, so its recorded time stands still. The time
-	// for which this process has seen that counts too, or it would stay full.
+	// for which it has refused them counts too, or it would stay full.
 	var end position
 	if all := c.spans(); len(all) > 0 {
 		end = all[len(all)-1].last()
 	}
 	if r.endSince.IsZero() || end.compare(r.end) != 0 {
 		r.end, r.endSince = end, time.Now()
+		r.refused.Store(0)
 	}
-	for _, name := range c.expired(r.Keep - time.Since(r.endSince)) {
+	refused := min(time.Duration(r.refused.Load()), time.Since(r.endSince)) // two files may wait at once
+	for _, name := range c.expired(r.Keep - refused) {
 		if err := r.Store.Delete(ctx, name); err != nil {
 			return fmt.Errorf("deleting what has expired: %w", err)
 		}

@@ -19,6 +19,7 @@ type state struct {
 	// These are only for a time.
 	gap       Gap  // the part of one that the time is in, or zero
 	ambiguous bool // the run's clock has shown the time more than once
+	disputed  bool // by another run's clock, the state has later writes
 }
 
 func (st *state) inGap() bool { return st.gap != Gap{} }
@@ -78,7 +79,32 @@ func (c *Catalog) findTime(ctx context.Context, t time.Time) (*state, error) {
 	if best == nil || best.inGap() && c.hadNewer(best, t) {
 		return nil, c.lacks(all, Point{Time: t})
 	}
-	return best, nil
+	var err error
+	best.disputed, err = c.receivedLater(ctx, all, best, t.Add(maxSkew))
+	return best, err
+}
+
+// maxSkew is how far the times at which two runs receive a write may differ before
+// a restore doubts their clocks.
+const maxSkew = 5 * time.Second
+
+// receivedLater reports whether another span was keeping up at t, and still lacked
+// the revision of st.
+func (c *Catalog) receivedLater(ctx context.Context, all []*span, st *state, t time.Time) (bool, error) {
+	for _, s := range all {
+		other := s.atTime(t)
+		if s == st.span || other == nil || other.inGap() {
+			continue
+		}
+		switch err := other.extendTo(ctx, c.store, t); {
+		case isFlaw(err): // The restore does not need that segment.
+		case err != nil:
+			return false, err
+		case other.revision < st.revision:
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 func (st *state) isBetterThan(other *state) bool {

@@ -1,16 +1,20 @@
 package backup
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 )
 
 const twoDays = 48 * 60 // minutes
@@ -115,6 +119,19 @@ func TestTimesOutOfOrder(t *testing.T) {
 		require.Equal(t, "50", valueAt(t, target, at(45)))
 		require.Empty(t, catalogOf(t, target).expired(time.Hour))
 	})
+	for behind, warns := range map[int]bool{0: false, 5: true} {
+		t.Run(fmt.Sprintf("a second run is %d minutes behind", behind), func(t *testing.T) {
+			target := newMemory()
+			w, _ := begin(t, target, 0, 10)
+			other, _ := begin(t, target, 1, 10)
+			for i := 20; i <= 40; i += 10 {
+				w.segment(i, int64(i))
+				other.segment(i-behind, int64(i))
+			}
+			require.Equal(t, warns, strings.Contains(restoreOutput(t, target, at(27)), "the clocks of two runs disagree"))
+			require.NotContains(t, restoreOutput(t, target, at(22)), "warning", "both have the same state")
+		})
+	}
 	t.Run("a clock that was ahead, and is corrected", func(t *testing.T) {
 		target := newMemory()
 		w, _ := begin(t, target, 60, 10)
@@ -204,18 +221,30 @@ func TestGaps(t *testing.T) {
 	})
 }
 
-// A full target takes no segment, and must still get room.
+// A full target takes no segment, and must still get room. An outage of the meta
+// cluster costs no history.
 func TestRetentionOfABackupThatStandsStill(t *testing.T) {
 	target := newMemory()
 	w, first := begin(t, target, 0, 10)
 	w.segment(10, 20)
 	w.snapshot(10, 20)
-	r := &runner{Config: Config{Store: target, Keep: time.Hour}}
-	require.NoError(t, r.deleteExpired(t.Context()))
-	require.Contains(t, target.files, first.name())
-	r.endSince = r.endSince.Add(-time.Hour)
-	require.NoError(t, r.deleteExpired(t.Context()))
-	require.NotContains(t, target.files, first.name())
+	synctest.Test(t, func(t *testing.T) {
+		full := &faulty{Store: target}
+		full.failWith(syscall.ENOSPC)
+		r := newRunner(Config{Store: full, Interval: time.Second, Keep: time.Hour, Logger: zap.NewNop(), Metrics: prometheus.NewRegistry()})
+		refuseFor := func(d time.Duration) {
+			ctx, cancel := context.WithTimeout(t.Context(), d)
+			defer cancel()
+			require.ErrorIs(t, r.put(ctx, stepSegment, "segment", strings.NewReader(""), 0, nil), syscall.ENOSPC)
+			require.NoError(t, r.deleteExpired(t.Context()))
+		}
+		require.NoError(t, r.deleteExpired(t.Context()))
+		time.Sleep(48 * time.Hour)
+		refuseFor(time.Minute)
+		require.Contains(t, target.files, first.name())
+		refuseFor(time.Hour)
+		require.NotContains(t, target.files, first.name())
+	})
 }
 
 func TestTimeFlag(t *testing.T) {
