@@ -157,7 +157,12 @@ func TestOneFollowerIsAway(t *testing.T) {
 				}
 				assert.ElementsMatch(c, away, down)
 				assert.Contains(c, metrics, "\netcd_server_has_leader 1\n")
-				assert.Contains(c, metrics, "\netcd_server_quota_backend_bytes ")
+				for _, name := range []string{
+					"server_quota_backend_bytes", "mvcc_db_total_size_in_bytes", "mvcc_db_total_size_in_use_in_bytes",
+					"debugging_mvcc_current_revision", `server_version\{server_version="3\.\d+\.\d+"\}`, `cluster_version\{cluster_version="3\.\d+"\}`,
+				} {
+					assert.Regexp(c, "\netcd_"+name+" [1-9]", metrics)
+				}
 			}, waitTimeout, 100*time.Millisecond)
 			http.DefaultClient.CloseIdleConnections()
 		})
