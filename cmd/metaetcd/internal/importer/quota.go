@@ -41,7 +41,8 @@ func (l load) check() error {
 	if l.quota <= 0 || l.bytes < l.quota {
 		return nil
 	}
-	return fmt.Errorf("member %s is to get %s, and its quota is %s: restart it with --quota-backend-bytes=%d or more, or give it fewer keys",
+	return fmt.Errorf("member %s is to get %s, and its quota is %s: "+
+		"restart it with --quota-backend-bytes=%d or more, or give it fewer keys",
 		l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota)), pageFactor*l.bytes)
 }
 

@@ -68,12 +68,15 @@ func (j *job) surveySource(ctx context.Context, i int, s *source) error {
 // checkReserved fails if a source has keys that a meta cluster cannot hold.
 // With SkipReserved, it returns their number instead.
 func (j *job) checkReserved(ctx context.Context, s *source) (skipped int64, err error) {
-	reserved, err := s.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithLimit(1),
-		clientv3.WithKeysOnly())
+	wanted := clientv3.WithLimit(1)
+	if j.SkipReserved {
+		wanted = clientv3.WithCountOnly()
+	}
+	reserved, err := s.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithKeysOnly(), wanted)
 	if err != nil {
 		return 0, fmt.Errorf("%v does not respond: %w", s, err)
 	}
-	if len(reserved.Kvs) > 0 && !j.SkipReserved {
+	if len(reserved.Kvs) > 0 {
 		return 0, fmt.Errorf("%v has the key %.200q: keys that begin with byte 0 are reserved in a meta cluster; "+
 			"delete them there, or omit them with --skip-reserved-keys", s, reserved.Kvs[0].Key)
 	}

@@ -141,7 +141,8 @@ func (r *Restored) Close() error {
 	return err
 }
 
-// Get implements Source.
+// Get implements Source. With a limit, Count may omit the keys beyond it, because
+// counting them for each page would cost more than reading the pages.
 func (r *Restored) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	return r.kv.Get(ctx, key, opts...)
 }
@@ -176,7 +177,7 @@ type storeClient struct {
 
 // Range implements pb.KVClient.
 func (c storeClient) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
-	resp, _, err := txn.Range(ctx, c.lg, c.store, req, true)
+	resp, _, err := txn.Range(ctx, c.lg, c.store, req, false)
 	return resp, err
 }
 
