@@ -107,7 +107,8 @@ func (c *Clock) checkEpoch(ctx context.Context) error {
 	if len(failures) > 0 {
 		return failures[0]
 	}
-	if c.observeEpoch(epoch, sent); epoch <= c.Epoch() {
+	c.observeEpoch(epoch, sent)
+	if epoch <= c.Epoch() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, monitorInterval)

@@ -38,4 +38,4 @@ func (e *Engine) authView() authstore.View {
 
 // unprotected reports whether enabling authentication takes a later version of
 // the topology than the engine's.
-func (e *Engine) unprotected() bool { return e.record.Resharding == nil && !e.record.NeedsAuth }
+func (e *Engine) unprotected() bool { return !e.record.HasChanged() && !e.record.NeedsAuth }

@@ -63,7 +63,7 @@ func (p *Process) spec() topology.Spec {
 // topologyMembers returns the members that the engine is connected to. A
 // configuration keeps its duplicates, which topology.Open reports.
 func (e *Engine) topologyMembers() (members []topology.Member) {
-	if e.record.Resharding == nil {
+	if !e.record.HasChanged() {
 		for _, conn := range e.Process.dir.Configured() {
 			members = append(members, conn.Member())
 		}
@@ -85,7 +85,7 @@ func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
 	if e.Members == nil { // The engine is opening.
 		spec.Unreached = e.unreached
 	}
-	if e.record.Resharding != nil {
+	if e.record.HasChanged() {
 		// Requests wait while the engine is replaced, and Health scans anyway.
 		spec.Record, spec.SkipScan = &e.record, e.Process.Now() != nil
 	}
@@ -110,7 +110,7 @@ func (e *Engine) checkConfig() error {
 // clockLayout ties the clock to the engine's version of the topology.
 func (e *Engine) clockLayout() clock.Layout {
 	l := clock.Layout{Version: e.record.Version(), OnSuperseded: func() { e.supersede(nil) }, Finish: e.finishReplacement}
-	if e.record.Resharding != nil {
+	if e.record.HasChanged() {
 		l.Record = e.record.Encode()
 	}
 	var members []topology.Member

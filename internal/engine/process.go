@@ -157,7 +157,7 @@ func (p *Process) followLayout() {
 			return
 		}
 		t := old.next.Load()
-		if t == nil && old.record.Resharding != nil {
+		if t == nil && old.record.HasChanged() {
 			t = &old.record
 		}
 		e := p.reopenNewest(t)

@@ -57,7 +57,7 @@ func (e *Engine) waitSynced(ctx context.Context) {
 // once its watchers have crossed. An earlier compaction would cancel watchers
 // that never lagged.
 func (e *Engine) waitAllSynced(ctx context.Context) {
-	if e.record.Resharding == nil {
+	if !e.record.HasChanged() {
 		return
 	}
 	ctx, cancel := context.WithDeadline(ctx, e.opened.Add(handoverWait))

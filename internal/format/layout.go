@@ -128,6 +128,10 @@ func (t TopologyRecord) Layout() Layout {
 	return l
 }
 
+// HasChanged reports whether the topology has a later version than the one that
+// the meta cluster was created with.
+func (t TopologyRecord) HasChanged() bool { return t.Resharding != nil }
+
 // State returns t.Resharding, or what it would be for a meta cluster that has
 // never changed its layout.
 func (t TopologyRecord) State() Resharding {

@@ -17,7 +17,7 @@ import (
 // releases that cannot follow a move, and its format keeps them out.
 func (m *Mover) ExcludeOldReleases(ctx context.Context) error {
 	return m.run(ctx, func(ctx context.Context, v *View) (done bool, err error) {
-		if v.Resharding != nil {
+		if v.HasChanged() {
 			return true, nil
 		}
 		members, err := m.connect(ctx, v, v.Layout().Names())

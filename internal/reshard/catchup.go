@@ -47,7 +47,8 @@ func (mv *move) awaitProcesses(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if mv.progress.waitFor(unready); len(unready) == 0 {
+		mv.progress.waitFor(unready)
+		if len(unready) == 0 {
 			return nil
 		}
 		if err = mv.copyChanges(ctx, nil); err == nil {

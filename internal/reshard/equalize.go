@@ -264,7 +264,8 @@ func (m *Mover) equalize(ctx context.Context, w *writer, strays []stray, t tempo
 		if err != nil {
 			return err
 		}
-		if w.chunks.observe(len(chunk), read); t == unpaced {
+		w.chunks.observe(len(chunk), read)
+		if t == unpaced {
 			continue
 		}
 		w.note(m.progress.add(int64(len(chunk))))

@@ -38,7 +38,8 @@ func (c witnessCopy) lacks(w Witnesses) (anything, damage bool) {
 // readCopy passes a member's copy on to the guards.
 func (l layout) readCopy(ctx context.Context, keeper *Guard) (witnessCopy, error) {
 	resp, err := keeper.attached().kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeySeen)})
-	if keeper.Observe(err); err != nil {
+	keeper.Observe(err)
+	if err != nil {
 		return witnessCopy{}, wire.WithMember(keeper.name, err)
 	}
 	var c witnessCopy

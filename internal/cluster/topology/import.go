@@ -117,7 +117,7 @@ func (f *Import) adopt(v *view) error {
 	f.Begun, f.Sealed, f.Cuts, f.Done = false, 0, nil, true
 	for i, m := range v.members {
 		f.Done = f.Done && m.topo != nil
-		if m.importing == nil || m.topo != nil && m.topo.Resharding != nil {
+		if m.importing == nil || m.topo != nil && m.topo.HasChanged() {
 			if m.topo != nil {
 				return f.o.mismatch(ErrNotEmpty, i, "", "a member of a meta cluster: an import needs new etcds")
 			}

@@ -104,7 +104,7 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 			}
 			// Later checks would complain about the members, or advise resuming the
 			// import that once created this meta cluster.
-			if t := a.view.topo; o.importing && t != nil && t.Resharding != nil {
+			if t := a.view.topo; o.importing && t != nil && t.HasChanged() {
 				return o.mismatch(ErrNotEmpty, a.member, "",
 					"a member of a meta cluster that has been resharded: an import needs new etcds")
 			}

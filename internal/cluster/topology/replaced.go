@@ -50,7 +50,7 @@ func checkInstallable(t format.TopologyRecord, name string, stored, claim *mvccp
 	case has.Version() < t.Version():
 	case len(has.Replacing) > 0:
 		return 0, fmt.Errorf("it is frozen until %q are replaced: %w", has.Replacing, ErrReplacing)
-	case t.Resharding != nil && !bytes.Equal(has.Encode(), t.Encode()):
+	case t.HasChanged() && !bytes.Equal(has.Encode(), t.Encode()):
 		return 0, fmt.Errorf("%w: the etcd has another record of version %d", ErrLostMember, t.Version())
 	}
 	return has.Version(), nil

@@ -59,7 +59,8 @@ func (r *Reader) catchUp(ctx context.Context, known int64) error {
 	asking, cancel := context.WithCancel(ctx)
 	defer cancel()
 	err := member.ReadCompacted(asking, r.cfg.Members, func(rev int64) {
-		if compacted.Raise(rev); compacted.Load() > known {
+		compacted.Raise(rev)
+		if compacted.Load() > known {
 			cancel()
 		}
 	})

@@ -188,7 +188,8 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 			return err
 		}
 	}
-	if at.finish(); at.missing != nil && !p.allowMissingEvents {
+	at.finish()
+	if at.missing != nil && !p.allowMissingEvents {
 		return fmt.Errorf("%w: the put of key %q at revision %d is gone", ErrOverrun, at.missing.Key, p.rev)
 	}
 	return nil

@@ -138,7 +138,8 @@ func (r *recorder) probe(ctx context.Context) probe {
 	defer cancel()
 	asked, stamp := time.Now(), r.clock.now().Add(-time.Millisecond)
 	revision, err := r.meta.Revision(ctx)
-	if r.report(stepWatch, err); err != nil {
+	r.report(stepWatch, err)
+	if err != nil {
 		return probe{}
 	}
 	return probe{position{revision, stamp}, asked}

@@ -48,7 +48,8 @@ func (c *Catalog) RestoreKeys(
 		if err == nil {
 			restored, err = r.open(ctx, st.span.chain.metaCluster, tempDir)
 		}
-		if r.changes.Close(); err != nil {
+		r.changes.Close()
+		if err != nil {
 			return nil, err
 		}
 		for _, ch := range c.chains {

@@ -317,7 +317,8 @@ func (r *runner) put(
 		case ctx.Err() != nil, errors.Is(err, context.Canceled):
 			return err
 		}
-		if r.report(step, err); makeRoom != nil {
+		r.report(step, err)
+		if makeRoom != nil {
 			makeRoom(ctx)
 		}
 		if syncutil.Pause(ctx, pause) != nil {

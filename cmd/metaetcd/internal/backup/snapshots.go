@@ -35,7 +35,8 @@ func (r *recorder) maintain(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if r.report(stepSnapshot, err); err != nil {
+		r.report(stepSnapshot, err)
+		if err != nil {
 			due, retry = time.Now().Add(retry), min(2*retry, checkInterval)
 		} else {
 			retry = r.Interval

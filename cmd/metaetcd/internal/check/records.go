@@ -227,7 +227,7 @@ func (c *checker) slots(i int, r *records, start int64) (found []Finding) {
 		}
 	}
 	for slot := range r.slots {
-		if !mine[slot] && c.Topology.Resharding == nil {
+		if !mine[slot] && !c.Topology.HasChanged() {
 			others = append(others, fmt.Sprint(slot))
 		}
 	}

@@ -99,7 +99,7 @@ func (c *Clusters) Config(ctx context.Context) (cfg metaetcd.Config, fresh bool,
 		return cfg, false, err
 	}
 	adopted := c.adopt(cfg, recorded)
-	if recorded.Resharding == nil || fits(adopted, recorded) {
+	if !recorded.HasChanged() || fits(adopted, recorded) {
 		return adopted, fresh, nil
 	}
 	// The file describes an earlier layout, and must not be mixed with this one.

@@ -43,16 +43,16 @@ func (c *Clusters) readNames(parent context.Context, members []metaetcd.Member) 
 	}(c.Directory())
 	var recorded format.TopologyRecord
 	var enough <-chan time.Time
-	lastIsKnown := func() bool { return len(recorded.Members) == len(members) && recorded.Resharding == nil }
+	lastIsKnown := func() bool { return len(recorded.Members) == len(members) && !recorded.HasChanged() }
 	for waiting := len(members); waiting > 1 || waiting == 1 && !lastIsKnown(); waiting-- {
 		select {
 		case r := <-results:
 			if r.err == nil {
 				members[r.index].Name, recorded = r.topology.Member, r.topology
-			} else if !errors.Is(r.err, ErrNoMetaCluster) && recorded.Resharding == nil {
+			} else if !errors.Is(r.err, ErrNoMetaCluster) && !recorded.HasChanged() {
 				return nil, fmt.Errorf("--members: cannot read the members' names, which --member NAME=URL would give: %w", r.err)
 			}
-			if recorded.Resharding != nil && enough == nil {
+			if recorded.HasChanged() && enough == nil {
 				enough = time.After(directory.Grace)
 			}
 		case t := <-copied:
@@ -61,7 +61,7 @@ func (c *Clusters) readNames(parent context.Context, members []metaetcd.Member) 
 			return c.keepNamed(parent, members, recorded)
 		}
 	}
-	if recorded.Resharding != nil {
+	if recorded.HasChanged() {
 		return c.keepNamed(parent, members, recorded)
 	}
 	nameTheRest(members, recorded.Layout().Names())

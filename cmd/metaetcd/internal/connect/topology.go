@@ -49,7 +49,7 @@ func (c *Clusters) Topology(ctx context.Context) (format.TopologyRecord, error) 
 // configured. Follow is not safe for concurrent use.
 func (c *Clusters) Follow(ctx context.Context) (format.TopologyRecord, error) {
 	t, err := c.Topology(ctx)
-	if err != nil || t.Resharding == nil {
+	if err != nil || !t.HasChanged() {
 		return t, err
 	}
 	if _, err := topology.CheckConfig(t, names(c.listed), topology.Spec{}); err != nil {

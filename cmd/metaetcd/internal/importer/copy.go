@@ -80,7 +80,8 @@ func (t *target) differences(ctx context.Context, wanted sortedPairs) iter.Seq2[
 			if c.kv != nil && bytes.Equal(c.kv.Key, kv.Key) {
 				same := proto.Equal(c.kv, kv)
 				todo.exists, todo.lease = true, c.kv.Lease
-				if c.next(); same {
+				c.next()
+				if same {
 					continue
 				}
 			}

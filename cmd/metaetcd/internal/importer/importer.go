@@ -128,7 +128,8 @@ func runJob(ctx context.Context, cfg Config) error {
 			return err
 		}
 	}
-	if j.describeTarget(); cfg.DryRun {
+	j.describeTarget()
+	if cfg.DryRun {
 		return nil
 	}
 	begin := j.filling.Sealed

@@ -177,7 +177,8 @@ func (r *replacement) run(ctx context.Context, given []configfile.Member) (err e
 	if err := r.checkProcesses(ctx); err != nil {
 		return r.refusal(ctx, err)
 	}
-	if r.describe(); r.dryRun {
+	r.describe()
+	if r.dryRun {
 		fmt.Fprintln(r.side, "All checks have passed. Nothing was written.")
 		return nil
 	}

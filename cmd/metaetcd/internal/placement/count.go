@@ -54,7 +54,8 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 	size := sizeOf(kv)
 	owner, other := t.owners.Of(kv.Key)
 	if owner != t.name {
-		if t.strays.add(size); other == t.name {
+		t.strays.add(size)
+		if other == t.name {
 			t.explained.add(size)
 		}
 		return

@@ -222,7 +222,7 @@ func ask(ctx context.Context, clusters *connect.Clusters) ([]survey.Server, form
 		configured <- servers
 	}()
 	t, err := clusters.Topology(both)
-	if err != nil || t.Resharding == nil {
+	if err != nil || !t.HasChanged() {
 		return <-configured, t, err
 	}
 	members, err := clusters.MembersOf(ctx, t, append(t.Layout().Names(), t.Joining()...))

@@ -30,7 +30,7 @@ func AtOneVersion(
 	}
 	for range maxVersions {
 		members := clusters.Members
-		if recorded.Resharding != nil {
+		if recorded.HasChanged() {
 			if members, err = clusters.MembersOf(ctx, recorded, InUse(recorded)); err != nil {
 				return err
 			}

@@ -60,7 +60,7 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path str
 	defer func() { err = errors.Join(err, clusters.Close()) }()
 	// Only current releases can reshard. The configured members may have left
 	// since, so inspect must not be asked about them.
-	if t, err := clusters.Follow(ctx); t.Resharding != nil {
+	if t, err := clusters.Follow(ctx); t.HasChanged() {
 		if err != nil {
 			return err
 		}
