@@ -161,11 +161,11 @@ func TestNewDuringCompaction(t *testing.T) {
 			cfg.Members[i].Client = p.dial(t, cluster.Members[0])
 		}
 	}
-	resume := p.stopWatches()
 	var once sync.Once
 	p.on(func(_ context.Context, req *pb.TxnRequest, send func() error) error {
 		if len(req.Success) == 1 && string(req.Success[0].GetRequestPut().GetKey()) == format.KeyFence {
 			once.Do(func() {
+				resume := p.stopWatches() // not earlier, because New may need one to search for foreign writes
 				var rev int64
 				for range 5 {
 					resp, err := other.Put(t.Context(), key, "v")
@@ -185,6 +185,7 @@ func TestNewDuringCompaction(t *testing.T) {
 	})
 	cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 	require.NoError(t, err)
+	defer func() { require.NoError(t, cli.Close()) }()
 	require.Equal(t, []string{key + "=v"}, list(t, cli))
-	require.NoError(t, cli.Close())
+	once.Do(func() { t.Error("New has raised no fence, so nothing was compacted") })
 }
