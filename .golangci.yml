@@ -3,7 +3,6 @@ version: "2"
 
 run:
   relative-path-mode: cfg
-  timeout: 15m
 
 formatters:
   enable:

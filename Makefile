@@ -23,7 +23,7 @@ LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/..
 QUICK := ./cmd/metaetcd/... ./internal/engine ./internal/reshard ./tests/conformance ./metaetcdtest/... ./... \
 	./examples/quickstart ./examples/controller ./examples/election
 # A package in QUICK that uses testing.Short must be in LONG too.
-LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client reshard) ./cmd/metaetcd \
+LONG := $(addprefix ./tests/,faults etcdsuite/... kubernetes/... client reshard) ./cmd/metaetcd ./cmd/metaetcd/internal/node ./metaetcdtest \
 	$(addprefix ./tests/,conformance versions ownership linearizability limits recipes) \
 	./examples/apiserver/... ./kube $(addprefix ./internal/,kv/commit kv/crosstxn log/history)
 # The packages in HEAVY take minutes each under the race detector, so test-race
@@ -32,8 +32,14 @@ HEAVY := ./tests/faults ./tests/ownership ./cmd/metaetcd/internal/auth $(addpref
 SAMPLE := RandomFaults|CoordinatorLost|ReleaseKeepsInFlightWrites|LeasesOfOthersAreCheckedTogetherAndThenHeld
 SAMPLE := $(SAMPLE)|AcknowledgedChangesHoldOnEveryServer|DamageWhileProcessesRun|SlowMemberSlowsOnlyItsOwnKeys
 SAMPLE := $(SAMPLE)|ReplaceMemberUnderLoad|ReplaceCoordinator|RepairDuringAMove|MoveBesideALoneWriter
+# These go through many cases one at a time, and run only without the detector.
+EXHAUSTIVE := CompactNeedsNoSpace|ClosedForModel|ADeadWritersLeftoversAreClearedWithoutDemand
+EXHAUSTIVE := $(EXHAUSTIVE)|ARebuiltClockStartsAboveEveryStampOfADamagedMember|PagesOfALargeRangeAreCheap
 RACED ?= $(filter-out $(HEAVY:.%=github.com/metaetcd/metaetcd%),$(shell go list ./...)) ./cmd/metaetcd/internal/server
 TOOLING := $(addprefix ./tests/,deploy bench/... internal/...)
+
+# Collecting garbage less often saves the tools and the tests a fifth of their time.
+test test-race test-integration test-releases test-install vet: export GOGC ?= 400
 
 .PHONY: help
 help: ## list the usual targets; with ALL=1, every one
@@ -55,7 +61,7 @@ test-all: test-race test-integration ## the longer suites of CI: race detector, 
 # (golang/go#78156). It finds races with one too.
 .PHONY: test-race
 test-race: ### the short tests of the library and the server, with the race detector (RACED=./tests/faults)
-	$(TEST) -race -short -cpu 1 -skip '^Example' $(RACED)
+	$(TEST) -race -short -cpu 1 -skip '^(Example|Test($(EXHAUSTIVE))$$)' $(RACED)
 	$(if $(filter file,$(origin RACED)),$(TEST) -race -short -cpu 1 -run '^Test($(SAMPLE))$$' $(HEAVY))
 
 .PHONY: test-integration

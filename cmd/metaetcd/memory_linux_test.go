@@ -85,7 +85,7 @@ func TestMemoryCap(t *testing.T) {
 func startChild(ctx context.Context, t *testing.T, args []string) (url string, peak func() int) {
 	t.Helper()
 	child := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestMemoryCap$")
-	child.Env = append(os.Environ(), childArgs+"=serve "+strings.Join(args, " "), "TMPDIR="+t.TempDir())
+	child.Env = append(os.Environ(), childArgs+"=serve "+strings.Join(args, " "), "TMPDIR="+t.TempDir(), "GOGC=100")
 	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	logs, err := child.StderrPipe()
 	require.NoError(t, err)

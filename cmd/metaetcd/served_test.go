@@ -88,7 +88,7 @@ func startLogging(t *testing.T, logged func(string), args ...string) *served {
 // buildEtcdctl builds the stock etcdctl that go.mod names.
 var buildEtcdctl = sync.OnceValues(func() (string, error) {
 	path := filepath.Join(binaries, "etcdctl")
-	out, err := exec.Command("go", "build", "-o", path, "go.etcd.io/etcd/etcdctl/v3").CombinedOutput()
+	out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/etcdctl/v3").CombinedOutput()
 	if err != nil {
 		return string(out), err
 	}

@@ -25,7 +25,7 @@ func buildServers(ctx context.Context, dir string) (map[string]string, error) {
 		binaries[minor] = filepath.Join(dir, "etcd-"+minor)
 		// Build outside the workspace, which allows only one version of etcd.
 		if _, err := upstream.Go(ctx, filepath.Join(own, "servers", minor), []string{"GOWORK=off"},
-			"build", "-o", binaries[minor], "go.etcd.io/etcd/server/v3"); err != nil {
+			"build", "-ldflags=-s -w", "-o", binaries[minor], "go.etcd.io/etcd/server/v3"); err != nil {
 			return nil, err
 		}
 	}

@@ -76,7 +76,7 @@ func Build(ctx context.Context, packages []string, meta, race bool) (_ *Side, er
 		return nil, err
 	}
 	for _, pkg := range packages {
-		args := []string{"test", "-c", "-tags=integration", "-o", s.binary(pkg), "./" + pkg}
+		args := []string{"test", "-c", "-vet=off", "-ldflags=-s -w", "-tags=integration", "-o", s.binary(pkg), "./" + pkg}
 		if race {
 			args = slices.Insert(args, 1, "-race")
 		}
