@@ -183,6 +183,10 @@ func (w *moving) disagreeing(t *testing.T) {
 	}
 	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.Version-- }), "still has version 6, run `metaetcd repair`")
 	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.Version -= 2 }), "has version 5, and the meta cluster has version 7")
+
+	// The home member's record counts, also if the wrong one arrives first.
+	w.cluster.Members[1].Delay(20 * time.Millisecond)
+	defer w.cluster.Members[1].Delay(0)
 	w.requireFound(t, w.spare, format.KeyTopology, changed(func(r *format.Resharding) { r.First++ }), "differs from that of member member-1")
 }
 

@@ -49,7 +49,11 @@ func (c *checker) checkJoining(ctx context.Context, m *member) (p keyScan, found
 
 // isCurrent reports whether t is the record that the named member should have.
 func (c *checker) isCurrent(t format.TopologyRecord, name string) bool {
-	want := c.Topology
+	return isCopy(t, c.Topology, name)
+}
+
+// isCopy reports whether t is the named member's copy of want.
+func isCopy(t, want format.TopologyRecord, name string) bool {
 	want.Member = name
 	return bytes.Equal(t.Encode(), want.Encode())
 }
@@ -74,13 +78,26 @@ func (c *checker) superseded(s *view) error {
 	return nil
 }
 
+// committed returns the home member's record of the version that is being checked,
+// or else c.Topology. That came from whichever member responded first.
+func (c *checker) committed(s *view) format.TopologyRecord {
+	home := c.Topology.Home()
+	for _, r := range s.members {
+		if t := r.topology; t != nil && t.Member == home && t.ClusterID == c.Topology.ClusterID && t.Version() == c.Topology.Version() {
+			return *t
+		}
+	}
+	return c.Topology
+}
+
 // topologyConflicts reports the topology records that no commit in progress can
 // explain.
 func (c *checker) topologyConflicts(s *view) (found []Finding) {
+	want := c.committed(s)
 	for i, r := range s.members {
 		name := c.members[i].name
-		if t := r.topology; t != nil && !c.isCurrent(*t, name) && !c.isPrevious(*t, name) {
-			what := "its `topology` record differs from that of member " + cmp.Or(c.Topology.Member, c.Topology.Home())
+		if t := r.topology; t != nil && !isCopy(*t, want, name) && !c.isPrevious(*t, name) {
+			what := "its `topology` record differs from that of member " + cmp.Or(want.Member, want.Home())
 			if t.Version() != c.Topology.Version() {
 				what = fmt.Sprintf("its `topology` record has version %d, and the meta cluster has version %d",
 					t.Version(), c.Topology.Version())
