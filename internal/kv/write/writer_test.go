@@ -307,7 +307,7 @@ func TestRejectedSwapRespondsAtItsStamp(t *testing.T) {
 				met = true
 				theirs = fakemeta.Do(t, other, kvtest.PutTxn(key, "theirs"))
 				w.Cluster.Clock.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-					if !etcdfake.Writes(req) {
+					if _, txn := req.(*pb.TxnRequest); txn && !etcdfake.Writes(req) { // not the witnesses' ranges
 						reads.Add(1)
 					}
 					return do()
@@ -325,6 +325,9 @@ func TestRejectedSwapRespondsAtItsStamp(t *testing.T) {
 		require.GreaterOrEqual(t, resp.Header.Revision, theirs)
 		require.Equal(t, "theirs", string(resp.Responses[0].GetResponseRange().Kvs[0].Value))
 		require.Zero(t, reads.Load(), "the clock was read")
+		_, _, err = w.Engine.Clock.Read(t.Context())
+		require.NoError(t, err)
+		require.Positive(t, reads.Load(), "the test misses reads of the clock")
 		w.Cluster.Clock.Set(nil)
 		require.Equal(t, "theirs", string(w.get(key).Value))
 	})
