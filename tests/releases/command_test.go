@@ -34,8 +34,8 @@ func TestCommand(t *testing.T) {
 		for _, released := range []string{second, third, fourth} {
 			want := newSite(t, 0).servedMetrics(released)
 			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
-			// This one has a sample only if a write happened to be retried.
-			want = slices.DeleteFunc(want, func(line string) bool { return strings.Contains(line, " metaetcd_conflicts_total ") })
+			// These have a sample only if a write happened to be retried, or a mark to be late.
+			want = slices.DeleteFunc(want, regexp.MustCompile(` metaetcd_(conflicts_total|member_lateness_seconds) `).MatchString)
 			requireAll(t, want, got)
 		}
 	})
