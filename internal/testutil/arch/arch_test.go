@@ -79,6 +79,8 @@ var layers = []layer{
 	{name: "configfile", imports: "cluster/topology cluster/wire"},
 
 	{name: "testutil/arch"},
+	{name: "testutil/tier", pure: true},
+	{name: "testutil/seed", imports: "testutil/tier", pure: true},
 	{name: "testutil/kvtest", pure: true},
 	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest"},
 	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest"},

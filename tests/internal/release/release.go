@@ -32,6 +32,9 @@ const (
 	Third Commit = "4716c5da6d7dfff36352ddf2c23a819d53d7d6b4"
 	// Fourth is release 0.4. It also stores format 6, and continuous backups.
 	Fourth Commit = "97a912520bc89245af11bca15a78f7930411d795"
+	// Fifth is release 0.5. It also stores gap marks in backups, witnesses on
+	// members, and a node's own files.
+	Fifth Commit = "721148b3b13780075cdb162eacbb3731433fa5d4"
 )
 
 // String returns the short hash.

@@ -1,0 +1,145 @@
+// Package tier says when a test runs: before each commit, in CI, or at night.
+//
+// A test is in the quick tier unless its first statement is a call of [Set].
+// The runner in tests/run finds those calls in the source, so no list names a
+// test or a package. docs/testing.md describes the tiers.
+package tier
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+)
+
+// Switch is the environment variable that names the running tier. Without it,
+// go test runs the quick tier and CI's.
+const Switch = "METAETCD_TIER"
+
+// Tier is the quick tier, CI's, or a group of nightly tests. Its value is the
+// name of its constant in lower case.
+type Tier string
+
+const (
+	// Quick is what a contributor runs before each commit. It needs only Go.
+	Quick Tier = "quick"
+	// CI is what every change must pass besides.
+	CI Tier = "ci"
+	// All is a value of [Switch] that lets every test run, at its usual size.
+	All Tier = "all"
+)
+
+// The groups of the nightly tier.
+const (
+	// Long holds the tests that only take too long for CI. When it runs, the
+	// packages that use [Size] run again.
+	Long Tier = "long"
+	// Pairs holds every pair of faults.
+	Pairs Tier = "pairs"
+	// Nodes holds the nodes' cases on real etcds.
+	Nodes Tier = "nodes"
+	// Soak holds the nodes under random faults.
+	Soak Tier = "soak"
+	// Releases holds the long comparisons with earlier releases.
+	Releases Tier = "releases"
+	// Install holds what a user does outside the checkout.
+	Install Tier = "install"
+	// Robustness holds etcd's robustness traffic and model.
+	Robustness Tier = "robustness"
+	// EtcdSuite holds etcd's integration tests.
+	EtcdSuite Tier = "etcdsuite"
+	// Versions holds the runs on each supported version of etcd.
+	Versions Tier = "versions"
+	// S3 holds the backup to a real S3 server.
+	S3 Tier = "s3"
+	// KubeStorage holds the storage tests of k8s.io/apiserver.
+	KubeStorage Tier = "kubestorage"
+	// KubeIntegration holds Kubernetes' integration tests.
+	KubeIntegration Tier = "kubeintegration"
+	// Kube holds the tests on real control planes.
+	Kube Tier = "kube"
+	// Kubeadm holds the control planes that kubeadm sets up.
+	Kubeadm Tier = "kubeadm"
+	// Chart holds the Helm chart on a real control plane.
+	Chart Tier = "chart"
+	// BenchOne holds the benchmarks that need nothing but Go.
+	BenchOne Tier = "benchone"
+	// BenchScale holds the benchmarks that limit disks or processors.
+	BenchScale Tier = "benchscale"
+	// BenchKube holds the benchmarks of Kubernetes.
+	BenchKube Tier = "benchkube"
+)
+
+// Set puts a test into a tier, and skips it if that tier is not running. It must
+// be the first statement of a top-level test.
+func Set(tb testing.TB, tier Tier) {
+	tb.Helper()
+	if !tier.runsIn(running()) {
+		tb.Skipf("%s=%s runs this test", Switch, tier)
+	}
+}
+
+func (t Tier) runsIn(running Tier) bool {
+	if t == CI {
+		return running != Quick
+	}
+	return running == t || running == All
+}
+
+func running() Tier {
+	if name := os.Getenv(Switch); name != "" {
+		return Tier(name)
+	}
+	if testing.Short() {
+		return Quick
+	}
+	return CI
+}
+
+// AtNight reports whether a group of the nightly tier is running.
+func AtNight() bool {
+	switch Tier(os.Getenv(Switch)) {
+	case "", Quick, CI, All:
+		return false
+	default:
+		return true
+	}
+}
+
+// Size returns long at night, and usual otherwise.
+func Size[T any](usual, long T) T {
+	if AtNight() {
+		return long
+	}
+	return usual
+}
+
+// Tool returns the path of a program that the test needs. If the program is
+// missing, the test fails in a tier, and is skipped under a plain go test.
+func Tool(tb testing.TB, name string) string {
+	tb.Helper()
+	path, err := exec.LookPath(name)
+	if err != nil {
+		Missing(tb, name+" is not in PATH; scripts/tools.sh installs it")
+	}
+	return path
+}
+
+// Missing ends a test that lacks something which the machine should have. The
+// test fails in a tier, and is skipped under a plain go test.
+func Missing(tb testing.TB, what string) {
+	tb.Helper()
+	if os.Getenv(Switch) != "" {
+		tb.Fatal(what)
+	}
+	tb.Skip(what)
+}
+
+// NotApplicableMark begins the message of the only skip that a tier accepts.
+const NotApplicableMark = "not applicable: "
+
+// NotApplicable skips a test that has no meaning on this system or in this mode,
+// whatever is installed. The runner lists it with the reason.
+func NotApplicable(tb testing.TB, reason string) {
+	tb.Helper()
+	tb.Skip(NotApplicableMark + reason)
+}
