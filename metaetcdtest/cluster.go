@@ -13,11 +13,16 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
 // openTimeout limits metaetcd.New in Client. Creation takes a few hundred
 // sequential requests, and other tests may keep the machine busy.
 const openTimeout = 3 * time.Minute
+
+// slowMember delays the first member's traffic each way, in the project's slow mode.
+const slowMember = 15 * time.Millisecond
 
 // Cluster holds the etcd clusters of one meta cluster. The first metaetcd.New
 // with its Config creates the meta cluster itself. Call its methods from the
@@ -60,7 +65,9 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 	t.Cleanup(func() { c.logs.report(t) })
 	t.Cleanup(func() { closeNodes(c.Nodes()) })
 	startNodes(t, c.Nodes())
-	c.Members[0].Delay(slowMember)
+	if mode.Slow() {
+		c.Members[0].Delay(slowMember)
+	}
 	return c
 }
 
@@ -146,6 +153,7 @@ func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaet
 			return nil, fmt.Errorf("metaetcdtest: no node has the endpoints %q", m.Endpoints)
 		},
 	}
+	engine.Tune(&cfg, mode.Tuning())
 	for _, m := range c.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, processUser, via(m)...)})
 	}

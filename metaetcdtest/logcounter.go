@@ -5,30 +5,13 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
-
-// slowMember delays the first member's traffic by that much each way.
-var slowMember time.Duration
-
-// `make held` and `make slow` set the variables. The former counts the holds
-// with a logCounter.
-func init() {
-	if os.Getenv("METAETCDTEST_EAGER") != "" {
-		clock.AcquireEagerly()
-	}
-	if os.Getenv("METAETCDTEST_SLOW") != "" {
-		feed.FenceEagerly()
-		slowMember = 15 * time.Millisecond
-	}
-}
 
 // logCounter counts the clock holds and canary failures that a Cluster's
 // processes log. It is safe for concurrent use.

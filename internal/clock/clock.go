@@ -131,6 +131,7 @@ type Config struct {
 
 	Logger *zap.Logger // nil disables logging
 	Hooks  Hooks
+	Tuning Tuning
 
 	// CompactEvery is the number of coordinator revisions between compactions
 	// of the coordinator. The default is 10,000.
@@ -204,6 +205,7 @@ func New(cfg Config) *Clock {
 		wakeOwnership: make(chan struct{}, 1),
 		changed:       notify.NewNotifier(),
 		trust:         newTrust(),
+		singleWriter:  singleWriterDetector{patience: cfg.Tuning.patience()},
 	}
 	for _, m := range cfg.Members {
 		c.epochReads = append(c.epochReads, c.newEpochReads(m))

@@ -19,9 +19,6 @@ import (
 // monitorInterval is the time between two polls of a monitor.
 const monitorInterval = time.Second
 
-// LeaveHolds disables EndOtherHold in all clocks of the program. Only tests set it.
-var LeaveHolds atomic.Bool
-
 // monitor polls the coordinator until the clock is closed.
 func (c *Clock) monitor() {
 	ctx := c.stopper.Context()
@@ -59,7 +56,7 @@ func (c *Clock) poll(ctx context.Context) error {
 // registration, or is of an earlier release, which holds beside other processes.
 func (c *Clock) EndOtherHold(ctx context.Context) error {
 	in := c.epoch.Load()
-	if !in.ownership.Held || c.hold.awaitRelease(in.ownership.Nonce) != nil || LeaveHolds.Load() {
+	if !in.ownership.Held || c.hold.awaitRelease(in.ownership.Nonce) != nil || c.cfg.Tuning.leavesHolds() {
 		return nil
 	}
 	return c.requestClock(ctx, in)

@@ -36,6 +36,8 @@ const (
 // Config.Alone misses, and spares busy processes that question. It is safe for
 // concurrent use.
 type singleWriterDetector struct {
+	patience
+
 	mu sync.Mutex
 	// Allocations and reads are tracked separately, because they run
 	// concurrently and their responses arrive in any order.
@@ -65,7 +67,7 @@ func (s *singleWriterDetector) observe(clock, k int64, wake chan<- struct{}) {
 		run.n, run.since = 0, time.Now()
 	}
 	run.clock, run.n = clock, run.n+1
-	if run.n >= acquireAfter.minStreak && time.Since(run.since) >= max(s.cooldown, acquireAfter.minCooldown) {
+	if run.n >= s.minStreak && time.Since(run.since) >= max(s.cooldown, s.minCooldown) {
 		s.reset()
 		syncutil.Wake(wake)
 	}
@@ -83,10 +85,10 @@ func (s *singleWriterDetector) reset() {
 func (s *singleWriterDetector) lost(held time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.cooldown = max(s.cooldown, acquireAfter.minCooldown); held > 10*s.cooldown {
-		s.cooldown = acquireAfter.minCooldown
+	if s.cooldown = max(s.cooldown, s.minCooldown); held > 10*s.cooldown {
+		s.cooldown = s.minCooldown
 	} else {
-		s.cooldown = min(2*s.cooldown, acquireAfter.maxCooldown)
+		s.cooldown = min(2*s.cooldown, s.maxCooldown)
 	}
 	s.reset()
 }
@@ -116,7 +118,7 @@ func (c *Clock) runOwnership() {
 // alone reports whether this process may hold the clock. If a holder dies
 // together with a member, no other process can write until one of them returns.
 func (c *Clock) alone(ctx context.Context) (bool, error) {
-	if c.cfg.Alone == nil || acquireAfter.besideOthers {
+	if c.cfg.Alone == nil || c.cfg.Tuning.BesideOthers {
 		return true, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -367,24 +369,24 @@ type patience struct {
 	// minStreak is how many allocations or reads it must have made in that
 	// time. A process that rarely uses the clock gains nothing by holding it.
 	minStreak int
-
-	besideOthers bool // ignores Config.Alone; only tests set it
 }
 
-var acquireAfter = patience{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
-
-// AcquireEagerly makes all clocks of the program acquire at every opportunity,
-// so that short tests and tests with several writers also run under holds. Call
-// it before any clock is opened.
-func AcquireEagerly() {
-	acquireAfter = patience{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2, besideOthers: true}
+// Tuning changes when a process holds the clock. Only tests set it.
+type Tuning struct {
+	// AcquireEagerly acquires the clock at every opportunity, so that short tests
+	// also run under holds.
+	AcquireEagerly bool
+	// BesideOthers ignores Config.Alone.
+	BesideOthers bool
+	// LeaveHolds disables EndOtherHold while it returns true. It may be nil.
+	LeaveHolds func() bool
 }
 
-// HoldBesideOthers makes all clocks of the program hold whenever they are the
-// only writer, and leave each other's holds alone until they need a stamp. Tests
-// use it to fail a holder at a chosen step while other processes run, which
-// otherwise takes a race. Call it before any clock is opened.
-func HoldBesideOthers() {
-	acquireAfter.besideOthers = true
-	LeaveHolds.Store(true)
+func (t Tuning) patience() patience {
+	if t.AcquireEagerly {
+		return patience{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2}
+	}
+	return patience{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
 }
+
+func (t Tuning) leavesHolds() bool { return t.LeaveHolds != nil && t.LeaveHolds() }

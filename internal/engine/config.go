@@ -37,6 +37,7 @@ type Config struct {
 	Logger           *zap.Logger
 	Metrics          prometheus.Registerer // may be nil
 	Tracer           *tracing.Tracer
+	Tuning           Tuning
 }
 
 // Member is a member's name and client.

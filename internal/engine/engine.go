@@ -61,6 +61,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		Watches:      pb.NewWatchClient(e.coordinator().Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
 		Check:        e.Process.monitor.Check,
+		Tuning:       e.Process.cfg.Tuning.Clock,
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {
 			return e.Leases.Restore(damage.RecordsOnly(ctx), lifecycle)
 		},

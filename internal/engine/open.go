@@ -221,6 +221,7 @@ func (e *Engine) wire() {
 		LogBytes:      e.Process.cfg.LogBytes,
 		Watchers:      e.Process.hub,
 		Logger:        e.Process.logger,
+		FenceEagerly:  e.Process.cfg.Tuning.FenceEagerly,
 		LowestHeld:    e.commit.LowestHeld,
 		OnFence:       e.Process.Metrics.Fences.Inc,
 		OnMarks:       func(member int, late time.Duration) { e.Process.Metrics.Lateness(e.id.Names[member], late) },

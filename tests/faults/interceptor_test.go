@@ -17,6 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
@@ -142,6 +144,7 @@ func (w *interceptor) open(ctx context.Context, s servers, lg *zap.Logger, metri
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	cfg := metaetcd.Config{Sharding: sharding, Placement: s.Placement, Logger: lg, Metrics: metrics, Canary: w.canary}
+	engine.Tune(&cfg, mode.Tuning())
 	var err error
 	if cfg.Coordinator, err = w.dial(s.Coordinator); err != nil {
 		return nil, err

@@ -14,10 +14,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
@@ -122,14 +122,13 @@ func (c *mixedCluster) startOccupier(mode string) (kill func()) {
 
 // crashOccupier leaves a decided transaction whose second part is missing. From
 // then on, the processes end its hold as they do outside these tests.
-func (c *mixedCluster) crashOccupier(mode string) {
-	kill := c.startOccupier(mode)
-	if mode == "in-doubt" {
+func (c *mixedCluster) crashOccupier(state string) {
+	kill := c.startOccupier(state)
+	if state == "in-doubt" {
 		c.await("the occupier trades the member's lock for a slot lock", func() bool { return c.leftovers(members-1) == "slot " })
 	}
 	kill()
-	clock.LeaveHolds.Store(false)
-	c.t.Cleanup(func() { clock.LeaveHolds.Store(true) })
+	mode.EndOtherHolds(c.t)
 }
 
 // leftovers names the kinds of locks and decisions on a member.

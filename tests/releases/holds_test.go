@@ -1,6 +1,6 @@
 package releases_test
 
-import "github.com/metaetcd/metaetcd/internal/clock"
+import "github.com/metaetcd/metaetcd/internal/testutil/mode"
 
 // These tests fail a holder of the clock while other processes run.
-func init() { clock.HoldBesideOthers() }
+func init() { mode.HoldBesideOthers() }

@@ -16,6 +16,8 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
@@ -47,6 +49,7 @@ func (f *fixture) newMover(members []*metaetcdtest.Node) *mover {
 			return clientv3.New(m.config(info.Endpoints))
 		},
 	}
+	engine.Tune(&cfg, mode.Tuning())
 	var err error
 	m.Client, err = metaetcd.New(f.bounded(), cfg)
 	require.NoError(f.t, err)

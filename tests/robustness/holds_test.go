@@ -1,6 +1,6 @@
 package robustness
 
-import metaclock "github.com/metaetcd/metaetcd/internal/clock"
+import "github.com/metaetcd/metaetcd/internal/testutil/mode"
 
 // These tests fail a holder of the clock while other processes run.
-func init() { metaclock.HoldBesideOthers() }
+func init() { mode.HoldBesideOthers() }

@@ -36,6 +36,9 @@ type Config struct {
 	LogBytes  int64         // see mergedlog.Config.MaxBytes
 	Logger    *zap.Logger
 
+	// FenceEagerly removes the least grace period. Only tests set it.
+	FenceEagerly bool
+
 	// Period is that of the topology's version. Past returns the view of a
 	// revision before it, or etcd's ErrCompacted.
 	Period format.Period
@@ -58,4 +61,12 @@ type Config struct {
 	FinishDecided func(ctx context.Context, f *Feed, now int64) error
 	// Resolver creates a feed's resolver.
 	Resolver func(f *Feed) Resolver
+}
+
+// leastGrace returns the grace period of a quick member.
+func (cfg *Config) leastGrace() time.Duration {
+	if cfg.FenceEagerly {
+		return 0
+	}
+	return leastGrace
 }

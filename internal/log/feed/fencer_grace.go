@@ -7,6 +7,8 @@ import (
 )
 
 const (
+	// leastGrace is the grace period of a quick member.
+	leastGrace = 3 * time.Millisecond
 	// maxGrace limits a member's grace period.
 	maxGrace = 2 * time.Second
 	// minHalfLife lets a quick member's peak last from one write to the next.
@@ -16,13 +18,6 @@ const (
 	// freeLateness is how high one mark can raise even the lowest peak.
 	freeLateness = 6 * time.Millisecond
 )
-
-// leastGrace is the grace period of a quick member.
-var leastGrace = 3 * time.Millisecond
-
-// FenceEagerly removes the least grace period for all feeds of the program, so
-// that fences race with the writes of tests. Call it before any feed is opened.
-func FenceEagerly() { leastGrace = 0 }
 
 // grace is one member's grace period: the time after which a stamp that was
 // bound for that member would have arrived. It is a quarter above the peak

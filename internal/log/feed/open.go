@@ -44,7 +44,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		OnMarks:  f.onMarks,
 	})
 	cfg.Feeds.follow(f.Log)
-	f.Fencer = newFencer(f.Log, f, len(cfg.Members), leastGrace)
+	f.Fencer = newFencer(f.Log, f, len(cfg.Members), cfg.leastGrace())
 	f.locks = cfg.Resolver(f)
 	f.view = cfg.newView(cfg.Period, Layout{cfg.Members, cfg.Ring, cfg.Cache}, f.Log)
 	for _, m := range cfg.Members {

@@ -83,7 +83,8 @@ var layers = []layer{
 	{name: "testutil/seed", imports: "testutil/tier", pure: true},
 	{name: "testutil/kvtest", pure: true},
 	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest"},
-	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest"},
+	{name: "testutil/mode", imports: "clock engine"},
+	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest testutil/mode"},
 }
 
 func (l layer) path() string {

@@ -27,6 +27,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
 // Cluster is a coordinator and its members. It stops when the test ends.
@@ -123,6 +124,7 @@ func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engi
 	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
 	cfg.Register = c.Register
 	cfg.Metrics = reg
+	cfg.Tuning = mode.Tuning()
 	p, err := engine.Open(ctx, cfg)
 	if err != nil {
 		return nil, err

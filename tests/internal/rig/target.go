@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/stats"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
 // Address is where one etcd serves.
@@ -66,6 +68,7 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 		return s, s.openBare(ctx, t)
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
+	engine.Tune(&cfg, mode.Tuning())
 	cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		return Dial(ctx, m.Endpoints[0], slices.Clone(t.Options)...)
 	}

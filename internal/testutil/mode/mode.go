@@ -1,0 +1,46 @@
+// Package mode says in which mode a test suite runs. The harnesses put it into
+// the configuration of each process that they open. No other client is affected.
+//
+//   - METAETCDTEST_EAGER makes processes acquire the clock at every opportunity.
+//   - METAETCDTEST_SLOW makes them fence as early as possible, beside a slow member.
+package mode
+
+import (
+	"os"
+	"sync/atomic"
+	"testing"
+
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
+)
+
+var holdBesideOthers, endOtherHolds atomic.Bool
+
+// Slow reports whether the suite runs beside a slow member.
+func Slow() bool { return os.Getenv("METAETCDTEST_SLOW") != "" }
+
+// Tuning returns the tuning for the suite's next process.
+func Tuning() engine.Tuning {
+	eager := os.Getenv("METAETCDTEST_EAGER") != ""
+	return engine.Tuning{
+		Clock: clock.Tuning{
+			AcquireEagerly: eager,
+			BesideOthers:   eager || holdBesideOthers.Load(),
+			LeaveHolds:     func() bool { return holdBesideOthers.Load() && !endOtherHolds.Load() },
+		},
+		FenceEagerly: Slow(),
+	}
+}
+
+// HoldBesideOthers makes the suite's processes hold the clock whenever they are
+// the only writer, and leave each other's holds alone until they need a stamp. A
+// test can then fail a holder at a chosen step while other processes run, which
+// otherwise takes a race. Call it before any process is opened.
+func HoldBesideOthers() { holdBesideOthers.Store(true) }
+
+// EndOtherHolds makes all processes of the suite end each other's holds as the
+// product does, from now until the test ends.
+func EndOtherHolds(t testing.TB) {
+	endOtherHolds.Store(true)
+	t.Cleanup(func() { endOtherHolds.Store(false) })
+}
