@@ -28,14 +28,25 @@ const (
 	inUseDelay = 10 * time.Minute
 )
 
-// lead does the chores until ctx ends.
+// lead does the chores after each look, until ctx ends. It also reports a look that does not end.
 func (s *server) lead(ctx context.Context) {
-	var recorded uint64 // the cluster ID that the members are known to have for the coordinator
-	for delay := interval; syncutil.Pause(ctx, delay) == nil; {
-		delay = interval
-		h := s.health.Load()
+	var (
+		recorded uint64        // the cluster ID that the members are known to have for the coordinator
+		delay    time.Duration // before the next chore
+	)
+	for syncutil.Pause(ctx, delay) == nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(stallTime):
+		case <-s.looked:
+		}
+		h := s.health()
+		if time.Now().After(h.expires) {
+			s.chores.note(s.lg, stalled)
+		}
 		if !h.ready || !s.leads(ctx) {
-			recorded = 0
+			recorded, delay = 0, 0
 			s.choreStuck.Store(false)
 			continue
 		}
@@ -45,28 +56,32 @@ func (s *server) lead(ctx context.Context) {
 			if done, err = s.becomeCoordinator(ctx, h.servers); done {
 				recorded = id
 			}
+			delay = nextDelay(delay, err)
 		} else if h.voters >= 3 && h.voters == len(s.servers) {
-			err, delay = s.defragment(ctx), choreDelay
+			err = s.defragment(ctx)
+			delay = choreDelay
 		}
 		s.choreStuck.Store(err != nil)
 		if err != nil && ctx.Err() == nil {
-			s.chores.note(s.lg, stuck(run, "%v", err))
-			delay = choreDelay
-		}
-		if errors.Is(err, metaetcd.ErrCoordinatorInUse) {
-			delay = inUseDelay
+			s.chores.note(s.lg, decision{action: run, why: err.Error(), stuck: true}) // the error names the remedy
 		}
 	}
 }
 
-func (s *server) status(ctx context.Context, at address) (*pb.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	return pb.NewMaintenanceClient(s.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+// nextDelay returns the pause after an attempt to replace the coordinator. Nothing is
+// written until one succeeds, so the first failures cost little time.
+func nextDelay(last time.Duration, err error) time.Duration {
+	switch {
+	case err == nil:
+		return 0
+	case errors.Is(err, metaetcd.ErrCoordinatorInUse):
+		return inUseDelay
+	}
+	return min(max(2*last, interval), choreDelay)
 }
 
 func (s *server) leads(ctx context.Context) bool {
-	status, err := s.status(ctx, s.address())
+	status, err := s.askStatus(ctx, s.address())
 	return err == nil && status.Leader == status.Header.GetMemberId()
 }
 
@@ -75,7 +90,7 @@ func (s *server) leads(ctx context.Context) bool {
 func (s *server) defragment(ctx context.Context) error {
 	var statuses []*pb.StatusResponse
 	for _, at := range s.servers {
-		if status, err := s.status(ctx, at); err == nil {
+		if status, err := s.askStatus(ctx, at); err == nil {
 			statuses = append(statuses, status)
 		}
 	}
@@ -89,13 +104,13 @@ func (s *server) defragment(ctx context.Context) error {
 		at := s.servers[i]
 		s.lg.Info("defragmenting", zap.String("server", at.host), zap.Int64("free_bytes", statuses[i].DbSize-statuses[i].DbSizeInUse))
 		if _, err := pb.NewMaintenanceClient(s.clients[at].ActiveConnection()).Defragment(ctx, &pb.DefragmentRequest{}); err != nil {
-			return fmt.Errorf("cannot defragment %s: %w", at.host, err)
+			return fmt.Errorf("cannot defragment %s: %w; check that its disk has room for a second copy of the database", at.host, err)
 		}
 		s.metrics.actions.WithLabelValues(s.name, "defragment").Inc()
 	case isFragmented(statuses[s.self]):
 		next := statuses[(s.self+1)%len(statuses)].Header.GetMemberId()
 		if _, err := s.clients[s.address()].MoveLeader(ctx, next); err != nil {
-			return fmt.Errorf("cannot hand over the leadership in order to be defragmented: %w", err)
+			return fmt.Errorf("cannot hand over the leadership in order to be defragmented: %w; if that lasts, run `metaetcd defrag`", err)
 		}
 	}
 	return nil

@@ -1,0 +1,182 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file carries out a decision.
+
+// forceTimeout limits how long a forced etcd may take to start.
+const forceTimeout = 5 * time.Minute
+
+var errBackingOff = errors.New("etcd has just failed")
+
+func (s *server) act(ctx context.Context, d decision, now situation) (err error) {
+	has := now.data
+	if d.action == force {
+		return s.force(ctx, has)
+	}
+	if d.action.runs() {
+		if err := s.startOnData(now); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	switch via := s.clients[d.via.address]; d.action {
+	case found:
+		err = s.found(now)
+	case remove:
+		_, err = via.MemberRemove(ctx, d.target)
+	case join:
+		err = s.join(ctx, via, has)
+	case promote:
+		_, err = via.MemberPromote(ctx, d.target)
+	case readdress:
+		_, err = via.MemberUpdate(ctx, d.target, []string{s.address().peer})
+	case restart:
+		s.etcd.kill(errors.New("it hung, and was killed"))
+	case moveAside:
+		err = s.moveAside(has)
+	case discard:
+		err = s.discard(now)
+	}
+	if errors.Is(err, rpctypes.ErrUnhealthy) {
+		return errors.New("etcd accepts that only once its servers have been connected for five seconds")
+	}
+	return err
+}
+
+// startOnData starts etcd if it is due. One that has exited since the look waits for
+// the next, because the decision has not checked whether it may start.
+func (s *server) startOnData(now situation) error {
+	if now.etcd.started || !s.etcd.due() {
+		return nil
+	}
+	if now.isSole() && len(s.servers) > 1 && !now.data.ranAlone {
+		if err := now.data.markAlone(""); err != nil {
+			return err
+		}
+	}
+	s.startEtcd(now.data)
+	return nil
+}
+
+func (s *server) startEtcd(has data, flags ...string) {
+	s.closePlaceholder()
+	s.etcd.start(s.etcdCommand(has, flags...))
+}
+
+// prepare gets ready to start etcd without data.
+func (s *server) prepare(has data) error {
+	if !s.etcd.due() {
+		return errBackingOff
+	}
+	return s.disk.prepare(has)
+}
+
+func (s *server) found(now situation) error {
+	if err := s.prepare(now.data); err != nil {
+		return err
+	}
+	if now.ordered {
+		if err := now.data.markAlone(s.address().peer); err != nil {
+			return err
+		}
+	}
+	// With the token of an earlier founding, one returning directory could win an election.
+	s.startEtcd(now.data, "--initial-cluster-state=new", "--initial-cluster-token="+rand.Text())
+	return nil
+}
+
+// join adds this server as a learner, and starts it. If it is interrupted, the next
+// step finds an identity without data, and removes it.
+func (s *server) join(ctx context.Context, via *clientv3.Client, has data) error {
+	// A learner that cannot start would keep the others from joining.
+	if err := s.prepare(has); err != nil {
+		return err
+	}
+	resp, err := via.MemberAddAsLearner(ctx, []string{s.address().peer})
+	if err != nil {
+		return err
+	}
+	// etcd takes the member list from any peer. A linearizable read brings each up to date.
+	s.probe(ctx, s.self)
+	var peers []string
+	for _, m := range resp.Members {
+		name := fmt.Sprintf("%x", m.ID)
+		if m.ID == resp.Member.ID {
+			name = s.address().host
+		}
+		for _, url := range m.PeerURLs {
+			peers = append(peers, name+"="+url)
+		}
+	}
+	s.startEtcd(has, "--initial-cluster="+strings.Join(peers, ","))
+	return nil
+}
+
+func (s *server) moveAside(has data) error {
+	s.etcd.stop(0)
+	to, err := has.moveAside()
+	if err != nil {
+		return err
+	}
+	s.lg.Warn("moved the data aside; delete it once the cluster is whole", zap.String("path", to))
+	return nil
+}
+
+func (s *server) discard(now situation) error {
+	s.etcd.stop(0)
+	if err := now.data.discard(); err != nil || !now.ordered {
+		return err
+	}
+	return s.disk.order(data{}) // the order now means to found alone
+}
+
+// force makes a member's server a cluster by itself. It may lack acknowledged
+// writes, and a clock that was rebuilt from it would reuse their revisions. So
+// before any process can reach it, force deletes a record, which marks the member
+// as damaged until it is cut. If force is interrupted, the order is still there.
+func (s *server) force(ctx context.Context, has data) error {
+	s.etcd.stop(stopTime)
+	if !s.etcd.due() {
+		return errBackingOff
+	}
+	if err := has.markAlone(s.address().peer); err != nil {
+		return err
+	}
+	socket := "unix://" + s.disk.own(".sock")
+	s.startEtcd(has, "--force-new-cluster", "--listen-client-urls="+socket)
+	defer s.etcd.stop(stopTime)
+	client, err := configfile.Dialer{}.Dial(ctx, configfile.Cluster{Endpoints: []string{socket}})
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for deadline := time.Now().Add(forceTimeout); ; {
+		once, cancel := context.WithTimeout(ctx, probeTimeout)
+		_, err := client.Delete(once, format.KeyLock)
+		cancel()
+		if err == nil {
+			s.etcd.forgive()
+			return s.disk.dropOrder()
+		}
+		if syncutil.Pause(ctx, quickInterval) != nil || !s.etcd.running() || time.Now().After(deadline) {
+			return err
+		}
+	}
+}

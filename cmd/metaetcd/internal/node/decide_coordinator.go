@@ -1,0 +1,76 @@
+package node
+
+import (
+	"slices"
+	"strings"
+	"time"
+)
+
+// This file has the rules that apply only to the coordinator. It holds nothing that
+// must last, so the nodes may replace it whenever all members can adopt the new one.
+
+// asksMembers reports whether the decision may depend on s.verdict, which is slow to get.
+func (s situation) asksMembers() bool {
+	switch camp := s.servers.largestCamp(); {
+	case !s.coordinator:
+		return false
+	case s.servers.split():
+		return true
+	case s.data.kind != hasLog: // it may found without the silent servers
+		return len(s.servers.in(held, running)) == 0 && len(s.others().in(silent)) > 0 && s.mostAnswer() && !s.ordered
+	case len(camp) > 0:
+		return camp[0].clusterID != s.data.clusterID || s.cannotGrow(camp[0])
+	}
+	return s.leaderless >= electionTime && s.mostAnswer()
+}
+
+// chosen returns the servers of the coordinator that is to go on: the one that the
+// members record, or else the largest. It has a quorum.
+func (s situation) chosen() answers {
+	if !s.verdict.known {
+		return nil
+	}
+	if recorded := s.servers.of(s.verdict.recorded).largestCamp(); len(recorded) > 0 {
+		return recorded
+	}
+	return s.servers.largestCamp()
+}
+
+// isSuperseded reports whether another coordinator is to go on than that of our data.
+func (s situation) isSuperseded() bool {
+	chosen := s.chosen()
+	return len(chosen) > 0 && chosen[0].clusterID != s.data.clusterID && s.verdict.recorded != s.data.clusterID
+}
+
+// cannotGrow reports whether a silent server keeps the cluster of q from a majority
+// that is otherwise there.
+func (s situation) cannotGrow(q answer) bool {
+	return !s.servers.most(s.servers.camp(q)) && s.mostAnswer() && slices.ContainsFunc(q.members, s.others().in(silent).at)
+}
+
+// coordinatorWithoutQuorum decides for a server whose cluster has no quorum, although
+// most hosts answer.
+func (s situation) coordinatorWithoutQuorum() decision {
+	voters, ours := s.voters(), s.servers.of(s.data.clusterID)
+	electing := len(voters.where(ours.in(running).includes)) > len(voters)/2
+	hopeless := len(voters) > 0 && len(voters.where(ours.includes)) <= len(voters)/2
+	switch {
+	case electing && len(s.others().in(empty)) == 0 && len(s.rivals()) == 0:
+		return because(run, "no quorum; waiting for an election")
+	case !s.verdict.known: // its witnesses may be all that shows how far those members had come
+		return because(run, "no quorum; the coordinator starts again once these members have one: %s", strings.Join(s.verdict.lost, ", "))
+	case hopeless:
+		return s.startAgain(shortPatience)
+	}
+	return s.startAgain(patience)
+}
+
+// startAgain gives up a coordinator that cannot serve, once that has lasted.
+func (s situation) startAgain(after time.Duration) decision {
+	if s.doomed >= after {
+		return because(discard, "too many servers are lost")
+	}
+	d := because(run, "no quorum; the coordinator starts again unless it gets one soon")
+	d.doomed = true
+	return d
+}

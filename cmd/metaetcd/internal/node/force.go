@@ -1,0 +1,111 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// maxSocketPath is the longest path of a socket that every system takes.
+const maxSocketPath = 103
+
+func forceCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "force NAME",
+		Short: "Continue a cluster that has lost most of its servers from this host's",
+		Long: `Make this host's server the only one of a cluster that has lost its quorum for good. The other hosts then join it.
+Run it on the best survivor, which metaetcd node status names, while its node runs.
+
+A member loses the writes that this server lacks, and is out of service until you run metaetcd member replace NAME --as-is.
+The coordinator starts empty instead. It needs this command only while most of its hosts stay away.`,
+		Example:           "  metaetcd node force ash --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	var f siteFlags
+	f.add(cmd.Flags())
+	anyway := cmd.Flags().Bool("anyway", false, "force this server even if another survivor has more")
+	cmd.RunE = onSite(f.site, func(s *site, cmd *cobra.Command, args []string) error { return s.orderForce(cmd, args[0], *anyway) })
+	return cmd
+}
+
+// orderForce leaves an order for the node, and waits until it is carried out. It learns
+// about the data from the node, since only that may see the mount that holds it.
+func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
+	c, err := s.ownCluster(name)
+	if err != nil {
+		return err
+	}
+	d, self := s.diskOf(c), c.indexOf(s.host)
+	if socket := d.own(".sock"); name != coordinatorName && len(socket) > maxSocketPath {
+		return fmt.Errorf("%s is too long for a socket: start the node with a shorter --data-dir, which may be a link", socket)
+	}
+	positions := c.positions(cmd.Context(), c.probe(cmd.Context(), self))
+	if err := checkForce(name, positions, self, anyway); err != nil {
+		return err
+	}
+	if !s.isLocked() {
+		return fmt.Errorf("no node runs on %s: give the --data-dir of this host's node", s.dir)
+	}
+	own := positions[self]
+	loss := fmt.Sprintf("The writes to %s that this server lacks are lost, even acknowledged ones.", name)
+	next := fmt.Sprintf("`metaetcd member replace %s --as-is`, with all forced members in one command", name)
+	if name == coordinatorName {
+		loss = "The coordinator starts empty: it forgets how far the members have come, and a move is given up."
+		next = fmt.Sprintf("`metaetcd coordinator replace %s` or, with forced members, give their command `--new-coordinator %[1]s`", own.client)
+	}
+	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers must be gone for good: any that returns gives up its data.")
+	if err := confirm(cmd, fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
+		return err
+	}
+	if err := d.order(data{clusterID: own.clusterID, memberID: own.memberID}); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), forceTimeout+time.Minute)
+	defer cancel()
+	for d.ordered() != "" || !c.askServer(ctx, own.address).quorum {
+		if syncutil.Pause(ctx, quickInterval) != nil {
+			return errors.New("the node has not finished yet, and keeps trying: see its log")
+		}
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "%s has a quorum again. Once all clusters have one, run %s.\n", name, next)
+	return nil
+}
+
+// checkForce returns the reason not to force the server at positions[self], if there is one.
+func checkForce(name string, positions []position, self int, anyway bool) error {
+	var servers answers
+	for _, p := range positions {
+		servers = append(servers, p.answer)
+	}
+	own, quorums, holders := positions[self], servers.quorums(), servers.in(held, running)
+	if own.clusterID != 0 {
+		quorums = quorums.of(own.clusterID)
+	}
+	best, _ := bestSurvivor(positions, own.clusterID)
+	switch {
+	case len(quorums) > 0:
+		return fmt.Errorf("%s has a quorum, on %s, and needs no force", name, quorums)
+	case own.state == silent:
+		return fmt.Errorf("start the node first: there is no answer from %s", servers[self:self+1])
+	case name == coordinatorName && own.clusterID == 0 && len(holders) > 0:
+		return fmt.Errorf("run the command on %s, which has the data that must go", holders[:1])
+	case own.state == running && own.memberID == 0:
+		return errors.New("the etcd here does not have this host's address in its member list: restart the node first")
+	case name == coordinatorName:
+		return nil
+	case own.clusterID == 0:
+		return fmt.Errorf("%s has no usable data of %s: run the command on a survivor", own.host, name)
+	case own.learner:
+		return errors.New("this server had not finished joining: run the command on another survivor, or restore a backup")
+	case best.committed > own.committed && !anyway:
+		return fmt.Errorf("%s has more of %s, up to index %d against %d: run the command there, or give --anyway to lose the difference",
+			best.host, name, best.committed, own.committed)
+	}
+	return nil
+}

@@ -1,0 +1,98 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+func forgetCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "forget HOST",
+		Short: "Remove the servers of a host that is gone, or has another address",
+		Long: `Remove a host's servers from all clusters in the file, so that others can join in their place.
+Every cluster must keep its quorum. A host that returns at the same address needs no command.`,
+		Example:           "  metaetcd node forget 192.0.2.3 --config metaetcd.yaml",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: cobra.NoFileCompletions,
+	}
+	var f siteFlags
+	f.addConfig(cmd.Flags())
+	cmd.RunE = onSite(f.readFile, (*site).forget)
+	return cmd
+}
+
+// forget removes what it can, and returns the reasons for the rest.
+func (s *site) forget(cmd *cobra.Command, args []string) error {
+	host := normalHost(args[0])
+	isOnHost := func(m raftMember) bool {
+		return slices.ContainsFunc(m.PeerURLs, func(text string) bool {
+			u, err := url.Parse(text)
+			return err == nil && normalHost(u.Hostname()) == host
+		})
+	}
+	seen := make([]answers, len(s.clusters))
+	_ = syncutil.FanOutAll(len(seen), func(i int) error {
+		seen[i] = s.clusters[i].probe(cmd.Context(), -1)
+		return nil
+	})
+	var (
+		names    []string
+		removals []func() error
+		errs     []error
+	)
+	for i, c := range s.clusters {
+		quorums := seen[i].quorums().where(func(a answer) bool { return a.host != host })
+		if len(quorums) == 0 {
+			errs = append(errs, fmt.Errorf("%s has no quorum on other hosts", c.name))
+			continue
+		}
+		q := quorums[0]
+		switch leaving, listed := q.members.find(isOnHost); {
+		case quorums.split():
+			errs = append(errs, fmt.Errorf("%s has several quorums, on %s: see `metaetcd node status`", c.name, quorums))
+		case !listed:
+		case !seen[i].canSpare(q, leaving):
+			errs = append(errs, fmt.Errorf("%s would lose its quorum", c.name))
+		default:
+			names = append(names, c.name)
+			removals = append(removals, func() error { return c.removeMember(cmd.Context(), q, leaving.ID) })
+		}
+	}
+	if len(names) == 0 {
+		return errors.Join(append(errs, fmt.Errorf("no server on %s was removed, and no other cluster has one", host))...)
+	}
+	fmt.Fprintf(cmd.ErrOrStderr(), "%s leaves %s, which have one copy fewer until another joins. Its data cannot be used again.\n",
+		host, strings.Join(names, ", "))
+	if err := confirm(cmd, "Forget "+host+"?"); err != nil {
+		return err
+	}
+	for i, remove := range removals {
+		if err := remove(); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", names[i], err))
+		} else {
+			fmt.Fprintf(cmd.OutOrStdout(), "Removed %s from %s.\n", host, names[i])
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// removeMember waits out the seconds for which etcd distrusts a new connection.
+func (c *cluster) removeMember(ctx context.Context, via answer, id uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	for {
+		_, err := c.clients[via.address].MemberRemove(ctx, id)
+		if !errors.Is(err, rpctypes.ErrUnhealthy) || syncutil.Pause(ctx, interval) != nil {
+			return err
+		}
+	}
+}

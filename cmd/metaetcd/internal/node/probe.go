@@ -1,0 +1,201 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/version"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/singleflight"
+)
+
+// This file asks the servers of a cluster.
+
+const (
+	// probeTimeout is how long a server has to answer before it counts as silent.
+	probeTimeout = 2 * time.Second
+	// retryWait is how long a probe waits for a server that was silent the last time.
+	retryWait = 50 * time.Millisecond
+)
+
+// probe asks all servers at once. self is the node's own, or -1.
+func (c *cluster) probe(ctx context.Context, self int) answers {
+	all := make(answers, len(c.servers))
+	var wg sync.WaitGroup
+	for i, at := range c.servers {
+		wg.Go(func() {
+			if i == self {
+				all[i] = c.askServer(ctx, at)
+			} else {
+				all[i] = c.silences.ask(ctx, at, c.askOther)
+			}
+		})
+	}
+	wg.Wait()
+	return all
+}
+
+// silences remembers the servers that were silent when last asked. They are asked in
+// the background until they answer, so that a dead host does not add probeTimeout to
+// every step of a recovery. It is safe for concurrent use.
+type silences struct {
+	retries singleflight.Group
+
+	mu   sync.Mutex
+	last map[address]answer // also of those that have answered
+}
+
+// ask returns a fresh answer, or silence, which is always a safe thing to assume.
+func (s *silences) ask(ctx context.Context, at address, ask func(context.Context, address) answer) answer {
+	if _, was := s.wasSilent(at); was {
+		select {
+		case <-s.retries.DoChan(at.peer, func() (any, error) { return s.note(ask(context.WithoutCancel(ctx), at)), nil }):
+		case <-time.After(retryWait):
+		}
+	}
+	if a, still := s.wasSilent(at); still {
+		return a
+	}
+	return s.note(ask(ctx, at))
+}
+
+func (s *silences) wasSilent(at address) (answer, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a, asked := s.last[at]
+	return a, asked && a.state == silent
+}
+
+func (s *silences) note(a answer) answer {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.last == nil {
+		s.last = map[address]answer{}
+	}
+	s.last[a.address] = a
+	return a
+}
+
+// askOther is askServer for another host. An outdated DNS record can lead to a server
+// of another cluster, which has the same certificate.
+func (c *cluster) askOther(ctx context.Context, at address) answer {
+	a := c.askServer(ctx, at)
+	if _, listed := a.members.byAddress(at); a.state == running && !listed {
+		return answer{address: at, err: errors.New("the etcd there does not have that address in its member list")}
+	}
+	return a
+}
+
+func (c *cluster) askServer(ctx context.Context, at address) answer {
+	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
+	defer cancel()
+	a, err := c.askPeer(ctx, c.http, at)
+	if err != nil {
+		return answer{address: at, err: rootCause(err)}
+	}
+	if a.state == running {
+		if q, err := c.askQuorum(ctx, at); err == nil {
+			return q
+		}
+	}
+	return a
+}
+
+// rootCause drops the addresses from an error, whose ports would differ each time.
+func rootCause(err error) error {
+	if _, ok := errors.AsType[*net.DNSError](err); ok {
+		return errors.New("the name does not resolve")
+	}
+	for errors.Unwrap(err) != nil {
+		err = errors.Unwrap(err)
+	}
+	return err
+}
+
+func get(ctx context.Context, client *http.Client, url string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	return client.Do(req)
+}
+
+// askPeer asks a server's peer port, which etcd serves even without a quorum, and
+// a placeholder while etcd is down.
+func (c *cluster) askPeer(ctx context.Context, client *http.Client, at address) (answer, error) {
+	resp, err := get(ctx, client, at.peer+"/members")
+	if err != nil {
+		return answer{}, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	if err != nil {
+		return answer{}, err
+	}
+	if said, ok := placeholderStates[resp.Header.Get(stateHeader)]; ok && resp.Header.Get(serverHeader) == at.client {
+		var h holding
+		_ = json.Unmarshal(body, &h) // release 0.5 sends text
+		return answer{
+			address: at, state: said, clusterID: h.ClusterID, memberID: h.MemberID, members: h.Members,
+			sameList: resp.Header.Get(endpointsHeader) == c.list(), index: h.Index, why: h.Why, nonce: h.Nonce,
+		}, nil
+	}
+	a := answer{address: at, state: running}
+	a.clusterID, err = strconv.ParseUint(resp.Header.Get(clusterIDHeader), 16, 64)
+	if err != nil || json.Unmarshal(body, &a.members) != nil {
+		return answer{}, errors.New("something else answers there")
+	}
+	if m, ok := a.members.byAddress(at); ok {
+		a.memberID = m.ID
+	}
+	return a, nil
+}
+
+// askQuorum reads the member list linearizably.
+func (c *cluster) askQuorum(ctx context.Context, at address) (answer, error) {
+	list := pb.NewClusterClient(c.clients[at].ActiveConnection()).MemberList // clientv3's would retry until ctx ends
+	resp, err := list(clientv3.WithRequireLeader(ctx), &pb.MemberListRequest{Linearizable: true})
+	if err != nil {
+		return answer{}, err
+	}
+	a := answer{address: at, state: running, quorum: true, clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId()}
+	for _, m := range resp.Members {
+		a.members = append(a.members, raftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
+	}
+	return a, nil
+}
+
+func (c *cluster) askStatus(ctx context.Context, at address) (*pb.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
+	defer cancel()
+	return pb.NewMaintenanceClient(c.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+}
+
+// hasRemoved asks an etcd whether it has a member's removal on record, in the way that
+// a removed etcd learns it. The request names no recipient, so it never opens a stream.
+func (c *cluster) hasRemoved(ctx context.Context, q answer, id uint64) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/raft/stream/message/%x", q.peer, id), nil)
+	if err != nil {
+		return false
+	}
+	req.Header.Set(clusterIDHeader, strconv.FormatUint(q.clusterID, 16))
+	req.Header.Set("X-Server-Version", version.Version)
+	req.Header.Set("X-Min-Cluster-Version", version.MinClusterVersion)
+	resp, err := c.http.Do(req)
+	if err != nil {
+		return false
+	}
+	_ = resp.Body.Close()
+	return resp.StatusCode == http.StatusGone
+}

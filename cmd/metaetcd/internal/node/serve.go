@@ -1,0 +1,99 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file runs `metaetcd serve`, and asks it whether it is ready.
+
+// serveURLs returns the URLs that serve will listen on. probesGiven reports that
+// probes come from its command line, and not from the file.
+func (n *node) serveURLs() (clients, probes []string, probesGiven bool) {
+	if n.serve == nil {
+		return nil, nil, false
+	}
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	fs.ParseErrorsAllowlist.UnknownFlags = true
+	inFile := func(flag string) string { return strings.Join(n.file.ServeValues(flag), ",") }
+	forClients := fs.String("listen-client-urls",
+		cmp.Or(os.Getenv("METAETCD_LISTEN_CLIENT_URLS"), inFile("listen-client-urls"), "http://127.0.0.1:2379"), "")
+	forProbes := fs.String("listen-metrics-urls", inFile("listen-metrics-urls"), "")
+	fs.SetOutput(io.Discard)
+	_ = fs.Parse(n.serve) // serve has checked them
+	return configfile.SplitList(*forClients), configfile.SplitList(*forProbes), fs.Changed("listen-metrics-urls")
+}
+
+// placeServeSocket chooses a socket for serve's probes, because its other ports may need
+// a user's certificate. If the node's own directory cannot hold one, it takes a temporary one.
+func (n *node) placeServeSocket() (cleanUp func(), err error) {
+	const name = ".serve.sock" // no cluster's name begins with a dot
+	n.serveSocket = filepath.Join(n.dir, ownDir, name)
+	_ = os.Remove(n.serveSocket) // that of a node that was killed
+	listener, err := net.Listen("unix", n.serveSocket)
+	if err == nil {
+		return func() {}, listener.Close()
+	}
+	dir, errTemporary := os.MkdirTemp("", "metaetcd-node-")
+	if errTemporary != nil {
+		return nil, fmt.Errorf("no place for the socket of serve; use a shorter --data-dir, or set TMPDIR: %w", errors.Join(err, errTemporary))
+	}
+	n.serveSocket = filepath.Join(dir, name)
+	return func() { _ = os.RemoveAll(dir) }, nil
+}
+
+// serveCommand returns the command line of serve. Each use of the flag adds to the
+// earlier ones, but hides the file's.
+func (n *node) serveCommand() []string {
+	socket := url.URL{Scheme: "unix", Path: n.serveSocket}
+	urls := []string{strings.ReplaceAll(socket.String(), ",", "%2C")}
+	if _, probes, given := n.serveURLs(); !given {
+		urls = append(probes, urls...)
+	}
+	return slices.Concat(n.serve, []string{"--listen-metrics-urls=" + strings.Join(urls, ",")})
+}
+
+// superviseServe keeps serve running until ctx ends.
+func (n *node) superviseServe(ctx context.Context, lg *zap.Logger) {
+	serve, argv := n.newChild("serve", lg), n.serveCommand()
+	defer serve.stop(stopTime)
+	for serve.start(argv); syncutil.Pause(ctx, quickInterval) == nil; {
+		serve.start(argv)
+	}
+}
+
+// askServe returns nil if serve is ready.
+func (n *node) askServe(ctx context.Context) error {
+	client := &http.Client{Timeout: probeTimeout, Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", n.serveSocket)
+		},
+	}}
+	resp, err := get(ctx, client, "http://localhost/readyz")
+	if err != nil {
+		return errors.New("it does not answer; if that lasts, remove the cause that its lines in the log name")
+	}
+	defer func() { _ = resp.Body.Close() }()
+	if resp.StatusCode != http.StatusOK {
+		body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
+		return fmt.Errorf("it is not ready: %s", strings.Join(strings.Fields(string(body)), " "))
+	}
+	return nil
+}
