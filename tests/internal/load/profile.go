@@ -24,14 +24,9 @@ func (p *Profiles) Flags(fs *flag.FlagSet) {
 
 // Start starts profiling. stop ends it and writes the files.
 func (p *Profiles) Start() (stop func() error, err error) {
-	var cpu *os.File
-	if p.cpu != "" {
-		if cpu, err = os.Create(p.cpu); err != nil {
-			return nil, err
-		}
-		if err := pprof.StartCPUProfile(cpu); err != nil {
-			return nil, errors.Join(err, cpu.Close())
-		}
+	stopCPU, err := ProfileCPU(p.cpu)
+	if err != nil {
+		return nil, err
 	}
 	if p.block != "" {
 		runtime.SetBlockProfileRate(10_000) // one sample per 10 µs blocked
@@ -40,13 +35,26 @@ func (p *Profiles) Start() (stop func() error, err error) {
 		runtime.SetMutexProfileFraction(10)
 	}
 	return func() error {
-		var errs []error
-		if cpu != nil {
-			pprof.StopCPUProfile()
-			errs = append(errs, cpu.Close())
-		}
-		errs = append(errs, writeProfile("allocs", p.mem), writeProfile("block", p.block), writeProfile("mutex", p.mutex))
-		return errors.Join(errs...)
+		return errors.Join(stopCPU(), writeProfile("allocs", p.mem), writeProfile("block", p.block), writeProfile("mutex", p.mutex))
+	}, nil
+}
+
+// ProfileCPU writes a CPU profile to the file until stop is called. It does
+// nothing if the path is empty.
+func ProfileCPU(path string) (stop func() error, err error) {
+	if path == "" {
+		return func() error { return nil }, nil
+	}
+	file, err := os.Create(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := pprof.StartCPUProfile(file); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return func() error {
+		pprof.StopCPUProfile()
+		return file.Close()
 	}, nil
 }
 

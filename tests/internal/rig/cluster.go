@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"sync"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/metaetcd/metaetcd"
 )
 
@@ -20,6 +22,8 @@ type Layout struct {
 	CoordinatorDir string
 	// control groups for members and plain etcds; nil: none
 	Cgroup func(name string) (string, error)
+	// the coordinator's control group; nil: none
+	CoordinatorCgroup func(name string) (string, error)
 	// --max-txn-ops of members and plain etcds; 0: etcd's default
 	MaxTxnOps uint
 	Sharding  metaetcd.Sharding // of the meta cluster
@@ -85,41 +89,57 @@ func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error)
 			err = errors.Join(err, c.Stop())
 		}
 	}()
+	var configs []ServerConfig
 	if coordinator != "" {
-		if c.Coordinator, err = c.start(l.Start, l.CoordinatorDir, ServerConfig{Name: coordinator}); err != nil {
-			return nil, err
-		}
-	}
-	for _, name := range names {
-		cfg := ServerConfig{Name: name, MaxTxnOps: l.MaxTxnOps}
-		if l.Cgroup != nil {
-			if cfg.Cgroup, err = l.Cgroup(name); err != nil {
-				return nil, err
-			}
-		}
-		endpoint, err := c.start(l.Start, l.Dir, cfg)
+		cfg, err := c.prepare(ServerConfig{Name: coordinator}, l.CoordinatorDir, l.CoordinatorCgroup)
 		if err != nil {
 			return nil, err
 		}
-		c.Members = append(c.Members, Address{Name: name, Endpoint: endpoint})
+		configs = append(configs, cfg)
+	}
+	for _, name := range names {
+		cfg, err := c.prepare(ServerConfig{Name: name, MaxTxnOps: l.MaxTxnOps}, l.Dir, l.Cgroup)
+		if err != nil {
+			return nil, err
+		}
+		configs = append(configs, cfg)
+	}
+
+	// The servers start together, because each waits for an election.
+	c.servers = make([]*Server, len(configs))
+	var g errgroup.Group
+	for i, cfg := range configs {
+		g.Go(func() (err error) {
+			c.servers[i], err = l.Start(cfg)
+			return err
+		})
+	}
+	if err := g.Wait(); err != nil {
+		return nil, err
+	}
+	for i, s := range c.servers {
+		if name := configs[i].Name; name == coordinator {
+			c.Coordinator = s.Endpoint
+		} else {
+			c.Members = append(c.Members, Address{Name: name, Endpoint: s.Endpoint})
+		}
 	}
 	return c, nil
 }
 
-// start runs a server in a new directory below parent and returns its endpoint.
-func (c *Cluster) start(start func(ServerConfig) (*Server, error), parent string, cfg ServerConfig) (string, error) {
+// prepare gives a server a new directory below parent and, unless cgroup is
+// nil, a control group.
+func (c *Cluster) prepare(cfg ServerConfig, parent string, cgroup func(string) (string, error)) (ServerConfig, error) {
 	dir, err := os.MkdirTemp(parent, "metaetcd-bench-")
 	if err != nil {
-		return "", err
+		return cfg, err
 	}
 	c.dirs = append(c.dirs, dir)
 	cfg.Dir = filepath.Join(dir, cfg.Name)
-	s, err := start(cfg)
-	if err != nil {
-		return "", err
+	if cgroup != nil {
+		cfg.Cgroup, err = cgroup(cfg.Name)
 	}
-	c.servers = append(c.servers, s)
-	return s.Endpoint, nil
+	return cfg, err
 }
 
 // Lessor returns the server that runs lease timers: the coordinator, or the
@@ -134,7 +154,9 @@ func (c *Cluster) Stop() error {
 	errs := make([]error, len(c.servers))
 	var wg sync.WaitGroup
 	for i, s := range c.servers {
-		wg.Go(func() { errs[i] = s.Stop() })
+		if s != nil { // nil if it has failed to start
+			wg.Go(func() { errs[i] = s.Stop() })
+		}
 	}
 	wg.Wait()
 	for _, dir := range c.dirs {

@@ -130,6 +130,9 @@ func Spawn(role string, config any) (*Child, error) {
 	return c, nil
 }
 
+// PID returns the ID of the child's process.
+func (c *Child) PID() int { return c.cmd.Process.Pid }
+
 // Stop asks the child to exit and kills it after stopTimeout.
 func (c *Child) Stop() error {
 	_ = c.stdin.Close()
@@ -151,5 +154,5 @@ func Process(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start etcd %s: %w", cfg.Name, err)
 	}
-	return &Server{Endpoint: child.Answer, PID: child.cmd.Process.Pid, stop: child.Stop}, nil
+	return &Server{Endpoint: child.Answer, PID: child.PID(), stop: child.Stop}, nil
 }

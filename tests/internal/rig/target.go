@@ -69,9 +69,6 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
 	engine.Tune(&cfg, mode.Tuning())
-	cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-		return Dial(ctx, m.Endpoints[0], slices.Clone(t.Options)...)
-	}
 	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		return clientv3.New(ClientConfig(m.Endpoints[0], slices.Clone(t.Options)...))
 	}

@@ -1,3 +1,4 @@
-// Package throttle gives each etcd of a benchmark a slow disk of its own. It
-// needs Linux, root and the blkio controller of cgroup v1.
+// Package throttle gives each etcd of a benchmark a slow disk or a slow
+// processor of its own. It needs Linux, root, and the blkio or cpu controller
+// of cgroup v1.
 package throttle
