@@ -11,6 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -30,11 +31,12 @@ type allocation struct{ objects, bytes float64 }
 type allocTest struct {
 	name    string
 	measure func(ctx context.Context, target rig.Target, s *rig.Side) (allocation, error)
+	floor   floor.Floor
 }
 
 var allocTests = []allocTest{
-	{"allocations per put, 128 writers", allocsPerPut},
-	{"allocations per event, 1 watcher", allocsPerEvent},
+	{"allocations per put, 128 writers", allocsPerPut, floor.Floor{}},
+	{"allocations per event, 1 watcher", allocsPerEvent, floor.Floor{}},
 }
 
 // runAllocations prints the client's allocations per put and per event. On a
@@ -55,7 +57,7 @@ func runAllocations(ctx context.Context, o *options, out *table) error {
 			}
 			results[s] = r
 		}
-		out.allocRow(t.name, o.sidesRun(), results)
+		out.allocRow(t.name, t.floor, o.sidesRun(), results)
 	}
 	return nil
 }

@@ -7,10 +7,10 @@ import (
 	"runtime"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -43,6 +43,7 @@ type test struct {
 	name    string
 	prepare prepareFunc
 	compare ratio
+	floor   floor.Floor // of that ratio
 }
 
 // prepareFunc prepares one side for all rounds of a test.
@@ -81,90 +82,15 @@ var (
 	ofMedian = ofMedianAbove(0)
 )
 
-// ofMedianAbove compares median latencies. It rounds those below the floor up
-// to the floor.
-func ofMedianAbove(floor time.Duration) ratio {
-	return ratio{name: "p50", of: func(r *load.Result) float64 { return max(r.Latency.Quantile(0.5), floor).Seconds() }}
+// ofMedianAbove compares median latencies. It rounds those below least up to it.
+func ofMedianAbove(least time.Duration) ratio {
+	return ratio{name: "p50", of: func(r *load.Result) float64 { return max(r.Latency.Quantile(0.5), least).Seconds() }}
 }
 
-// eventFloor keeps the ratio of event latencies meaningful. On a plain etcd, a
+// leastEventLatency keeps the ratio of event latencies meaningful. On a plain etcd, a
 // single watcher often receives the event before the writer receives the
 // response.
-const eventFloor = 100 * time.Microsecond
-
-var groups = []group{
-	{load: loadKeys, tests: []test{
-		{"put, 1 writer", by(1, put), ofMedian},
-		{"put, 16 writers", by(16, put), ofRate},
-		{"put, 128 writers", by(128, put), ofRate},
-		{"put, 512 writers", by(512, put), ofRate},
-	}},
-	{tests: []test{{"put of new keys, 128 writers", by(128, putNew), ofRate}}},
-	{tests: []test{{"create, 128 writers", by(128, create), ofRate}}},
-	{tests: []test{{"update, 128 writers", by(128, update), ofRate}}},
-	{tests: []test{
-		{"get and update, 16 writers", by(16, getAndUpdate), ofRate},
-		{"get and update, 64 writers", by(64, getAndUpdate), ofRate},
-	}},
-	{load: loadKeys, tests: []test{
-		{"txn of 2 keys, 1 writer", by(1, putPairs(keyCount)), ofRate},
-		{"txn of 2 keys, 16 writers", by(16, putPairs(keyCount)), ofRate},
-		{"txn of 2 keys, 128 writers", by(128, putPairs(keyCount)), ofRate},
-		{"txn of 2 of 10 hot keys, 1 writer", by(1, putPairs(hotKeys)), ofMedian},
-		{"txn of 2 of 10 hot keys, 16 writers", by(16, putPairs(hotKeys)), ofRate},
-		{"txn of 2 of 10 hot keys, 128 writers", by(128, putPairs(hotKeys)), ofRate},
-		{"swap of 2 keys, 1 writer", by(1, swapPairs), ofMedian},
-		{"swap of 2 keys, 16 writers", by(16, swapPairs), ofRate},
-		{"swap of 2 keys, 128 writers", by(128, swapPairs), ofRate},
-	}},
-	{load: loadKeys, tests: []test{
-		{"get, 1 reader", by(1, get()), ofMedian},
-		{"get, 128 readers", by(128, get()), ofRate},
-		{"serializable get, 1 reader", by(1, get(clientv3.WithSerializable())), ofRate},
-		{"serializable get, 128 readers", by(128, get(clientv3.WithSerializable())), ofRate},
-	}},
-	{tests: []test{
-		{"list of 1,000, 1 reader", by(1, list), ofRate},
-		{"list of 1,000, 16 readers", by(16, list), ofRate},
-	}},
-	{sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
-		{"list of 1,000 on one member, 1 reader", by(1, list), ofRate},
-		{"list of 1,000 on one member, 16 readers", by(16, list), ofRate},
-	}},
-	{processes: 2, load: loadKeys, tests: []test{
-		{"puts of 2 processes, 16 writers", by(16, put), ofRate},
-		{"puts of 2 processes, 128 writers", by(128, put), ofRate},
-	}},
-	{processes: 4, load: loadKeys, tests: []test{
-		{"puts of 4 processes, 128 writers", by(128, put), ofRate},
-	}},
-	{processes: 3, tests: []test{{"swaps of 3 watching processes, 18 writers", by(18, watchAndUpdate), ofRate}}},
-	{processes: 3, tests: []test{{"swaps of 3 watching processes, 96 writers", by(96, watchAndUpdate), ofRate}}},
-	{processes: 3, distance: 2 * time.Millisecond, load: loadKeys, tests: []test{
-		{"get beside writes, 3 processes, 2 ms away", getBesideWrites(6), ofMedian},
-	}},
-	{processes: 4, tests: []test{{"puts of 3 processes watching 60 prefixes", putWatched(eachResource()...), ofRate}}},
-	{processes: 4, tests: []test{{"puts of 3 processes watching 1 prefix", putWatched(resourcesPrefix), ofRate}}},
-	{processes: 3, sharding: metaetcd.Sharding{Segments: 3}, tests: []test{
-		{"create, delete in one slot, 3 processes", by(96, createAndDelete), ofRate},
-	}},
-	{processes: 3, placement: []metaetcd.Rule{{Prefix: "/registry/pods/", Segments: 4}}, tests: []test{
-		{"create, delete in one rule, 3 processes", by(96, createAndDelete), ofRate},
-	}},
-	{processes: 2, tests: []test{{"txn of 100 new keys, 2 processes", by(32, putNewKeys(100)), ofRate}}},
-	{processes: 2, tests: []test{{"txn of 2 new keys, 2 processes", by(32, putNewKeys(2)), ofRate}}},
-	{processes: 2, tests: []test{{"grant, put, revoke, 2 processes", by(32, grantPutRevoke), ofRate}}},
-	{processes: 10, tests: []test{
-		{"counting on 10 keys, 10 processes", by(10, increment(hotKeys)), ofRate},
-		{"counting on 1 key, 10 processes", by(10, increment(1)), ofRate},
-	}},
-	{tests: []test{
-		{"event after acknowledgement, 1 watcher", watch(1, sinceAck), ofMedianAbove(eventFloor)},
-		{"event after acknowledgement, 100 watchers", watch(100, sinceAck), ofMedianAbove(eventFloor)},
-		{"event after start of put, 1 watcher", watch(1, sincePut), ofMedian},
-		{"event after start of put, 100 watchers", watch(100, sincePut), ofMedian},
-	}},
-}
+const leastEventLatency = 100 * time.Microsecond
 
 // results receives the measurements of a test.
 type results interface {

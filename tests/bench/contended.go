@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -21,7 +20,7 @@ func increment(n int) func(context.Context, *rig.Side, int) (load.Op, error) {
 	return func(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 		counters, err := onOneMember(s.Peers, n)
 		return func(ctx context.Context, _ int) error {
-			k := counters[rand.IntN(n)]
+			k := counters[random.IntN(n)]
 			for {
 				swapped, err := incrementOnce(ctx, s, k)
 				if swapped || err != nil {

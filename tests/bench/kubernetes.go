@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -18,7 +17,7 @@ import (
 // runs while the other workers' writes are in flight.
 func getAndUpdate(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 	return func(ctx context.Context, worker int) error {
-		k := fmt.Sprintf("/bench/objects/%04d/%d", worker, rand.IntN(keysPerWorker))
+		k := fmt.Sprintf("/bench/objects/%04d/%d", worker, random.IntN(keysPerWorker))
 		resp, err := s.Get(ctx, k)
 		if err != nil {
 			return err
@@ -60,7 +59,7 @@ func putWatched(prefixes ...string) prepareFunc {
 		}
 		return func(ctx context.Context, d time.Duration) (*load.Result, error) {
 			return load.Run(ctx, watchedWriters, d, func(ctx context.Context, worker int) error {
-				k := fmt.Sprintf("%s%04d", resourcePrefix(rand.IntN(resources)), worker)
+				k := fmt.Sprintf("%s%04d", resourcePrefix(random.IntN(resources)), worker)
 				_, err := s.Others[worker%len(s.Others)].Put(ctx, k, value)
 				return err
 			})

@@ -18,6 +18,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -25,16 +26,23 @@ import (
 type options struct {
 	rig.Comparison
 	charts string // output directory; empty disables charts
+	sheet  *floor.Sheet
 }
 
-func main() { rig.Main(map[string]rig.Role{rolePutter: putterRole}, bench) }
+var roles = map[string]rig.Role{rolePutter: putterRole}
+
+func main() { rig.Main(roles, bench) }
 
 func parse(args []string) (*options, error) {
 	o := &options{}
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
-	o.Flags(fs, time.Second)
+	o.Flags(fs, 400*time.Millisecond)
 	fs.StringVar(&o.charts, "charts", "", "draw puts over the number of writers, as SVG, into this directory, and do nothing else")
-	return o, o.Parse(fs, args)
+	if err := o.Parse(fs, args); err != nil {
+		return nil, err
+	}
+	o.sheet = floor.NewSheet(fs)
+	return o, nil
 }
 
 func bench(ctx context.Context, args []string) (err error) {
@@ -54,11 +62,11 @@ func bench(ctx context.Context, args []string) (err error) {
 	if o.charts != "" {
 		return runCharts(ctx, o)
 	}
-	out := &table{w: os.Stdout}
+	out := &table{w: os.Stdout, sheet: o.sheet}
 	for _, run := range []func(context.Context, *options, *table) error{runComparisons, runAllocations, runLogged, runClock, runLeases} {
 		if err := run(ctx, o, out); err != nil {
 			return err
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -39,9 +38,9 @@ func putPairs(n int) func(context.Context, *rig.Side, int) (load.Op, error) {
 	return func(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 		pairs, err := newPairer(s.Peers)
 		return func(ctx context.Context, _ int) error {
-			a, b := key(rand.IntN(n)), key(rand.IntN(n))
+			a, b := key(random.IntN(n)), key(random.IntN(n))
 			for !pairs.canPair(a, b) {
-				b = key(rand.IntN(n))
+				b = key(random.IntN(n))
 			}
 			_, err := s.Txn(ctx).Then(clientv3.OpPut(a, value), clientv3.OpPut(b, value)).Commit()
 			return err

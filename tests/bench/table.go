@@ -12,12 +12,14 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
 // table prints the comparison line by line.
 type table struct {
 	w      io.Writer
+	sheet  *floor.Sheet
 	titled bool
 }
 
@@ -48,11 +50,12 @@ func (t *table) row(test test, rounds []pair[*load.Result]) {
 		factor = fmt.Sprintf("%.2f", median(ratios))
 		spread = fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1])
 		of = test.compare.name
+		t.sheet.Add(test.name+", "+of+" × one etcd", median(ratios), test.floor)
 	}
 	fmt.Fprintf(t.w, rowFormat, test.name, sides[plain], sides[meta], factor, spread, of)
 }
 
-func (t *table) allocRow(name string, order []side, results pair[allocation]) {
+func (t *table) allocRow(name string, f floor.Floor, order []side, results pair[allocation]) {
 	t.title()
 	var sides pair[string]
 	for _, s := range order {
@@ -60,12 +63,14 @@ func (t *table) allocRow(name string, order []side, results pair[allocation]) {
 	}
 	factor := ""
 	if len(order) == len(results) {
-		factor = fmt.Sprintf("%.2f", results[meta].objects/results[plain].objects)
+		ratio := results[meta].objects / results[plain].objects
+		factor = fmt.Sprintf("%.2f", ratio)
+		t.sheet.Add(name+", × one etcd", ratio, f)
 	}
 	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
 }
 
-func (t *table) bytesRow(name string, order []side, bytes pair[float64]) {
+func (t *table) bytesRow(name string, f floor.Floor, order []side, bytes pair[float64]) {
 	t.title()
 	var sides pair[string]
 	for _, s := range order {
@@ -74,6 +79,7 @@ func (t *table) bytesRow(name string, order []side, bytes pair[float64]) {
 	factor := ""
 	if len(order) == len(bytes) {
 		factor = fmt.Sprintf("%.2f", bytes[meta]/bytes[plain])
+		t.sheet.Add(name+", × one etcd", bytes[meta]/bytes[plain], f)
 	}
 	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
 }

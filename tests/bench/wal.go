@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -24,7 +25,7 @@ func runLogged(ctx context.Context, o *options, out *table) error {
 			return fmt.Errorf("%s: %s: %w", name, s, err)
 		}
 	}
-	out.bytesRow(name, o.sidesRun(), bytes)
+	out.bytesRow(name, floor.AtMost(1.1), o.sidesRun(), bytes)
 	return nil
 }
 

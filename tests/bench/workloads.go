@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -25,18 +25,14 @@ const (
 	loaders = 64
 )
 
-// value is random so that it does not compress.
-var value = func() string {
-	b := make([]byte, valueSize)
-	for i := range b {
-		b[i] = byte(rand.UintN(256))
-	}
-	return string(b)
-}()
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
+
+var value = load.Value(valueSize)
 
 func key(i int) string { return fmt.Sprintf("/bench/keys/%06d", i) }
 
-func randomKey() string { return key(rand.IntN(keyCount)) }
+func randomKey() string { return key(random.IntN(keyCount)) }
 
 func loadKeys(ctx context.Context, s *rig.Side) error {
 	return load.Each(ctx, loaders, keyCount, func(ctx context.Context, i int) error {
@@ -81,7 +77,7 @@ func update(ctx context.Context, s *rig.Side, workers int) (load.Op, error) {
 		turn int
 	}
 	states := make([]state, workers)
-	process := rand.Uint32()
+	process := random.Uint32()
 	name := func(worker, i int) string { return fmt.Sprintf("%s%08x/%04d/%d", updatePrefix, process, worker, i) }
 	err := load.Each(ctx, loaders, workers, func(ctx context.Context, w int) error {
 		for i := range keysPerWorker {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"sync/atomic"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,7 +18,7 @@ import (
 // own generator, and no key is returned twice.
 func newKeys(prefix string) func() string {
 	var next atomic.Int64
-	process := rand.Uint64()
+	process := random.Uint64()
 	return func() string { return fmt.Sprintf("%s%016x-%010d", prefix, process, next.Add(1)) }
 }
 

@@ -4,8 +4,8 @@
 // their first segment, and the measured requests use only keys on the healthy
 // members.
 //
-//	make bench-away
-//	make bench-away AWAY='-members 4 -away 1,2,3 -for 60s'
+//	make bench NAME=away
+//	make bench NAME=away BENCH='-members 4 -away 1,2,3 -for 60s'
 package main
 
 import (
@@ -18,10 +18,13 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	members int
 	away    []int
 	length  time.Duration
@@ -41,6 +44,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	var err error
 	if o.away, err = rig.Numbers("away", *away, 1); err != nil {
 		return nil, err
@@ -71,7 +75,7 @@ func measure(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }
 
 // round starts new servers and measures an outage of the given number of
@@ -115,6 +119,10 @@ func (o *options) round(ctx context.Context, out *tabwriter.Writer, away int) (e
 		p99A, p99B := a.hist.Quantile(0.99), b.hist.Quantile(0.99)
 		fmt.Fprintf(out, "%d of %d\t%s\t%.0f\t%s\t%.0f\t%.2f\t%s\t%.2f\t%s\t%s\t\n", away, o.members, k.name, rateA, ms(p99A), rateB, rateB/rateA,
 			ms(p99B), float64(p99B)/float64(p99A), ms(b.first), ms(b.later))
+		name := fmt.Sprintf("%d of %d away, %s: ", away, o.members, k.name)
+		o.sheet.Add(name+"rate × before", rateB/rateA, floor.AtLeast(0.5))
+		o.sheet.Add(name+"p99 × before", float64(p99B)/float64(p99A), floor.AtMost(3))
+		o.sheet.Add(name+"longest stall, s", max(b.first, b.later).Seconds(), floor.AtMost(0.5))
 	}
 	return ctx.Err()
 }

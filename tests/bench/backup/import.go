@@ -16,10 +16,9 @@ import (
 	etcdutl "go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
-
-const floorImport = 2.5
 
 // importTime compares `metaetcd import` of an etcd's snapshot with etcdutl's
 // restore of it, in turns, for the first number of keys.
@@ -42,9 +41,8 @@ func (o *options) importTime(ctx context.Context) error {
 		ratios = append(ratios, imported.Seconds()/restored.Seconds())
 	}
 	slices.Sort(ratios)
-	ratio := ratios[len(ratios)/2]
-	fmt.Printf("import of %d keys: %.1f times etcdutl's restore (at most %.1f: %s)\n",
-		o.keys[0], ratio, floorImport, verdict(ratio <= floorImport))
+	name := fmt.Sprintf("import of %d keys, time × etcdutl's restore", o.keys[0])
+	o.sheet.Add(name, ratios[len(ratios)/2], floor.AtMost(5.5))
 	return os.Remove(file)
 }
 

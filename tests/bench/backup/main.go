@@ -4,14 +4,13 @@
 // with random values of 2 KiB. Each etcd and each command runs in its own process.
 // The three writing "processes" are clients in this one.
 //
-//	make bench-backup
-//	make bench-backup BACKUP='-run memory -keys 100000'
-//	make bench-backup BACKUP='-run import'
+//	make bench NAME=backup
+//	make bench NAME=backup BENCH='-run memory -keys 100000'
+//	make bench NAME=backup BENCH='-run import'
 package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"flag"
 	"fmt"
@@ -21,6 +20,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
+	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
@@ -28,12 +29,11 @@ import (
 const (
 	members    = 3
 	valueBytes = 2 << 10
-
-	floorAge        = 5 * time.Second
-	floorThroughput = 0.85
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	run    *regexp.Regexp
 	rate   int
 	rounds int
@@ -62,6 +62,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs, "metaetcd")
 	for text := range strings.SplitSeq(*keys, ",") {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < keysPerTxn {
@@ -102,19 +103,8 @@ func measure(ctx context.Context, args []string) (err error) {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }
 
 // value returns a value that does not compress.
-func value() string {
-	b := make([]byte, valueBytes)
-	_, _ = rand.Read(b) // it never fails
-	return string(b)
-}
-
-func verdict(met bool) string {
-	if met {
-		return "met"
-	}
-	return "MISSED"
-}
+func value() string { return load.Value(valueBytes) }

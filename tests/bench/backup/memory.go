@@ -12,22 +12,33 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 const keysPerTxn = 100
 
-// memory reports the peak of resident memory, for each number of keys.
+// memory reports the peak of resident memory for each number of keys, and how
+// it grows from the first number.
 func (o *options) memory(ctx context.Context) error {
-	for _, keys := range o.keys {
-		dir, err := o.backUp(ctx, keys)
-		if err == nil {
-			err = errors.Join(o.restore(ctx, dir, keys), os.RemoveAll(dir))
-		}
+	var firstBackup, firstImport float64
+	for i, keys := range o.keys {
+		dir, backupPeak, err := o.backUp(ctx, keys)
 		if err != nil {
 			return err
 		}
+		importPeak, err := o.restore(ctx, dir, keys)
+		if err := errors.Join(err, os.RemoveAll(dir)); err != nil {
+			return err
+		}
+		if i == 0 {
+			firstBackup, firstImport = float64(backupPeak), float64(importPeak)
+			continue
+		}
+		growth := fmt.Sprintf(" at %d keys, × that at %d", keys, o.keys[0])
+		o.sheet.Add("memory of backup run"+growth, float64(backupPeak)/firstBackup, floor.AtMost(1.5))
+		o.sheet.Add("memory of import"+growth, float64(importPeak)/firstImport, floor.AtMost(1.5))
 	}
 	return nil
 }
@@ -36,7 +47,7 @@ func report(what string, keys int, c *command, start time.Time) {
 	fmt.Printf("memory of %s, %d keys: %d MiB (it took %.0f s)\n", what, keys, c.peak>>20, time.Since(start).Seconds())
 }
 
-func (o *options) backUp(ctx context.Context, keys int) (dir string, err error) {
+func (o *options) backUp(ctx context.Context, keys int) (dir string, peak int64, err error) {
 	// Each transaction stays on one member, which makes the filling quick.
 	layout, names := o.layout, rig.MemberNames(members)
 	for _, name := range names {
@@ -44,12 +55,12 @@ func (o *options) backUp(ctx context.Context, keys int) (dir string, err error) 
 	}
 	cluster, err := layout.Meta(members)
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	defer func() { err = errors.Join(err, cluster.Stop()) }()
 	side, err := cluster.Open(ctx)
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	err = load.Each(ctx, 2*members, keys/keysPerTxn, func(ctx context.Context, txn int) error {
 		puts := make([]clientv3.Op, keysPerTxn)
@@ -60,28 +71,30 @@ func (o *options) backUp(ctx context.Context, keys int) (dir string, err error) 
 		return err
 	})
 	if err = errors.Join(err, side.Close()); err != nil {
-		return "", err
+		return "", 0, err
 	}
 	start := time.Now()
 	backup, dir, err := o.startBackup(ctx, cluster.Target)
-	if err == nil {
-		err = backup.stop()
-		report("backup run", keys, backup, start)
+	if err != nil {
+		return "", 0, err
 	}
-	return dir, err
+	err = backup.stop()
+	report("backup run", keys, backup, start)
+	return dir, backup.peak, err
 }
 
-func (o *options) restore(ctx context.Context, dir string, keys int) (err error) {
+func (o *options) restore(ctx context.Context, dir string, keys int) (peak int64, err error) {
 	cluster, err := o.layout.Meta(members)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer func() { err = errors.Join(err, cluster.Stop()) }()
 	start := time.Now()
 	restore, err := o.start(ctx, cluster.Target, "import", "--from", dir)
-	if err == nil {
-		err = restore.wait()
-		report("import", keys, restore, start)
+	if err != nil {
+		return 0, err
 	}
-	return err
+	err = restore.wait()
+	report("import", keys, restore, start)
+	return restore.peak, err
 }

@@ -3,6 +3,6 @@
 // Command backup needs Linux, where it reads the memory of a process.
 package main
 
-import "fmt"
+import "log"
 
-func main() { fmt.Println("skipped: the memory of a process can only be read on Linux") }
+func main() { log.Fatal("the memory of a process can only be read on Linux") }

@@ -6,12 +6,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -21,6 +22,9 @@ const (
 	writers   = 48 // in all
 	hotKeys   = 5000
 )
+
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
 
 // site is a meta cluster and its writing processes.
 type site struct {
@@ -58,7 +62,7 @@ func (o *options) withSite(ctx context.Context, commit time.Duration, f func(*si
 }
 
 func (s *site) put(ctx context.Context, writer int) (revision int64, err error) {
-	resp, err := s.sides[writer%processes].Put(ctx, fmt.Sprintf("/%d/hot", rand.N(hotKeys)), value())
+	resp, err := s.sides[writer%processes].Put(ctx, fmt.Sprintf("/%d/hot", random.IntN(hotKeys)), value())
 	if err != nil {
 		return 0, err
 	}
@@ -87,8 +91,8 @@ func (o *options) age(ctx context.Context) error {
 			select {
 			case err := <-written:
 				rate := float64(n) / time.Since(start).Seconds()
-				fmt.Printf("age of the newest durable write, at %.0f writes per second: at most %.1f s (floor %s: %s)\n",
-					rate, worst.Seconds(), floorAge, verdict(worst <= floorAge))
+				name := fmt.Sprintf("highest age of the newest durable write at %.0f writes per second, s", rate)
+				o.sheet.Add(name, worst.Seconds(), floor.AtMost(5))
 				return errors.Join(err, backup.stop())
 			case <-time.After(pollInterval):
 				worst = max(worst, time.Since(lastWrite(&acknowledged, newest(dir, "segment"), start)))
@@ -132,9 +136,8 @@ func (o *options) throughput(ctx context.Context) error {
 					(backup.cmd.ProcessState.UserTime() + backup.cmd.ProcessState.SystemTime()).Round(10*time.Millisecond))
 			}
 			slices.Sort(ratios)
-			median := ratios[len(ratios)/2]
-			fmt.Printf("throughput with %s added to each commit: %.2f of without (floor %.2f: %s)\n",
-				commit, median, floorThroughput, verdict(median >= floorThroughput))
+			name := fmt.Sprintf("throughput with %s added to each commit, × without a backup", commit)
+			o.sheet.Add(name, ratios[len(ratios)/2], floor.AtLeast(0.7))
 			return nil
 		})
 		if err != nil {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -31,16 +30,10 @@ func objectKey(i int) string {
 	return fmt.Sprintf("%steam-%05d/pod-%08d", objectPrefix, i/namespaceKeys, i)
 }
 
-func randomValue(size int) string {
-	value := make([]byte, size)
-	_, _ = rand.Read(value)
-	return string(value)
-}
-
 // fill puts the keys with the numbers from first up to, but without, end. first
 // must be a multiple of txnKeys.
 func fill(ctx context.Context, kv clientv3.KV, key func(int) string, size, first, end int) error {
-	value := randomValue(size)
+	value := load.Value(size)
 	return load.Each(ctx, loaders, (end-first+txnKeys-1)/txnKeys, func(ctx context.Context, txn int) error {
 		var puts []clientv3.Op
 		for i := first + txn*txnKeys; i < end && len(puts) < txnKeys; i++ {

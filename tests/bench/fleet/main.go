@@ -9,8 +9,8 @@
 //
 // It needs Linux for the processor times, and 6 GB of disk.
 //
-//	make bench-fleet
-//	make bench-fleet FLEET='-objects 50000 -leases 13000 -warmup 4s -side meta -profile /tmp'
+//	make bench NAME=fleet
+//	make bench NAME=fleet BENCH='-objects 50000 -leases 13000 -warmup 4s -side meta -profile /tmp'
 package main
 
 import (
@@ -23,10 +23,13 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	leases, objects    int
 	processes, writers int
 	warmup, duration   time.Duration
@@ -35,7 +38,9 @@ type options struct {
 	layout             rig.Layout
 }
 
-func main() { rig.Main(map[string]rig.Role{roleProcess: processRole, roleStarter: starterRole}, fleet) }
+var roles = map[string]rig.Role{roleProcess: processRole, roleStarter: starterRole}
+
+func main() { rig.Main(roles, fleet) }
 
 func parse(args []string) (*options, error) {
 	members := rig.MemberNames(3)
@@ -58,6 +63,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	switch {
 	case o.processes < 1 || o.writers < 1 || o.objects < 1 || o.warmup <= 0 || o.duration <= 0:
 		return nil, errors.New("-processes, -writers, -objects, -warmup and -duration must be positive")
@@ -85,5 +91,8 @@ func fleet(ctx context.Context, args []string) error {
 			return fmt.Errorf("%s: %w", side, err)
 		}
 	}
-	return printResults(results[rig.Plain], results[rig.Meta])
+	if err := printResults(results[rig.Plain], results[rig.Meta], o.sheet); err != nil {
+		return err
+	}
+	return o.sheet.Judge(os.Stdout)
 }

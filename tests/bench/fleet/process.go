@@ -113,7 +113,7 @@ func (p *process) renew(ctx context.Context) error {
 	for i, kv := range listed.Kvs {
 		revisions[i] = kv.ModRevision
 	}
-	value := randomValue(leaseBytes)
+	value := load.Value(leaseBytes)
 	return load.Each(ctx, p.Writers, p.Writers, func(ctx context.Context, writer int) error {
 		for i := writer; ; i += p.Writers {
 			if i >= len(revisions) {

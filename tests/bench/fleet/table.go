@@ -6,6 +6,8 @@ import (
 	"os"
 	"text/tabwriter"
 	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 )
 
 // between returns what processes have done from a mark to the next.
@@ -32,7 +34,7 @@ func each(d time.Duration, n int64) float64 {
 type figure struct {
 	name  string
 	value float64
-	floor string // as a ratio to one etcd, unless it has a unit
+	floor floor.Floor // of the ratio to one etcd
 }
 
 func (r *result) figures() []figure {
@@ -43,27 +45,29 @@ func (r *result) figures() []figure {
 	for _, p := range r.renewers {
 		heap = max(heap, p.Heap)
 	}
+	var none floor.Floor
 	return []figure{
-		{"renewals per second", float64(alone.Renewals) / r.window.Seconds(), "at least 0.9"},
-		{"  events per renewal", float64(alone.Events) / float64(alone.Renewals), ""},
-		{"  busy processors", r.busy, ""},
-		{"new process until its first write, ms", r.start.Seconds() * 1000, "at most 3 s"},
-		{"  with a tenth of the keys", r.startSmall.Seconds() * 1000, ""},
-		{"check of all clusters' health, ms", r.health.Seconds() * 1000, ""},
-		{"list of all objects, s", r.list.Seconds(), "at most 1.5"},
-		{"largest live heap of a renewing process, MiB", float64(heap) / (1 << 20), ""},
-		{"µs of the renewing processes per renewal", each(alone.CPU, alone.Renewals), ""},
-		{"µs of the leases' etcd per renewal", each(r.store[1]-r.store[0], alone.Renewals), ""},
-		{"  with the two watching processes", each(r.store[3]-r.store[2], joined.Renewals), ""},
-		{"µs of the coordinator per renewal", each(coordinator, alone.Renewals), ""},
-		{"  per allocation of stamps", each(coordinator, alone.Allocations), ""},
-		{"µs of a process that watches the leases, per event", each(watcher.CPU, watcher.Events), ""},
-		{"µs of a process that watches other keys, per renewal", each(bystander.CPU, joined.Renewals), ""},
+		{"renewals per second", float64(alone.Renewals) / r.window.Seconds(), floor.AtLeast(0.9)},
+		{"  events per renewal", float64(alone.Events) / float64(alone.Renewals), none},
+		{"  busy processors", r.busy, none},
+		{"new process until its first write, ms", r.start.Seconds() * 1000, none},
+		{"  with a tenth of the keys", r.startSmall.Seconds() * 1000, none},
+		{"check of all clusters' health, ms", r.health.Seconds() * 1000, none},
+		{"list of all objects, s", r.list.Seconds(), floor.AtMost(1.5)},
+		{"largest live heap of a renewing process, MiB", float64(heap) / (1 << 20), none},
+		{"µs of the renewing processes per renewal", each(alone.CPU, alone.Renewals), none},
+		{"µs of the leases' etcd per renewal", each(r.store[1]-r.store[0], alone.Renewals), none},
+		{"  with the two watching processes", each(r.store[3]-r.store[2], joined.Renewals), none},
+		{"µs of the coordinator per renewal", each(coordinator, alone.Renewals), none},
+		{"  per allocation of stamps", each(coordinator, alone.Allocations), none},
+		{"µs of a process that watches the leases, per event", each(watcher.CPU, watcher.Events), none},
+		{"µs of a process that watches other keys, per renewal", each(bystander.CPU, joined.Renewals), none},
 	}
 }
 
-// printResults prints a table of both sides. One of them may be nil.
-func printResults(plain, meta *result) error {
+// printResults prints a table of both sides, and adds their ratios to the sheet.
+// One of them may be nil.
+func printResults(plain, meta *result, sheet *floor.Sheet) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	if plain == nil || meta == nil {
 		for _, f := range cmp.Or(plain, meta).figures() {
@@ -71,14 +75,16 @@ func printResults(plain, meta *result) error {
 		}
 		return w.Flush()
 	}
-	fmt.Fprintln(w, "\tone etcd\tmeta cluster\tratio\tfloor")
+	fmt.Fprintln(w, "\tone etcd\tmeta cluster\tratio")
 	metas := meta.figures()
 	for i, f := range plain.figures() {
 		ratio := ""
 		if f.value > 0 {
 			ratio = fmt.Sprintf("%.2f", metas[i].value/f.value)
 		}
-		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%s\t%s\n", f.name, f.value, metas[i].value, ratio, f.floor)
+		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%s\n", f.name, f.value, metas[i].value, ratio)
+		sheet.Add(f.name+", × one etcd", metas[i].value/f.value, f.floor)
 	}
+	sheet.Add("new process until its first write, s", meta.start.Seconds(), floor.AtMost(3))
 	return w.Flush()
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
@@ -31,6 +31,9 @@ const (
 	kindProgress
 	kinds
 )
+
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
 
 var kindNames = [kinds]string{"get", "list", "write to event", "failed swap", "grant and put", "progress"}
 
@@ -246,7 +249,7 @@ func (r *run) schedule(ctx context.Context, wg *sync.WaitGroup, rate int, f func
 				defer wg.Done()
 				return f(n, at)
 			})
-			due = due.Add(rand.N(2 * time.Second / time.Duration(rate)))
+			due = due.Add(time.Duration(random.Int64N(int64(2*time.Second) / int64(rate))))
 		}
 	})
 }

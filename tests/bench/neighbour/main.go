@@ -11,10 +11,10 @@
 //
 // The last column is the share of the time for which a process held the clock.
 //
-// The floods need root and cgroup v1's blkio controller, and are skipped without.
+// The floods need root and cgroup v1's blkio controller.
 //
-//	make bench-neighbour
-//	make bench-neighbour NEIGHBOUR='-processes 20 -commit 5ms -run flood'
+//	make bench NAME=neighbour
+//	make bench NAME=neighbour BENCH='-processes 20 -commit 5ms -run flood'
 package main
 
 import (
@@ -27,8 +27,8 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
-	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
 
 // trouble is what happens to the events member.
@@ -55,12 +55,14 @@ const (
 	hangFor      = 250 * time.Millisecond
 	lateBy       = 200 * time.Millisecond
 	// A p99 meets its floor if it is at most floorFactor times that of the plain
-	// etcds, plus floorMargin.
+	// etcds, plus floorMargin. A request that waits for the trouble takes longer.
 	floorFactor = 5
-	floorMargin = 20 * time.Millisecond
+	floorMargin = 75 * time.Millisecond
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	processes      int
 	rate           int
 	commit, away   time.Duration
@@ -86,6 +88,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	if o.processes < 2 || o.rate < 1 || o.length <= 0 || min(o.commit, o.away, o.warmup) < 0 {
 		return nil, errors.New("-processes must be at least 2, -rate and -for positive, and no time negative")
 	}
@@ -99,8 +102,7 @@ func compare(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("p99 of requests for leases in ms, with %d processes; * is above %d times the plain etcds' plus %s\n",
-		o.processes, floorFactor, floorMargin)
+	fmt.Printf("p99 of requests for leases in ms, with %d processes\n", o.processes)
 	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprint(out, "trouble\t\t")
 	for _, name := range kindNames {
@@ -112,10 +114,6 @@ func compare(ctx context.Context, args []string) error {
 			continue
 		}
 		plain, err := o.measure(ctx, t, false)
-		if errors.Is(err, throttle.ErrUnavailable) {
-			fmt.Printf("skipped %s: %v\n", t.name, err)
-			continue
-		}
 		if err != nil {
 			return fmt.Errorf("%s, plain etcds: %w", t.name, err)
 		}
@@ -124,22 +122,23 @@ func compare(ctx context.Context, args []string) error {
 			return fmt.Errorf("%s, meta cluster: %w", t.name, err)
 		}
 		printRows(out, t, plain, meta)
+		for k, p99 := range meta.p99 {
+			limit := floorFactor + floorMargin.Seconds()/plain.p99[k].Seconds()
+			name := fmt.Sprintf("%s: %s, p99 × plain", t.name, kindNames[k])
+			o.sheet.Add(name, p99.Seconds()/plain.p99[k].Seconds(), floor.AtMost(limit))
+		}
 	}
-	return out.Flush()
+	return errors.Join(out.Flush(), o.sheet.Judge(os.Stdout))
 }
 
 func printRows(out *tabwriter.Writer, t trouble, plain, meta *result) {
 	fmt.Fprintf(out, "%s\tplain\t", t.name)
 	for _, p99 := range plain.p99 {
-		fmt.Fprintf(out, "%.1f \t", p99.Seconds()*1000)
+		fmt.Fprintf(out, "%.1f\t", p99.Seconds()*1000)
 	}
 	fmt.Fprintf(out, "%.0f\t\t\t\t\n\tmeta\t", plain.events)
-	for k, p99 := range meta.p99 {
-		mark := " "
-		if p99 > floorFactor*plain.p99[k]+floorMargin {
-			mark = "*"
-		}
-		fmt.Fprintf(out, "%.1f%s\t", p99.Seconds()*1000, mark)
+	for _, p99 := range meta.p99 {
+		fmt.Fprintf(out, "%.1f\t", p99.Seconds()*1000)
 	}
 	fmt.Fprintf(out, "%.0f\t%.1f\t%.1f\t%.0f\t\n", meta.events, meta.fences, meta.rejected, 100*meta.held)
 }

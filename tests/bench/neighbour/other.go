@@ -3,6 +3,6 @@
 // Command neighbour needs Linux, where it throttles the disk of an etcd.
 package main
 
-import "fmt"
+import "log"
 
-func main() { fmt.Println("skipped: disks can only be throttled on Linux") }
+func main() { log.Fatal("disks can only be throttled on Linux") }

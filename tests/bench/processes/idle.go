@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"math/rand/v2"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -29,6 +29,7 @@ const (
 type idleConfig struct {
 	rig.Target
 	Result string
+	Seed   uint64
 }
 
 // observed holds what a process measured after the first event of the watched
@@ -75,7 +76,7 @@ func idleRole(ctx context.Context, config []byte) (string, func() error, error) 
 	var wg sync.WaitGroup
 	events := p.side.Watch(ctx, watchedKey)
 	wg.Go(func() { p.watch(events) })
-	wg.Go(func() { p.read(ctx) })
+	wg.Go(func() { p.read(ctx, time.Duration(seed.New(cfg.Seed).Int64N(int64(time.Second)))) })
 	return "ready", func() error {
 		wg.Wait()
 		err := p.result(cfg.Result)
@@ -99,9 +100,9 @@ func (p *idle) watch(events clientv3.WatchChan) {
 	}
 }
 
-// read gets a key once a second.
-func (p *idle) read(ctx context.Context) {
-	for wait := rand.N(time.Second); ; wait = time.Second {
+// read gets a key after the first wait, and then once a second.
+func (p *idle) read(ctx context.Context, first time.Duration) {
+	for wait := first; ; wait = time.Second {
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():

@@ -3,8 +3,8 @@
 // writer is offered a fixed rate of puts. Each client and each etcd runs in its
 // own process. A plain etcd and a meta cluster are measured in turn.
 //
-//	make bench-processes
-//	make bench-processes PROCESSES='-processes 50 -side meta -round 20s'
+//	make bench NAME=processes
+//	make bench NAME=processes BENCH='-processes 50 -side meta -round 20s'
 package main
 
 import (
@@ -16,10 +16,13 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	processes []int
 	members   int
 	sides     []string
@@ -30,7 +33,9 @@ type options struct {
 	layout    rig.Layout
 }
 
-func main() { rig.Main(map[string]rig.Role{roleIdle: idleRole}, compare) }
+var roles = map[string]rig.Role{roleIdle: idleRole}
+
+func main() { rig.Main(roles, compare) }
 
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
@@ -47,6 +52,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	var err error
 	if o.processes, err = rig.Numbers("processes", *processes, 0); err != nil {
 		return nil, err
@@ -84,6 +90,7 @@ func compare(ctx context.Context, args []string) error {
 				plain = r.Rate
 			} else if plain > 0 {
 				ratio = fmt.Sprintf("%.2f", r.Rate/plain)
+				o.sheet.Add(fmt.Sprintf("puts beside %d processes, × one etcd", n), r.Rate/plain, floor.AtLeast(0.9))
 			}
 			fmt.Fprintf(out, "%d\t%s\t%.0f\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%.0f\t%.0f\t%.0f\t\n", n, side, r.Rate, ratio,
 				short(r.Puts.Quantile(0.5)), short(r.Puts.Quantile(0.99)), short(r.Events.Quantile(0.5)), short(r.Events.Quantile(0.99)),
@@ -93,7 +100,7 @@ func compare(ctx context.Context, args []string) error {
 			}
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }
 
 // short formats a duration with about three digits.

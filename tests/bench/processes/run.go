@@ -90,7 +90,7 @@ func spawn(ctx context.Context, target rig.Target, dir string, n int) ([]*rig.Ch
 	for i := range n {
 		g.Go(func() (err error) {
 			if gctx.Err() == nil {
-				children[i], err = rig.Spawn(roleIdle, idleConfig{Target: target, Result: resultFile(dir, i)})
+				children[i], err = rig.Spawn(roleIdle, idleConfig{Target: target, Result: resultFile(dir, i), Seed: uint64(i)})
 			}
 			return err
 		})

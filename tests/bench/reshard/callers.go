@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"time"
@@ -12,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -24,6 +24,9 @@ const (
 	writers    = 128
 	burst      = 4 * time.Second
 )
+
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
 
 var value = strings.Repeat("v", valueBytes)
 
@@ -86,7 +89,7 @@ func (c *callers) close() error {
 }
 
 func (c *callers) put(ctx context.Context, writer int) error {
-	_, err := c.sides[writer%processes].Put(ctx, key(rand.N(c.keys)), value)
+	_, err := c.sides[writer%processes].Put(ctx, key(random.IntN(c.keys)), value)
 	return err
 }
 
@@ -96,7 +99,7 @@ func (c *callers) startSteady(ctx context.Context, perSecond int) {
 	interval := writers * time.Second / time.Duration(perSecond)
 	for writer := range writers {
 		c.workers.Go(func() error {
-			for next := time.Now().Add(rand.N(interval)); ; next = next.Add(interval) {
+			for next := time.Now().Add(time.Duration(random.Int64N(int64(interval)))); ; next = next.Add(interval) {
 				select {
 				case <-time.After(time.Until(next)):
 				case <-ctx.Done():

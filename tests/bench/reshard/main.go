@@ -6,10 +6,10 @@
 // the last number, a second move adds a fifth member, and shows the highest rate
 // of puts during the copy, and a paged list while the members hold strays.
 //
-//	make bench-reshard
-//	make bench-reshard RESHARD='-keys 1000000 -rate 32'
-//	make bench-reshard RESHARD='-keys 20000 -once -distance 150ms'
-//	make bench-reshard RESHARD='-keys 20000 -once -leases 100000'
+//	make bench NAME=reshard
+//	make bench NAME=reshard BENCH='-keys 1000000 -rate 32'
+//	make bench NAME=reshard BENCH='-keys 20000 -once -distance 150ms'
+//	make bench NAME=reshard BENCH='-keys 20000 -once -leases 100000'
 package main
 
 import (
@@ -17,9 +17,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -30,6 +32,8 @@ const (
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	keys   []int
 	writes int
 	rate   int64 // bytes per second
@@ -40,7 +44,9 @@ type options struct {
 	layout   rig.Layout
 }
 
-func main() { rig.Main(map[string]rig.Role{roleMover: moverRole}, measure) }
+var roles = map[string]rig.Role{roleMover: moverRole}
+
+func main() { rig.Main(roles, measure) }
 
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
@@ -56,6 +62,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	if o.writes <= 0 || o.rate <= 0 {
 		return nil, errors.New("-writes and -rate must be positive")
 	}
@@ -78,7 +85,7 @@ func measure(ctx context.Context, args []string) error {
 			return fmt.Errorf("%d keys: %w", keys, err)
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }
 
 // round starts new servers, and moves keys once or twice.
@@ -126,6 +133,12 @@ func (o *options) pauses(ctx context.Context, c *callers, cfg moverConfig) error
 	fmt.Printf("  its keys           %6.2f × the ideal share\n", float64(moved.Planned)/ideal)
 	fmt.Printf("  copied             %6.2f × the ideal share, with the keys that changed meanwhile\n", float64(moved.Copied)/ideal)
 	fmt.Printf("  mover's live heap  %6.1f MiB at most\n", float64(moved.Heap)/(1<<20))
+
+	name := fmt.Sprintf("%d keys: ", c.keys)
+	o.sheet.Add(name+"longest put, s", during.longest.Seconds(), floor.AtMost(1))
+	o.sheet.Add(name+"keys that move, × the ideal share", float64(moved.Planned)/ideal, floor.AtMost(1.1))
+	o.sheet.Add(name+"bytes copied, × the ideal share", float64(moved.Copied)/ideal, floor.AtMost(1.3))
+	o.sheet.Add(name+"mover's live heap, MiB", float64(moved.Heap)/(1<<20), floor.AtMost(20))
 	return nil
 }
 
@@ -135,10 +148,11 @@ func (o *options) slowdown(ctx context.Context, c *callers, cfg moverConfig) err
 		phase metaetcd.Phase
 		what  string
 		run   func(context.Context) (float64, error)
+		floor floor.Floor // of the ratio to before
 	}{
-		{metaetcd.PhaseCopying, "puts per second", c.saturate},
-		{metaetcd.PhaseVerifying, "ms for a paged list", c.list},
-		{metaetcd.PhasePurging, "ms for a paged list", c.list},
+		{metaetcd.PhaseCopying, "puts per second", c.saturate, floor.AtLeast(0.7)},
+		{metaetcd.PhaseVerifying, "ms for a paged list", c.list, floor.AtMost(3)},
+		{metaetcd.PhasePurging, "ms for a paged list", c.list, floor.AtMost(3)},
 	}
 	before := map[string]float64{}
 	for _, p := range probes[:2] {
@@ -159,6 +173,7 @@ func (o *options) slowdown(ctx context.Context, c *callers, cfg moverConfig) err
 			return err
 		}
 		fmt.Printf("  while %-12s %6.0f %s, %.2f × before (it ended while %s)\n", p.phase, got, p.what, got/before[p.what], m.phase())
+		o.sheet.Add(fmt.Sprintf("%s while %s, × before", p.what, p.phase), got/before[p.what], p.floor)
 	}
 	return m.wait()
 }

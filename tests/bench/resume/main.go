@@ -3,8 +3,8 @@
 // and the events of a large range delete. Each etcd runs in its own process. A
 // plain etcd and a meta cluster are measured in turn.
 //
-//	make bench-resume
-//	make bench-resume RESUME='-run outage -side meta -outage 300s -watchers 1'
+//	make bench NAME=resume
+//	make bench NAME=resume BENCH='-run outage -side meta -outage 300s -watchers 1'
 package main
 
 import (
@@ -21,10 +21,13 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	run       *regexp.Regexp
 	sides     []string
 	members   int
@@ -49,9 +52,15 @@ type row struct {
 type benchmark struct {
 	name string
 	run  func(ctx context.Context, c *rig.Cluster) (*row, error)
+
+	// The floors of the time, as a multiple of the plain etcd's, or in seconds
+	// where the plain etcd does other work.
+	ratio, seconds floor.Floor
 }
 
-func main() { rig.Main(map[string]rig.Role{roleWrite: writeRole}, compare) }
+var roles = map[string]rig.Role{roleWrite: writeRole}
+
+func main() { rig.Main(roles, compare) }
 
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
@@ -71,6 +80,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	var err error
 	if o.run, err = regexp.Compile(*run); err != nil {
 		return nil, err
@@ -99,20 +109,29 @@ func parse(args []string) (*options, error) {
 func (o *options) benchmarks() []benchmark {
 	var all []benchmark
 	for _, n := range o.watchers {
-		all = append(all, benchmark{fmt.Sprintf("outage, %d watchers", n), func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.outageOf(ctx, c, n) }})
+		all = append(all, benchmark{
+			name:    fmt.Sprintf("outage, %d watchers", n),
+			run:     func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.outageOf(ctx, c, n) },
+			seconds: floor.AtMost(5),
+		})
 	}
-	for _, n := range o.watchers {
-		all = append(all, benchmark{fmt.Sprintf("past, %d watchers of a key", n), func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.past(ctx, c, n, true) }})
+	for _, watched := range []string{"a key", "all"} {
+		for _, n := range o.watchers {
+			all = append(all, benchmark{
+				name:  fmt.Sprintf("past, %d watchers of %s", n, watched),
+				run:   func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.past(ctx, c, n, watched != "all") },
+				ratio: floor.AtMost(5),
+			})
+		}
 	}
-	for _, n := range o.watchers {
-		all = append(all, benchmark{fmt.Sprintf("past, %d watchers of all", n), func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.past(ctx, c, n, false) }})
-	}
-	all = append(all, benchmark{"first get at an old revision", o.firstGet})
+	all = append(all, benchmark{name: "first get at an old revision", run: o.firstGet, seconds: floor.AtMost(0.05)})
 	for _, n := range []int{100_000, 200_000} {
 		for _, when := range []string{"live", "past"} {
-			all = append(all, benchmark{fmt.Sprintf("range delete of %d keys, %s", n, when), func(ctx context.Context, c *rig.Cluster) (*row, error) {
-				return rangeDelete(ctx, c, n, when == "past")
-			}})
+			all = append(all, benchmark{
+				name:  fmt.Sprintf("range delete of %d keys, %s", n, when),
+				run:   func(ctx context.Context, c *rig.Cluster) (*row, error) { return rangeDelete(ctx, c, n, when == "past") },
+				ratio: floor.AtMost(5),
+			})
 		}
 	}
 	return slices.DeleteFunc(all, func(b benchmark) bool { return !o.run.MatchString(b.name) })
@@ -152,6 +171,8 @@ func compare(ctx context.Context, args []string) error {
 				plain = median.took
 			} else if plain > 0 {
 				ratio = fmt.Sprintf("%.2f", float64(median.took)/float64(plain))
+				o.sheet.Add(b.name+", time × one etcd", float64(median.took)/float64(plain), b.ratio)
+				o.sheet.Add(b.name+", s", median.took.Seconds(), b.seconds)
 			}
 			fmt.Fprintf(out, "%s\t%s\t%s (%s … %s)\t%s\t%.2f\t%s\t\n", b.name, side, ms(median.took), ms(of[0].took), ms(of[len(of)-1].took), ratio,
 				float64(median.received)/(1<<20), median.text)
@@ -160,7 +181,7 @@ func compare(ctx context.Context, args []string) error {
 			}
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }
 
 // round measures a benchmark once, on new servers.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
@@ -55,7 +55,7 @@ var leaseRows = []leaseRow{
 
 const restartRow = "leases: renew 1,000 after a restart"
 
-func (t tenant) anyLease() clientv3.LeaseID { return t.ids[rand.IntN(len(t.ids))] }
+func (t tenant) anyLease() clientv3.LeaseID { return t.ids[random.IntN(len(t.ids))] }
 
 func listLeases(ctx context.Context, t tenant) error { return errOf(t.Leases(ctx)) }
 
@@ -73,7 +73,7 @@ func renewMany(ctx context.Context, t tenant) error {
 		return err
 	})
 	if err == nil {
-		for _, id := range t.ids[rand.IntN(leaseCount-burst):][:burst] {
+		for _, id := range t.ids[random.IntN(leaseCount-burst):][:burst] {
 			_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(id)}) // Recv returns the error
 		}
 	}
@@ -117,11 +117,12 @@ func (t *tenant) grantAll(ctx context.Context) error {
 
 const leaseFormat = "%-36s %10s %10s %14s\n"
 
-func printLeaseRow(name string, root, user float64) {
+func (o *options) reportLeases(name string, root, user float64) {
 	text := func(seconds float64) time.Duration {
 		return time.Duration(seconds * float64(time.Second)).Round(10 * time.Microsecond)
 	}
 	fmt.Printf(leaseFormat, name, text(root), text(user), fmt.Sprintf("%.2f", user/root))
+	o.sheet.Add(name+": a user's time × root's", user/root, floor.AtMost(3))
 }
 
 // compareLeases prints how long each row's operation takes for root and the user.
@@ -173,7 +174,7 @@ func (o *options) measureLeases(ctx context.Context, s *protected, row leaseRow,
 	})
 	if err == nil {
 		seconds := func(r *load.Result) float64 { return r.Latency.Quantile(0.5).Seconds() }
-		printLeaseRow(row.name, median(results[0], seconds), median(results[1], seconds))
+		o.reportLeases(row.name, median(results[0], seconds), median(results[1], seconds))
 	}
 	return err
 }
@@ -191,7 +192,7 @@ func (o *options) measureRestarts(ctx context.Context, s *protected, ids []clien
 		}
 	}
 	seconds := func(r *load.Result) float64 { return r.Elapsed.Seconds() }
-	printLeaseRow(restartRow, median(results["root"], seconds), median(results[benchUser], seconds))
+	o.reportLeases(restartRow, median(results["root"], seconds), median(results[benchUser], seconds))
 	return nil
 }
 

@@ -4,8 +4,8 @@
 // setups are measured in turn. Further rows compare the leases of a user who is
 // not root with root's.
 //
-//	make bench-serve
-//	make bench-serve SERVE='-run "put|get" -rounds 9 -round 2s'
+//	make bench NAME=serve
+//	make bench NAME=serve BENCH='-run "put|get" -rounds 9 -round 2s'
 package main
 
 import (
@@ -13,7 +13,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
+	"os"
 	"regexp"
 	"runtime"
 	"slices"
@@ -22,11 +22,15 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 type options struct {
+	sheet *floor.Sheet
+
 	run     *regexp.Regexp
 	members int
 	rounds  int
@@ -52,6 +56,7 @@ func parse(args []string) (o *options, err error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	if o.members < 1 || o.rounds < 1 || o.round <= 0 {
 		return nil, errors.New("-members, -rounds and -round must be positive")
 	}
@@ -66,32 +71,36 @@ const (
 	valueSize = 256
 )
 
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
+
 func key(i int) string { return fmt.Sprintf("%s%06d", prefix, i) }
 
 var rows = []struct {
 	name    string
 	workers int
 	op      func(ctx context.Context, kv clientv3.KV) error
+	floor   floor.Floor // of serve's rate, as a multiple of the plain etcd's
 }{
-	{"put, 1 writer", 1, put},
-	{"put, 128 writers", 128, put},
-	{"get, 1 reader", 1, get},
-	{"get, 128 readers", 128, get},
-	{"list of 1,000, 16 readers", 16, list},
+	{"put, 1 writer", 1, put, floor.AtLeast(0.27)},
+	{"put, 128 writers", 128, put, floor.AtLeast(0.5)},
+	{"get, 1 reader", 1, get, floor.AtLeast(0.31)},
+	{"get, 128 readers", 128, get, floor.AtLeast(0.6)},
+	{"list of 1,000, 16 readers", 16, list, floor.AtLeast(0.42)},
 }
 
 func put(ctx context.Context, kv clientv3.KV) error {
-	_, err := kv.Put(ctx, key(rand.IntN(keyCount)), strings.Repeat("v", valueSize))
+	_, err := kv.Put(ctx, key(random.IntN(keyCount)), strings.Repeat("v", valueSize))
 	return err
 }
 
 func get(ctx context.Context, kv clientv3.KV) error {
-	_, err := kv.Get(ctx, key(rand.IntN(keyCount)))
+	_, err := kv.Get(ctx, key(random.IntN(keyCount)))
 	return err
 }
 
 func list(ctx context.Context, kv clientv3.KV) error {
-	from := rand.IntN(keyCount - listSize)
+	from := random.IntN(keyCount - listSize)
 	_, err := kv.Get(ctx, key(from), clientv3.WithRange(key(from+listSize)))
 	return err
 }
@@ -132,12 +141,18 @@ func compare(ctx context.Context, args []string) (err error) {
 		}
 		name := row.name
 		for i, w := range setups {
+			to := func(setup int) string { return fmt.Sprintf("%.2f", ratio(results[i], results[setup])) }
 			fmt.Printf(format, name, w.name, fmt.Sprintf("%.0f", median(results[i], (*load.Result).Rate)),
-				latency(results[i], 0.5), latency(results[i], 0.99), ratio(results[i], results[0]), ratio(results[i], results[1]), ratio(results[i], results[2]))
+				latency(results[i], 0.5), latency(results[i], 0.99), to(setupPlain), to(setupLibrary), to(setupServe))
 			name = ""
 		}
+		o.sheet.Add(row.name+": serve × one etcd", ratio(results[setupServe], results[setupPlain]), row.floor)
+		o.sheet.Add(row.name+": with authentication × without", ratio(results[setupAuth], results[setupServe]), floor.AtLeast(0.8))
 	}
-	return o.compareLeases(ctx, setups[slices.IndexFunc(setups, func(s setup) bool { return s.auth != nil })].auth)
+	if err := o.compareLeases(ctx, setups[setupAuth].auth); err != nil {
+		return err
+	}
+	return o.sheet.Judge(os.Stdout)
 }
 
 // measure runs the named setups in turn, after one warm-up round each. op gets
@@ -173,7 +188,7 @@ func latency(results []*load.Result, q float64) string {
 	return time.Duration(ns).Round(10 * time.Microsecond).String()
 }
 
-// ratio formats the ratio of the median rates.
-func ratio(of, to []*load.Result) string {
-	return fmt.Sprintf("%.2f", median(of, (*load.Result).Rate)/median(to, (*load.Result).Rate))
+// ratio returns the ratio of the median rates.
+func ratio(of, to []*load.Result) float64 {
+	return median(of, (*load.Result).Rate) / median(to, (*load.Result).Rate)
 }

@@ -19,6 +19,14 @@ type setup struct {
 	auth *protected // nil without authentication
 }
 
+// The indexes of the setups that open returns.
+const (
+	setupPlain = iota
+	setupLibrary
+	setupServe
+	setupAuth
+)
+
 // protected is a server with authentication, and what it takes to start another.
 type protected struct {
 	url, binary string

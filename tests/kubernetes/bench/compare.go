@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
@@ -14,6 +15,7 @@ type test struct {
 	workers int
 	// prepare returns the operation and a cleanup function.
 	prepare func(ctx context.Context, s *side) (op load.Op, done func(), err error)
+	floor   floor.Floor // of the rate, as a multiple of the plain etcd's
 }
 
 // compare measures a test on both sides in turn, after a warm-up round, and
@@ -46,7 +48,7 @@ func compare(ctx context.Context, o *options, t test, plain, meta *side) error {
 			}
 		}
 	}
-	row(t, results[0], results[1])
+	row(o.sheet, t, results[0], results[1])
 	return nil
 }
 
@@ -61,7 +63,7 @@ func title() {
 	fmt.Printf(titleFormat, "", sideTitle, sideTitle, "ratio", "min … max")
 }
 
-func row(t test, plain, meta []*load.Result) {
+func row(sheet *floor.Sheet, t test, plain, meta []*load.Result) {
 	if len(plain) == 0 || len(meta) == 0 {
 		fmt.Printf(titleFormat, t.name, column(plain), column(meta), "", "")
 		return
@@ -71,6 +73,7 @@ func row(t test, plain, meta []*load.Result) {
 		ratios = append(ratios, meta[i].Rate()/plain[i].Rate())
 	}
 	slices.Sort(ratios)
+	sheet.Add(t.name+", × one etcd", median(ratios), t.floor)
 	fmt.Printf(titleFormat, t.name, column(plain), column(meta), fmt.Sprintf("%.2f", median(ratios)),
 		fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1]))
 }

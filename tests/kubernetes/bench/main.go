@@ -4,9 +4,9 @@
 // for watches, the watch cache. The sides run in alternating rounds. Each row
 // shows the median, minimum and maximum of the ratios between adjacent rounds.
 //
-//	make bench-kubernetes
-//	make bench-kubernetes BENCH='-run list -rounds 9'
-//	make bench-kubernetes BENCH='-run "Update, 64" -side meta -cpuprofile /tmp/cpu.pprof'
+//	make bench NAME=kubernetes
+//	make bench NAME=kubernetes BENCH='-run list -rounds 9'
+//	make bench NAME=kubernetes BENCH='-run "Update, 64" -side meta -cpuprofile /tmp/cpu.pprof'
 package main
 
 import (
@@ -15,6 +15,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"os"
 	"runtime"
 	"time"
 
@@ -22,19 +23,18 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 	"k8s.io/klog/v2"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 // options holds the command-line flags.
 type options struct {
 	rig.Comparison
-	pods int
+	pods  int
+	sheet *floor.Sheet
 }
 
-func main() {
-	klog.SetLogger(logr.Discard())
-	rig.Main(nil, bench)
-}
+func main() { rig.Main(nil, bench) }
 
 func parse(args []string) (*options, error) {
 	o := &options{}
@@ -44,6 +44,7 @@ func parse(args []string) (*options, error) {
 	if err := o.Parse(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs)
 	if o.pods < namespaces {
 		return nil, fmt.Errorf("-pods must be at least %d", namespaces)
 	}
@@ -56,6 +57,7 @@ func bench(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
+	klog.SetLogger(logr.Discard())
 	var plain, meta *side
 	if o.Sides != rig.Meta {
 		if plain, err = open(ctx, o, rig.Layout.Plain); err != nil {
@@ -86,5 +88,5 @@ func bench(ctx context.Context, args []string) (err error) {
 			return fmt.Errorf("%s: %w", t.name, err)
 		}
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
 
@@ -12,22 +11,27 @@ import (
 	"k8s.io/apiserver/pkg/apis/example"
 	"k8s.io/apiserver/pkg/storage"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
 const pageSize = 500
 
+// random has a fixed seed, so that runs can be compared.
+var random = seed.New(1)
+
 // Lists run first because later tests add pods.
 var tests = []test{
-	{"list all in pages of 500, 1 reader", 1, by(list)},
-	{"list all in pages of 500, 4 readers", 4, by(list)},
-	{"get, 1 reader", 1, by(get)},
-	{"get, 64 readers", 64, by(get)},
-	{"GuaranteedUpdate, 1 writer", 1, by(update)},
-	{"GuaranteedUpdate, 64 writers", 64, by(update)},
-	{"GuaranteedUpdate seen by 100 cached watches, 16", 16, fanOut},
-	{"create, 1 writer", 1, by(create)},
-	{"create, 64 writers", 64, by(create)},
+	{"list all in pages of 500, 1 reader", 1, by(list), floor.AtLeast(0.75)},
+	{"list all in pages of 500, 4 readers", 4, by(list), floor.AtLeast(0.65)},
+	{"get, 1 reader", 1, by(get), floor.AtLeast(0.65)},
+	{"get, 64 readers", 64, by(get), floor.AtLeast(1.3)},
+	{"GuaranteedUpdate, 1 writer", 1, by(update), floor.AtLeast(0.6)},
+	{"GuaranteedUpdate, 64 writers", 64, by(update), floor.AtLeast(0.85)},
+	{"GuaranteedUpdate seen by 100 cached watches, 16", 16, fanOut, floor.AtLeast(0.6)},
+	{"create, 1 writer", 1, by(create), floor.AtLeast(0.45)},
+	{"create, 64 writers", 64, by(create), floor.AtLeast(1)},
 }
 
 // by wraps an operation that needs no setup or cleanup.
@@ -71,18 +75,18 @@ func create(s *side) load.Op {
 	run := newMark()
 	var n atomic.Int64
 	return func(ctx context.Context, _ int) error {
-		pod := s.data.Pods[rand.IntN(len(s.data.Pods))].DeepCopy()
+		pod := s.data.Pods[random.IntN(len(s.data.Pods))].DeepCopy()
 		pod.Name = fmt.Sprintf("%s-%d", run, n.Add(1))
 		return s.store.Create(ctx, fmt.Sprintf("/pods/%s/%s", pod.Namespace, pod.Name), pod, &example.Pod{}, 0)
 	}
 }
 
-func (s *side) randomKey() string { return s.data.PodKeys[rand.IntN(len(s.data.PodKeys))] }
+func (s *side) randomKey() string { return s.data.PodKeys[random.IntN(len(s.data.PodKeys))] }
 
 // mark is the annotation that updates change.
 const mark = "touched"
 
-func newMark() string { return strconv.FormatUint(rand.Uint64(), 36) }
+func newMark() string { return strconv.FormatUint(random.Uint64(), 36) }
 
 // touch sets a pod's annotation.
 func touch(ctx context.Context, store storage.Interface, key, as string) error {

@@ -11,11 +11,10 @@
 // With -flood it instead saturates only the etcd that has the events, and measures
 // lease renewals beside that.
 //
-// It needs Linux, root and cgroup v1's blkio controller, and reports when they
-// are missing.
+// It needs Linux, root and cgroup v1's blkio controller.
 //
-//	make bench-kube
-//	make bench-kube BENCH='-stock -bps 500000' KUBE_BIN=DIR
+//	make bench NAME=kube
+//	make bench NAME=kube BENCH='-stock -bps 500000' KUBE_BIN=DIR
 package main
 
 import (
@@ -30,6 +29,7 @@ import (
 	"github.com/go-logr/logr"
 	"k8s.io/klog/v2"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
@@ -38,6 +38,8 @@ import (
 const servers = 3
 
 type options struct {
+	sheet *floor.Sheet
+
 	binaries   controlplane.Binaries
 	stock      bool
 	floods     bool
@@ -75,6 +77,7 @@ func parse(args []string) (o *options, err error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
+	o.sheet = floor.NewSheet(fs, "metaetcd", "linked", "kube-bin", "logs")
 	if o.stores, err = regexp.Compile(*run); err != nil {
 		return nil, fmt.Errorf("-run: %w", err)
 	}
@@ -82,7 +85,7 @@ func parse(args []string) (o *options, err error) {
 		return nil, fmt.Errorf("-writers must be at least %d, -namespaces and times must be positive, and limits must not be negative", servers)
 	}
 	if o.binaries.Metaetcd == "" || (o.binaries.Linked == "" && !o.stock) {
-		return nil, errors.New("needs binaries: run make bench-kube")
+		return nil, errors.New("needs binaries: run make bench NAME=kube")
 	}
 	if o.apiserver = o.binaries.Linked; o.stock {
 		o.apiserver, err = o.binaries.Stock("kube-apiserver")
@@ -97,10 +100,6 @@ func bench(ctx context.Context, args []string) error {
 	}
 	klog.SetLogger(logr.Discard())
 	disks, err := throttle.New(o.layout.Dir, throttle.Limits{})
-	if errors.Is(err, throttle.ErrUnavailable) {
-		fmt.Println("skipped:", err)
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -130,7 +129,7 @@ func bench(ctx context.Context, args []string) error {
 	}
 	if !o.floods {
 		printLatencies(results)
-		printRatios(results)
+		printRatios(results, o.sheet)
 	}
-	return nil
+	return o.sheet.Judge(os.Stdout)
 }

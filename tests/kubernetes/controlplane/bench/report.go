@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
@@ -54,12 +55,16 @@ func printLatencies(results []*result) {
 }
 
 // printRatios compares the last store with the others.
-func printRatios(results []*result) {
+func printRatios(results []*result, sheet *floor.Sheet) {
 	last := results[len(results)-1]
 	fmt.Println()
 	for i, l := range loads {
 		for _, r := range results[:len(results)-1] {
-			fmt.Printf("%-12s %s: %.2f times %s\n", l.name, last.store, last.heavy[i].rate()/r.heavy[i].rate(), r.store)
+			ratio := last.heavy[i].rate() / r.heavy[i].rate()
+			fmt.Printf("%-12s %s: %.2f times %s\n", l.name, last.store, ratio, r.store)
+			if last.store == fourMembers {
+				sheet.Add(fmt.Sprintf("%s: %s × %s", l.name, last.store, r.store), ratio, l.floors[r.store])
+			}
 		}
 	}
 	busy := func(s *sample) bool { return s.cpu > 0.9*float64(runtime.NumCPU()) }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
@@ -26,7 +27,12 @@ var loads = []struct {
 	name    string
 	mix     controlplane.Mix
 	divisor int // of the number of writers
-}{{"mixed", controlplane.Mixed, 1}, {"mostly pods", controlplane.MostlyPods, 2}}
+	// floors are those of the members' rate, as a multiple of each other store's.
+	floors map[string]floor.Floor
+}{
+	{"mixed", controlplane.Mixed, 1, map[string]floor.Floor{oneEtcd: floor.AtLeast(2.4), overrides: floor.AtLeast(1.3)}},
+	{"mostly pods", controlplane.MostlyPods, 2, map[string]floor.Floor{oneEtcd: floor.AtLeast(2), overrides: floor.AtLeast(2)}},
+}
 
 // result holds the measurements of one store.
 type result struct {

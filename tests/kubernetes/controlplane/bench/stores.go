@@ -20,10 +20,17 @@ type store struct {
 	start func(*run, context.Context) (flags func(i int) []string, err error)
 }
 
+// The names of the stores.
+const (
+	oneEtcd     = "one etcd"
+	overrides   = "overrides"
+	fourMembers = "four members"
+)
+
 var stores = []store{
-	{"one etcd", (*run).startOneEtcd},
-	{"overrides", (*run).startOverrides},
-	{"four members", (*run).startMembers},
+	{oneEtcd, (*run).startOneEtcd},
+	{overrides, (*run).startOverrides},
+	{fourMembers, (*run).startMembers},
 }
 
 // placement keeps leases apart, with the small resources, and spreads pods and
