@@ -1,20 +1,18 @@
 //go:build linux
 
-// Command scale measures scale-out: when disks are the limit, N members should
-// take N times the writes of one etcd.
+// Command scale measures scale-out: when each etcd's disk or processor is the
+// limit, N members should take N times the requests of one etcd.
 //
-// Every etcd is a process in a control group that throttles its disk writes.
-// The coordinator is on a tmpfs and is not throttled. Three processes, each of
-// which watches every key, saturate one plain etcd, then meta clusters of
-// several sizes, then the plain etcd again. The number of writers grows with the
-// members, so that every disk gets the same load. The table also shows the bytes
-// that an update costs the disks, as the control groups count them.
+// Every etcd is a process in a control group that throttles it. In each series,
+// three processes that watch every key saturate one plain etcd, then meta
+// clusters of several sizes, then the plain etcd again. series.go lists the
+// series with their conditions and floors. A flag changes a condition of every
+// series that runs.
 //
-// It needs Linux, root and cgroup v1's blkio controller, and reports when they
-// are missing.
+// It needs Linux, root, and cgroup v1's blkio and cpu controllers.
 //
-//	make bench-scale
-//	make bench-scale SCALE='-members 4 -iops 200 -bps 0 -writers 64'
+//	make bench NAME=scale
+//	make bench NAME=scale BENCH='-run "^disks" -members 4 -iops 200 -bps 0 -writers 64'
 package main
 
 import (
@@ -23,81 +21,106 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"time"
+	"regexp"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
 
+// options are the conditions of one series, as the flags have changed them.
 type options struct {
-	members   []int
+	series
 	processes int
-	writers   int // per process and disk
-	limits    throttle.Limits
-	warmup    time.Duration
-	duration  time.Duration
 	layout    rig.Layout
+	selected  string // a regular expression for the names of the series
 	chart     string // file; empty: none
+	profiles  string // directory; empty: none
 }
 
-func main() { rig.Main(map[string]rig.Role{roleWriter: writerRole}, scale) }
+var roles = map[string]rig.Role{roleProcess: processRole}
 
-func parse(args []string) (*options, error) {
-	o := &options{layout: rig.Layout{Start: rig.Process}}
+func main() { rig.Main(roles, scale) }
+
+// flags returns the flags, whose defaults are the conditions of o's series.
+func (o *options) flags() *flag.FlagSet {
 	fs := flag.NewFlagSet("scale", flag.ContinueOnError)
-	members := fs.String("members", "1,2,4,8", "sizes of the meta clusters")
-	fs.IntVar(&o.processes, "processes", 3, "writing processes")
-	fs.IntVar(&o.writers, "writers", 128, "concurrent writers in each process, for each member")
-	fs.Int64Var(&o.limits.Bytes, "bps", 1<<20, "bytes per second that each etcd may write; 0: any")
-	fs.Int64Var(&o.limits.Operations, "iops", 0, "write operations per second of each etcd; 0: any")
+	fs.StringVar(&o.selected, "run", ".", "only the series whose name this regular expression matches")
+	fs.Func("members", "`sizes` of the meta clusters, such as 1,2,4", func(list string) (err error) {
+		o.members, err = rig.Numbers("members", list, 1)
+		return err
+	})
+	fs.IntVar(&o.processes, "processes", 3, "processes that write and watch")
+	fs.IntVar(&o.writers, "writers", o.writers, "concurrent writers in each process; for each member, unless the series has fixed writers")
+	fs.Int64Var(&o.disk.Bytes, "bps", o.disk.Bytes, "bytes per second that each etcd may write, where disks are the limit; 0: any")
+	fs.Int64Var(&o.disk.Operations, "iops", 0, "write operations per second of each etcd, where disks are the limit; 0: any")
+	fs.Float64Var(&o.cores, "cores", o.cores, "the quota of each etcd, which makes processors the limit; 0: disks are")
 	fs.UintVar(&o.layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops, which limits the size of a batch; 0: etcd's default")
-	fs.DurationVar(&o.warmup, "warmup", 10*time.Second, "time for connecting and writing before the measurement")
-	fs.DurationVar(&o.duration, "duration", 20*time.Second, "time of each measurement")
+	fs.DurationVar(&o.warmup, "warmup", o.warmup, "time for writing before the measurement")
+	fs.DurationVar(&o.duration, "duration", o.duration, "time of each measurement")
 	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and the plain etcd keep their data: a disk")
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
-	fs.StringVar(&o.chart, "chart", "", "draw the throughput into this file, as SVG")
-	if err := rig.ParseArgs(fs, args); err != nil {
-		return nil, err
+	fs.StringVar(&o.chart, "chart", "", "draw the ratios into this `file`, as SVG")
+	fs.StringVar(&o.profiles, "profile", "", "write a CPU profile of one process of each run into this `directory`")
+	return fs
+}
+
+// parse returns the options of each series that the command line selects.
+func parse(args []string) (selected []*options, sheet *floor.Sheet, err error) {
+	for _, s := range allSeries {
+		o := &options{series: s, layout: rig.Layout{Start: rig.Process}}
+		fs := o.flags()
+		if err := rig.ParseArgs(fs, args); err != nil {
+			return nil, nil, err
+		}
+		if err := o.check(); err != nil {
+			return nil, nil, err
+		}
+		matches, err := regexp.MatchString(o.selected, s.name)
+		if err != nil {
+			return nil, nil, fmt.Errorf("-run: %w", err)
+		}
+		if matches {
+			selected = append(selected, o)
+			sheet = floor.NewSheet(fs)
+		}
 	}
-	var err error
-	if o.members, err = rig.Numbers("members", *members, 1); err != nil {
-		return nil, err
+	if len(selected) == 0 {
+		return nil, nil, errors.New("-run matches no series")
 	}
-	if o.processes < 1 || o.writers < 1 || o.warmup <= 0 || o.duration <= 0 || o.limits.Bytes < 0 || o.limits.Operations < 0 {
-		return nil, errors.New("-processes, -writers, -warmup and -duration must be positive, and limits must not be negative")
+	return selected, sheet, nil
+}
+
+func (o *options) check() error {
+	switch {
+	case o.processes < 1 || o.writers < 1 || o.warmup <= 0 || o.duration <= 0:
+		return errors.New("-processes, -writers, -warmup and -duration must be positive")
+	case o.disk.Bytes < 0 || o.disk.Operations < 0:
+		return errors.New("-bps and -iops must not be negative")
+	case o.cores != 0 && o.cores < throttle.MinCores:
+		return fmt.Errorf("-cores must be 0, or at least %g", throttle.MinCores)
 	}
-	return o, nil
+	return nil
 }
 
 func scale(ctx context.Context, args []string) error {
-	o, err := parse(args)
+	selected, sheet, err := parse(args)
 	if err != nil {
 		return err
 	}
-	t, err := throttle.New(o.layout.Dir, o.limits)
-	if errors.Is(err, throttle.ErrUnavailable) {
-		fmt.Println("skipped:", err)
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	o.layout.Cgroup = t.Group
-	o.title(t)
-
-	sizes := append(append([]int{0}, o.members...), 0)
-	var runs []*run
-	for _, members := range sizes {
-		r, err := o.run(ctx, t, members)
+	var curves []curve
+	for _, o := range selected {
+		c, err := o.measure(ctx)
 		if err != nil {
-			return err
+			return fmt.Errorf("%s: %w", o.name, err)
 		}
-		runs = append(runs, r)
-		r.print()
+		curves = append(curves, c)
+		for _, p := range c.points {
+			sheet.Add(fmt.Sprintf("%s: %s, × one etcd", o.name, sizeName(p.members)), p.ratio, o.floor(p.members))
+		}
 	}
-	printRatios(runs)
-	if o.chart != "" {
-		return drawRuns(runs, o.chart)
+	if file := selected[0].chart; file != "" {
+		err = draw(curves, file)
 	}
-	return nil
+	return errors.Join(err, sheet.Judge(os.Stdout))
 }

@@ -3,6 +3,6 @@
 // Command scale needs Linux, where it throttles the disk of every etcd.
 package main
 
-import "fmt"
+import "log"
 
-func main() { fmt.Println("skipped: disks can only be throttled on Linux") }
+func main() { log.Fatal("disks can only be throttled on Linux") }

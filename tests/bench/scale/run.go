@@ -4,174 +4,212 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"runtime"
+	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/tests/internal/chart"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
-	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
 
-// run is one measurement.
-type run struct {
-	members int              // 0: a plain etcd
-	elapsed time.Duration    // the measured time
-	total   report           // sums over the processes, and the worst latencies
-	cpu     float64          // busy processors, on average
-	written map[string]int64 // bytes, by etcd
+// curve is the result of a series.
+type curve struct {
+	name   string
+	points []point
 }
 
-func (r *run) rate() float64 { return float64(r.total.Updates) / r.elapsed.Seconds() }
+type point struct {
+	members int
+	ratio   float64 // the rate, as a multiple of one etcd's
+}
+
+// measure runs the series. The plain etcd runs first and last, and its rate is
+// the mean of both runs.
+func (o *options) measure(ctx context.Context) (curve, error) {
+	l, err := o.newLimit()
+	if err != nil {
+		return curve{}, err
+	}
+	o.printTitle(l)
+	var results []*result
+	for _, members := range slices.Concat([]int{0}, o.members, []int{0}) {
+		r, err := o.run(ctx, l, members)
+		if err != nil {
+			return curve{}, fmt.Errorf("%s: %w", sizeName(members), err)
+		}
+		o.printRow(r)
+		results = append(results, r)
+	}
+	printWarning(results)
+
+	last := len(results) - 1
+	plain := (results[0].rate() + results[last].rate()) / 2
+	c := curve{name: o.name}
+	for _, r := range results[1:last] {
+		c.points = append(c.points, point{r.members, r.rate() / plain})
+	}
+	return c, nil
+}
+
+// result is what one run has measured.
+type result struct {
+	members   int           // 0: a plain etcd
+	connected time.Duration // until all processes had connected
+	elapsed   time.Duration // the measured time
+	total     Report        // sums over the processes, and the worst latencies
+	used      usage         // in the measured time
+	busy      float64       // processors of the machine, on average
+}
+
+func (r *result) rate() float64 { return float64(r.total.Requests) / r.elapsed.Seconds() }
+
+// usage is what the parts of a run have consumed.
+type usage struct {
+	coordinator, etcds, processes time.Duration // processor times; etcds are the members, or the plain etcd
+	written                       int64         // bytes
+}
+
+func (u usage) since(before usage) usage {
+	return usage{
+		coordinator: u.coordinator - before.coordinator,
+		etcds:       u.etcds - before.etcds,
+		processes:   u.processes - before.processes,
+		written:     u.written - before.written,
+	}
+}
+
+// run is a measurement in progress.
+type run struct {
+	result
+	limit    limit
+	cluster  *rig.Cluster
+	children []*child
+}
 
 // run measures a plain etcd, if members is 0, or a meta cluster.
-func (o *options) run(ctx context.Context, t *throttle.Disks, members int) (_ *run, err error) {
-	defer func() { err = errors.Join(err, t.Remove()) }()
-	cluster, err := o.start(members)
+func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err error) {
+	defer func() { err = errors.Join(err, l.Remove()) }()
+	r := &run{result: result{members: members, elapsed: o.duration}, limit: l}
+	if members == 0 {
+		r.cluster, err = o.layout.Plain()
+	} else {
+		r.cluster, err = o.layout.Meta(members)
+	}
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, t.Lift(), cluster.Stop()) }()
-
-	r := &run{members: members, elapsed: o.duration}
-	from := time.Now().Add(o.warmup)
-	reports := make([]report, o.processes)
-	g, ctx := errgroup.WithContext(ctx)
-	for i := range reports {
-		g.Go(func() error {
-			a := assignment{Target: cluster.Target, Process: i, Writers: o.writers * max(members, 1), From: from, Duration: o.duration}
-			child, err := rig.Spawn(roleWriter, a)
-			if err != nil {
-				return err
-			}
-			return errors.Join(json.Unmarshal([]byte(child.Answer), &reports[i]), child.Stop())
-		})
-	}
-	g.Go(func() error { return r.observe(ctx, t, from) })
-	if err := g.Wait(); err != nil {
+	defer func() { err = errors.Join(err, r.stop()) }()
+	if err := l.impose(); err != nil {
 		return nil, err
 	}
-	for _, p := range reports {
-		r.total.Updates += p.Updates
-		r.total.Events += p.Events
-		r.total.P50, r.total.P99 = max(r.total.P50, p.P50), max(r.total.P99, p.P99)
+	if err := r.connect(o); err != nil {
+		return nil, err
+	}
+	if err := r.load(ctx, Window{From: time.Now().Add(o.warmup), Duration: o.duration}); err != nil {
+		return nil, err
 	}
 	if r.total.Updates == 0 {
-		return nil, fmt.Errorf("%s: no update ended in time", r.name())
+		return nil, errors.New("no update ended in time")
 	}
-	return r, nil
+	return &r.result, nil
 }
 
-// observe records the use of disks and processors during the measured time.
-func (r *run) observe(ctx context.Context, t *throttle.Disks, from time.Time) error {
-	writtenAt := func(at time.Time) (map[string]int64, error) {
-		select {
-		case <-time.After(time.Until(at)):
-			return t.Written()
-		case <-ctx.Done():
-			return nil, ctx.Err()
+// connect starts the processes, and waits until all have opened the store.
+func (r *run) connect(o *options) error {
+	began := time.Now()
+	r.children = make([]*child, o.processes)
+	var g errgroup.Group
+	for i := range r.children {
+		a := assignment{Target: r.cluster.Target, Process: i, Writers: o.writersOn(r.members), Mixed: o.mixed}
+		if i == 0 && o.profiles != "" {
+			a.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s, %s.prof", o.name, sizeName(r.members)))
 		}
+		g.Go(func() (err error) {
+			r.children[i], err = spawn(a)
+			return err
+		})
 	}
-	before, err := writtenAt(from)
-	if err != nil {
+	err := g.Wait()
+	r.connected = time.Since(began)
+	return err
+}
+
+// load lets the processes write, and measures them during the window.
+func (r *run) load(ctx context.Context, w Window) error {
+	reports := make([]Report, len(r.children))
+	g, ctx := errgroup.WithContext(ctx)
+	for i, c := range r.children {
+		g.Go(func() (err error) {
+			reports[i], err = c.measure(ctx, w)
+			return err
+		})
+	}
+	g.Go(func() error { return r.observe(ctx, w) })
+	if err := g.Wait(); err != nil {
 		return err
 	}
-	cpu := load.StartCPU()
-	if r.written, err = writtenAt(from.Add(r.elapsed)); err != nil {
-		return err
-	}
-	r.cpu = cpu.Busy()
-	for name := range r.written {
-		r.written[name] -= before[name]
+	for _, p := range reports {
+		r.total.Requests += p.Requests
+		r.total.Updates += p.Updates
+		r.total.Events += p.Events
+		r.total.P50 = max(r.total.P50, p.P50)
+		r.total.P99 = max(r.total.P99, p.P99)
 	}
 	return nil
 }
 
-func (o *options) start(members int) (*rig.Cluster, error) {
-	if members == 0 {
-		return o.layout.Plain()
+// observe records the use of disks and processors during the window.
+func (r *run) observe(ctx context.Context, w Window) error {
+	before, err := r.usageAt(ctx, w.From)
+	if err != nil {
+		return err
 	}
-	return o.layout.Meta(members)
+	machine := load.StartCPU()
+	after, err := r.usageAt(ctx, w.until())
+	r.busy = machine.Busy()
+	r.used = after.since(before)
+	return err
 }
 
-func (o *options) title(t *throttle.Disks) {
-	fmt.Printf("%d processors; each etcd is a process whose writes to device %s are limited to %s\n", runtime.NumCPU(), t.Device, o.limits)
-	fmt.Printf("%d processes, each with a watch of all keys and %d writers per disk that compare-and-swap %d-byte values for %s\n\n",
-		o.processes, o.writers, valueSize, o.duration)
-	fmt.Printf("%-12s %13s %9s %9s %5s  %17s  %16s  %s\n",
-		"", "updates per s", "p50", "p99", "cpu", "events per update", "bytes per update", "written per s, by etcd")
-}
-
-func (r *run) name() string {
-	switch r.members {
-	case 0:
-		return "plain etcd"
-	case 1:
-		return "1 member"
+// usageAt waits until the given time, and returns what has been used so far.
+func (r *run) usageAt(ctx context.Context, at time.Time) (u usage, err error) {
+	select {
+	case <-time.After(time.Until(at)):
+	case <-ctx.Done():
+		return u, ctx.Err()
 	}
-	return fmt.Sprintf("%d members", r.members)
-}
-
-func (r *run) print() {
-	var total int64
-	var each []string
-	for _, name := range slices.Sorted(maps.Keys(r.written)) {
-		total += r.written[name]
-		each = append(each, mega(int64(float64(r.written[name])/r.elapsed.Seconds())))
+	var errs []error
+	timeOf := func(pid int) time.Duration {
+		d, err := load.ProcessTime(pid)
+		errs = append(errs, err)
+		return d
 	}
-	updates := float64(r.total.Updates)
-	fmt.Printf("%-12s %13.0f %9s %9s %5.1f  %17.2f  %16.0f  %s\n", r.name(), r.rate(),
-		r.total.P50.Round(time.Millisecond), r.total.P99.Round(time.Millisecond),
-		r.cpu, float64(r.total.Events)/updates, float64(total)/updates, strings.Join(each, " "))
+	if r.members == 0 {
+		u.etcds = timeOf(r.cluster.Lessor().PID)
+	} else {
+		u.coordinator = timeOf(r.cluster.Lessor().PID)
+	}
+	for i := range r.members {
+		u.etcds += timeOf(r.cluster.Member(i).PID)
+	}
+	for _, c := range r.children {
+		u.processes += timeOf(c.PID())
+	}
+	u.written, err = r.limit.written()
+	return u, errors.Join(append(errs, err)...)
 }
 
-func mega(bytes int64) string { return fmt.Sprintf("%.2f MB", float64(bytes)/1e6) }
-
-// plainRate is the mean of the plain runs.
-func plainRate(runs []*run) (rate float64) {
-	var plains int
-	for _, r := range runs {
-		if r.members == 0 {
-			rate += r.rate()
-			plains++
+// stop ends the processes and the etcds.
+func (r *run) stop() error {
+	errs := []error{r.limit.Lift()}
+	for _, c := range r.children {
+		if c != nil { // nil if it has failed to start
+			errs = append(errs, c.Stop())
 		}
 	}
-	return rate / float64(plains)
-}
-
-// drawRuns draws throughput over members, each with a disk.
-func drawRuns(runs []*run, file string) error {
-	c := &chart.Chart{Title: "Updates per second when disks are the limit", X: "members", Y: "updates per second"}
-	plain := plainRate(runs)
-	for _, r := range runs {
-		if n := float64(r.members); n > 0 {
-			c.Add("N × one plain etcd", n, n*plain)
-			c.Add("meta cluster of N members", n, r.rate())
-		}
-	}
-	return c.Save(file)
-}
-
-// printRatios compares with the plain etcd.
-func printRatios(runs []*run) {
-	plain := plainRate(runs)
-	fmt.Println()
-	for _, r := range runs {
-		if r.members == 0 {
-			continue
-		}
-		times := r.rate() / plain
-		fmt.Printf("%-12s %.2f times one etcd: %.2f × N\n", r.name(), times, times/float64(r.members))
-	}
-	if limit := float64(runtime.NumCPU()) * 0.9; slices.ContainsFunc(runs, func(r *run) bool { return r.cpu > limit }) {
-		fmt.Println("\nProcessors, not disks, were the limit where cpu is close to their number: throttle the disks more.")
-	}
+	return errors.Join(append(errs, r.cluster.Stop())...)
 }

@@ -4,70 +4,42 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 const (
-	roleWriter    = "writer"
 	prefix        = "/bench/"
 	valueSize     = 2 << 10
 	keysPerWriter = 4
+
+	// The reads of a mixed load. A list has the keys of ten writers, which are
+	// spread over all members.
+	getPercent    = 45
+	listPercent   = 5
+	listedWriters = 10
 )
 
-// assignment is the work of one writing process. The process warms up until
-// From and then measures for Duration, so all processes count the same time.
-type assignment struct {
-	Target   rig.Target
-	Process  int
-	Writers  int
-	From     time.Time
-	Duration time.Duration
-}
-
-// report is what one writing process measured.
-type report struct {
-	Updates  int64
-	Events   int64 // received by its watch
-	P50, P99 time.Duration
-}
-
-// writerRole behaves like an API server: it watches every key, with previous
+// measure behaves like an API server: it watches every key, with previous
 // values, and updates its own keys by compare-and-swap.
-func writerRole(ctx context.Context, config []byte) (string, func() error, error) {
-	var a assignment
-	if err := json.Unmarshal(config, &a); err != nil {
-		return "", nil, err
-	}
-	side, err := a.Target.Open(ctx)
-	if err != nil {
-		return "", nil, err
-	}
-	r, err := a.measure(ctx, side)
-	if err != nil {
-		return "", nil, errors.Join(err, side.Close())
-	}
-	line, err := json.Marshal(r)
-	return string(line), side.Close, err
-}
-
-func (a assignment) measure(ctx context.Context, side *rig.Side) (report, error) {
+func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Report, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if time.Now().After(a.From) {
-		return report{}, errors.New("the warm-up ended before the process had connected: raise -warmup")
+	stopProfile, err := load.ProfileCPU(a.Profile)
+	if err != nil {
+		return Report{}, err
 	}
-	until := a.From.Add(a.Duration)
-	counts := func(t time.Time) bool { return t.After(a.From) && t.Before(until) }
+	defer func() { err = errors.Join(err, stopProfile()) }()
 
 	var events atomic.Int64
 	watch := side.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
@@ -76,7 +48,7 @@ func (a assignment) measure(ctx context.Context, side *rig.Side) (report, error)
 			if err := resp.Err(); err != nil {
 				cancel(fmt.Errorf("watch: %w", err))
 			}
-			if counts(time.Now()) {
+			if w.contains(time.Now()) {
 				events.Add(int64(len(resp.Events)))
 			}
 		}
@@ -84,51 +56,89 @@ func (a assignment) measure(ctx context.Context, side *rig.Side) (report, error)
 
 	// One run covers the warm-up too. A pause between the two would drain the
 	// queues and let the throttled disks catch up.
-	update := a.updater(side)
-	latencies := make([]load.Hist, a.Writers)
-	_, err := load.Run(ctx, a.Writers, time.Until(until), func(ctx context.Context, writer int) error {
-		begin := time.Now()
-		err := update(ctx, writer)
-		if end := time.Now(); counts(end) {
-			latencies[writer].Add(end.Sub(begin))
-		}
-		return err
-	})
+	writers := a.newWriters(side)
+	_, err = load.Run(ctx, len(writers), time.Until(w.until()), func(ctx context.Context, i int) error { return writers[i].step(ctx, w) })
 	if err := errors.Join(context.Cause(ctx), err); err != nil {
-		return report{}, err
+		return Report{}, err
 	}
+	r := Report{Events: events.Load()}
 	var all load.Hist
-	for i := range latencies {
-		all.Merge(&latencies[i])
+	for _, wr := range writers {
+		all.Merge(&wr.latencies)
+		r.Updates += wr.updates
 	}
-	return report{Updates: int64(all.Count()), Events: events.Load(), P50: all.Quantile(0.5), P99: all.Quantile(0.99)}, nil
+	r.Requests = int64(all.Count())
+	r.P50, r.P99 = all.Quantile(0.5), all.Quantile(0.99)
+	return r, nil
 }
 
-// updater returns an operation that replaces the writer's next key if the key
-// is still at the revision of its last update.
-func (a assignment) updater(side *rig.Side) load.Op {
-	value := make([]byte, valueSize)
-	_, _ = rand.Read(value)
-	type state struct {
-		revisions [keysPerWriter]int64
-		next      int
-	}
-	states := make([]state, a.Writers)
-	return func(ctx context.Context, writer int) error {
-		s := &states[writer]
-		s.next = (s.next + 1) % keysPerWriter
-		key := fmt.Sprintf("%s%d/%04d/%d", prefix, a.Process, writer, s.next)
-		resp, err := side.Txn(ctx).
-			If(clientv3.Compare(clientv3.ModRevision(key), "=", s.revisions[s.next])).
-			Then(clientv3.OpPut(key, string(value))).
-			Commit()
-		if err != nil {
-			return err
+// writer sends one request after the other.
+type writer struct {
+	kv     clientv3.KV
+	mixed  bool
+	random *rand.Rand
+	value  string
+	listed string // the prefix that it shares with the other writers of its list
+	own    string // the prefix of its keys
+
+	revisions [keysPerWriter]int64 // of each key's last update
+	last      int                  // the key of the last update
+
+	// These count the requests that have ended in the window.
+	latencies load.Hist
+	updates   int64
+}
+
+func (a assignment) newWriters(kv clientv3.KV) []*writer {
+	value := load.Value(valueSize)
+	writers := make([]*writer, a.Writers)
+	for i := range writers {
+		listed := fmt.Sprintf("%s%d/%03d/", prefix, a.Process, i/listedWriters)
+		writers[i] = &writer{
+			kv: kv, mixed: a.Mixed, random: seed.New(uint64(a.Process*a.Writers + i)), value: value,
+			listed: listed, own: fmt.Sprintf("%s%d/", listed, i%listedWriters),
 		}
-		if !resp.Succeeded {
-			return fmt.Errorf("%s has changed, but has only one writer", key)
-		}
-		s.revisions[s.next] = resp.Header.Revision
-		return nil
 	}
+	return writers
+}
+
+// step sends the next request, and counts it if it ends in the window.
+func (wr *writer) step(ctx context.Context, w Window) (err error) {
+	begin := time.Now()
+	var updates int64
+	switch draw := wr.random.IntN(100); {
+	case wr.mixed && draw < listPercent:
+		_, err = wr.kv.Get(ctx, wr.listed, clientv3.WithPrefix())
+	case wr.mixed && draw < listPercent+getPercent:
+		_, err = wr.kv.Get(ctx, wr.lastKey())
+	default:
+		err = wr.update(ctx)
+		updates = 1
+	}
+	if end := time.Now(); w.contains(end) {
+		wr.latencies.Add(end.Sub(begin))
+		wr.updates += updates
+	}
+	return err
+}
+
+func (wr *writer) lastKey() string { return wr.own + strconv.Itoa(wr.last) }
+
+// update replaces the next key, if that is still at the revision of its last
+// update.
+func (wr *writer) update(ctx context.Context) error {
+	wr.last = (wr.last + 1) % keysPerWriter
+	key := wr.lastKey()
+	resp, err := wr.kv.Txn(ctx).
+		If(clientv3.Compare(clientv3.ModRevision(key), "=", wr.revisions[wr.last])).
+		Then(clientv3.OpPut(key, wr.value)).
+		Commit()
+	if err != nil {
+		return err
+	}
+	if !resp.Succeeded {
+		return fmt.Errorf("%s has changed, but has only one writer", key)
+	}
+	wr.revisions[wr.last] = resp.Header.Revision
+	return nil
 }

@@ -1,0 +1,73 @@
+//go:build linux
+
+package main
+
+import (
+	"fmt"
+
+	"github.com/metaetcd/metaetcd/tests/internal/throttle"
+)
+
+// limit is what throttles the etcds of a series.
+type limit interface {
+	fmt.Stringer
+	// impose throttles the etcds that run, and Lift ends that.
+	impose() error
+	Lift() error
+	// Remove removes the control groups of etcds that have stopped.
+	Remove() error
+	// written returns the bytes that all etcds have written, or 0 if unknown.
+	written() (int64, error)
+}
+
+// newLimit returns the limit of the series, and makes the layout start the etcds
+// in its control groups.
+func (o *options) newLimit() (limit, error) {
+	if o.cores > 0 {
+		p, err := throttle.NewProcessors()
+		if err != nil {
+			return nil, err
+		}
+		o.layout.Cgroup = p.Group
+		o.layout.CoordinatorCgroup = p.Group
+		return processors{p, o.cores}, nil
+	}
+	d, err := throttle.New(o.layout.Dir, throttle.Limits{})
+	if err != nil {
+		return nil, err
+	}
+	o.layout.Cgroup = d.Group
+	return disks{d, o.disk}, nil
+}
+
+type processors struct {
+	*throttle.Processors
+	cores float64
+}
+
+func (p processors) String() string {
+	return fmt.Sprintf("each etcd, including the coordinator, has a quota of %g cores in periods of %s", p.cores, throttle.Period)
+}
+
+func (p processors) impose() error { return p.Limit(p.cores) }
+
+func (processors) written() (int64, error) { return 0, nil }
+
+type disks struct {
+	*throttle.Disks
+	limits throttle.Limits
+}
+
+func (d disks) String() string {
+	return fmt.Sprintf("the writes of each etcd but the coordinator to device %s are limited to %s", d.Device, d.limits)
+}
+
+func (d disks) impose() error { return d.Limit(d.limits) }
+
+func (d disks) written() (total int64, err error) {
+	each, err := d.Written()
+	for _, bytes := range each {
+		total += bytes
+	}
+	return total, err
+}

@@ -1,0 +1,97 @@
+//go:build linux
+
+package main
+
+import (
+	"fmt"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/chart"
+)
+
+const rowFormat = "%-10s %9s %10s %8s %8s %10s %10s %11s %9s %9s %7s\n"
+
+func sizeName(members int) string {
+	switch members {
+	case 0:
+		return "plain etcd"
+	case 1:
+		return "1 member"
+	}
+	return fmt.Sprintf("%d members", members)
+}
+
+func (o *options) printTitle(l limit) {
+	writers := fmt.Sprintf("%d writers per member", o.writers)
+	if o.fixed {
+		writers = fmt.Sprintf("%d writers", o.writers)
+	}
+	fmt.Printf("\n%s: %d processors; %s\n", o.name, runtime.NumCPU(), l)
+	fmt.Printf("%d processes, each with a watch of all keys and %s that compare-and-swap %d-byte values for %s\n",
+		o.processes, writers, valueSize, o.duration)
+	if o.mixed {
+		fmt.Printf("Of 100 requests, %d are gets, and %d are lists of %d keys\n", getPercent, listPercent, listedWriters*keysPerWriter)
+	}
+	unit := "cores"
+	if o.cores > 0 {
+		unit = "of quota"
+	}
+	fmt.Println()
+	fmt.Printf(rowFormat, "", "connected", "requests", "", "", "events", "bytes", "coordinator", "each etcd", "processes", "machine")
+	fmt.Printf(rowFormat, "", "after", "per s", "p50", "p99", "per update", "per update", unit, unit, "cores", "cores")
+}
+
+func (o *options) printRow(r *result) {
+	cores := func(d time.Duration) float64 { return d.Seconds() / r.elapsed.Seconds() }
+	// ofEtcd formats an etcd's processor time, as a share of its quota if it has one.
+	ofEtcd := func(d time.Duration) string {
+		if o.cores > 0 {
+			return fmt.Sprintf("%.0f %%", 100*cores(d)/o.cores)
+		}
+		return fmt.Sprintf("%.3f", cores(d))
+	}
+	updates := float64(r.total.Updates)
+	written, coordinator := "-", "-"
+	if r.used.written > 0 {
+		written = fmt.Sprintf("%.0f", float64(r.used.written)/updates)
+	}
+	if r.members > 0 {
+		coordinator = ofEtcd(r.used.coordinator)
+	}
+	fmt.Printf(rowFormat, sizeName(r.members), r.connected.Round(100*time.Millisecond), fmt.Sprintf("%.0f", r.rate()),
+		r.total.P50.Round(time.Millisecond), r.total.P99.Round(time.Millisecond),
+		fmt.Sprintf("%.2f", float64(r.total.Events)/updates), written,
+		coordinator, ofEtcd(r.used.etcds/time.Duration(max(r.members, 1))),
+		fmt.Sprintf("%.2f", cores(r.used.processes)), fmt.Sprintf("%.2f", r.busy))
+}
+
+// printWarning says so if the machine has limited a run.
+func printWarning(results []*result) {
+	full := float64(runtime.NumCPU()) * 0.9
+	if slices.ContainsFunc(results, func(r *result) bool { return r.busy > full }) {
+		fmt.Println("\nWhere almost all cores of the machine were busy, they were the limit, and not the throttle.")
+	}
+}
+
+// draw draws each series' ratios over the number of members.
+func draw(curves []curve, file string) error {
+	c := &chart.Chart{Title: "Requests per second, by what limits each etcd", X: "members", Y: "× one etcd", LogY: true}
+	var sizes []int
+	for _, curve := range curves {
+		for _, p := range curve.points {
+			sizes = append(sizes, p.members)
+		}
+	}
+	slices.Sort(sizes)
+	for _, n := range slices.Compact(sizes) {
+		c.Add("N × one etcd", float64(n), float64(n))
+	}
+	for _, curve := range curves {
+		for _, p := range curve.points {
+			c.Add(curve.name, float64(p.members), p.ratio)
+		}
+	}
+	return c.Save(file)
+}
