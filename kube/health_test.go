@@ -13,9 +13,11 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestClusterHealth(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		core, log := observer.New(zap.InfoLevel)
 		calls, result := 0, fmt.Errorf("member ash: %w", metaetcd.ErrOutdatedServer)

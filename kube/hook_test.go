@@ -13,11 +13,13 @@ import (
 	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // If upstream renames its variable, go:linkname silently declares a new one.
 // The hook cannot be removed again, so the test needs a fresh process.
 func TestOpenFailsWithoutTheHook(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const child = "METAETCD_WITHOUT_HOOK"
 	if os.Getenv(child) == "" {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.v", "-test.timeout=1m", "-test.run=^"+t.Name()+"$")
@@ -35,6 +37,7 @@ func TestOpenFailsWithoutTheHook(t *testing.T) {
 }
 
 func TestRoutesAreIndependent(t *testing.T) {
+	tier.Set(t, tier.CI)
 	dial := func(transport storagebackend.TransportConfig) error {
 		_, err := factory.CreateProber(storagebackend.Config{Transport: transport})
 		return err

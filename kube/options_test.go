@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/kube"
 )
 
@@ -20,6 +21,7 @@ func writeFile(t *testing.T, text string) string {
 }
 
 func TestRejectsEtcdFlags(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, flag := range []string{"--etcd-servers", "--etcd-servers-overrides", "--etcd-cafile", "--etcd-certfile", "--etcd-keyfile"} {
 		etcd := newEtcdOptions()
 		flags := pflag.NewFlagSet("test", pflag.ContinueOnError)
@@ -35,6 +37,7 @@ func TestRejectsEtcdFlags(t *testing.T) {
 }
 
 func TestSkipsTheServerOfItsOwnFile(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const own, other = "https://127.0.0.1:23790", "https://127.0.0.1:2379"
 	for servers, accepted := range map[string]bool{own: true, other: false, own + "," + other: false} {
 		etcd := newEtcdOptions()
@@ -53,6 +56,7 @@ func TestSkipsTheServerOfItsOwnFile(t *testing.T) {
 }
 
 func TestRejectsBadFiles(t *testing.T) {
+	tier.Set(t, tier.CI)
 	missing := kube.Options{ConfigFile: filepath.Join(t.TempDir(), "missing.yaml")}
 	require.ErrorIs(t, missing.Complete(newEtcdOptions()), os.ErrNotExist)
 
@@ -66,6 +70,7 @@ func TestRejectsBadFiles(t *testing.T) {
 }
 
 func TestOpenCanBeRetried(t *testing.T) {
+	tier.Set(t, tier.CI)
 	etcd := newEtcdOptions()
 	for range 2 {
 		_, err := kube.Open(t.Context(), metaetcd.Config{}, etcd)
@@ -74,6 +79,7 @@ func TestOpenCanBeRetried(t *testing.T) {
 }
 
 func TestNothingChangesWithoutTheFlag(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var meta kube.Options
 	etcd := newEtcdOptions()
 	require.NoError(t, meta.Complete(etcd))

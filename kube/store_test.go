@@ -24,6 +24,7 @@ import (
 	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/kube"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -31,9 +32,7 @@ import (
 // TestServer follows a server from a start without its first member, which
 // holds the key of upstream's health checks, to its shutdown.
 func TestServer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for outages")
-	}
+	tier.Set(t, tier.CI)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(

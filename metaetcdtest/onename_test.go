@@ -12,17 +12,16 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // Each cluster has one endpoint for its three servers, as a Service gives. The
 // servers in use are cut off from their peers, and new connections go to others.
 func TestProcessLeavesServersThatAreCutOff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it waits for elections")
-	}
+	tier.Set(t, tier.CI)
 	c := New(t, 1, WithServers(3), WithCoordinatorServers(3), WithSecurity(), WithUnsafeNoFsync())
 	if _, ok := c.Coordinator.servers[0].etcd.(embedded); !ok {
-		t.Skip("only an embedded server can be cut off from its peers")
+		tier.NotApplicable(t, "only an embedded server can be cut off from its peers")
 	}
 	var behind atomic.Int32
 	byName := func(n *Node) *clientv3.Client {

@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/kube"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -27,6 +28,7 @@ func newCluster(t *testing.T) *metaetcdtest.Cluster {
 }
 
 func TestServesAndReleasesTheClock(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
@@ -74,6 +76,7 @@ func TestServesAndReleasesTheClock(t *testing.T) {
 }
 
 func TestStartsWithoutAMember(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	t.Parallel()
 	cluster := newCluster(t)
 	p := launch(t, configFlag(t, cluster))
@@ -108,6 +111,7 @@ func TestStartsWithoutAMember(t *testing.T) {
 }
 
 func TestUsesEtcdWithoutTheFlag(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	t.Parallel()
 	p := launch(t, "--etcd-servers=http://"+metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Endpoint())
 	p.await(t, "/readyz")
@@ -115,6 +119,7 @@ func TestUsesEtcdWithoutTheFlag(t *testing.T) {
 }
 
 func TestRejectsBadFlags(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	t.Parallel()
 	for want, args := range map[string][]string{
 		"--etcd-servers must be specified":        nil,

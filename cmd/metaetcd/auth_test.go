@@ -9,14 +9,13 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestUsersAndRoles manages users with a stock etcdctl, through two servers.
 func TestUsersAndRoles(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	certs := makeCertificates(t, t.TempDir()) // the common name is metaetcd

@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -45,9 +46,7 @@ func storedOn(t *testing.T, n *metaetcdtest.Node) (keys []string) {
 // The data goes from `dev` with one file, through an import with the file of
 // etcd-sharding-proxy, to commands that are given no rules and no names.
 func TestCommandsWithPlacement(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ctx, dir := bounded(t), t.TempDir()
 	old := startServing(t, "dev", anyPort, "--members=1", "--data-dir="+dir,
@@ -97,9 +96,7 @@ func TestCommandsWithPlacement(t *testing.T) {
 // A kube-apiserver compacts what is older than five minutes. Its quiet watches
 // must have heard of a later revision by then, or they cannot be resumed.
 func TestQuietWatchSurvivesCompactionAndRestart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ctx := bounded(t) // shorter than five minutes
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
@@ -157,9 +154,7 @@ func TestServeOnNewMembersWithFewTxnOps(t *testing.T) {
 
 // The clients of File.Connect log in when they are first used.
 func TestConnectLogsInLater(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ctx := bounded(t)
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())

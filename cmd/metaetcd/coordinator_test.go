@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -17,14 +16,15 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// Three servers write while the coordinator is replaced: first a live one and, with
-// METAETCD_LONG, then a dead one. No configuration changes.
+// Three servers write while the coordinator is replaced: first a live one and, at
+// night, then a dead one. No configuration changes.
 func TestCoordinatorReplace(t *testing.T) {
 	t.Parallel()
-	long, servers, leases := os.Getenv("METAETCD_LONG") != "", 1, 1
+	long, servers, leases := tier.AtNight(), 1, 1
 	if long {
 		servers, leases = 3, 5000
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -77,9 +77,7 @@ func awaitWitness(t *testing.T, cluster *metaetcdtest.Cluster, n *metaetcdtest.N
 // members and three writers. Upkeep of the members raises no alarm, and a foreign
 // delete afterwards does.
 func TestUpkeepIsNoDamage(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity(),
 		metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3),
 		metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "/home/", Members: []string{"member-0"}}))

@@ -231,7 +231,7 @@ func startEtcd(t *testing.T, cfg *embed.Config) *embed.Etcd {
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	for {
-		ln, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000)))
+		ln, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000))) // unseeded: any free port
 		if err == nil {
 			require.NoError(t, ln.Close())
 			return ln.Addr().String()

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -84,7 +85,7 @@ func TestWrongTLSSettings(t *testing.T) {
 		require.Equal(t, 2, strings.Count(o.stdout, ", tls-error, ?, "), "%s\n%s", c.flags, o.stdout)
 		require.Contains(t, o.stderr, c.want)
 	}
-	if !testing.Short() {
+	if tier.AtNight() { // it waits for a timeout
 		require.Contains(t, fails(t, append(at("https://"+secure, "--dial-timeout=2s"), "member", "list")...).stderr, "check --cacert")
 	}
 }

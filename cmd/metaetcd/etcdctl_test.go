@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -13,6 +12,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -30,7 +30,7 @@ func TestEtcdctl(t *testing.T) {
 	t.Run("make-mirror", func(t *testing.T) { mirror(t, ctl, server.url) })
 	web(t, server.url)
 	t.Run("unsupported commands", func(t *testing.T) { unsupported(t, ctl) })
-	if os.Getenv("METAETCD_LONG") != "" {
+	if tier.AtNight() {
 		t.Run("checks", func(t *testing.T) { checks(t, ctl) })
 	}
 	t.Run("alarms", func(t *testing.T) { alarms(t, ctl, cluster) })

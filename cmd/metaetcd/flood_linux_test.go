@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -23,6 +22,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -34,9 +34,6 @@ const (
 // flooded runs flood against a server in its own process, with TLS. The server
 // must stay below memoryCap, and keep the lease of another client alive.
 func flooded(t *testing.T, flood func(ctx context.Context, connect func() *clientv3.Client), flags ...string) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("writes gigabytes; set METAETCD_LONG=1")
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	cert, err := transport.SelfCert(zap.NewNop(), t.TempDir(), []string{"127.0.0.1:0"}, 1)
@@ -78,6 +75,7 @@ func (s sharedValue) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 func TestFloodOfLargePuts(t *testing.T) {
+	tier.Set(t, tier.Long)
 	value, err := proto.Marshal(&pb.PutRequest{Value: make([]byte, largeValue)})
 	require.NoError(t, err)
 	codec := grpc.ForceCodecV2(sharedValue{encoding.GetCodecV2("proto"), value})
@@ -110,6 +108,7 @@ func TestFloodOfLargePuts(t *testing.T) {
 
 // The streams stall one after the other, so that they share few events.
 func TestFloodOfStalledWatches(t *testing.T) {
+	tier.Set(t, tier.Long)
 	for size, putsPerStream := range map[int]int{largeValue: 1, 100 << 10: 8} {
 		t.Run(fmt.Sprint(size>>10, "KiB"), func(t *testing.T) {
 			flooded(t, func(ctx context.Context, connect func() *clientv3.Client) {

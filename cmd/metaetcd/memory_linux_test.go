@@ -18,6 +18,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -27,18 +28,13 @@ const childArgs = "TEST_MEMORY_CAP_ARGS"
 // TestMemoryCap runs a server in its own process, and compares its peak memory
 // with a cap. The lists are twice the budget, as a gigabyte is by default.
 func TestMemoryCap(t *testing.T) {
+	tier.Set(t, tier.CI)
 	if args := os.Getenv(childArgs); args != "" {
 		os.Exit(run(t.Context(), strings.Fields(args), io.Discard, os.Stderr))
 	}
-	if testing.Short() {
-		t.Skip("slow")
-	}
 	t.Parallel()
 	const valueBytes, lists = 16 << 10, 4
-	size := 64 << 20
-	if os.Getenv("METAETCD_LONG") != "" {
-		size = 256 << 20
-	}
+	size := tier.Size(64<<20, 256<<20)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())

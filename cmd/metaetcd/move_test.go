@@ -13,15 +13,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // A served meta cluster migrates to one with more members while it is written
 // to.
 func TestMoveToMoreMembers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	first, second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()), metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := first.Client(t)
 	put := func(i int) {

@@ -25,15 +25,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // The commands that read the members directly are right in every stage of a move,
 // and check still finds damage there. Each step continues where the last one ended.
 func TestCommandsInEveryStageOfAMove(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes three moves")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	w := newMoving(t)
 	for _, step := range []struct {

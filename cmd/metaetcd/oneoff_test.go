@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -22,6 +21,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -48,9 +48,7 @@ var followerFaults = map[string]func(t *testing.T, n *metaetcdtest.Node, i int) 
 // A follower of each cluster is away. Nothing may wait for a timeout: that of the
 // commands is longer than the test's. With -v, it shows how long each call takes.
 func TestOneFollowerIsAway(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, fault := range followerFaults {
 		t.Run(name, func(t *testing.T) {
@@ -172,9 +170,7 @@ func TestOneFollowerIsAway(t *testing.T) {
 // The commands that change a meta cluster work too, also if the new etcds lack a
 // follower.
 func TestChangesWhileOneFollowerIsAway(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("runs 54 servers; set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	t.Parallel()
 	for name, fault := range followerFaults {
 		t.Run(name, func(t *testing.T) {

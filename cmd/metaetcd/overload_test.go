@@ -19,14 +19,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestLimits overloads a server by cutting off a member, so that lists pile up.
 func TestLimits(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const maxRequests = 4
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -67,9 +67,7 @@ func TestPasswordBesideACertificate(t *testing.T) {
 
 // A member that was down when serve started accepts it afterwards.
 func TestServeLogsInToAMemberThatWasDown(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithSecurity(), metaetcdtest.WithUnsafeNoFsync())
 	files := cluster.Coordinator.Certificate("stranger")
 	args := []string{

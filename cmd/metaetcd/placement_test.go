@@ -151,9 +151,6 @@ func TestCommandsUnderRules(t *testing.T) {
 		require.Equal(t, report, printed[placement.Report](t, 0, with("placement")...))
 	})
 	t.Run("unavailable member", func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("waits for a timeout")
-		}
 		cluster.Members[1].Stop()
 		cluster.Coordinator.Stop()
 		o := fails(t, with("placement", "--dial-timeout=2s")...)

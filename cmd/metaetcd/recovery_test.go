@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -85,12 +85,6 @@ var disasters = map[string]disaster{
 	"home gone, backup":          {victims: []int{0}, strike: gone, mode: "--from", down: true},
 }
 
-func onlyLong(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
-}
-
 // The command replaces members under three processes that write and watch. These
 // run from before the disaster, or start only afterwards.
 func TestReplaceUnderLoad(t *testing.T) {
@@ -98,10 +92,10 @@ func TestReplaceUnderLoad(t *testing.T) {
 	always := []string{"home gone, backup/running", "own snapshot/started afterwards"}
 	for name, c := range disasters {
 		for when, running := range map[string]bool{"running": true, "started afterwards": false} {
+			if !tier.AtNight() && !slices.Contains(always, name+"/"+when) {
+				continue
+			}
 			t.Run(name+"/"+when, func(t *testing.T) {
-				if !slices.Contains(always, name+"/"+when) {
-					onlyLong(t)
-				}
 				t.Parallel()
 				c.rehearse(t, newDrill(t, c.victims, usualDrill), running)
 			})
@@ -112,7 +106,7 @@ func TestReplaceUnderLoad(t *testing.T) {
 // The same with TLS, a user who is not root, three servers for each cluster, all
 // 20 ms away, and more keys and leases.
 func TestReplaceAsDeployed(t *testing.T) {
-	onlyLong(t)
+	tier.Set(t, tier.Long)
 	for _, name := range []string{"own snapshot", "home gone, backup", "wiped, empty"} {
 		t.Run(name, func(t *testing.T) {
 			c := disasters[name]
@@ -183,7 +177,7 @@ func (c disaster) rehearse(t *testing.T, d *drill, running bool) {
 
 // A continuous backup, which keeps running, has what the snapshot lacks.
 func TestReplaceFromAContinuousBackup(t *testing.T) {
-	onlyLong(t)
+	tier.Set(t, tier.Long)
 	t.Parallel()
 	d, dir := newDrill(t, []int{1}, usualDrill), t.TempDir()
 	stop := startBackup(t, dir, d.flags...)
@@ -228,7 +222,7 @@ func revisionOn(t *testing.T, n *metaetcdtest.Node) int64 {
 // A member is replaced at its own address, and then its old disks are mounted
 // there. The processes take that for a loss, and not for the member.
 func TestOldEtcdDisplacesItsReplacement(t *testing.T) {
-	onlyLong(t)
+	tier.Set(t, tier.Long)
 	t.Parallel()
 	d := newDrill(t, []int{0}, usualDrill)
 	d.startProcesses(t)
@@ -268,7 +262,7 @@ func TestOldEtcdDisplacesItsReplacement(t *testing.T) {
 
 // Of two commands that run at once, one replaces the member, and the other fails.
 func TestTwoReplacementsAtOnce(t *testing.T) {
-	onlyLong(t)
+	tier.Set(t, tier.Long)
 	t.Parallel()
 	d := newDrill(t, []int{0}, usualDrill)
 	d.startProcesses(t)
@@ -383,7 +377,7 @@ func (g *guillotine) try(t *testing.T, writes int, args []string) (killed bool, 
 // The command is killed before each of its writes. The spared members serve again
 // without it, and running it again ends with exactly one replacement.
 func TestReplaceKilledAtEveryWrite(t *testing.T) {
-	onlyLong(t)
+	tier.Set(t, tier.Long)
 	t.Parallel()
 	for name, patient := range map[string]bool{"home wiped, backup": false, "own snapshot": true} {
 		t.Run(name, func(t *testing.T) {

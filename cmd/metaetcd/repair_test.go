@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -37,7 +37,7 @@ func newRepairSite(t *testing.T) *repairSite {
 			metaetcd.Rule{Prefix: "hit/", Members: []string{"member-0"}},
 			metaetcd.Rule{Prefix: "safe/", Members: []string{"member-1"}}),
 	}
-	long := os.Getenv("METAETCD_LONG") != ""
+	long := tier.AtNight()
 	if long {
 		s.keys, opts = 3000, append(opts, metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
 	}

@@ -150,8 +150,6 @@ func TestMovesRefuseBadInput(t *testing.T) {
 	require.Contains(t, o.stderr, "Nothing was moved")
 	require.Equal(t, before, revisions(), "nothing was written")
 
-	if !testing.Short() {
-		spare.Stop()
-		require.Regexp(t, "member oak.*check that it is running, and its URL; nothing was written", fails(t, "member", "add", "oak="+urls(spare), config).stderr)
-	}
+	spare.Stop()
+	require.Regexp(t, "member oak.*check that it is running, and its URL; nothing was written", fails(t, "member", "add", "oak="+urls(spare), config).stderr)
 }

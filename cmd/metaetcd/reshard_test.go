@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -58,9 +59,7 @@ func states(t roster.Topology) string {
 // An operator adds a member, and then moves everything to it. A server runs all the
 // while, and the first file stays in use although none of its members is left.
 func TestMoveWithTheCommands(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 3}))
 	fill(t, cluster)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"crypto/rand"
-	"flag"
 	"io"
 	"io/fs"
 	"net"
@@ -17,10 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
-
-var rclone = flag.String("rclone", "", "path of rclone, whose S3 server TestS3 needs")
 
 // s3Server is `rclone serve s3` on loopback, with the bucket "backups".
 type s3Server struct {
@@ -45,7 +43,7 @@ func startS3(t *testing.T) *s3Server {
 }
 
 func (s *s3Server) start() {
-	cmd := exec.Command(*rclone, "serve", "s3", s.dir, "--addr", s.address, "--auth-key", "tester,tester-secret",
+	cmd := exec.Command(tier.Tool(s.t, "rclone"), "serve", "s3", s.dir, "--addr", s.address, "--auth-key", "tester,tester-secret",
 		"--config", os.DevNull, "--cache-dir", s.t.TempDir())
 	cmd.Env = []string{"HOME=" + s.t.TempDir()}
 	require.NoError(s.t, cmd.Start())
@@ -60,9 +58,7 @@ func (s *s3Server) start() {
 }
 
 func TestS3(t *testing.T) {
-	if *rclone == "" {
-		t.Skip("make test-s3 runs it")
-	}
+	tier.Set(t, tier.S3)
 	server := startS3(t)
 
 	t.Run("commands", func(t *testing.T) { backUpAndRestore(t, "s3://backups/a/b/") })

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -130,9 +130,7 @@ func TestRolesAreRevokedOnFullMembers(t *testing.T) {
 }
 
 func TestLeasesOfAUserOutliveAMemberAndTheirServer(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	const leases, ttl = 3_000, 10
 	c, ctx := newTenants(t, metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3)), t.Context()
 	for _, m := range c.Members {

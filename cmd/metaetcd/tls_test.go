@@ -17,15 +17,14 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestMutualTLS uses client certificates both from clients to the server and
 // from the server to the clusters.
 func TestMutualTLS(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	inner, dir := makeCertificates(t, t.TempDir()), t.TempDir()
 	outer := makeCertificates(t, dir)
@@ -91,9 +90,7 @@ func TestMutualTLS(t *testing.T) {
 // A running process picks up a new CA from the same file when the clusters
 // change their certificates.
 func TestCARotation(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	dir := t.TempDir()
 	files := makeCertificates(t, dir)
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -22,12 +21,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
-)
-
-var (
-	allPairs = flag.Bool("all-pairs", false, "run TestTwoFaults for every pair of faults")
-	pairSeed = flag.Uint64("pair-seed", 1, "chooses the order, the victims and the details of the faults in TestTwoFaults")
 )
 
 var faults = map[string]func(*incident){
@@ -40,11 +36,19 @@ var faults = map[string]func(*incident){
 	"dead":        (*incident).killProcesses,
 }
 
-// Two faults strike a meta cluster under load, and an operator does what the commands
-// advise. Afterwards only members that the operator has replaced lack acknowledged
-// writes, no revision has been used twice, and no healthy member was accused.
 func TestTwoFaults(t *testing.T) {
 	t.Parallel()
+	strikeTwice(t, "erase+wipe", false)
+}
+
+func TestRollbackInAPowerCut(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	strikeTwice(t, "coordinator+dead+rollback", false)
+}
+
+func TestEveryPairOfFaults(t *testing.T) {
+	tier.Set(t, tier.Pairs)
 	// A power cut ends the processes and empties the coordinator, so it counts as one.
 	cases := []string{"coordinator+dead+rollback", "coordinator+dead+foreign", "coordinator+dead+erase", "coordinator+dead+wipe"}
 	names := slices.Sorted(maps.Keys(faults))
@@ -53,25 +57,28 @@ func TestTwoFaults(t *testing.T) {
 			cases = append(cases, first+"+"+second)
 		}
 	}
-	for i, name := range cases {
+	for _, name := range cases {
 		t.Run(name, func(t *testing.T) {
-			usual := name == "erase+wipe" || name == "coordinator+dead+rollback" && !testing.Short()
-			if !usual && !*allPairs {
-				t.Skip("needs -all-pairs")
-			}
 			t.Parallel()
-			in := newIncident(t, rand.New(rand.NewPCG(*pairSeed, uint64(i))))
-			chosen := strings.Split(name, "+")
-			for _, n := range in.rand.Perm(len(chosen)) {
-				faults[chosen[n]](in)
-			}
-			in.recover()
-			in.verify()
+			strikeTwice(t, name, seed.N(t, 2) == 0)
 		})
 	}
 }
 
-// incident is one case of TestTwoFaults. Each member holds one prefix.
+// strikeTwice lets the named faults strike a meta cluster under load, and does what the
+// commands advise. Afterwards only members that the operator has replaced lack acknowledged
+// writes, no revision has been used twice, and no healthy member was accused.
+func strikeTwice(t *testing.T, names string, sameVictim bool) {
+	in := newIncident(t, sameVictim)
+	chosen := strings.Split(names, "+")
+	for _, n := range in.rand.Perm(len(chosen)) {
+		faults[chosen[n]](in)
+	}
+	in.recover()
+	in.verify()
+}
+
+// incident is one case of strikeTwice. Each member holds one prefix.
 type incident struct {
 	t       *testing.T
 	rand    *rand.Rand
@@ -83,6 +90,7 @@ type incident struct {
 	observer  *metaetcd.Client
 
 	coordinator *metaetcdtest.Node
+	sameVictim  bool              // both faults strike one member
 	gone        bool              // the coordinator is switched off for good
 	doomed      int               // the number of commands that are yet to be killed
 	harmed      map[string]bool   // the victims, and whether they have lost writes
@@ -92,9 +100,9 @@ type incident struct {
 	acked map[int64]string // the key of each acknowledged put, by revision
 }
 
-func newIncident(t *testing.T, r *rand.Rand) *incident {
+func newIncident(t *testing.T, sameVictim bool) *incident {
 	in := &incident{
-		t: t, rand: r, snapshots: map[*metaetcdtest.Node]string{},
+		t: t, rand: seed.Rand(t), sameVictim: sameVictim, snapshots: map[*metaetcdtest.Node]string{},
 		harmed: map[string]bool{}, replaced: map[string]string{}, acked: map[int64]string{},
 	}
 	var rules []metaetcd.Rule
@@ -187,11 +195,11 @@ func (in *incident) awaitCopies(revisions map[string]int64) {
 	}
 }
 
-// victim chooses a member. A second fault strikes the same one if the seed is even.
+// victim chooses a member. A second fault strikes the same one if sameVictim is set.
 func (in *incident) victim(fault string, loses bool) *metaetcdtest.Node {
 	members := slices.DeleteFunc(slices.Clone(in.cluster.Members), func(m *metaetcdtest.Node) bool {
 		_, harmed := in.harmed[m.Name()]
-		return len(in.harmed) > 0 && harmed != (*pairSeed%2 == 0)
+		return len(in.harmed) > 0 && harmed != in.sameVictim
 	})
 	m := members[in.rand.IntN(len(members))]
 	in.harmed[m.Name()] = in.harmed[m.Name()] || loses

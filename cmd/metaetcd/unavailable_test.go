@@ -7,14 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // Commands that need all clusters time out if one is unavailable.
 func TestUnavailableClusterTimesOut(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cluster.Client(t)
 	fails := func(name string) {
@@ -35,9 +34,7 @@ func TestUnavailableClusterTimesOut(t *testing.T) {
 // A server starts while a member is unavailable, and other commands report on
 // the remaining ones, even with a password.
 func TestStartWithUnavailableMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	for _, n := range cluster.Nodes() {
 		etcd := n.Client(t)

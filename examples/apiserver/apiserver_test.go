@@ -28,6 +28,7 @@ import (
 	"k8s.io/client-go/util/retry"
 
 	"github.com/metaetcd/metaetcd/examples/apiserver/storage"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const (
@@ -44,6 +45,7 @@ var widgets = schema.GroupVersionResource{Group: "example.metaetcd.dev", Version
 // TestServer runs the same client scenario on a plain etcd, on a meta cluster
 // and, if METAETCD_ENDPOINTS is set, on those endpoints.
 func TestServer(t *testing.T) {
+	tier.Set(t, tier.CI)
 	fixtures := map[string]func(t *testing.T) fixture{"plain": plainFixture, "meta": metaFixture}
 	if endpoints := os.Getenv("METAETCD_ENDPOINTS"); endpoints != "" {
 		fixtures["served"] = func(*testing.T) fixture { return endpointsFixture(strings.Split(endpoints, ",")) }

@@ -16,6 +16,8 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // asProgram is the environment variable that makes the test binary run main.
@@ -91,6 +93,7 @@ func (p *program) stops(t *testing.T) {
 // TestProgram runs the program as "go run ." does, and uses the kubeconfig that
 // it prints.
 func TestProgram(t *testing.T) {
+	tier.Set(t, tier.CI)
 	temporary := t.TempDir()
 	p := launch(t, temporary, "-listen", "127.0.0.1:0", "-members", "2")
 	kubeconfig := filepath.Join(temporary, "metaetcd.kubeconfig")
@@ -112,6 +115,7 @@ func TestProgram(t *testing.T) {
 
 // Data in -data-dir survives a restart, and -kubeconfig gets new credentials.
 func TestProgramKeepsItsData(t *testing.T) {
+	tier.Set(t, tier.CI)
 	data, kubeconfig := t.TempDir(), filepath.Join(t.TempDir(), "own.kubeconfig")
 	args := []string{"-listen", "127.0.0.1:0", "-data-dir", data, "-kubeconfig", kubeconfig}
 	var before map[string]string
@@ -135,6 +139,7 @@ func TestProgramKeepsItsData(t *testing.T) {
 }
 
 func TestProgramRejectsBadFlags(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, tt := range map[string]struct {
 		args []string
 		want string

@@ -9,12 +9,14 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/dynamic"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // A second API server starts while the first one holds the clock, and then
 // continues alone. Every request succeeds on the first attempt.
 func TestAnotherServerTakesOver(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	created := 0
 	before := (*runningServer)(nil)

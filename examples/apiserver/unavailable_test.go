@@ -12,12 +12,14 @@ import (
 	"k8s.io/client-go/dynamic"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // While any cluster is unavailable, a server reports it. It stays live and
 // ready, because another could do no better.
 func TestHealth(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	s := startServer(t, fixture{open: openMeta(cluster, prometheus.NewRegistry())})
 	for _, node := range cluster.Nodes() {
@@ -33,6 +35,7 @@ func TestHealth(t *testing.T) {
 // With the program's sharding, a resource can be written, watched and listed
 // while a member that does not hold it is unavailable.
 func TestResourceOnOneMember(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments}))
 	s := startServer(t, fixture{open: openMeta(cluster, prometheus.NewRegistry())})
 	define(t, s.config)

@@ -305,7 +305,7 @@ func TestConcurrentWritersOnALossyNetwork(t *testing.T) {
 	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
 		stores := []*authstore.Store{w.Process.NewAuthStore(), w.Open().Process.NewAuthStore(), w.Open().Process.NewAuthStore()}
 		for _, g := range w.Gates {
-			g.Set(etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.03, LoseReply: 0.03}.Interceptor())
+			g.Set(etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.03, LoseReply: 0.03}.Interceptor(t))
 		}
 		ctx := within(t, 10*time.Minute)
 		var writing sync.WaitGroup

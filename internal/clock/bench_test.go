@@ -15,7 +15,7 @@ func BenchmarkTake(b *testing.B) {
 	for _, callers := range []int{1, 16, 128, 512} {
 		for _, k := range []int64{1, 60} {
 			b.Run(fmt.Sprintf("callers=%d/k=%d", callers, k), func(b *testing.B) {
-				c := newClockHarness(b, 1).open(etcdfake.Faults{MaxDelay: 500 * time.Microsecond}.Interceptor())
+				c := newClockHarness(b, 1).open(etcdfake.Faults{MaxDelay: 500 * time.Microsecond}.Interceptor(b))
 				b.ReportAllocs()
 				b.ResetTimer()
 				var wg sync.WaitGroup

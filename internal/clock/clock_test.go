@@ -2,7 +2,6 @@ package clock_test
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 func TestNewClockStartsAtOne(t *testing.T) {
@@ -53,7 +53,7 @@ func TestTakeAllocatesAnyCount(t *testing.T) {
 func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, ctx := newClockHarness(t, 2), testContext(t)
-		slow := etcdfake.Faults{MaxDelay: 3 * time.Millisecond}.Interceptor()
+		slow := etcdfake.Faults{MaxDelay: 3 * time.Millisecond}.Interceptor(t)
 		var ended lastStamp
 		cfg := w.config(slow)
 		// Concurrent allocations by other processes must not trigger a rebuild.
@@ -64,15 +64,15 @@ func TestStampsAreDenseUniqueAndInRealTimeOrder(t *testing.T) {
 		for i := range 60 {
 			wg.Go(func() {
 				for range 50 {
-					c := clocks[(i+rand.IntN(2))%len(clocks)]
+					c := clocks[(i+seed.N(t, 2))%len(clocks)]
 					before := ended.get()
-					if rand.IntN(3) == 0 {
+					if seed.N(t, 3) == 0 {
 						now, _, err := c.Read(ctx)
 						require.NoError(t, err)
 						require.GreaterOrEqual(t, now, before, "a read missed a stamp allocated before it began")
 						continue
 					}
-					k := 1 + rand.Int64N(300)
+					k := 1 + seed.Rand(t).Int64N(300)
 					first, epoch, err := c.Take(ctx, k)
 					require.NoError(t, err)
 					require.Greater(t, first, before, "a stamp is not above an earlier one")
@@ -139,7 +139,7 @@ func TestCallersShareTransactions(t *testing.T) {
 func TestLostRequestsAndRepliesOnlyLeaveGaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClockHarness(t, 2)
-		bad := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.1, LoseReply: 0.2}.Interceptor()
+		bad := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.1, LoseReply: 0.2}.Interceptor(t)
 		clocks := []*clock.Clock{w.open(bad), w.open(bad)}
 		all := newIssued()
 		var wg sync.WaitGroup

@@ -2,7 +2,6 @@ package clock_test
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,27 +12,29 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // hanging silently drops some requests and responses, so their callers block
 // until their contexts end.
 type hanging struct {
+	t                   *testing.T
 	requests, responses float64 // probabilities
 }
 
 func (h hanging) intercept(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-	time.Sleep(rand.N(4 * time.Millisecond))
-	if rand.Float64() < h.requests {
+	time.Sleep(seed.N(h.t, 4*time.Millisecond))
+	if seed.Rand(h.t).Float64() < h.requests {
 		<-ctx.Done()
 		return nil, etcdfake.ErrLost
 	}
 	resp, err := do()
-	if rand.Float64() < h.responses {
+	if seed.Rand(h.t).Float64() < h.responses {
 		<-ctx.Done()
 		return nil, etcdfake.ErrLost
 	}
-	if rand.Float64() < h.responses {
-		time.Sleep(rand.N(time.Second)) // a very late response
+	if seed.Rand(h.t).Float64() < h.responses {
+		time.Sleep(seed.N(h.t, time.Second)) // a very late response
 	}
 	return resp, err
 }
@@ -46,7 +47,7 @@ func TestSlowAllocationsAreHedged(t *testing.T) {
 		var ended lastStamp
 		all := newIssued()
 		cfg := w.config(nil)
-		cfg.Coordinator = w.coordinator.Client(hanging{0.1, 0.1}.intercept)
+		cfg.Coordinator = w.coordinator.Client(hanging{t, 0.1, 0.1}.intercept)
 		cfg.SingleServer = false
 		cfg.Highest = ended.get
 		cfg.Unused = func(first, k, epoch int64) { all.add(first, k, epoch) }

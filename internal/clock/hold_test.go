@@ -3,7 +3,6 @@ package clock_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // holder returns the configuration of a process that may hold the clock. It
@@ -362,7 +362,7 @@ func TestReadsDoNotWaitForTheClock(t *testing.T) {
 		w := newClockHarness(t, 2)
 		var a holdCounts
 		var hangs atomic.Bool
-		cfg := w.config(etcdfake.Faults{MaxDelay: 10 * time.Millisecond}.Interceptor())
+		cfg := w.config(etcdfake.Faults{MaxDelay: 10 * time.Millisecond}.Interceptor(t))
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if hangs.Load() {
 				<-ctx.Done()
@@ -403,38 +403,38 @@ func TestRandomOwnershipChanges(t *testing.T) {
 }
 
 func runOwnershipChanges(t *testing.T, sum *holdCounts) {
-	w := newClockHarness(t, 1+rand.IntN(4))
+	w := newClockHarness(t, 1+seed.N(t, 4))
 	net := etcdfake.Faults{
-		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
-		LoseRequest: 0.1 * rand.Float64() * rand.Float64(), LoseReply: 0.1 * rand.Float64() * rand.Float64(),
+		MaxDelay:    time.Duration(1+seed.N(t, 20)) * time.Millisecond,
+		LoseRequest: 0.1 * seed.Rand(t).Float64() * seed.Rand(t).Float64(), LoseReply: 0.1 * seed.Rand(t).Float64() * seed.Rand(t).Float64(),
 	}
 	h := &history{issued: newIssued(), committed: map[int64]int64{}}
 	wiping, stop := context.WithCancel(t.Context())
 	var wiper, cutter, writers sync.WaitGroup
-	if rand.IntN(3) == 0 {
+	if seed.N(t, 3) == 0 {
 		wiper.Go(func() {
 			for wiping.Err() == nil {
-				time.Sleep(time.Duration(500+rand.IntN(5000)) * time.Millisecond)
+				time.Sleep(time.Duration(500+seed.N(t, 5000)) * time.Millisecond)
 				w.coordinator.Wipe()
 			}
 		})
 	}
-	for range 2 + rand.IntN(3) {
-		cfg, cut := w.holder(net.Interceptor(), sum), new(atomic.Bool)
+	for range 2 + seed.N(t, 3) {
+		cfg, cut := w.holder(net.Interceptor(t), sum), new(atomic.Bool)
 		cfg.Highest = h.highest
 		cfg.Coordinator = w.coordinator.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			return dropWhile(cut)(ctx, req, func() (proto.Message, error) { return net.Interceptor()(ctx, req, do) })
+			return dropWhile(cut)(ctx, req, func() (proto.Message, error) { return net.Interceptor(t)(ctx, req, do) })
 		})
-		if rand.IntN(3) == 0 {
+		if seed.N(t, 3) == 0 {
 			cfg.Watches = w.watches(etcdfake.New(1)) // it misses requests for the clock
 		}
 		note := cfg.Hooks.Held
 		cfg.Hooks.Held = func(now bool) {
 			note(now)
-			if now && rand.IntN(2) == 0 { // partition the holder
+			if now && seed.N(t, 2) == 0 { // partition the holder
 				cut.Store(true)
 				cutter.Go(func() {
-					time.Sleep(time.Duration(rand.IntN(5000)) * time.Millisecond)
+					time.Sleep(time.Duration(seed.N(t, 5000)) * time.Millisecond)
 					cut.Store(false)
 				})
 			}
@@ -442,10 +442,10 @@ func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 		c := w.openConfig(cfg)
 		writers.Go(func() {
 			for range 5 {
-				time.Sleep(time.Duration(rand.IntN(5000)) * time.Millisecond)
+				time.Sleep(time.Duration(seed.N(t, 5000)) * time.Millisecond)
 				h.burst(t, w, c)
 			}
-			if rand.IntN(2) == 0 {
+			if seed.N(t, 2) == 0 {
 				c.Close()
 			}
 		})
@@ -461,18 +461,18 @@ func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 func (h *history) burst(t *testing.T, w *clockHarness, c *clock.Clock) {
 	for range 100 {
 		before := h.highest()
-		if rand.IntN(4) == 0 {
+		if seed.N(t, 4) == 0 {
 			now, _, err := c.Read(testContext(t))
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, now, before, "a read missed a committed stamp")
 			continue
 		}
-		k := 1 + rand.Int64N(3)
+		k := 1 + seed.Rand(t).Int64N(3)
 		first, epoch, err := c.Take(testContext(t), k)
 		require.NoError(t, err)
 		h.add(first, k, epoch)
-		stamp := first + rand.Int64N(k)
-		if !w.commit(rand.IntN(len(w.members)), epoch, stamp) {
+		stamp := first + seed.Rand(t).Int64N(k)
+		if !w.commit(seed.N(t, len(w.members)), epoch, stamp) {
 			_, err := c.Sync(testContext(t))
 			require.NoError(t, err)
 			continue

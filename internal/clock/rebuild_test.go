@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // The coordinator is wiped repeatedly while several processes allocate and
@@ -30,15 +30,15 @@ func TestWipesUnderLoad(t *testing.T) {
 }
 
 func wipesUnderLoad(t *testing.T) {
-	w := newClockHarness(t, 1+rand.IntN(4))
+	w := newClockHarness(t, 1+seed.N(t, 4))
 	net := etcdfake.Faults{
-		MaxDelay:    time.Duration(1+rand.IntN(20)) * time.Millisecond,
-		LoseRequest: 0.1 * rand.Float64(), LoseReply: 0.1 * rand.Float64(),
+		MaxDelay:    time.Duration(1+seed.N(t, 20)) * time.Millisecond,
+		LoseRequest: 0.1 * seed.Rand(t).Float64(), LoseReply: 0.1 * seed.Rand(t).Float64(),
 	}
 	h := &history{issued: newIssued(), committed: map[int64]int64{}}
 	var clocks []*clock.Clock
-	for range 1 + rand.IntN(4) {
-		cfg := w.config(net.Interceptor())
+	for range 1 + seed.N(t, 4) {
+		cfg := w.config(net.Interceptor(t))
 		cfg.Highest = h.highest
 		clocks = append(clocks, w.openConfig(cfg))
 	}
@@ -48,7 +48,7 @@ func wipesUnderLoad(t *testing.T) {
 		for wiping.Err() == nil {
 			// A rebuild takes a dozen requests. This is long enough for some
 			// rebuilds to finish on the slowest network.
-			time.Sleep(time.Duration(50+rand.IntN(500)) * time.Millisecond)
+			time.Sleep(time.Duration(50+seed.N(t, 500)) * time.Millisecond)
 			w.coordinator.Wipe()
 		}
 	})
@@ -83,13 +83,13 @@ func (h *history) write(t *testing.T, w *clockHarness, c *clock.Clock) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
 	for range 40 {
-		k := 1 + rand.Int64N(20)
+		k := 1 + seed.Rand(t).Int64N(20)
 		first, epoch, err := c.Take(ctx, k)
 		require.NoError(t, err)
 		h.add(first, k, epoch)
-		time.Sleep(time.Duration(rand.IntN(200)) * time.Millisecond)
-		stamp := first + rand.Int64N(k)
-		committed := w.commit(rand.IntN(len(w.members)), epoch, stamp)
+		time.Sleep(time.Duration(seed.N(t, 200)) * time.Millisecond)
+		stamp := first + seed.Rand(t).Int64N(k)
+		committed := w.commit(seed.N(t, len(w.members)), epoch, stamp)
 		if committed {
 			h.recordCommit(epoch, stamp)
 			continue

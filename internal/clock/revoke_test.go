@@ -68,7 +68,7 @@ func TestRevokingAHoldRestoresNothing(t *testing.T) {
 		var clocks []*clock.Clock
 		for range 3 {
 			net := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.05, LoseReply: 0.05}
-			clocks = append(clocks, w.openConfig(w.restoring(net.Interceptor(), &restores)))
+			clocks = append(clocks, w.openConfig(w.restoring(net.Interceptor(t), &restores)))
 		}
 		var writers sync.WaitGroup
 		for _, c := range clocks {

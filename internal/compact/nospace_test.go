@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // spaceTest is a cluster of three members, each with one key that was
@@ -77,6 +78,7 @@ func (s *spaceTest) requireCompactedAt(e *engine.Engine, rev int64, want ...stri
 // Compact frees the history of every member, whichever clusters are full, and
 // also from a process that was opened while they were.
 func TestCompactNeedsNoSpace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, full := range map[string][]int{
 		"home": {0}, "another member": {1}, "home and next": {0, 1}, "all members": {0, 1, 2},
 		"coordinator": {3}, "home and coordinator": {0, 3}, "everything": {0, 1, 2, 3},

@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // A feed that compaction overtakes is replaced. Callers wait for the new one,
@@ -85,6 +86,7 @@ func m0Revision(c *fakemeta.Cluster) int64 { return c.Members[0].Revision() }
 // Open fails cleanly whichever request is rejected. It leaks no metrics and no
 // goroutines, which synctest would detect.
 func TestFailedOpenLeaksNothing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	rejected := status.Error(codes.PermissionDenied, "rejected")
 	for _, created := range []bool{false, true} {
 		failures, opened := 0, false

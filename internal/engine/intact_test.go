@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // A follower that lags may still show a starting process the strays of a move.
@@ -44,6 +45,7 @@ func TestStraysOnALaggingFollowerAreNoDamage(t *testing.T) {
 // Nothing that is part of normal operation counts as damage, for a process that runs
 // meanwhile or for one that has only the witnesses from before.
 func TestNoFalseAlarm(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, event := range map[string]func(p *pair, c *metaetcd.Client){
 		"restart": func(p *pair, _ *metaetcd.Client) { p.restartA(p.a) },
 		"direct compaction": func(p *pair, _ *metaetcd.Client) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,6 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/replace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 var errKilled = status.Error(codes.Unavailable, "the process was killed")
@@ -80,11 +80,12 @@ func (p *pair) killReplace(r replacing, choose func(*pb.TxnRequest) bool) bool {
 // Wherever the command dies, the other member's keys are served. Either the processes
 // finish its work, or it can be run again.
 func TestReplaceKilledAtEveryWrite(t *testing.T) {
+	tier.Set(t, tier.CI)
 	scenes := []string{"running", "started later", "run again at once", "coordinator wiped", "as it is"}
 	for i, scene := range scenes {
 		t.Run(scene, func(t *testing.T) {
 			step, stride := 1+i, len(scenes) // In a short run, the scenes share the steps.
-			if os.Getenv("METAETCD_LONG") != "" {
+			if tier.AtNight() {
 				step, stride = 1, 1
 			}
 			for killed := true; killed && !t.Failed(); step += stride {
@@ -146,6 +147,7 @@ func killReplaceAt(p *pair, scene string, step int) (killed bool) {
 // The second command runs at each point of the first. Exactly one etcd becomes the
 // member, with all that its own command has loaded.
 func TestTwoReplacementsAtOnce(t *testing.T) {
+	tier.Set(t, tier.CI)
 	points := []string{"a/first", "\x00metaetcd/frozen", format.KeyFence, "commit", "\x00metaetcd/clock/claim"}
 	for _, host := range []string{"new", "other"} {
 		for _, key := range points {
@@ -279,6 +281,7 @@ func TestReplaceWithATransactionInFlight(t *testing.T) {
 // The move takes "b/m/" from b to the joining member d. Its mover dies in the freeze
 // of a commit, or just after it.
 func TestReplaceDuringAMove(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, c := range []struct {
 		commit int  // 1 is the begin, 2 the switch, and 3 the finish
 		after  bool // the commit has reached a, the home, and no other member

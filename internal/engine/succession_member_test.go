@@ -3,7 +3,6 @@ package engine_test
 import (
 	"context"
 	"errors"
-	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,15 +15,14 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/replace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // The coordinator and the home are lost together. The run that replaces both dies
-// before every fifth of its writes, or each with METAETCD_LONG, and is repeated.
+// before every fifth of its writes, or before each at night, and is repeated.
 func TestReplaceCoordinatorWithAMember(t *testing.T) {
-	stride := int32(5)
-	if os.Getenv("METAETCD_LONG") != "" {
-		stride = 1
-	}
+	tier.Set(t, tier.CI)
+	stride := tier.Size(int32(5), 1)
 	for writes, finished := int32(0), false; !finished && !t.Failed(); writes += stride {
 		onSite(t, func(t *testing.T, s *site) {
 			ours := s.newPair("ours", 1)

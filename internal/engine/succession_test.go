@@ -20,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // Whatever has become of the old coordinator, all processes follow, also those that
@@ -303,6 +304,7 @@ func TestReplaceCoordinatorWritesNothingUnlessAllIsRight(t *testing.T) {
 // The replacer dies before each of its writes in turn. A dead process has left a
 // transaction half applied.
 func TestReplaceCoordinatorCanBeKilled(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, alive := range []bool{true, false} {
 		for writes, finished := int32(0), false; !finished && !t.Failed(); writes++ {
 			onSite(t, func(t *testing.T, s *site) {

@@ -32,7 +32,7 @@ func TestRecordsAreRestoredBesideALoss(t *testing.T) {
 				require.NoError(t, p.Close())
 				w.direct("b").delete("\x00", "\x00")
 				lost(w).SetDown(true)
-				report, err := repair.Run(w.bounded(), w.config(network))
+				report, err := repair.Run(w.bounded(), w.config(network(t)))
 				require.ErrorContains(t, err, "repair again")
 				require.Equal(t, map[string]repair.Outcome{"b/k": repair.Restored}, outcomes(report))
 				require.NotNil(t, w.etcds["b"].Get(format.KeyFence))
@@ -71,7 +71,7 @@ func TestPendingPartKeepsItsVersion(t *testing.T) {
 						return do()
 					})
 					cli, err := metaetcd.New(w.bounded(), metaetcd.Config{
-						Coordinator: w.dial(w.coordinator, network), Members: l.Members, Sharding: l.Sharding, Placement: l.Placement,
+						Coordinator: w.dial(w.coordinator, network(t)), Members: l.Members, Sharding: l.Sharding, Placement: l.Placement,
 					})
 					require.NoError(t, err)
 					for range 5 {
@@ -106,7 +106,7 @@ func TestRepairOfAFullMemberSaysHowToMakeSpace(t *testing.T) {
 		p.put("b/k", "v")
 		w.direct("b").delete("b/k", "")
 		w.etcds["b"].SetFull(true)
-		_, err := repair.Run(w.bounded(), w.config(network))
+		_, err := repair.Run(w.bounded(), w.config(network(t)))
 		require.ErrorContains(t, err, "--quota-backend-bytes")
 		w.etcds["b"].SetFull(false)
 		require.Equal(t, map[string]repair.Outcome{"b/k": repair.Restored}, outcomes(w.repair()))

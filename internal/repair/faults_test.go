@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // damaged returns a process, and the keys that the home had before another client
@@ -40,14 +40,11 @@ func (w *world) damaged() (p process, want []string) {
 }
 
 // atEveryWrite runs a test for n = 1, 2, ... until a repair has fewer writes. The
-// test passes a function to at, which is called in place of the nth. Unless
-// METAETCD_LONG is set, it tries only every third n.
+// test passes a function to at, which is called in place of the nth. Except at
+// night, it tries only every third n.
 func atEveryWrite(t *testing.T, test func(t *testing.T, w *world, at func(etcdfake.Interceptor) etcdfake.Interceptor)) {
 	t.Helper()
-	stride := int64(3)
-	if os.Getenv("METAETCD_LONG") != "" {
-		stride = 1
-	}
+	stride := tier.Size(int64(3), 1)
 	for n, reached := int64(1), true; reached && !t.Failed(); n += stride {
 		var writes atomic.Int64
 		at := func(nth etcdfake.Interceptor) etcdfake.Interceptor {
@@ -55,7 +52,7 @@ func atEveryWrite(t *testing.T, test func(t *testing.T, w *world, at func(etcdfa
 				if etcdfake.Writes(req) && writes.Add(1) == n {
 					return nth(ctx, req, do)
 				}
-				return network(ctx, req, do)
+				return network(t)(ctx, req, do)
 			}
 		}
 		t.Run(fmt.Sprint(n), func(t *testing.T) { inWorld(t, func(t *testing.T, w *world) { test(t, w, at) }) })
@@ -64,6 +61,7 @@ func atEveryWrite(t *testing.T, test func(t *testing.T, w *world, at func(etcdfa
 }
 
 func TestARepairKilledAtAnyStepCanBeRepeated(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, records := range map[string]bool{"keys": false, "records": true} {
 		t.Run(name, func(t *testing.T) {
 			atEveryWrite(t, func(t *testing.T, w *world, at func(etcdfake.Interceptor) etcdfake.Interceptor) {
@@ -104,7 +102,7 @@ func TestALateWriteOfAnotherRepairHasNoEffect(t *testing.T) {
 		cfg := w.config(at(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			overtaken.Add(1)
 			defer overtaken.Done()
-			_, err := repair.Run(w.bounded(), w.config(network))
+			_, err := repair.Run(w.bounded(), w.config(network(t)))
 			assert.NoError(t, err)
 			_, err = p.Delete(w.bounded(), "a/put")
 			assert.NoError(t, err)
@@ -124,14 +122,14 @@ func TestALateWriteOfAnotherRepairHasNoEffect(t *testing.T) {
 func TestTwoRepairsAtOnce(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		p, want := w.damaged()
-		lossy := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.02, LoseReply: 0.02}.Interceptor()
+		lossy := etcdfake.Faults{MaxDelay: 5 * time.Millisecond, LoseRequest: 0.02, LoseReply: 0.02}.Interceptor(t)
 		var both sync.WaitGroup
 		for range 2 {
 			cfg := w.config(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if etcdfake.Writes(req) {
 					return lossy(ctx, req, do)
 				}
-				return network(ctx, req, do)
+				return network(t)(ctx, req, do)
 			})
 			both.Go(func() {
 				_, err := repair.Run(w.bounded(), cfg)
@@ -146,6 +144,7 @@ func TestTwoRepairsAtOnce(t *testing.T) {
 
 // Whenever a foreign write arrives, no cut hides it: this repair or the next undoes it.
 func TestAForeignWriteAtAnyStepIsUndone(t *testing.T) {
+	tier.Set(t, tier.CI)
 	atEveryWrite(t, func(t *testing.T, w *world, at func(etcdfake.Interceptor) etcdfake.Interceptor) {
 		p, want := w.damaged()
 		p.put("b/k", "v")
@@ -194,7 +193,7 @@ func TestAClientThatKeepsWritingIsReported(t *testing.T) {
 				if etcdfake.Writes(req) {
 					w.direct("a").put("a/put", "again")
 				}
-				return network(ctx, req, do)
+				return network(t)(ctx, req, do)
 			}))
 		require.ErrorIs(t, err, repair.ErrStillWritten)
 		w.repair()

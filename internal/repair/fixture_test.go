@@ -24,7 +24,9 @@ import (
 )
 
 // network delays every request a little, so that requests overtake each other.
-var network = etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor()
+func network(t *testing.T) etcdfake.Interceptor {
+	return etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor(t)
+}
 
 // world is a meta cluster of fake etcds, in a synctest bubble. Member a is the home
 // and has the keys below "a/". Member b has those below "b/". The etcd c is spare.
@@ -74,7 +76,7 @@ func (w *world) layout(names ...string) metaetcd.Layout {
 		{Prefix: "a/", Members: []string{"a"}}, {Prefix: "b/", Members: names[len(names)-1:]},
 	}}
 	for _, name := range names {
-		l.Members = append(l.Members, metaetcd.Member{Name: name, Client: w.dial(w.etcds[name], network)})
+		l.Members = append(l.Members, metaetcd.Member{Name: name, Client: w.dial(w.etcds[name], network(w.t))})
 	}
 	return l
 }
@@ -89,13 +91,13 @@ func (w *world) open() process {
 	w.t.Helper()
 	l := w.layout("a", "b")
 	cli, err := metaetcd.New(w.bounded(), metaetcd.Config{
-		Coordinator: w.dial(w.coordinator, network),
+		Coordinator: w.dial(w.coordinator, network(w.t)),
 		Members:     l.Members,
 		Sharding:    l.Sharding,
 		Placement:   l.Placement,
 		Logger:      w.logger(),
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-			return w.dial(w.etcds[m.Name], network), nil
+			return w.dial(w.etcds[m.Name], network(w.t)), nil
 		},
 	})
 	require.NoError(w.t, err)
@@ -217,7 +219,7 @@ func (w *world) config(via etcdfake.Interceptor) repair.Config {
 
 func (w *world) repair() repair.Report {
 	w.t.Helper()
-	report, err := repair.Run(w.bounded(), w.config(network))
+	report, err := repair.Run(w.bounded(), w.config(network(w.t)))
 	require.NoError(w.t, err)
 	return report
 }

@@ -18,12 +18,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/repair"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // readOnly fails the test at any write.
 func (w *world) readOnly(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	assert.False(w.t, etcdfake.Writes(req), "%v", req)
-	return network(ctx, req, do)
+	return network(w.t)(ctx, req, do)
 }
 
 // refused returns the error of a repair that must write nothing.
@@ -35,6 +36,7 @@ func (w *world) refused() error {
 }
 
 func TestForeignWritesAreUndone(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, member := range []string{"a", "b"} { // a is the home
 		for _, running := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, running=%v", member, running), func(t *testing.T) {
@@ -240,6 +242,7 @@ func TestAForeignKeyThatNoWitnessKnows(t *testing.T) {
 }
 
 func TestRecordsAreRestored(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, harm := range map[string]func(direct){
 		"everything deleted": func(d direct) { d.delete("\x00", "\x00") },
 		"the fence garbled":  func(d direct) { d.put(format.KeyFence, "x") },
@@ -329,7 +332,7 @@ func TestProcessesOfAnEarlierReleaseNeedForce(t *testing.T) {
 		require.ErrorIs(t, err, registry.ErrStoppedByCut)
 		require.ErrorContains(t, err, `process 7 on "h"`)
 
-		cfg := w.config(network)
+		cfg := w.config(network(t))
 		cfg.Force = true
 		report, err := repair.Run(w.bounded(), cfg)
 		require.NoError(t, err)

@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // changeAuth stores the generation after old, with its number as the value.
@@ -139,9 +140,10 @@ func TestRetiredMemberServesNoAuth(t *testing.T) {
 }
 
 func TestExcludeOldReleases(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("a", "b"))
-		first, second := f.open(), f.openVia(etcdfake.Faults{MaxDelay: 5 * time.Millisecond}.Interceptor())
+		first, second := f.open(), f.openVia(etcdfake.Faults{MaxDelay: 5 * time.Millisecond}.Interceptor(t))
 		load := f.startLoad(first, second)
 		var calls sync.WaitGroup
 		for _, n := range []*node{first, second} {

@@ -179,7 +179,7 @@ func TestSwitchWaitsForAProcessThatCannotDial(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		noDial := func(cfg *metaetcd.Config) { cfg.Dial = nil }
 		mover := f.open()
-		stuck, err := f.tryOpen(network, noDial)
+		stuck, err := f.tryOpen(network(t), noDial)
 		require.NoError(t, err)
 		waiting, done := make(chan string, 1), make(chan error, 1)
 		go func() {
@@ -198,7 +198,7 @@ func TestSwitchWaitsForAProcessThatCannotDial(t *testing.T) {
 
 		require.NoError(t, errors.Join(stuck.Close(), <-done))
 		require.Len(t, mover.topology().Processes, 1)
-		_, err = f.tryOpen(network, noDial)
+		_, err = f.tryOpen(network(t), noDial)
 		require.ErrorIs(t, err, metaetcd.ErrMissingMember)
 	})
 }

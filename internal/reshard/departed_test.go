@@ -21,7 +21,7 @@ func TestClientsOfDepartedMembersAreClosed(t *testing.T) {
 		mover := f.open()
 		var mu sync.Mutex
 		clients := map[string]*clientv3.Client{}
-		n, err := f.tryOpen(network, func(cfg *metaetcd.Config) {
+		n, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) {
 			clients["a"] = cfg.Members[0].Client
 			dial := cfg.Dial
 			cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (cli *clientv3.Client, err error) {

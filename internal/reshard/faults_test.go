@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -24,6 +22,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // interruption is a move under load whose mover has stopped at one of its writes.
@@ -57,7 +57,7 @@ func interrupt(f *fleet, other *node, to metaetcd.Layout, step int64) *interrupt
 				return nil, etcdfake.ErrLost
 			}
 		}
-		return network(ctx, req, do)
+		return network(f.t)(ctx, req, do)
 	})
 	ctx, cancel := context.WithCancel(f.bounded())
 	i := &interruption{fleet: f, to: to, other: other, mover: mover, cancel: cancel, result: make(chan error, 1)}
@@ -125,7 +125,7 @@ var moveFaults = map[string]func(i *interruption){
 	"two movers": func(i *interruption) {
 		second := make(chan error, 1)
 		go func() { second <- i.other.reshard(i.to) }()
-		time.Sleep(rand.N(200 * time.Millisecond))
+		time.Sleep(seed.N(i.t, 200*time.Millisecond))
 		i.wakeAndWait()
 		if err := <-second; !errors.Is(err, metaetcd.ErrMoveTakenOver) {
 			require.NoError(i.t, err)
@@ -134,12 +134,12 @@ var moveFaults = map[string]func(i *interruption){
 	},
 	"coordinator wiped": func(i *interruption) {
 		i.coordinator.Wipe()
-		time.Sleep(rand.N(50 * time.Millisecond))
+		time.Sleep(seed.N(i.t, 50*time.Millisecond))
 		i.wake()
 		require.NoError(i.t, <-i.result)
 	},
 	"member restarted": func(i *interruption) {
-		member := i.etcd([]string{"ash", "birch", "cedar"}[rand.N(3)])
+		member := i.etcd([]string{"ash", "birch", "cedar"}[seed.N(i.t, 3)])
 		member.SetDown(true)
 		i.wake()
 		time.Sleep(time.Second)
@@ -160,14 +160,15 @@ var moveFaults = map[string]func(i *interruption){
 }
 
 // The move takes keys from the home member, which leaves, to one that stays and
-// one that joins. By default, each fault strikes at one random step; with
-// METAETCD_LONG, at every step in turn.
+// one that joins. By default, each fault strikes at one random step; at
+// night, at every step in turn.
 func TestFaultAtEveryStepOfAMove(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const usualSteps = 80
 	for name, fault := range moveFaults {
 		first, last := int64(1), int64(math.MaxInt64)
-		if os.Getenv("METAETCD_LONG") == "" {
-			first += rand.Int64N(usualSteps)
+		if !tier.AtNight() {
+			first += seed.Rand(t).Int64N(usualSteps)
 			last = first
 		}
 		t.Run(name, func(t *testing.T) {

@@ -24,7 +24,9 @@ import (
 )
 
 // network delays every request a little, so that requests overtake each other.
-var network = etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor()
+func network(t *testing.T) etcdfake.Interceptor {
+	return etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor(t)
+}
 
 // fleet is a coordinator and any number of fake etcds, in a synctest bubble.
 type fleet struct {
@@ -117,7 +119,7 @@ func (n *node) connect(l metaetcd.Layout) metaetcd.Layout {
 	return l
 }
 
-func (f *fleet) open() *node { return f.openVia(network) }
+func (f *fleet) open() *node { return f.openVia(network(f.t)) }
 
 func (f *fleet) openVia(via etcdfake.Interceptor) *node {
 	f.t.Helper()

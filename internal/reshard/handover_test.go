@@ -3,7 +3,6 @@ package reshard_test
 import (
 	"bytes"
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -21,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // within returns a context for a step that must not wait for an outage.
@@ -68,7 +68,7 @@ func TestReadsLeaveAnEngineThatWaitsForAWrite(t *testing.T) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
-			return network(ctx, req, do)
+			return network(t)(ctx, req, do)
 		}, func(cfg *metaetcd.Config) { cfg.MemberTimeout = 30 * time.Second })
 		require.NoError(t, err)
 		written, read := make(chan error, 1), make(chan error, 2)
@@ -104,7 +104,7 @@ func TestProcessRecoversOnceAMemberThatItCannotDialHasLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		mover := f.open()
-		n, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Dial = nil })
+		n, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) { cfg.Dial = nil })
 		require.NoError(t, err)
 		time.Sleep(time.Second)
 		(&interruption{fleet: f}).expireRegistrations() // or the switch would wait for it
@@ -144,7 +144,7 @@ func TestCloseWhileTheEngineIsReplaced(t *testing.T) {
 			})
 			wg.Go(func() {
 				<-first.Stopper.Context().Done()
-				time.Sleep(rand.N(after))
+				time.Sleep(seed.N(t, after))
 				began := time.Now()
 				assert.NoError(t, n.Close())
 				assert.Less(t, time.Since(began), 3*time.Second)

@@ -98,7 +98,7 @@ func TestWritesDoNotWaitForTimersAfterAWipe(t *testing.T) {
 		grants := make(chan struct{})
 		release := sync.OnceFunc(func() { close(grants) })
 		defer release()
-		n, err := f.tryOpen(network, func(cfg *metaetcd.Config) {
+		n, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) {
 			cfg.Coordinator = f.dialWith(f.coordinator, func(req, _ any, invoke func() error) error {
 				if grant, _ := req.(*pb.LeaseGrantRequest); grant.GetTTL() == 3600 && wiped.Load() {
 					<-grants
@@ -148,7 +148,7 @@ func TestWritesDoNotWaitForTimersAfterAWipe(t *testing.T) {
 
 // dialWith returns a client whose unary calls of all services pass through via.
 func (f *fleet) dialWith(s *etcdfake.Server, via func(req, reply any, invoke func() error) error) *clientv3.Client {
-	cli, stop, err := s.Dial(network, grpc.WithChainUnaryInterceptor(
+	cli, stop, err := s.Dial(network(f.t), grpc.WithChainUnaryInterceptor(
 		func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			return via(req, reply, func() error { return invoke(ctx, method, req, reply, cc, opts...) })
 		}))

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // load sends random requests through some processes, and watches all keys in
@@ -80,7 +80,7 @@ func (f *fleet) startLoad(nodes ...*node) *load {
 		l.workers.Go(func() {
 			for ctx.Err() == nil && !f.t.Failed() {
 				l.step(n)
-				time.Sleep(rand.N(20 * time.Millisecond))
+				time.Sleep(seed.N(f.t, 20*time.Millisecond))
 			}
 		})
 	}
@@ -102,10 +102,10 @@ func (n *node) watchAll(from int64) pb.Watch_WatchClient {
 }
 
 func (l *load) step(n *node) {
-	i := rand.N(loadKeys)
-	key, other, value := loadKey(i), loadKey((i+1+rand.N(loadKeys-1))%loadKeys), fmt.Sprint(rand.Int32())
+	i := seed.N(l.f.t, loadKeys)
+	key, other, value := loadKey(i), loadKey((i+1+seed.N(l.f.t, loadKeys-1))%loadKeys), fmt.Sprint(seed.Rand(l.f.t).Int32())
 	even := []*pb.Compare{{Key: []byte(key), Target: pb.Compare_VERSION, Result: pb.Compare_LESS, TargetUnion: &pb.Compare_Version{Version: 2}}}
-	switch rand.N(10) {
+	switch seed.N(l.f.t, 10) {
 	case 0, 1:
 		l.do(n, kvtest.PutTxn(key, value))
 	case 2:
@@ -122,7 +122,7 @@ func (l *load) step(n *node) {
 		l.lease(n, key, other)
 	default:
 		page := kvtest.Get(key, "0")
-		page.GetRequestRange().Limit = rand.Int64N(10)
+		page.GetRequestRange().Limit = seed.Rand(l.f.t).Int64N(10)
 		l.do(n, kvtest.Txn(page))
 	}
 }
@@ -140,7 +140,7 @@ func (l *load) lease(n *node, keys ...string) {
 		l.do(n, kvtest.LeasedPutTxn(key, "leased", granted.ID))
 	}
 	l.workers.Go(func() {
-		time.Sleep(rand.N(300 * time.Millisecond))
+		time.Sleep(seed.N(l.f.t, 300*time.Millisecond))
 		resp, err := n.leases.LeaseRevoke(l.f.bounded(), &pb.LeaseRevokeRequest{ID: granted.ID})
 		if l.f.t.Context().Err() == nil && assert.NoError(l.f.t, err) {
 			l.record(call{revision: resp.Header.Revision, revoked: granted.ID})
@@ -217,8 +217,8 @@ func (l *load) check() {
 	for _, w := range append(l.watches[1:], late.watchAll(ref.revisions[2])) {
 		require.Equal(t, ref.events, showEvents(l.receive(w), same))
 	}
-	for own := int64(2); ref.revisions[own] != 0; own += 1 + rand.Int64N(int64(len(ref.revisions)/10+1)) {
-		page := &pb.RangeRequest{Key: []byte(loadKey(rand.N(8))), RangeEnd: []byte("0"), Limit: rand.Int64N(loadKeys), Revision: own}
+	for own := int64(2); ref.revisions[own] != 0; own += 1 + seed.Rand(l.f.t).Int64N(int64(len(ref.revisions)/10+1)) {
+		page := &pb.RangeRequest{Key: []byte(loadKey(seed.N(l.f.t, 8))), RangeEnd: []byte("0"), Limit: seed.Rand(l.f.t).Int64N(loadKeys), Revision: own}
 		want, err := ref.kv.Range(t.Context(), page)
 		require.NoError(t, err)
 		page.Revision = ref.revisions[own]

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -23,6 +22,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // link delays each request by a round trip, and by a time for each of its bytes.
@@ -95,7 +96,7 @@ func segmented(names ...string) metaetcd.Layout {
 func (n *node) putSegment(segments, keys, valueBytes int) func(ctx context.Context) error {
 	return func(ctx context.Context) error {
 		var ops []clientv3.Op
-		segment := rand.N(segments)
+		segment := seed.N(n.f.t, segments)
 		for i := range keys {
 			ops = append(ops, clientv3.OpPut(fmt.Sprintf("s%d/%d", segment, i), strings.Repeat("v", valueBytes)))
 		}
@@ -107,6 +108,7 @@ func (n *node) putSegment(segments, keys, valueBytes int) func(ctx context.Conte
 // While 1,500 keys change per second, a switch takes nine round trips, and one
 // more if a fence has changed just before it.
 func TestAFreezeTakesAFixedNumberOfRoundTrips(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, trip := range []time.Duration{50 * time.Millisecond, 150 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFleet(t, segmented("ash", "birch", "cedar"))
@@ -162,6 +164,7 @@ func countKeys(s *etcdfake.Server, prefix string) int {
 // On this link, reading or writing all records of one member takes over 500 ms.
 // One member has missed the grants, so it needs all of them.
 func TestAPauseDoesNotGrowWithTheLeases(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		const leases = 2500
 		f := newFleet(t, layout("ash", "birch"))
@@ -198,6 +201,7 @@ func TestAMoveWhoseSwitchCannotFitDoesNotBegin(t *testing.T) {
 }
 
 func TestAMoverThatCannotCatchUpDoesNotFreeze(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, segmented("ash"))
 		near, slow, freezes := f.open(), f.openVia(link(0, 10*time.Microsecond)), f.timeFreezes()

@@ -10,9 +10,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestGrowAndShrinkUnderLoad(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash"))
 		a, b, c := f.open(), f.open(), f.open()
@@ -44,6 +46,7 @@ func TestGrowAndShrinkUnderLoad(t *testing.T) {
 }
 
 func TestChangePlacementUnderLoad(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		bySegments, byRules := layout("ash", "birch", "cedar"), layout("ash", "birch", "cedar")
 		bySegments.Sharding.Segments = 3

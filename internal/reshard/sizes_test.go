@@ -74,7 +74,7 @@ func TestALeasedKeyNeedsNoLargerRequestThanAnother(t *testing.T) {
 		limit.Store(int64(len(key) + len(value) + 300))
 		f := newFleet(t, layout("ash"))
 		n, mover, moved := f.open(), f.limitedTo(&limit), make(chan error, 1)
-		stuck, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Dial = nil })
+		stuck, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) { cfg.Dial = nil })
 		require.NoError(t, err)
 		go func() { moved <- mover.reshard(layout("birch")) }()
 		var id clientv3.LeaseID

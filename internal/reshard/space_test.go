@@ -25,7 +25,7 @@ func TestAJoiningMemberIsCompacted(t *testing.T) {
 		const value = 300 << 10
 		f := newFleet(t, layout("ash"))
 		n := f.open()
-		stuck, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Dial = nil })
+		stuck, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) { cfg.Dial = nil })
 		require.NoError(t, err)
 		var mu sync.Mutex
 		var copies []int64
@@ -74,7 +74,7 @@ func TestTheSpaceCheckKnowsEachVersionsQuota(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFleet(t, layout("ash"))
 			core, logs := observer.New(zap.WarnLevel)
-			n, err := f.tryOpen(network, func(cfg *metaetcd.Config) { cfg.Logger = zap.New(core) })
+			n, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) { cfg.Logger = zap.New(core) })
 			require.NoError(t, err)
 			n.fill(20)
 			f.etcd("birch").SetVersion(c.version)

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -16,6 +17,7 @@ import (
 // fail after AwayTimeout with an error that names it. Other requests on the
 // same client continue, and all succeed once the member recovers.
 func TestAwayTimeout(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg := cluster.Config()

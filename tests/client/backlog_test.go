@@ -9,12 +9,14 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestBacklogAboveTheClientsLimit checks that a partitioned process catches up
 // even if its backlog exceeds its clients' maximum message size.
 func TestBacklogAboveTheClientsLimit(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 1, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) { cfg.MaxCallRecvMsgSize = 2 << 20 }))
 	writer, cut := open(t, cluster.DirectConfig()), cluster.Client(t)
 	at := put(t, cut, "k", "0")

@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestBufferedEventsAreNotReread checks that watchers receive the events that
@@ -15,9 +17,7 @@ import (
 // exceeds the log's usual size, they are not fetched again. If not, memory
 // stays bounded and still no event is lost.
 func TestBufferedEventsAreNotReread(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	t.Run("fits", func(t *testing.T) {
 		// When CPU is scarce the events are occasionally reread. The cause is

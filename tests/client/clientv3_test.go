@@ -15,11 +15,14 @@ import (
 	"go.etcd.io/etcd/client/v3/mirror"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"go.etcd.io/etcd/client/v3/ordering"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestNamespace checks that other receivers are unaffected when the namespace
 // wrapper modifies events and key-values in place.
 func TestNamespace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	meta := cluster.Client(t)
@@ -82,6 +85,7 @@ func TestNamespace(t *testing.T) {
 
 // TestMirror copies a keyspace with clientv3's mirror package.
 func TestMirror(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 30
 	cluster := newCluster(t, 3)
@@ -129,6 +133,7 @@ func TestMirror(t *testing.T) {
 // TestOrdering checks that the revisions of linearizable responses never
 // decrease when requests alternate between two processes.
 func TestOrdering(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 40
 	cluster := newCluster(t, 2)
@@ -170,6 +175,7 @@ func (a *alternating) Do(ctx context.Context, op clientv3.Op) (clientv3.OpRespon
 func (a *alternating) Txn(ctx context.Context) clientv3.Txn { return a.turn().Txn(ctx) }
 
 func TestDo(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := installed(t, cluster, cluster.Client(t))
@@ -204,6 +210,7 @@ func TestDo(t *testing.T) {
 // TestQueue checks that etcd's queue recipe delivers items from one process to
 // another once and in order.
 func TestQueue(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 20
 	cluster := newCluster(t, 3)
@@ -231,6 +238,7 @@ func TestQueue(t *testing.T) {
 
 // TestKubernetes uses the interface that clientv3 offers to Kubernetes.
 func TestKubernetes(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	cli := installed(t, cluster, cluster.Client(t))

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -66,6 +67,7 @@ var calls = map[string]func(ctx context.Context, cli *metaetcd.Client) error{
 }
 
 func TestClose(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
 	cli, err := metaetcd.New(t.Context(), cfg)
@@ -93,6 +95,7 @@ func TestClose(t *testing.T) {
 // Close end promptly: with a response, with ErrClosed or, if they outlast
 // Close's wait, with ErrUnknownOutcome. No acknowledged write is lost.
 func TestCloseUnderLoad(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
 	survivor := cluster.Client(t)
@@ -161,6 +164,7 @@ func TestCloseUnderLoad(t *testing.T) {
 // TestCloseDuringAnOutage checks that Close does not wait long for an
 // unresponsive cluster, and that it ends the requests that do.
 func TestCloseDuringAnOutage(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var sent requestSpy
 	cluster := newCluster(t, 2, sent.option())
 	for _, node := range []*metaetcdtest.Node{cluster.Coordinator, cluster.Members[1]} {

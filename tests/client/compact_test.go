@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -21,6 +22,7 @@ import (
 // when a member loses its leader. The member then reports a timeout whether or
 // not it applied the proposal.
 func TestCompactSurvivesLeaderChanges(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		applied bool

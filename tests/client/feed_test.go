@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -22,6 +23,7 @@ import (
 // process writes to it and compacts. Watchers that missed events get
 // ErrCompacted, as they would from etcd, and the process keeps working.
 func TestCompactionOvertakesFeed(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for member := range 2 { // The first member stores the compacted revision.
 		t.Run(fmt.Sprint("member ", member), func(t *testing.T) { compactionOvertakes(t, member) })
@@ -193,6 +195,7 @@ func waitingRequests(cli *metaetcd.Client, healthy string, compacted, now int64)
 // TestBrokenStreams checks that watchers see only a delay when the members'
 // streams break repeatedly.
 func TestBrokenStreams(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 60
 	cluster := newCluster(t, 2)
@@ -224,6 +227,7 @@ func TestBrokenStreams(t *testing.T) {
 // TestMemberWithoutLeader stops two of a member's three servers. Its streams
 // end with ErrNoLeader and resume when it has a leader again.
 func TestMemberWithoutLeader(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1, metaetcdtest.WithServers(3), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
 		cfg.TickMs, cfg.ElectionMs = 20, 200

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -28,6 +29,7 @@ func requireClosedError(t *testing.T, err error) {
 // TestCloseWhileFrozen checks that Close promptly ends every kind of request
 // that waits, without a deadline, for an unresponsive cluster.
 func TestCloseWhileFrozen(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var sent requestSpy
 	cluster := newCluster(t, 2, sent.option())
 	names := []*metaetcdtest.Node{cluster.Members[0], cluster.Members[1], cluster.Coordinator}
@@ -135,6 +137,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 // TestCloseWhileResolving checks that Close does not wait for a cross-member
 // transaction whose primary stopped responding after the decision was sent.
 func TestCloseWhileResolving(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 2)
 	primary, other := cluster.Members[0], cluster.Members[1]
 	if other.Name() < primary.Name() {
@@ -189,6 +192,7 @@ func TestCloseWhileResolving(t *testing.T) {
 // TestCloseWhileReopening checks that Close does not wait for the log to
 // reopen, and ends the requests that do.
 func TestCloseWhileReopening(t *testing.T) {
+	tier.Set(t, tier.CI)
 	p := newOvertaken(t)
 	waits := make(chan error, 4)
 	for _, call := range []func() error{
@@ -219,6 +223,7 @@ func TestCloseWhileReopening(t *testing.T) {
 // TestFailedNewCleansUp checks that New returns promptly when its context ends
 // and leaves no goroutines.
 func TestFailedNewCleansUp(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
 	cli, err := metaetcd.New(within(t, waitTimeout), cfg)

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // headersOf makes every kind of request and returns the response headers.
@@ -54,6 +55,7 @@ func headersOf(t *testing.T, cli *metaetcd.Client) []*pb.ResponseHeader {
 // member ID and term, that their revisions never decrease, and that all clients
 // report the same cluster ID.
 func TestHeaders(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	a, b := cluster.Client(t), cluster.Client(t)

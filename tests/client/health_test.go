@@ -12,10 +12,12 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 func TestRevision(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	a, b := cluster.Client(t), cluster.Client(t)
@@ -45,6 +47,7 @@ func TestRevision(t *testing.T) {
 // TestClosedRevision checks that the closed revision follows other processes'
 // writes without any request, and that serializable reads are served at it.
 func TestClosedRevision(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	a, b := cluster.Client(t), cluster.Client(t)
@@ -58,9 +61,7 @@ func TestClosedRevision(t *testing.T) {
 }
 
 func TestHealth(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 3)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -14,6 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // writeHistory is the history as the writer recorded it. A revision has no
@@ -68,13 +69,13 @@ func (w *writeHistory) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 		w.states = []state{{rev: 1}}
 	}
 	for i := range n {
-		cli := clients[rand.N(len(clients))]
+		cli := clients[seed.N(t, len(clients))]
 		next := state{kvs: maps.Clone(w.states[len(w.states)-1].kvs)}
 		if next.kvs == nil {
 			next.kvs = map[string]string{}
 		}
-		key := fmt.Sprint("k", rand.N(12))
-		if _, ok := next.kvs[key]; ok && rand.N(4) == 0 {
+		key := fmt.Sprint("k", seed.N(t, 12))
+		if _, ok := next.kvs[key]; ok && seed.N(t, 4) == 0 {
 			resp, err := cli.Delete(within(t, waitTimeout), key)
 			require.NoError(t, err)
 			delete(next.kvs, key)
@@ -94,7 +95,7 @@ func (w *writeHistory) write(t *testing.T, n int, clients ...*metaetcd.Client) {
 func (w *writeHistory) check(t *testing.T, cli *metaetcd.Client, compacted int64) {
 	t.Helper()
 	from := max(compacted, 1)
-	for rev := from; rev <= w.last(); rev += 1 + rand.Int64N(15) {
+	for rev := from; rev <= w.last(); rev += 1 + seed.Rand(t).Int64N(15) {
 		require.Equal(t, w.list(rev), list(t, cli, clientv3.WithRev(rev)), "revision %d", rev)
 		for _, key := range []string{"k0", "k7"} {
 			resp, err := cli.Get(within(t, waitTimeout), key, clientv3.WithRev(rev), clientv3.WithSerializable())
@@ -146,9 +147,7 @@ func (w *writeHistory) checkWatch(t *testing.T, cli *metaetcd.Client, rev, compa
 // after compactions, by a process that saw the writes, by one with a tiny log,
 // and by one that started later.
 func TestHistory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 100
 	cluster := newCluster(t, 3)

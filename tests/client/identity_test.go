@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
 	"sync"
 	"testing"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -85,6 +85,7 @@ func memberRevision(t *testing.T, n *metaetcdtest.Node) int64 {
 // TestRepointedAddress checks the identity of connections with real gRPC and TLS.
 // Package engine tests the cases.
 func TestRepointedAddress(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ours, theirs, cli, d := repointable(t, metaetcdtest.WithSecurity())
 	address, before := ours.Members[0].Endpoint(), memberRevision(t, theirs.Members[0])
@@ -109,9 +110,7 @@ func TestRepointedAddress(t *testing.T) {
 
 // TestOneWrongServerAsDeployed has TLS, three servers, and members 20 ms away.
 func TestOneWrongServerAsDeployed(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	ours, theirs, cli, d := repointable(t, metaetcdtest.WithSecurity(), metaetcdtest.WithServers(3))
 	ours.Members[0].Delay(10 * time.Millisecond)
 	address, before := ours.Members[0].Endpoints()[1], memberRevision(t, theirs.Members[0])
@@ -153,6 +152,7 @@ func behindProxy(t *testing.T, n *metaetcdtest.Node) *clientv3.Client {
 // TestGRPCProxyIsRefusedByName checks New, a move and Health. On a slow
 // machine the proxy may escape the first two, whose check has a time limit.
 func TestGRPCProxyIsRefusedByName(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const name = "`etcd grpc-proxy`"
 	cluster := newCluster(t, 1)

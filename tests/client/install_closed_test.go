@@ -7,12 +7,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestInstalledHandlesEnd checks that an installed client fails all requests
 // once it or its connection is closed, as it would with a real server. Other
 // clients keep working.
 func TestInstalledHandlesEnd(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	meta := cluster.Client(t)
@@ -64,6 +67,7 @@ func TestInstalledHandlesEnd(t *testing.T) {
 // client does not fail its requests, as with a real server. A client without a
 // connection is the exception: its context is its only lifetime.
 func TestInstallWithClientContext(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	meta := cluster.Client(t)

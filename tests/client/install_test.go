@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -37,6 +38,7 @@ func installed(t *testing.T, cluster *metaetcdtest.Cluster, meta *metaetcd.Clien
 }
 
 func TestInstall(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	meta := cluster.Client(t)
@@ -95,6 +97,7 @@ func TestInstall(t *testing.T) {
 // TestInstallNeedsNoServer checks that an installed client's KV requests and
 // watches do not use its own connection.
 func TestInstallNeedsNoServer(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	nowhere := lazyClient(t, "127.0.0.1:1")

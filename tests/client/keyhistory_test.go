@@ -2,7 +2,6 @@ package client
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"testing"
 
@@ -11,6 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestSingleKeyHistory checks that a process that starts late returns the same
@@ -18,22 +19,20 @@ import (
 // history has puts, deletes, range deletes, cross-member transactions, and
 // transactions that both put and delete a key.
 func TestSingleKeyHistory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const keys, steps = 8, 250
 	cluster := newCluster(t, 3)
 	writers := []*metaetcd.Client{cluster.Client(t), cluster.Client(t)}
 	base := put(t, writers[0], "begin", "")
 	seen := writers[0].Watch(t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(base+1), clientv3.WithPrevKV())
-	key := func() string { return fmt.Sprint("k", rand.N(keys)) }
+	key := func() string { return fmt.Sprint("k", seed.N(t, keys)) }
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
 	for i := range steps {
 		value := fmt.Sprint("v", i)
 		one, other := key(), key()
 		ops := []clientv3.Op{clientv3.OpPut(one, value)}
-		switch rand.N(8) {
+		switch seed.N(t, 8) {
 		case 0, 1, 2:
 		case 3:
 			ops = []clientv3.Op{clientv3.OpDelete(one)}
@@ -48,7 +47,7 @@ func TestSingleKeyHistory(t *testing.T) {
 		case 7:
 			ops = []clientv3.Op{nested(clientv3.OpDelete(one, clientv3.WithFromKey())), nested(clientv3.OpPut(one, value))}
 		}
-		_, err := writers[rand.N(len(writers))].Txn(within(t, waitTimeout)).Then(ops...).Commit()
+		_, err := writers[seed.N(t, len(writers))].Txn(within(t, waitTimeout)).Then(ops...).Commit()
 		require.NoError(t, err)
 		if i == steps/2 {
 			require.NoError(t, writers[1].Close()) // A starting process raises the fences.
@@ -84,7 +83,7 @@ func TestSingleKeyHistory(t *testing.T) {
 // checkKeyHistory compares reads and watches of the revisions from base to end
 // with all events of the key.
 func checkKeyHistory(t *testing.T, cli *metaetcd.Client, key string, all []*clientv3.Event, base, end int64) {
-	for rev := base; rev <= end; rev += 1 + rand.Int64N(3) {
+	for rev := base; rev <= end; rev += 1 + seed.Rand(t).Int64N(3) {
 		resp, err := cli.Get(within(t, waitTimeout), key, clientv3.WithRev(rev))
 		require.NoError(t, err)
 		want := ""
@@ -103,7 +102,7 @@ func checkKeyHistory(t *testing.T, cli *metaetcd.Client, key string, all []*clie
 		require.Equal(t, want, got, "%s at %d", key, rev)
 	}
 	for range 6 {
-		from := base + 1 + rand.Int64N(end-base)
+		from := base + 1 + seed.Rand(t).Int64N(end-base)
 		var want []*clientv3.Event
 		for _, ev := range all {
 			if ev.Kv.ModRevision >= from {

@@ -7,6 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // maxTxnOps is the limit on operations in a transaction.
@@ -16,6 +18,7 @@ const maxTxnOps = 128
 // the process has none of its keys cached and must read more of them from one
 // member than fit in one request.
 func TestTxnWithMoreKeysThanOneReadFits(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	a := cluster.Client(t)

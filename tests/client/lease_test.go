@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -46,6 +47,7 @@ func attached(t *testing.T, l clientv3.Lease, id clientv3.LeaseID) []string {
 }
 
 func TestLeases(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	a, b := cluster.Client(t), cluster.Client(t)
@@ -107,6 +109,7 @@ func TestLeases(t *testing.T) {
 // TestCallerChosenLeaseIDs checks that the lease service accepts IDs that the
 // caller chooses.
 func TestCallerChosenLeaseIDs(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -130,6 +133,7 @@ func TestCallerChosenLeaseIDs(t *testing.T) {
 }
 
 func TestExpiry(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	a, b := cluster.Client(t), cluster.Client(t)
@@ -200,6 +204,7 @@ const (
 // TestLeasedKeysInRangeDeletes checks that the attachment entries of keys that
 // a range delete removed are cleaned up.
 func TestLeasedKeysInRangeDeletes(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cli := cluster.Client(t)
@@ -220,6 +225,7 @@ func TestLeasedKeysInRangeDeletes(t *testing.T) {
 // TestHeldLease checks that a lease cannot be revoked while a prepared
 // transaction holds it on a member.
 func TestHeldLease(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	var sent requestSpy
 	cluster := newCluster(t, 2, sent.option())
@@ -250,6 +256,7 @@ func TestHeldLease(t *testing.T) {
 // TestLeftoverRecords checks that lease records left by a process that died
 // during a grant are removed once their timer is gone.
 func TestLeftoverRecords(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -291,6 +298,7 @@ func killOn(t *testing.T, cluster *metaetcdtest.Cluster, member int, id clientv3
 // reaper. It covers a single put, a cross-member transaction and one with a
 // range.
 func TestKeysDieWithTheirLease(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -328,6 +336,7 @@ func TestKeysDieWithTheirLease(t *testing.T) {
 // TestNoLeaseMeansNoKeys checks that a cross-member transaction that may attach
 // a key to a dead lease returns only after the lease's keys are deleted.
 func TestNoLeaseMeansNoKeys(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -360,6 +369,7 @@ func TestNoLeaseMeansNoKeys(t *testing.T) {
 // TestMinimalTTL checks that a TTL below the minimum is raised as a plain etcd
 // raises it.
 func TestMinimalTTL(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	plain := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).DirectClient(t)
@@ -375,6 +385,7 @@ func TestMinimalTTL(t *testing.T) {
 // TestOnlyExecutedBranchNeedsLease checks that an unknown lease fails a
 // transaction only if its branch runs.
 func TestOnlyExecutedBranchNeedsLease(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cli := newCluster(t, 2).Client(t)
 	unknown := clientv3.OpPut("k", "v", clientv3.WithLease(4711))
@@ -396,6 +407,7 @@ func TestOnlyExecutedBranchNeedsLease(t *testing.T) {
 // when another process compacts up to member revisions that have no stamp and
 // that the reader has not seen yet.
 func TestReadAtCompactedRevision(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	a, b := cluster.Client(t), cluster.Client(t)

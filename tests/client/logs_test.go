@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // openWithLogs opens a client and records its log at every level.
@@ -73,6 +74,7 @@ func exercise(t *testing.T, cli *metaetcd.Client) {
 // TestLogsAreQuiet checks that normal operation, including invalid requests,
 // logs no warnings or errors.
 func TestLogsAreQuiet(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
@@ -92,6 +94,7 @@ func TestLogsAreQuiet(t *testing.T) {
 // TestLogsReportFailures checks that failures of the coordinator and of members
 // are logged, and that no line contains user data.
 func TestLogsReportFailures(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	cli, logs := openWithLogs(t, cluster.Config())

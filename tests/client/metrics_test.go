@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // value returns the sum of a metric over the series that have the given labels
@@ -70,6 +71,7 @@ func openWithMetrics(t *testing.T, cfg metaetcd.Config) (*metaetcd.Client, *prom
 }
 
 func TestMetrics(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 30
 	cluster := newCluster(t, 3)
@@ -183,6 +185,7 @@ func TestMetrics(t *testing.T) {
 }
 
 func TestMetricsOfWatchers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	cli, reg := openWithMetrics(t, cluster.Config())
@@ -198,6 +201,7 @@ func TestMetricsOfWatchers(t *testing.T) {
 // TestMetricsOfFailures checks that the metrics show a clock rebuild, a fenced
 // gap, unavailable clusters and a stopped client.
 func TestMetricsOfFailures(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli, reg := openWithMetrics(t, cluster.Config())
@@ -254,6 +258,7 @@ func loseStamp(t *testing.T, coordinator *clientv3.Client) {
 // TestOneRegistryForTwoClients checks that a second New on the same registry
 // fails with a clear error and leaves the first client's metrics intact.
 func TestOneRegistryForTwoClients(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 1)
 	cfg := cluster.Config()
 	first, reg := openWithMetrics(t, cfg)
@@ -288,6 +293,7 @@ func TestOneRegistryForTwoClients(t *testing.T) {
 // TestKeysOfLeasesAreCounted revokes a lease while its keys are being detached.
 // Only the keys that were actually deleted are counted.
 func TestKeysOfLeasesAreCounted(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const keys, writers = 400, 8
 	cluster := newCluster(t, 2)

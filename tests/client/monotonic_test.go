@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -165,6 +166,7 @@ func (t *revisionTracker) watch(ctx context.Context, k *trackedKey) (int64, erro
 // monotonic under load, while another process writes and compacts, and while
 // the log reopens.
 func TestReturnedRevisionsNeverDecrease(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	reported := newRevisionTracker(t, cluster)
@@ -229,6 +231,7 @@ func reopen(t *testing.T, cut, heal func(), fast *metaetcd.Client, key string) {
 // revision does not block serializable reads of other members, and that those
 // reads cover every revision returned to the client.
 func TestReadsWhileMemberHangs(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	reported := newRevisionTracker(t, cluster)

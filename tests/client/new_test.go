@@ -15,10 +15,12 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 func TestConcurrentCreation(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const processes = 4
 	cluster := newCluster(t, 3)
@@ -48,6 +50,7 @@ func TestConcurrentCreation(t *testing.T) {
 }
 
 func TestReopen(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
 	first, err := metaetcd.New(t.Context(), cfg)
@@ -74,9 +77,7 @@ func TestReopen(t *testing.T) {
 // names the missing cluster, and leaves nothing behind. Creating a meta cluster
 // needs all members; opening it needs any one.
 func TestNewWaitsForMissingCluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	const limit = 2 * time.Second
 	cluster := newCluster(t, 2)
 	direct := directClients(t, cluster.Nodes()...)
@@ -114,9 +115,7 @@ func TestNewWaitsForMissingCluster(t *testing.T) {
 // unavailable serves the keys of the others. When the member recovers, the
 // process validates it and serves its keys too.
 func TestNewWithoutAMember(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg, unavailable := cluster.Config(), cluster.Members[2]
 	keys := []string{groupOn(t, cluster, 0) + "k", groupOn(t, cluster, 1) + "k"}
@@ -164,9 +163,7 @@ func TestNewWithoutAMember(t *testing.T) {
 // TestMembersRecoverOneByOne checks that a process serves each member as soon
 // as it recovers, even if others have been missing since the process started.
 func TestMembersRecoverOneByOne(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cfg := cluster.Config()
@@ -192,6 +189,7 @@ func TestMembersRecoverOneByOne(t *testing.T) {
 
 // TestNewEndsWithItsContext cancels New at every stage.
 func TestNewEndsWithItsContext(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 3)
 	cfg := cluster.Config()
 	t.Run("canceled before", func(t *testing.T) {

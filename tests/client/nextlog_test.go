@@ -14,12 +14,14 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestRequestsWaitForTheNextLog checks that requests wait, rather than fail,
 // between the end of an overtaken log and the start of the next. Here the log
 // itself finds a previous value missing before its feed has ended.
 func TestRequestsWaitForTheNextLog(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	first := 0
@@ -101,6 +103,7 @@ func TestRequestsWaitForTheNextLog(t *testing.T) {
 // TestStoppedClientSendsNothing checks that a client that stops permanently
 // returns the reason to its waiting writes and does not send them.
 func TestStoppedClientSendsNothing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	var coordinator tap
@@ -149,6 +152,7 @@ func TestStoppedClientSendsNothing(t *testing.T) {
 // TestNewDuringCompaction checks that New opens another log if compaction
 // overtakes the first.
 func TestNewDuringCompaction(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	other := cluster.Client(t)

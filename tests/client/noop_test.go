@@ -6,11 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestNoOpWritesConsumeNoRevision checks that a write that changes nothing
 // consumes no revision, even if its keys are not cached.
 func TestNoOpWritesConsumeNoRevision(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 2)
 	writer := open(t, cluster.Config())
 	there := keyOn(t, cluster, 0, "there")

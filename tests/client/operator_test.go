@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -32,6 +33,7 @@ func setAlarm(t *testing.T, etcd *clientv3.Client, alarm pb.AlarmType, action pb
 // the others stay writable. A process that starts during the alarm uses the
 // other members, and that member once the alarm is cleared.
 func TestMemberRejectsWrites(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	first := cluster.Client(t)
@@ -69,6 +71,7 @@ func TestMemberRejectsWrites(t *testing.T) {
 // TestAlarms checks that Health reports alarms, and that a member's error is a
 // MemberError that names it.
 func TestAlarms(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -110,6 +113,7 @@ func TestAlarms(t *testing.T) {
 // the member's history no longer shows the write: by New among the first keys, and
 // otherwise by Health and by reads. All name the member.
 func TestForeignKeys(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	first, err := metaetcd.New(within(t, waitTimeout), cluster.Config())
@@ -152,6 +156,7 @@ func TestForeignKeys(t *testing.T) {
 // TestWipedMember checks that a member that restarts without its data is logged
 // once and reported by Health.
 func TestWipedMember(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli, logs := openWithLogs(t, cluster.Config())
@@ -174,6 +179,7 @@ func TestWipedMember(t *testing.T) {
 // TestAuth checks that, with etcd's authentication enabled, metaetcd needs a
 // user who can read and write all keys, and that other users cannot write.
 func TestAuth(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	for _, node := range cluster.Nodes() {

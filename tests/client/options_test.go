@@ -12,12 +12,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestProgressInterval checks that an idle watcher with progress notifications
 // learns of revisions that changed other keys.
 func TestProgressInterval(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
@@ -39,6 +41,7 @@ func TestProgressInterval(t *testing.T) {
 // TestMemberTxnOps checks that batches respect a member's low limit on
 // operations in a transaction.
 func TestMemberTxnOps(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const ops, writers = 24, 60
 	limited := false
@@ -75,6 +78,7 @@ func TestMemberTxnOps(t *testing.T) {
 // MemberTimeout is resolved from the member's log. The caller sees only a
 // delay.
 func TestMemberTimeout(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const n = 4
 	cluster := newCluster(t, 1)
@@ -102,6 +106,7 @@ func TestMemberTimeout(t *testing.T) {
 // TestCacheEntries checks that writing a key whose header is cached needs no
 // read.
 func TestCacheEntries(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const keys, rounds = 20, 3
 	cluster := newCluster(t, 1)

@@ -14,6 +14,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // renewals counts the keep-alives that a client sends, by stream and lease.
@@ -68,6 +70,7 @@ func (r *renewals) all() (sent, streams int) {
 // request, once for all the others after the outage, and once more for each
 // broken stream.
 func TestKeepAlivesThroughAnOutage(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const leases, asked = 30, 20
 	cluster := newCluster(t, 1)

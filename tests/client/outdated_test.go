@@ -23,6 +23,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -54,6 +55,7 @@ func (o *oldServers) intercept(ctx context.Context, method string, req, reply an
 // and reported, and receives no request that would crash it. The client still
 // works.
 func TestOutdatedServers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	var o oldServers
 	cluster := newCluster(t, 1, metaetcdtest.WithServers(3), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {

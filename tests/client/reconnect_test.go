@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -19,9 +20,7 @@ import (
 // between connection attempts. The default is up to two minutes; here it is an
 // hour.
 func TestClientsWithLongReconnectBackoff(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	reconnect := backoff.Config{BaseDelay: time.Hour, MaxDelay: time.Hour, Multiplier: 1}
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 20 * time.Second})}

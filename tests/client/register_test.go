@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // serve registers a client of the meta cluster on a gRPC server and returns a
@@ -40,6 +41,7 @@ func serve(t *testing.T, meta *metaetcd.Client) *clientv3.Client {
 // TestRegister checks that a plain etcd client can use the services that
 // Register adds to a gRPC server.
 func TestRegister(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	meta := cluster.Client(t)
@@ -184,6 +186,7 @@ func make129() []clientv3.Op {
 // TestErrors checks that errors are the same in process and over gRPC. It
 // compares etcd's errors by identity and metaetcd's by status.
 func TestErrors(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3)
 	meta := cluster.Client(t)
@@ -219,6 +222,7 @@ func TestErrors(t *testing.T) {
 // TestContexts checks that a request ends with its context and returns the
 // context's error.
 func TestContexts(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	meta := cluster.Client(t)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -231,6 +232,7 @@ func writesUserKey(req *pb.TxnRequest) bool {
 // log and before the next log starts. No stream shows the write and its
 // response is lost, yet it must succeed and take effect once.
 func TestCommitWhileLogReopens(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, do := range map[string]func(ctx context.Context, p *overtakenProcess) error{
 		"put": func(ctx context.Context, p *overtakenProcess) error {

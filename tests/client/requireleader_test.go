@@ -8,14 +8,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestRequireLeader cuts off a member, and checks what clientv3 makes of it
 // through the Client, Install and Register. The watches of each share a stream.
 func TestRequireLeader(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits until a member counts as having no leader")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	meta := cluster.Client(t)
@@ -70,9 +69,7 @@ func TestRequireLeader(t *testing.T) {
 // TestRequireLeaderKeepAlive checks that only the keep-alives that require a
 // leader end while the coordinator is unavailable.
 func TestRequireLeaderKeepAlive(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits until the coordinator counts as having no leader")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	meta := cluster.Client(t)

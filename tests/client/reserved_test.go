@@ -12,11 +12,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestReservedKeys checks that no request can read or write a reserved key, and
 // that no range or watch returns one.
 func TestReservedKeys(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -138,6 +140,7 @@ func countRecords(t *testing.T, direct *clientv3.Client) int64 {
 // TestValueHeadersAreHidden checks that the stored header never leaks into a
 // value, whatever bytes the value has.
 func TestValueHeadersAreHidden(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)

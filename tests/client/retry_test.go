@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -32,6 +33,7 @@ func (h *lossyProxy) intercept(ctx context.Context, method string, req, reply an
 // compare-and-swap does not conflict with itself, however the etcd clients
 // handle a lost response.
 func TestLostResponsesDoNotRepeatWrites(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var h lossyProxy
 	cluster := newCluster(t, 2, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(h.intercept))
@@ -70,6 +72,7 @@ func TestLostResponsesDoNotRepeatWrites(t *testing.T) {
 // has lost its tokens in a restart, or rejects them because its users have
 // changed.
 func TestTokensAreRefreshed(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := newCluster(t, 1, metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.Username, cfg.Password = "root", "secret"
 	}))

@@ -7,11 +7,14 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestResponsesAreNotShared checks that appending to a returned key or value
 // does not affect other receivers.
 func TestResponsesAreNotShared(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 1)
 	cli := cluster.Client(t)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,9 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // An stmLevel is an isolation level and its guarantees.
@@ -37,9 +39,7 @@ var stmLevels = []stmLevel{
 // members. Several processes transfer money, count their transfers, and create
 // and delete a pair of keys.
 func TestSTM(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const processes, workers, transfers = 3, 2, 6
 	cluster := newCluster(t, 3)
@@ -49,7 +49,7 @@ func TestSTM(t *testing.T) {
 	}
 	for _, l := range stmLevels {
 		t.Run(l.name, func(t *testing.T) {
-			b := newSTMBank(l, func(member int, prefix string) string { return keyOn(t, cluster, member, l.name+"/"+prefix) })
+			b := newSTMBank(t, l, func(member int, prefix string) string { return keyOn(t, cluster, member, l.name+"/"+prefix) })
 			require.NoError(t, b.open(within(t, waitTimeout), clients[0]))
 			var done atomic.Bool
 			var checks errgroup.Group
@@ -102,6 +102,7 @@ const stmBalance = 100
 // stmBank holds the keys for one isolation level.
 type stmBank struct {
 	stmLevel
+	t        *testing.T
 	prefix   string
 	accounts []string // two on each member
 	counter  string
@@ -109,8 +110,8 @@ type stmBank struct {
 	attempts atomic.Int64
 }
 
-func newSTMBank(l stmLevel, on func(member int, prefix string) string) *stmBank {
-	b := &stmBank{stmLevel: l, prefix: l.name + "/", counter: on(2, "counter"), twins: [2]string{on(0, "left"), on(1, "right")}}
+func newSTMBank(t *testing.T, l stmLevel, on func(member int, prefix string) string) *stmBank {
+	b := &stmBank{stmLevel: l, t: t, prefix: l.name + "/", counter: on(2, "counter"), twins: [2]string{on(0, "left"), on(1, "right")}}
 	for i := range 6 {
 		b.accounts = append(b.accounts, on(i%3, fmt.Sprintf("account%d-", i)))
 	}
@@ -130,8 +131,8 @@ func (b *stmBank) open(ctx context.Context, cli *clientv3.Client) error {
 // transfer moves money between two accounts, counts the transfer, and creates
 // or deletes the twins.
 func (b *stmBank) transfer(ctx context.Context, cli *clientv3.Client) error {
-	pick := rand.Perm(len(b.accounts))
-	from, to, amount, create := b.accounts[pick[0]], b.accounts[pick[1]], rand.IntN(10), rand.IntN(2) == 0
+	pick := seed.Rand(b.t).Perm(len(b.accounts))
+	from, to, amount, create := b.accounts[pick[0]], b.accounts[pick[1]], seed.N(b.t, 10), seed.N(b.t, 2) == 0
 	opts := []concurrency.STMOption{concurrency.WithIsolation(b.level), concurrency.WithAbortContext(ctx)}
 	if amount%2 == 0 {
 		opts = append(opts, concurrency.WithPrefetch(from, to, b.counter))

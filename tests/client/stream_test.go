@@ -13,6 +13,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // fill concurrently puts n keys with a prefix and values of the given size.
@@ -33,9 +35,7 @@ func fill(t *testing.T, kv clientv3.KV, prefix string, n, size int) {
 // while the next is built. Kubernetes does so to release each pair that it has
 // decoded. The race detector catches any later access by the library.
 func TestReceiverMayModifyStreamedChunks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const keys = 300
 	cluster := newCluster(t, 2)
@@ -62,6 +62,7 @@ func TestReceiverMayModifyStreamedChunks(t *testing.T) {
 // TestStreamOvertakenByCompaction checks that the stream ends with
 // ErrCompacted, even if the members still have the rest of its data.
 func TestStreamOvertakenByCompaction(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)
@@ -86,6 +87,7 @@ func TestStreamOvertakenByCompaction(t *testing.T) {
 // TestSortedStream checks that a stream sorted by a target other than the key
 // returns the same result as Get, in chunks.
 func TestSortedStream(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli := cluster.Client(t)

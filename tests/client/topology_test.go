@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -189,6 +190,7 @@ var topologyCases = []topologyCase{
 // TestTopologyErrors checks that New rejects every invalid configuration with
 // an error that names the problem and the member, and writes to no etcd.
 func TestTopologyErrors(t *testing.T) {
+	tier.Set(t, tier.CI)
 	e := newEtcds(t)
 	before := etcdRevisions(t, e.all)
 	for _, c := range topologyCases {
@@ -223,6 +225,7 @@ func TestTopologyErrors(t *testing.T) {
 }
 
 func TestIncompleteConfigurations(t *testing.T) {
+	tier.Set(t, tier.CI)
 	idle, err := clientv3.New(clientv3.Config{Endpoints: []string{"127.0.0.1:1"}})
 	require.NoError(t, err)
 	defer func() { _ = idle.Close() }()

@@ -25,6 +25,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -147,6 +148,7 @@ func (r recordingProvider) requireServerSpan(t *testing.T, servers *serverSpans,
 // TestTracing checks that one trace runs from the caller through the library to
 // the members' own spans, and that no span contains user data.
 func TestTracing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	servers, exporting := collectSpans(t)
 	recorder := tracetest.NewSpanRecorder()
 	program := recordingProvider{sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(recorder)), recorder}

@@ -10,12 +10,15 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestReadsFetchNoUnneededValues checks that members send no values that a
 // request does not ask for, except for keys whose revisions the process has not
 // cached yet.
 func TestReadsFetchNoUnneededValues(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const keys, size = 320, 10 << 10
 	const all, few = keys * size, keys * size / 20

@@ -12,12 +12,14 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestNewWaitsForLeaderChanges checks that New succeeds when any one of its
 // requests fails with a leader change.
 func TestNewWaitsForLeaderChanges(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var left atomic.Int32 // requests until the one that fails
 	hop := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		if left.Add(-1) == 0 {

@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -23,6 +24,7 @@ import (
 // writable, and reads consume no revisions. Requests that need all members
 // wait.
 func TestOneMemberDown(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	t.Run("silent", func(t *testing.T) { oneMemberDown(t, (*metaetcdtest.Node).Cut, (*metaetcdtest.Node).Heal) })
 	t.Run("stopped", func(t *testing.T) { oneMemberDown(t, (*metaetcdtest.Node).Stop, (*metaetcdtest.Node).Start) })
@@ -104,6 +106,7 @@ func oneMemberDown(t *testing.T, fail, restore func(*metaetcdtest.Node)) {
 // member, because rebuilding the clock needs all members. The history of the
 // other members can still be read and watched, and none of it is lost.
 func TestCoordinatorLostWhileMemberUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	cli, other := cluster.Client(t), cluster.Client(t)
@@ -231,6 +234,7 @@ func requireSingleKeyReads(t *testing.T, kvs []clientv3.KV, keys []string, value
 // coordinator raises no fence. A fence would need the coordinator too, and
 // would cost a revision.
 func TestSlowClockFencesNothing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	cli, reg := openWithMetrics(t, cluster.Config())
@@ -250,6 +254,7 @@ func TestSlowClockFencesNothing(t *testing.T) {
 // locks there are released. The remaining keys are deleted when the member
 // recovers.
 func TestLeasesWhileMemberUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithSharding(metaetcd.Sharding{Slots: slots, Segments: 1}))
 	a, b := cluster.Client(t), cluster.Client(t)

@@ -13,12 +13,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // TestServerVersion checks that New rejects an etcd that reports too old a
 // version, and accepts one that reports none.
 func TestServerVersion(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	var (
 		version string     // the version that Status returns

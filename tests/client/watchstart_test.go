@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -19,6 +20,7 @@ import (
 // starts after the process's acknowledged writes, even if their revisions are
 // not closed yet.
 func TestWatchStartsAfterAcknowledgedWrites(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cli := metaetcdtest.New(t, 3).Client(t)
 	for i := range 100 {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -40,6 +42,7 @@ func TestWatchStartsAfterAcknowledgedWrites(t *testing.T) {
 // delivers every event after its header revision, unless compaction overtakes
 // the process's own log.
 func TestWatchFromNowDuringCompactions(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 2)
 	core, logs := observer.New(zap.WarnLevel)

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -278,9 +279,7 @@ func TestRejectedCrossMemberTransactionWritesNothing(t *testing.T) {
 // A key can be as long as etcd's request limit allows, although a write names
 // it more than once.
 func TestLongKeys(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	plain := plainStore(t)
 	for members := range 2 {
 		cli := metaetcdtest.New(t, members+1, metaetcdtest.WithUnsafeNoFsync()).Client(t)

@@ -3,7 +3,6 @@ package conformance
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -26,11 +26,9 @@ func TestExpiry(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	id := func(i int) int64 { return int64(8001 + i) }
-	seed := rand.Uint64()
-	t.Log("seed", seed)
 	var results []string
 	for _, s := range sides {
-		r := rand.New(rand.NewPCG(seed, 0))
+		r := seed.New(seed.Of(t)) // the same numbers on each side
 		watch := s.watcher.Watch(ctx, "x", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithFilterPut(), clientv3.WithCreatedNotify())
 		<-watch
 		for i := range leases {

@@ -4,18 +4,19 @@ package conformance
 
 import (
 	"flag"
-	"os"
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// defaults makes TestModel send about 8,000 requests. With METAETCD_LONG set,
-// it sends about 200,000.
+// defaults makes TestModel send about 8,000 requests. At night it
+// sends about 200,000.
 var defaults = map[string]string{"rapid.checks": "9", "rapid.steps": "250", "rapid.nofailfile": "true", "rapid.shrinktime": "15s"}
 
 func TestMain(m *testing.M) {
-	if os.Getenv("METAETCD_LONG") != "" {
+	if tier.AtNight() {
 		defaults["rapid.checks"] = "225"
 	}
 	for name, value := range defaults {

@@ -9,12 +9,15 @@ import (
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // alertRow matches a row with an alert's name, its severity, and some advice.
 var alertRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (\\w+) \\| \\S.* \\|$")
 
 func TestManualListsExactlyTheAlerts(t *testing.T) {
+	tier.Set(t, tier.CI)
 	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
 	require.Empty(t, errs)
 	var shipped []string

@@ -21,6 +21,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -108,6 +109,7 @@ var symptoms = map[string][]string{
 
 // Each symptom fires exactly its own alert, and a healthy cluster fires none.
 func TestAlertsFire(t *testing.T) {
+	tier.Set(t, tier.CI)
 	require.Empty(t, firing(t, nil))
 	require.Len(t, symptoms, len(rules(t)))
 	for alert, symptom := range symptoms {
@@ -116,6 +118,7 @@ func TestAlertsFire(t *testing.T) {
 }
 
 func TestAlertForProcessesThatAreDown(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const down = "MetaetcdProcessDown"
 	for name, c := range map[string]struct{ series, want []string }{
 		"all dead":     {[]string{`up{job="n",instance="r"} 1x10 0x9`, `metaetcd_up{job="n",instance="r"} 1x10`}, []string{down}},
@@ -128,6 +131,7 @@ func TestAlertForProcessesThatAreDown(t *testing.T) {
 }
 
 func TestAlertForBackupsThatAreDown(t *testing.T) {
+	tier.Set(t, tier.CI)
 	require.Equal(t, []string{"MetaetcdBackupBehind"}, firing(t, []string{`metaetcd_backup_age_seconds{job="m",instance="b"} 2x5`}))
 	require.Empty(t, firing(t, []string{`metaetcd_backup_age_seconds{job="m",instance="second"} 2+60x20`}))
 }
@@ -135,6 +139,7 @@ func TestAlertForBackupsThatAreDown(t *testing.T) {
 // A member rejects a request with one of two codes, depending on how far it
 // exceeds --max-request-bytes. Both must fire the alert.
 func TestAlertForRequestsAboveAMembersLimit(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const limit = 64 << 10
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(),
 		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.MaxRequestBytes = limit }))

@@ -18,13 +18,13 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // certificatesScript runs deploy/certificates.sh.
 func certificatesScript(t *testing.T, args ...string) (output string, err error) {
-	if _, err := exec.LookPath("openssl"); err != nil {
-		t.Skip("needs openssl")
-	}
+	tier.Tool(t, "openssl")
 	args = append([]string{"../../deploy/certificates.sh"}, args...)
 	out, err := exec.CommandContext(t.Context(), "sh", args...).CombinedOutput()
 	return string(out), err
@@ -39,6 +39,7 @@ func certificateIn(dir string) transport.TLSInfo {
 }
 
 func TestCertificatesAreValidForTheirHosts(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	pki, long := t.TempDir(), strings.Repeat("long.", 15)+"example"
 	out, err := certificatesScript(t, pki, "10.0.0.1", "fd00::1", "ash=10.0.0.2,*.ash.example", long, "metaetcd=10.0.0.9")
@@ -60,6 +61,7 @@ func TestCertificatesAreValidForTheirHosts(t *testing.T) {
 }
 
 func TestCertificatesRejectBadNames(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, want := range map[string]string{
 		"ash:2379":          "without a port",
@@ -82,6 +84,7 @@ func TestCertificatesRejectBadNames(t *testing.T) {
 
 // With the authorities offline, a new name must not get a certificate from a new one.
 func TestCertificatesNeedTheirAuthority(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	pki := t.TempDir()
 	out, err := certificatesScript(t, pki, "ash")
@@ -101,6 +104,7 @@ func TestCertificatesNeedTheirAuthority(t *testing.T) {
 
 // Three servers form a cluster whose peers require certificates.
 func TestCertificatesWorkBetweenPeers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	pki, names := t.TempDir(), []string{"ash-0", "ash-1", "ash-2"}
 	out, err := certificatesScript(t, append([]string{pki}, names...)...)
@@ -152,7 +156,7 @@ func startEtcd(t *testing.T, flags []string) {
 // system does not assign it meanwhile.
 func freeURL(t *testing.T) string {
 	for {
-		if ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10_000+rand.IntN(20_000))); err == nil {
+		if ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10_000+rand.IntN(20_000))); err == nil { // unseeded: any free port
 			require.NoError(t, ln.Close())
 			return "https://" + ln.Addr().String()
 		}

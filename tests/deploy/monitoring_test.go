@@ -28,6 +28,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/expiry"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -172,6 +173,7 @@ func (s series) check(t *testing.T, where, expr string) {
 }
 
 func TestMonitoring(t *testing.T) {
+	tier.Set(t, tier.CI)
 	all, ours := exported(t)
 	docs, err := os.ReadFile(filepath.Join(operations, "monitor.md"))
 	require.NoError(t, err)

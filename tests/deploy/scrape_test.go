@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 var (
@@ -20,6 +22,7 @@ var (
 // Each service must therefore serve plain HTTP on all addresses, at the port
 // that the manual scrapes.
 func TestDocumentedPrometheusReachesEveryService(t *testing.T) {
+	tier.Set(t, tier.CI)
 	read := func(path string) string {
 		text, err := os.ReadFile(path)
 		require.NoError(t, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/etcdsuite/suite"
 )
 
@@ -20,13 +21,19 @@ var (
 		`|^integration/clientv3/watch TestWatch(Range|Reconn|Event|With|Compact|CancelRunning|ErrConnClosed|RequestProgress)`)
 )
 
-// TestSome runs a subset of etcd's tests on a meta cluster. `make etcdsuite`
+// TestSome runs a subset of etcd's tests on a meta cluster. TestAll
 // runs all of them.
 func TestSome(t *testing.T) {
+	tier.Set(t, tier.CI)
 	expected, err := suite.Expected()
 	require.NoError(t, err)
 	r := &runner{
 		out: os.Stderr, packages: boundedPackages, only: bounded, count: 1, parallel: 2, verbose: testing.Verbose(), expected: expected,
 	}
 	require.NoError(t, r.run(t.Context(), true))
+}
+
+func TestAll(t *testing.T) {
+	tier.Set(t, tier.EtcdSuite)
+	require.NoError(t, run(t.Context(), []string{"-v", "-side=meta"}))
 }

@@ -6,12 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
 // TestAbortsAreCounted checks that each lock taken from a dead writer is
 // counted once, by the process that took it, whichever member it is on.
 func TestAbortsAreCounted(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	slot := string(format.SlotKey(b.ring().Slot([]byte(b.groups[1][0]))))
 	for want, lock := range []struct {

@@ -14,6 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -38,9 +40,7 @@ const (
 // all members, from the first lock to the last part. Other processes promptly
 // finish or abort the transfers, and no reader sees half of one.
 func TestCrashDuringTransfer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
@@ -58,9 +58,7 @@ func TestCrashDuringTransfer(t *testing.T) {
 // TestCrashDuringTransferWithMemberLocks is TestCrashDuringTransfer with
 // transfers that lock whole members.
 func TestCrashDuringTransferWithMemberLocks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	bank := b.openBank()
 	locks := b.watchLocks()
@@ -68,7 +66,7 @@ func TestCrashDuringTransferWithMemberLocks(t *testing.T) {
 		p.Work(workload.Load{Bank: bank, Tellers: 2, Pace: 3 * pace, Lists: true})
 	}
 	atEveryStep := 1
-	if long() {
+	if tier.AtNight() {
 		atEveryStep = 50
 	}
 	crashes := b.crashInTransfers(bank, atEveryStep, true)
@@ -81,14 +79,12 @@ func TestCrashDuringTransferWithMemberLocks(t *testing.T) {
 // TestTransfersWhileAMemberRestarts restarts each member in turn while
 // processes crash during transfers.
 func TestTransfersWhileAMemberRestarts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	b.transfersDuring(func(i int) {
 		m := b.cluster.Members[i]
 		m.Stop()
-		time.Sleep(rand.N(500 * time.Millisecond))
+		time.Sleep(seed.N(t, 500*time.Millisecond))
 		m.Start()
 		b.writesAgain()
 	})
@@ -97,14 +93,12 @@ func TestTransfersWhileAMemberRestarts(t *testing.T) {
 // TestTransfersWhileTheCoordinatorIsLost wipes the coordinator while processes
 // crash during transfers.
 func TestTransfersWhileTheCoordinatorIsLost(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	b.transfersDuring(func(int) {
 		b.cluster.Coordinator.Stop()
 		b.cluster.Coordinator.Wipe()
-		time.Sleep(rand.N(200 * time.Millisecond))
+		time.Sleep(seed.N(t, 200*time.Millisecond))
 		b.cluster.Coordinator.Start()
 		b.writesAgain()
 	})
@@ -122,7 +116,7 @@ func (b *fixture) transfersDuring(fault func(i int)) {
 	dying := make(chan []crash, 1)
 	go func() { dying <- b.crashInTransfers(bank, rounds(2), false) }()
 	for i := range rounds(1) * members {
-		time.Sleep(rand.N(500 * time.Millisecond))
+		time.Sleep(seed.N(b.t, 500*time.Millisecond))
 		locks.exclude(func() { fault(i % members) })
 	}
 	crashes := <-dying
@@ -172,7 +166,7 @@ func (b *fixture) crashInTransfers(bank *workload.Bank, n int, wholeMembers bool
 	if wholeMembers {
 		locked = members
 	}
-	todo := &crashSchedule{steps: stepsOf(locked), left: map[step]int{}}
+	todo := &crashSchedule{random: seed.Rand(b.t), steps: stepsOf(locked), left: map[step]int{}}
 	for _, s := range todo.steps {
 		todo.left[s] = n
 	}
@@ -203,7 +197,8 @@ func (b *fixture) crashInTransfers(bank *workload.Bank, n int, wholeMembers bool
 
 // crashSchedule tracks past and remaining crashes.
 type crashSchedule struct {
-	steps []step
+	random *rand.Rand
+	steps  []step
 
 	mu        sync.Mutex
 	left      map[step]int
@@ -218,7 +213,7 @@ func (d *crashSchedule) next(one bool) (name string, next []step) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var tidying bool
-	for _, i := range rand.Perm(len(d.steps)) {
+	for _, i := range d.random.Perm(len(d.steps)) {
 		s := d.steps[i]
 		tidies := s.at == beforeCleanup || s.at == afterCleanup
 		if d.left[s] <= 0 || tidying && tidies {

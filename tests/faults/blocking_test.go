@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -28,6 +29,7 @@ func requestContext(t *testing.T) context.Context {
 // TestRangeDeleteWhileMemberUnavailable checks that a range delete that waits
 // for one member does not block the others.
 func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	healthy, lost := b.groups[0][0]+"k0", b.cluster.Members[members-1]
 	locked := make(chan struct{})
@@ -86,6 +88,7 @@ func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
 // for an earlier one of its process only on members where that one has an
 // unapplied part, and not even there while it can make progress elsewhere.
 func TestPendingPartsDoNotBlockOtherTransactions(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	p := b.processes[0]
 	var keys [members]string

@@ -2,7 +2,6 @@ package faults
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -10,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // nestedRules places the first three groups, one on each member, and splits two
@@ -25,6 +26,7 @@ var nestedRules = []metaetcd.Rule{
 // TestRandomFaults injects faults of all kinds in random order, up to two at a
 // time.
 func TestRandomFaults(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixtureWithRules(t, 3, nestedRules)
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -33,13 +35,13 @@ func TestRandomFaults(t *testing.T) {
 	fault.fixture = b
 	for range rounds(15) {
 		fault.begin()
-		time.Sleep(rand.N(200 * time.Millisecond))
-		if n := len(fault.ends); n > 1 || n > 0 && rand.N(2) == 0 {
-			fault.end(rand.N(len(fault.ends)))
+		time.Sleep(seed.N(t, 200*time.Millisecond))
+		if n := len(fault.ends); n > 1 || n > 0 && seed.N(t, 2) == 0 {
+			fault.end(seed.N(t, len(fault.ends)))
 		}
 		if len(fault.ends) == 0 {
 			fault.refill()
-			time.Sleep(rand.N(300 * time.Millisecond))
+			time.Sleep(seed.N(t, 300*time.Millisecond))
 		}
 	}
 	for len(fault.ends) > 0 {
@@ -64,11 +66,11 @@ type chaos struct {
 func (c *chaos) begin() {
 	c.t.Helper()
 	var name string
-	switch node := rand.N(members + 1); {
-	case rand.N(5) == 0 && len(c.processes) > 1:
+	switch node := seed.N(c.t, members+1); {
+	case seed.N(c.t, 5) == 0 && len(c.processes) > 1:
 		name = "a process dies"
 		c.kill()
-	case rand.N(5) == 0:
+	case seed.N(c.t, 5) == 0:
 		name = "responses are lost"
 		c.loseResponses()
 	case c.broken[node]:
@@ -99,7 +101,7 @@ func (c *chaos) breakNode(i int) string {
 			c.broken[i] = false
 		})
 	}
-	switch kind := rand.N(5); {
+	switch kind := seed.N(c.t, 5); {
 	case kind == 0:
 		n.Cut()
 		last(n.Heal)
@@ -109,7 +111,7 @@ func (c *chaos) breakNode(i int) string {
 		last(func() { n.Refuse(); n.Heal() })
 		return n.Name() + " is cut off and resets"
 	case kind == 2:
-		n.Delay(rand.N(40 * time.Millisecond))
+		n.Delay(seed.N(c.t, 40*time.Millisecond))
 		last(func() { n.Delay(0) })
 		return n.Name() + " is slow"
 	case kind == 3 && i == 0:
@@ -126,7 +128,7 @@ func (c *chaos) breakNode(i int) string {
 
 // loseResponses drops one in twenty of a process's responses.
 func (c *chaos) loseResponses() {
-	p := c.processes[rand.N(len(c.processes))]
+	p := c.processes[seed.N(c.t, len(c.processes))]
 	p.faults.lose.Store(50)
 	c.ends = append(c.ends, func() { p.faults.lose.Store(0) })
 }
@@ -134,11 +136,11 @@ func (c *chaos) loseResponses() {
 // kill crashes a process during or just before a write or transaction. It
 // spares the first process, whose history is the reference for the others.
 func (c *chaos) kill() {
-	i := 1 + rand.N(len(c.processes)-1)
+	i := 1 + seed.N(c.t, len(c.processes)-1)
 	p := c.processes[i]
 	c.processes = slices.Delete(c.processes, i, i+1)
 	p.faults.onCrash = func() {}
-	p.faults.armed.Store(1 + rand.Int32N(int32(afterCleanup)))
+	p.faults.armed.Store(1 + seed.Rand(c.t).Int32N(int32(afterCleanup)))
 	c.ends = append(c.ends, func() {
 		p.faults.dead.Store(true)
 		p.Lose()

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -17,6 +18,7 @@ import (
 // transaction needs for its response. The error must not suggest that the
 // transaction was rejected.
 func TestCompactionBetweenCommitAndResponse(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"

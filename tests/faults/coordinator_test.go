@@ -2,7 +2,6 @@ package faults
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -10,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -21,6 +22,7 @@ const rebuildBound = 10 * time.Second
 // TestCoordinatorLost repeatedly wipes the coordinator under load. Every
 // process notices, and they rebuild the clock concurrently.
 func TestCoordinatorLost(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -30,12 +32,12 @@ func TestCoordinatorLost(t *testing.T) {
 		epoch := b.epoch()
 		b.cluster.Coordinator.Stop()
 		b.requireKnownReads()
-		time.Sleep(rand.N(200 * time.Millisecond))
+		time.Sleep(seed.N(t, 200*time.Millisecond))
 		b.cluster.Coordinator.Wipe()
 		b.cluster.Coordinator.Start()
 		back = append(back, b.writesAgain())
 		require.Greater(t, b.epoch(), epoch)
-		time.Sleep(rand.N(500 * time.Millisecond))
+		time.Sleep(seed.N(t, 500*time.Millisecond))
 	}
 	b.finish()
 	t.Logf("%d coordinators lost: all processes write again after %s (median), %s (worst)", len(back), median(back), slices.Max(back))
@@ -45,6 +47,7 @@ func TestCoordinatorLost(t *testing.T) {
 // TestCoordinatorLostWhileRebuilding wipes the coordinator again between two
 // steps of a rebuild, which added latency prolongs.
 func TestCoordinatorLostWhileRebuilding(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -57,7 +60,7 @@ func TestCoordinatorLostWhileRebuilding(t *testing.T) {
 		b.drainSteps()
 		b.cluster.Coordinator.Start()
 		// Each of three processes takes up to three steps.
-		if b.awaitSteps(1 + rand.N(9)) {
+		if b.awaitSteps(1 + seed.N(t, 9)) {
 			unfinished++
 		}
 	}
@@ -94,6 +97,7 @@ func (b *fixture) awaitSteps(n int) bool {
 // TestCoordinatorUnavailable checks that the clock is not rebuilt when the
 // coordinator restarts with its data or is partitioned.
 func TestCoordinatorUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())
@@ -101,7 +105,7 @@ func TestCoordinatorUnavailable(t *testing.T) {
 	epoch, c := b.epoch(), b.cluster.Coordinator
 	for range rounds(1) {
 		for _, f := range []struct{ begin, end func() }{{c.Stop, c.Start}, {c.Cut, c.Heal}, {c.Refuse, c.Heal}} {
-			time.Sleep(rand.N(300 * time.Millisecond))
+			time.Sleep(seed.N(t, 300*time.Millisecond))
 			f.begin()
 			b.requireKnownReads()
 			time.Sleep(time.Second)

@@ -5,5 +5,5 @@
 // members restart or are partitioned, and responses are lost.
 //
 // The tests under load end by checking the whole history with package workload.
-// Set METAETCD_LONG for more rounds.
+// At night they run more rounds.
 package faults

@@ -22,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -131,7 +132,7 @@ func (b *fixture) open() *process {
 // start is open for goroutines other than the test's.
 func (b *fixture) start(ctx context.Context) (*process, error) {
 	core, logs := observer.New(zap.InfoLevel)
-	p := &process{faults: &interceptor{steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
+	p := &process{faults: &interceptor{random: seed.Rand(b.t), steps: b.steps, canary: b.opened.Add(1)%2 == 0 || os.Getenv("METAETCDTEST_CANARY") != ""}, logs: logs, metrics: prometheus.NewRegistry()}
 	s := serversOf(b.cluster)
 	s.Placement = b.rules
 	meta, err := p.faults.open(ctx, s, zap.New(core), p.metrics)

@@ -2,13 +2,14 @@ package faults
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -30,9 +31,7 @@ const (
 // The gaps that they leave delay other processes' reads and watches only
 // briefly, and no write commits twice.
 func TestCrashDuringWrite(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {
@@ -45,7 +44,7 @@ func TestCrashDuringWrite(t *testing.T) {
 			p := b.open()
 			b.join(p, fmt.Sprintf("victim%d-%d", i, m))
 			p.Work(workload.Load{Groups: b.all(), Pace: pace})
-			time.Sleep(rand.N(50 * time.Millisecond))
+			time.Sleep(seed.N(t, 50*time.Millisecond))
 			crashes[never] = append(crashes[never], time.Now())
 			time.Sleep(window)
 			crashes[m] = append(crashes[m], p.crash(t, m))

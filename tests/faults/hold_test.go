@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -17,12 +18,13 @@ import (
 // revocations wait. In a long run, the outage outlasts a lease's TTL without
 // expiring it.
 func TestTheHolderNeedsNoCoordinator(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	p, c := b.processes[0], b.cluster.Coordinator
 	ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 	defer cancel()
 	ttl, outage := int64(3600), time.Duration(0)
-	if long() {
+	if tier.AtNight() {
 		ttl, outage = 10, 15*time.Second
 	}
 	lease, err := p.meta.Grant(ctx, ttl)

@@ -10,6 +10,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -24,9 +25,7 @@ const hungFor = 9 * time.Second
 // coordinator's three servers, including the leader, stops responding to
 // clients in turn.
 func TestCoordinatorServerHangs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithCoordinatorServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {
@@ -49,9 +48,7 @@ func TestCoordinatorServerHangs(t *testing.T) {
 // three servers stops responding to clients in turn, even the one that served
 // the watch stream.
 func TestMemberServerHangs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithServers(3)))
 	cli := c.Client(t)
 	for i := range 3 {

@@ -30,6 +30,7 @@ const openTimeout = 3 * time.Minute
 // interceptor injects faults into the unary requests from one process to all
 // servers.
 type interceptor struct {
+	random  *rand.Rand      // chooses the responses to lose; may be nil if lose stays 0
 	canary  bool            // see metaetcd.Config
 	onCrash func()          // called by the request that triggers the crash
 	steps   chan<- struct{} // signaled, without blocking, for each step of a clock rebuild; may be nil
@@ -82,9 +83,9 @@ func (w *interceptor) intercept(ctx context.Context, method string, req, reply a
 		default:
 		}
 	}
-	if rand.Int32N(1000) < w.lose.Load() {
+	if lose := w.lose.Load(); lose > 0 && w.random.Int32N(1000) < lose {
 		w.lost.Add(1)
-		return status.Error(lossCodes[rand.IntN(len(lossCodes))], "the response was lost")
+		return status.Error(lossCodes[w.random.IntN(len(lossCodes))], "the response was lost")
 	}
 	return nil
 }

@@ -3,13 +3,14 @@ package faults
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -19,9 +20,7 @@ import (
 // follower, one server at a time. No acknowledged write is lost, and no caller
 // sees an error.
 func TestLeadersKilledFrozenAndMoved(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2, metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
 	for _, p := range b.processes {
 		load := b.load()
@@ -29,7 +28,7 @@ func TestLeadersKilledFrozenAndMoved(t *testing.T) {
 		p.Work(load)
 	}
 	lasts := 15 * time.Second
-	if long() {
+	if tier.AtNight() {
 		lasts = 3 * time.Minute
 	}
 	injected := map[string]int{}
@@ -81,7 +80,7 @@ func (n *faultyNode) advance(t *testing.T) (what string) {
 	} else {
 		n.heal()
 	}
-	n.next = time.Now().Add(time.Second + rand.N(4*time.Second))
+	n.next = time.Now().Add(time.Second + seed.N(t, 4*time.Second))
 	return what
 }
 
@@ -94,13 +93,13 @@ func (n *faultyNode) heal() {
 
 func (n *faultyNode) inject(t *testing.T) string {
 	t.Helper()
-	if rand.IntN(4) == 0 {
+	if seed.N(t, 4) == 0 {
 		if err := moveLeader(t, n.Node); err != nil {
 			return "" // The leader has already moved.
 		}
 		return "the leader is moved"
 	}
-	f := serverFaults[rand.IntN(len(serverFaults))]
+	f := serverFaults[seed.N(t, len(serverFaults))]
 	i := f.inject(t, n.Node)
 	n.end = func() { f.end(n.Node, i) }
 	return f.name

@@ -3,7 +3,6 @@ package faults
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -18,6 +17,8 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
@@ -111,13 +112,14 @@ func (b *leaseFixture) leftovers() []string {
 // it starts. Every key of the lease is deleted, except those that were
 // rewritten, detached or moved to another lease.
 func TestReaperKilledAtEveryStep(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Run("with other processes", func(t *testing.T) {
 		t.Parallel()
 		b := newLeaseFixture(t)
 		witness, _ := b.open()
 		var survived atomic.Int32
 		t.Run("steps", func(t *testing.T) {
-			for _, step := range stepsOfReaping(2) {
+			for _, step := range stepsOfReaping(t, 2) {
 				t.Run(fmt.Sprint(step), func(t *testing.T) {
 					t.Parallel()
 					if (&leaseFixture{t, b.cluster}).killReaper(witness, step) {
@@ -133,7 +135,7 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 	t.Run("alone", func(t *testing.T) {
 		t.Parallel()
 		b := newLeaseFixture(t)
-		for _, step := range stepsOfReaping(8) {
+		for _, step := range stepsOfReaping(t, 8) {
 			if b.killReaper(nil, step) {
 				break
 			}
@@ -146,11 +148,11 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 const maxSteps = 60
 
 // stepsOfReaping returns every stride-th step, or all steps in a long run.
-func stepsOfReaping(stride int) (steps []int) {
-	if long() {
+func stepsOfReaping(t *testing.T, stride int) (steps []int) {
+	if tier.AtNight() {
 		stride = 1
 	}
-	for step := 1 + rand.IntN(stride); step <= maxSteps; step += stride {
+	for step := 1 + seed.N(t, stride); step <= maxSteps; step += stride {
 		steps = append(steps, step)
 	}
 	return steps
@@ -224,9 +226,10 @@ func (b *leaseFixture) killReaper(witness *metaetcd.Client, step int) (survived 
 // and rewrites the keys with that lease, another lease or none. The slow reaper
 // must not delete those keys.
 func TestSlowReaper(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newLeaseFixture(t)
 	witness, _ := b.open()
-	for _, step := range stepsOfReaping(3) {
+	for _, step := range stepsOfReaping(t, 3) {
 		t.Run(fmt.Sprint(step), func(t *testing.T) {
 			t.Parallel()
 			(&leaseFixture{t, b.cluster}).slowReaper(witness, step)
@@ -331,6 +334,7 @@ func (b *leaseFixture) requireDeletes(cli clientv3.Watcher, from, lease int64, n
 // start deletes the keys of the leases that expired meanwhile, and a resumed
 // watch sees the deletes.
 func TestExpiryWithoutProcesses(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newLeaseFixture(t)
 	cli, w := b.open()
 	short, lasting := b.grant(cli, 5), b.grant(cli, 3600)
@@ -361,9 +365,7 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 // TestCoordinatorLostWithLeases wipes the coordinator while leases are live. No
 // lease expires early or more than one TTL late, and keep-alives continue.
 func TestCoordinatorLostWithLeases(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	const (
 		ttl       = 5 * time.Second
 		late      = 10 * time.Second // time for a busy machine to notice and reap
@@ -388,11 +390,11 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 		d := dying{fmt.Sprintf("dying%d/", i), granted}
 		clienttest.Put(b.t, c, d.key, "", clientv3.WithLease(id))
 		all = append(all, d)
-		time.Sleep(rand.N(300 * time.Millisecond))
+		time.Sleep(seed.N(t, 300*time.Millisecond))
 	}
 	b.cluster.Coordinator.Stop()
 	b.cluster.Coordinator.Wipe()
-	time.Sleep(rand.N(500 * time.Millisecond))
+	time.Sleep(seed.N(t, 500*time.Millisecond))
 	b.cluster.Coordinator.Start()
 
 	for len(all) > 0 {

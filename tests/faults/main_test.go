@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -18,11 +19,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-func long() bool { return os.Getenv("METAETCD_LONG") != "" }
-
 // rounds returns how often to inject a fault: n times, or 8n in a long run.
 func rounds(n int) int {
-	if long() {
+	if tier.AtNight() {
 		return 8 * n
 	}
 	return n

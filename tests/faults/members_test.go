@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -31,6 +32,7 @@ const (
 // Connections survive one partition and are reset after the other. Single-key
 // reads and writes on the other members continue.
 func TestMemberUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	usual := b.readDirectly()
 	for _, p := range b.processes {

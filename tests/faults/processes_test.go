@@ -11,6 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -142,15 +143,13 @@ const stallBound = 4 * time.Second
 // or of a member. Requests wait about as long as with a plain etcd, and none
 // fails.
 func TestAServerFails(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)
 	ours, theirs := measureStalls(t, c.Client(t), workload.Timeout), measureStalls(t, plain.Client(t), 5*time.Second)
 	lasts := 6 * time.Second
-	if long() {
+	if tier.AtNight() {
 		lasts = 20 * time.Second
 	}
 	for _, node := range c.Nodes() {

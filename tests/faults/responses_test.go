@@ -6,12 +6,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
 // TestLostResponses drops one in twenty responses from the members and the
 // coordinator after the request was served.
 func TestLostResponses(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 3)
 	for _, p := range b.processes {
 		p.Work(b.load())

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
@@ -18,6 +19,7 @@ import (
 // and puts a key uses separate member revisions. If etcd is compacted at a
 // revision that does both, it loses the key and crashes on the next read.
 func TestPutAfterDeleteSurvivesCompaction(t *testing.T) {
+	tier.Set(t, tier.CI)
 	nested := func(op clientv3.Op) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{op}, nil) }
 	for name, shape := range map[string]func(k string) []clientv3.Op{
 		"flat": func(k string) []clientv3.Op {
@@ -68,6 +70,7 @@ func TestPutAfterDeleteSurvivesCompaction(t *testing.T) {
 // compacted at a revision that deletes and puts a key. Older releases wrote
 // such revisions.
 func TestCompactionAvoidsRevisionThatLosesKey(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := clockaudit.Follow(t, metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()))
 	cli := cluster.Client(t)
 	var keys [2]string // one on each member
@@ -123,6 +126,7 @@ func TestCompactionAvoidsRevisionThatLosesKey(t *testing.T) {
 // deletes a key, and so takes several rounds on its member, after the first
 // round. No reader sees that round alone, and another process applies the rest.
 func TestCrashBetweenRounds(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	writer, other := b.processes[0], b.processes[1].meta
 	k := b.groups[0][0] + "k"

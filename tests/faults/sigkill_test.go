@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"strings"
@@ -18,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -78,9 +79,7 @@ func runVictim() {
 // while others write the same keys. Acknowledged writes survive, and every
 // other write takes effect at most once.
 func TestKilledProcesses(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
 	machine := b.readDirectly()
 	for _, p := range b.processes {
@@ -100,7 +99,7 @@ func TestKilledProcesses(t *testing.T) {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2)
 	for i := range rounds(24) {
-		o := victimConfig{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: crashPoint(i%3) + beforeStamp, After: rand.Int32N(30)}
+		o := victimConfig{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: crashPoint(i%3) + beforeStamp, After: seed.Rand(t).Int32N(30)}
 		g.Go(func() error {
 			at, err := b.runUntilKilled(ctx, o)
 			crashes.Lock()

@@ -18,6 +18,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -39,6 +40,7 @@ func (b *fixture) noSpace(member int) (raise, disarm func() error) {
 // TestNoSpaceUnderLocks checks that a transaction fails and releases its other
 // locks if one member has no space for its lock.
 func TestNoSpaceUnderLocks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	cli := b.processes[0].meta
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"
@@ -59,6 +61,7 @@ func TestNoSpaceUnderLocks(t *testing.T) {
 // its part. The closed revision stalls, but earlier revisions can be compacted
 // to free space. The part is then applied.
 func TestNoSpaceForADecidedPart(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	p := b.processes[0]
 	one, two := b.groups[0][0]+"k0", b.groups[1][0]+"k0"
@@ -98,6 +101,7 @@ func TestNoSpaceForADecidedPart(t *testing.T) {
 // with no restart and no larger quota. etcd accepts plain deletes while it is
 // full, but a meta cluster's deletes put a manifest and need space.
 func TestOutOfSpace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const small = 16 << 20
 	var quota atomic.Int64
 	quota.Store(small)

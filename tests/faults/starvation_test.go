@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -30,6 +31,7 @@ func (b *fixture) injectLock(member int, key string, h format.Holder) (free func
 // TestPutIsNotStarvedByLocks checks that a put that keeps finding its member
 // locked falls back to locking its own slot.
 func TestPutIsNotStarvedByLocks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	p := b.processes[0]
 	cli := b.cluster.Members[0].DirectClient(t)
@@ -52,6 +54,7 @@ func TestPutIsNotStarvedByLocks(t *testing.T) {
 // TestRangeDeleteIsNotStarvedByLocks checks that a range delete claims the
 // member if some slot of it is always locked.
 func TestRangeDeleteIsNotStarvedByLocks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, 1)
 	p := b.processes[0]
 	_, err := p.meta.Put(requestContext(t), b.groups[0][0]+"k0", "v")

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"debug/buildinfo"
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -12,11 +11,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestDist builds only the host's platform, with the flags that the build cache
 // already has.
 func TestDist(t *testing.T) {
+	tier.Set(t, tier.Install)
 	here := checkout(t)
 	t.Parallel()
 	const version = "v1.2.3-rc.1"
@@ -51,9 +53,10 @@ func TestDist(t *testing.T) {
 	requireDependencies(t, archive)
 
 	t.Run("Debian", func(t *testing.T) {
-		if _, err := exec.LookPath("dpkg-deb"); err != nil || runtime.GOOS != "linux" {
-			t.Skip("needs Linux and dpkg-deb")
+		if runtime.GOOS != "linux" {
+			tier.NotApplicable(t, "only Linux has Debian packages")
 		}
+		tier.Tool(t, "dpkg-deb")
 		inspectPackage(t, filepath.Join(dist.dir, files[2]), archive)
 	})
 }
@@ -109,6 +112,7 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 }
 
 func TestDistRejectsBadInput(t *testing.T) {
+	tier.Set(t, tier.CI)
 	here := checkout(t).with("DIST="+t.TempDir(), "VERSION=v0.1.0")
 	here.fails("want one like v0.1.0", "make", "dist", "VERSION=latest")
 	here.fails(`PLATFORMS has "linux"`, "make", "dist", "PLATFORMS=linux")
@@ -117,6 +121,7 @@ func TestDistRejectsBadInput(t *testing.T) {
 // The image gets what TestDist proves for the archives. Its Go must be able to
 // build the modules.
 func TestDockerfile(t *testing.T) {
+	tier.Set(t, tier.Install)
 	here := shell{t: t, dir: top}
 	dockerfile := here.read("Dockerfile")
 	require.Contains(t, dockerfile, " VERSION=$VERSION scripts/build.sh /out\n")

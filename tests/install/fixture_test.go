@@ -101,9 +101,6 @@ func (s shell) read(name string) string {
 
 // checkout returns a shell at the top of this checkout.
 func checkout(t *testing.T) shell {
-	if testing.Short() {
-		t.Skip("runs the go command")
-	}
 	dir, err := filepath.Abs(top)
 	require.NoError(t, err)
 	return shell{t: t, dir: dir}

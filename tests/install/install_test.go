@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const userTest = `package user
@@ -29,9 +31,10 @@ func TestPut(t *testing.T) {
 // that has HEAD as its branch main. A contributor does not pin, so the test pins
 // that copy, as the workflow does after a merge.
 func TestInstall(t *testing.T) {
+	tier.Set(t, tier.Install)
 	here := checkout(t)
-	if _, err := os.Stat(filepath.Join(here.dir, ".git")); err != nil && os.Getenv("CI") == "" {
-		t.Skip("needs the git history")
+	if _, err := os.Stat(filepath.Join(here.dir, ".git")); err != nil {
+		tier.Missing(t, "needs the git history")
 	}
 	t.Parallel()
 	// After a release, a pin is valid only with the tag that it follows.

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // model is a repository with this one's scripts and arrangement of modules, but
@@ -65,6 +67,7 @@ func (m model) pin(commits string) {
 }
 
 func TestPin(t *testing.T) {
+	tier.Set(t, tier.CI)
 	m := newModel(t)
 	t.Parallel()
 	m.requireStale("metaetcdtest/go.mod replaces")
@@ -122,6 +125,7 @@ func TestPin(t *testing.T) {
 }
 
 func TestVersionOfCheckout(t *testing.T) {
+	tier.Set(t, tier.CI)
 	m := newModel(t)
 	version := func() string { return m.run("scripts/version.sh") }
 	require.Regexp(t, `^v0\.0\.0\+\d{14}\.`+m.run("git", "rev-parse", "--short=12", "HEAD")+"$", version())

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -19,6 +20,7 @@ const pace = 5 * time.Millisecond
 // TestLoadBySegments runs mixed load on groups of keys that each stay on one
 // member.
 func TestLoadBySegments(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, metaetcd.Sharding{Segments: 1, Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true})
@@ -27,6 +29,7 @@ func TestLoadBySegments(t *testing.T) {
 // TestLoadByKeys runs mixed load on keys that are placed individually, so that
 // prefixes, pairs and range deletes span members.
 func TestLoadByKeys(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, metaetcd.Sharding{Slots: 512})
 	groups := b.groups()
 	underLoad(b, workload.Load{Groups: groups, Pace: pace, Lists: true, Shapes: true, Listens: true, Deletes: true, Pairs: b.pairs(groups)})
@@ -124,6 +127,7 @@ func report(t *testing.T, h *workload.History) {
 // TestCounters checks that every acknowledged increment is counted exactly
 // once, both on one hot key and on many keys.
 func TestCounters(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, tc := range []struct {
 		name    string
 		spread  int
@@ -168,6 +172,7 @@ func counter(i int) string { return fmt.Sprintf("c%d/", i) }
 // money among a few accounts on all members. It checks lists at current and
 // past revisions, and the state rebuilt from a watch.
 func TestBank(t *testing.T) {
+	tier.Set(t, tier.CI)
 	b := newFixture(t, metaetcd.Sharding{Slots: 512})
 	bank, err := b.processes[0].OpenBank(t.Context(), b.accounts(4), 100)
 	require.NoError(t, err)

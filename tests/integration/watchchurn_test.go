@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"math/rand/v2"
-	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +13,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -88,10 +88,8 @@ func watchBriefly(ctx context.Context, cli *metaetcd.Client, key, end string, re
 // from current and past revisions. A second watches one key, and a third only
 // reads.
 func TestWatchChurn(t *testing.T) {
-	watches := int64(400)
-	if os.Getenv("METAETCD_LONG") != "" {
-		watches = 20_000
-	}
+	tier.Set(t, tier.CI)
+	watches := tier.Size(int64(400), 20_000)
 	b := newFixture(t, metaetcd.Sharding{Segments: 1, Slots: 512})
 	groups := b.groups()
 	for _, p := range b.processes {
@@ -118,18 +116,18 @@ func TestWatchChurn(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for done.Add(1) <= watches {
-				group := groups[rand.N(len(groups))]
+				group := groups[seed.N(t, len(groups))]
 				key, end, rev := group+"counter", "", int64(0)
-				switch rand.N(8) {
+				switch seed.N(t, 8) {
 				case 0:
 					key, end = "\x00", "\x00"
 				case 1, 2, 3:
 					key, end = group, clientv3.GetPrefixRangeEnd(group)
 				}
-				if rand.N(3) == 0 {
-					rev = max(churning.ClosedRevision()-rand.Int64N(100), 2)
+				if seed.N(t, 3) == 0 {
+					rev = max(churning.ClosedRevision()-seed.Rand(t).Int64N(100), 2)
 				}
-				if !keep(watchBriefly(ctx, churning, key, end, rev, 1+rand.N(4))) {
+				if !keep(watchBriefly(ctx, churning, key, end, rev, 1+seed.N(t, 4))) {
 					return
 				}
 			}

@@ -10,6 +10,8 @@ import (
 	"k8s.io/apiserver/pkg/storage/etcd3"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 	"k8s.io/apiserver/pkg/storage/value/encrypt/identity"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // cacherTest is a test of the default watch cache.
@@ -35,6 +37,7 @@ func notCounted(*testing.T, uint64, uint64)         {}
 
 // TestCacher mirrors k8s.io/apiserver/pkg/storage/cacher/cacher_test.go.
 func TestCacher(t *testing.T) {
+	tier.Set(t, tier.CI)
 	runCases(t, []testCase{
 		cacherTest("Create", func(ctx context.Context, t *testing.T, c *cached) {
 			storagetesting.RunTestCreate(ctx, t, c, notStored)
@@ -97,6 +100,7 @@ func TestCacher(t *testing.T) {
 
 // TestCacherLists mirrors the list tests of cacher_test.go.
 func TestCacherLists(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cases := []testCase{
 		cacherInterface("ListPaging", storagetesting.RunTestListPaging),
 		alone("CompactRevision", func(t *testing.T, s side) {
@@ -144,6 +148,7 @@ func cacherLists(snapshots bool) testCase {
 
 // TestCacherWatch mirrors the watch tests of cacher_test.go.
 func TestCacherWatch(t *testing.T) {
+	tier.Set(t, tier.CI)
 	awaitedTest := func(name string, run func(context.Context, *testing.T, storage.Interface)) testCase {
 		return alone(name, func(t *testing.T, s side) {
 			ctx, c := newCached(t, s, cacherSetup{})

@@ -14,12 +14,15 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/feature"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // An API server serves consistent lists from the watch cache, using
 // RequestProgress, only if each endpoint of its client reports a suitable
 // version. Otherwise it silently sends every list to etcd.
 func TestConsistentReadsComeFromTheCache(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, s := range sides {
 		t.Run(s.name, func(t *testing.T) {
 			freshSupport(t)
@@ -43,6 +46,7 @@ func TestConsistentReadsComeFromTheCache(t *testing.T) {
 // TestConsistentReadsWithoutProgress is the control: with the feature off, the
 // same list goes to etcd.
 func TestConsistentReadsWithoutProgress(t *testing.T) {
+	tier.Set(t, tier.CI)
 	before := feature.DefaultFeatureSupportChecker
 	feature.DefaultFeatureSupportChecker = unsupported{before}
 	t.Cleanup(func() { feature.DefaultFeatureSupportChecker = before })

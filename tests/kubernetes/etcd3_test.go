@@ -11,6 +11,8 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/etcd3"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // etcdTest is a test of etcd3's default store.
@@ -41,6 +43,7 @@ func streamed(name string, run func(t *testing.T, s side, stream bool)) testCase
 
 // TestEtcd3 mirrors k8s.io/apiserver/pkg/storage/etcd3/store_test.go.
 func TestEtcd3(t *testing.T) {
+	tier.Set(t, tier.CI)
 	runCases(t, []testCase{
 		etcdTest("Create", func(ctx context.Context, t *testing.T, st *etcdStore) {
 			storagetesting.RunTestCreate(ctx, t, st, st.stored)
@@ -115,6 +118,7 @@ func TestEtcd3(t *testing.T) {
 
 // TestEtcd3Lists mirrors the list tests of store_test.go.
 func TestEtcd3Lists(t *testing.T) {
+	tier.Set(t, tier.CI)
 	runCases(t, []testCase{
 		streamed("List", func(t *testing.T, s side, stream bool) {
 			ctx, st := newEtcdStore(t, s, etcdSetup{})

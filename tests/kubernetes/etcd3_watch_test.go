@@ -11,11 +11,13 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/testserver"
 )
 
 // TestEtcd3Watch mirrors k8s.io/apiserver/pkg/storage/etcd3/watcher_test.go.
 func TestEtcd3Watch(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cases := []testCase{
 		etcdInterface("Watch", storagetesting.RunTestWatch),
 		etcdInterface("ClusterScopedWatch", storagetesting.RunTestClusterScopedWatch),

@@ -3,7 +3,6 @@ package limits
 import (
 	"context"
 	"fmt"
-	"os"
 	"testing"
 	"time"
 
@@ -11,14 +10,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // The library queues requests that arrive at once, and rejects none.
 func TestBurstIsServed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends 12,000 requests at once")
-	}
+	tier.Set(t, tier.CI)
 	const requests = 12_000
 	cli := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	burst := func(name string, send func(ctx context.Context, key string) error) {
@@ -48,7 +46,7 @@ func TestBurstIsServed(t *testing.T) {
 		}
 		return err
 	})
-	if os.Getenv("METAETCD_LONG") == "" {
+	if !tier.AtNight() {
 		return
 	}
 	burst("transactions of two keys", func(ctx context.Context, key string) error {

@@ -3,7 +3,6 @@ package limits
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -49,10 +49,8 @@ func (s countedStream) SendMsg(m any) error {
 // has not read the events, and one in a new process. Only clients that cannot
 // receive the whole response make the member cut it into fragments.
 func TestLargeRangeDeleteReachesWatches(t *testing.T) {
-	smallKeys := 25_000 // more than one fragment
-	if os.Getenv("METAETCD_LONG") != "" {
-		smallKeys = 200_000
-	}
+	tier.Set(t, tier.CI)
+	smallKeys := tier.Size(25_000, 200_000) // more than one fragment
 	for name, c := range map[string]struct {
 		keys, valueSize int
 		bounded         bool

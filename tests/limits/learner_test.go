@@ -10,12 +10,14 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // Every second call goes to a learner, which rejects it. The clients do not
 // retry by themselves, as a borrowed one may be configured.
 func TestLearnersAmongTheEndpoints(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const rounds = 8
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.MaxUnaryRetries = 1

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -19,6 +20,7 @@ import (
 // creation, batches, many compares, large transactions on one or several
 // members, and revoking a lease with many keys.
 func TestMinimumTxnOps(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const ops, keys = 20, 100
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: 64}),
 		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {

@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -37,6 +38,7 @@ func bounded(cfg *clientv3.Config) {
 // Clients with a 4 MiB receive limit can handle the largest values, even when
 // batches, shared reads, feeds and history combine them.
 func TestSmallMessages(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const keys, workers = 16, 8
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()

@@ -12,12 +12,14 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // etcd's TLS port sends headers before it rejects a request for its size. The
 // write must still fail at once, and not be retried as one in doubt.
 func TestOversizedWriteOverTLSIsRejectedOnce(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity(),
 		metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "a", Members: []string{"member-0"}},
 			metaetcd.Rule{Prefix: "b", Members: []string{"member-1"}}))

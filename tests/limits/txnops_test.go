@@ -2,7 +2,6 @@ package limits
 
 import (
 	"fmt"
-	"os"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -27,9 +27,10 @@ func openClient(t *testing.T, cfg metaetcd.Config) *metaetcd.Client {
 // Callers' transactions may be far longer than the members allow. A process
 // with the default limit reads and watches what they write.
 func TestMaxTxnOpsAboveTheMembersLimit(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: 256}))
 	sizes := []int{1024}
-	if os.Getenv("METAETCD_LONG") != "" {
+	if tier.AtNight() {
 		sizes = append(sizes, 10_000)
 	}
 	reader := cluster.Client(t)
@@ -97,6 +98,7 @@ func runLongTxns(t *testing.T, writer, reader *metaetcd.Client, pattern string, 
 // New finds the lowest --max-txn-ops of the members, whether it creates the meta
 // cluster or opens it.
 func TestMembersTxnOpsAreFound(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var limit atomic.Uint32 // of the last member
 	limit.Store(40)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: 256}),

@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -57,22 +58,22 @@ func open(t *testing.T, sharding metaetcd.Sharding) (*metaetcdtest.Cluster, []*m
 }
 
 // noFaults leaves all members running.
-func noFaults(*metaetcdtest.Cluster) (end func()) { return func() {} }
+func noFaults(*testing.T, *metaetcdtest.Cluster) (end func()) { return func() {} }
 
 // restartMembers keeps restarting random members until end is called.
-func restartMembers(cluster *metaetcdtest.Cluster) (end func()) {
+func restartMembers(t *testing.T, cluster *metaetcdtest.Cluster) (end func()) {
 	over := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for {
-			m := cluster.Members[rand.IntN(len(cluster.Members))]
+			m := cluster.Members[seed.N(t, len(cluster.Members))]
 			m.Stop()
-			time.Sleep(rand.N(time.Second))
+			time.Sleep(seed.N(t, time.Second))
 			m.Start()
 			select {
 			case <-over:
 				return
-			case <-time.After(rand.N(time.Second)):
+			case <-time.After(seed.N(t, time.Second)):
 			}
 		}
 	})
@@ -104,7 +105,7 @@ func drive(t *testing.T, clients []*metaetcd.Client, n int, join func() user) []
 	for i := range processes * routines {
 		u := join()
 		wg.Go(func() {
-			rng := rand.New(rand.NewPCG(rand.Uint64(), uint64(i)))
+			rng := rand.New(rand.NewPCG(seed.Rand(t).Uint64(), uint64(i)))
 			for range n {
 				ctx, cancel := context.WithTimeout(t.Context(), limit(rng))
 				op := porcupine.Operation{ClientId: i, Call: time.Since(start).Nanoseconds()}

@@ -6,6 +6,8 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // at returns an operation with the given call and return times.
@@ -14,6 +16,7 @@ func at(call, ret int64, input, output any) porcupine.Operation {
 }
 
 func TestRegisterModel(t *testing.T) {
+	tier.Set(t, tier.CI)
 	first := at(0, 9, registerInput{method: blindPut, value: "a"}, registerOutput{})
 	for _, tc := range []struct {
 		name string
@@ -63,6 +66,7 @@ func TestRegisterModel(t *testing.T) {
 }
 
 func TestStoreModel(t *testing.T) {
+	tier.Set(t, tier.CI)
 	a, b := cell{7, 2, 2, 1}, cell{8, 3, 3, 1}
 	write := func(k int, value int64) storeInput { return storeInput{changes: []change{{k, value}}} }
 	read := func(ks ...int) storeInput { return storeInput{reads: ks} }

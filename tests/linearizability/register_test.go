@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -169,14 +170,20 @@ func (in registerInput) do(ctx context.Context, kv clientv3.KV) (out registerOut
 
 // TestRegisters checks that puts, gets, swaps and deletes of single keys are
 // linearizable, even if some are canceled.
-func TestRegisters(t *testing.T) { testRegisters(t, noFaults, rounds(200)) }
+func TestRegisters(t *testing.T) {
+	tier.Set(t, tier.CI)
+	testRegisters(t, noFaults, rounds(200))
+}
 
 // TestRegistersWhileMembersRestart is TestRegisters with member outages.
-func TestRegistersWhileMembersRestart(t *testing.T) { testRegisters(t, restartMembers, rounds(80)) }
+func TestRegistersWhileMembersRestart(t *testing.T) {
+	tier.Set(t, tier.CI)
+	testRegisters(t, restartMembers, rounds(80))
+}
 
-func testRegisters(t *testing.T, fault func(*metaetcdtest.Cluster) (end func()), n int) {
+func testRegisters(t *testing.T, fault func(*testing.T, *metaetcdtest.Cluster) (end func()), n int) {
 	cluster, clients := open(t, metaetcd.Sharding{Slots: 512})
-	defer fault(cluster)()
+	defer fault(t, cluster)()
 	var serial atomic.Int64
 	history := drive(t, clients, n, func() user {
 		return &registerUser{serial: &serial, seen: map[int]string{}}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -278,18 +279,24 @@ func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 // TestStore checks that requests over a small store, including all returned
 // revisions, are linearizable. Serializable reads may be stale but must show a
 // state that existed.
-func TestStore(t *testing.T) { testStore(t, noFaults, rounds(200)) }
+func TestStore(t *testing.T) {
+	tier.Set(t, tier.CI)
+	testStore(t, noFaults, rounds(200))
+}
 
 // TestStoreWhileMembersRestart is TestStore with member outages.
-func TestStoreWhileMembersRestart(t *testing.T) { testStore(t, restartMembers, rounds(80)) }
+func TestStoreWhileMembersRestart(t *testing.T) {
+	tier.Set(t, tier.CI)
+	testStore(t, restartMembers, rounds(80))
+}
 
-func testStore(t *testing.T, fault func(*metaetcdtest.Cluster) (end func()), n int) {
+func testStore(t *testing.T, fault func(*testing.T, *metaetcdtest.Cluster) (end func()), n int) {
 	cluster, clients := open(t, bySegment)
 	names := storeNames(t, cluster)
 	var serial atomic.Int64
 	run := workload.Start(t, clients[0])
 	run.Join("witness", clients[1])
-	end := fault(cluster)
+	end := fault(t, cluster)
 	history := drive(t, clients, n, func() user {
 		return &storeUser{names: names, serial: &serial}
 	})

@@ -2,7 +2,6 @@ package ownership
 
 import (
 	"context"
-	"math/rand/v2"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -18,6 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -25,10 +26,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func long() bool { return os.Getenv("METAETCD_LONG") != "" }
-
 // canary reports whether the next process runs as a canary.
-func canary() bool { return rand.N(2) == 0 || os.Getenv("METAETCDTEST_CANARY") != "" }
+func canary(t *testing.T) bool { return seed.N(t, 2) == 0 || os.Getenv("METAETCDTEST_CANARY") != "" }
 
 const (
 	members = 3
@@ -57,7 +56,7 @@ type runner func(t *testing.T, scenario func(w *world))
 // everywhere runs a scenario in simulated time, and in long runs on real servers as well.
 func everywhere(t *testing.T, name string, scenario func(w *world)) {
 	t.Run("simulated/"+name, func(t *testing.T) { simulated(t, scenario) })
-	if long() {
+	if tier.AtNight() {
 		t.Run("real/"+name, func(t *testing.T) { embedded(t, scenario) })
 	}
 }
@@ -77,7 +76,7 @@ func embedded(t *testing.T, scenario func(w *world)) {
 	s.open = func(via etcdfake.Interceptor, metrics prometheus.Registerer) (workload.Store, func()) {
 		next = via
 		cfg := c.Config()
-		next, cfg.Metrics, cfg.Canary = nil, metrics, canary()
+		next, cfg.Metrics, cfg.Canary = nil, metrics, canary(t)
 		ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 		defer cancel()
 		cli, err := metaetcd.New(ctx, cfg)
@@ -105,11 +104,11 @@ func simulated(t *testing.T, scenario func(w *world)) {
 		}
 		c.Slots = slots
 		s.open = func(via etcdfake.Interceptor, metrics prometheus.Registerer) (workload.Store, func()) {
-			g, net := &fakemeta.Gate{}, etcdfake.Faults{MaxDelay: time.Millisecond}.Interceptor()
+			g, net := &fakemeta.Gate{}, etcdfake.Faults{MaxDelay: time.Millisecond}.Interceptor(t)
 			g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				return via(ctx, req, func() (proto.Message, error) { return net(ctx, req, do) })
 			})
-			c.Canary = canary()
+			c.Canary = canary(t)
 			e := c.OpenWithMetrics(g, metrics)
 			return storeOf(e), e.Process.Close
 		}

@@ -1,13 +1,14 @@
 package ownership
 
 import (
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -30,22 +31,20 @@ type tally struct {
 // sees an error. A long run covers an hour of simulated time and ten minutes of
 // real time.
 func TestOwnershipChanges(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	for name, tt := range map[string]struct {
 		on    runner
 		lasts time.Duration
 	}{"simulated": {simulated, time.Hour}, "real": {embedded, 10 * time.Minute}} {
 		t.Run(name, func(t *testing.T) {
 			sum, lasted := map[string]*tally{acquired: {}, released: {}, revoked: {}}, time.Duration(0)
-			for more := true; more; more = long() && lasted < tt.lasts && !t.Failed() {
+			for more := true; more; more = tier.AtNight() && lasted < tt.lasts && !t.Failed() {
 				t.Run("", func(t *testing.T) { tt.on(t, func(w *world) { lasted += w.changeOwners(sum) }) })
 			}
 			t.Logf("%s of traffic", lasted.Round(time.Second))
 			for _, kind := range []string{acquired, released, revoked} {
 				t.Logf("%s %d times; the longest put took %s", kind, sum[kind].n, sum[kind].longest.Round(time.Millisecond))
-				if long() {
+				if tier.AtNight() {
 					require.GreaterOrEqual(t, sum[kind].n, 200)
 				}
 			}
@@ -65,14 +64,14 @@ type change struct {
 func (w *world) changeOwners(sum map[string]*tally) time.Duration {
 	const turns = 8
 	var changes []change
-	writers, begin := 2+rand.N(4), time.Now()
+	writers, begin := 2+seed.N(w.t, 4), time.Now()
 	for turn := range turns {
 		for len(w.live) <= writers {
 			w.open()
 		}
 		ps := slices.Clone(w.live[1:])
-		rand.Shuffle(len(ps), func(i, j int) { ps[i], ps[j] = ps[j], ps[i] })
-		holder, others := ps[0], ps[1:2+rand.N(len(ps)-1)]
+		seed.Rand(w.t).Shuffle(len(ps), func(i, j int) { ps[i], ps[j] = ps[j], ps[i] })
+		holder, others := ps[0], ps[1:2+seed.N(w.t, len(ps)-1)]
 		changes = append(changes, w.acquire(holder), w.contest(holder, others, turn%2 == 1))
 		if holder.count("clock_holds", "left") > 1 && !holder.dead.Load() {
 			// Replace it, because its cooldown before acquiring the clock keeps
@@ -98,8 +97,8 @@ func (w *world) acquire(p *process) change {
 	begin := time.Now()
 	w.write(p)
 	w.await("the clock is acquired", p.holds)
-	time.Sleep(rand.N(500 * time.Millisecond))
-	if rand.N(2) == 0 {
+	time.Sleep(seed.N(w.t, 500*time.Millisecond))
+	if seed.N(w.t, 2) == 0 {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
 	}
 	p.pause() // Pause so that each put belongs to one change.
@@ -111,10 +110,10 @@ func (w *world) acquire(p *process) change {
 func (w *world) contest(holder *process, others []*process, fails bool) change {
 	c := change{Span: workload.Span{Begin: time.Now()}, kind: released}
 	w.write(holder)
-	time.Sleep(rand.N(2 * pace)) // Let it get some writes in flight.
+	time.Sleep(seed.N(w.t, 2*pace)) // Let it get some writes in flight.
 	if fails {
 		c.stalled = holder.Name
-		if holder.freeze(); rand.N(2) == 0 {
+		if holder.freeze(); seed.N(w.t, 2) == 0 {
 			w.kill(holder)
 		}
 	}
@@ -124,7 +123,7 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 	}
 	w.requireServes(others[0])
 	holder.thaw()
-	time.Sleep(rand.N(100 * time.Millisecond))
+	time.Sleep(seed.N(w.t, 100*time.Millisecond))
 	for _, p := range w.live {
 		p.pause()
 	}
@@ -149,6 +148,7 @@ func (w *world) revocations() (n int) {
 // TestReleaseKeepsInFlightWrites checks that a write that is in flight while
 // the clock is released commits with its original stamp.
 func TestReleaseKeepsInFlightWrites(t *testing.T) {
+	tier.Set(t, tier.CI)
 	// A slower write would be fenced, whichever process owns the clock.
 	const slow = 2 * time.Millisecond
 	simulated(t, func(w *world) {

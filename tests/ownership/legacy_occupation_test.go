@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
@@ -25,9 +26,7 @@ import (
 // TestOccupierOfRelease runs current processes together with one of release
 // 0.2 that occupies the members, and after that process has died.
 func TestOccupierOfRelease(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles a release")
-	}
+	tier.Set(t, tier.CI)
 	binary := release.Export(t, release.Second).Program(t, "testdata/occupier")
 	run := func(name string, test func(c *mixedCluster)) {
 		t.Run(name, func(t *testing.T) {

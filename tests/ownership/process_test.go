@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -126,8 +127,8 @@ func puts(name, value string) func(req any) bool {
 
 // around calls f with the steps before and after a kind of request, or with one
 // of them in a short run.
-func around(name string, is func(req any) bool, f func(name string, s step)) {
-	for _, when := range some("before ", "after ") {
+func around(t *testing.T, name string, is func(req any) bool, f func(name string, s step)) {
+	for _, when := range some(t, "before ", "after ") {
 		f(when+name, step{is, when == "after "})
 	}
 }

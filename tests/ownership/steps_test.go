@@ -2,10 +2,11 @@ package ownership
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -13,12 +14,13 @@ import (
 // TestTheHolderFailsAtEveryStep checks that another process can write when the
 // holder is killed or frozen with a request in flight.
 func TestTheHolderFailsAtEveryStep(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, is := range map[string]func(req any) bool{
 		"locking": phase.Lock.Is, "a read": phase.Get.Is, "a write": phase.Batch.Is,
 		"a decision": phase.Decide.Is, "a part": phase.Part.Is, "cleanup": phase.Tidy.Is,
 	} {
-		around(name, is, func(name string, s step) {
-			for _, frozenFor := range some(0, 100*time.Millisecond, time.Second, 10*time.Second) {
+		around(t, name, is, func(name string, s step) {
+			for _, frozenFor := range some(t, 0, 100*time.Millisecond, time.Second, 10*time.Second) {
 				fate := fmt.Sprint("frozen for ", frozenFor)
 				if frozenFor == 0 {
 					fate = "killed"
@@ -30,11 +32,11 @@ func TestTheHolderFailsAtEveryStep(t *testing.T) {
 }
 
 // some returns all cases in a long run, and a random one otherwise.
-func some[T any](cases ...T) []T {
-	if long() {
+func some[T any](t *testing.T, cases ...T) []T {
+	if tier.AtNight() {
 		return cases
 	}
-	return []T{cases[rand.N(len(cases))]}
+	return []T{cases[seed.N(t, len(cases))]}
 }
 
 // failAt freezes a holder at a step for the given time, or kills it if that is
@@ -124,13 +126,13 @@ var faults = []fault{
 		withOutage(w.coordinator, frozen.thaw, w.coordinator.Wipe)
 	}},
 	{"a member is unavailable", func(w *world, _, _, frozen *process) {
-		withOutage(w.members[rand.N(members)], frozen.thaw, func() {})
+		withOutage(w.members[seed.N(w.t, members)], frozen.thaw, func() {})
 	}},
 	{"a member is unavailable and the holder is killed at once", func(w *world, holder, _, frozen *process) {
-		withOutage(w.members[rand.N(members)], func() { w.kill(holder); frozen.thaw() }, func() {})
+		withOutage(w.members[seed.N(w.t, members)], func() { w.kill(holder); frozen.thaw() }, func() {})
 	}},
 	{"a member is unavailable and the holder is killed later", func(w *world, holder, other, frozen *process) {
-		m := rand.N(members)
+		m := seed.N(w.t, members)
 		withOutage(w.members[m], frozen.thaw, func() {
 			awake := holder.frozen.Load() == nil
 			w.await("the clock is released", func() bool { return !awake || !holder.holds() })
@@ -154,6 +156,7 @@ func withOutage(n node, first, last func()) {
 // TestServersFailAtEveryStep fails servers while the clock is acquired, held,
 // requested, released and revoked.
 func TestServersFailAtEveryStep(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, tt := range map[string]struct {
 		moment setup
 		is     func(req any) bool
@@ -167,8 +170,8 @@ func TestServersFailAtEveryStep(t *testing.T) {
 		"claiming":    {revoking, puts("/claim", "")},
 		"a new clock": {revoking, puts("/epoch", "")},
 	} {
-		around(name, tt.is, func(name string, s step) {
-			for _, trouble := range some(faults...) {
+		around(t, name, tt.is, func(name string, s step) {
+			for _, trouble := range some(t, faults...) {
 				everywhere(t, name+"/"+trouble.name, func(w *world) {
 					holder, other := w.open(), w.open()
 					trouble.inject(w, holder, other, tt.moment(w, holder, other, s))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"testing"
 	"time"
@@ -16,9 +15,12 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestMutex(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
 	a, b := session(t, ps[0]), session(t, ps[1])
@@ -60,6 +62,7 @@ func TestMutex(t *testing.T) {
 }
 
 func TestElection(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
 	a, b := session(t, ps[0]), session(t, ps[1])
@@ -106,6 +109,7 @@ func TestElection(t *testing.T) {
 // TestSTM checks that transfers preserve the total at every isolation level
 // that guarantees it.
 func TestSTM(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, sharding := range map[string]metaetcd.Sharding{"one member": bySegment, "members": {}} {
 		for _, iso := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads} {
@@ -132,7 +136,7 @@ func transfer(t *testing.T, ps []*process, iso concurrency.Isolation) {
 	for i := range 6 {
 		g.Go(func() error {
 			for range transfers {
-				from, to := account(rand.IntN(accounts)), account(rand.IntN(accounts))
+				from, to := account(seed.N(t, accounts)), account(seed.N(t, accounts))
 				move := func(s concurrency.STM) error {
 					if from == to {
 						return nil
@@ -145,7 +149,7 @@ func transfer(t *testing.T, ps []*process, iso concurrency.Isolation) {
 					if err != nil {
 						return err
 					}
-					n := min(a, rand.IntN(20))
+					n := min(a, seed.N(t, 20))
 					s.Put(from, strconv.Itoa(a-n))
 					s.Put(to, strconv.Itoa(b+n))
 					return nil

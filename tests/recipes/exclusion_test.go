@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -16,6 +15,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -26,6 +27,8 @@ const (
 
 // exclusion checks that a lock has at most one holder.
 type exclusion struct {
+	t *testing.T
+
 	holders  atomic.Int32 // current holders
 	orphaned atomic.Bool  // the last holder abandoned the lock
 
@@ -58,10 +61,11 @@ func (x *exclusion) leave(withIt bool) {
 // holder, every write happens under the lock, and an abandoned lock is
 // released.
 func TestMutualExclusion(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, bySegment)
 	ps, servers := startOn(t, cluster, 3), serversOf(cluster, bySegment)
-	var x exclusion
+	x := exclusion{t: t}
 	end, cancel := context.WithTimeout(t.Context(), 4*ttl*time.Second)
 	defer cancel()
 	var g errgroup.Group
@@ -101,7 +105,7 @@ func (x *exclusion) oneSession(end context.Context, cli *clientv3.Client) error 
 	}
 	defer s.Orphan() // Once end is done, the session may hold the lock without knowing.
 	m := concurrency.NewMutex(s, exclusive)
-	for n := 1 + rand.IntN(8); n > 0; n-- {
+	for n := 1 + seed.N(x.t, 8); n > 0; n-- {
 		err := m.Lock(end)
 		if end.Err() != nil {
 			return nil
@@ -116,7 +120,7 @@ func (x *exclusion) oneSession(end context.Context, cli *clientv3.Client) error 
 		if err := increment(cli, m); err != nil {
 			return err
 		}
-		withIt := n == 1 && rand.IntN(3) == 0
+		withIt := n == 1 && seed.N(x.t, 3) == 0
 		x.leave(withIt)
 		if withIt {
 			break
@@ -138,7 +142,7 @@ func (x *exclusion) oneProcess(servers rig.Target) error {
 	if err := x.enter(); err != nil {
 		return errors.Join(err, p.Kill())
 	}
-	time.Sleep(rand.N(100 * time.Millisecond))
+	time.Sleep(seed.N(x.t, 100*time.Millisecond))
 	x.leave(true)
 	x.killed.Add(1)
 	return p.Kill()

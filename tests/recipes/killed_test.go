@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -72,6 +73,7 @@ func serversOf(cluster *metaetcdtest.Cluster, sharding metaetcd.Sharding) rig.Ta
 // TestProcessKilled kills a process that holds a lock and is the leader. Other
 // processes take over when its lease expires, and no sooner.
 func TestProcessKilled(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	const lock, leadership = "lock", "leader"
 	sharding := metaetcd.Sharding{}

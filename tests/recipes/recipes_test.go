@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -22,11 +21,14 @@ import (
 	"go.etcd.io/etcd/client/v3/naming/endpoints"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // TestQueue checks that items enqueued by several processes are each dequeued
 // exactly once.
 func TestQueue(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
 	const each = 30
@@ -67,11 +69,12 @@ func TestQueue(t *testing.T) {
 }
 
 func TestPriorityQueue(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
 	q := recipe.NewPriorityQueue(ps[0].Client, "queue")
 	const items = 20
-	for _, pr := range rand.Perm(items) {
+	for _, pr := range seed.Rand(t).Perm(items) {
 		require.NoError(t, q.Enqueue(fmt.Sprint(pr), uint16(pr)))
 	}
 	q = recipe.NewPriorityQueue(ps[1].Client, "queue")
@@ -83,6 +86,7 @@ func TestPriorityQueue(t *testing.T) {
 }
 
 func TestBarriers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
 	b := recipe.NewBarrier(ps[0].Client, "barrier")
@@ -125,6 +129,7 @@ func TestBarriers(t *testing.T) {
 // TestRWMutex checks that writers are exclusive, that readers share the lock,
 // and that it is released when its holder's session expires.
 func TestRWMutex(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 3, metaetcd.Sharding{})
 	var readers, writers, together atomic.Int32
@@ -157,7 +162,7 @@ func TestRWMutex(t *testing.T) {
 				}
 				who.Add(1)
 				err := check()
-				time.Sleep(rand.N(4 * time.Millisecond))
+				time.Sleep(seed.N(t, 4*time.Millisecond))
 				err = errors.Join(err, check())
 				who.Add(-1)
 				if err != nil {
@@ -180,6 +185,7 @@ func TestRWMutex(t *testing.T) {
 // TestLeasing checks that the leasing cache returns the latest write of any
 // process. Its transactions touch a key and the corresponding leasing key.
 func TestLeasing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		sharding    metaetcd.Sharding
@@ -224,6 +230,7 @@ func TestLeasing(t *testing.T) {
 // TestMirror checks that a mirror converges to its source even if it starts
 // during writes.
 func TestMirror(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
 	end, cancel := context.WithCancel(t.Context())
@@ -236,9 +243,9 @@ func TestMirror(t *testing.T) {
 				if i == 0 && n == 100 {
 					close(halfway)
 				}
-				key := fmt.Sprintf("m/%02d", rand.IntN(40))
+				key := fmt.Sprintf("m/%02d", seed.N(t, 40))
 				var err error
-				if rand.IntN(4) == 0 {
+				if seed.N(t, 4) == 0 {
 					_, err = p.Delete(t.Context(), key)
 				} else {
 					_, err = p.Put(t.Context(), key, fmt.Sprintf("%d-%d", i, n))
@@ -291,6 +298,7 @@ func TestMirror(t *testing.T) {
 
 // TestNamespace uses KV, Watcher, Lease and a mutex behind a prefix.
 func TestNamespace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 1, metaetcd.Sharding{})
 	raw, boxed := ps[0].meta, ps[0].Client
@@ -316,6 +324,7 @@ func TestNamespace(t *testing.T) {
 // TestNaming checks that service endpoints are added and removed, including by
 // lease expiry.
 func TestNaming(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ps := start(t, 2, metaetcd.Sharding{})
 	m, err := endpoints.NewManager(ps[0].Client, "service")

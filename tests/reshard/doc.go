@@ -1,6 +1,6 @@
 // Package reshard tests moves on real etcd servers, through the public API, while
 // several processes write, watch and hold leases.
 //
-// With METAETCD_LONG=1, every fault is injected at every step of a move, and
+// At night, every fault is injected at every step of a move, and
 // every past revision is read again.
 package reshard

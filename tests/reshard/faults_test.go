@@ -3,7 +3,6 @@ package reshard
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -11,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -25,7 +26,7 @@ type interruption struct {
 
 // continueElsewhere asks another process for the same move.
 func (i *interruption) continueElsewhere() error {
-	return i.reshard(i.processes[rand.N(len(i.processes))].Reshard, i.layout(i.to...))
+	return i.reshard(i.processes[seed.N(i.t, len(i.processes))].Reshard, i.layout(i.to...))
 }
 
 // wakeAndWait lets the mover go on. Its call must succeed, or fail with one of
@@ -76,7 +77,7 @@ var faults = []fault{
 		return i.to
 	}},
 	{"member restarted", func(i *interruption) []*metaetcdtest.Node {
-		member := []*metaetcdtest.Node{i.from[0], i.to[0], i.to[1]}[rand.N(3)]
+		member := []*metaetcdtest.Node{i.from[0], i.to[0], i.to[1]}[seed.N(i.t, 3)]
 		stopped := time.Now()
 		member.Stop()
 		i.mover.wake()
@@ -154,6 +155,7 @@ const maxSteps = 500
 // Three faults strike early, midway and late. The load changes the number of
 // steps, so if a move ends before the chosen one, the next tries an earlier step.
 func TestFaultsAtSomeSteps(t *testing.T) {
+	tier.Set(t, tier.CI)
 	underLoad(t, func(f *fixture) {
 		steps := map[string]int{"coordinator wiped": 9, "mover killed": 14, "two movers": 52}
 		for _, at := range faults {
@@ -167,9 +169,7 @@ func TestFaultsAtSomeSteps(t *testing.T) {
 // Each subtest injects all faults at one step. The last is the first one in which
 // no move gets that far.
 func TestFaultsAtEveryStep(t *testing.T) {
-	if !long() {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Long)
 	for step, more := 1, true; more && !t.Failed() && step < maxSteps; step++ {
 		t.Run(fmt.Sprint(step), func(t *testing.T) {
 			more = false

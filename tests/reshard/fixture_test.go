@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
@@ -48,9 +49,6 @@ type fixture struct {
 
 func newFixture(t *testing.T, members, segments int, opts ...metaetcdtest.Option) *fixture {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("moves keys between real servers")
-	}
 	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments, Slots: slots}))
 	f := &fixture{t: t, Cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...))}
 	for range 3 {
@@ -170,7 +168,7 @@ func (f *fixture) pastRevisions() (revs []int64) {
 	first, last := f.run.Base(), f.run.Returned()
 	for rev := first; rev <= last; rev++ {
 		nearChange := slices.ContainsFunc(top.State().Past, func(p format.PastPeriod) bool { return p.Last-1 <= rev && rev <= p.Last+2 })
-		if long() || nearChange || rev%((last-first)/30+1) == 0 {
+		if tier.AtNight() || nearChange || rev%((last-first)/30+1) == 0 {
 			revs = append(revs, rev)
 		}
 	}

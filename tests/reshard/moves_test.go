@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
@@ -20,6 +21,7 @@ import (
 // The first member is the home, and leaves. One that joins allows only the least
 // number of operations in a transaction.
 func TestGrowToFourAndShrinkToTwo(t *testing.T) {
+	tier.Set(t, tier.CI)
 	f := newFixture(t, 1, 0, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
 		if strings.HasPrefix(cfg.Name, "member-2") {
 			cfg.MaxTxnOps = 20
@@ -59,6 +61,7 @@ func TestGrowToFourAndShrinkToTwo(t *testing.T) {
 }
 
 func TestFromSegmentsToRules(t *testing.T) {
+	tier.Set(t, tier.CI)
 	f := newFixture(t, 3, 3)
 	name := func(i int) string { return f.Members[i].Name() }
 	to := f.layout(f.Members...)
@@ -80,6 +83,7 @@ func TestFromSegmentsToRules(t *testing.T) {
 
 // A copy must fit into a request to a member whenever the put did.
 func TestLargestValueMoves(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const maxRequest = 64 << 10
 	f := newFixture(t, 1, 0, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.MaxRequestBytes = maxRequest }))
 	p := f.processes[0]

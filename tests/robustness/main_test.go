@@ -5,7 +5,6 @@
 package robustness
 
 import (
-	"os"
 	"testing"
 	"time"
 
@@ -24,6 +23,3 @@ func TestMain(m *testing.M) {
 	traffic.RequestTimeout = 20 * time.Second
 	goleak.VerifyTestMain(m)
 }
-
-// long reports whether to inject all faults instead of a random sample.
-func long() bool { return os.Getenv("METAETCD_LONG") != "" }

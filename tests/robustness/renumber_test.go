@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // ranks lists the revisions that have events, in order. etcd's model numbers
@@ -39,6 +41,7 @@ func (r ranks) from(rev int64) int64 {
 }
 
 func TestRanks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	r := ranks{2, 3, 7}
 	for rev, want := range map[int64]int64{-1: -1, 0: 0, 1: 1, 2: 2, 3: 3, 4: 3, 6: 3, 7: 4, 9: 4} {
 		require.Equal(t, want, r.of(rev), rev)

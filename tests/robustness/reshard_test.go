@@ -2,7 +2,6 @@ package robustness
 
 import (
 	"context"
-	"math/rand/v2"
 	"testing"
 	"time"
 
@@ -11,6 +10,8 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 )
@@ -18,6 +19,7 @@ import (
 // TestRobustnessDuringMoves changes the members and the sharding under traffic,
 // which also compacts. A single etcd must be able to produce all responses.
 func TestRobustnessDuringMoves(t *testing.T) {
+	tier.Set(t, tier.Robustness)
 	t.Run("puts, deletes, leases, transactions across members", func(t *testing.T) { runMoves(t, traffic.EtcdPutDeleteLease, "key") })
 	t.Run("Kubernetes", func(t *testing.T) { runMoves(t, traffic.Kubernetes, "/registry/pods/") })
 }
@@ -36,7 +38,7 @@ func runMoves(t *testing.T, tf traffic.Traffic, prefix string) {
 		defer cancel()
 		result := make(chan error, 1)
 		go func() { result <- mover.Reshard(ctx, layout, metaetcd.Rebalance{}) }()
-		time.Sleep(rand.N(200 * time.Millisecond))
+		time.Sleep(seed.N(t, 200*time.Millisecond))
 		fault()
 		require.NoError(t, <-result)
 		w.witness.more()

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/traffic"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 )
@@ -16,6 +17,7 @@ import (
 // TestRobustnessOfAWaitingRevoke writes a lease's key again while its revocation
 // waits for an unrelated member. Random traffic seldom does.
 func TestRobustnessOfAWaitingRevoke(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const key = "key0"
 	w := newWorld(t, traffic.EtcdPutDeleteLease, "key")
 	ctx := clienttest.Within(t, timeout)

@@ -2,7 +2,7 @@ package robustness
 
 import (
 	"context"
-	"math/rand/v2"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,6 +23,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/time/rate"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
@@ -32,6 +34,7 @@ var futureRev = mvcc.ErrFutureRev.Error()
 // TestRobustness injects faults into processes and clusters while a process
 // holds the clock. A single etcd must be able to produce all responses.
 func TestRobustness(t *testing.T) {
+	tier.Set(t, tier.Robustness)
 	onOne := []phase.Phase{phase.Get, phase.Batch}
 	across := []phase.Phase{phase.Get, phase.Batch, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
 	for name, tt := range map[string]struct {
@@ -45,9 +48,9 @@ func TestRobustness(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			steps := stepsOf(tt.phases...)
-			rand.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+			seed.Rand(t).Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 			stalls := []time.Duration{time.Second, 100 * time.Millisecond, 10 * time.Second}
-			if !long() {
+			if !tier.AtNight() {
 				steps, stalls = steps[:stepsPerRun], stalls[:1]
 			}
 			undecided := 0
@@ -107,7 +110,7 @@ func run(t *testing.T, tf traffic.Traffic, prefix string, steps []step, stall ti
 	for _, s := range steps {
 		all = append(all, freezeAt(s, stall))
 	}
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	seed.Rand(t).Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for _, fault := range all {
 		w.inject(fault)
 	}
@@ -147,7 +150,7 @@ func (w *world) work(ps ...*process) (stop func()) {
 // inject injects a fault while the only process with traffic holds the clock.
 func (w *world) inject(happens fault) {
 	w.t.Helper()
-	rand.Shuffle(len(w.processes), func(i, j int) { w.processes[i], w.processes[j] = w.processes[j], w.processes[i] })
+	seed.Rand(w.t).Shuffle(len(w.processes), func(i, j int) { w.processes[i], w.processes[j] = w.processes[j], w.processes[i] })
 	holder, others := w.processes[0], w.processes[1:]
 	stop := w.work(holder)
 	defer stop()
@@ -182,7 +185,7 @@ func freezeAt(s step, d time.Duration) fault {
 			w.witness.more()
 		}
 		responded := ask()
-		time.Sleep(rand.N(d / 10))
+		time.Sleep(seed.N(w.t, d/10))
 		require.NoError(w.t, holder.child.Thaw())
 		responded()
 	}
@@ -246,7 +249,7 @@ var faults = []fault{
 	func(w *world, _ *process, others []*process) { // a member is briefly unavailable
 		stop := w.work(others...)
 		defer stop()
-		m := w.cluster.Members[rand.N(len(w.cluster.Members))]
+		m := w.cluster.Members[seed.N(w.t, len(w.cluster.Members))]
 		m.Stop()
 		m.Start()
 		w.witness.more()
@@ -278,7 +281,7 @@ func (w *world) judge() clock {
 	config := validate.Config{ExpectRevisionUnique: w.traffic.ExpectUniqueRevision()}
 	result := validate.ValidateAndReturnVisualize(zaptest.NewLogger(w.t, zaptest.Level(zap.WarnLevel)), config, reports, w.witness.requests(reports), modelTimeout)
 	if s := result.Linearization.Status; s == validate.Timeout || s == validate.DeadlineExceeded {
-		w.t.Skipf("undecided after %s: too many requests with unknown outcomes", modelTimeout)
+		tier.NotApplicable(w.t, fmt.Sprintf("undecided after %s: too many requests with unknown outcomes", modelTimeout))
 	}
 	if dir := os.Getenv("METAETCD_REPORT"); dir != "" && result.Linearization.Error() != nil {
 		require.NoError(w.t, porcupine.VisualizePath(result.Linearization.Model, result.Linearization.Info, filepath.Join(dir, "history.html")))

@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // witness records all events through a process that gets no faults.
@@ -207,6 +208,7 @@ func (l *leases) end(rev int64, events []*clientv3.Event) (id int64, ended bool)
 // If a revocation begins after a key's deletion was observed, the cause must be
 // a delete that got no response.
 func TestLaterRevocationIsNotTheCauseOfADelete(t *testing.T) {
+	tier.Set(t, tier.CI)
 	event := func(kind mvccpb.Event_EventType, rev, lease int64) *clientv3.Event {
 		return &clientv3.Event{Type: kind, Kv: &mvccpb.KeyValue{Key: []byte("k"), ModRevision: rev, Lease: lease}}
 	}

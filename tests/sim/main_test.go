@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // maxLosses limits how often a run loses the coordinator. With more losses,
@@ -23,7 +25,7 @@ func heldClockSettings() Settings {
 
 func TestProtocolHolds(t *testing.T) {
 	cross, rebuilt, watched := 0, 0, 0
-	for seed := int64(1); seed <= 500; seed++ {
+	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, settings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
@@ -45,7 +47,7 @@ func TestProtocolHolds(t *testing.T) {
 // Processes acquire, release and revoke the clock.
 func TestProtocolHoldsWithAHeldClock(t *testing.T) {
 	acquired, released, revoked := 0, 0, 0
-	for seed := int64(1); seed <= 500; seed++ {
+	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, heldClockSettings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
@@ -145,10 +147,10 @@ func TestRulesAreNeeded(t *testing.T) {
 		"mStaleRecord": "replay",
 		"mOwnTail":     "replay",
 	} {
+		if !tier.AtNight() && slices.Contains(rareViolations, rule) {
+			continue // it needs hundreds of seeds
+		}
 		t.Run(rule, func(t *testing.T) {
-			if testing.Short() && slices.Contains(rareViolations, rule) {
-				t.Skip("needs hundreds of seeds")
-			}
 			c := mutate(rules[rule], settings(), 1, 5000)
 			t.Logf("seed %d: %s", c.seeds, c.violation)
 			if c.violation == "" || !strings.Contains(c.violation, violation) {

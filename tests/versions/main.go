@@ -2,7 +2,7 @@
 // and coordinators of each supported etcd version, and of a mixture, and prints
 // the results. The plain etcd used for comparison is always the newest version.
 //
-//	make versions
+//	go run ./tests/versions -of 3.5,3.7 -run TestModel
 package main
 
 import (

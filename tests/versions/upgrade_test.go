@@ -19,6 +19,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -37,9 +38,7 @@ const snapshotCount = 5
 // watch. After each step, the client writes to all members in one transaction
 // and reads current and past revisions.
 func TestUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	dir := t.TempDir()
 	binaries, err := buildServers(t.Context(), dir)
 	require.NoError(t, err)

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const (
@@ -22,6 +24,7 @@ const (
 // changes. An overlay presents them as packages of this module, so nothing that
 // imports the originals is compiled again.
 func TestPatchCompiles(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	here, err := os.Getwd()
 	require.NoError(t, err)
 	tree := t.TempDir()

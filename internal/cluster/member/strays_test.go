@@ -2,7 +2,6 @@ package member
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // A member with strays must respond to every range like one without them.
@@ -30,7 +30,7 @@ func TestStraysAreInvisible(t *testing.T) {
 	for i := range 2*minRefill + 100 {
 		etcdfake.Seed(t, mixed, fmt.Sprint(large, i), nil)
 	}
-	randomKey := func() []byte { return fmt.Appendf(nil, "d%d/%d", rand.N(10), rand.N(20)) }
+	randomKey := func() []byte { return fmt.Appendf(nil, "d%d/%d", seed.N(t, 10), seed.N(t, 20)) }
 	summary := func(r *pb.RangeResponse) (text string) {
 		for _, kv := range r.Kvs {
 			text += fmt.Sprintf("%s=%s ", kv.Key, kv.Value)
@@ -44,7 +44,7 @@ func TestStraysAreInvisible(t *testing.T) {
 			etcdfake.Seed(t, pure, key, value)
 		}
 		for range 2 { // the second may reuse the census of the first
-			req := &pb.RangeRequest{Key: randomKey(), RangeEnd: []byte{'d', byte('8' + rand.N(3))}, Limit: rand.Int64N(30), KeysOnly: rand.N(4) == 0, CountOnly: rand.N(8) == 0}
+			req := &pb.RangeRequest{Key: randomKey(), RangeEnd: []byte{'d', byte('8' + seed.N(t, 3))}, Limit: seed.Rand(t).Int64N(30), KeysOnly: seed.N(t, 4) == 0, CountOnly: seed.N(t, 8) == 0}
 			want, err := pure.Client(nil).Range(t.Context(), req)
 			require.NoError(t, err)
 			got, err := own.Range(t.Context(), req)

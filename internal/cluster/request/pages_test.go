@@ -20,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestPages(t *testing.T) {
@@ -141,6 +142,7 @@ func TestPagesOfALargeRangeHaveEachKeyOnce(t *testing.T) {
 
 // Without narrowing, etcd would count each key 250 times.
 func TestPagesOfALargeRangeAreCheap(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const keys, limit = 100_000, 200
 	hash := func(i int) [sha256.Size]byte { return sha256.Sum256(fmt.Append(nil, i)) }
 	for name, key := range map[string]func(i int) string{

@@ -233,7 +233,7 @@ func TestInterruptedCreationsComplete(t *testing.T) {
 func TestLostRequestsAndRepliesAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newEtcdSet("a", "b")
-		bad := etcdfake.Faults{MaxDelay: time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor()
+		bad := etcdfake.Faults{MaxDelay: time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor(t)
 		spec := topology.Spec{Slots: 300}
 		info, err := topology.Open(t.Context(), w.coordinator.Client(bad), w.members(bad, "a", "b"), spec)
 		require.NoError(t, err)

@@ -3,7 +3,6 @@ package wire_test
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 var errTransient, errFinal = errors.New("transient"), errors.New("final")
@@ -70,7 +70,7 @@ func TestHedgeDelayFollowsLatency(t *testing.T) {
 	for _, took := range []time.Duration{0, time.Millisecond, 40 * time.Millisecond, 900 * time.Millisecond} {
 		var p wire.HedgeTimer
 		for range 200 {
-			p.Observe(took + rand.N(took/4+1))
+			p.Observe(took + seed.N(t, took/4+1))
 		}
 		require.Greater(t, p.Delay(), took+took/4)
 		require.LessOrEqual(t, p.Delay(), max(50*time.Millisecond, 4*took))
@@ -131,8 +131,8 @@ func TestLateResponsesAreDeliveredOnce(t *testing.T) {
 				maxBytes.Store(max(maxBytes.Load(), out.Add(1)))
 				defer out.Add(-1)
 				wait := time.Millisecond
-				if rand.IntN(4) == 0 {
-					wait = rand.N(time.Minute)
+				if seed.N(t, 4) == 0 {
+					wait = seed.N(t, time.Minute)
 				}
 				select {
 				case <-time.After(wait):

@@ -3,7 +3,6 @@ package commit_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // An operation that was about to be sent when the queue stalled abandons its
@@ -181,7 +181,7 @@ func TestSlotClocksAreGivenInTurn(t *testing.T) {
 	bubble(t, 1, func(t *testing.T, c *cluster) {
 		p := c.start(nil, func(cfg *commit.Config) { cfg.MaxTxnOps = 14 }) // two operations per batch
 		c.members[0].setFault(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-			time.Sleep(time.Duration(1+rand.IntN(10)) * time.Millisecond)
+			time.Sleep(time.Duration(1+seed.N(t, 10)) * time.Millisecond)
 			return do()
 		})
 		var keys []string

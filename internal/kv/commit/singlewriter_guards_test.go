@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // requiresSingleWriter reports whether a request requires that no other process
@@ -208,9 +209,7 @@ func TestSingleWriterMarksStamps(t *testing.T) {
 // transaction: it has one batch in flight instead of two, but that batch is
 // twice as large.
 func TestSingleWriterIsNotSlow(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	const callers = 150
 	for _, x := range []struct{ puts, size int }{{1, 1}, {20, 1}, {1, 20 << 10}} {
 		t.Run(fmt.Sprint(x), func(t *testing.T) {

@@ -3,7 +3,6 @@ package commit_test
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"testing"
@@ -17,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // Stamps that were requested before the queue stalled are abandoned when they
@@ -111,7 +111,7 @@ func TestBatchesAreFull(t *testing.T) {
 		for range writers {
 			wg.Go(func() {
 				for range each {
-					_, err := p.write(ctx, kvtest.PutTxn(fmt.Sprint("key-", rand.IntN(1000)), ""))
+					_, err := p.write(ctx, kvtest.PutTxn(fmt.Sprint("key-", seed.N(t, 1000)), ""))
 					require.NoError(t, err)
 				}
 			})

@@ -17,6 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // storm is a run in which several processes write the same keys under injected
@@ -42,35 +44,33 @@ type write struct {
 }
 
 func TestStorm(t *testing.T) {
-	runs := 60
-	if testing.Short() {
-		runs = 10
-	}
-	for seed := range runs {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			bubble(t, 1+seed%3, func(t *testing.T, c *cluster) { newStorm(c, uint64(seed)).run() })
+	runs := tier.Size(10, 200)
+	for run := range runs {
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			bubble(t, 1+run%3, func(t *testing.T, c *cluster) { newStorm(c).run() })
 		})
 	}
 }
 
-func newStorm(c *cluster, seed uint64) *storm {
+func newStorm(c *cluster) *storm {
 	// The seed chooses the fault rates. Timing still depends on the scheduler.
-	rnd := rand.New(rand.NewPCG(seed, 1))
+	rnd := seed.Rand(c.t)
 	s := &storm{cluster: c, calm: make(chan struct{}), epoch: 1}
-	short := func() time.Duration { return time.Duration(rand.ExpFloat64() * float64(2*time.Millisecond)) }
+	short := func() time.Duration { return time.Duration(seed.Rand(c.t).ExpFloat64() * float64(2*time.Millisecond)) }
 	c.clock.delay = short
 	weather := faultRates{
-		lose:  []float64{0, 0, 0.02, 0.2}[rnd.IntN(4)],
-		late:  []float64{0, 0.5}[rnd.IntN(2)],
-		busy:  []float64{0, 0.05}[rnd.IntN(2)],
-		slow:  []float64{0, 0, 0.01, 0.1}[rnd.IntN(4)],
-		delay: short,
-		calm:  s.calm,
+		random: rnd,
+		lose:   []float64{0, 0, 0.02, 0.2}[rnd.IntN(4)],
+		late:   []float64{0, 0.5}[rnd.IntN(2)],
+		busy:   []float64{0, 0.05}[rnd.IntN(2)],
+		slow:   []float64{0, 0, 0.01, 0.1}[rnd.IntN(4)],
+		delay:  short,
+		calm:   s.calm,
 	}
 	for _, m := range c.members {
 		m.server.Grant(7)
 		m.setFault(weather.fault)
-		m.setLookupFault(slowLookups)
+		m.setLookupFault(weather.slowLookups)
 	}
 	for i := range 1 + rnd.IntN(2) {
 		s.processes = append(s.processes, c.start(short, func(cfg *commit.Config) {
@@ -86,6 +86,8 @@ func newStorm(c *cluster, seed uint64) *storm {
 
 // faultRates holds the probability of each fault.
 type faultRates struct {
+	random *rand.Rand
+
 	lose  float64 // a request or a reply is lost
 	late  float64 // a lost request arrives after its sender has timed out
 	busy  float64 // the server rejects a request without evaluating it
@@ -101,28 +103,28 @@ func (w faultRates) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.
 		return do()
 	default:
 	}
-	if rand.Float64() < w.busy {
-		return nil, []error{rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNoSpace}[rand.IntN(2)]
+	if w.random.Float64() < w.busy {
+		return nil, []error{rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNoSpace}[w.random.IntN(2)]
 	}
-	if rand.Float64() < w.slow {
+	if w.random.Float64() < w.slow {
 		select {
-		case <-time.After(time.Duration(rand.ExpFloat64() * float64(time.Second))):
+		case <-time.After(time.Duration(w.random.ExpFloat64() * float64(time.Second))):
 		case <-ctx.Done():
-			if rand.Float64() < w.late {
-				time.AfterFunc(time.Duration(rand.ExpFloat64()*float64(5*time.Second)), func() { _, _ = do() })
+			if w.random.Float64() < w.late {
+				time.AfterFunc(time.Duration(w.random.ExpFloat64()*float64(5*time.Second)), func() { _, _ = do() })
 			}
 			return nil, ctx.Err()
 		}
 	}
-	if rand.Float64() < w.lose {
-		if rand.Float64() < w.late {
+	if w.random.Float64() < w.lose {
+		if w.random.Float64() < w.late {
 			time.AfterFunc(w.delay()*20, func() { _, _ = do() })
 		}
 		return nil, errFault
 	}
 	resp, err := do()
 	time.Sleep(w.delay())
-	if rand.Float64() < w.lose {
+	if w.random.Float64() < w.lose {
 		return nil, errFault
 	}
 	return resp, err
@@ -130,9 +132,9 @@ func (w faultRates) fault(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.
 
 // slowLookups delays lookups, some for so long that their operations are
 // parked, and fails others.
-func slowLookups(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
-	delay := rand.ExpFloat64() * float64(5*time.Millisecond)
-	if rand.IntN(30) == 0 {
+func (w faultRates) slowLookups(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+	delay := w.random.ExpFloat64() * float64(5*time.Millisecond)
+	if w.random.IntN(30) == 0 {
 		delay *= 300
 	}
 	select {
@@ -140,7 +142,7 @@ func slowLookups(ctx context.Context, _ *pb.TxnRequest, do func() (*pb.TxnRespon
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if rand.IntN(20) == 0 {
+	if w.random.IntN(20) == 0 {
 		return nil, errFault
 	}
 	return do()
@@ -153,9 +155,9 @@ func (s *storm) run() {
 			callers.Go(func() { s.call(p, fmt.Sprintf("%d.%d", i, j)) })
 		}
 	}
-	rebuilds := rand.IntN(3)
+	rebuilds := seed.N(s.t, 3)
 	for range rebuilds {
-		time.Sleep(time.Duration(rand.IntN(2000)) * time.Millisecond)
+		time.Sleep(time.Duration(seed.N(s.t, 2000)) * time.Millisecond)
 		s.newEpoch()
 	}
 	callers.Wait()
@@ -183,23 +185,23 @@ func (s *storm) newEpoch() {
 func (s *storm) call(p *process, name string) {
 	for i := range 15 {
 		ctx, cancel := context.Background(), context.CancelFunc(func() {})
-		if rand.IntN(4) == 0 {
-			ctx, cancel = context.WithTimeout(ctx, time.Duration(rand.ExpFloat64()*float64(50*time.Millisecond)))
+		if seed.N(s.t, 4) == 0 {
+			ctx, cancel = context.WithTimeout(ctx, time.Duration(seed.Rand(s.t).ExpFloat64()*float64(50*time.Millisecond)))
 		}
 		s.writeOnce(ctx, p, fmt.Sprintf("%s.%d", name, i))
 		cancel()
-		if rand.IntN(5) == 0 {
-			time.Sleep(time.Duration(rand.IntN(30)) * time.Millisecond)
+		if seed.N(s.t, 5) == 0 {
+			time.Sleep(time.Duration(seed.N(s.t, 30)) * time.Millisecond)
 		}
 	}
 }
 
 // writeOnce makes one write and records its result.
 func (s *storm) writeOnce(ctx context.Context, p *process, value string) {
-	key := fmt.Sprintf("key-%d", rand.IntN(12))
+	key := fmt.Sprintf("key-%d", seed.N(s.t, 12))
 	w := write{value: value, key: key}
 	req := kvtest.PutTxn(key, value)
-	switch rand.IntN(12) {
+	switch seed.N(s.t, 12) {
 	case 0:
 		req, w.value = kvtest.DeleteTxn(key, ""), ""
 	case 1:
@@ -209,7 +211,7 @@ func (s *storm) writeOnce(ctx context.Context, p *process, value string) {
 	case 3:
 		req = kvtest.LeasedPutTxn(key, value, 99)
 	case 4, 5:
-		if other := fmt.Sprintf("key-%d", rand.IntN(12)); s.ring.MemberOf([]byte(other)) == s.ring.MemberOf([]byte(key)) {
+		if other := fmt.Sprintf("key-%d", seed.N(s.t, 12)); s.ring.MemberOf([]byte(other)) == s.ring.MemberOf([]byte(key)) {
 			req = withCompare(other, req)
 		}
 	}
@@ -222,7 +224,7 @@ func (s *storm) writeOnce(ctx context.Context, p *process, value string) {
 		if len(req.Success[0].GetRequestDeleteRange().GetRangeEnd()) > 0 {
 			member = s.ring.MemberOf([]byte(key))
 		}
-		if rand.IntN(3) == 0 && op.Build != nil {
+		if seed.N(s.t, 3) == 0 && op.Build != nil {
 			_, op = s.opWithLookup(req)
 		}
 		r, w.err = p.Do(ctx, member, op)

@@ -42,7 +42,7 @@ func nameOf(req *pb.TxnRequest) byte {
 func TestPartsAreRetriedInOrder(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		p := w.start()
-		w.setFault(etcdfake.Faults{MaxDelay: 100 * time.Millisecond, LoseRequest: 0.4, LoseReply: 0.4}.Interceptor())
+		w.setFault(etcdfake.Faults{MaxDelay: 100 * time.Millisecond, LoseRequest: 0.4, LoseReply: 0.4}.Interceptor(t))
 		over := map[int]bool{}
 		var mu sync.Mutex
 		require.NoError(t, p.applyAll(t.Context(), format.Decided{Parts: []format.DecidedPart{part(t, 1, 'a'), part(t, 0, 'b'), part(t, 1, 'c'), part(t, 1, 'd')}}, func(member int) {
@@ -133,7 +133,7 @@ func TestTheNextSweepTakesWhatCameDuringTheLast(t *testing.T) {
 			require.NoError(t, err)
 			p.cleaner.add(0, format.TxnID{n})
 		}
-		w.setFault(etcdfake.Faults{MaxDelay: time.Second}.Interceptor())
+		w.setFault(etcdfake.Faults{MaxDelay: time.Second}.Interceptor(t))
 		for n := range byte(50) {
 			add(n)
 			time.Sleep(30 * time.Millisecond)

@@ -3,7 +3,6 @@ package crosstxn
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -19,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // pair returns a plan that puts a value at two keys on different members. No
@@ -88,7 +88,7 @@ func TestCanceledCallersDoNotBlockTheBatcher(t *testing.T) {
 		for range 20 {
 			var g sync.WaitGroup
 			for i := range 16 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.N(6000))*time.Microsecond)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(seed.N(t, 6000))*time.Microsecond)
 				defer cancel()
 				plan, _ := w.pair(100+i, "v")
 				g.Go(func() { _, _ = p.Run(ctx, plan) })
@@ -148,7 +148,7 @@ func TestLockConflictDoesNotBlockTheBatch(t *testing.T) {
 // Each transaction takes effect once, even if the network loses requests.
 func TestBatchesOverALossyNetwork(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor())
+		w.setFault(etcdfake.Faults{MaxDelay: 20 * time.Millisecond, LoseRequest: 0.05}.Interceptor(t))
 		w.stamps.resolve = func(commit.Stamp) (mergedlog.Outcome, error) { return mergedlog.Outcome{Kind: mergedlog.Dead}, nil }
 		p := w.start()
 		p.resolve()

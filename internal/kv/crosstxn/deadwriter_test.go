@@ -17,12 +17,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // A writer dies after each request of a transaction in turn. An idle process
 // clears its locks and decisions, so that either member can then fail without
 // blocking the other.
 func TestADeadWritersLeftoversAreClearedWithoutDemand(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, tt := range map[string]struct {
 		whole bool
 		locks int // requests before the decision

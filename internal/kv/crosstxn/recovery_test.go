@@ -223,7 +223,7 @@ func TestSeveralResolversResolveOnce(t *testing.T) {
 					_, err := writer.decideNow(t)
 					require.NoError(t, err)
 				}
-				w.setFault(etcdfake.Faults{MaxDelay: 50 * time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor())
+				w.setFault(etcdfake.Faults{MaxDelay: 50 * time.Millisecond, LoseRequest: 0.2, LoseReply: 0.2}.Interceptor(t))
 				for range 3 {
 					w.start().resolve()
 				}

@@ -22,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // bank has accounts on all members, between which processes transfer money.
@@ -115,10 +116,7 @@ func (b *bank) transfer(ctx context.Context, e *engine.Engine, rng *rand.Rand) e
 // The total balance is the same at every revision, whichever processes and
 // requests fail.
 func TestTransfers(t *testing.T) {
-	crossed, aborted, seeds, runs := 0.0, 0.0, 8, 0
-	if testing.Short() {
-		seeds = 2
-	}
+	crossed, aborted, seeds, runs := 0.0, 0.0, tier.Size(2, 24), 0
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -128,7 +126,7 @@ func TestTransfers(t *testing.T) {
 		})
 	}
 	t.Log(crossed, "cross-member transactions,", aborted, "locks broken")
-	if !testing.Short() && runs == seeds && (crossed < float64(10*seeds) || aborted == 0) {
+	if tier.AtNight() && runs == seeds && (crossed < float64(10*seeds) || aborted == 0) {
 		t.Errorf("%v cross-member transactions, and %v locks broken: too few for a meaningful test", crossed, aborted)
 	}
 }
@@ -170,7 +168,7 @@ func transfers(t *testing.T, seed int64) (crossed, aborted float64) {
 		}
 	}
 	for _, g := range append(gates, c.Gates...) {
-		g.Set(faults.Interceptor())
+		g.Set(faults.Interceptor(t))
 	}
 	// The processes take turns working alone, with some overlap.
 	work(engines[1], 0, 3*time.Second, 1+rng.Intn(4))

@@ -2,11 +2,11 @@ package write_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"testing"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // BenchmarkPut measures a put against in-memory members. The time includes the
@@ -25,7 +25,7 @@ func BenchmarkPut(b *testing.B) {
 	b.SetParallelism(128)
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			if err := put(rand.IntN(keys)); err != nil {
+			if err := put(seed.N(b, keys)); err != nil {
 				b.Error(err)
 				return
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // damages are the histories that release 0.2 can leave on member 1. Each
@@ -82,6 +83,7 @@ func damaged(t *testing.T, fault error, write func(l *legacy)) *legacy {
 }
 
 func TestARebuiltClockStartsAboveEveryStampOfADamagedMember(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, d := range damages {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -101,9 +103,7 @@ func TestARebuiltClockStartsAboveEveryStampOfADamagedMember(t *testing.T) {
 }
 
 func TestDamagedMemberIsReadCorrectlyAroundCompaction(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	tier.Set(t, tier.CI)
 	compactions := map[string]func(l *legacy, rev int64){
 		"by a new process": func(l *legacy, rev int64) {
 			_, err := l.Open().Compact(l.t.Context(), &pb.CompactionRequest{Revision: rev})

@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // scopedReader reads ranges of single members at revisions that are closed for
@@ -177,6 +179,7 @@ func (c *scopedReader) finish() {
 
 // The state of a range never changes at a revision that is closed for it.
 func TestClosedForModel(t *testing.T) {
+	tier.Set(t, tier.CI)
 	rapid.Check(t, func(t *rapid.T) {
 		c := &scopedReader{model: newModel(t), lastClosed: map[string]int64{}}
 		for i := range c.w.members {

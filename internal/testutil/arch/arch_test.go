@@ -82,7 +82,7 @@ var layers = []layer{
 	{name: "testutil/tier", pure: true},
 	{name: "testutil/seed", imports: "testutil/tier", pure: true},
 	{name: "testutil/kvtest", pure: true},
-	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest"},
+	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest testutil/seed"},
 	{name: "testutil/mode", imports: "clock engine"},
 	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest testutil/mode"},
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -11,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // Interceptor runs between a client and the server, in the caller's goroutine.
@@ -91,30 +94,31 @@ type Faults struct {
 }
 
 // Interceptor returns an interceptor that injects the faults at random.
-func (f Faults) Interceptor() Interceptor {
+func (f Faults) Interceptor(tb testing.TB) Interceptor {
+	random := seed.Rand(tb)
 	return func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-		if err := f.delay(ctx); err != nil {
+		if err := f.delay(ctx, random); err != nil {
 			return nil, err
 		}
-		if rand.Float64() < f.LoseRequest {
+		if random.Float64() < f.LoseRequest {
 			return nil, ErrLost
 		}
 		resp, err := do()
-		if err := f.delay(ctx); err != nil {
+		if err := f.delay(ctx, random); err != nil {
 			return nil, err
 		}
-		if rand.Float64() < f.LoseReply {
+		if random.Float64() < f.LoseReply {
 			return nil, ErrLost
 		}
 		return resp, err
 	}
 }
 
-func (f Faults) delay(ctx context.Context) error {
+func (f Faults) delay(ctx context.Context, random *rand.Rand) error {
 	if f.MaxDelay <= 0 {
 		return nil
 	}
-	timer := time.NewTimer(rand.N(f.MaxDelay))
+	timer := time.NewTimer(time.Duration(random.Int64N(int64(f.MaxDelay))))
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():

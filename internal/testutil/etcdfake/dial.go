@@ -277,7 +277,7 @@ type leaseServer struct {
 
 func (l *leaseServer) LeaseGrant(_ context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	if r.ID == 0 {
-		r.ID = rand.Int64N(math.MaxInt64) + 1
+		r.ID = rand.Int64N(math.MaxInt64) + 1 // unseeded: any unused ID will do
 	}
 	if _, exists := l.ttl.LoadOrStore(r.ID, r.TTL); exists {
 		return nil, rpctypes.ErrGRPCLeaseExist

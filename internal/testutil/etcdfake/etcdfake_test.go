@@ -107,7 +107,7 @@ func TestMalformedRequestsAreRejected(t *testing.T) {
 func TestWriteIsAppliedWhenItsResponseIsLost(t *testing.T) {
 	s := etcdfake.New(7)
 	for faults, want := range map[etcdfake.Faults]int64{{LoseRequest: 1}: 1, {LoseReply: 1}: 2} {
-		_, err := s.Client(faults.Interceptor()).Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
+		_, err := s.Client(faults.Interceptor(t)).Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 		require.ErrorIs(t, err, etcdfake.ErrLost)
 		require.Equal(t, want, s.Revision())
 		s.Wipe()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
@@ -24,6 +25,7 @@ func expectations(t *testing.T, text string) Expectations {
 }
 
 func TestParse(t *testing.T) {
+	tier.Set(t, tier.CI)
 	require.Equal(t, Expectations{
 		{Out, Test{"a", "Test(B|C).*"}, "servers"},
 		{Differs, Test{"a", "TestD/one"}, "sizes: a stored value is longer"},
@@ -37,6 +39,7 @@ func TestParse(t *testing.T) {
 }
 
 func TestConcerned(t *testing.T) {
+	tier.Set(t, tier.CI)
 	es := expectations(t, someExpectations)
 	all := []Test{{"a", "TestB"}, {"a", "TestCC"}, {"a", "TestD"}, {"a", "TestAB"}, {"b", "TestB"}, {"b", "TestD"}}
 	in, err := es.Concerned([]string{"a", "b"}, all)
@@ -50,6 +53,7 @@ func TestConcerned(t *testing.T) {
 }
 
 func TestJudge(t *testing.T) {
+	tier.Set(t, tier.CI)
 	es := expectations(t, someExpectations)
 	d := Test{"a", "TestD"}
 	for name, c := range map[string]struct {
@@ -76,6 +80,7 @@ func TestJudge(t *testing.T) {
 
 // TestExpected checks that expectations.txt parses.
 func TestExpected(t *testing.T) {
+	tier.Set(t, tier.CI)
 	es, err := Expected()
 	require.NoError(t, err)
 	require.NotEmpty(t, es)

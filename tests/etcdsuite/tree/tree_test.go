@@ -6,10 +6,13 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // An edit fails unless its text occurs exactly once.
 func TestReplace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	tr := &Tree{Dir: t.TempDir()}
 	file := filepath.Join(tr.Dir, "a.go")
 	require.NoError(t, os.WriteFile(file, []byte("one two two"), 0o600))
@@ -23,6 +26,7 @@ func TestReplace(t *testing.T) {
 
 // substituteDial fails if the examples dial in an unknown way.
 func TestSubstituteDial(t *testing.T) {
+	tier.Set(t, tier.CI)
 	tr := &Tree{Dir: t.TempDir()}
 	file := filepath.Join(tr.Dir, "example_a_test.go")
 	require.NoError(t, os.WriteFile(file, []byte("package a_test\n\nvar _, _ = clientv3.New(cfg)\n"), 0o600))

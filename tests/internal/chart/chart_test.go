@@ -7,10 +7,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/chart"
 )
 
 func TestSave(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, log := range []bool{false, true} {
 		c := chart.Chart{Title: "Puts", X: "writers", Y: "per second", LogY: log, Lines: []chart.Line{
 			{"plain etcd", []chart.Point{{1, 1700}, {16, 8000}, {128, 16000}}}, {"meta cluster", []chart.Point{{1, 1200}, {16, 7000}, {256, 30000}}},

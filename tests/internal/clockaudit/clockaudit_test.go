@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -21,6 +22,7 @@ func (r recorder) Errorf(format string, args ...any) {
 }
 
 func TestAFaultInTheLastRevisionFailsTheTest(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var errors []string
 	t.Run("audited", func(t *testing.T) {
 		c := Follow(recorder{t, &errors}, metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()))

@@ -7,12 +7,14 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // A move breaks no invariant of the audit, and a member that has joined is audited
 // like the others.
 func TestASpareIsAudited(t *testing.T) {
+	tier.Set(t, tier.CI)
 	var errors []string
 	t.Run("audited", func(t *testing.T) {
 		r := recorder{t, &errors}

@@ -6,9 +6,12 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestHistQuantiles(t *testing.T) {
+	tier.Set(t, tier.CI)
 	rapid.Check(t, func(t *rapid.T) {
 		values := rapid.SliceOfN(rapid.Int64Range(0, int64(time.Hour)), 1, 200).Draw(t, "values")
 		var h, other Hist

@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -18,6 +19,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // Commit is the full hash of a released commit.
@@ -52,18 +55,13 @@ type Tree struct {
 	virtual string
 }
 
-// Export writes the files of a commit into a temporary directory. If the
-// history lacks the commit, Export fails the test when the variable CI is set
-// and skips it otherwise.
+// Export writes the files of a commit into a temporary directory. The git
+// history must have the commit.
 func Export(tb testing.TB, c Commit) *Tree {
 	tb.Helper()
 	if out, err := exec.CommandContext(tb.Context(), "git", "cat-file", "-e", string(c)+"^{commit}").CombinedOutput(); err != nil {
-		report := tb.Skipf
-		if os.Getenv("CI") != "" {
-			report = tb.Fatalf
-		}
-		report("the released commit %s is not in the git history (%v: %s): run `git fetch --unshallow`, "+
-			"or set `fetch-depth: 0` for actions/checkout", c, err, bytes.TrimSpace(out))
+		tier.Missing(tb, fmt.Sprintf("the released commit %s is not in the git history (%v: %s): run `git fetch --unshallow`, "+
+			"or set `fetch-depth: 0` for actions/checkout", c, err, bytes.TrimSpace(out)))
 	}
 	root := strings.TrimSpace(string(output(tb, exec.CommandContext(tb.Context(), "git", "rev-parse", "--show-toplevel"))))
 	archive := output(tb, exec.CommandContext(tb.Context(), "git", "-C", root, "archive", "--format=tar", string(c)))

@@ -6,13 +6,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 func TestProgramUsesTheLibraryOfItsRelease(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles two releases")
-	}
+	tier.Set(t, tier.CI)
 	for commit, want := range map[release.Commit]string{release.First: "false", release.Second: "true"} {
 		out, err := exec.CommandContext(t.Context(), release.Export(t, commit).Program(t, "testdata/hello")).Output()
 		require.NoError(t, err)

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestMain(m *testing.M) {
@@ -15,6 +17,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestClusters(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for how, start := range map[string]func(ServerConfig) (*Server, error){"embedded": Embed, "processes": Process} {
 		for kind, run := range map[string]func(Layout) (*Cluster, error){
 			"plain": Layout.Plain,
@@ -43,6 +46,7 @@ func TestClusters(t *testing.T) {
 }
 
 func TestServerEndsWithItsParent(t *testing.T) {
+	tier.Set(t, tier.CI)
 	child, err := Spawn(roleEtcd, ServerConfig{Name: "orphan", Dir: t.TempDir()})
 	require.NoError(t, err)
 	require.NoError(t, child.stdin.Close()) // as the kernel does when the parent is killed
@@ -57,11 +61,13 @@ func TestServerEndsWithItsParent(t *testing.T) {
 }
 
 func TestSpawnReportsAChildThatFails(t *testing.T) {
+	tier.Set(t, tier.CI)
 	_, err := Spawn("no such role", nil)
 	require.Error(t, err)
 }
 
 func TestNumbers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	numbers, err := Numbers("members", "1,2,4", 1)
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2, 4}, numbers)

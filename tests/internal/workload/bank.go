@@ -61,7 +61,7 @@ func (c *Client) TransferIf(ctx context.Context, conditions []clientv3.Cmp, acco
 		same = append(same, clientv3.Compare(clientv3.ModRevision(accounts[i]), "=", kv.GetModRevision()))
 		balances[i] = Number(kv.GetValue())
 		if i > 0 {
-			amount := 1 + rand.Int64N(10)
+			amount := 1 + c.run.random.Int64N(10)
 			balances[0], balances[i] = balances[0]-amount, balances[i]+amount
 		}
 	}
@@ -126,9 +126,9 @@ func gets(keys []string) []clientv3.Op {
 }
 
 // some picks n accounts.
-func (b *Bank) some(n int) []string {
+func (b *Bank) some(random *rand.Rand, n int) []string {
 	var accounts []string
-	for _, i := range rand.Perm(len(b.Accounts))[:n] {
+	for _, i := range random.Perm(len(b.Accounts))[:n] {
 		accounts = append(accounts, b.Accounts[i])
 	}
 	return accounts

@@ -11,6 +11,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // historyBuilder makes histories: it is an etcd that writes down what it does.
@@ -112,11 +114,13 @@ func (s *Stream) at(rev int64) int {
 func without[T any](s []T, i int) []T { return slices.Delete(slices.Clone(s), i, i+1) }
 
 func TestValidHistoryPasses(t *testing.T) {
+	tier.Set(t, tier.CI)
 	require.Empty(t, newScene().h.Violations())
 }
 
 // A write with an unknown outcome may or may not have taken effect.
 func TestUnknownOutcomes(t *testing.T) {
+	tier.Set(t, tier.CI)
 	s := newScene()
 	s.put.Rev, s.both.Rev = 0, 0
 	s.h.Writes = append(s.h.Writes, &Write{Client: "a", Effects: []Effect{put("g/k0", "never")}}, &Write{Client: "a", Effects: []Effect{{Key: "g/k0", Delete: true}}})
@@ -125,6 +129,7 @@ func TestUnknownOutcomes(t *testing.T) {
 
 // An abandoned stream may end early, but its events must be correct.
 func TestEndedEarly(t *testing.T) {
+	tier.Set(t, tier.CI)
 	s := newScene()
 	s.listener.Lost = true
 	s.listener.Responses = s.listener.Responses[:1]
@@ -136,6 +141,7 @@ func TestEndedEarly(t *testing.T) {
 // Each violation in an otherwise valid history is detected and reported with
 // the right error.
 func TestEveryViolationIsDetected(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, tc := range []struct {
 		name    string
 		want    error
@@ -245,6 +251,7 @@ func TestEveryViolationIsDetected(t *testing.T) {
 
 // A wrong total is detected in both events and lists.
 func TestTotals(t *testing.T) {
+	tier.Set(t, tier.CI)
 	bank := &Bank{Accounts: []string{"a/x", "b/x", "c/x"}, opened: 3, total: 30}
 	newHistory := func() (h *History, early, late *Read, whole *Stream) {
 		w := newHistoryBuilder()

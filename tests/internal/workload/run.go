@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // Timeout is the time after which a request counts as hung. It is longer than
@@ -28,6 +31,7 @@ type Store interface {
 // test's goroutine.
 type Run struct {
 	t        testing.TB
+	random   *rand.Rand
 	serial   atomic.Int64 // makes values unique
 	returned atomic.Int64 // the highest revision returned to any client
 
@@ -45,7 +49,7 @@ func Start(t testing.TB, s Store) *Run {
 	if err != nil {
 		t.Fatalf("workload: the first list: %v", err)
 	}
-	r := &Run{t: t, h: History{Base: resp.Header.Revision, First: resp.Kvs}}
+	r := &Run{t: t, random: seed.Rand(t), h: History{Base: resp.Header.Revision, First: resp.Kvs}}
 	r.recordReturned(resp.Header.Revision)
 	return r
 }

@@ -3,11 +3,12 @@ package workload
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // Load describes the work of a client's workers.
@@ -33,7 +34,7 @@ const counterKey = "/counter"
 
 // shortTimeout returns a timeout between 1 and 256 ms, so that on any machine
 // some requests expire before they are sent and some after.
-func shortTimeout() time.Duration { return time.Millisecond << rand.N(9) }
+func (c *Client) shortTimeout() time.Duration { return time.Millisecond << c.run.random.IntN(9) }
 
 // Work starts workers, which end with the run or the client.
 func (c *Client) Work(l Load) { c.Burst(l) }
@@ -50,7 +51,9 @@ func (c *Client) Burst(l Load) (pause func()) {
 		start(l.Pace, func(ctx context.Context) { c.one(ctx, l, g) })
 	}
 	for range l.Tellers {
-		start(l.Pace, func(ctx context.Context) { _, _ = c.Transfer(ctx, l.Bank.some(2+rand.N(2))...) })
+		start(l.Pace, func(ctx context.Context) {
+			_, _ = c.Transfer(ctx, l.Bank.some(c.run.random, 2+c.run.random.IntN(2))...)
+		})
 	}
 	if l.Lists {
 		start(4*l.Pace, c.list)
@@ -72,7 +75,7 @@ func (c *Client) loop(working context.Context, pace time.Duration, request func(
 	for working.Err() == nil {
 		request(c.ctx) //nolint:contextcheck // a request in flight must complete
 		select {
-		case <-time.After(rand.N(2*pace + 1)):
+		case <-time.After(seed.N(c.run.t, 2*pace+1)):
 		case <-working.Done():
 		}
 	}
@@ -80,17 +83,17 @@ func (c *Client) loop(working context.Context, pace time.Duration, request func(
 
 // one makes a random request in a group. Errors are recorded in the history.
 func (c *Client) one(ctx context.Context, l Load, group string) {
-	if l.ShortTimeouts > 0 && rand.N(l.ShortTimeouts) == 0 {
-		hasty, cancel := context.WithTimeout(ctx, shortTimeout())
+	if l.ShortTimeouts > 0 && c.run.random.IntN(l.ShortTimeouts) == 0 {
+		hasty, cancel := context.WithTimeout(ctx, c.shortTimeout())
 		defer cancel()
 		ctx = hasty
 	}
-	key := fmt.Sprintf("%sk%d", group, rand.N(4))
+	key := fmt.Sprintf("%sk%d", group, c.run.random.IntN(4))
 	pair, ok := l.Pairs[group]
 	if !ok {
 		pair = [2]string{group + "left", group + "right"}
 	}
-	switch n := rand.N(100); {
+	switch n := c.run.random.IntN(100); {
 	case n < 30:
 		_, _ = c.Put(ctx, key)
 	case n < 45:
@@ -109,7 +112,7 @@ func (c *Client) one(ctx context.Context, l Load, group string) {
 }
 
 func (c *Client) list(ctx context.Context) {
-	switch rand.N(3) {
+	switch c.run.random.IntN(3) {
 	case 0:
 		_ = c.List(ctx, 0)
 	case 1:
@@ -122,26 +125,26 @@ func (c *Client) list(ctx context.Context) {
 // past returns a random revision of the run.
 func (c *Client) past() int64 {
 	base := c.run.Base()
-	return base + rand.N(c.run.returned.Load()-base+1)
+	return base + c.run.random.Int64N(c.run.returned.Load()-base+1)
 }
 
 // listShape makes a list with a random prefix, revision and shape.
 func (c *Client) listShape(ctx context.Context, l Load) {
-	group := l.Groups[rand.N(len(l.Groups))]
-	if rand.N(8) == 0 {
+	group := l.Groups[c.run.random.IntN(len(l.Groups))]
+	if c.run.random.IntN(8) == 0 {
 		_ = c.PutBetweenLists(ctx, group+"k0")
 		return
 	}
 	var prefix string
 	var rev int64
-	if rand.N(2) == 0 {
+	if c.run.random.IntN(2) == 0 {
 		prefix = group
 	}
-	if rand.N(2) == 0 {
+	if c.run.random.IntN(2) == 0 {
 		rev = c.past()
 	}
-	shapes := []Shape{{}, {KeysOnly: true}, {CountOnly: true}, {Limit: 1 + rand.Int64N(10)}, {Limit: 1 + rand.Int64N(10), KeysOnly: true}}
-	_, _ = c.ListSome(ctx, prefix, rev, shapes[rand.N(len(shapes))])
+	shapes := []Shape{{}, {KeysOnly: true}, {CountOnly: true}, {Limit: 1 + c.run.random.Int64N(10)}, {Limit: 1 + c.run.random.Int64N(10), KeysOnly: true}}
+	_, _ = c.ListSome(ctx, prefix, rev, shapes[c.run.random.IntN(len(shapes))])
 }
 
 // maxListen limits the lifetime of a watch that is abandoned.
@@ -153,10 +156,10 @@ const maxListen = time.Second
 func (c *Client) listen(ctx context.Context, l Load) {
 	var prefix string
 	var rev int64
-	if rand.N(3) == 0 {
-		prefix = l.Groups[rand.N(len(l.Groups))]
+	if c.run.random.IntN(3) == 0 {
+		prefix = l.Groups[c.run.random.IntN(len(l.Groups))]
 	}
-	if rand.N(3) == 0 {
+	if c.run.random.IntN(3) == 0 {
 		rev = c.past()
 	}
 	list, err := c.ListSome(ctx, prefix, rev, Shape{})
@@ -164,9 +167,9 @@ func (c *Client) listen(ctx context.Context, l Load) {
 		return
 	}
 	w := c.watch(&Stream{Client: c.Name, Prefix: prefix, From: list.Rev + 1, Listed: true, First: list.KVs}) //nolint:contextcheck // it outlives the call
-	for rand.N(4) > 0 {
+	for c.run.random.IntN(4) > 0 {
 		select {
-		case <-time.After(rand.N(maxListen)):
+		case <-time.After(seed.N(c.run.t, maxListen)):
 		case <-c.workCtx.Done():
 		}
 		w = c.watch(&Stream{Client: c.Name, Prefix: prefix, From: w.abandon() + 1, Resumed: true}) //nolint:contextcheck // it outlives the call

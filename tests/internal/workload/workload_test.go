@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -16,6 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // The checks describe a single etcd, so a plain etcd must pass them with
 // several clients, canceled writes and a lost client.
 func TestPlainEtcdPasses(t *testing.T) {
+	tier.Set(t, tier.CI)
 	etcd := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
 	first := etcd.Client(t)
 	_, err := first.Put(t.Context(), "g0/k0", "before the run")

@@ -21,6 +21,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const (
@@ -47,10 +48,7 @@ backup: {enabled: true, to: "s3://bucket/prefix", envSecret: aws, serviceAccount
 // helm runs a command on the chart. It has no configuration, and so no cluster.
 func helm(t *testing.T, values string, args ...string) (stdout string, stderr string, err error) {
 	t.Helper()
-	if _, err := exec.LookPath("helm"); err != nil && os.Getenv("CI") == "" {
-		t.Skip("needs helm")
-	}
-	cmd := exec.CommandContext(t.Context(), "helm", append(args, chart, "--values=-", "--namespace=store")...)
+	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "helm"), append(args, chart, "--values=-", "--namespace=store")...)
 	var out, errs bytes.Buffer
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{"HOME=" + t.TempDir()}, strings.NewReader(values), &out, &errs
 	err = cmd.Run()
@@ -98,6 +96,7 @@ func (r rendered) file(t *testing.T, name string) *configfile.File {
 }
 
 func TestEveryPodIsRestricted(t *testing.T) {
+	tier.Set(t, tier.CI)
 	evaluator, err := policy.NewEvaluator(policy.DefaultChecks(), nil)
 	require.NoError(t, err)
 	for values, count := range map[string]int{"": 6, everything: 7, external: 3} {
@@ -126,6 +125,7 @@ func TestEveryPodIsRestricted(t *testing.T) {
 }
 
 func TestDefaultsKeepTheQuorumAndTheData(t *testing.T) {
+	tier.Set(t, tier.CI)
 	r := render(t, "")
 	headless := decode[corev1.Service](t, r["Service"])["metaetcd-etcd"]
 	require.True(t, headless.Spec.PublishNotReadyAddresses)
@@ -170,6 +170,7 @@ func TestDefaultsKeepTheQuorumAndTheData(t *testing.T) {
 }
 
 func TestValuesReachTheObjects(t *testing.T) {
+	tier.Set(t, tier.CI)
 	r := render(t, everything)
 	file := r.file(t, "metaetcd.yaml")
 	require.Equal(t, []string{"ash", "birch"}, file.Names())
@@ -194,6 +195,7 @@ func TestValuesReachTheObjects(t *testing.T) {
 }
 
 func TestBadValuesAreRejected(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for values, want := range map[string]string{
 		`members: []`:                                         "members",
 		`members: [{name: Ash}]`:                              "name",

@@ -10,12 +10,14 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 // The hosts begin with the five pods of release 0.4, and get a node in turn.
 // Their kubelets run without an API server.
 func TestKubeadmAdoptsTheReleasedPods(t *testing.T) {
+	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
 		s, old := newKubeadmSite(t), release.Export(t, release.Fourth).Dir+"/deploy"
 		first := s.hosts[0]

@@ -28,7 +28,7 @@ func (b *Binaries) Flags(fs *flag.FlagSet) {
 func (b *Binaries) Stock(name string) (string, error) {
 	path, err := exec.LookPath(filepath.Join(b.StockDir, name))
 	if err != nil {
-		return "", fmt.Errorf("%w\nInstall it with `micromamba create -p DIR -c conda-forge kubernetes-server`, and set KUBE_BIN=DIR/bin", err)
+		return "", fmt.Errorf("%w\n`PATH=$(scripts/tools.sh nightly)` installs it", err)
 	}
 	return filepath.Abs(path)
 }

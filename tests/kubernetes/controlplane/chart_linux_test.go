@@ -19,6 +19,8 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const (
@@ -34,8 +36,9 @@ type chartSite struct {
 }
 
 func TestChart(t *testing.T) {
+	tier.Set(t, tier.Chart)
 	if os.Getuid() != 0 {
-		t.Skip("needs root, because the pods have a user of their own")
+		tier.Missing(t, "needs root, because the pods have a user of their own")
 	}
 	isolate(t, func(t *testing.T) {
 		s := &chartSite{kubeadmSite: newKubeadmSite(t)}

@@ -11,6 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
@@ -18,6 +19,7 @@ import (
 // only once its whole /readyz has passed. A rolling restart must not empty the
 // Service while the member of events is full, stopped or damaged.
 func TestRollingRestart(t *testing.T) {
+	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
 		ips := []string{"192.0.2.1", "192.0.2.2"}
 		var addresses []string

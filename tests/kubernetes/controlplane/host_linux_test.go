@@ -2,7 +2,6 @@ package controlplane_test
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -16,8 +15,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/tests/kubernetes/mockcri"
 )
-
-var etcdBinary = flag.String("etcd", "", "the etcd server")
 
 // gateway is the test's own address on the hosts' network.
 const gateway = "192.0.2.254"
@@ -46,7 +43,7 @@ func newLAN(t *testing.T) *lan {
 	execute(t, "ip", "link", "add", "name", "lan", "up", "type", "bridge")
 	execute(t, "ip", "address", "add", gateway+"/24", "dev", "lan")
 	l := &lan{images: map[string]string{
-		"gcr.io/etcd-development/etcd":      *etcdBinary,
+		"gcr.io/etcd-development/etcd":      etcdBinary,
 		"localhost/metaetcd":                binaries.Metaetcd,
 		"localhost/metaetcd-kube-apiserver": binaries.Linked,
 	}}

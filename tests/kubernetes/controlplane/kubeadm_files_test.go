@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const threeHosts = "192.0.2.1,192.0.2.2,192.0.2.3"
@@ -38,6 +39,7 @@ func readFile(t *testing.T, path ...string) string {
 // This test needs no binaries, so CI notices when the files fall out of step
 // with each other, with the page, or with those for other control planes.
 func TestKubeadmFiles(t *testing.T) {
+	tier.Set(t, tier.CI)
 	tested := []string{"configure", "start", "init", "balancer", "manifest", "upload", "upgrade"}
 	require.ElementsMatch(t, tested, slices.Collect(maps.Keys(blocks(t, "kubeadm.md"))))
 
@@ -72,6 +74,7 @@ func TestKubeadmFiles(t *testing.T) {
 }
 
 func TestKubeadmWithAnyNumberOfMembers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	names := []string{"ash", "birch", "cedar", "dogwood", "elm"}
 	for n := 1; n <= len(names); n++ {
 		dir := t.TempDir()
@@ -92,6 +95,7 @@ func TestKubeadmWithAnyNumberOfMembers(t *testing.T) {
 }
 
 func TestKubeadmKeepsOnlyItsOwnFile(t *testing.T) {
+	tier.Set(t, tier.CI)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "metaetcd.yaml")
 	over := func(text string) (string, error) {
@@ -115,6 +119,7 @@ func TestKubeadmKeepsOnlyItsOwnFile(t *testing.T) {
 }
 
 func TestKubeadmRejectsBadInput(t *testing.T) {
+	tier.Set(t, tier.CI)
 	dir := filepath.Join(t.TempDir(), "metaetcd")
 	for want, args := range map[string][]string{
 		"usage: ":              {dir, "lb"},

@@ -16,6 +16,8 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/clientcmd"
 	"sigs.k8s.io/yaml"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const apiEndpoint = gateway + ":6443"
@@ -29,6 +31,7 @@ type kubeadmSite struct {
 }
 
 func TestKubeadm(t *testing.T) {
+	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
 		s := newKubeadmSite(t)
 		first, second, third := s.hosts[0], s.hosts[1], s.hosts[2]
@@ -79,9 +82,6 @@ func TestKubeadm(t *testing.T) {
 			first.run(t, s.page["manifest"]+"\n"+s.page["upload"])
 			require.Contains(t, first.apiserver(t).Command, "--etcd-servers=https://127.0.0.1:23790")
 		})
-		if binaries.Linked == "" {
-			return
-		}
 		w.step(t, "an upgrade to the linked server", func(t *testing.T) {
 			third.run(t, s.configure("--linked", 1)+"\n"+strings.ReplaceAll(s.page["upgrade"], "/stock", "/linked"))
 			eventually(t, "it serves", func() error {

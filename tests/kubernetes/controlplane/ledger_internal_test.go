@@ -6,6 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func pod(version, request string) *metav1.PartialObjectMetadata {
@@ -15,6 +17,7 @@ func pod(version, request string) *metav1.PartialObjectMetadata {
 }
 
 func TestLedgerAllowsOnlyWhatRequestsExplain(t *testing.T) {
+	tier.Set(t, tier.CI)
 	failed := errors.New("failed")
 	states := map[string][]metav1.PartialObjectMetadata{
 		"absent":    nil,

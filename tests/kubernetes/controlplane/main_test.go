@@ -1,9 +1,9 @@
 package controlplane_test
 
 import (
-	"flag"
 	"io"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/grpclog"
 	"k8s.io/klog/v2"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
@@ -25,10 +26,30 @@ const (
 	pollInterval = 250 * time.Millisecond
 )
 
-var binaries controlplane.Binaries
+// make kube-binaries builds these programs. Kubernetes' own are in PATH.
+var (
+	binaries   = controlplane.Binaries{Metaetcd: built("metaetcd"), Linked: built("kube-apiserver")}
+	etcdBinary = built("etcd")
+)
+
+func built(name string) string {
+	path, err := filepath.Abs(filepath.Join(top, "bin", name))
+	if err != nil {
+		panic(err)
+	}
+	return path
+}
+
+func requireBinaries(t *testing.T) {
+	t.Helper()
+	for _, path := range []string{binaries.Metaetcd, binaries.Linked, etcdBinary} {
+		if _, err := os.Stat(path); err != nil {
+			tier.Missing(t, err.Error()+"; run make kube-binaries")
+		}
+	}
+}
 
 func TestMain(m *testing.M) {
-	binaries.Flags(flag.CommandLine)
 	klog.SetLogger(logr.Discard())
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 	os.Exit(m.Run())

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // oldURL is the page's name for the etcd that is imported.
@@ -19,9 +21,15 @@ const oldServer = "kube-apiserver --etcd-servers=" + oldURL + " --etcd-cafile=/e
 	" --etcd-certfile=/etc/kubernetes/pki/apiserver-etcd-client.crt --etcd-keyfile=/etc/kubernetes/pki/apiserver-etcd-client.key" +
 	" --etcd-compaction-interval=0 --event-ttl=30s"
 
-func TestMigrationToLinked(t *testing.T) { testMigration(t, linked) }
+func TestMigrationToLinked(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testMigration(t, linked)
+}
 
-func TestMigrationToStock(t *testing.T) { testMigration(t, stock) }
+func TestMigrationToStock(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testMigration(t, stock)
+}
 
 // testMigration moves a control plane from a plain etcd to a meta cluster. Its
 // controllers, informers and load run throughout.

@@ -18,9 +18,7 @@ const isolatedEnv = "METAETCD_TEST_ISOLATED"
 // with it. It has an empty /run.
 func isolate(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	if binaries.Metaetcd == "" {
-		t.Skip("needs binaries: run make test-kube")
-	}
+	requireBinaries(t)
 	if os.Getenv(isolatedEnv) != "" {
 		require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
 		execute(t, "mount", "--make-rprivate", "/")

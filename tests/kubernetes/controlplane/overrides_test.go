@@ -15,6 +15,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // The page's names for the etcds of two overrides.
@@ -26,6 +28,7 @@ var overrideRow = regexp.MustCompile("(?m)^\\| `([a-z0-9.]*/[a-z]+)` \\| `(/regi
 // A control plane on three etcds moves to a meta cluster. The third etcd has every
 // other resource of the page's table, so the import fails if a prefix is wrong.
 func TestMigrationFromOverrides(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	w := newWorld(t, stock, 2)
 	old := w.startOldEtcd(t)
 	old[oldEventsURL], old[oldLeasesURL] = w.startEtcd(t, "old-events", 1), w.startEtcd(t, "old-leases", 1)

@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // The page names a block after its language, as in "```bash import".
@@ -63,6 +65,7 @@ func localize(text string, urls map[string]string) (_ string, err error) {
 // This test needs no binaries, so CI notices when the page loses a block that
 // the other tests run, or gains one that they do not.
 func TestPageHasTheTestedBlocks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	want := []string{"prepare", "import", "import-overrides", "check", "reshard", stock.serve}
 	for _, p := range []procedure{linked, stock} {
 		want = append(want, p.server, p.probes)
@@ -72,6 +75,7 @@ func TestPageHasTheTestedBlocks(t *testing.T) {
 }
 
 func TestLocalizeRejectsUnknownURLs(t *testing.T) {
+	tier.Set(t, tier.CI)
 	urls := map[string]string{"https://a:1": "https://127.0.0.1:2"}
 	text, err := localize("--to=https://a:1 [https://a:1]", urls)
 	require.NoError(t, err)

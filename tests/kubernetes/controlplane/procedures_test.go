@@ -9,12 +9,19 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
-func TestLinked(t *testing.T) { testProcedure(t, linked) }
+func TestLinked(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testProcedure(t, linked)
+}
 
-func TestStock(t *testing.T) { testProcedure(t, stock) }
+func TestStock(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testProcedure(t, stock)
+}
 
 // testProcedure runs workloads, first in peace and then through faults. A
 // rolling update is under way during each fault.

@@ -125,7 +125,7 @@ var usedPorts sync.Map
 // FreeAddress returns an unused loopback address, and never the same twice.
 func FreeAddress() (address string, err error) {
 	for range 100 {
-		port := firstPort + rand.IntN(lastPort-firstPort)
+		port := firstPort + rand.IntN(lastPort-firstPort) // unseeded: any free port
 		if _, used := usedPorts.LoadOrStore(port, true); used {
 			continue
 		}

@@ -17,12 +17,14 @@ import (
 	"k8s.io/client-go/metadata"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
 // The member of the events is lost for good, and is replaced by an empty etcd at
 // another address. No file changes, and nothing restarts.
 func TestReplaceMemberOfEventsUnderStock(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	w := startWorld(t, stock)
 	step(t, "workloads", func(t *testing.T) { w.runWorkloads(t, "first") })
 	w.recordEvent(t, "lost")

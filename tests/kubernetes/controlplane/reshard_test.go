@@ -11,11 +11,18 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-func TestMovePodsUnderLinked(t *testing.T) { testMovePods(t, linked) }
+func TestMovePodsUnderLinked(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testMovePods(t, linked)
+}
 
-func TestMovePodsUnderStock(t *testing.T) { testMovePods(t, stock) }
+func TestMovePodsUnderStock(t *testing.T) {
+	tier.Set(t, tier.Kube)
+	testMovePods(t, stock)
+}
 
 // testMovePods gives the pods two new members, which no server's file lists.
 func testMovePods(t *testing.T, p procedure) {

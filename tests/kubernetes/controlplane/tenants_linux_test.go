@@ -20,6 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
@@ -37,6 +38,7 @@ const (
 var tenantDisk = throttle.Limits{Bytes: 4e6}
 
 func TestTenantsPageHasTheTestedBlocks(t *testing.T) {
+	tier.Set(t, tier.CI)
 	require.ElementsMatch(t, []string{"certificates", "serve", "root", "tenant", "apiserver", "noisy", "rules", "move"},
 		slices.Collect(maps.Keys(blocks(t, "tenants.md"))))
 }
@@ -44,6 +46,7 @@ func TestTenantsPageHasTheTestedBlocks(t *testing.T) {
 // Two control planes follow docs/tenants.md, and one floods. The test logs the
 // other's latency.
 func TestTenants(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	h := newLandlord(t)
 	var quiet, noisy kubernetes.Interface
 	step(t, "start the meta cluster", h.startStore)
@@ -87,9 +90,7 @@ type landlord struct {
 
 func newLandlord(t *testing.T) *landlord {
 	t.Helper()
-	if binaries.Metaetcd == "" || *etcdBinary == "" {
-		t.Skip("needs binaries: run make test-kube")
-	}
+	requireBinaries(t)
 	h := &landlord{site: &site{root: t.TempDir(), logs: t.ArtifactDir(), page: blocks(t, "tenants.md")}, url: freeURL(t)}
 	apiserver, err := binaries.Stock("kube-apiserver")
 	require.NoError(t, err)
@@ -99,7 +100,7 @@ func newLandlord(t *testing.T) *landlord {
 	require.NoError(t, err)
 	require.NoError(t, os.Mkdir(h.path("bin"), 0o700))
 	for name, binary := range map[string]string{
-		"metaetcd": binaries.Metaetcd, "etcd": *etcdBinary, "kube-apiserver": apiserver, "etcdctl": strings.TrimSpace(string(etcdctl)),
+		"metaetcd": binaries.Metaetcd, "etcd": etcdBinary, "kube-apiserver": apiserver, "etcdctl": strings.TrimSpace(string(etcdctl)),
 	} {
 		require.NoError(t, os.Symlink(binary, h.path("bin/"+name)))
 	}

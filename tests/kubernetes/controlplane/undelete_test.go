@@ -18,12 +18,14 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
 // A namespace is deleted, and the recipe of docs/operations/backup.md brings it
 // back while the API server and its controllers run.
 func TestStockNamespaceComesBack(t *testing.T) {
+	tier.Set(t, tier.Kube)
 	w := newWorld(t, stock, 1)
 	step(t, "start the API server", w.startServers)
 	step(t, "start the controllers", func(t *testing.T) {

@@ -66,9 +66,7 @@ func startWorld(t *testing.T, p procedure) *world {
 // newWorld starts only the etcd clusters.
 func newWorld(t *testing.T, p procedure, servers int) *world {
 	t.Helper()
-	if binaries.Metaetcd == "" {
-		t.Skip("needs binaries: run make test-kube")
-	}
+	requireBinaries(t)
 	apiserver, err := binaries.Linked, error(nil)
 	if p.serve != "" {
 		apiserver, err = binaries.Stock("kube-apiserver")

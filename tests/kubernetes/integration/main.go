@@ -2,7 +2,7 @@
 // dev`, and those that fail against a plain etcd too. It fails if a test passes
 // only there.
 //
-//	make test-kube-integration
+//	make nightly PART=kube-integration
 package main
 
 import (

@@ -2,7 +2,7 @@
 // cluster of three members. It prints how many passed on each and lists the
 // tests that failed or differ.
 //
-//	make kubernetes
+//	go run ./tests/kubernetes/upstream
 //
 // It first runs this module's tests, which call the exported functions of
 // k8s.io/apiserver/pkg/storage/testing. It then runs all tests of the packages

@@ -3,10 +3,12 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func TestReshardingHolds(t *testing.T) {
-	r := search(1, 1000, Settings{})
+	r := search(1, tier.Size[uint64](1000, 10000), Settings{})
 	if r.violation != "" {
 		t.Fatal(r)
 	}
@@ -16,7 +18,7 @@ func TestReshardingHolds(t *testing.T) {
 }
 
 func TestReplacementHolds(t *testing.T) {
-	r := search(1, 600, Settings{losses: true})
+	r := search(1, tier.Size[uint64](600, 6000), Settings{losses: true})
 	if r.violation != "" {
 		t.Fatal(r)
 	}
@@ -27,7 +29,7 @@ func TestReplacementHolds(t *testing.T) {
 
 func TestSuccessionHolds(t *testing.T) {
 	for _, losses := range []bool{false, true} {
-		r := search(1, 300, Settings{losses: losses, successions: true})
+		r := search(1, tier.Size[uint64](300, 3000), Settings{losses: losses, successions: true})
 		if r.violation != "" {
 			t.Fatal(r)
 		}
@@ -85,10 +87,10 @@ func TestRulesAreNeeded(t *testing.T) {
 
 func testRules(t *testing.T, violations map[string]string, s Settings) {
 	for name, want := range violations {
+		if !tier.AtNight() && (rules[name] == guardsEpoch || rules[name] == voidsIntent) {
+			continue // it needs thousands of seeds
+		}
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && (rules[name] == guardsEpoch || rules[name] == voidsIntent) {
-				t.Skip("needs thousands of seeds")
-			}
 			const seeds = 10000
 			for seed := range uint64(seeds) {
 				s.disabled = []*Rule{rules[name]}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -17,15 +16,17 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // writeAtRandom makes one change. Some keys are prefixes of others, and continue
 // with byte 0.
-func writeAtRandom(ctx context.Context, cli *metaetcd.Client, keys int) (err error) {
+func writeAtRandom(ctx context.Context, random *rand.Rand, cli *metaetcd.Client, keys int) (err error) {
 	key := func(i int) string { return fmt.Sprintf("/%d/%d", i%7, i/14) + "\x00"[:i/7%2] }
-	some, value := rand.Perm(keys)[:4], fmt.Sprint(rand.Int())
-	switch rand.N(10) {
+	some, value := random.Perm(keys)[:4], fmt.Sprint(random.Int())
+	switch random.IntN(10) {
 	case 0:
 		_, err = cli.Delete(ctx, key(some[0]), clientv3.WithRange(key(some[0]+1)))
 	case 1, 2, 3:
@@ -41,7 +42,7 @@ func writeAtRandom(ctx context.Context, cli *metaetcd.Client, keys int) (err err
 		_, err = cli.Txn(ctx).Then(
 			clientv3.OpPut(key(some[0]), value, leased), clientv3.OpPut(key(some[1]), value, leased),
 		).Commit()
-		if err == nil && rand.N(2) == 0 {
+		if err == nil && random.IntN(2) == 0 {
 			_, err = cli.Revoke(ctx, lease.ID)
 		}
 		return err
@@ -54,8 +55,9 @@ func writeAtRandom(ctx context.Context, cli *metaetcd.Client, keys int) (err err
 // Three processes write while runs are killed, overlap and take snapshots, and
 // while a member joins.
 func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
+	tier.Set(t, tier.CI)
 	opts, keyCount, writes := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync()}, 140, int64(40)
-	long := os.Getenv("METAETCD_LONG") != ""
+	long := tier.AtNight()
 	if long {
 		opts, keyCount, writes = append(opts, metaetcdtest.WithSecurity(), metaetcdtest.WithServers(3)), 1400, 100
 	}
@@ -75,7 +77,7 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 		cli := s.client()
 		writers.Go(func() (err error) {
 			for ; err == nil && !finished.Load(); written.Add(1) {
-				err = writeAtRandom(ctx, cli, keyCount)
+				err = writeAtRandom(ctx, seed.Rand(t), cli, keyCount)
 			}
 			return err
 		})
@@ -120,7 +122,7 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 		begin = min(begin, span.first().revision)
 	}
 	for range 50 {
-		revision := begin + rand.N(last-begin+1)
+		revision := begin + seed.N(t, last-begin+1)
 		restored := restore(t, s.target, Point{Revision: revision})
 		require.Equal(t, keys(t, reader, revision), keys(t, restored, revision), "at revision %d", revision)
 		leases := ttls(t, restored)

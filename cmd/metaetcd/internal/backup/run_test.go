@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -21,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // setUsers replaces the users, and returns the key of the tokens.
@@ -178,7 +178,7 @@ func TestKilledAtEachWrite(t *testing.T) {
 			})
 		})
 		eventually(t, "the run has used up its writes", func() bool {
-			s.put(cli, fmt.Sprint("/a/", rand.N(5)), fmt.Sprint(rand.Int()))
+			s.put(cli, fmt.Sprint("/a/", seed.N(t, 5)), fmt.Sprint(seed.Rand(t).Int()))
 			return puts.Load() > allowed
 		})
 		run.kill()

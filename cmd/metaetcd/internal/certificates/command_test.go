@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const file = `coordinator: {endpoints: ["https://192.0.2.1:12400", "[2001:db8::1]:12400"]}
@@ -125,9 +127,8 @@ func TestBadInputWritesNothing(t *testing.T) {
 }
 
 func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {
-	if _, err := exec.LookPath("openssl"); err != nil {
-		t.Skip("needs openssl")
-	}
+	tier.Set(t, tier.CI)
+	tier.Tool(t, "openssl")
 	script, err := filepath.Abs("../../../../deploy/certificates.sh")
 	require.NoError(t, err)
 	setUp(t)

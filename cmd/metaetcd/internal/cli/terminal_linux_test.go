@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // openTerminal returns the two ends of a pseudoterminal.
@@ -21,7 +22,7 @@ func openTerminal(t *testing.T) (screen, terminal *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		t.Skip("no pseudoterminals:", err)
+		tier.NotApplicable(t, "this system has no pseudoterminals: "+err.Error())
 	}
 	t.Cleanup(func() { _ = screen.Close() })
 	var locked, number uint32

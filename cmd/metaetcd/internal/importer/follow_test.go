@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -96,9 +97,9 @@ func fillSource(t *testing.T, cli *clientv3.Client, n int) {
 func key(i int) string { return fmt.Sprintf("/registry/kind-%d/%07d", i%5, i) }
 
 // churn changes keys until ctx ends.
-func churn(ctx context.Context, cli *clientv3.Client, n int) error {
+func churn(ctx context.Context, random *rand.Rand, cli *clientv3.Client, n int) error {
 	for i := 0; ctx.Err() == nil; i++ {
-		k := key(rand.IntN(n))
+		k := key(random.IntN(n))
 		var err error
 		switch i % 10 {
 		case 0:
@@ -120,17 +121,14 @@ func churn(ctx context.Context, cli *clientv3.Client, n int) error {
 
 // The source is written to continuously until the cutover.
 func TestFollow(t *testing.T) {
-	n := 3_000
-	if os.Getenv("METAETCD_LONG") != "" {
-		n = 200_000
-	}
+	n := tier.Size(3_000, 200_000)
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	fillSource(t, source, n)
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	writing, stop := context.WithCancel(t.Context())
 	defer stop()
 	writer, ended, cut := make(chan error, 1), make(chan error, 1), make(chan struct{})
-	go func() { writer <- churn(writing, source, n) }()
+	go func() { writer <- churn(writing, seed.Rand(t), source, n) }()
 	out := &output{news: make(chan struct{}, 1)}
 	began := time.Now()
 	go func() {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -65,6 +65,7 @@ func (d disturbed) RequestProgress(ctx context.Context) error {
 // compactingWriter changes random keys, and compacts after every write. It
 // records the whole state at each of its revisions.
 type compactingWriter struct {
+	t         *testing.T
 	cli       *metaetcd.Client
 	revisions []int64
 	states    [][]*mvccpb.KeyValue
@@ -81,7 +82,7 @@ func (w *compactingWriter) write(ctx context.Context) error {
 		return err
 	}
 	var ops []clientv3.Op
-	for n, i := range rand.Perm(writerKeys)[:60] {
+	for n, i := range seed.Rand(w.t).Perm(writerKeys)[:60] {
 		ops = append(ops, []clientv3.Op{
 			clientv3.OpDelete(writerKey(i)), clientv3.OpPut(writerKey(i), ""), clientv3.OpPut(writerKey(i), "leased", clientv3.WithLease(lease.ID)),
 		}[n%3])
@@ -117,7 +118,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
-	cli, w := cluster.Client(t), &compactingWriter{cli: cluster.Client(t)}
+	cli, w := cluster.Client(t), &compactingWriter{t: t, cli: cluster.Client(t)}
 	for range 4 {
 		require.NoError(t, w.write(ctx))
 	}

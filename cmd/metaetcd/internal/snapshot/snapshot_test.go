@@ -17,13 +17,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	etcdutl "go.etcd.io/etcd/etcdutl/v3/snapshot"
 	"go.etcd.io/etcd/server/v3/embed"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -36,10 +36,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 	require.NoError(t, err)
 	idle, err := cli.Grant(ctx, 500)
 	require.NoError(t, err)
-	n := 3_000
-	if os.Getenv("METAETCD_LONG") != "" {
-		n = 100_000
-	}
+	n := tier.Size(3_000, 100_000)
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(500)
 	for i := range n {
@@ -103,25 +100,16 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 
 // startEtcd restores a snapshot with etcdutl, and starts an etcd on the result.
 func startEtcd(t *testing.T, file string) *clientv3.Client {
-	cfg := embed.NewConfig()
-	cfg.Dir = t.TempDir()
-	require.NoError(t, etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
-		SnapshotPath: file, Name: cfg.Name, OutputDataDir: cfg.Dir, PeerURLs: []string{embed.DefaultInitialAdvertisePeerURLs},
-		InitialCluster: cfg.InitialCluster, InitialClusterToken: cfg.InitialClusterToken,
-	}))
-	cfg.ListenClientUrls, cfg.ListenPeerUrls, cfg.UnsafeNoFsync = nil, nil, true
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
-	etcd, err := embed.StartEtcd(cfg)
-	require.NoError(t, err)
-	t.Cleanup(etcd.Close)
-	select {
-	case <-etcd.Server.ReadyNotify():
-	case <-time.After(time.Minute):
-		t.Fatal("the restored etcd does not start")
-	}
-	cli := v3client.New(etcd.Server)
-	t.Cleanup(func() { _ = cli.Close() })
-	return cli
+	node := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
+	node.Stop()
+	node.Restore(func(cfg *embed.Config) error {
+		return etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
+			SnapshotPath: file, Name: cfg.Name, OutputDataDir: cfg.Dir, PeerURLs: []string{cfg.AdvertisePeerUrls[0].String()},
+			InitialCluster: cfg.InitialCluster, InitialClusterToken: cfg.InitialClusterToken,
+		})
+	})
+	node.Start()
+	return node.DirectClient(t)
 }
 
 // expiring is a meta cluster whose leases have two seconds left.

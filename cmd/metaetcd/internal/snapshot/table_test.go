@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -15,14 +14,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
 // The state after some changes answers ranges as a sorted map does.
 func TestAssembledRanges(t *testing.T) {
 	randomKey := func() string {
 		key := "k"
-		for range rand.N(5) {
-			key += []string{"\x00", "\x01", "a", "\xff"}[rand.N(4)]
+		for range seed.N(t, 5) {
+			key += []string{"\x00", "\x01", "a", "\xff"}[seed.N(t, 4)]
 		}
 		return key
 	}
@@ -43,7 +43,7 @@ func TestAssembledRanges(t *testing.T) {
 	defer func() { require.NoError(t, r.Close()) }()
 
 	for range 200 {
-		key, end, limit := randomKey(), []string{"", "\x00", randomKey()}[rand.N(3)], rand.N(20)
+		key, end, limit := randomKey(), []string{"", "\x00", randomKey()}[seed.N(t, 3)], seed.N(t, 20)
 		want := slices.DeleteFunc(slices.Sorted(maps.Keys(model)), func(k string) bool {
 			return k < key || end == "" && k != key || len(end) > 0 && end != "\x00" && k >= end
 		})

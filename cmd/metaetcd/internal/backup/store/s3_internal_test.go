@@ -20,7 +20,7 @@ import (
 )
 
 // stubS3 starts a server on loopback. It leaves no AWS_ variable but those of the
-// server and of dummy keys, and an empty home directory. make test-s3 uses a real
+// server and of dummy keys, and an empty home directory. TestS3 of the command uses a real
 // server.
 func stubS3(t *testing.T, handler http.HandlerFunc) (url string) {
 	server := httptest.NewServer(handler)

@@ -1,0 +1,14 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+func TestSuitesOnEveryVersion(t *testing.T) {
+	tier.Set(t, tier.Versions)
+	require.NoError(t, run(t.Context(), []string{"-v"}))
+}
