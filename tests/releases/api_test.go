@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
@@ -45,7 +46,7 @@ var (
 
 // TestAPI fails if apidiff finds an incompatible change in a public package.
 func TestAPI(t *testing.T) {
-	skipIfShort(t)
+	tier.Set(t, tier.CI)
 	dir := t.TempDir()
 	install := exec.CommandContext(t.Context(), "go", "install", "-ldflags=-s -w", apidiffModule)
 	install.Env = append(install.Environ(), "GOBIN="+dir)
@@ -61,6 +62,7 @@ func TestAPI(t *testing.T) {
 		release.Second: public[:2],
 		release.Third:  public,
 		release.Fourth: public,
+		release.Fifth:  public,
 	} {
 		released := exportData(t, release.Export(t, commit).Go(t, "list", slices.Concat(list, packages)...))
 		for _, pkg := range packages {

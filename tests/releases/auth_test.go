@@ -2,8 +2,6 @@ package releases_test
 
 import (
 	"context"
-	"encoding/json"
-	"io"
 	"testing"
 	"time"
 
@@ -21,24 +19,11 @@ const anyPort = "--listen-client-urls=http://127.0.0.1:0"
 func testAuthExcludesTheRelease(t *testing.T, released string) {
 	s := newSite(t, 0)
 	today := s.Client(t)
-	cmd := s.command(released, "serve", anyPort)
-	stderr, err := cmd.StderrPipe()
-	require.NoError(t, err)
-	defer start(t, cmd)()
-	var line struct{ URLs []string }
-	for log := json.NewDecoder(stderr); len(line.URLs) == 0; {
-		require.NoError(t, log.Decode(&line))
-	}
-	exited := make(chan struct{})
-	go func() {
-		defer close(exited)
-		_, _ = io.Copy(io.Discard, stderr)
-	}()
-	old := dial(t, line.URLs[0])
+	old := s.serve(s.command(released, "serve"))
 	watch := old.Watch(s.ctx, "key", clientv3.WithCreatedNotify())
 	require.True(t, (<-watch).Created)
 
-	_, err = authstore.Of(today).Swap(s.ctx, 0, []byte("users"))
+	_, err := authstore.Of(today).Swap(s.ctx, 0, []byte("users"))
 	require.NoError(t, err)
 	_, err = old.Put(s.ctx, "key", "public")
 	require.NoError(t, err)
@@ -52,7 +37,7 @@ func testAuthExcludesTheRelease(t *testing.T, released string) {
 	_, err = old.Get(ctx, "key")
 	require.Error(t, err)
 	select {
-	case <-exited:
+	case <-old.ended:
 	case <-s.ctx.Done():
 		t.Fatal("the released serve keeps running")
 	}

@@ -10,18 +10,19 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 // TestCommand compares today's command with those of the releases.
 func TestCommand(t *testing.T) {
-	skipIfShort(t)
+	tier.Set(t, tier.CI)
 	today := buildCommand(t)
 	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
-	fourth := release.Export(t, release.Fourth).Command(t)
+	fourth, fifth := release.Export(t, release.Fourth).Command(t), release.Export(t, release.Fifth).Command(t)
 	t.Run("Flags", func(t *testing.T) {
 		got := commandLines(t, today)
-		for _, released := range []string{second, third, fourth} {
+		for _, released := range []string{second, third, fourth, fifth} {
 			want := commandLines(t, released)
 			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
 			requireAll(t, want, got)
@@ -31,7 +32,7 @@ func TestCommand(t *testing.T) {
 	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
 	t.Run("Metrics", func(t *testing.T) {
 		got := newSite(t, 0).servedMetrics(today)
-		for _, released := range []string{second, third, fourth} {
+		for _, released := range []string{second, third, fourth, fifth} {
 			want := newSite(t, 0).servedMetrics(released)
 			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
 			// These have a sample only if a write happened to be retried, or a mark to be late.
@@ -47,12 +48,14 @@ func TestCommand(t *testing.T) {
 		t.Run("UsersSideBySide", both.testUsersSideBySide)
 		t.Run("Cut", both.testCutExcludesTheRelease)
 	})
-	t.Run("0.4", func(t *testing.T) {
-		both := commands{today: today, released: fourth}
-		t.Run("ReadBackACut", both.testReadBackACut)
-		t.Run("SideBySide", both.testSideBySide)
-		t.Run("UsersSideBySide", both.testUsersSideBySide)
-	})
+	for name, released := range map[string]string{"0.4": fourth, "0.5": fifth} {
+		t.Run(name, func(t *testing.T) {
+			both := commands{today: today, released: released}
+			t.Run("ReadBackACut", both.testReadBackACut)
+			t.Run("SideBySide", both.testSideBySide)
+			t.Run("UsersSideBySide", both.testUsersSideBySide)
+		})
+	}
 }
 
 func requireAll(t *testing.T, released, today []string) {

@@ -1,22 +1,20 @@
 package releases_test
 
 import (
-	"os"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 // A process of 0.3 cannot follow a new coordinator. It stops, and works again
 // once it is started with the new endpoints.
 func TestReplacedCoordinatorBesideARelease(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Releases)
 	s := newSite(t, 0)
 	today, binary := s.Client(t), release.Export(t, release.Third).Program(t, "testdata/proxy")
 	old, next := s.startProxy(binary), s.Spare()

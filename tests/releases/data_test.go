@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
@@ -23,9 +24,9 @@ type binaries struct {
 
 // TestData links the programs once for all tests that need them.
 func TestData(t *testing.T) {
-	skipIfShort(t)
+	tier.Set(t, tier.CI)
 	b := binaries{today: buildCommand(t), proxies: map[release.Commit]string{}}
-	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth} {
+	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth, release.Fifth} {
 		b.proxies[commit] = release.Export(t, commit).Program(t, "testdata/proxy")
 	}
 	t.Run("ReadBack", b.testReadBack)

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -23,18 +21,13 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
 
 const (
 	slots       = 512
 	testTimeout = 3 * time.Minute
 )
-
-func skipIfShort(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds released commits")
-	}
-}
 
 // binDir holds the programs that several tests share.
 var binDir string
@@ -48,14 +41,10 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// buildCommand builds today's metaetcd command. A second call finds it up to
-// date.
+// buildCommand builds today's metaetcd command.
 func buildCommand(t *testing.T) string {
-	binary := filepath.Join(binDir, "metaetcd")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, ".")
-	cmd.Dir = "../../cmd/metaetcd"
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", out)
+	binary, err := served.Build(t.Context(), binDir)
+	require.NoError(t, err)
 	return binary
 }
 
@@ -136,6 +125,7 @@ type process struct {
 	*clientv3.Client
 	metrics []string // descriptions of a proxy's collectors
 	kill    func()
+	ended   <-chan struct{} // of a serve only
 	os      *os.Process
 }
 
@@ -172,18 +162,10 @@ func (s *site) startProxy(binary string) *process {
 // serve starts a `metaetcd serve` command on any port.
 func (s *site) serve(cmd *exec.Cmd) *process {
 	cmd.Args = append(cmd.Args, anyPort)
-	stderr, err := cmd.StderrPipe()
+	server, err := served.StartCommand(cmd)
 	require.NoError(s.t, err)
-	p := &process{kill: start(s.t, cmd)}
-	p.os = cmd.Process
-	var line struct{ URLs []string }
-	var seen bytes.Buffer
-	for log := json.NewDecoder(io.TeeReader(stderr, &seen)); len(line.URLs) == 0; {
-		require.NoError(s.t, log.Decode(&line), "%s", &seen)
-	}
-	go func() { _, _ = io.Copy(io.Discard, stderr) }()
-	p.Client = dial(s.t, line.URLs[0])
-	return p
+	s.t.Cleanup(server.Kill)
+	return &process{Client: dial(s.t, server.URL), kill: server.Kill, ended: server.Ended(), os: cmd.Process}
 }
 
 // start starts a command. The returned function kills it and waits for it; it

@@ -2,9 +2,13 @@
 
 package releases_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
 
 func (*process) freeze(t *testing.T) (thaw func()) {
-	t.Skip("processes cannot be stopped on this system")
+	tier.NotApplicable(t, "processes cannot be stopped on this system")
 	return nil
 }

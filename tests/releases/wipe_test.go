@@ -3,7 +3,6 @@ package releases_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"testing"
 	"time"
@@ -13,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
@@ -20,9 +20,7 @@ import (
 // Today's process creates the clock before the timers. The released one does not
 // know that, and must neither reap such a lease nor fail a request for it.
 func TestWipedCoordinatorBesideARelease(t *testing.T) {
-	if os.Getenv("METAETCD_LONG") == "" {
-		t.Skip("set METAETCD_LONG=1")
-	}
+	tier.Set(t, tier.Releases)
 	const leases, kept, keptTTL = 50_000, 20, 30
 	s := newSite(t, 0)
 	today := s.Client(t)

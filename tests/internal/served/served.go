@@ -17,10 +17,11 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-// Build builds the command in dir and returns its path.
+// Build builds the command in dir and returns its path. A second call for the
+// same directory finds it up to date.
 func Build(ctx context.Context, dir string) (string, error) {
 	binary := filepath.Join(dir, "metaetcd")
-	_, err := upstream.Go(ctx, "", nil, "build", "-o", binary, "github.com/metaetcd/metaetcd/cmd/metaetcd")
+	_, err := upstream.Go(ctx, "", nil, "build", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "github.com/metaetcd/metaetcd/cmd/metaetcd")
 	return binary, err
 }
 
@@ -36,7 +37,12 @@ type Server struct {
 // Start runs `metaetcd serve` and waits until it is serving. The process is
 // killed when ctx ends.
 func Start(ctx context.Context, binary string, flags ...string) (*Server, error) {
-	s := &Server{cmd: exec.CommandContext(ctx, binary, append([]string{"serve"}, flags...)...), read: make(chan struct{})}
+	return StartCommand(exec.CommandContext(ctx, binary, append([]string{"serve"}, flags...)...))
+}
+
+// StartCommand is Start for a whole command line.
+func StartCommand(cmd *exec.Cmd) (*Server, error) {
+	s := &Server{cmd: cmd, read: make(chan struct{})}
 	logs, err := s.cmd.StderrPipe()
 	if err != nil {
 		return nil, err
@@ -61,6 +67,16 @@ func Start(ctx context.Context, binary string, flags ...string) (*Server, error)
 		}
 	}
 	return nil, fmt.Errorf("metaetcd serve ended: %w: %s", s.cmd.Wait(), last)
+}
+
+// Ended returns a channel that is closed when the process has ended.
+func (s *Server) Ended() <-chan struct{} { return s.read }
+
+// Kill ends the server at once, and waits for it. It may be called again.
+func (s *Server) Kill() {
+	_ = s.cmd.Process.Kill()
+	<-s.read
+	_ = s.cmd.Wait()
 }
 
 // Stop ends the server as an operator would, and waits for it.
