@@ -1,0 +1,235 @@
+// Command run runs the tiers of docs/testing.md. It finds the tests of every
+// module, and fails if one that belongs to a part fails, is skipped or does not
+// run.
+//
+//	go run ./tests/run quick
+//	go run ./tests/run -run 'tests/faults TestBank' slow
+//	go run ./tests/run -list nightly
+//
+// Beside the names in parts.go, it takes nightly for all nightly parts, and
+// sample for the few nightly tests that the commit's hash chooses.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := run(ctx, os.Args[1:], os.Stdout)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+type runner struct {
+	root     string
+	out      io.Writer
+	parallel int
+	timeout  time.Duration
+	verbose  bool
+	slowest  int
+}
+
+// job is a part, with those of its tests that will run.
+type job struct {
+	part  part
+	tests []test
+}
+
+func run(ctx context.Context, args []string, out io.Writer) error {
+	r := &runner{out: out}
+	fs := flag.NewFlagSet("run", flag.ContinueOnError)
+	only := fs.String("run", "", "only the tests whose directory and name, with a space between, match this `regexp`")
+	list := fs.Bool("list", false, "print the part, directory and name of each test, and run nothing")
+	// Tests on real servers spend much of their time waiting, so the default is
+	// above the number of cores that CI has.
+	fs.IntVar(&r.parallel, "p", 4, "how many packages are tested at once")
+	fs.DurationVar(&r.timeout, "timeout", 30*time.Minute, "for each package")
+	fs.BoolVar(&r.verbose, "v", false, "show the output of tests that pass")
+	fs.IntVar(&r.slowest, "slowest", 0, "name this many of the slowest tests")
+	if err := fs.Parse(args); err != nil {
+		return err
+	}
+	filter, err := regexp.Compile(*only)
+	if err != nil {
+		return err
+	}
+	if r.root, err = findRoot(ctx); err != nil {
+		return err
+	}
+	jobs, err := r.plan(ctx, fs.Args(), filter)
+	if err != nil {
+		return err
+	}
+	var failures []error
+	for _, j := range jobs {
+		if *list {
+			for _, t := range j.tests {
+				fmt.Fprintln(out, j.part.name, t)
+			}
+		} else if err := r.execute(ctx, j); err != nil {
+			failures = append(failures, fmt.Errorf("%s: %w", j.part.name, err))
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	return errors.Join(failures...)
+}
+
+// findRoot returns the directory of the workspace.
+func findRoot(ctx context.Context) (string, error) {
+	out, err := goOutput(ctx, ".", nil, "env", "GOWORK")
+	if err != nil {
+		return "", err
+	}
+	file := strings.TrimSpace(string(out))
+	if !filepath.IsAbs(file) {
+		return "", errors.New("this needs the repository's go.work: run it in a checkout, without GOWORK=off")
+	}
+	return filepath.Dir(file), nil
+}
+
+// plan returns a job for each named part that has tests which match the filter.
+func (r *runner) plan(ctx context.Context, names []string, filter *regexp.Regexp) ([]job, error) {
+	all, err := findTests(ctx, r.root)
+	if err != nil {
+		return nil, err
+	}
+	var jobs []job
+	add := func(p part, tests []test) {
+		if tests = choose(tests, func(t test) bool { return filter.MatchString(t.String()) }); len(tests) > 0 {
+			if len(tests) < len(choose(all, p.has)) {
+				p.mustLog = ""
+			}
+			jobs = append(jobs, job{part: p, tests: tests})
+		}
+	}
+	for _, name := range names {
+		if name == "sample" {
+			commit, err := exec.CommandContext(ctx, "git", "-C", r.root, "rev-parse", "HEAD").Output()
+			if err != nil {
+				return nil, fmt.Errorf("the sample needs a commit: %w", err)
+			}
+			add(drawSample(string(commit), all))
+			continue
+		}
+		known := false
+		for _, p := range parts {
+			if p.name == name || p.nightly && name == "nightly" {
+				known = true
+				add(p, choose(all, p.has))
+			}
+		}
+		if !known {
+			return nil, fmt.Errorf("no part is called %q; %s", name, choices())
+		}
+	}
+	if len(jobs) == 0 {
+		return nil, fmt.Errorf("no test was chosen; %s", choices())
+	}
+	return jobs, nil
+}
+
+func choices() string {
+	var names []string
+	for _, p := range parts {
+		names = append(names, p.name)
+	}
+	return "name nightly, sample, or any of: " + strings.Join(names, " ")
+}
+
+func (r *runner) execute(ctx context.Context, j job) error {
+	fmt.Fprintf(r.out, "== %s: %d tests\n", j.part.name, len(j.tests))
+	began := time.Now()
+	if j.part.make != "" {
+		build := r.command(ctx, "", "make", "--no-print-directory", j.part.make)
+		build.Stdout = r.out
+		if err := build.Run(); err != nil {
+			return fmt.Errorf("%s: %w", build, err)
+		}
+	}
+	var modules []string
+	for _, t := range j.tests {
+		modules = appendNew(modules, t.pkg.module)
+	}
+	results := newResults(r.out, r.verbose || j.part.alone, j.tests)
+	results.awaited = j.part.mustLog
+	var failures []error
+	for _, module := range modules {
+		tests := choose(j.tests, func(t test) bool { return t.pkg.module == module })
+		failures = append(failures, r.goTest(ctx, j.part, module, tests, results))
+	}
+	if !results.summarize(r.slowest) {
+		failures = []error{errors.New("not every test passed")}
+	}
+	fmt.Fprintf(r.out, "== %s took %s\n", j.part.name, time.Since(began).Round(time.Second))
+	return errors.Join(failures...)
+}
+
+// goTest runs tests of the workspace, or of one module outside it.
+func (r *runner) goTest(ctx context.Context, p part, module string, tests []test, results *results) error {
+	var names, packages []string
+	for _, t := range tests {
+		names = appendNew(names, t.name)
+		packages = appendNew(packages, t.pkg.path)
+	}
+	parallel := r.parallel
+	if p.alone {
+		parallel = 1
+	}
+	// make vet runs go vet, so the tests do not.
+	args := []string{
+		"test", "-json", "-vet=off", "-count=1", fmt.Sprint("-p=", parallel), fmt.Sprint("-timeout=", r.timeout),
+		"-run=^(" + strings.Join(names, "|") + ")$",
+	}
+	cmd := r.command(ctx, module, "go", slices.Concat(args, p.flags, packages)...)
+	cmd.Env = slices.Concat(cmd.Environ(), p.env, []string{tier.Switch + "=" + string(p.tier)})
+	if module != "" {
+		cmd.Env = append(cmd.Env, "GOWORK=off")
+	}
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	results.read(events)
+	return cmd.Wait()
+}
+
+// command returns a command that runs in a directory of the repository, and is
+// interrupted, not killed, when ctx ends.
+func (r *runner) command(ctx context.Context, dir, name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Dir = filepath.Join(r.root, dir)
+	cmd.Stderr = os.Stderr
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+	return cmd
+}
+
+func appendNew(list []string, item string) []string {
+	if slices.Contains(list, item) {
+		return list
+	}
+	return append(list, item)
+}

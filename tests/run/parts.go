@@ -1,0 +1,130 @@
+package main
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// part is what one invocation runs.
+type part struct {
+	name    string
+	nightly bool
+	// tier is the value of the switch while the part runs.
+	tier tier.Tier
+	// holds chooses the tests. If it is nil, they are those that name the tier.
+	holds func(test) bool
+
+	env   []string
+	flags []string // for go test
+	make  string   // a target that builds the programs which the tests start
+	// alone says that the packages run one at a time and show their output,
+	// because they measure, or fill the machine.
+	alone bool
+	// mustLog is a text that some test logs if the part's mode has taken effect.
+	// Only a run of the whole part demands it.
+	mustLog string
+	// sample is the number of tests that CI runs when it draws this part. It is 0
+	// if they take minutes each, or need more than CI installs.
+	sample int
+}
+
+func (p part) has(t test) bool {
+	if p.holds != nil {
+		return p.holds(t)
+	}
+	return t.tier == p.tier && !t.isBenchmark()
+}
+
+// With several processors, timers in testing/synctest can crash the race detector
+// (golang/go#78156). It finds races with one too.
+var race = []string{"-race", "-cpu=1"}
+
+// parts lists everything that runs. docs/testing.md describes each part.
+var parts = []part{
+	{name: "quick", tier: tier.Quick},
+	{name: "ci", tier: tier.CI},
+	{name: "race", tier: tier.Quick, flags: race, holds: racedInCI},
+
+	// The usual tests again, at their long sizes.
+	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests") }},
+	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
+	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
+	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && t.below("tests") && !t.below(faultSuites...)
+	}},
+
+	// The usual tests again, in other modes.
+	{name: "race-library", nightly: true, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
+		return isRaceable(t) && t.pkg.library && !racedInCI(t)
+	}},
+	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
+		return isRaceable(t) && !racedInCI(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/faults", "tests/ownership")
+	}},
+	{
+		name: "secure", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
+		holds: usualIn("tests/reshard", "tests/conformance", "tests/limits"),
+	},
+	{
+		name: "canary", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1"}, sample: 4,
+		holds: usualIn(clockSuites...),
+	},
+	{
+		name: "held", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1", "METAETCDTEST_EAGER=1"}, sample: 4,
+		mustLog: "holds of the clock: ",
+		holds:   func(t test) bool { return usualIn(clockSuites...)(t) && !slices.Contains(needASharedClock, t.name) },
+	},
+	{
+		name: "slow", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SLOW=1"}, sample: 4,
+		holds: usualIn("tests/faults", "tests/integration", "tests/linearizability"),
+	},
+
+	// Tests of their own.
+	{name: "pairs", nightly: true, tier: tier.Pairs},
+	{name: "nodes", nightly: true, tier: tier.Nodes},
+	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
+	{name: "releases", nightly: true, tier: tier.Releases},
+	{name: "install", nightly: true, tier: tier.Install},
+	{name: "robustness", nightly: true, tier: tier.Robustness},
+	{name: "etcdsuite", nightly: true, tier: tier.EtcdSuite, alone: true},
+	{name: "versions", nightly: true, tier: tier.Versions, alone: true},
+	{name: "s3", nightly: true, tier: tier.S3},
+	{name: "kube-storage", nightly: true, tier: tier.KubeStorage, alone: true},
+	{name: "kube-integration", nightly: true, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
+	{name: "kube", nightly: true, tier: tier.Kube, make: "kube-binaries", alone: true},
+	{name: "kubeadm", nightly: true, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
+	{name: "chart", nightly: true, tier: tier.Chart, make: "kube-binaries", alone: true},
+
+	// Benchmarks. Those of package testing have no floors, and must only work.
+	{name: "bench-go", nightly: true, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
+	{name: "bench-one", nightly: true, tier: tier.BenchOne, alone: true},
+	{name: "bench-scale", nightly: true, tier: tier.BenchScale, alone: true},
+	{name: "bench-kube", nightly: true, tier: tier.BenchKube, make: "kube-binaries", alone: true},
+}
+
+var (
+	faultSuites = []string{"tests/faults", "tests/reshard"}
+	// clockSuites are the suites whose processes may hold the clock.
+	clockSuites = []string{
+		"tests/faults", "tests/client", "tests/conformance", "tests/ownership", "tests/integration", "tests/linearizability", "tests/recipes",
+	}
+	// These tests expect reads to reach the coordinator, or advance the clock by hand.
+	needASharedClock = []string{"TestMetrics", "TestMetricsOfFailures", "TestTracing"}
+)
+
+// isUsual reports whether the test runs for every change.
+func isUsual(t test) bool { return (t.tier == tier.Quick || t.tier == tier.CI) && !t.isBenchmark() }
+
+func usualIn(dirs ...string) func(test) bool {
+	return func(t test) bool { return isUsual(t) && t.below(dirs...) }
+}
+
+func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.grows }
+
+func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
+
+// racedInCI chooses the quick tests of the library and of the server.
+func racedInCI(t test) bool {
+	return isRaceable(t) && t.tier == tier.Quick && (t.pkg.library || t.below("cmd/metaetcd/internal/server"))
+}
