@@ -72,6 +72,8 @@ func (n *node) serveCommand() []string {
 // superviseServe keeps serve running until ctx ends.
 func (n *node) superviseServe(ctx context.Context, lg *zap.Logger) {
 	serve, argv := n.newChild("serve", lg), n.serveCommand()
+	// serve exits while a new coordinator is not adopted yet, and must be back soon after.
+	serve.longestDelay = 2 * interval
 	defer serve.stop(stopTime)
 	for serve.start(argv); syncutil.Pause(ctx, quickInterval) == nil; {
 		serve.start(argv)
