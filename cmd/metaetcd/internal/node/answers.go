@@ -24,13 +24,16 @@ type answer struct {
 	address
 	state state
 	err   error // why it is silent
+	// wasEmpty is set if a silent server was empty within startTime. Its node may have just
+	// handed the peer port to a new etcd.
+	wasEmpty bool
 
 	// A server with data tells these.
 	clusterID uint64
 	memberID  uint64
 	members   raftList // may be outdated unless quorum is set
 	quorum    bool     // members comes from a linearizable read
-	removedMe bool     // it has a quorum, and on record that our data's identity was removed
+	removed   []uint64 // of the members that our data knows, those whose removal its quorum has on record
 
 	// A node tells these while it runs no etcd.
 	sameList bool   // its file has the same endpoints as ours

@@ -51,12 +51,14 @@ func (s situation) cannotGrow(q answer) bool {
 // coordinatorWithoutQuorum decides for a server whose cluster has no quorum, although
 // most hosts answer.
 func (s situation) coordinatorWithoutQuorum() decision {
-	voters, ours := s.voters(), s.servers.of(s.data.clusterID)
+	voters, ours := s.members().voters(), s.servers.of(s.data.clusterID)
 	electing := len(voters.where(ours.in(running).includes)) > len(voters)/2
 	hopeless := len(voters) > 0 && len(voters.where(ours.includes)) <= len(voters)/2
 	switch {
 	case electing && len(s.others().in(empty)) == 0 && len(s.rivals()) == 0:
 		return because(run, "no quorum; waiting for an election")
+	case !s.verdict.known && len(s.verdict.lost) == 0:
+		return because(run, "no quorum; about to ask the members")
 	case !s.verdict.known: // its witnesses may be all that shows how far those members had come
 		return because(run, "no quorum; the coordinator starts again once these members have one: %s", strings.Join(s.verdict.lost, ", "))
 	case hopeless:

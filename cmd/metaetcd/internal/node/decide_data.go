@@ -6,10 +6,8 @@ import "slices"
 func (s situation) withData() decision {
 	quorums := s.quorums()
 	mine := quorums.listing(s.data.memberID)
-	// A list without us proves nothing, since an old copy has one too. A removal does.
-	removers := quorums.where(func(q answer) bool { return q.removedMe && !s.stored.gaveUp(q) })
 	switch {
-	case len(removers) > 0 && !s.data.ranAlone:
+	case len(quorums.where(s.isDismissedBy)) > 0 && !s.data.ranAlone:
 		return s.giveUpData("this server was removed from its cluster")
 	case s.isSuperseded():
 		return because(discard, "the coordinator is the cluster on %s", s.chosen())
@@ -29,6 +27,14 @@ func (s situation) withData() decision {
 		return s.withoutQuorum()
 	}
 	return s.withQuorum(mine)
+}
+
+// isDismissedBy reports whether the quorum q has gone on from our data without us. A list
+// that lacks us proves nothing, since an old copy has one too. A removal does, unless our
+// side has gone on as well: it has removed one of q's members, or added one that q never had.
+func (s situation) isDismissedBy(q answer) bool {
+	_, added := s.members().find(func(m raftMember) bool { return !q.members.has(m.ID) && !slices.Contains(q.removed, m.ID) })
+	return slices.Contains(q.removed, s.data.memberID) && !s.stored.gaveUp(q) && !added
 }
 
 // isHalfForced reports whether a force has removed the other servers, and was then
@@ -194,17 +200,9 @@ func (s situation) withoutQuorum() decision {
 		return because(run, "no quorum; waiting for %s to start etcd", others.in(held)).advise("if they cannot, %s", s.forceAdvice())
 	case len(others.in(empty)) > 0:
 		return because(run, "no quorum, and no data on %s", others.in(empty)).stuckUntil("bring the data back, or %s", s.forceAdvice())
-	case len(s.unlisted(s.voters())) > 0:
-		return because(run, "no quorum; the cluster counts on %s, which the file does not list", s.unlisted(s.voters())).
+	case len(s.unlisted(s.members().voters())) > 0:
+		return because(run, "no quorum; the cluster counts on %s, which the file does not list", s.unlisted(s.members().voters())).
 			advise("if they are gone for good, %s", s.forceAdvice())
 	}
 	return because(run, "no quorum; waiting for an election")
-}
-
-// voters returns the voters that this server knows.
-func (s situation) voters() raftList {
-	if members := s.own().members; len(members) > 0 {
-		return members.voters()
-	}
-	return s.stored.members.voters()
 }

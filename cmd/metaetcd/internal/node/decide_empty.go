@@ -26,7 +26,7 @@ func (s situation) mayFound() decision {
 	// The lowest of those that the operator has chosen founds, or else the lowest of all.
 	founders := lower.in(founding)
 	if !s.ordered {
-		founders = others.in(founding)
+		founders = others.where(func(a answer) bool { return a.state == founding || a.wasEmpty })
 	}
 	needsAll := !s.ordered && (!s.verdict.known || !s.mostAnswer())
 	stranger := slices.IndexFunc(s.callers, func(c caller) bool { return !c.isAmong(others) })

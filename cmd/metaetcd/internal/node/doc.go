@@ -12,7 +12,7 @@
 //     has answered that it is empty. The coordinator needs a majority, and the members.
 //     Each founding has a new cluster ID.
 //   - A member's data that can run yields only to a quorum that has its removal on
-//     record. If two servers have removed each other, both stay.
+//     record. If its own side has removed or added servers since, both stay.
 //   - A member's data that cannot run yields only to a majority of the listed servers.
 //     Exits that etcd does not blame on the data cost none.
 //   - A member's data is never deleted, and never yields to another cluster ID.

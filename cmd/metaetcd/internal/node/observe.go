@@ -57,7 +57,7 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 	now := situation{
 		name: s.name, coordinator: s.name == coordinatorName, self: s.self,
 		data: has, aside: len(s.disk.asides()), ordered: order == has.identity(),
-		leaderless: s.leaderless.length(), doomed: s.doomed.length(),
+		leaderless: s.leaderless.length(),
 	}
 	err := s.standIn(now, started)
 	now.stored = s.stored
@@ -69,6 +69,7 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 	now.etcd.started = started
 	now.etcd.mute = s.mute.update(s.answered && os.IsTimeout(own.err))
 	now.leaderless = s.leaderless.update(has.kind == hasLog && !hasQuorum)
+	now.doomed = s.doomed.length()
 	now.unready = s.unready.update(!own.quorum)
 
 	// The node's own files go once they have served.
@@ -146,9 +147,13 @@ func (s *server) askServers(ctx context.Context, now *situation) {
 		wg.Go(func() { now.taken = s.isTaken(ctx, p) })
 	}
 	now.servers = s.probe(ctx, s.self)
+	known := []uint64{now.data.memberID}
+	for _, m := range now.members().where(func(m raftMember) bool { return m.ID != now.data.memberID }) {
+		known = append(known, m.ID)
+	}
 	for i, a := range now.servers {
 		if a.quorum && a.clusterID == now.data.clusterID && !a.members.has(now.data.memberID) {
-			wg.Go(func() { now.servers[i].removedMe = s.hasRemoved(ctx, a, now.data.memberID) })
+			wg.Go(func() { now.servers[i].removed = s.removedAmong(ctx, a, known) })
 		}
 	}
 	wg.Wait()

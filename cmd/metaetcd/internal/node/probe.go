@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -25,6 +26,8 @@ const (
 	probeTimeout = 2 * time.Second
 	// retryWait is how long a probe waits for a server that was silent the last time.
 	retryWait = 50 * time.Millisecond
+	// startTime is how long a new etcd may take to answer.
+	startTime = 5 * time.Second
 )
 
 // probe asks all servers at once. self is the node's own, or -1.
@@ -51,7 +54,12 @@ type silences struct {
 	retries singleflight.Group
 
 	mu   sync.Mutex
-	last map[address]answer // also of those that have answered
+	last map[address]lastHeard // also of those that have answered
+}
+
+type lastHeard struct {
+	answer
+	emptyAt time.Time // when it last had no data
 }
 
 // ask returns a fresh answer, or silence, which is always a safe thing to assume.
@@ -71,17 +79,23 @@ func (s *silences) ask(ctx context.Context, at address, ask func(context.Context
 func (s *silences) wasSilent(at address) (answer, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a, asked := s.last[at]
-	return a, asked && a.state == silent
+	last, asked := s.last[at]
+	return last.answer, asked && last.state == silent
 }
 
+// note records an answer, and returns it with what the earlier ones add.
 func (s *silences) note(a answer) answer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last == nil {
-		s.last = map[address]answer{}
+		s.last = map[address]lastHeard{}
 	}
-	s.last[a.address] = a
+	emptyAt := s.last[a.address].emptyAt
+	if a.state == empty || a.state == founding {
+		emptyAt = time.Now()
+	}
+	a.wasEmpty = a.state == silent && time.Since(emptyAt) < startTime
+	s.last[a.address] = lastHeard{a, emptyAt}
 	return a
 }
 
@@ -178,6 +192,11 @@ func (c *cluster) askStatus(ctx context.Context, at address) (*pb.StatusResponse
 	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
 	defer cancel()
 	return pb.NewMaintenanceClient(c.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+}
+
+// removedAmong returns those of the raft members whose removal the quorum q has on record.
+func (c *cluster) removedAmong(ctx context.Context, q answer, ids []uint64) []uint64 {
+	return slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return q.members.has(id) || !c.hasRemoved(ctx, q, id) })
 }
 
 // hasRemoved asks an etcd whether it has a member's removal on record, in the way that

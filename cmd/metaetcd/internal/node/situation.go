@@ -60,6 +60,14 @@ func (s situation) own() answer { return s.servers[s.self] }
 
 func (s situation) others() answers { return slices.Delete(slices.Clone(s.servers), s.self, s.self+1) }
 
+// members returns the member list that this server knows.
+func (s situation) members() raftList {
+	if members := s.own().members; len(members) > 0 {
+		return members
+	}
+	return s.stored.members
+}
+
 // quorums returns the servers with a quorum that concern this one: those of its
 // data's cluster, or all if it does not know its cluster.
 func (s situation) quorums() answers {
