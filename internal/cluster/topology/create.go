@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // maxChunk limits the records that one transaction creates. Each is a nested
@@ -49,25 +50,45 @@ func initialValue(kind format.KeyKind, begin int64) (value []byte, ok bool) {
 	return nil, false
 }
 
-// create initializes the members that have no topology record yet, in name
-// order. It returns again if another process has initialized one meanwhile.
+// create initializes the members that have no topology record yet. It returns
+// again if another process has initialized one meanwhile.
+//
+// The first member goes alone, because its record decides among the IDs that
+// concurrent creators have drawn. The others go together, so that creation
+// takes no longer with more members.
 func (o *opener) create(ctx context.Context, v *view) (again bool, err error) {
 	if o.want.ClusterID == 0 {
 		o.want.ClusterID = randomID()
 	}
+	var empty []int
 	for i, m := range v.members {
-		if m.topo != nil || m.missing != nil {
-			continue
+		if m.topo == nil && m.missing == nil {
+			empty = append(empty, i)
 		}
-		if again, err = o.createMember(ctx, i); err != nil {
-			return false, wire.WithMember(o.names[i], fmt.Errorf("creating its records: %w", err))
-		}
-		if again {
-			return true, nil
-		}
-		o.fresh = true
 	}
-	return false, nil
+	if len(empty) == 0 {
+		return false, nil
+	}
+	if again, err = o.createMembers(ctx, empty[:1]); again || err != nil {
+		return again, err
+	}
+	return o.createMembers(ctx, empty[1:])
+}
+
+// createMembers calls createMember for the given members concurrently.
+func (o *opener) createMembers(ctx context.Context, members []int) (again bool, err error) {
+	overtaken := make([]bool, len(members))
+	created := make([]bool, len(members))
+	err = syncutil.FanOutAll(len(members), func(n int) (err error) {
+		i := members[n]
+		if overtaken[n], err = o.createMember(ctx, i); err != nil {
+			return wire.WithMember(o.names[i], fmt.Errorf("creating its records: %w", err))
+		}
+		created[n] = !overtaken[n]
+		return nil
+	})
+	o.fresh = o.fresh || slices.Contains(created, true)
+	return err == nil && slices.Contains(overtaken, true), err
 }
 
 // memberRecords returns the keys of the records that every member has, apart from

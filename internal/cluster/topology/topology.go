@@ -4,9 +4,9 @@
 // Every member records the whole topology: its own name, the names and numbers
 // of all members, the member that keeps the compacted revision, the slot count,
 // the sharding policy, and the IDs of the meta cluster and the coordinator.
-// Creation visits the members in name order. On each, it writes the other
-// reserved records and then the topology record. All writes are create-only,
-// and require that there is no topology record yet.
+// Creation visits the first member in name order, and then all others at once.
+// On each, it writes the other reserved records and then the topology record.
+// All writes are create-only, and require that there is no topology record yet.
 //
 // # Invariants
 //

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -201,12 +202,13 @@ func TestInterruptedCreationsComplete(t *testing.T) {
 		for n := 0; ; n++ {
 			w := newEtcdSet("a", "b", "c")
 			ctx, crash := context.WithCancel(t.Context())
-			var writes int
+			var sent atomic.Int32
 			via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if !etcdfake.Writes(req) {
 					return do()
 				}
-				if writes++; writes <= n {
+				writes := int(sent.Add(1))
+				if writes <= n {
 					return do()
 				}
 				crash()
