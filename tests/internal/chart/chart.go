@@ -46,6 +46,9 @@ var colours = []color.Color{
 	color.RGBA{R: 0x6b, G: 0x72, B: 0x80, A: 0xff},
 	color.RGBA{R: 0x1d, G: 0x6f, B: 0xd8, A: 0xff},
 	color.RGBA{R: 0xd9, G: 0x6b, B: 0x0c, A: 0xff},
+	color.RGBA{R: 0x1a, G: 0x8f, B: 0x5a, A: 0xff},
+	color.RGBA{R: 0x9b, G: 0x3f, B: 0xb5, A: 0xff},
+	color.RGBA{R: 0xc6, G: 0x28, B: 0x39, A: 0xff},
 }
 
 // Save writes the chart to a file, whose name must end in .svg.
@@ -55,7 +58,7 @@ func (c *Chart) Save(file string) error {
 	p.Title.Padding, p.BackgroundColor = 3*vg.Millimeter, color.White
 	p.X.Scale, p.X.Tick.Marker = plot.LogScale{}, counts(c.Lines)
 	if c.LogY {
-		p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, plot.LogTicks{Prec: -1}
+		p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, doublings{}
 	} else {
 		p.Y.Min = 0
 	}
@@ -89,6 +92,17 @@ func counts(lines []Line) plot.Ticker {
 				ticks = append(ticks, plot.Tick{Value: pt.X, Label: fmt.Sprint(math.Round(pt.X))})
 			}
 		}
+	}
+	return ticks
+}
+
+// doublings puts a tick at each power of two.
+type doublings struct{}
+
+// Ticks implements plot.Ticker.
+func (doublings) Ticks(low, high float64) (ticks []plot.Tick) {
+	for value := math.Exp2(math.Ceil(math.Log2(low))); value <= high; value *= 2 {
+		ticks = append(ticks, plot.Tick{Value: value, Label: fmt.Sprint(value)})
 	}
 	return ticks
 }
