@@ -6,6 +6,7 @@ type Coord struct {
 	has          bool // the clock exists
 	epoch, clock int64
 	nonce, claim int64
+	closed       int64 // recorded by the last compaction
 
 	owner  int64 // token of the last change of ownership
 	held   bool  // a process allocates stamps in memory

@@ -29,7 +29,7 @@ type Freeze struct {
 // fence suffices even if a part is still to come: the stream has shown that
 // part's locks before the fence, so its keys are frozen.
 func (p *Process) closesOn(s *Stream, T int64) bool {
-	if T <= s.F || !p.w.enabled(ownFenceCloses) && T <= p.streams[0].F {
+	if T <= s.fenced() || !p.w.enabled(ownFenceCloses) && T <= p.streams[0].F {
 		return true
 	}
 	if pt := p.parts[T]; pt != nil && p.w.enabled(ownPartCloses) {

@@ -24,6 +24,7 @@ func (t *Task) compact(R int64) {
 	}); !ok {
 		return
 	}
+	t.recordClosed()
 	for _, s := range p.streams {
 		lo := s.lo(R - 1)
 		t.callMember(s.m, "compact", func() any {

@@ -4,11 +4,15 @@ package main
 type FenceResponse struct {
 	epoch, F, clk int64
 	pos           int
+	refused       bool // the member is full, and nothing else is set
 }
 
 // raiseFence raises the fence to F if the member is in the given epoch. The
 // member then rejects stamps at or below F.
 func (w *World) raiseFence(m *Member, epoch, F int64) any {
+	if w.isFull(m) {
+		return FenceResponse{refused: true}
+	}
 	if m.epoch == epoch && m.F < F {
 		m.F = F
 		rv := m.recorded()
@@ -37,7 +41,7 @@ func (t *Task) fence(keys Keys, T, epoch int64) {
 			continue
 		}
 		r, ok := t.callMember(m, "fence", func() any { return w.raiseFence(m, epoch, T) })
-		if !ok {
+		if !ok || r.(FenceResponse).refused {
 			continue
 		}
 		if r.(FenceResponse).epoch != epoch {

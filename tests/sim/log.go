@@ -8,6 +8,7 @@ type Stream struct {
 	created      bool
 	begin, pos   int // revisions (begin, pos] were applied; pos -1: not open
 	epoch, F     int64
+	settled      int64 // counts as a fence; see Task.settle
 	highestStamp int64 // in the applied revisions
 	ready        bool  // the process serves this member, from C0 on
 	W, C0        int64 // closed revision of unlocked keys, and its first value
@@ -164,11 +165,14 @@ func (p *Process) advance() {
 	p.dispatch()
 }
 
+// fenced returns the revision up to which only parts can still commit on the member.
+func (s *Stream) fenced() int64 { return max(s.F, s.settled) }
+
 // fenced returns the lowest fence among the streams.
 func (p *Process) fenced() int64 {
 	fenced := int64(1 << 62)
 	for _, s := range p.streams {
-		fenced = min(fenced, s.F)
+		fenced = min(fenced, s.fenced())
 	}
 	return fenced
 }

@@ -51,6 +51,7 @@ func main() {
 	flag.IntVar(&s.maxLoss, "maxloss", math.MaxInt32, "lose the coordinator at most this many times per run")
 	flag.IntVar(&s.size, "size", 1, "scale the length of a run")
 	flag.IntVar(&s.hold, "hold", 50, "percent of runs in which processes acquire the clock")
+	flag.IntVar(&s.full, "full", 25, "percent of runs in which members run out of space")
 	flag.BoolVar(&s.speculate, "speculate", true, "make half of the linearizable reads speculative")
 	flag.Int("occupy", 0, "has no effect; accepted for compatibility")
 	flag.BoolVar(&s.trace, "v", false, "print every step")

@@ -59,8 +59,24 @@ func TestProtocolHoldsWithAHeldClock(t *testing.T) {
 	}
 }
 
+// Processes start while members are full.
+func TestProtocolHoldsWithFullMembers(t *testing.T) {
+	s, settlements := settings(), 0
+	s.full, s.hold = 100, 25
+	for seed := int64(1); seed <= 60; seed++ {
+		w := run(seed, s)
+		if w.violation != "" {
+			t.Fatalf("seed %d: %s", seed, w.violation)
+		}
+		settlements += w.settlements
+	}
+	if settlements < 30 {
+		t.Fatalf("evidence has replaced %d fences: the runs cover too little", settlements)
+	}
+}
+
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan"}
+var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach"}
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
@@ -139,6 +155,13 @@ func TestRulesAreNeeded(t *testing.T) {
 		"cFence": "",
 		"cPart":  "",
 		"cLock":  "",
+
+		// Full members.
+		"fRefused": "W=",
+		"fEvery":   "W=",
+		"fOwn":     "W=",
+		"fReach":   "",
+		"fCompact": "full members keep a new process from reading",
 
 		// Snapshots.
 		"mTail":        "replay",

@@ -78,6 +78,7 @@ func (m *Member) raiseClock(c Clock) {
 	order := cmp.Or(cmp.Compare(c.epoch, m.clock.epoch), cmp.Compare(c.max, m.clock.max), cmp.Compare(c.W, m.clock.W))
 	if order > 0 || !m.w.enabled(clockOnlyRises) {
 		m.clock = c
+		m.closed = min(c.W, m.w.highestClosed())
 	}
 }
 

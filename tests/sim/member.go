@@ -7,6 +7,7 @@ type Member struct {
 	id               int
 	epoch, F         int64
 	clock            Clock
+	closed           int64          // the clock record's closed revision, as far as it holds for all members
 	named            int64          // the highest stamp in any manifest
 	slots            [maxKeys]int64 // the slots' clocks
 	lock             [maxKeys]int64 // by slot: the locking transaction, or 0
@@ -20,6 +21,7 @@ type Member struct {
 	lastManifest     int // the last revision that put the outer manifest
 	compacted        int // the first readable revision
 	unavailableUntil int // a step
+	fullUntil        int // a step
 }
 
 // Revision is a member revision. Locks, clock and keys are the state after it.

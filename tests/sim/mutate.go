@@ -15,9 +15,12 @@ type detection struct {
 }
 
 // mutate disables a rule and runs up to n seeds, until one has a violation.
-// Processes hold the clock, or speculate, only if the rule is about that.
+// Processes hold the clock or speculate, and members fill up, only if the rule is about that.
 func mutate(r *Rule, s Settings, from, n int64) detection {
-	s.hold, s.speculate = 0, r.flag[0] == 'g'
+	s.hold, s.full, s.speculate = 0, 0, r.flag[0] == 'g'
+	if r.flag[0] == 'f' {
+		s.full = 100
+	}
 	if r.flag[0] == 'h' || r.flag[0] == 'b' {
 		s.hold = 100
 	}

@@ -86,6 +86,15 @@ func (w *World) genMaxBuffered() int64 {
 
 // newProcess starts a process, its background tasks and its clients.
 func (w *World) newProcess() {
+	p := w.newIdleProcess()
+	for range 1 + w.rng.Intn(w.clients) {
+		n := 1 + w.rng.Intn(8*w.size)
+		w.spawn(p, true, func(t *Task) { t.runClient(n) })
+	}
+}
+
+// newIdleProcess starts a process and its background tasks.
+func (w *World) newIdleProcess() *Process {
 	members := len(w.members)
 	p := &Process{
 		w: w, id: len(w.procs), up: true, epoch: 1, requested: map[int64]int{},
@@ -121,10 +130,7 @@ func (w *World) newProcess() {
 			w.spawn(p, false, func(t *Task) { t.writeQueue(mi) })
 		}
 	}
-	for range 1 + w.rng.Intn(w.clients) {
-		n := 1 + w.rng.Intn(8*w.size)
-		w.spawn(p, true, func(t *Task) { t.runClient(n) })
-	}
+	return p
 }
 
 // serves reports whether the process serves at least one member.

@@ -15,6 +15,9 @@ func run(seed int64, s Settings) *World {
 	}
 	w.runWithoutFaults()
 	if w.violation == "" {
+		w.checkFull()
+	}
+	if w.violation == "" {
 		w.drain()
 	}
 	w.stopTasks()
@@ -58,6 +61,9 @@ func newWorld(seed int64, s Settings) *World {
 			w.reads, w.singleKeyReads, w.acquires, w.size = 0.4, true, 0.5, 4*w.size
 		}
 	}
+	if s.full > 0 && r.Intn(100) < s.full {
+		w.fills, w.size = pick(0.0005, 0.002), 2*w.size
+	}
 	for range 2 + r.Intn(3) {
 		w.newProcess()
 	}
@@ -69,6 +75,9 @@ func newWorld(seed int64, s Settings) *World {
 func (w *World) runWithoutFaults() {
 	w.faultFree, w.grace, w.acquires = true, max(w.grace, 0.1), min(w.acquires, 0.005)
 	w.log("FAULTS STOP")
+	for _, m := range w.members {
+		m.fullUntil = 0
+	}
 	if w.coin(0.5) {
 		w.checkDegraded()
 	}

@@ -142,6 +142,9 @@ func (w *World) stepFaults() {
 	if w.coin(w.outages) {
 		w.makeUnavailable(w.members[w.rng.Intn(len(w.members))], w.step+w.rng.Intn(3000))
 	}
+	if w.fills > 0 && w.coin(w.fills) {
+		w.fill(w.members[w.rng.Intn(len(w.members))], w.step+w.rng.Intn(4000))
+	}
 	if w.pauses > 0 && w.coin(w.pauses) {
 		w.pauseProcess()
 	}

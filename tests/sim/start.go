@@ -50,12 +50,16 @@ func (t *Task) begin(s *Stream) {
 		if !ok {
 			continue
 		}
-		if r.(FenceResponse).epoch != epoch {
+		switch resp := r.(FenceResponse); {
+		case resp.refused:
+			t.settle(s, C)
+		case resp.epoch != epoch:
 			t.syncEpoch()
 			continue
+		default:
+			p.noteRaise(s.m.id, resp)
 		}
-		p.noteRaise(s.m.id, r.(FenceResponse))
-		if t.wait(true, func() bool { return s.F >= C }) {
+		if t.wait(true, func() bool { return s.fenced() >= C }) {
 			s.C0, s.W, s.ready = C, C, true
 			p.advance()
 			w.log("p%d serves M%d at %d", p.id, s.m.id, C)
@@ -69,6 +73,10 @@ func (t *Task) fenceStart(C, epoch int64) bool {
 	w, good := t.w, true
 	for _, m := range w.members {
 		r, ok := t.callMember(m, "start fence", func() any { return w.raiseFence(m, epoch, C) })
+		if ok && r.(FenceResponse).refused {
+			good = good && t.settle(t.p.streams[m.id], C)
+			continue
+		}
 		good = good && ok && r.(FenceResponse).epoch == epoch
 		if good {
 			t.p.noteRaise(m.id, r.(FenceResponse))
@@ -80,7 +88,7 @@ func (t *Task) fenceStart(C, epoch int64) bool {
 // waitForFences waits until every stream has shown a fence at or above C.
 func (t *Task) waitForFences(C, epoch int64) {
 	shown := func() bool {
-		return !slices.ContainsFunc(t.p.streams, func(s *Stream) bool { return s.F < C })
+		return !slices.ContainsFunc(t.p.streams, func(s *Stream) bool { return s.fenced() < C })
 	}
 	for !t.wait(true, shown) {
 		if t.w.enabled(raisesAreNoted) {

@@ -64,19 +64,21 @@ func (w *World) checkDegraded() {
 // probe makes a process read the keys, put one of them, and read them again.
 func (w *World) probe(p *Process, keys Keys) *probe {
 	pr := &probe{p: p, keys: keys}
-	begin := func(op *Op) *Op {
-		op.id, op.start = len(w.ops), w.step
-		w.ops = append(w.ops, op)
-		return op
-	}
 	w.spawn(p, false, func(t *Task) {
 		t.wait(false, func() bool { return p.closedFor(keys) > 0 })
-		t.readOp(begin(&Op{read: linearizableRead, reads: keys}))
-		t.writeOp(begin(&Op{then: []Action{w.genPut(w.randomKey(keys))}}))
-		t.readOp(begin(&Op{read: linearizableRead, reads: keys}))
+		t.readOp(w.beginOp(&Op{read: linearizableRead, reads: keys}))
+		t.writeOp(w.beginOp(&Op{then: []Action{w.genPut(w.randomKey(keys))}}))
+		t.readOp(w.beginOp(&Op{read: linearizableRead, reads: keys}))
 		pr.done = true
 	})
 	return pr
+}
+
+// beginOp adds an operation that starts now to the history.
+func (w *World) beginOp(op *Op) *Op {
+	op.id, op.start = len(w.ops), w.step
+	w.ops = append(w.ops, op)
+	return op
 }
 
 // randomKey picks one of the keys.

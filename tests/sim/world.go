@@ -13,6 +13,7 @@ type Settings struct {
 	maxLoss   int     // limit on those losses
 	size      int     // scales the length of a run
 	hold      int     // percent of runs with a held clock
+	full      int     // percent of runs in which members run out of space
 	speculate bool    // half of the linearizable reads are speculative
 	trace     bool    // print every step
 }
@@ -20,6 +21,7 @@ type Settings struct {
 // Rates are a run's probabilities, per step or per request.
 type Rates struct {
 	timeout, drop, grace, crash, loss, slow, breaks, compactions, outages float64
+	fills                                                                 float64 // that a member runs out of space
 	// These are nonzero only in runs with a held clock.
 	acquires, revokes, duplicates, pauses, reads float64
 	singleWriter                                 float64 // that a batch skips guards
@@ -66,7 +68,8 @@ type World struct {
 
 	acquired, released, revoked int // changes of clock ownership
 
-	fastGets int
+	fastGets    int
+	settlements int // fences that evidence has replaced
 }
 
 // fail records a violation, unless the run already has one.
