@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -87,9 +88,9 @@ func TestLostMarkIsSentToAnotherMember(t *testing.T) {
 	}
 }
 
-// A batch whose response was lost may have been rejected. It is not marked,
-// because it may also still be in flight.
-func TestLostRejectionIsNotMarked(t *testing.T) {
+// A batch whose response was lost may have been rejected. It may also still be in
+// flight, so it is marked only once a fence has shut it out.
+func TestLostRejectionIsMarkedAfterTheFence(t *testing.T) {
 	bubble(t, 2, func(t *testing.T, c *cluster) {
 		p, m := c.start(nil), c.members[0]
 		key := c.keysOn(0, 1)[0]
@@ -99,14 +100,18 @@ func TestLostRejectionIsNotMarked(t *testing.T) {
 			require.NoError(t, err)
 			return nil, errFault
 		}))
+		c.members[1].setFault(once(func(_ context.Context, _ *pb.TxnRequest, do func() (*pb.TxnResponse, error)) (*pb.TxnResponse, error) {
+			_, fence := m.fence()
+			assert.EqualValues(t, 2, fence, "the mark must follow the fence")
+			return do()
+		}))
 		r, err := p.try(ctx, kvtest.PutTxn(key, "v"))
 		require.NoError(t, err)
 		require.True(t, r.Resolved)
 		require.False(t, r.Outcome.Committed)
-		require.Empty(t, c.markKinds(r.Stamp))
+		require.Equal(t, []format.MarkKind{format.MarkAbandoned}, c.markKinds(r.Stamp))
 		p.stop()
 		c.requireResolved(p)
-		require.Empty(t, c.markKinds(r.Stamp))
 	})
 }
 

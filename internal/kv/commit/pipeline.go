@@ -153,6 +153,7 @@ func (p *Pipeline) Close() {
 	p.CloseQueues()
 	timer := time.AfterFunc(stallAfter, p.cancel)
 	p.wg.Wait()
+	p.markLeftovers()
 	timer.Stop()
 	p.cancel()
 }

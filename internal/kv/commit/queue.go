@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -35,6 +36,7 @@ type writeQueue struct {
 	closed   bool // accepts no operations and takes no stamps
 	stamping bool // stampLoop may still have operations of this queue
 	done     bool // sendLoop has ended
+	full     bool // the member has refused the last batch
 
 	pending   []*Op   // waiting for a stamp
 	nextPrune int     // len(pending) at which enqueue prunes next
@@ -137,7 +139,19 @@ func (q *writeQueue) healthy() bool {
 	return q.healthyLocked()
 }
 
-func (q *writeQueue) healthyLocked() bool { return q.stalled == 0 && !q.done && !q.p.stopped() }
+func (q *writeQueue) healthyLocked() bool {
+	if q.closed && q.full { // There is no time to wait for space.
+		return false
+	}
+	return q.stalled == 0 && !q.done && !q.p.stopped()
+}
+
+// noteSpace records whether the result of a batch shows that the member is full.
+func (q *writeQueue) noteSpace(err error) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.full = wire.IsFull(err)
+}
 
 // overdue reports whether a batch is overdue or in doubt.
 func (q *writeQueue) overdue() bool {

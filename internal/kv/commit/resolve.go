@@ -185,7 +185,13 @@ func (b *batch) resolve(ops []builtOp, cause error) {
 		high = max(high, o.stamp)
 	}
 	for i := range ops {
-		r := b.resolvedResult(b.awaitOutcome(ops[i].stamp, high))
+		out, err := b.awaitOutcome(ops[i].stamp, high)
+		if err == nil && out.Kind == mergedlog.Dead {
+			// Without a mark, every other member would need a fence too, which a
+			// full one refuses.
+			b.abandon(b.q.index+1, ops[i].stamp)
+		}
+		r := b.resolvedResult(out, err)
 		b.deliver(ops[i:i+1], func(int) Result { return r })
 	}
 }

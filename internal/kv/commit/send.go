@@ -170,6 +170,7 @@ func (b *batch) send(ops []builtOp) reply {
 func (b *batch) handleReply(r reply) {
 	ops, abandoned, err := r.ops, r.abandoned, r.err
 	b.updateSingleWriter(r)
+	b.q.noteSpace(err)
 	var wrong *translate.WrongEpochError
 	switch {
 	case err == nil:
@@ -284,6 +285,7 @@ func (b *batch) sendExclusive() {
 	b.q.mu.Lock()
 	b.q.singleWriter.reset()
 	b.q.mu.Unlock()
+	b.q.noteSpace(err)
 	var out translate.Outcome
 	if err == nil {
 		b.recordOwnWrite(resp)

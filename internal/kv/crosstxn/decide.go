@@ -79,7 +79,11 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Abandon(stamps...)
 		return err
 	}
-	x.runner.cfg.Commit.Release(s)
+	if out.Kind == mergedlog.Dead { // It has no mark.
+		x.runner.cfg.Commit.Abandon(s)
+	} else {
+		x.runner.cfg.Commit.Release(s)
+	}
 	if out.Kind == mergedlog.Committed {
 		x.runner.cfg.Commit.Release(stamps[1:]...)
 		return nil

@@ -47,7 +47,7 @@ func TestInDoubtDecisionIsResolved(t *testing.T) {
 		locks   int            // lock requests to the primary, sent only after a conflict
 	}{
 		"committed":           {true, mergedlog.Outcome{Kind: mergedlog.Committed}, nil, nil, map[string]int{"released": 1}, 1, 0},
-		"dead":                {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"released": 2}, 2, 0},
+		"dead":                {false, mergedlog.Outcome{Kind: mergedlog.Dead}, nil, nil, map[string]int{"abandoned": 1, "released": 1}, 2, 0},
 		"fenced":              {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkFenced}, nil, nil, map[string]int{"released": 2}, 2, 0},
 		"locks broken":        {false, mergedlog.Outcome{Kind: mergedlog.Rejected, Reason: format.MarkPinned}, nil, nil, map[string]int{"released": 2}, 2, 1},
 		"definitely rejected": {false, mergedlog.Outcome{}, errUnresolved, errUnresolved, map[string]int{"abandoned": 1}, 1, 0},
