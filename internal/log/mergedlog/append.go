@@ -136,9 +136,13 @@ func (l *Log) noteFenceLocked(m *member, epoch, fence int64) {
 	if epoch > l.epoch.Load() {
 		l.epoch.Store(epoch)
 	}
-	l.minFence = l.members[0].Fence
-	for _, o := range l.members[1:] {
-		l.minFence = min(l.minFence, o.Fence)
+	l.findMinFenceLocked()
+}
+
+func (l *Log) findMinFenceLocked() {
+	l.minFence = forever
+	for _, m := range l.members {
+		l.minFence = min(l.minFence, m.fenced())
 	}
 }
 

@@ -21,6 +21,7 @@ type closing struct {
 	// began is the revision passed to Begin or Start, or 0 before that.
 	// Everything at or below it has committed, except for parts.
 	began   int64
+	settled int64 // see Log.Settle
 	free    int64 // for unlocked keys; at least W, never decreases
 	all     int64 // for all keys; at least W, never decreases
 	limits  map[int]limit
@@ -69,8 +70,8 @@ func (l *Log) Begin(member int, c int64) error {
 	if l.err != nil || m.closing.began > 0 {
 		return l.err
 	}
-	if m.Fence < c {
-		return fmt.Errorf("%w: member %d has %d, begin at %d", ErrNotFenced, member, m.Fence, c)
+	if m.fenced() < c {
+		return fmt.Errorf("%w: member %d has %d, begin at %d", ErrNotFenced, member, m.fenced(), c)
 	}
 	if m.index.base > c {
 		return fmt.Errorf("%w: member %d began with stamp %d, start at %d", ErrClockBroken, member, m.index.base, c)
@@ -79,6 +80,21 @@ func (l *Log) Begin(member int, c int64) error {
 	l.advanceLocked()
 	return nil
 }
+
+// Settle takes the place of a fence at c that a full member has refused. The
+// caller guarantees that every stamp <= c that ever commits there has been
+// appended or precedes the stream, except for parts.
+func (l *Log) Settle(member int, c int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := &l.members[member].closing
+	s.settled = max(s.settled, c)
+	l.findMinFenceLocked()
+	l.advanceLocked()
+}
+
+// fenced returns the revision up to which only parts can still commit on m.
+func (m *member) fenced() int64 { return max(m.Fence, m.closing.settled) }
 
 // closeMembersLocked advances the closed revision of each member.
 func (l *Log) closeMembersLocked() {
@@ -110,7 +126,7 @@ func (l *Log) closeMembersLocked() {
 // freeLocked computes a member's closed revision for unlocked keys. Its cost is
 // linear in the runs of stamps passed.
 func (l *Log) freeLocked(m *member) int64 {
-	w := max(m.closing.free, l.closed.Load(), m.Fence)
+	w := max(m.closing.free, l.closed.Load(), m.fenced())
 	for {
 		if to := l.window.seen.endOf(w + 1); to > w {
 			w = to

@@ -297,6 +297,7 @@ func (l *Log) Start(c int64) error {
 		}
 	}
 	l.advanceLocked() // the fences take W to at least c
+	l.moved.Notify()  // even if every member has begun there already
 	return nil
 }
 
