@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
@@ -135,6 +136,22 @@ func (c *Compactor) raiseHomeLater(rev int64) {
 			}
 		}
 	})
+}
+
+// recordClosed stores the closed revision on the coordinator, if it covers a
+// compaction at rev. The compaction discards the marks below rev, and a process that
+// starts while a member is full needs one or the other. A coordinator that is full
+// or unavailable does not fail the compaction.
+func (c *Compactor) recordClosed(ctx context.Context, rev int64) {
+	closed := c.Feeds.Closed()
+	if closed < rev {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	if err := c.Clock.RecordClosed(ctx, closed); err != nil {
+		c.Logger.Debug("failed to record the closed revision of a compaction", zap.Error(err))
+	}
 }
 
 // compactFullCoordinator drops the coordinator's whole history if it reports

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -28,6 +29,7 @@ type Member struct {
 	inspections *inspectBatcher
 
 	availability *availability
+	refused      atomic.Pointer[time.Time] // see RefusesWrites
 	highest      *history.HighestReader
 
 	mu   sync.Mutex

@@ -33,6 +33,7 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 	}
 	resp, err := m.KV.Txn(ctx, req)
 	m.OnRequest(m.Index, "txn", err)
+	m.noteRefusal(err)
 	if err == nil {
 		m.OnRevision(m.Index, resp.Header.GetRevision())
 	}

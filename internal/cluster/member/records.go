@@ -20,7 +20,9 @@ type Records struct {
 	// Compacted is the meta cluster's compacted revision. The topology names
 	// the member whose record is authoritative.
 	Compacted int64
-	Held      []mergedlog.Lock // set only by ReadRecordsAndLocks
+	// Closed is a revision that the last writer had closed on all members.
+	Closed int64
+	Held   []mergedlog.Lock // set only by ReadRecordsAndLocks
 }
 
 // ReadRecords reads the member's records linearizably. It fails if one is
@@ -63,7 +65,7 @@ func (m *Member) readWith(ctx context.Context, more ...*pb.RequestOp) (Records, 
 	var errs [3]error
 	r.Epoch, r.Fence, errs[0] = format.ParsePair(values[0])
 	clock, err := format.ParseClock(values[1])
-	r.Clock, errs[1] = clock.Highest, err
+	r.Clock, r.Closed, errs[1] = clock.Highest, clock.Closed, err
 	r.Compacted, errs[2] = format.ParseNumber(values[2])
 	return r, resp.Responses[len(keys):], errors.Join(errs[:]...)
 }

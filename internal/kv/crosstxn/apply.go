@@ -23,15 +23,8 @@ import (
 // then removes the record. Any process may repeat any step. It retries until
 // ctx ends.
 func (r *Runner) rollForward(ctx context.Context, primary int, id format.TxnID, d format.Decision) error {
-	var g errgroup.Group // An unavailable member must delay only its own parts.
-	var ids []format.TxnID
-	for _, t := range d.All(id) {
-		// A resolver may have written an abort record for t before it found t
-		// in this record.
-		ids = append(ids, t.ID)
-		g.Go(func() error { return r.applyAll(ctx, t, func(int) {}) })
-	}
-	if err := g.Wait(); err != nil {
+	ids, err := r.applyDecision(ctx, id, d)
+	if err != nil {
 		return err
 	}
 	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
@@ -40,6 +33,19 @@ func (r *Runner) rollForward(ctx context.Context, primary int, id format.TxnID, 
 		}
 	}
 	return nil
+}
+
+// applyDecision applies the parts of all transactions in a decision record, and
+// returns the IDs of the records that can then be removed.
+func (r *Runner) applyDecision(ctx context.Context, id format.TxnID, d format.Decision) (ids []format.TxnID, err error) {
+	var g errgroup.Group // An unavailable member must delay only its own parts.
+	for _, t := range d.All(id) {
+		// A resolver may have written an abort record for t before it found t
+		// in this record.
+		ids = append(ids, t.ID)
+		g.Go(func() error { return r.applyAll(ctx, t, func(int) {}) })
+	}
+	return ids, g.Wait()
 }
 
 // applyAll applies the parts of a decided transaction, in order on each member.
@@ -107,7 +113,7 @@ func (r *Runner) sendWithRetry(
 	m := r.cfg.Members[at]
 	for warned := false; ; {
 		sendCtx, cancel := r.cfg.Stopper.WithGrace(r.cfg.Timeout, member.CloseTimeout)
-		resp, err := m.Send(tracing.Follow(sendCtx, ctx), req)
+		resp, err := sendIfNeeded(tracing.Follow(sendCtx, ctx), m, req)
 		cancel()
 		for _, f := range onAttempt {
 			f(err)
@@ -128,6 +134,21 @@ func (r *Runner) sendWithRetry(
 	}
 }
 
+// sendIfNeeded sends a request. A full member refuses even one whose guards would
+// fail, such as a part that was applied before. sendIfNeeded then tries the guards
+// alone, and returns their rejection.
+func sendIfNeeded(ctx context.Context, m *member.Member, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	resp, err := m.Send(ctx, req)
+	if !wire.IsFull(err) || len(req.Compare) == 0 {
+		return resp, err
+	}
+	guards, guardsErr := m.Send(ctx, &pb.TxnRequest{Compare: req.Compare, Failure: req.Failure})
+	if guardsErr == nil && !guards.Succeeded {
+		return guards, nil
+	}
+	return nil, err
+}
+
 // FinishDecided applies all transactions decided at or below the stamp now,
 // before a feed starts there. The streams may have started after some of their
 // parts, and would otherwise wait for those forever. The caller must have
@@ -137,16 +158,23 @@ func (r *Runner) sendWithRetry(
 func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) error {
 	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
 		decided, err := member.RetryTransient(ctx, m.ReadDecided)
+		if err != nil {
+			return err
+		}
+		var done []format.TxnID
 		for id, d := range decided {
 			switch {
-			case err != nil:
 			case d.Aborted && d.Epoch < r.cfg.Clock.Epoch(): // Its writer can no longer decide it.
-				_, err = r.sendWithRetry(ctx, m.Index, removeDecisions([]format.TxnID{id}))
+				done = append(done, id)
 			case !d.Aborted && slices.ContainsFunc(d.All(id), func(t format.Decided) bool { return t.Stamp <= now }):
-				err = r.rollForward(ctx, m.Index, id, d)
+				ids, err := r.applyDecision(ctx, id, d)
+				if err != nil {
+					return err
+				}
+				done = append(done, ids...)
 			}
 		}
-		return err
+		return r.removeUnlessFull(ctx, m, done)
 	})
 	if err != nil {
 		return err
@@ -158,6 +186,25 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 		}
 		return m.NotReached(rev, f.Log.WaitReached(ctx, m.Index, rev))
 	})
+}
+
+// removeUnlessFull removes decisions from their primary. It leaves them on a full
+// one, where they hold up nothing, for a later feed or sweep.
+func (r *Runner) removeUnlessFull(ctx context.Context, m *member.Member, ids []format.TxnID) error {
+	policy := syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: r.cfg.Timeout}
+	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
+		err := policy.Do(ctx, func(ctx context.Context) error {
+			_, err := m.Txn(ctx, removeDecisions(chunk))
+			return err
+		})
+		if wire.IsFull(err) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // eachMember calls f for all members with syncutil.FanOut.

@@ -133,7 +133,7 @@ func (ns readSet) wait(ctx context.Context, f *feed.Feed, rev, epoch int64) erro
 	}
 	for _, n := range ns {
 		if err := f.Log.WaitClosedFor(ctx, n.members, n.keys.Key, n.keys.End, rev); err != nil {
-			return err
+			return f.NameFull(n.members, rev, err)
 		}
 	}
 	return nil

@@ -3,8 +3,9 @@
 // from it. A [Feed] is one unbroken run of all streams. [Current] holds the
 // feed in use and the state that outlives feeds.
 //
-// open.go opens a feed, stream.go runs one member's stream, the scope files
-// choose the watchers on that stream, and the fencer files close gaps.
+// open.go opens a feed, and full.go lets it do so beside a full member.
+// stream.go runs one member's stream, the scope files choose the watchers on
+// that stream, and the fencer files close gaps.
 // view.go serves snapshots, and watched.go and replay.go serve the watch hub.
 //
 // # Invariants
@@ -18,6 +19,8 @@
 //     feed reads the clock, fences every member at that reading and starts the
 //     log there. So the first closed revision covers every write that was
 //     acknowledged before Open began.
+//   - A full member counts as fenced only up to where every stamp is known to be
+//     settled.
 //   - A feed serves one version of the topology. Each stream stops before the
 //     revision that records the next, and the next engine opens its own feed.
 //   - A stream ends before a foreign revision, and the feed goes on without that

@@ -35,6 +35,7 @@ type Feed struct {
 
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
 	opened         []atomic.Bool      // by member, whether its stream is open
+	refusing       []syncutil.Outage  // by member; see noteFence
 
 	stopper *syncutil.Stopper // stops with the feed's cause
 	once    sync.Once         // guards end

@@ -58,6 +58,7 @@ func (f *Feed) raiseFence(ctx context.Context, i int, epoch, rev int64) (member.
 // resulting fence to the log.
 func (f *Feed) RaiseFence(ctx context.Context, m *member.Member, epoch, rev int64) (member.Fence, error) {
 	r, err := m.Raise(ctx, epoch, rev)
+	f.noteFence(m, err)
 	if err == nil && r.Epoch == epoch {
 		f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
 	}

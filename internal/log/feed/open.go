@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,6 +27,7 @@ import (
 // be, the caller must cancel ctx and call Open again.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
+	f.refusing = make([]syncutil.Outage, len(cfg.Members))
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
 		numbers[i] = cfg.Ring.Number(i)
@@ -79,7 +79,8 @@ const unavailableAfter = 2 * time.Second
 
 // start opens the members' streams and starts the log at the clock's revision,
 // as the package comment describes. If some members are unavailable or have no
-// space for a fence, it begins with the others, and the rest join later.
+// space for a fence, it begins with the others, and the rest join later; see also
+// full.go.
 func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // the streams are bound to the feed, not to the call
 	opened := make(chan openResult, len(f.cfg.Members))
 	openCtx, cancelOpen := context.WithCancel(f.stopper.Context())
@@ -117,7 +118,7 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 			return ctx.Err()
 		}
 	}
-	if err = f.startAll(ctx); wire.IsFull(err) {
+	if err = f.startAll(ctx, f.fence); wire.IsFull(err) {
 		return f.startDegraded(ctx, opened, 0)
 	}
 	return err
@@ -196,9 +197,9 @@ func (f *Feed) verify(ctx context.Context, m *member.Member, at mergedlog.Member
 }
 
 // startAll starts the log. All members must be open.
-func (f *Feed) startAll(ctx context.Context) error {
+func (f *Feed) startAll(ctx context.Context, fence fenceFunc) error {
 	for {
-		if done, err := f.closeUpToClock(ctx); err != nil || done {
+		if done, err := f.closeUpToClock(ctx, fence); err != nil || done {
 			return err
 		}
 	}
@@ -234,7 +235,7 @@ func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, miss
 		}
 		err := late.Wait()
 		if err == nil {
-			err = f.retryStep(ctx, f.startAll)
+			err = f.retryStep(ctx, func(ctx context.Context) error { return f.startAll(ctx, f.fenceOrSettle) })
 		}
 		switch {
 		case err == nil:
@@ -256,7 +257,7 @@ func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err e
 			continue
 		}
 		g.Go(func() error {
-			if errs[i] = f.begin(gctx, m); wire.IsFull(errs[i]) {
+			if errs[i] = f.begin(gctx, m, f.fence); wire.IsFull(errs[i]) {
 				return nil
 			}
 			return errs[i]
@@ -281,7 +282,7 @@ func (f *Feed) addLateMember(ctx context.Context, o openResult) error {
 			return err
 		}
 	}
-	return f.retryStep(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m) })
+	return f.retryStep(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m, f.fenceOrSettle) })
 }
 
 // retryStep retries a step of opening a member while the others are served. It
@@ -305,7 +306,7 @@ func (f *Feed) retryStep(ctx context.Context, step func(ctx context.Context) err
 // that callers may have seen. It must read the clock after the stream has
 // started, because a stream opened later could begin after stamps above the
 // reading.
-func (f *Feed) begin(ctx context.Context, m *member.Member) error {
+func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) error {
 	for {
 		now, epoch, err := f.cfg.Clock.Read(ctx)
 		if err != nil {
@@ -314,7 +315,7 @@ func (f *Feed) begin(ctx context.Context, m *member.Member) error {
 		if err := syncutil.Pause(ctx, f.initialGrace()); err != nil {
 			return err
 		}
-		ok, err := f.raiseOn(ctx, []*member.Member{m}, epoch, now)
+		ok, err := f.raiseOn(ctx, fence, []*member.Member{m}, epoch, now)
 		if err != nil {
 			return err
 		}
@@ -340,7 +341,7 @@ const requestsPerGrace = 3
 // closeUpToClock reads the clock, gives writes in flight a grace period, fences
 // every member at the reading and starts the log there. It returns false if the
 // epoch changed in the meantime.
-func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
+func (f *Feed) closeUpToClock(ctx context.Context, fence fenceFunc) (bool, error) {
 	now, epoch, err := f.cfg.Clock.Read(ctx)
 	if err != nil {
 		return false, err
@@ -348,7 +349,7 @@ func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
 	if err := syncutil.Pause(ctx, f.initialGrace()); err != nil {
 		return false, err
 	}
-	if ok, err := f.raiseOn(ctx, f.cfg.Members, epoch, now); err != nil || !ok {
+	if ok, err := f.raiseOn(ctx, fence, f.cfg.Members, epoch, now); err != nil || !ok {
 		return false, err
 	}
 	if err := f.cfg.FinishDecided(ctx, f, now); err != nil {
@@ -357,36 +358,39 @@ func (f *Feed) closeUpToClock(ctx context.Context) (bool, error) {
 	return true, f.Log.Start(now)
 }
 
-// raiseOn fences members at a clock reading and waits until their streams
-// deliver the fences. If a member is in another epoch, it syncs the clock and
-// returns false.
-func (f *Feed) raiseOn(ctx context.Context, members []*member.Member, epoch, now int64) (bool, error) {
-	ok := true
-	var mu sync.Mutex
-	g, gctx := errgroup.WithContext(ctx)
-	for _, m := range members {
-		g.Go(func() error {
-			r, err := member.RetryTransient(gctx, func(ctx context.Context) (member.Raised, error) {
-				ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
-				defer cancel()
-				return m.Raise(ctx, epoch, now)
-			})
-			if err != nil {
-				return wire.WithMember(m.Name, err)
-			}
-			f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
-			mu.Lock()
-			ok = ok && r.Epoch == epoch
-			mu.Unlock()
-			return m.NotReached(r.Rev, f.Log.WaitReached(gctx, m.Index, r.Rev))
-		})
-	}
-	if err := g.Wait(); err != nil {
+// raiseOn fences members at a clock reading. If a member is in another epoch, it
+// syncs the clock and returns false.
+func (f *Feed) raiseOn(ctx context.Context, fence fenceFunc, members []*member.Member, epoch, now int64) (bool, error) {
+	inEpoch := make([]bool, len(members))
+	err := syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) (err error) {
+		inEpoch[i], err = fence(ctx, members[i], epoch, now)
+		return err
+	})
+	if err != nil {
 		return false, err
 	}
-	if !ok {
+	if slices.Contains(inEpoch, false) {
 		_, err := f.cfg.Clock.Sync(ctx)
 		return false, err
 	}
 	return true, nil
+}
+
+// fenceFunc is Feed.fence, or Feed.fenceOrSettle for a caller that can wait.
+type fenceFunc func(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error)
+
+// fence raises a member's fence to a clock reading, and waits until its stream
+// delivers the fence. It has no effect if the member is in another epoch.
+func (f *Feed) fence(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
+	r, err := member.RetryTransient(ctx, func(ctx context.Context) (member.Raised, error) {
+		ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
+		defer cancel()
+		return m.Raise(ctx, epoch, now)
+	})
+	f.noteFence(m, err)
+	if err != nil {
+		return false, wire.WithMember(m.Name, err)
+	}
+	f.Log.FenceHolds(m.Index, r.Epoch, r.Fence, r.Rev)
+	return r.Epoch == epoch, m.NotReached(r.Rev, f.Log.WaitReached(ctx, m.Index, r.Rev))
 }

@@ -1,0 +1,252 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A full member refuses the fence with which a feed begins. The refusal proves
+// nothing, because a delayed write can commit once the alarm is disarmed. But a
+// fence is needed only for stamps whose fate is unknown. A stamp is settled on the
+// member if
+//
+//   - it is at or below the member's own fence,
+//   - some process has closed it, as a clock record or the coordinator shows, or
+//   - it has a mark on any member.
+//
+// A settled stamp has committed by the time its evidence is read, or never will.
+// The exception is a part, which no fence stops either. So if all stamps up to a
+// reading of the clock are settled, the member is as good as fenced there, from any
+// of its revisions that is read afterwards.
+//
+// Each kind of evidence implies that a member has recorded the stamp or a higher
+// one. So a rebuilt clock does not allocate it again, and epochs do not matter.
+
+const (
+	// markHorizon is how many stamps beyond the first unsettled one a member's
+	// history is searched. It bounds the work for a stamp that has no mark. A
+	// writer that has seen a later mark records a higher closed revision.
+	markHorizon = 1 << 14
+	// scanRevisions is how many member revisions one request reads; see
+	// history.Member.Manifests.
+	scanRevisions = 16
+)
+
+// fenceOrSettle is like fence, but does not fail while the member is full. It
+// waits until the member has space, or the stamps up to now are settled there.
+func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
+	s := &settlement{f: f, full: m, marked: map[int64]bool{}, scans: make([]scan, len(f.cfg.Members))}
+	for retry := (syncutil.Backoff{}); ; {
+		if inEpoch, err := f.fence(ctx, m, epoch, now); !wire.IsFull(err) {
+			return inEpoch, err
+		}
+		if s.reach(ctx, now) {
+			break
+		}
+		if f.cfg.Clock.Epoch() != epoch { // The new clock may never get to now.
+			return false, nil
+		}
+		if !retry.Wait(ctx) {
+			return false, ctx.Err()
+		}
+	}
+	rev, err := member.RetryTransient(ctx, m.Revision)
+	if err != nil {
+		return false, err
+	}
+	if err := f.Log.WaitReached(ctx, m.Index, rev); err != nil {
+		return false, m.NotReached(rev, err)
+	}
+	f.Log.Settle(m.Index, now)
+	return true, nil
+}
+
+// settlement collects the evidence that stamps are settled on a full member.
+type settlement struct {
+	f     *Feed
+	full  *member.Member
+	scans []scan // by member
+
+	mu     sync.Mutex
+	upTo   int64          // every stamp up to here is settled
+	marked map[int64]bool // the stamps above upTo that have marks
+}
+
+// scan is how far one member's manifests have been read.
+type scan struct {
+	rev     int64 // member revision; 0 before the first request
+	highest int64 // highest stamp up to there
+}
+
+// reach reads the evidence that is new, and reports whether the stamps up to goal
+// are settled. A cluster that fails only contributes none.
+func (s *settlement) reach(ctx context.Context, goal int64) bool {
+	s.add(s.f.Log.MissingOn(s.full.Index) - 1)
+	records := make([]member.Records, len(s.scans))
+	s.eachMember(ctx, func(ctx context.Context, m *member.Member) (err error) {
+		records[m.Index], err = s.readRecords(ctx, m)
+		return err
+	})
+	if s.settled() >= goal {
+		return true
+	}
+	s.readCoordinator(ctx)
+	s.eachMember(ctx, func(ctx context.Context, m *member.Member) error { return s.readMarks(ctx, m, records[m.Index], goal) })
+	return s.settled() >= goal
+}
+
+// eachMember calls read for each member that is open and undamaged, for as long as
+// that member is up.
+func (s *settlement) eachMember(ctx context.Context, read func(context.Context, *member.Member) error) {
+	cfg := s.f.cfg
+	err := syncutil.FanOutAll(len(cfg.Members), func(i int) error {
+		if !s.f.opened[i].Load() || cfg.Guards[i].Damage() != nil {
+			return nil
+		}
+		ctx, done := syncutil.Until(ctx, cfg.Members[i].UpContext())
+		return done(read(ctx, cfg.Members[i]))
+	})
+	if err != nil {
+		cfg.Logger.Debug("failed to read which stamps are settled", zap.Error(err))
+	}
+}
+
+func (s *settlement) readRecords(ctx context.Context, m *member.Member) (member.Records, error) {
+	r, err := m.ReadRecords(ctx)
+	if err != nil {
+		return member.Records{}, err
+	}
+	s.add(r.Closed)
+	if m == s.full {
+		s.add(r.Fence)
+	}
+	return r, nil
+}
+
+// readCoordinator reads the revision that the last compaction has recorded in place
+// of the marks that it discarded.
+func (s *settlement) readCoordinator(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.f.cfg.Timeout)
+	defer cancel()
+	closed, err := s.f.cfg.Clock.RecordedClosed(ctx)
+	if err != nil {
+		s.f.cfg.Logger.Debug("failed to read the closed revision of the last compaction", zap.Error(err))
+	}
+	s.add(closed)
+}
+
+// readMarks continues the scan of a member's manifests, up to the revision of its
+// records r.
+func (s *settlement) readMarks(ctx context.Context, m *member.Member, r member.Records, goal int64) (err error) {
+	at := &s.scans[m.Index]
+	if r.Clock <= s.settled() {
+		return nil
+	}
+	if at.rev == 0 {
+		if at.rev, err = m.LastRevisionUpTo(ctx, s.settled(), r.Rev); err != nil {
+			return err
+		}
+	}
+	past := m.History()
+	for at.rev < r.Rev && s.settled() < goal && at.highest < s.settled()+markHorizon {
+		to := min(at.rev+scanRevisions, r.Rev)
+		stamps, err := markedStamps(ctx, past, at.rev+1, to)
+		if errors.As(err, new(*history.MemberCompactedError)) {
+			at.rev = 0
+		}
+		if err != nil {
+			return wire.WithMember(m.Name, err)
+		}
+		s.add(0, stamps...)
+		at.rev = to
+		for _, stamp := range stamps {
+			at.highest = max(at.highest, stamp)
+		}
+	}
+	return nil
+}
+
+// markedStamps returns the stamps that have marks in the member revisions [from, to].
+func markedStamps(ctx context.Context, past history.Member, from, to int64) (stamps []int64, err error) {
+	revs, err := past.Manifests(ctx, from, to)
+	if err != nil {
+		return nil, err
+	}
+	for _, rev := range revs {
+		for _, manifest := range rev.Events {
+			marks, err := format.DecodeManifest(manifest.Kv.Value)
+			if err != nil {
+				return nil, err
+			}
+			for _, mark := range marks {
+				stamps = append(stamps, mark.Stamp)
+			}
+		}
+	}
+	return stamps, nil
+}
+
+// add records that all stamps up to upTo are settled, and those in marked.
+func (s *settlement) add(upTo int64, marked ...int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if upTo > s.upTo {
+		s.upTo = upTo
+		maps.DeleteFunc(s.marked, func(stamp int64, _ bool) bool { return stamp <= upTo })
+	}
+	for _, stamp := range marked {
+		if stamp > s.upTo {
+			s.marked[stamp] = true
+		}
+	}
+	for s.marked[s.upTo+1] {
+		s.upTo++
+		delete(s.marked, s.upTo)
+	}
+}
+
+func (s *settlement) settled() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.upTo
+}
+
+// FullMessage is logged when a member begins to refuse fences.
+const FullMessage = "a member has an alarm or is out of space, and refuses fences; " +
+	"if a write was lost, reads and watches of its keys wait until it accepts writes"
+
+// noteFence logs the first of a series of fences that a full member refuses.
+func (f *Feed) noteFence(m *member.Member, err error) {
+	switch {
+	case err == nil:
+		f.refusing[m.Index].End()
+	case wire.IsFull(err) && f.refusing[m.Index].Begin():
+		f.cfg.Logger.Warn(FullMessage, zap.String("member", m.Name), zap.Error(err))
+	}
+}
+
+// NameFull adds a member's name to the error of a context that has ended a wait
+// for rev to close on some members, if that member is full and was in the way. It
+// returns any other error unchanged.
+func (f *Feed) NameFull(members []int, rev int64, err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
+		return err
+	}
+	for _, i := range members {
+		m := f.cfg.Members[i]
+		if m.RefusesWrites() && f.Log.ClosedFor([]int{i}, []byte{0}, []byte{0}) < rev {
+			return m.HeldUp(rev, err)
+		}
+	}
+	return err
+}

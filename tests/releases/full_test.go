@@ -1,0 +1,69 @@
+package releases_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// Today's command saves a full member that only processes of 0.5 have written to. They
+// in turn are not disturbed by the record that today's compaction leaves.
+func TestFullMemberBesideTheRelease(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	today, released := buildCommand(t), release.Export(t, release.Fifth).Command(t)
+	s := newSite(t, 0,
+		metaetcd.Rule{Prefix: "/full/", Members: []string{"member-0"}}, metaetcd.Rule{Prefix: "/other/", Members: []string{"member-1"}})
+	require.NoError(t, s.Client(t).Close())
+	before := s.serve(s.command(released, "serve"))
+	_, err := before.Put(s.ctx, "/full/k", "v")
+	require.NoError(t, err)
+	full := s.Members[0].DirectClient(t)
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
+	_, err = pb.NewMaintenanceClient(full.ActiveConnection()).Alarm(s.ctx, alarm)
+	require.NoError(t, err)
+
+	// This one closes no revision, so only the marks of its writes show their fate.
+	after := s.serve(s.command(released, "serve"))
+	var last int64
+	for i := range 200 {
+		writer := []*process{before, after}[i/100]
+		_, err := writer.Put(s.ctx, "/full/k", "refused")
+		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+		resp, err := writer.Put(s.ctx, fmt.Sprint("/other/", i), "v")
+		require.NoError(t, err)
+		last = resp.Header.Revision
+	}
+	save := func() {
+		out := succeeds(t, s.command(today, "snapshot", "save", filepath.Join(t.TempDir(), "saved.db")))
+		require.Contains(t, out, fmt.Sprintf(": 201 keys at revision %d,", last))
+	}
+	save()
+	compactor := s.Client(t)
+	_, err = compactor.Revision(s.ctx)
+	require.NoError(t, err)
+	require.Eventually(t, func() bool { return compactor.ClosedRevision() >= last }, testTimeout, 10*time.Millisecond)
+	_, err = compactor.Compact(s.ctx, last)
+	require.NoError(t, err)
+	require.NoError(t, compactor.Close())
+	save()
+
+	_, err = full.AlarmDisarm(s.ctx, &clientv3.AlarmMember{})
+	require.NoError(t, err)
+	for _, old := range []*process{before, after, s.serve(s.command(released, "serve"))} {
+		_, err := old.Put(s.ctx, "/full/k", "disarmed")
+		require.NoError(t, err)
+		require.Len(t, get(s.ctx, t, old, "/", clientv3.WithPrefix()), 201)
+	}
+	succeeds(t, s.command(released, "check"))
+	succeeds(t, s.command(today, "check"))
+}
