@@ -26,7 +26,7 @@ const (
 	// MarkPinned means that a slot clock or a key was at or above the stamp, or
 	// that a pinned key had changed.
 	MarkPinned
-	MarkAbandoned // never sent, or rejected outright by the server
+	MarkAbandoned // will never commit, for a reason that says nothing about the member
 )
 
 // Committed reports whether the stamp took effect.

@@ -54,7 +54,7 @@ func NewGauges(now func() *Subject) *Gauges {
 			"Version of the topology that this process uses. A move raises it three times."),
 		stage: desc("reshard_stage", "1 for the stage of the move under way, otherwise 0.", "stage"),
 		fencedMarks: desc("fenced_marks_total",
-			"Stamps of any process that were rejected by a fence raised for a missing stamp."),
+			"Stamps of any process that were rejected by a fence raised for a missing stamp, unless their writer was late just once."),
 	}
 }
 

@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -40,7 +41,8 @@ type Op struct {
 	// statesLoaded is closed when the read of Missing has finished. It is nil
 	// if Missing is empty.
 	statesLoaded  chan struct{}
-	lookupStarted bool // the read of Missing has started
+	lookupStarted bool      // the read of Missing has started
+	stampAsked    time.Time // when the allocation of its stamp began
 	stamp         int64
 	epoch         int64
 	result        Result

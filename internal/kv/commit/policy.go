@@ -24,6 +24,7 @@ type policy struct {
 	// justStamped is true from the moment operations get their stamps until
 	// sendLoop has seen them. Until then they count as a batch in flight.
 	justStamped bool
+	outliers    outliers
 }
 
 // flatBatchDone records the outcome of a flat batch.

@@ -178,7 +178,9 @@ func (b *batch) handleReply(r reply) {
 			b.q.policy.flatBatchDone(r.outs[0].Committed)
 		}
 		b.checkCanary(r)
+		outlier := len(ops) > 0 && b.q.noteLateness(r)
 		if r.rejected != nil && len(ops)+len(abandoned) > 0 {
+			r.rejected.Outlier = outlier
 			b.markRejected(r.rejected, r.outs)
 		}
 		b.deliver(ops, func(i int) Result { return Result{Outcome: r.outs[i]} })

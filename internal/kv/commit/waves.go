@@ -33,6 +33,9 @@ func (p *Pipeline) stampLoop() {
 		}
 		if all := slices.Concat(wave...); len(all) > 0 {
 			began := time.Now()
+			for _, op := range all {
+				op.stampAsked = began
+			}
 			first, epoch, err := p.cfg.Clock.Take(callers(all).In(p.ctx), int64(len(all)))
 			pace.allocated(time.Since(began))
 			p.stampWave(wave, first, epoch, err)

@@ -34,6 +34,9 @@ type Batch struct {
 	Flat          bool          // see CanFlatten
 	SingleWriter  *SingleWriter // as used to guard Ops; nil if other processes may write
 	ReadsManifest bool          // see PrevManifestRev
+	// Outlier makes Mark abandon the stamps that a fence has rejected, so that
+	// they do not extend the member's grace period.
+	Outlier bool
 }
 
 // Cost returns how much of a member's max-txn-ops the operation uses as a
@@ -249,8 +252,11 @@ func (b *Batch) rejectedByFence(resp *pb.TxnResponse) (fenced bool, err error) {
 // allows.
 func (b *Batch) Mark(outs []Outcome, maxTxnOps int) *pb.TxnRequest {
 	kind := format.MarkFenced
-	if len(outs) > 0 && outs[0].WithBatch {
+	switch {
+	case len(outs) > 0 && outs[0].WithBatch:
 		kind = format.MarkPinned
+	case b.Outlier:
+		kind = format.MarkAbandoned
 	}
 	entries := make([]format.Mark, 0, len(b.Ops)+len(b.Abandoned))
 	for _, op := range b.Ops {
