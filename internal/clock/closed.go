@@ -1,9 +1,9 @@
 package clock
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
-	"fmt"
+	"math"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -11,43 +11,39 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// keyClosed holds a closedRecord. It is not among the clock's own records, where
-// earlier releases would take it for a digit.
+// keyClosed holds the nonce of an incarnation, and then a revision that some process
+// has closed in it. It is not among the clock's own records, where earlier releases
+// would take it for a digit.
 const keyClosed = Prefix + "closed"
 
-// closedRecord holds a revision that some process has closed. It counts only for
-// the incarnation with that nonce.
-type closedRecord struct {
-	Nonce    string `json:"nonce"`
-	Revision int64  `json:"revision"`
+// closedValue returns the value of keyClosed. Those of one incarnation sort by revision.
+func (in *epochState) closedValue(rev int64) []byte {
+	return append([]byte(in.rec.Nonce), format.Number(rev)...)
 }
 
 // RecordClosed stores a revision that this process has closed on all members, for
-// processes that start while one of them is full.
+// processes that start while one of them is full. It never lowers the record.
 func (c *Clock) RecordClosed(ctx context.Context, rev int64) error {
-	in := c.epoch.Load()
-	_, err := c.exchange(ctx, &pb.TxnRequest{
-		Compare: in.sameEpoch,
-		Success: []*pb.RequestOp{put(keyClosed, mustMarshal(closedRecord{Nonce: in.rec.Nonce, Revision: rev}))},
-	})
+	in, key := c.epoch.Load(), []byte(keyClosed)
+	raise := &pb.TxnRequest{
+		Compare: []*pb.Compare{request.ValueAbove(key, in.closedValue(rev)), request.ValueBelow(key, in.closedValue(math.MaxInt64))},
+		Failure: []*pb.RequestOp{put(keyClosed, in.closedValue(rev))},
+	}
+	_, err := c.exchange(ctx, &pb.TxnRequest{Compare: in.sameEpoch, Success: []*pb.RequestOp{request.Txn(raise)}})
 	return err
 }
 
-// RecordedClosed returns the revision that any process has last passed to
+// RecordedClosed returns the highest revision that any process has passed to
 // RecordClosed, or 0.
 func (c *Clock) RecordedClosed(ctx context.Context) (int64, error) {
 	resp, err := c.exchange(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Get(keyClosed)}})
 	if err != nil {
 		return 0, err
 	}
-	var r closedRecord
 	for _, kv := range resp.Responses[0].GetResponseRange().GetKvs() {
-		if err := json.Unmarshal(kv.Value, &r); err != nil {
-			return 0, fmt.Errorf("%w: coordinator's %q: %w", format.ErrMalformed, kv.Key, err)
+		if rev, ok := bytes.CutPrefix(kv.Value, []byte(c.epoch.Load().rec.Nonce)); ok {
+			return format.ParseNumber(rev)
 		}
 	}
-	if r.Nonce != c.epoch.Load().rec.Nonce {
-		return 0, nil
-	}
-	return r.Revision, nil
+	return 0, nil
 }

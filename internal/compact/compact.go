@@ -164,14 +164,11 @@ func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, r *pb.Com
 	}
 	c.Feeds.Compacted.Raise(p.rev)
 	f.Forget()
+	c.recordClosed(ctx)
 	// A failure on one member must not keep the others from freeing space.
-	return syncutil.FanOutAll(len(c.Members)+2, func(i int) error {
-		switch i - len(c.Members) {
-		case 0:
+	return syncutil.FanOutAll(len(c.Members)+1, func(i int) error {
+		if i == len(c.Members) {
 			return c.compactFullCoordinator(ctx, r.Physical)
-		case 1:
-			c.recordClosed(ctx, p.rev)
-			return nil
 		}
 		if err := p.damaged[i]; err != nil {
 			return err

@@ -138,18 +138,16 @@ func (c *Compactor) raiseHomeLater(rev int64) {
 	})
 }
 
-// recordClosed stores the closed revision on the coordinator, if it covers a
-// compaction at rev. The compaction discards the marks below rev, and a process that
-// starts while a member is full needs one or the other. A coordinator that is full
-// or unavailable does not fail the compaction.
-func (c *Compactor) recordClosed(ctx context.Context, rev int64) {
-	closed := c.Feeds.Closed()
-	if closed < rev {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+// recordWait limits how long a compaction waits for recordClosed.
+const recordWait = 500 * time.Millisecond
+
+// recordClosed stores the closed revision on the coordinator. A compaction discards
+// the marks, and a process that starts while a member is full needs one or the other.
+// A coordinator that is full or unavailable does not fail the compaction.
+func (c *Compactor) recordClosed(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, recordWait)
 	defer cancel()
-	if err := c.Clock.RecordClosed(ctx, closed); err != nil {
+	if err := c.Clock.RecordClosed(ctx, c.Feeds.Closed()); err != nil {
 		c.Logger.Debug("failed to record the closed revision of a compaction", zap.Error(err))
 	}
 }

@@ -262,7 +262,8 @@ func TestRestartBesideAFullMember(t *testing.T) {
 func TestNewProcessReadsAFullMemberDuringAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFullCluster(t)
-		require.NoError(t, c.put(2, "last"))
+		c.requireClosed(c.writer)
+		require.NoError(t, c.put(2, "last")) // It records that the earlier writes are closed.
 		c.Members[0].SetFull(true)
 		c.Members[1].SetDown(true)
 		values, err := c.values(c.Open(), 0, 2)
@@ -303,6 +304,64 @@ func TestFullMemberIsNotReadPastADelayedWrite(t *testing.T) {
 		for _, e := range readers {
 			c.requireValues(e, "delayed", "v", "later")
 			c.requireClosed(e)
+		}
+	})
+}
+
+// A member with a CORRUPT alarm refuses fences too, but is not read without one.
+func TestNewProcessDoesNotReadACorruptMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFullCluster(t)
+		c.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if etcdfake.Writes(req) {
+				return nil, rpctypes.ErrGRPCCorrupt
+			}
+			return do()
+		})
+		e := c.Open()
+		_, err := c.values(e, 0)
+		require.ErrorContains(t, err, "member m0: it has an alarm")
+		c.Gates[0].Set(nil)
+		c.requireValues(e, "v", "v", "v")
+	})
+}
+
+// A full member refuses a part, and has a server that has not seen the locks. etcd lets
+// any server respond to a transaction without a linearizable operation.
+func TestLaggingServerOfAFullMemberLosesNoPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFullCluster(t)
+		var once sync.Once
+		c.gate.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if txn, ok := req.(*pb.TxnRequest); ok && len(txn.Compare) > 0 && len(txn.Success)+len(txn.Failure) == 0 {
+				resp, err := do()
+				if err == nil {
+					resp.(*pb.TxnResponse).Succeeded = false
+				}
+				return resp, err
+			}
+			resp, err := do()
+			if bytes.HasSuffix(c.Members[0].Get(c.keys[0]), []byte("txn")) {
+				once.Do(func() { c.Members[1].SetFull(true) })
+			}
+			return resp, err
+		})
+		fakemeta.Do(t, c.writer, kvtest.Txn(kvtest.Put(c.keys[0], "txn"), kvtest.Put(c.keys[1], "txn")))
+		time.Sleep(10 * time.Second)
+		require.False(t, bytes.HasSuffix(c.Members[1].Get(c.keys[1]), []byte("txn")), "the member has not refused the part")
+		c.Members[1].SetFull(false)
+		c.requireValues(c.writer, "txn", "txn", "v")
+	})
+}
+
+func TestRecordedClosedRevisionOnlyRises(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		clock := newFullCluster(t).writer.Clock
+		for _, step := range []struct{ rev, want int64 }{{0, 0}, {3, 3}, {2, 3}, {4, 4}} {
+			require.NoError(t, clock.RecordClosed(t.Context(), step.rev))
+			got, err := clock.RecordedClosed(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, step.want, got)
 		}
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -142,7 +143,10 @@ func sendIfNeeded(ctx context.Context, m *member.Member, req *pb.TxnRequest) (*p
 	if !wire.IsFull(err) || len(req.Compare) == 0 {
 		return resp, err
 	}
-	guards, guardsErr := m.Send(ctx, &pb.TxnRequest{Compare: req.Compare, Failure: req.Failure})
+	// Without a linearizable read, etcd would evaluate the guards on any server. One
+	// that lags may not have the locks yet, and the part would pass for applied.
+	linearizable := []*pb.RequestOp{request.Get(format.KeyFence)}
+	guards, guardsErr := m.Send(ctx, &pb.TxnRequest{Compare: req.Compare, Success: linearizable, Failure: req.Failure})
 	if guardsErr == nil && !guards.Succeeded {
 		return guards, nil
 	}

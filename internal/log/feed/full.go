@@ -6,6 +6,7 @@ import (
 	"maps"
 	"sync"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -43,11 +44,12 @@ const (
 )
 
 // fenceOrSettle is like fence, but does not fail while the member is full. It
-// waits until the member has space, or the stamps up to now are settled there.
+// waits until the member has space, or the stamps up to now are settled there. It
+// does fail after a CORRUPT alarm, because that member's data cannot be trusted.
 func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
 	s := &settlement{f: f, full: m, marked: map[int64]bool{}, scans: make([]scan, len(f.cfg.Members))}
 	for retry := (syncutil.Backoff{}); ; {
-		if inEpoch, err := f.fence(ctx, m, epoch, now); !wire.IsFull(err) {
+		if inEpoch, err := f.fence(ctx, m, epoch, now); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 			return inEpoch, err
 		}
 		if s.reach(ctx, now) {
