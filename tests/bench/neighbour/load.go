@@ -104,7 +104,7 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	case t.single:
 		r.writers, eventWriters = s.processes[:1], s.processes[:1]
 	case t.late:
-		r.writers, r.readers, eventWriters = s.processes[last:], s.processes[last:], s.processes[:last]
+		r.readers, eventWriters = s.processes[last:], s.processes[:last]
 	}
 	for _, p := range s.processes {
 		r.watch(running, p)
@@ -287,8 +287,11 @@ func (r *run) writeEvents(ctx context.Context, t trouble, processes []*process) 
 func (r *run) request(ctx context.Context, wg *sync.WaitGroup, rate int) {
 	timed := func(kind int, from []*process, send func(p *process, n int) error) {
 		r.schedule(ctx, wg, rate, func(n int, due time.Time) error {
-			defer r.record(kind, due)
-			return send(from[n%len(from)], n)
+			p := from[n%len(from)]
+			if slices.Contains(r.readers, p) {
+				defer r.record(kind, due)
+			}
+			return send(p, n)
 		})
 	}
 	timed(kindGet, r.readers, func(p *process, n int) error {
