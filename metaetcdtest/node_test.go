@@ -5,11 +5,17 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -92,15 +98,34 @@ func TestNodesAreDifferentClusters(t *testing.T) {
 	require.NotEqual(t, a, b)
 }
 
+// etcd waits five seconds for open watches when it is closed. So they must end first.
 func TestStopEndsWatchesAtOnce(t *testing.T) {
-	n := newNode(t)
+	var open, atClose atomic.Int32
+	atClose.Store(-1)
+	count := func(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+		open.Add(1)
+		defer open.Add(-1)
+		return handler(server, stream)
+	}
+	onLog := func(e zapcore.Entry) error {
+		if e.Message == "closing etcd server" {
+			assert.Eventually(t, func() bool { return open.Load() == 0 }, waitTimeout, time.Millisecond)
+			atClose.Store(open.Load())
+		}
+		return nil
+	}
+	discard := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(io.Discard), zap.InfoLevel)
+	n := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
+		cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(zapcore.RegisterHooks(discard, onLog)))
+		cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(count)}
+	}))
 	for _, cli := range []*clientv3.Client{n.Client(t), n.DirectClient(t)} {
 		created := <-cli.Watch(t.Context(), "k", clientv3.WithCreatedNotify())
 		require.True(t, created.Created)
 	}
-	start := time.Now()
+	require.EqualValues(t, 2, open.Load())
 	n.Stop()
-	require.Less(t, time.Since(start), 4*time.Second, "an open watch held the server up") // etcd waits five seconds for it
+	require.Zero(t, atClose.Load(), "an open watch held the server up")
 }
 
 func TestDelay(t *testing.T) {
@@ -109,20 +134,17 @@ func TestDelay(t *testing.T) {
 	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	require.NoError(t, put(t.Context(), direct, waitTimeout))
 
-	const delay = time.Second
+	const delay = 200 * time.Millisecond
 	n.Delay(delay)
 	start := time.Now()
 	require.NoError(t, put(t.Context(), cli, waitTimeout))
 	require.GreaterOrEqual(t, time.Since(start), 2*delay)
 
-	start = time.Now()
-	require.NoError(t, put(t.Context(), direct, waitTimeout))
-	require.Less(t, time.Since(start), 2*delay, "the direct client went through the proxy")
+	n.Delay(time.Hour)
+	require.NoError(t, put(t.Context(), direct, waitTimeout), "the direct client went through the proxy")
 
 	n.Delay(0)
-	start = time.Now()
-	require.NoError(t, put(t.Context(), cli, waitTimeout))
-	require.Less(t, time.Since(start), 2*delay)
+	require.NoError(t, put(t.Context(), n.Client(t), waitTimeout))
 }
 
 func TestCutHangsAndHealDelivers(t *testing.T) {

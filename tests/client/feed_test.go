@@ -78,7 +78,8 @@ func compactionOvertakes(t *testing.T, member int) {
 			responses <- nil
 		}()
 	}
-	time.Sleep(100 * time.Millisecond)
+	// The transaction that commits has then got as far as it can.
+	take(t, fast.Watch(t.Context(), other, clientv3.WithRev(now+1)), 1)
 	lost.Heal()
 	for range waiting {
 		require.NoError(t, <-responses)

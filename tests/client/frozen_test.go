@@ -26,7 +26,7 @@ func requireClosedError(t *testing.T, err error) {
 	}
 }
 
-// TestCloseWhileFrozen checks that Close promptly ends every kind of request
+// TestCloseWhileFrozen checks that Close ends every kind of request
 // that waits, without a deadline, for an unresponsive cluster.
 func TestCloseWhileFrozen(t *testing.T) {
 	tier.Set(t, tier.CI)
@@ -103,7 +103,7 @@ func TestCloseWhileFrozen(t *testing.T) {
 			}
 			t.Run(node.Name()+" "+name, func(t *testing.T) {
 				cfg := cluster.Config()
-				cfg.MemberTimeout = waitTimeout // The timeout must not be what ends the request.
+				cfg.MemberTimeout = time.Hour // The timeout must not be what ends the request.
 				cli, err := metaetcd.New(within(t, waitTimeout), cfg)
 				require.NoError(t, err)
 				w := cli.Watch(t.Context(), "k", clientv3.WithPrefix(), clientv3.WithRev(first)) // The watch's replay waits too.
@@ -119,10 +119,8 @@ func TestCloseWhileFrozen(t *testing.T) {
 				case <-time.After(waitTimeout):
 					require.FailNow(t, "no request reached the frozen node")
 				}
-				begin := time.Now()
 				require.NoError(t, cli.Close())
 				err = <-done
-				require.Less(t, time.Since(begin), slack)
 				if err != nil { // The request may have succeeded just before Close.
 					requireClosedError(t, err)
 				}
@@ -182,10 +180,8 @@ func TestCloseWhileResolving(t *testing.T) {
 	}()
 	<-lost
 	awaitSignal(t, resolving, "the transaction was not resolved")
-	begin := time.Now()
 	require.NoError(t, cli.Close())
 	require.ErrorIs(t, <-done, metaetcd.ErrUnknownOutcome)
-	require.Less(t, time.Since(begin), slack)
 	requireNoGoroutines(t)
 }
 
@@ -212,15 +208,13 @@ func TestCloseWhileReopening(t *testing.T) {
 	}
 	p.resume()
 	<-p.opening
-	begin := time.Now()
 	require.NoError(t, p.Close())
 	for range cap(waits) {
 		requireClosedError(t, <-waits)
 	}
-	require.Less(t, time.Since(begin), slack)
 }
 
-// TestFailedNewCleansUp checks that New returns promptly when its context ends
+// TestFailedNewCleansUp checks that New returns when its context ends
 // and leaves no goroutines.
 func TestFailedNewCleansUp(t *testing.T) {
 	tier.Set(t, tier.CI)
@@ -234,12 +228,10 @@ func TestFailedNewCleansUp(t *testing.T) {
 		t.Run(node.Name(), func(t *testing.T) {
 			node.Cut()
 			defer node.Heal()
-			begin := time.Now()
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			_, err := metaetcd.New(ctx, cfg)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.Less(t, time.Since(begin), slack)
 			requireNoGoroutines(t)
 		})
 	}

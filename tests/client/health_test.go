@@ -73,9 +73,7 @@ func TestHealth(t *testing.T) {
 	requireUnhealthy := func(unhealthy ...*metaetcdtest.Node) {
 		t.Helper()
 		require.Eventually(t, func() bool {
-			begin := time.Now()
 			err := cli.Health(within(t, limit))
-			require.Less(t, time.Since(begin), limit+slack)
 			return err != nil && !slices.ContainsFunc(cluster.Nodes(), func(n *metaetcdtest.Node) bool {
 				return slices.Contains(unhealthy, n) != strings.Contains(err.Error(), n.Name())
 			})

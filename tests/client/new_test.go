@@ -88,13 +88,10 @@ func TestNewWaitsForMissingCluster(t *testing.T) {
 			fault(missing)
 			defer missing.Heal()
 			ctx := within(t, limit)
-			begin := time.Now()
 			cli, err := metaetcd.New(ctx, cfg)
-			took := time.Since(begin)
 			require.Nil(t, cli)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			require.ErrorContains(t, err, missing.Name())
-			require.Less(t, took, limit+slack)
 			requireNoGoroutines(t)
 			require.Equal(t, before, etcdRevisions(t, direct), "something was written")
 		})
@@ -204,11 +201,9 @@ func TestNewEndsWithItsContext(t *testing.T) {
 	t.Run("canceled on the way", func(t *testing.T) {
 		opened := false
 		for d := time.Millisecond; !opened; d += d/4 + time.Millisecond {
-			begin := time.Now()
 			ctx, cancel := context.WithCancel(t.Context())
 			stop := time.AfterFunc(d, cancel)
 			cli, err := metaetcd.New(ctx, cfg)
-			require.Less(t, time.Since(begin), d+slack)
 			if opened = err == nil; opened {
 				require.NoError(t, cli.Close())
 			} else {

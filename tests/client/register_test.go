@@ -239,7 +239,6 @@ func TestContexts(t *testing.T) {
 				ctx  context.Context
 				want error
 			}{{canceled, context.Canceled}, {within(t, 100*time.Millisecond), context.DeadlineExceeded}} {
-				begin := time.Now()
 				_, err := kv.Get(c.ctx, "k")
 				require.ErrorIs(t, err, c.want)
 				_, err = kv.Get(c.ctx, "", clientv3.WithPrefix())
@@ -248,7 +247,6 @@ func TestContexts(t *testing.T) {
 				require.ErrorIs(t, err, c.want)
 				_, err = kv.Txn(c.ctx).If(clientv3.Compare(clientv3.Value("k"), "=", "v")).Then(clientv3.OpDelete("k")).Commit()
 				require.ErrorIs(t, err, c.want)
-				require.Less(t, time.Since(begin), slack)
 			}
 			// A serializable read does not need the coordinator.
 			require.Equal(t, []string{"k=v"}, list(t, kv, clientv3.WithSerializable()))

@@ -8,6 +8,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
+	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
 // TestAbortsAreCounted checks that each lock taken from a dead writer is
@@ -26,7 +27,7 @@ func TestAbortsAreCounted(t *testing.T) {
 			resp, err := cli.Get(t.Context(), lock.key)
 			return err == nil && !phase.IsLocked(resp.Kvs[0].Value)
 		}
-		require.Eventually(t, taken, lockSlack*10, pace)
+		require.Eventually(t, taken, workload.Timeout, pace)
 		aborts := func() int {
 			n := 0.0
 			for _, p := range b.processes {
@@ -34,7 +35,7 @@ func TestAbortsAreCounted(t *testing.T) {
 			}
 			return int(n)
 		}
-		require.Eventually(t, func() bool { return aborts() >= want+1 }, lockSlack*10, pace)
+		require.Eventually(t, func() bool { return aborts() >= want+1 }, workload.Timeout, pace)
 		require.Equal(t, want+1, aborts())
 	}
 }

@@ -117,7 +117,7 @@ func (b *fixture) transfersDuring(fault func(i int)) {
 	go func() { dying <- b.crashInTransfers(bank, rounds(2), false) }()
 	for i := range rounds(1) * members {
 		time.Sleep(seed.N(b.t, 500*time.Millisecond))
-		locks.exclude(func() { fault(i % members) })
+		fault(i % members)
 	}
 	crashes := <-dying
 	b.listPast()

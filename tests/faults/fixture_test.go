@@ -155,11 +155,6 @@ func (b *fixture) start(ctx context.Context) (*process, error) {
 	return p, nil
 }
 
-// grace returns the process's current grace period for a gap.
-func (p *process) grace() time.Duration {
-	return time.Duration(p.metric("metaetcd_grace_seconds") * float64(time.Second))
-}
-
 // metric returns the value of a gauge or counter without labels.
 func (p *process) metric(name string) float64 {
 	families, _ := p.metrics.Gather()

@@ -272,7 +272,7 @@ func (b *leaseFixture) slowReaper(witness *metaetcd.Client, step int) {
 		names = names[1:]
 	}
 	b.expect(witness, prefix, names...)
-	time.Sleep(100 * time.Millisecond) // Wait for late deletes.
+	require.NoError(b.t, reaper.Close()) // It waits for the deletes that are in flight.
 	b.expect(witness, prefix, names...)
 	for _, l := range []clientv3.LeaseID{id, other} {
 		if _, err := witness.Revoke(b.ctx(), l); err != nil {
@@ -363,12 +363,11 @@ func TestExpiryWithoutProcesses(t *testing.T) {
 }
 
 // TestCoordinatorLostWithLeases wipes the coordinator while leases are live. No
-// lease expires early or more than one TTL late, and keep-alives continue.
+// lease expires early or gets more than its TTL again, and keep-alives continue.
 func TestCoordinatorLostWithLeases(t *testing.T) {
 	tier.Set(t, tier.CI)
 	const (
 		ttl       = 5 * time.Second
-		late      = 10 * time.Second // time for a busy machine to notice and reap
 		ttlOfKept = 15 * time.Second // clientv3 drops a lease that is not renewed for this long
 	)
 	b := newLeaseFixture(t)
@@ -376,6 +375,7 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 	c, _ := b.open()
 	type dying struct {
 		key     string
+		id      clientv3.LeaseID
 		granted time.Time
 	}
 	var all []dying
@@ -387,7 +387,7 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 	for i := range 6 {
 		granted := time.Now()
 		id := b.grant(a, int64(ttl/time.Second))
-		d := dying{fmt.Sprintf("dying%d/", i), granted}
+		d := dying{fmt.Sprintf("dying%d/", i), id, granted}
 		clienttest.Put(b.t, c, d.key, "", clientv3.WithLease(id))
 		all = append(all, d)
 		time.Sleep(seed.N(t, 300*time.Millisecond))
@@ -397,13 +397,15 @@ func TestCoordinatorLostWithLeases(t *testing.T) {
 	time.Sleep(seed.N(t, 500*time.Millisecond))
 	b.cluster.Coordinator.Start()
 
+	expiring := requestContext(t)
 	for len(all) > 0 {
 		all = slices.DeleteFunc(all, func(d dying) bool {
-			before := time.Now()
 			resp, err := a.Get(b.ctx(), d.key)
 			require.NoError(t, err)
 			if len(resp.Kvs) > 0 {
-				require.Less(t, before.Sub(d.granted), 2*ttl+late, "%s did not expire", d.key)
+				left, err := a.TimeToLive(expiring, d.id)
+				require.NoError(t, err, "%s did not expire", d.key)
+				require.LessOrEqual(t, left.TTL, int64(ttl/time.Second), d.key)
 				return false
 			}
 			require.Greater(t, time.Since(d.granted), ttl-time.Millisecond, "%s ended early", d.key)

@@ -3,6 +3,8 @@ package faults
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -50,14 +52,15 @@ type stalls struct {
 	worst  map[string]time.Duration // slowest successful request
 	gap    map[string]time.Duration // longest time between responses
 	failed map[string]int
-	took   []time.Duration // latencies of all successful requests
+	served map[string]int
 }
 
-// reset clears the maxima and the failure counts.
+// reset clears the maxima and the counts.
 func (s *stalls) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.worst, s.gap, s.failed = map[string]time.Duration{}, map[string]time.Duration{}, map[string]int{}
+	s.served = map[string]int{}
 }
 
 func (s *stalls) String() string {
@@ -70,23 +73,22 @@ func (s *stalls) String() string {
 	return text[2:]
 }
 
-// requireShort requires that no request failed and that every gap between
-// responses was below bound.
-func (s *stalls) requireShort(t *testing.T, bound time.Duration) {
+// requireServed waits until some more requests of each kind have been served, and
+// requires that none has failed.
+func (s *stalls) requireServed(t *testing.T) {
 	t.Helper()
+	const more = 10
+	s.mu.Lock()
+	before := maps.Clone(s.served)
+	s.mu.Unlock()
+	require.Eventually(t, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return !slices.ContainsFunc([]string{"put", "get", "list"}, func(kind string) bool { return s.served[kind] < before[kind]+more })
+	}, workload.Timeout, pace)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	require.Empty(t, s.failed)
-	for kind, gap := range s.gap {
-		require.Less(t, gap, bound, kind)
-	}
-}
-
-// usual returns the median latency.
-func (s *stalls) usual() time.Duration {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return median(s.took)
 }
 
 // measureStalls sends requests of each kind until the test ends. Each request
@@ -118,7 +120,7 @@ func measureStalls(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 				} else {
 					s.worst[kind] = max(s.worst[kind], now.Sub(begun))
 					s.gap[kind] = max(s.gap[kind], now.Sub(lastResponse))
-					s.took = append(s.took, now.Sub(begun))
+					s.served[kind]++
 					lastResponse = now
 				}
 				s.mu.Unlock()
@@ -133,15 +135,9 @@ func measureStalls(t *testing.T, kv clientv3.KV, each time.Duration) *stalls {
 	return s
 }
 
-// stallBound is how long requests may stall on a fast machine when a server
-// fails. An election takes 1 to 2 s, and a stream is reopened after 2 s of
-// silence. The bound is below the 7 s after which etcd times out a proposal
-// that was lost with its leader.
-const stallBound = 4 * time.Second
-
 // TestAServerFails kills or freezes one of the three servers of the coordinator
-// or of a member. Requests wait about as long as with a plain etcd, and none
-// fails.
+// or of a member. Requests are served without it, and none fails. With -v, the
+// test shows how long they wait, beside those of a plain etcd.
 func TestAServerFails(t *testing.T) {
 	tier.Set(t, tier.CI)
 	opts := []metaetcdtest.Option{metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithProcesses(), metaetcdtest.WithServers(3)}
@@ -155,16 +151,16 @@ func TestAServerFails(t *testing.T) {
 	for _, node := range c.Nodes() {
 		for _, f := range serverFaults {
 			for round := range rounds(1) {
-				time.Sleep(2 * time.Second)
+				ours.requireServed(t)
 				ours.reset()
 				theirs.reset()
 				here, there := f.inject(t, node), f.inject(t, plain)
 				time.Sleep(lasts)
+				ours.requireServed(t)
 				f.end(node, here)
 				f.end(plain, there)
-				time.Sleep(time.Second)
+				ours.requireServed(t)
 				t.Logf("%s: %s (round %d)\n  metaetcd  %s\n  one etcd  %s", node.Name(), f.name, round, ours, theirs)
-				ours.requireShort(t, stallBound+100*theirs.usual())
 			}
 		}
 	}

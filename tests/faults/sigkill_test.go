@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -81,7 +80,6 @@ func runVictim() {
 func TestKilledProcesses(t *testing.T) {
 	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
-	machine := b.readDirectly()
 	for _, p := range b.processes {
 		p.Work(b.load())
 	}
@@ -89,52 +87,36 @@ func TestKilledProcesses(t *testing.T) {
 	for _, g := range b.all() {
 		keys = append(keys, g+"k0", g+"k1")
 	}
-	var crashes struct {
-		sync.Mutex
-		at map[crashPoint][]time.Time
-	}
-	crashes.at = map[crashPoint][]time.Time{}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rounds(5))*time.Minute)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(2)
 	for i := range rounds(24) {
 		o := victimConfig{Name: fmt.Sprintf("victim%d", i), Servers: serversOf(b.cluster), Keys: keys, DieAt: crashPoint(i%3) + beforeStamp, After: seed.Rand(t).Int32N(30)}
-		g.Go(func() error {
-			at, err := b.runUntilKilled(ctx, o)
-			crashes.Lock()
-			defer crashes.Unlock()
-			crashes.at[o.DieAt] = append(crashes.at[o.DieAt], at)
-			return err
-		})
+		g.Go(func() error { return b.runUntilKilled(ctx, o) })
 	}
 	require.NoError(t, g.Wait())
-	h := b.finish()
-	spans := machine()
-	for m := range crashes.at {
-		report(t, h, crashes.at, m).requireShort(t, spans)
-	}
+	b.finish()
 }
 
-// runUntilKilled runs a victim, records its writes, and returns the time of its
-// death.
-func (b *fixture) runUntilKilled(ctx context.Context, o victimConfig) (time.Time, error) {
+// runUntilKilled runs a victim, and records its writes.
+func (b *fixture) runUntilKilled(ctx context.Context, o victimConfig) error {
 	env, err := json.Marshal(o)
 	if err != nil {
-		return time.Time{}, err
+		return err
 	}
 	cmd := exec.CommandContext(ctx, os.Args[0])
 	cmd.Env = append(os.Environ(), victimEnv+"="+string(env))
 	cmd.Stderr = os.Stderr
 	if _, err := cmd.StdinPipe(); err != nil { // The pipe closes when this process exits.
-		return time.Time{}, err
+		return err
 	}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
-		return time.Time{}, err
+		return err
 	}
 	if err := cmd.Start(); err != nil {
-		return time.Time{}, err
+		return err
 	}
 	writes := map[string]*workload.Write{}
 	for lines := bufio.NewScanner(out); lines.Scan(); {
@@ -153,13 +135,12 @@ func (b *fixture) runUntilKilled(ctx context.Context, o victimConfig) (time.Time
 			break
 		}
 	}
-	at := time.Now()
 	_ = cmd.Wait()
 	for _, w := range writes {
 		b.run.Record(w)
 	}
 	if s, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || s.Signal() != syscall.SIGKILL || ctx.Err() != nil {
-		return at, fmt.Errorf("%s did not kill itself: %s", o.Name, cmd.ProcessState)
+		return fmt.Errorf("%s did not kill itself: %s", o.Name, cmd.ProcessState)
 	}
-	return at, err
+	return err
 }

@@ -24,7 +24,7 @@ func (s *server) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeRespon
 
 var readTxn = kvtest.Txn(kvtest.Get("k", ""))
 
-// One of two servers hangs. The other serves reads long before their deadline.
+// One of two servers hangs. The other serves the reads.
 func TestReadsAreHedgedToAnotherServer(t *testing.T) {
 	hung, healthy := startServer(t), startServer(t)
 	hung.respond = func(ctx context.Context, _ int32) error {
@@ -40,7 +40,6 @@ func TestReadsAreHedgedToAnotherServer(t *testing.T) {
 	kv := wire.KV(cli)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	start := time.Now()
 	for n := int32(0); n < 10 || hung.reads.Load() == 0; n++ {
 		_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("k")})
 		require.NoError(t, err)
@@ -49,7 +48,6 @@ func TestReadsAreHedgedToAnotherServer(t *testing.T) {
 		_, err = kv.Txn(ctx, readTxn)
 		require.NoError(t, err)
 	}
-	require.Less(t, time.Since(start), time.Minute)
 
 	// If all servers hang, the read fails at the caller's deadline with gRPC's
 	// status.

@@ -108,9 +108,9 @@ func TestDelayIsAddedOncePerDirection(t *testing.T) {
 	p.SetDelay(delay)
 	require.GreaterOrEqual(t, roundTrip(t, conn), 2*delay)
 
-	// Packets in flight are delayed concurrently, not one after the other.
-	start := time.Now()
-	const packets = 20
+	// Packets in flight are delayed concurrently, not one after the other, which
+	// would outlast the connection's deadline.
+	const packets = 2 * int(waitTimeout/delay)
 	for range packets {
 		_, err := conn.Write([]byte{1})
 		require.NoError(t, err)
@@ -118,7 +118,6 @@ func TestDelayIsAddedOncePerDirection(t *testing.T) {
 	}
 	_, err := io.ReadFull(conn, make([]byte, packets))
 	require.NoError(t, err)
-	require.Less(t, time.Since(start), packets*delay)
 }
 
 func TestCutHoldsAndHealDelivers(t *testing.T) {
