@@ -82,6 +82,13 @@ func (l raftList) has(id uint64) bool {
 	return ok
 }
 
+func (l raftList) ids() (ids []uint64) {
+	for _, m := range l {
+		ids = append(ids, m.ID)
+	}
+	return ids
+}
+
 func (l raftList) voters() raftList { return l.where(func(m raftMember) bool { return !m.IsLearner }) }
 
 // answers has an answer for each listed server, in the order of their addresses, or

@@ -53,7 +53,9 @@ func (s situation) cannotGrow(q answer) bool {
 func (s situation) coordinatorWithoutQuorum() decision {
 	voters, ours := s.members().voters(), s.servers.of(s.data.clusterID)
 	electing := len(voters.where(ours.in(running).includes)) > len(voters)/2
-	hopeless := len(voters) > 0 && len(voters.where(ours.includes)) <= len(voters)/2
+	// Our own data is there even while its etcd does not answer.
+	present := voters.where(func(m raftMember) bool { return m.ID == s.data.memberID || ours.includes(m) })
+	hopeless := len(voters) > 0 && len(present) <= len(voters)/2
 	switch {
 	case electing && len(s.others().in(empty)) == 0 && len(s.rivals()) == 0:
 		return because(run, "no quorum; waiting for an election")

@@ -37,10 +37,10 @@ func (s situation) isDismissedBy(q answer) bool {
 	return slices.Contains(q.removed, s.data.memberID) && !s.stored.gaveUp(q) && !added
 }
 
-// isHalfForced reports whether a force has removed the other servers, and was then
-// interrupted. It must be finished, or the member would not be marked as damaged.
+// isHalfForced reports whether a force has begun, and was interrupted. It may have removed
+// the other servers. So it must be finished, or the member would not be marked as damaged.
 func (s situation) isHalfForced() bool {
-	return s.ordered && !s.coordinator && s.data.allowed && s.isSole() && !s.etcd.started
+	return s.data.kind == hasLog && s.ordered && !s.coordinator && s.data.allowed && !s.etcd.started && s.etcd.damage == ""
 }
 
 func (s situation) giveUpData(why string) decision {
@@ -61,8 +61,10 @@ func (s situation) giveWay(otherwise decision) decision {
 	camp := others.largestCamp()
 	switch {
 	case s.coordinator:
-	case !s.servers.most(camp) || s.stored.gaveUp(camp[0]) || s.data.ranAlone:
+	case !s.servers.most(camp) || s.stored.gaveUp(camp[0]):
 		return otherwise
+	case s.data.ranAlone:
+		return otherwise.stuckUntil("it has run alone: run %s, unless it has writes that you need", s.command("set-aside"))
 	case s.aside >= maxAside:
 		return otherwise.stuckUntil("this has happened repeatedly: check the disk, and delete the directories that lie aside")
 	}
@@ -118,7 +120,13 @@ func (s situation) holdBackSole() (d decision, holds bool) {
 	stranger := slices.IndexFunc(s.callers, func(c caller) bool {
 		return c.clusterID == s.data.clusterID && !s.stored.knows(c.memberID) && !c.isAmong(s.servers)
 	})
-	consenting := slices.Concat(answers{s.own()}, s.others().in(empty, founding), s.copies())
+	// If our learner has become a voter, this is an old copy, or our database lags behind
+	// our log. That is no proof, but no consent either.
+	unchanged := s.copies().where(func(a answer) bool {
+		_, promoted := a.members.voters().find(func(m raftMember) bool { return m.ID != s.data.memberID && s.stored.members.has(m.ID) })
+		return !promoted
+	})
+	consenting := slices.Concat(answers{s.own()}, s.others().in(empty, founding), unchanged)
 	switch {
 	case len(later) > 0:
 		return s.giveWay(because(wait, "this is an old copy, since the cluster on %s has grown without its knowledge", later).

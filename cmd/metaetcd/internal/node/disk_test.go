@@ -80,6 +80,8 @@ func TestCloneDoesNotInheritThePermission(t *testing.T) {
 	require.NoError(t, d.read().markAlone(d.peer))
 	require.Equal(t, [2]bool{true, true}, flags(d))
 	require.Equal(t, [2]bool{true, false}, flags(disk{root: d.root, name: d.name, peer: "https://b:2"}))
+	require.NoError(t, os.Truncate(d.read().log, 0))
+	require.Equal(t, [2]bool{true, true}, flags(d), "the marker outlasts the log")
 	require.NoError(t, d.read().endAlone())
 	require.Equal(t, [2]bool{false, false}, flags(d))
 }

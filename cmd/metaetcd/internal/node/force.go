@@ -66,6 +66,11 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 	if err := d.order(data{clusterID: own.clusterID, memberID: own.memberID}); err != nil {
 		return err
 	}
+	for i, p := range positions {
+		if name == coordinatorName && i != self && p.clusterID != 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "%s has data of the coordinator too. Run the command there as well; this one waits.\n", p.host)
+		}
+	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), forceTimeout+time.Minute)
 	defer cancel()
 	for d.ordered() != "" || !c.askServer(ctx, own.address).quorum {
@@ -87,7 +92,7 @@ func checkForce(name string, positions []position, self int, anyway bool) error 
 	if own.clusterID != 0 {
 		quorums = quorums.of(own.clusterID)
 	}
-	best, _ := bestSurvivor(positions, own.clusterID)
+	best, unknown := bestSurvivor(positions, own.clusterID)
 	switch {
 	case len(quorums) > 0:
 		return fmt.Errorf("%s has a quorum, on %s, and needs no force", name, quorums)
@@ -103,6 +108,8 @@ func checkForce(name string, positions []position, self int, anyway bool) error 
 		return fmt.Errorf("%s has no usable data of %s: run the command on a survivor", own.host, name)
 	case own.learner:
 		return errors.New("this server had not finished joining: run the command on another survivor, or restore a backup")
+	case unknown != nil && !anyway:
+		return fmt.Errorf("%w, and may have more of %s: try again, or give --anyway", unknown, name)
 	case best.committed > own.committed && !anyway:
 		return fmt.Errorf("%s has more of %s, up to index %d against %d: run the command there, or give --anyway to lose the difference",
 			best.host, name, best.committed, own.committed)

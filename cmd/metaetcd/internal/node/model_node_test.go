@@ -81,6 +81,9 @@ func (w *model) observe(h *machine) situation {
 	if h.stored != nil && !h.corrupt {
 		s.stored = stored{members: h.stored.members, removed: h.stored.removed}
 	}
+	if h.started {
+		s.stored.removed = h.log.removed
+	}
 	s.etcd = condition{started: h.started, exits: h.exits}
 	if h.corrupt && h.exits >= maxExits {
 		s.etcd.damage = "invalid database"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"sync"
 	"time"
 )
@@ -65,6 +66,9 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 
 	own, hasQuorum := now.own(), len(now.quorums()) > 0
 	s.answered = started && (s.answered || own.state == running)
+	if own.quorum && s.etcd.isStable() {
+		s.etcd.forgive()
+	}
 	now.etcd = s.etcd.condition()
 	now.etcd.started = started
 	now.etcd.mute = s.mute.update(s.answered && os.IsTimeout(own.err))
@@ -147,18 +151,28 @@ func (s *server) askServers(ctx context.Context, now *situation) {
 		wg.Go(func() { now.taken = s.isTaken(ctx, p) })
 	}
 	now.servers = s.probe(ctx, s.self)
-	known := []uint64{now.data.memberID}
-	for _, m := range now.members().where(func(m raftMember) bool { return m.ID != now.data.memberID }) {
-		known = append(known, m.ID)
-	}
-	for i, a := range now.servers {
-		if a.quorum && a.clusterID == now.data.clusterID && !a.members.has(now.data.memberID) {
-			wg.Go(func() { now.servers[i].removed = s.removedAmong(ctx, a, known) })
-		}
-	}
+	s.askRemovals(ctx, now)
 	wg.Wait()
 	if p != nil {
 		now.listened, now.callers = p.calls()
+	}
+}
+
+// askRemovals asks each quorum of our cluster that lacks us whom of our side it has
+// removed. It asks our own etcd the same about theirs, since s.stored dates from its start.
+func (s *server) askRemovals(ctx context.Context, now *situation) {
+	ours := now.members().ids()
+	if !slices.Contains(ours, now.data.memberID) {
+		ours = append(ours, now.data.memberID)
+	}
+	for i, q := range now.servers {
+		if !q.quorum || q.clusterID != now.data.clusterID || q.members.has(now.data.memberID) {
+			continue
+		}
+		now.servers[i].removed = s.removedAmong(ctx, q, ours)
+		if own := now.own(); own.state == running {
+			now.stored.removed = slices.Concat(now.stored.removed, s.removedAmong(ctx, own, q.members.ids()))
+		}
 	}
 }
 

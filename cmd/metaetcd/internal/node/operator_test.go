@@ -30,6 +30,7 @@ func TestForceRefuses(t *testing.T) {
 		{"a worse one", "ash", positionsOf("x 1a 2b 3c, x 1a 2b 3c", 5, 6), "b has more of ash, up to index 6 against 5", ok},
 		{"worse than one that is held", "ash", positionsOf("x 1a 2b 3c, x- 1a 2b 3c", 5, 6), "b has more", ok},
 		{"one that cannot run", "ash", positionsOf("x- 1a 2b 3c, x 1a 2b 3c", 0, 6), "b has more", ok},
+		{"one that does not tell", "ash", positionsOf("x 1a 2b 3c, x 1a 2b 3c", 5, 0), "b does not say", ok},
 		{"another cluster does not count", "ash", positionsOf("x 1a 2b 3c, y! 5b", 5, 6), ok, ok},
 		{"nor does a learner", "ash", positionsOf("x 1a 2b? 3c, x 1a 2b? 3c", 5, 6), ok, ok},
 		{"a learner", "ash", positionsOf("x 1a? 2b, silent", 5, 0), "not finished joining", "not finished joining"},

@@ -194,7 +194,7 @@ func (c *cluster) askStatus(ctx context.Context, at address) (*pb.StatusResponse
 	return pb.NewMaintenanceClient(c.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 }
 
-// removedAmong returns those of the raft members whose removal the quorum q has on record.
+// removedAmong returns those of the raft members whose removal the etcd q has on record.
 func (c *cluster) removedAmong(ctx context.Context, q answer, ids []uint64) []uint64 {
 	return slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return q.members.has(id) || !c.hasRemoved(ctx, q, id) })
 }

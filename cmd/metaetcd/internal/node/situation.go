@@ -14,7 +14,7 @@ type situation struct {
 	coordinator bool
 
 	data    data
-	stored  stored // what the data knew when its etcd last was down
+	stored  stored // what the data knew when its etcd last was down, and the removals since that matter
 	aside   int    // how many directories lie aside
 	ordered bool   // the operator has run `node force` or `node init` for this data
 	etcd    condition

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -33,13 +34,17 @@ func (c *cluster) positions(ctx context.Context, servers answers) []position {
 	return all
 }
 
-// bestSurvivor returns the voter of a cluster that has the highest committed index,
-// and among equals the first.
-func bestSurvivor(all []position, clusterID uint64) (best position, ok bool) {
+// bestSurvivor returns the voter of a cluster that has the highest committed index, and
+// among equals the first. It is zero if there is none, or if one cannot be compared.
+func bestSurvivor(all []position, clusterID uint64) (best position, err error) {
 	for _, p := range all {
-		if p.clusterID == clusterID && !p.learner && p.committed > best.committed {
+		switch {
+		case p.clusterID != clusterID || p.learner:
+		case p.state == running && p.committed == 0:
+			return position{}, fmt.Errorf("the etcd on %s does not say how far it has come", p.host)
+		case p.committed > best.committed:
 			best = p
 		}
 	}
-	return best, best.committed > 0
+	return best, nil
 }
