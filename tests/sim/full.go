@@ -6,8 +6,8 @@ package main
 // whenever a delayed write arrives.
 
 var (
-	refusalProvesNothing = newRule("fRefused", "a fence that a full member has refused closes nothing: a delayed write can commit after the disarm")
-	everyStampIsMarked   = newRule("fEvery", "without a fence, every stamp above the recorded closed revision needs a mark, not just the highest")
+	refusalProvesNothing = newRule("fRefused", "a refused fence closes nothing: a delayed write can commit after the disarm")
+	everyStampIsMarked   = newRule("fEvery", "without a fence, every unclosed stamp needs a mark, not just the highest")
 	onlyOwnFenceSettles  = newRule("fOwn", "the fences of other members say nothing about a full one")
 	evidenceAwaitsStream = newRule("fReach", "evidence counts once the full member's stream has reached a revision that was read after it")
 	compactionKeepsProof = newRule("fCompact", "a compaction records its closed revision on the coordinator, because it discards the marks")
