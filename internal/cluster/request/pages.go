@@ -17,7 +17,7 @@ const (
 	PageBytes = 4 << 20
 	// firstPageKeys limits the first page with values, whose size is unknown.
 	firstPageKeys = 16
-	// maxCounted is how many keys etcd may count for a page before a cursor narrows
+	// maxCounted is how many keys etcd may count for a page before a Cursor narrows
 	// its range. Writes wait while etcd counts.
 	maxCounted = 50_000
 )
@@ -35,13 +35,14 @@ func Pages(
 	req *pb.RangeRequest, read func(*pb.RangeRequest) (*pb.RangeResponse, error),
 ) iter.Seq2[*pb.RangeResponse, error] {
 	return func(yield func(*pb.RangeResponse, error) bool) {
-		at, limit := cursor{rest: keyspace.RangeOf(req.Key, req.RangeEnd)}, req.Limit
+		at, limit := NewCursor(keyspace.RangeOf(req.Key, req.RangeEnd)), req.Limit
 		if !req.KeysOnly {
 			limit = min(limit, firstPageKeys)
 		}
 		for more := true; more; {
 			next := proto.CloneOf(req)
-			next.Key, next.RangeEnd, next.Limit = at.rest.Key, at.end(), limit
+			next.Key, next.RangeEnd = at.Next()
+			next.Limit = limit
 			page, err := read(next)
 			switch {
 			case status.Code(err) == codes.ResourceExhausted && limit > 1:
@@ -52,7 +53,7 @@ func Pages(
 				return
 			}
 			// The caller owns the page, so it is measured first.
-			if more = at.advance(page); len(page.Kvs) == 0 {
+			if more = at.Advance(page); len(page.Kvs) == 0 {
 				continue
 			}
 			fit := PageBytes * int64(len(page.Kvs)) / int64(proto.Size(page))
@@ -64,25 +65,31 @@ func Pages(
 	}
 }
 
-// cursor is a position in a range. etcd counts all keys of a request's range, whatever
-// its limit, which would make a scan quadratic. So a cursor asks only for the keys
+// Cursor is a position in a range. etcd counts all keys of a request's range, whatever
+// its limit, which would make a scan quadratic. So a Cursor asks only for the keys
 // that share a prefix with its position. The prefix gains a byte whenever etcd has
 // counted too many, and loses one when its keys are exhausted.
-type cursor struct {
+type Cursor struct {
 	rest   keyspace.Range // the part that has not been read yet
 	prefix int            // the next page's keys share this many bytes with rest.Key
 }
 
+// NewCursor returns a Cursor at the start of a range.
+func NewCursor(keys keyspace.Range) *Cursor { return &Cursor{rest: keys} }
+
+// Next returns the range to request for the next page.
+func (c *Cursor) Next() (key, end []byte) { return c.rest.Key, c.end() }
+
 // end returns the end of the next page's range.
-func (c *cursor) end() []byte {
+func (c *Cursor) end() []byte {
 	if part := keyspace.Prefix(c.rest.Key[:c.prefix]); !part.Unbounded() && c.rest.Contains(part.End) {
 		return part.End
 	}
 	return c.rest.End
 }
 
-// advance moves past a page, and reports whether keys may remain.
-func (c *cursor) advance(page *pb.RangeResponse) bool {
+// Advance moves past a page, and reports whether keys may remain.
+func (c *Cursor) Advance(page *pb.RangeResponse) bool {
 	if page.More && len(page.Kvs) > 0 {
 		c.rest.Key = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
 		if page.Count > maxCounted {

@@ -139,6 +139,13 @@ func (b *baseReader) readBase(ctx context.Context, memberReq *pb.RangeRequest, i
 	return resp, nil
 }
 
+// readKeys is readBase without values, whatever detail the snapshot needs.
+func (b *baseReader) readKeys(ctx context.Context, memberReq *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
+	keys := *b
+	keys.baseDetail = detailKeys
+	return keys.readBase(ctx, memberReq, i)
+}
+
 // complete fetches the headers or values that the selected pairs lack.
 // contiguous means that the pairs are all or most of the keys between the first
 // and the last.

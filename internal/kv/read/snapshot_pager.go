@@ -31,8 +31,10 @@ type pager struct {
 // source is the pager's state for one member.
 type source struct {
 	cursor
-	next    []byte // the key at which the base continues
-	counted bool
+	next      []byte // the key at which the base continues
+	responses int
+	left      int64 // keys of the base from next on, once the member has responded
+	scout     scout
 }
 
 // newPager starts a list of the range of key and end, which must not be a
@@ -75,10 +77,12 @@ func (p *pager) Plan(n int64) []*pb.RangeRequest {
 // must be in the user's view.
 func (p *pager) Add(i int, resp *pb.RangeResponse) {
 	s := &p.sources[i]
-	if !s.counted {
-		s.counted = true
+	if s.responses == 0 {
+		s.left = resp.Count
 		p.total += resp.Count
 	}
+	s.responses++
+	s.left -= int64(len(resp.Kvs))
 	s.base, s.more = append(s.base, resp.Kvs...), resp.More
 	if n := len(resp.Kvs); n > 0 {
 		s.next = append(bytes.Clone(resp.Kvs[n-1].Key), 0)
@@ -101,8 +105,7 @@ func (p *pager) Total() int64 { return p.total }
 
 // Resume restarts the counts for the keys that were not taken yet. A caller
 // that wants a second page probably wants them all, so the pager now requests
-// two chunks at a time. This saves work, because a member counts the whole rest
-// of the range for every request.
+// two chunks at a time, which halves the requests.
 func (p *pager) Resume() { p.total, p.listed, p.readAhead = p.total-p.listed, 0, true }
 
 // Take returns up to n further keys. It returns fewer at the end of the range,

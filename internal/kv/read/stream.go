@@ -22,9 +22,8 @@ const (
 	firstChunk     = 10   // keys in the first chunk if sizes are unknown, as in etcd
 	maxFirstChunk  = 1000 // limit of the first chunk if sizes are known
 	maxChunkGrowth = 16   // maximum ratio of keys in consecutive chunks
-	// chunkBytes is the target size of later chunks. Every chunk makes the
-	// members count the rest of the range.
-	chunkBytes       = 1 << 20
+
+	chunkBytes       = 1 << 20 // target size of later chunks
 	sizeCacheEntries = 1 << 10 // ranges whose pair size is remembered
 	// largeChunk is the number of keys from which a chunk's pair size is
 	// remembered. Smaller streams always start as etcd's do.
@@ -221,9 +220,14 @@ func take(ctx context.Context, p *pager, b *baseReader, n int64) ([]*mvccpb.KeyV
 		reqs := p.Plan(n)
 		resps := make([]*pb.RangeResponse, len(reqs))
 		err := syncutil.FanOut(ctx, len(reqs), func(ctx context.Context, i int) (err error) {
-			if reqs[i] != nil {
-				resps[i], err = b.readBase(ctx, reqs[i], i)
+			if reqs[i] == nil {
+				return nil
 			}
+			readKeys := func(req *pb.RangeRequest) (*pb.RangeResponse, error) { return b.readKeys(ctx, req, i) }
+			if err := p.Narrow(i, reqs[i], readKeys); err != nil {
+				return err
+			}
+			resps[i], err = b.readBase(ctx, reqs[i], i)
 			return err
 		})
 		if err != nil {
