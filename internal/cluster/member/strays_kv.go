@@ -39,6 +39,14 @@ func newOwnKV(kv pb.KVClient, strays *Strays) *ownKV {
 	return &ownKV{kv, strays, censuses}
 }
 
+type withStraysKey struct{}
+
+// WithStrays returns a context in which a member's Range does not hide strays. It
+// then costs no more than etcd's.
+func WithStrays(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withStraysKey{}, true)
+}
+
 // Txn implements pb.KVClient. It reads each range that may hold strays in full.
 func (k *ownKV) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	if !k.readsStrays(req) {
@@ -119,7 +127,7 @@ func rangeFrom(r *pb.RangeRequest, key []byte, rev, limit int64, keysOnly bool) 
 
 // Range implements pb.KVClient.
 func (k *ownKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	if !k.affected(r) {
+	if !k.affected(r) || ctx.Value(withStraysKey{}) != nil {
 		return k.KVClient.Range(ctx, r, opts...)
 	}
 	if r.Limit <= 0 && !r.CountOnly {
@@ -177,12 +185,12 @@ type census struct {
 }
 
 func (k *ownKV) takeCensus(ctx context.Context, r *pb.RangeRequest, c *census, opts []grpc.CallOption) error {
-	for from := r.Key; ; {
-		resp, err := k.KVClient.Range(ctx, rangeFrom(r, from, c.rev, maxScanKeys, true), opts...)
+	read := func(page *pb.RangeRequest) (*pb.RangeResponse, error) { return k.KVClient.Range(ctx, page, opts...) }
+	for page, err := range request.Pages(rangeFrom(r, r.Key, c.rev, maxScanKeys, true), read) {
 		if err != nil {
 			return err
 		}
-		for _, kv := range resp.Kvs {
+		for _, kv := range page.Kvs {
 			if c.keys%64 == 0 {
 				c.own = append(c.own, 0)
 			}
@@ -191,11 +199,8 @@ func (k *ownKV) takeCensus(ctx context.Context, r *pb.RangeRequest, c *census, o
 			}
 			c.keys++
 		}
-		if !resp.More {
-			return nil
-		}
-		from = keyAfter(resp)
 	}
+	return nil
 }
 
 func keyAfter(resp *pb.RangeResponse) []byte {

@@ -139,11 +139,13 @@ func (b *baseReader) readBase(ctx context.Context, memberReq *pb.RangeRequest, i
 	return resp, nil
 }
 
-// readKeys is readBase without values, whatever detail the snapshot needs.
+// readKeys sends a scout's request to the i-th member. The response includes
+// strays, because leaving them out of a count is expensive.
 func (b *baseReader) readKeys(ctx context.Context, memberReq *pb.RangeRequest, i int) (*pb.RangeResponse, error) {
-	keys := *b
-	keys.baseDetail = detailKeys
-	return keys.readBase(ctx, memberReq, i)
+	m := b.Members[b.members[i]]
+	memberReq.Revision = b.snaps[i].Lo
+	ctx = member.WithStrays(ctx)
+	return member.RetryRead(ctx, b.cfg.Stopper, func() (*pb.RangeResponse, error) { return m.RangeAt(ctx, memberReq) })
 }
 
 // complete fetches the headers or values that the selected pairs lack.

@@ -32,6 +32,7 @@ type pager struct {
 type source struct {
 	cursor
 	next      []byte // the key at which the base continues
+	until     []byte // where Narrow has ended the last request, or nil
 	responses int
 	left      int64 // keys of the base from next on, once the member has responded
 	scout     scout
@@ -84,7 +85,10 @@ func (p *pager) Add(i int, resp *pb.RangeResponse) {
 	s.responses++
 	s.left -= int64(len(resp.Kvs))
 	s.base, s.more = append(s.base, resp.Kvs...), resp.More
-	if n := len(resp.Kvs); n > 0 {
+	if s.until != nil {
+		s.next, s.more = s.until, true
+		s.until = nil
+	} else if n := len(resp.Kvs); n > 0 {
 		s.next = append(bytes.Clone(resp.Kvs[n-1].Key), 0)
 	}
 	if !s.blocked {

@@ -2,6 +2,7 @@ package read
 
 import (
 	"bytes"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -12,7 +13,10 @@ import (
 // For every request, etcd counts all keys up to the end of its range, whatever
 // the limit. If each chunk of a list asked for the rest of the range, the list
 // would take quadratic time. So a scout reads the keys ahead of the list, many at
-// a time and without values, and the list's requests end at some of those keys.
+// a time and without values, and each request of the list ends at one of those.
+//
+// The list continues wherever such a request has ended. So the scout decides only
+// the sizes of the responses, and may see keys that the list does not.
 
 const (
 	// scoutAfter is the number of a member's responses before it is scouted. Many
@@ -25,28 +29,27 @@ const (
 	// maxScoutKeys. etcd may load their values although it does not send them.
 	scoutAhead   = 64
 	maxScoutKeys = 1 << 15
-	// stopEvery is the number of keys from one stop to the next.
-	stopEvery = 32
 )
 
 // scout reads each key of one member's base at most once. The zero value has not
 // started.
 type scout struct {
-	at    *request.Cursor
-	done  bool     // it has reached the end of the range
-	seen  int      // keys that it has read
-	stops [][]byte // every stopEvery-th of them, in order
+	at   *request.Cursor
+	done bool     // it has reached the end of the range
+	keys [][]byte // those that it has read and the list has not, in order
 }
 
-// Narrow shortens the range of a request from Plan to member i, if that saves the
-// member work. The response has the same pairs and the same More. readKeys sends
-// a request to the member's base. Calls for different members may be concurrent.
-func (p *pager) Narrow(i int, req *pb.RangeRequest, readKeys func(*pb.RangeRequest) (*pb.RangeResponse, error)) error {
+// keyReader sends a request without values to a member's base.
+type keyReader func(*pb.RangeRequest) (*pb.RangeResponse, error)
+
+// Narrow replaces the limit of a request from Plan to member i with an earlier end,
+// if that saves the member work. Calls for different members may be concurrent.
+func (p *pager) Narrow(i int, req *pb.RangeRequest, readKeys keyReader) error {
 	s := &p.sources[i]
 	worthwhile := s.responses >= scoutAfter && s.left/scoutRatio >= req.Limit
 	for {
-		if stop := s.scout.stopFor(req); stop != nil {
-			req.RangeEnd = stop
+		if s.until = s.scout.endOf(req); s.until != nil {
+			req.RangeEnd, req.Limit = s.until, 0
 			return nil
 		}
 		if !worthwhile || s.scout.done {
@@ -58,34 +61,29 @@ func (p *pager) Narrow(i int, req *pb.RangeRequest, readKeys func(*pb.RangeReque
 	}
 }
 
-// stopFor returns a key before which req's range has more than req.Limit keys, or
-// nil if it knows none. It forgets the stops before that range.
-func (s *scout) stopFor(req *pb.RangeRequest) []byte {
-	for len(s.stops) > 0 && bytes.Compare(s.stops[0], req.Key) < 0 {
-		s.stops = s.stops[1:]
-	}
-	// Stop i has at least i*stopEvery keys of the range before it.
-	if i := req.Limit/stopEvery + 1; i < int64(len(s.stops)) {
-		return s.stops[i]
+// endOf returns the first key beyond req's limit, or nil if the scout has not come
+// to it. It forgets the keys before req's range.
+func (s *scout) endOf(req *pb.RangeRequest) []byte {
+	passed, _ := slices.BinarySearchFunc(s.keys, req.Key, bytes.Compare)
+	s.keys = s.keys[passed:]
+	if req.Limit < int64(len(s.keys)) {
+		return s.keys[req.Limit]
 	}
 	return nil
 }
 
 // advance reads the next page of keys. The first page begins where req does.
-func (s *scout) advance(req *pb.RangeRequest, readKeys func(*pb.RangeRequest) (*pb.RangeResponse, error)) error {
+func (s *scout) advance(req *pb.RangeRequest, readKeys keyReader) error {
 	if s.at == nil {
 		s.at = request.NewCursor(keyspace.RangeOf(req.Key, req.RangeEnd))
 	}
 	key, end := s.at.Next()
-	page, err := readKeys(&pb.RangeRequest{Key: key, RangeEnd: end, Limit: min(scoutAhead*req.Limit, maxScoutKeys)})
+	page, err := readKeys(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: min(scoutAhead*req.Limit, maxScoutKeys)})
 	if err != nil {
 		return err
 	}
 	for _, kv := range page.Kvs {
-		if s.seen%stopEvery == 0 {
-			s.stops = append(s.stops, bytes.Clone(kv.Key)) // The key may share the page's memory.
-		}
-		s.seen++
+		s.keys = append(s.keys, kv.Key)
 	}
 	s.done = !s.at.Advance(page)
 	return nil
