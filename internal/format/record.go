@@ -25,7 +25,7 @@ const (
 
 	KeyClock = Unfollowed + "clock"
 
-	// KeySeen holds a copy of the witnesses of all members. It is the entry of no lease
+	// KeySeen holds a copy of some members' witnesses. It is the entry of no lease
 	// and no key, because the `check` of earlier releases would report any other new key.
 	KeySeen = attachedPrefix + "\x00\x00\x00\x00\x00\x00\x00\x00"
 

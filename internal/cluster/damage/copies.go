@@ -13,8 +13,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file keeps a copy of all witnesses on every member, so that they outlast
-// the coordinator.
+// This file keeps copies of the witnesses on the members, so that they outlast the
+// coordinator.
+
+// witnessesPerCopy is the number of members whose witnesses a member keeps: itself,
+// and those that follow it in the layout. If each kept all, the bytes that a meta
+// cluster writes would grow with the square of its members.
+const witnessesPerCopy = 8
 
 // witnessCopy is the value of format.KeySeen.
 type witnessCopy struct {
@@ -33,6 +38,22 @@ func (c witnessCopy) lacks(w Witnesses) (anything, damage bool) {
 		anything, damage = anything || now.tellsMoreThan(was), damage || now.accusesMoreThan(was)
 	}
 	return anything, damage
+}
+
+// keptBy returns the witnesses that belong into a member's copy. Evidence of damage
+// is rare and must not be lost, so every member keeps it.
+//
+// Release 0.5 writes and expects all witnesses. Its copies lack nothing, and it
+// completes the others.
+func (l layout) keptBy(keeper *Guard) Witnesses {
+	kept, first := l.witnesses(), slices.Index(l.guards, keeper)
+	for i := witnessesPerCopy; i < len(l.guards); i++ {
+		number := l.guards[(first+i)%len(l.guards)].number
+		if !kept[number].accusesMoreThan(Witness{}) {
+			delete(kept, number)
+		}
+	}
+	return kept
 }
 
 // readCopy passes a member's copy on to the guards.
@@ -66,14 +87,14 @@ func (l layout) readCopy(ctx context.Context, keeper *Guard) (witnessCopy, error
 func (l layout) writeCopy(ctx context.Context, keeper *Guard, hurry bool) error {
 	for keeper.Damage() == nil {
 		last := keeper.copy.Load()
-		if stale, _ := last.lacks(l.witnesses()); !stale {
+		if stale, _ := last.lacks(l.keptBy(keeper)); !stale {
 			break
 		}
 		was, err := l.readCopy(ctx, keeper)
 		if err != nil {
 			return err
 		}
-		c := witnessCopy{Cluster: l.cluster, Version: l.version, Witnesses: l.witnesses()}
+		c := witnessCopy{Cluster: l.cluster, Version: l.version, Witnesses: l.keptBy(keeper)}
 		stale, damage := was.lacks(c.Witnesses)
 		outdated := max(was.Version, keeper.monitor.layout().version) > l.version // The keeper may have been replaced.
 		yields := was.modRevision != last.modRevision && !hurry && !damage

@@ -3,7 +3,7 @@
 //
 // A member alone cannot show that it was rolled back, or that a key was deleted
 // while no process ran. So the coordinator keeps a [Witness] of each member, and
-// every member keeps a copy of them all (copies.go). A [Guard] compares one member
+// several members keep a copy of it (copies.go). A [Guard] compares one member
 // with its witness and with the process's own memory. A [Monitor] holds the guards
 // of a process, and keeps the witnesses current. [Check] and [Witnesses.Judge] make
 // the same comparison for a command that has no process.
