@@ -219,7 +219,7 @@ func (h *Hub) reportBehind(s *stream, lowest int64, items int) {
 		h.behind[s] = lowest
 	}
 	h.mu.Unlock()
-	h.reportNeeds()
+	h.Wake() // The dispatcher calls reportNeeds once for many streams.
 }
 
 // reportNeeds passes the lowest revision that any watcher needs to the source.

@@ -17,8 +17,12 @@ type memberHistory struct {
 	id int
 
 	samples   samples
+	watches   sharedWatches
 	index     atomic.Pointer[index]
 	extending chan struct{} // held while a caller extends the index
+
+	recentNames  recent[revisionSpan, []namedRevision]
+	recentEvents recent[eventID, *mergedlog.Event]
 }
 
 // bracket returns lo(r), and hi(r) or a later revision. It does not extend the
@@ -220,8 +224,8 @@ func (p *memberHistory) extend(ctx context.Context, r int64) error {
 
 // readStamps builds x's entries from the member's history.
 func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
-	if x.after >= x.upTo {
-		return nil
+	if x.upTo-x.after <= p.h.shortSpan {
+		return p.readFewStamps(ctx, x)
 	}
 	parser := mergedlog.NewParser(p.id)
 	return p.Watch(ctx, x.after+1, false, func(r mergedlog.MemberRevision) (bool, error) {

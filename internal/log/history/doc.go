@@ -34,6 +34,12 @@
 // A single key needs neither bound: [History.Snapshot] and [History.ReplayKey]
 // use point reads for it.
 //
+// # Sharing
+//
+// Many replays often need the same revisions at once. They share the members'
+// watches (shared.go), and their reads of short spans (short.go, recent.go). A
+// replay never waits for a slower one, and fails only for revisions that it needs.
+//
 // # Compaction
 //
 // Compacting at R compacts each member at its lo(R-1), so that all events with

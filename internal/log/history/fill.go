@@ -19,7 +19,7 @@ const maxConcurrentFills = 64
 
 // Fill returns the events in evs that belong to keys, reading the contents of
 // unread events from the members. It keeps the stamps in order and does not
-// modify evs. It fails as Replay does.
+// modify evs. Other callers may get the same events. It fails as Replay does.
 func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspace.Set) ([]*mergedlog.Event, error) {
 	var groups []*group
 	for _, e := range evs {
@@ -113,10 +113,17 @@ func (gr *group) fill(ctx context.Context, p *memberHistory, keys keyspace.Set, 
 		}
 		seen[string(e.Kv.Key)] = true
 		g.Go(func() (err error) {
-			gr.events[i], err = p.event(ctx, e)
+			id := eventID{stamp: e.Rev, memberRev: e.MemberRev, key: string(e.Kv.Key)}
+			gr.events[i], err = p.recentEvents.get(ctx, id, func() (*mergedlog.Event, error) { return p.event(ctx, e) })
 			return err
 		})
 	}
+}
+
+// eventID identifies an event of a single key on its member.
+type eventID struct {
+	stamp, memberRev int64
+	key              string
 }
 
 // event reads the contents of an unread event of a single key. It returns nil

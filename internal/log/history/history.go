@@ -52,7 +52,7 @@ type History struct {
 	pageBytes  int64
 	indexBound int
 
-	manifestBound int64
+	manifestBound, shortSpan int64
 }
 
 // liveLog is the part of mergedlog.Log that a History uses.
@@ -68,7 +68,11 @@ type liveLog interface {
 var anyKey = []byte{0}
 
 // New returns the history that precedes cfg.Log. It reads only on demand.
-func New(cfg Config) *History { return newHistory(cfg, pageBytes, indexBound) }
+func New(cfg Config) *History {
+	h := newHistory(cfg, pageBytes, indexBound)
+	h.shortSpan = shortSpan
+	return h
+}
 
 func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}
@@ -152,6 +156,7 @@ func (p *memberHistory) watchTail(
 	ctx context.Context, lo, hi, r int64, keys keyspace.Range,
 ) (snap mergedlog.MemberSnapshot, last int64, err error) {
 	t := newReader(p, lo, hi, keyspace.SetOf(keys))
+	defer t.close()
 	t.to, t.last = r, lo
 	for t.pos < t.target {
 		err := t.read(ctx, math.MaxInt64)

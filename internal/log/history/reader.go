@@ -11,51 +11,87 @@ import (
 )
 
 // reader reads one member's events for some keys, with stamps in [from, to]. It
-// has read up to member revision pos and must reach target.
+// has read up to member revision pos and must reach target. Its user must close
+// it.
 type reader struct {
 	*memberHistory
-	parser      *mergedlog.Parser
 	keys        keyspace.Set
 	from, to    int64
 	pos, target int64
 	last        int64              // last revision with a stamp <= to
 	events      []*mergedlog.Event // in the member's order until page sorts them
+	watch       *sharedWatch       // nil until the first read, and after close
 }
 
 func newReader(p *memberHistory, pos, target int64, keys keyspace.Set) *reader {
-	return &reader{memberHistory: p, parser: mergedlog.NewParser(p.id), keys: keys, pos: pos, target: target}
+	return &reader{memberHistory: p, keys: keys, pos: pos, target: target}
+}
+
+// close leaves the reader's watch. A later read joins another.
+func (t *reader) close() {
+	if t.watch != nil {
+		t.leave(t.watch)
+		t.watch = nil
+	}
 }
 
 // read reads about the given number of bytes of events, or up to the target. It
 // can be called again after an error. Pass a *MemberCompactedError to rebase.
-func (t *reader) read(ctx context.Context, bytes int64) error {
-	return t.Watch(ctx, t.pos+1, true, func(r mergedlog.MemberRevision) (bool, error) {
-		rev := r.Rev
-		evs, _, err := t.parser.Parse(&r)
+func (t *reader) read(ctx context.Context, bytes int64) (err error) {
+	defer func() {
+		if err != nil || t.pos >= t.target {
+			t.close()
+		}
+	}()
+	for {
+		revs, err := t.fetch(ctx)
+		if err != nil {
+			return err
+		}
+		for _, r := range revs {
+			size, err := t.add(r)
+			bytes -= size
+			if err != nil || bytes <= 0 || t.pos >= t.target {
+				return err
+			}
+		}
+	}
+}
+
+// fetch returns one or more of the revisions that follow pos.
+func (t *reader) fetch(ctx context.Context) ([]parsedRevision, error) {
+	for {
+		if t.watch == nil {
+			t.watch = t.join(ctx, t.pos+1, t.target)
+		}
+		revs, err := t.watch.read(ctx, t.pos+1, t.target)
+		if !errors.Is(err, errOutOfReach) {
+			return revs, err
+		}
+		t.close()
+	}
+}
+
+// add buffers the reader's events of the next revision, and returns their size.
+func (t *reader) add(r parsedRevision) (bytes int64, err error) {
+	kept := t.events
+	for i := range r.events {
+		e := &r.events[i]
+		if e.Rev <= t.to {
+			t.last = r.rev
+		}
 		switch {
-		case errors.Is(err, mergedlog.ErrOverrun):
-			return false, &MemberCompactedError{Rev: rev}
-		case err != nil:
-			return false, err
+		case e.Rev < t.from || e.Rev > t.to || !t.keys.Contains(e.Kv.Key):
+			continue
+		case e.MissingPrevKV():
+			return 0, &MemberCompactedError{Rev: r.rev}
 		}
-		kept := t.events
-		for i := range evs {
-			e := &evs[i]
-			if e.Rev <= t.to {
-				t.last = rev
-			}
-			switch {
-			case e.Rev < t.from || e.Rev > t.to || !t.keys.Contains(e.Kv.Key):
-				continue
-			case e.MissingPrevKV():
-				return false, &MemberCompactedError{Rev: rev}
-			}
-			kept = append(kept, e)
-			bytes -= e.Size()
-		}
-		t.events, t.pos = kept, rev
-		return rev < t.target && bytes > 0, nil
-	})
+		kept = append(kept, e)
+		bytes += e.Size()
+	}
+	t.events = kept
+	t.pos = r.rev
+	return bytes, nil
 }
 
 // rebase handles an error from read. If compaction removed only stamps <= r, it
@@ -75,7 +111,7 @@ func (t *reader) rebase(ctx context.Context, err error, r int64) (bool, error) {
 
 // page reads the next events and sorts all buffered events by stamp.
 func (t *reader) page(ctx context.Context) error {
-	for goal := t.pos + 1; t.pos < goal; {
+	for goal := t.pos + 1; t.pos < goal && !t.readFew(ctx); {
 		err := t.read(ctx, t.h.pageBytes)
 		if err == nil {
 			break

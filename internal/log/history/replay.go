@@ -12,24 +12,38 @@ import (
 )
 
 // Replay calls fn once for each stamp in [from, to] that has events for keys,
-// in order. fn may block, and may keep the events but not the slice. Replay
-// fails with fn's error, with mergedlog.ErrNotClosed if to is not closed, or
-// with a *CompactedError if compaction overtakes it. Events delivered
-// before an error are valid.
+// in order. fn may block, and may keep the events but not the slice. It must not
+// modify them, because concurrent replays share them.
+//
+// Replay fails with fn's error, with mergedlog.ErrNotClosed if to is not closed,
+// or with a *CompactedError if compaction overtakes it. Events delivered before
+// an error are valid.
 func (h *History) Replay(
 	ctx context.Context, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error,
+) error {
+	return h.replay(ctx, h.membersOf(keys), keys, from, to, fn)
+}
+
+// ReplayMember is Replay for all keys of one member.
+func (h *History) ReplayMember(ctx context.Context, member int, from, to int64, fn func(evs []*mergedlog.Event) error) error {
+	return h.replay(ctx, []int{member}, keyspace.SetOf(keyspace.From(anyKey)), from, to, fn)
+}
+
+func (h *History) replay(
+	ctx context.Context, members []int, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error,
 ) error {
 	from = max(from, 1)
 	switch {
 	case from > to, keys.Empty():
 		return nil
-	case !h.closed(to, h.membersOf(keys)...):
+	case !h.closed(to, members...):
 		return mergedlog.ErrNotClosed
 	}
-	m, err := h.merge(ctx, keys, from, to)
+	m, err := h.merge(ctx, members, keys, from, to)
 	if err != nil {
 		return err
 	}
+	defer m.close()
 	var evs []*mergedlog.Event
 	for {
 		stamp, err := m.next(ctx)
@@ -40,10 +54,7 @@ func (h *History) Replay(
 		for _, t := range m {
 			evs = t.take(stamp, evs)
 		}
-		if n := len(evs); n > 0 && (evs[0].Member != evs[n-1].Member || evs[0].MemberRev != evs[n-1].MemberRev) {
-			mergedlog.JoinParts(evs)
-		}
-		if err := fn(evs); err != nil {
+		if err := mergedlog.EachStamp(evs, fn); err != nil {
 			return err
 		}
 	}
@@ -61,10 +72,10 @@ func (h *History) membersOf(keys keyspace.Set) (ids []int) {
 // merge holds the readers of one replay, one per member.
 type merge []*reader
 
-// merge prepares a reader for every member that may hold some of the keys.
-func (h *History) merge(ctx context.Context, keys keyspace.Set, from, to int64) (merge, error) {
+// merge prepares a reader for each of the members.
+func (h *History) merge(ctx context.Context, members []int, keys keyspace.Set, from, to int64) (merge, error) {
 	var m merge
-	for _, id := range h.membersOf(keys) {
+	for _, id := range members {
 		t := newReader(h.members[id], 0, 0, keys)
 		t.from, t.to = from, to
 		m = append(m, t)
@@ -76,6 +87,12 @@ func (h *History) merge(ctx context.Context, keys keyspace.Set, from, to int64) 
 		t.target, err = t.hi(to)
 		return err
 	})
+}
+
+func (m merge) close() {
+	for _, t := range m {
+		t.close()
+	}
 }
 
 // next reads until the lowest remaining stamp is complete, and returns it. It

@@ -1,0 +1,230 @@
+package history
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A watch of the past is expensive: etcd reads everything since its start, and
+// sends up to nearRevisions revisions at once. So a reader keeps its watch from
+// one page to the next, and readers at about the same revision share one. After a
+// change of the topology or a restart of the process, all watchers are such
+// readers.
+
+const (
+	// nearRevisions is how far ahead of a watch a reader may be to join it.
+	nearRevisions = 1000
+	// stepsPerPage divides a page into the steps by which a watch advances.
+	stepsPerPage = 8
+	// maxIdle is how long a watch stays open while no reader asks for more. The
+	// member and gRPC buffer what it does not receive.
+	maxIdle = 10 * time.Second
+)
+
+// errOutOfReach tells a reader that its watch cannot deliver its next revision,
+// although another watch may.
+var errOutOfReach = errors.New("the revision is out of the shared watch's reach")
+
+// parsedRevision has the events of one member revision. It is immutable.
+type parsedRevision struct {
+	rev    int64
+	events []mergedlog.Event
+	bytes  int64
+}
+
+// sharedWatches holds the watches of one member that have readers.
+type sharedWatches struct {
+	mu  sync.Mutex
+	all []*sharedWatch
+}
+
+// sharedWatch is one watch of a member's history, with a window of the revisions
+// that it has received last. It advances a step whenever its foremost reader asks,
+// so no reader waits for a slower one. A reader that falls out of the window
+// continues on another watch.
+type sharedWatch struct {
+	stop  context.CancelFunc
+	done  chan struct{} // closed when the member's watch has ended
+	goals chan int64    // starts a step, which ends at that revision or earlier
+
+	readers int   // guarded by sharedWatches.mu
+	target  int64 // the highest of its readers; guarded by sharedWatches.mu
+
+	mu         sync.Mutex
+	window     []parsedRevision // all revisions in [from, next)
+	from, next int64
+	bytes      int64         // of window
+	stepped    chan struct{} // closed when the running step ends; nil if none runs
+	err        error         // why it cannot deliver next
+}
+
+// join returns a watch for a reader of the revisions in [from, target], who must
+// leave it.
+func (p *memberHistory) join(ctx context.Context, from, target int64) *sharedWatch {
+	p.watches.mu.Lock()
+	defer p.watches.mu.Unlock()
+	var w *sharedWatch
+	if i := slices.IndexFunc(p.watches.all, func(w *sharedWatch) bool { return w.passes(from) }); i >= 0 {
+		w = p.watches.all[i]
+	} else {
+		w = p.openWatch(ctx, from)
+		p.watches.all = append(p.watches.all, w)
+	}
+	w.readers++
+	w.target = max(w.target, target)
+	return w
+}
+
+// leave ends a reader's use of a watch. The last reader closes it.
+func (p *memberHistory) leave(w *sharedWatch) {
+	p.watches.mu.Lock()
+	w.readers--
+	unused := w.readers == 0
+	if unused {
+		p.watches.all = slices.DeleteFunc(p.watches.all, func(other *sharedWatch) bool { return other == w })
+	}
+	p.watches.mu.Unlock()
+	if unused {
+		w.stop()
+		<-w.done
+	}
+}
+
+// openWatch starts a watch, which outlives ctx if other readers join it.
+func (p *memberHistory) openWatch(ctx context.Context, from int64) *sharedWatch {
+	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	w := &sharedWatch{stop: stop, done: make(chan struct{}), goals: make(chan int64, 1), from: from, next: from}
+	go func() {
+		defer close(w.done)
+		w.run(ctx, p, from)
+	}()
+	return w
+}
+
+// run receives the member's revisions, a step at a time, until the watch fails,
+// is idle or is stopped.
+func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
+	var step []parsedRevision
+	var bytes int64
+	parser := mergedlog.NewParser(p.id)
+	goal, err := w.awaitGoal(ctx)
+	if err == nil {
+		err = p.Watch(ctx, from, true, func(r mergedlog.MemberRevision) (bool, error) {
+			parsed, err := parseRevision(parser, r)
+			if err != nil {
+				return false, err
+			}
+			step = append(step, parsed)
+			bytes += parsed.bytes
+			if r.Rev < goal && bytes < p.h.pageBytes/stepsPerPage {
+				return true, nil
+			}
+			w.endStep(step, p.h.pageBytes, nil)
+			step, bytes = nil, 0
+			goal, err = w.awaitGoal(ctx)
+			return err == nil, err
+		})
+	}
+	w.endStep(step, p.h.pageBytes, err)
+}
+
+// perRevision is a revision's memory beyond its events.
+const perRevision = 64
+
+func parseRevision(parser *mergedlog.Parser, r mergedlog.MemberRevision) (parsedRevision, error) {
+	evs, _, err := parser.Parse(&r)
+	if errors.Is(err, mergedlog.ErrOverrun) {
+		err = &MemberCompactedError{Rev: r.Rev}
+	}
+	parsed := parsedRevision{rev: r.Rev, events: evs, bytes: perRevision}
+	for i := range evs {
+		parsed.bytes += evs[i].Size()
+	}
+	return parsed, err
+}
+
+// awaitGoal waits until a reader asks for a step.
+func (w *sharedWatch) awaitGoal(ctx context.Context) (int64, error) {
+	select {
+	case goal := <-w.goals:
+		return goal, nil
+	case <-time.After(maxIdle):
+		return 0, errOutOfReach
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+}
+
+// endStep adds revisions to the window, drops earlier ones beyond maxBytes, and
+// wakes the readers. An error ends the watch.
+func (w *sharedWatch) endStep(revs []parsedRevision, maxBytes int64, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, r := range revs {
+		w.bytes += r.bytes
+		w.next = r.rev + 1
+	}
+	kept := w.window
+	for len(kept) > 0 && w.bytes > maxBytes {
+		w.bytes -= kept[0].bytes
+		w.from = kept[0].rev + 1
+		kept = kept[1:]
+	}
+	w.window = slices.Concat(kept, revs) // Readers may still use the old slice.
+	w.err = err
+	if w.stepped != nil {
+		close(w.stepped)
+		w.stepped = nil
+	}
+}
+
+// passes reports whether the watch has a revision, or will soon come to it anyway.
+// The caller holds sharedWatches.mu.
+func (w *sharedWatch) passes(rev int64) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.err == nil && w.from <= rev && rev <= min(w.next+nearRevisions, w.target+1)
+}
+
+// read returns one or more revisions from a given one on. The member must have all
+// revisions up to target. read fails like Member.Watch, or with errOutOfReach.
+func (w *sharedWatch) read(ctx context.Context, from, target int64) ([]parsedRevision, error) {
+	for {
+		revs, stepped, err := w.readOrStep(from, target)
+		if stepped == nil {
+			return revs, cmp.Or(err, ctx.Err())
+		}
+		if err := syncutil.Await(ctx, stepped); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// readOrStep is read without waiting. If the watch has yet to come to the
+// revision, it returns a channel that is closed after the next step.
+func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, stepped <-chan struct{}, _ error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case from < w.from:
+		return nil, nil, errOutOfReach
+	case from < w.next:
+		i, _ := slices.BinarySearchFunc(w.window, from, func(r parsedRevision, rev int64) int { return cmp.Compare(r.rev, rev) })
+		return w.window[i:], nil, nil
+	case w.err != nil && from > w.next: // The failure may concern only earlier revisions.
+		return nil, nil, errOutOfReach
+	case w.err != nil:
+		return nil, nil, w.err
+	case w.stepped == nil:
+		w.stepped = make(chan struct{})
+		w.goals <- target
+	}
+	return nil, w.stepped, nil
+}
