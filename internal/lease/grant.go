@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -213,10 +214,32 @@ func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord
 
 // Revocation tells at which revision the keys of a revoked lease were deleted.
 type Revocation struct {
-	Rev int64 // of the call's last delete, or 0
-	// Shared is set if another reaper or a writer may have taken keys from the lease
-	// above Rev. Only the log can tell.
-	Shared bool
+	Grant int64
+	Rev   int64 // of the call's last delete, or 0
+
+	// Another reaper or a writer may have taken keys from the lease above Rev. Only
+	// the log can tell. Both maps have, by member, the highest revision at which that
+	// can have happened there.
+	//
+	// KeylessSince has the members on which the lease had no key when the call marked
+	// it dead. Unsettled has those for which the call knows no limit.
+	KeylessSince, Unsettled map[int]int64
+}
+
+// revocation tells what the reaps of a call leave open.
+func (l *Lessor) revocation(g grant, r reapResult) Revocation {
+	revoked := Revocation{Grant: g.grant, Rev: r.rev, KeylessSince: map[int]int64{}, Unsettled: map[int]int64{}}
+	for _, i := range l.allMembers {
+		since, keyless := r.keylessSince[i]
+		switch {
+		case slices.Contains(r.settled, i):
+		case keyless:
+			revoked.KeylessSince[i] = since
+		default:
+			revoked.Unsettled[i] = math.MaxInt64
+		}
+	}
+	return revoked
 }
 
 // Revoke ends a lease, and returns once its keys are deleted. It returns
@@ -263,7 +286,7 @@ func (l *Lessor) finishRevoke(ctx context.Context, g grant) (Revocation, error) 
 	for {
 		r, err := l.reapAndWait(ctx, g)
 		if !errors.Is(err, errAlive) {
-			return Revocation{Rev: r.rev, Shared: len(r.settled) < len(l.allMembers)}, err
+			return l.revocation(g, r), err
 		}
 		// Either a shared reap saw the sentinel before the revocation, or a
 		// rebuild has restored the sentinel since.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -116,13 +117,14 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 // is in another epoch, and errHeld if a transaction holds the lease there. It
 // skips members without a record, and full members, whose element of recs it
 // sets to nil. It returns the members on which it found no entry as it marked the
-// record.
-func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) (keyless []int, err error) {
+// record, with the highest stamp that had reached each.
+func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) (keylessSince map[int]int64, err error) {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	held, heldEnd := format.HeldRange(id)
 	entries, entriesEnd := format.AttachedRange(id)
 	count := request.Range(&pb.RangeRequest{Key: entries, RangeEnd: entriesEnd, CountOnly: true})
-	empty := make([]bool, len(recs))
+	var mu sync.Mutex
+	keylessSince = map[int]int64{}
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if recs[i] == nil || recs[i].Dead {
 			return nil
@@ -131,7 +133,7 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		dead.Dead = true
 		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
 			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
-			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0), count},
+			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0), count, getOp([]byte(format.KeyClock), nil)},
 			Failure: ifHolds(guard, getOp(key, nil)),
 		})
 		if wire.IsFull(err) {
@@ -142,8 +144,16 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		}
 		if resp.Succeeded {
 			l.cache.Learn(i, resp.Header.Revision, id, dead, true)
-			empty[i] = resp.Responses[1].GetResponseRange().GetCount() == 0
-			return nil
+			if resp.Responses[1].GetResponseRange().GetCount() > 0 {
+				return nil
+			}
+			highest, err := highestStamp(resp.Responses[2].GetResponseRange())
+			if err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				keylessSince[i] = highest
+			}
+			return err
 		}
 		t, err := nestedResponse(resp)
 		if err != nil {
@@ -160,7 +170,16 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 		}
 		return errMoved
 	})
-	return slices.DeleteFunc(slices.Clone(l.allMembers), func(i int) bool { return !empty[i] }), err
+	return keylessSince, err
+}
+
+// highestStamp parses the result of reading a member's clock record.
+func highestStamp(r *pb.RangeResponse) (int64, error) {
+	if len(r.GetKvs()) == 0 {
+		return 0, nil
+	}
+	clock, err := format.ParseClock(r.Kvs[0].Value)
+	return clock.Highest, err
 }
 
 // removeRecords removes a dead record from every member that has no entry of

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 
@@ -19,20 +20,23 @@ import (
 // reapResult is this process's share of a reap.
 type reapResult struct {
 	rev int64 // revision of its last delete, or 0
-	// settled has the members on which the lease has lost no key above rev: it had
-	// none there when this process marked it dead before that delete, or this process
-	// made the last delete.
-	settled    []int
-	removedAny bool // it removed a record
+	// settled has the members on which the lease has lost no key above rev, because this
+	// process made the last delete.
+	settled []int
+	// keylessSince has the members on which the lease had no key when this process
+	// marked it dead, with the highest stamp that had reached each by then.
+	keylessSince map[int]int64
+	removedAny   bool // it removed a record
 }
 
-// add adds the result of a later attempt.
+// add adds the result of a later attempt, which other callers may share.
 func (r *reapResult) add(later reapResult) {
-	if r.rev > 0 && later.rev == 0 { // Its members may have lost keys between the two.
-		later.settled = nil
-	}
 	r.rev, r.removedAny = max(r.rev, later.rev), r.removedAny || later.removedAny
 	r.settled = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.settled, later.settled))))
+	if r.keylessSince == nil {
+		r.keylessSince = map[int]int64{}
+	}
+	maps.Copy(r.keylessSince, later.keylessSince)
 }
 
 // reapAndWait is like reap, but waits for unavailable members and for
@@ -124,7 +128,7 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error
 			return r, err
 		}
 	}
-	r.settled, err = l.markDead(ctx, epoch, g.id, recs)
+	r.keylessSince, err = l.markDead(ctx, epoch, g.id, recs)
 	if err = deferUnavailable(err); err != nil {
 		return r, err
 	}

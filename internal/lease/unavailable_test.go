@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"math"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -270,7 +271,9 @@ func TestRevokeThatAnotherProcessFinishesIsShared(t *testing.T) {
 		require.Nil(t, w.members[1].Get("b"))
 
 		members[1].heal()
-		require.Equal(t, Revocation{Rev: 1, Shared: true}, <-revision)
+		revoked := <-revision
+		require.EqualValues(t, 1, revoked.Rev)
+		require.Equal(t, map[int]int64{1: math.MaxInt64}, revoked.Unsettled)
 	})
 }
 

@@ -42,20 +42,20 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 		if before == nil {
 			before = e.Reads.StartHeader(ctx)(ctx)
 		}
+		known := e.Feeds.Known() // It covers what earlier engines have deleted.
 		revoked, err := call.Revoke(ctx, e.Leases, r.ID)
-		rev := revoked.Rev
-		if err == nil && revoked.Shared {
-			rev, err = e.Reads.LeaseEnd(ctx, r.ID, before.Revision, rev)
-		}
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case rev == 0: // the lease had no keys
-			resp = &pb.LeaseRevokeResponse{Header: e.Reads.StartHeader(ctx)(ctx)}
-		default:
+		}
+		since := before.Revision
+		if len(revoked.Unsettled) == 0 {
+			since = max(since, known)
+		}
+		rev, err := e.Reads.LeaseEnd(ctx, r.ID, since, revoked)
+		if err == nil {
 			resp = &pb.LeaseRevokeResponse{Header: e.Feeds.HeaderAt(rev)}
 		}
-		return nil
+		return err
 	})
 	return resp, s.Errors.OfRequest(ctx, err)
 }

@@ -1,32 +1,54 @@
 package read
 
 import (
-	"cmp"
 	"context"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
 // LeaseEnd returns the revision at which a revoked lease lost its last key,
-// whichever process deleted it, or 0 if it lost none after the revision before.
-// known is the revision of some of its deletes, or 0.
+// whichever process deleted it. If it had none left to delete, LeaseEnd returns a
+// revision at which it had none, and which is at least before. Neither is that of
+// a write under a later grant of the ID.
 //
 // If a compaction has removed the answer, LeaseEnd fails as etcd does when it has
 // lost track of a request that may have been applied. Any other revision would
 // claim that the keys outlived writes that came after them.
-func (r *Reader) LeaseEnd(ctx context.Context, lease, before, known int64) (rev int64, err error) {
-	whole := false
-	err = r.Serve(ctx, func(f *feed.Feed) error {
-		_, err := r.linearize(ctx, f, r.allKeys())
-		if err == nil {
-			rev, whole, err = f.LastDetached(ctx, lease, max(before, known)+1)
-		}
-		return err
-	})
-	if rev = cmp.Or(rev, known); err == nil && rev == 0 && !whole {
-		err = rpctypes.ErrGRPCTimeout
+func (r *Reader) LeaseEnd(ctx context.Context, id, before int64, revoked lease.Revocation) (int64, error) {
+	rev, whole := revoked.Rev, true
+	// search raises rev to the last detachment on some members.
+	search := func(upTo map[int]int64) error {
+		return r.Serve(ctx, func(f *feed.Feed) error {
+			if _, err := r.linearize(ctx, f, r.allKeys()); err != nil {
+				return err
+			}
+			found, all, err := f.LastDetached(ctx, feed.Grant{ID: id, Number: revoked.Grant}, max(before, rev)+1, upTo)
+			if err == nil {
+				rev, whole = max(rev, found), all
+			}
+			return err
+		})
 	}
-	return rev, err
+	if len(revoked.Unsettled) > 0 {
+		if err := search(revoked.Unsettled); err != nil {
+			return 0, err
+		}
+	}
+	var keyless int64
+	for _, since := range revoked.KeylessSince {
+		keyless = max(keyless, since)
+	}
+	switch {
+	case rev == 0 && !whole:
+		return 0, rpctypes.ErrGRPCTimeout
+	case rev == 0:
+		return max(before, keyless), nil
+	case rev < keyless: // A writer may have taken a key from the lease on one of those members.
+		err := search(revoked.KeylessSince)
+		return rev, err
+	}
+	return rev, nil
 }

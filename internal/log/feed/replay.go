@@ -36,13 +36,7 @@ func (f *Feed) replayPresent(
 ) error {
 	for from <= to {
 		evs, next, err := f.Log.Since(from, replayBatch)
-		unread := 0
-		for _, e := range evs {
-			if e.Unread != nil && keys.Overlaps(e.Keys()) {
-				unread++
-			}
-		}
-		if err != nil || next == from || unread > maxUnread {
+		if err != nil || next == from || countUnread(evs, keys) > maxUnread {
 			return f.view.history.Replay(ctx, keys, from, to, fn)
 		}
 		if evs, err = f.view.history.Fill(ctx, evs, keys); err != nil {
@@ -59,6 +53,16 @@ func (f *Feed) replayPresent(
 		from = next
 	}
 	return nil
+}
+
+// countUnread returns how many unread events may concern the keys.
+func countUnread(evs []*mergedlog.Event, keys keyspace.Set) (n int) {
+	for _, e := range evs {
+		if e.Unread != nil && keys.Overlaps(e.Keys()) {
+			n++
+		}
+	}
+	return n
 }
 
 // ReplayKey is like Replay for a single key; see history.History.ReplayKey.

@@ -36,8 +36,9 @@ type View struct {
 	Log  *mergedlog.Log
 	Past bool // the period has ended, so Log has no events and does not advance
 
-	history *history.History
-	stopper *syncutil.Stopper
+	history       *history.History
+	detachReplays []*detachReplays // by member
+	stopper       *syncutil.Stopper
 }
 
 func (c *Config) newView(period format.Period, l Layout, log *mergedlog.Log) *View {
@@ -64,7 +65,11 @@ func (c *Config) newView(period format.Period, l Layout, log *mergedlog.Log) *Vi
 			h.Start = append(h.Start, period.Start[l.Ring.Number(i)])
 		}
 	}
-	return &View{Layout: l, Log: log, history: history.New(h), stopper: c.Stopper}
+	v := &View{Layout: l, Log: log, history: history.New(h), stopper: c.Stopper}
+	for i := range l.Members {
+		v.detachReplays = append(v.detachReplays, v.newDetachReplays(i))
+	}
+	return v
 }
 
 // PastView returns the view of a period that has ended.

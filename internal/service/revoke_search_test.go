@@ -1,0 +1,149 @@
+package service
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// The revoker stalls before each of its requests about the lease in turn. Meanwhile
+// another process finishes the reap, grants the ID again, and writes under it.
+func TestRevokeNamesNoWriteOfTheNextGrant(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for _, keys := range []int{0, 1, 2} {
+		for step, stalled := 1, true; stalled; step++ {
+			t.Run(fmt.Sprintf("%d keys, step %d", keys, step), func(t *testing.T) {
+				stalled = false
+				fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) { stalled = revokeBeforeRegrant(t, w, keys, step) })
+			})
+		}
+	}
+}
+
+// revokeBeforeRegrant reports false if the revocation takes fewer steps.
+func revokeBeforeRegrant(t *testing.T, w fakemeta.World, keys, step int) bool {
+	attached := []string{w.Key(0, 0), w.Key(1, 0)}[:keys]
+	attach(t, w, attached...)
+	var mu sync.Mutex
+	steps, revoking := 0, false
+	revoker, resume := stallAt(w, func(req string) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if revoking = revoking || readsRecord(req); revoking && (readsRecord(req) || strings.Contains(req, "attached/")) {
+			steps++
+		}
+		return steps == step
+	})
+	defer resume()
+	done := make(chan int64, 1)
+	go func() {
+		resp, err := (&Lease{Process: revoker.Process, Errors: unchanged{}}).LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: revokedLease})
+		assert.NoError(t, err)
+		done <- resp.GetHeader().GetRevision()
+	}()
+	time.Sleep(10 * time.Second)
+	if len(done) > 0 {
+		return false
+	}
+
+	attach(t, w)
+	first := fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(w.Key(0, 0), "next", revokedLease))
+	for member := range 2 {
+		for range 3 {
+			fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(w.Key(member, 0), "next", revokedLease))
+		}
+	}
+	resume()
+	rev := <-done
+	require.Less(t, rev, first)
+	if keys > 0 {
+		requireDeletedAt(t, w, attached[keys-1], rev)
+	}
+	return true
+}
+
+// A writer takes the last key from the lease on a member that the revoker then finds
+// without keys. That is later than the last delete on the member that it must search.
+func TestRevokeCoversAWriteBeforeItMarksTheLeaseDead(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		w.Close()
+		var g fakemeta.Gate
+		w.Engine = w.OpenWithGate(&g)
+		attach(t, w, w.Key(0, 0), w.Key(1, 0))
+		resume := g.Freeze(func(r proto.Message) bool { return readsRecord(fmt.Sprint(r)) && !etcdfake.Writes(r) })
+		wait := startRevoke(t, w.Engine)
+		w.Put(w.Key(0, 0), "without the lease") // It leaves a stale entry.
+		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(w.Key(1, 0), ""))
+		resume()
+		rev, err := wait()
+		require.NoError(t, err)
+		requireDeletedAt(t, w, w.Key(1, 0), rev)
+	})
+}
+
+// Twenty calls of Revoke mark their leases dead one after another, and stall before they
+// delete the keys, which are on member 1. Another process deletes those, and goes on
+// writing to both members.
+func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
+	tier.Set(t, tier.CI)
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		const leases, putsPerLease = 20, 30
+		value := strings.Repeat("v", 4<<10)
+		keyOf := func(id int64) string { return fmt.Sprint(w.Key(1, 0), "/", id) }
+		for id := int64(1); id <= leases; id++ {
+			_, err := leasesOf(w).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: 3600})
+			require.NoError(t, err)
+			fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(keyOf(id), "v", id))
+		}
+		var g fakemeta.Gate
+		revoker := &Lease{Process: w.OpenWithGate(&g).Process, Errors: unchanged{}}
+		resume := g.Freeze(func(r proto.Message) bool {
+			req := fmt.Sprint(r)
+			return strings.Contains(req, w.Key(1, 0)) && !etcdfake.Writes(r)
+		})
+		var revokes sync.WaitGroup
+		revs := make([]int64, leases+1)
+		for id := int64(1); id <= leases; id++ {
+			revokes.Go(func() {
+				resp, err := revoker.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: id})
+				assert.NoError(t, err)
+				revs[id] = resp.GetHeader().GetRevision()
+			})
+			time.Sleep(10 * time.Second)
+			for i := range 2 * putsPerLease {
+				w.Put(w.Key(i%2, 1), value)
+			}
+		}
+		time.Sleep(time.Second)
+		_, settled := w.Cluster.Members[0].WatchCost()
+		_, unsettled := w.Cluster.Members[1].WatchCost()
+		w.Cluster.Members[1].ShowUntil(2) // A replay takes a while.
+		resume()
+		time.Sleep(time.Second)
+		w.Cluster.Members[1].ShowUntil(0)
+		revokes.Wait()
+
+		history := int64(leases * putsPerLease * 2 * len(value)) // of each member, with previous values
+		_, sent := w.Cluster.Members[0].WatchCost()
+		require.Less(t, sent-settled, history/20)
+		_, sent = w.Cluster.Members[1].WatchCost()
+		t.Logf("member 1 sent its history %.1f times", float64(sent-unsettled)/float64(history))
+		require.Greater(t, sent-unsettled, history/2)
+		require.Less(t, sent-unsettled, 3*history)
+		for id := int64(1); id <= leases; id++ {
+			requireDeletedAt(t, w, keyOf(id), revs[id])
+		}
+	})
+}
