@@ -16,8 +16,9 @@ import (
 
 // moveCost is what a move beside a writer and some watch streams takes.
 type moveCost struct {
-	watchers, requests int64         // that the members have served
-	put, event         time.Duration // the longest, from the start of a put
+	watched    int64         // bytes of history that the members have read for watchers
+	requests   int64         // of the process that serves the streams
+	put, event time.Duration // the longest, from the start of a put
 }
 
 // moveBesideStreams adds a member while one process writes and another serves watch
@@ -59,14 +60,13 @@ func moveBesideStreams(t *testing.T, streams int) (cost moveCost) {
 		}
 		time.Sleep(time.Second) // Both processes have registered.
 
-		watchers := func() (n int64) {
+		watched := func() (n int64) {
 			for _, name := range []string{"a", "b", "c"} {
-				created, _ := f.etcd(name).WatchCost()
-				n += created
+				n += f.etcd(name).WatchedBytes()
 			}
 			return n
 		}
-		before := watchers()
+		before := watched()
 		requests.Store(0)
 		moved := make(chan error, 1)
 		go func() { moved <- writer.reshard(layout("a", "b", "c")) }()
@@ -83,7 +83,7 @@ func moveBesideStreams(t *testing.T, streams int) (cost moveCost) {
 		require.NoError(t, <-moved)
 		writer.putKey("k/last")
 		readers.Wait()
-		cost.watchers, cost.requests = watchers()-before, requests.Load()
+		cost.watched, cost.requests = watched()-before, requests.Load()
 	})
 	return cost
 }
@@ -92,6 +92,6 @@ func moveBesideStreams(t *testing.T, streams int) (cost moveCost) {
 func TestWatchStreamsCrossAMoveTogether(t *testing.T) {
 	one, many := moveBesideStreams(t, 1), moveBesideStreams(t, 200)
 	t.Logf("one stream: %+v, 200 streams: %+v", one, many)
-	require.Less(t, many.watchers, 2*one.watchers+20)
+	require.Less(t, many.watched, 2*one.watched)
 	require.Less(t, many.requests, 2*one.requests)
 }

@@ -17,7 +17,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -175,7 +174,6 @@ func (w *watchServer) Watch(stream pb.Watch_WatchServer) error {
 					o.next = resp.Header.Revision + 1
 				}
 				watches = append(watches, o)
-				w.s.watchersOpened.Add(1)
 			case *pb.WatchRequest_CancelRequest:
 				watches = slices.DeleteFunc(watches, func(o *watcher) bool {
 					return o.WatchId == u.CancelRequest.WatchId
@@ -227,18 +225,11 @@ func (w *watchServer) catchUp(stream pb.Watch_WatchServer, o *watcher) error {
 		if len(resp.Events) == 0 {
 			continue
 		}
-		w.s.eventBytes.Add(int64(proto.Size(resp)))
 		if err := stream.Send(resp); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// WatchCost returns how many watchers the server has created, and the size of the
-// events that it has sent.
-func (s *Server) WatchCost() (watchers, bytes int64) {
-	return s.watchersOpened.Load(), s.eventBytes.Load()
 }
 
 // filterEvents returns the events that match r's range and filters.

@@ -32,8 +32,6 @@ type Server struct {
 	id      uint64
 	version atomic.Value // string
 
-	watchersOpened, eventBytes atomic.Int64 // see WatchCost
-
 	mu        sync.Mutex
 	down      bool
 	full      bool

@@ -17,6 +17,7 @@ type history struct {
 	revs       []revision
 	changed    chan struct{} // closed and replaced to wake the watchers
 	maxVisible int64         // highest revision visible to watchers; 0 means no limit
+	watched    int64         // see WatchedBytes
 }
 
 // revision holds the events of one revision and the data after it.
@@ -116,7 +117,24 @@ func (s *Server) since(from int64) (found []revision, err error) {
 	if s.history.maxVisible > 0 {
 		to = min(to, s.history.maxVisible-s.history.first+1)
 	}
-	return s.history.revs[min(from-s.history.first, to):to], nil
+	found = s.history.revs[min(from-s.history.first, to):to]
+	for _, rev := range found {
+		for _, ev := range rev.events {
+			s.history.watched += int64(len(ev.Kv.Key) + len(ev.Kv.Value))
+		}
+	}
+	return found, nil
+}
+
+// WatchedBytes returns the size of the keys and values in the revisions that
+// watchers have gone through, whichever keys they watch.
+func (s *Server) WatchedBytes() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.history == nil {
+		return 0
+	}
+	return s.history.watched
 }
 
 // ShowUntil hides revisions above rev from watch streams. 0 removes the limit.
