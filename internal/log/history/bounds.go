@@ -21,7 +21,6 @@ type memberHistory struct {
 	index     atomic.Pointer[index]
 	extending chan struct{} // held while a caller extends the index
 
-	recentNames  recent[revisionSpan, []namedRevision]
 	recentEvents recent[eventID, *mergedlog.Event]
 }
 
@@ -224,8 +223,8 @@ func (p *memberHistory) extend(ctx context.Context, r int64) error {
 
 // readStamps builds x's entries from the member's history.
 func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
-	if x.upTo-x.after <= p.h.shortSpan {
-		return p.readFewStamps(ctx, x)
+	if x.after >= x.upTo {
+		return nil
 	}
 	parser := mergedlog.NewParser(p.id)
 	return p.Watch(ctx, x.after+1, false, func(r mergedlog.MemberRevision) (bool, error) {

@@ -37,8 +37,8 @@
 // # Sharing
 //
 // Many replays often need the same revisions at once. They share the members'
-// watches (shared.go), and their reads of short spans (short.go, recent.go). A
-// replay never waits for a slower one, and fails only for revisions that it needs.
+// watches (shared.go), and their reads of unread events (recent.go). A replay
+// never waits for a slower one, and fails only for revisions that it needs.
 //
 // # Compaction
 //

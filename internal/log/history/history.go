@@ -52,7 +52,7 @@ type History struct {
 	pageBytes  int64
 	indexBound int
 
-	manifestBound, shortSpan int64
+	manifestBound int64
 }
 
 // liveLog is the part of mergedlog.Log that a History uses.
@@ -68,11 +68,7 @@ type liveLog interface {
 var anyKey = []byte{0}
 
 // New returns the history that precedes cfg.Log. It reads only on demand.
-func New(cfg Config) *History {
-	h := newHistory(cfg, pageBytes, indexBound)
-	h.shortSpan = shortSpan
-	return h
-}
+func New(cfg Config) *History { return newHistory(cfg, pageBytes, indexBound) }
 
 func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
 	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}

@@ -97,7 +97,6 @@ func newProcess(t *rapid.T, full bool) *process {
 	if rapid.Bool().Draw(t, "outages") {
 		p.h.manifestBound = 3
 	}
-	p.h.shortSpan = rapid.SampledFrom([]int64{0, 5, shortSpan}).Draw(t, "short span")
 	slices.SortStableFunc(p.committed, byStamp)
 	return p
 }

@@ -100,7 +100,6 @@ func TestModelWithOngoingWrites(t *testing.T) {
 			cfg.Members = append(cfg.Members, m)
 		}
 		p.h = newHistory(cfg, rapid.SampledFrom([]int64{1, 1000, 8 << 20}).Draw(t, "page"), 1<<10)
-		p.h.shortSpan = rapid.SampledFrom([]int64{0, 5, shortSpan}).Draw(t, "short span")
 		if rapid.Bool().Draw(t, "outages") {
 			p.h.manifestBound = 3
 		}

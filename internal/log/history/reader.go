@@ -111,7 +111,7 @@ func (t *reader) rebase(ctx context.Context, err error, r int64) (bool, error) {
 
 // page reads the next events and sorts all buffered events by stamp.
 func (t *reader) page(ctx context.Context) error {
-	for goal := t.pos + 1; t.pos < goal && !t.readFew(ctx); {
+	for goal := t.pos + 1; t.pos < goal; {
 		err := t.read(ctx, t.h.pageBytes)
 		if err == nil {
 			break

@@ -23,9 +23,10 @@ const (
 	nearRevisions = 1000
 	// stepsPerPage divides a page into the steps by which a watch advances.
 	stepsPerPage = 8
-	// maxIdle is how long a watch stays open while no reader asks for more. The
-	// member and gRPC buffer what it does not receive.
-	maxIdle = 10 * time.Second
+	// maxIdle is how long in all a watch may wait for its readers before it is
+	// closed. Meanwhile the member goes on collecting responses for it, one every
+	// 100 ms, and holds up to 128 of them in memory.
+	maxIdle = 2 * time.Second
 )
 
 // errOutOfReach tells a reader that its watch cannot deliver its next revision,
@@ -53,6 +54,7 @@ type sharedWatch struct {
 	stop  context.CancelFunc
 	done  chan struct{} // closed when the member's watch has ended
 	goals chan int64    // starts a step, which ends at that revision or earlier
+	idle  time.Duration // spent waiting for goals; only run uses it
 
 	readers int   // guarded by sharedWatches.mu
 	target  int64 // the highest of its readers; guarded by sharedWatches.mu
@@ -152,10 +154,12 @@ func parseRevision(parser *mergedlog.Parser, r mergedlog.MemberRevision) (parsed
 
 // awaitGoal waits until a reader asks for a step.
 func (w *sharedWatch) awaitGoal(ctx context.Context) (int64, error) {
+	began := time.Now()
 	select {
 	case goal := <-w.goals:
+		w.idle += time.Since(began)
 		return goal, nil
-	case <-time.After(maxIdle):
+	case <-time.After(maxIdle - w.idle):
 		return 0, errOutOfReach
 	case <-ctx.Done():
 		return 0, ctx.Err()

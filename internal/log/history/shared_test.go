@@ -65,8 +65,17 @@ func replayFrom(t *testing.T, h *History, from int64, pause func(stamp int64)) {
 
 func TestReplayKeepsItsWatch(t *testing.T) {
 	onSharedHistory(t, func(t *testing.T, h *History, watches *countedWatches) {
-		replayFrom(t, h, 2, func(int64) { time.Sleep(10 * time.Millisecond) })
+		replayFrom(t, h, 2, func(int64) { time.Sleep(time.Millisecond) })
 		require.EqualValues(t, 1, watches.begun.Load())
+	})
+}
+
+// A consumer that is slow but never stops must not make the member hold its history.
+func TestSlowReplayKeepsNoWatchForLong(t *testing.T) {
+	onSharedHistory(t, func(t *testing.T, h *History, watches *countedWatches) {
+		const pause = maxIdle / 100
+		replayFrom(t, h, 2, func(int64) { time.Sleep(pause) })
+		require.InDelta(t, sharedStamps/100, watches.begun.Load(), 1)
 	})
 }
 
