@@ -93,6 +93,27 @@ func TestRevokeCoversAWriteBeforeItMarksTheLeaseDead(t *testing.T) {
 	})
 }
 
+// The record tells a key that was attached during the call from those of the next grant.
+func TestRevokeCoversAKeyAttachedDuringTheCall(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		attach(t, w)
+		revoker, resume := stallAt(w, readsRecord)
+		attached := make(chan struct{})
+		// The other process waits before it reaps, and its put compares only the record.
+		time.AfterFunc(time.Millisecond, func() {
+			defer close(attached)
+			fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(w.Key(0, 0), "late", revokedLease))
+		})
+		wait := startRevoke(t, revoker)
+		<-attached
+		attach(t, w, w.Key(0, 1), w.Key(0, 1), w.Key(0, 1))
+		resume()
+		rev, err := wait()
+		require.NoError(t, err)
+		requireDeletedAt(t, w, w.Key(0, 0), rev)
+	})
+}
+
 // Twenty calls of Revoke mark their leases dead one after another, and stall before they
 // delete the keys, which are on member 1. Another process deletes those, and goes on
 // writing to both members.
@@ -127,18 +148,18 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Second)
-		_, settled := w.Cluster.Members[0].WatchCost()
-		_, unsettled := w.Cluster.Members[1].WatchCost()
+		settled := w.Cluster.Members[0].WatchedBytes()
+		unsettled := w.Cluster.Members[1].WatchedBytes()
 		w.Cluster.Members[1].ShowUntil(2) // A replay takes a while.
 		resume()
 		time.Sleep(time.Second)
 		w.Cluster.Members[1].ShowUntil(0)
 		revokes.Wait()
 
-		history := int64(leases * putsPerLease * 2 * len(value)) // of each member, with previous values
-		_, sent := w.Cluster.Members[0].WatchCost()
+		history := int64(leases * putsPerLease * len(value)) // of each member
+		sent := w.Cluster.Members[0].WatchedBytes()
 		require.Less(t, sent-settled, history/20)
-		_, sent = w.Cluster.Members[1].WatchCost()
+		sent = w.Cluster.Members[1].WatchedBytes()
 		t.Logf("member 1 sent its history %.1f times", float64(sent-unsettled)/float64(history))
 		require.Greater(t, sent-unsettled, history/2)
 		require.Less(t, sent-unsettled, 3*history)

@@ -1,7 +1,6 @@
 package feed
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -25,14 +24,16 @@ type Grant struct{ ID, Number int64 }
 
 // LastDetached returns the last closed revision, from a given one on, that deleted
 // or overwrote a key of a grant, or 0. If whole is false, it has searched only the
-// later revisions, because the first ones are compacted.
+// later revisions, because the first ones are compacted. No later grant of the ID may
+// have existed before from. If a compaction hides whose key the
+// last such revision took, LastDetached fails with etcd's ErrTimeout.
 //
 // In the present period it searches only the members in upTo, each up to the
 // revision given there. Earlier periods had other members, so it searches all.
 func (f *Feed) LastDetached(ctx context.Context, g Grant, from int64, upTo map[int]int64) (rev int64, whole bool, err error) {
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	s := &detachSearch{grant: g}
+	s := &detachSearch{grant: g, from: from}
 	for from < f.cfg.Period.First {
 		err := f.At(ctx, from, func(ctx context.Context, past *View) error {
 			last, all := past.Log.Closed(), map[int]int64{}
@@ -55,13 +56,18 @@ func (f *Feed) LastDetached(ctx context.Context, g Grant, from int64, upTo map[i
 		}
 	}
 	err = s.searchMembers(ctx, f.view, max(from, f.cfg.Period.First+1), upTo) // The first revision has no event.
+	if err == nil && s.doubtful.Load() > s.last.Load() {
+		return 0, false, rpctypes.ErrGRPCTimeout
+	}
 	return s.last.Load(), !s.compacted.Load(), f.OrEnd(err)
 }
 
 // detachSearch is one call of LastDetached.
 type detachSearch struct {
 	grant     Grant
-	last      syncutil.Watermark // the highest revision found
+	from      int64
+	last      syncutil.Watermark // the highest revision that took a key of the grant
+	doubtful  syncutil.Watermark // the highest that may have
 	compacted atomic.Bool        // some revisions could not be searched
 }
 
@@ -69,48 +75,42 @@ func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, u
 	members, closed := slices.Collect(maps.Keys(upTo)), v.Log.Closed()
 	return syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
 		q := detachQuery{lease: s.grant.ID, from: from, to: min(upTo[members[i]], closed)}
-		for q.from <= q.to {
-			found, err := v.detached(ctx, members[i], q)
-			if err == nil {
-				return s.keepOwn(ctx, v.Members[members[i]].History(), found)
-			}
-			compacted, ok := errors.AsType[*history.CompactedError](err)
-			if !ok {
-				return err
-			}
-			s.compacted.Store(true)
-			q.from = max(q.from+1, compacted.Rev)
+		if q.from > q.to {
+			return nil
 		}
-		return nil
+		answer, err := v.detached(ctx, members[i], q)
+		if err != nil {
+			return err
+		}
+		if answer.compacted {
+			s.compacted.Store(true)
+		}
+		return s.keepLastOwn(ctx, v.Members[members[i]].History(), answer.found)
 	})
 }
 
-// keepOwn records the last of a member's detachments that belongs to the grant.
-// An event names only the lease's ID, which may have been granted again. But a
-// member keeps a grant's record until it has no key of it, and attaches no key of
-// the next grant before. So the search ends where that record was deleted, and a
-// bisection finds the place.
-func (s *detachSearch) keepOwn(ctx context.Context, m history.Member, found []detachment) error {
-	slices.SortFunc(found, func(a, b detachment) int { return cmp.Compare(a.memberRev, b.memberRev) })
-	for len(found) > 0 {
-		mid := len(found) / 2
-		kv, err := m.Point(ctx, found[mid].memberRev, format.LeaseKey(s.grant.ID))
+// keepLastOwn records the last of a member's detachments that is not of a later grant.
+// An event names only the lease's ID. But a member keeps a grant's record until it has
+// no key of it, and attaches no key of the next grant before. So the search ends where
+// that record was deleted.
+func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found []detachment) error {
+	for _, d := range slices.Backward(found) {
+		if d.attached < s.from { // No later grant existed then.
+			s.last.Raise(d.rev)
+			return nil
+		}
+		kv, err := m.Point(ctx, d.memberRev, format.LeaseKey(s.grant.ID))
 		if errors.As(err, new(*history.MemberCompactedError)) {
-			s.compacted.Store(true)
-			found = found[mid+1:]
-			continue
+			s.doubtful.Raise(d.rev)
+			return nil
 		}
 		if err != nil {
 			return err
 		}
-		if rec, err := format.ParseLease(kv.GetValue()); err != nil || rec.Grant != s.grant.Number {
-			found = found[:mid]
-			continue
-		}
-		for _, d := range found[:mid+1] {
+		if rec, err := format.ParseLease(kv.GetValue()); err == nil && rec.Grant == s.grant.Number {
 			s.last.Raise(d.rev)
+			return nil
 		}
-		found = found[mid+1:]
 	}
 	return nil
 }
@@ -119,37 +119,47 @@ func (s *detachSearch) keepOwn(ctx context.Context, m history.Member, found []de
 // [from, to].
 type detachQuery struct{ lease, from, to int64 }
 
-// detachment is a write that took one or more keys from a lease.
-type detachment struct{ rev, memberRev int64 }
+// detachAnswer is the answer to a detachQuery.
+type detachAnswer struct {
+	found     []detachment // in order
+	compacted bool         // some of the revisions could not be searched
+}
 
-// collect appends an event to found if the query asks for it.
-func (q detachQuery) collect(found []detachment, e *mergedlog.Event) []detachment {
-	d := detachment{e.Rev, e.MemberRev}
-	repeated := len(found) > 0 && found[len(found)-1] == d
-	if repeated || e.PrevKv.GetLease() != q.lease || e.Rev < q.from || e.Rev > q.to {
-		return found
+// detachment is a write that took one or more keys from a lease.
+type detachment struct {
+	rev, memberRev int64
+	attached       int64 // the revision that put one of those keys
+}
+
+// collect adds an event to the answer if the query asks for it.
+func (a *detachAnswer) collect(q detachQuery, e *mergedlog.Event) {
+	known := len(a.found) > 0 && a.found[len(a.found)-1].rev >= e.Rev
+	if !known && e.PrevKv.GetLease() == q.lease && q.from <= e.Rev && e.Rev <= q.to {
+		a.found = append(a.found, detachment{rev: e.Rev, memberRev: e.MemberRev, attached: e.PrevKv.ModRevision})
 	}
-	return append(found, d)
 }
 
 // detached answers a query from the log if that lacks few values, and otherwise
 // from the member's history.
-func (v *View) detached(ctx context.Context, member int, q detachQuery) (found []detachment, err error) {
+func (v *View) detached(ctx context.Context, member int, q detachQuery) (answer detachAnswer, err error) {
 	evs, _, err := v.Log.Since(q.from, 0)
 	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Member != member || e.Rev > q.to })
 	if err != nil || countUnread(evs, everything) > maxUnread {
 		return v.detachReplays[member].Do(ctx, q)
 	}
 	evs, err = v.history.Fill(ctx, evs, everything)
-	for _, e := range evs {
-		found = q.collect(found, e)
+	if errors.As(err, new(*history.CompactedError)) { // A replay searches what is left.
+		return v.detachReplays[member].Do(ctx, q)
 	}
-	return found, err
+	for _, e := range evs {
+		answer.collect(q, e)
+	}
+	return answer, err
 }
 
 // detachReplays replays one member's history for one set of queries at a time. The
 // calls of Revoke that have waited for a member all search when it returns.
-type detachReplays = syncutil.Batcher[detachQuery, []detachment]
+type detachReplays = syncutil.Batcher[detachQuery, detachAnswer]
 
 const (
 	maxDetachQueries = 1 << 12
@@ -158,33 +168,46 @@ const (
 )
 
 func (v *View) newDetachReplays(member int) *detachReplays {
-	replay := func(ctx context.Context, qs []detachQuery) ([][]detachment, error) {
-		from, to := qs[0].from, qs[0].to
-		byLease := map[int64][]int{}
-		for i, q := range qs {
-			from, to = min(from, q.from), max(to, q.to)
-			byLease[q.lease] = append(byLease[q.lease], i)
-		}
-		found := make([][]detachment, len(qs))
-		err := v.history.ReplayMember(ctx, member, from, to, func(evs []*mergedlog.Event) error {
-			for _, e := range evs {
-				for _, i := range byLease[e.PrevKv.GetLease()] {
-					found[i] = qs[i].collect(found[i], e)
-				}
-			}
-			return nil
-		})
-		return found, err
-	}
-	return syncutil.NewBatcher(syncutil.BatcherConfig[detachQuery, []detachment]{
+	return syncutil.NewBatcher(syncutil.BatcherConfig[detachQuery, detachAnswer]{
 		Stopper:     v.stopper,
 		Timeout:     detachReplayTimeout,
 		MaxInFlight: 1,
 		MaxCalls:    maxDetachQueries,
-		SendBatch:   replay,
-		SendOne: func(ctx context.Context, q detachQuery) ([]detachment, error) {
-			found, err := replay(ctx, []detachQuery{q})
-			return found[0], err
+		SendBatch: func(ctx context.Context, qs []detachQuery) ([]detachAnswer, error) {
+			return v.replayDetached(ctx, member, qs)
+		},
+		SendOne: func(ctx context.Context, q detachQuery) (detachAnswer, error) {
+			answers, err := v.replayDetached(ctx, member, []detachQuery{q})
+			return answers[0], err
 		},
 	})
+}
+
+// replayDetached answers queries with one replay of a member. It skips what is compacted.
+func (v *View) replayDetached(ctx context.Context, member int, qs []detachQuery) ([]detachAnswer, error) {
+	from, to := qs[0].from, qs[0].to
+	byLease := map[int64][]int{}
+	for i, q := range qs {
+		from, to = min(from, q.from), max(to, q.to)
+		byLease[q.lease] = append(byLease[q.lease], i)
+	}
+	answers := make([]detachAnswer, len(qs))
+	for {
+		err := v.history.ReplayMember(ctx, member, from, to, func(evs []*mergedlog.Event) error {
+			for _, e := range evs {
+				for _, i := range byLease[e.PrevKv.GetLease()] {
+					answers[i].collect(qs[i], e)
+				}
+			}
+			return nil
+		})
+		compacted, ok := errors.AsType[*history.CompactedError](err)
+		if !ok {
+			return answers, err
+		}
+		from = max(from+1, compacted.Rev)
+		for i, q := range qs {
+			answers[i].compacted = q.from < from
+		}
+	}
 }
