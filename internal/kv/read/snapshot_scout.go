@@ -21,10 +21,10 @@ import (
 const (
 	// scoutAfter is the number of a member's responses before it is scouted. Many
 	// callers want only the first page of a range.
-	scoutAfter = 4
-	// scoutRatio is about how many keys a member can count for the cost of
-	// sending one. A shorter rest of the range is not scouted.
-	scoutRatio = 32
+	scoutAfter = 2
+	// scoutRatio is the number of requests that the rest of a range must fill to
+	// be scouted. Counting a key is much cheaper than sending it.
+	scoutRatio = 16
 	// A scout reads the keys of scoutAhead requests at once, and at most
 	// maxScoutKeys. etcd may load their values although it does not send them.
 	scoutAhead   = 64

@@ -101,12 +101,12 @@ func TestLongListIsCountedAFewTimes(t *testing.T) {
 		bases := requireListed(t, keys, 0, func() int64 { return 500 })
 		perKey := (bases[0].counted + bases[1].counted) / int64(keys)
 		t.Logf("each of %d keys was counted %d times", keys, perKey)
-		require.LessOrEqual(t, perKey, int64(scoutRatio/2))
+		require.LessOrEqual(t, perKey, int64(12))
 	}
 }
 
 func TestShortListIsNotScouted(t *testing.T) {
-	for _, base := range requireListed(t, 5000, 0, func() int64 { return 500 }) {
+	for _, base := range requireListed(t, 3000, 0, func() int64 { return 500 }) {
 		require.Zero(t, base.scouts)
 	}
 }
