@@ -36,10 +36,9 @@ spec:
         timeoutSeconds: 15
       volumeMounts:
         - {name: config, mountPath: /etc/metaetcd, readOnly: true}
-        # A member's disk may be mounted while the pod runs.
+        # A member's disk may be mounted while the pod runs. The coordinator's
+        # tmpfs is a mount of the host too, so that it outlives the pod.
         - {name: data, mountPath: /var/lib/metaetcd, mountPropagation: HostToContainer}
-        - {name: coordinator, mountPath: /var/lib/metaetcd/coordinator}
   volumes:
     - {name: config, hostPath: {type: Directory, path: /etc/metaetcd}}
     - {name: data, hostPath: {type: Directory, path: /var/lib/metaetcd}}
-    - {name: coordinator, emptyDir: {medium: Memory}}

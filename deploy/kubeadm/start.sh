@@ -68,6 +68,9 @@ await() { # WHAT COMMAND…
 
 mkdir -p "$manifests"
 [ -d /var/lib/metaetcd ] || install -d -m 0700 /var/lib/metaetcd
+# The coordinator's data is in memory, and outlives the pod.
+mountpoint -q /var/lib/metaetcd/coordinator || systemctl enable --now var-lib-metaetcd-coordinator.mount ||
+	die "install the package, or mount a tmpfs at /var/lib/metaetcd/coordinator at each boot"
 kubelet='' log=/var/log/metaetcd-kubelet.log
 if [ ! -e /etc/kubernetes/kubelet.conf ]; then
 	kubelet --config="$here/kubelet.yaml" "$@" >"$log" 2>&1 &

@@ -100,6 +100,8 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 		require.Regexp(t, `(?m)^ExecStart=\w+( |$)`, text, "systemd must search for the program, which may be in /usr/bin or /usr/local/bin")
 		require.Contains(t, text, "\nUser=metaetcd\n")
 	}
+	const mount = "var-lib-metaetcd-coordinator.mount"
+	require.Equal(t, here.read("deploy/systemd/"+mount), root.read("usr/lib/systemd/system/"+mount))
 	require.Regexp(t, `useradd .* metaetcd\n`, root.read("DEBIAN/postinst"))
 	require.Equal(t, "/etc/metaetcd/metaetcd.yaml", strings.TrimSpace(root.read("DEBIAN/conffiles")))
 	for name, file := range map[string]string{

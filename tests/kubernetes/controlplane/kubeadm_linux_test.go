@@ -45,7 +45,8 @@ func TestKubeadm(t *testing.T) {
 			require.LessOrEqual(t, len(strings.Fields(third.run(t, files))), 8, third.run(t, files))
 		})
 		w.step(t, "the balancer notices a dead serve", func(t *testing.T) {
-			first.run(t, "rm /etc/kubernetes/manifests/metaetcd.yaml")
+			const mark = "/var/lib/metaetcd/coordinator/data/mark"
+			first.run(t, "touch "+mark+"; rm /etc/kubernetes/manifests/metaetcd.yaml")
 			eventually(t, "only the second check fails", func() error {
 				if checks := s.checks(t.Context(), first); checks[0] != nil || checks[1] == nil {
 					return fmt.Errorf("the checks give %v", checks)
@@ -54,6 +55,8 @@ func TestKubeadm(t *testing.T) {
 			})
 			first.run(t, s.page["start"])
 			s.awaitRedundancy(t)
+			require.FileExists(t, first.path(mark), "the coordinator's data must outlive the pod")
+			require.Equal(t, "tmpfs\n", first.run(t, "stat --file-system --format=%T "+mark))
 		})
 		w.step(t, "a disk is replaced", func(t *testing.T) {
 			execute(t, "mount", "-t", "tmpfs", "disk", second.path("/var/lib/metaetcd/ash"))
