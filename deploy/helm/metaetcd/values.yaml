@@ -38,8 +38,13 @@ etcd:
   tolerations: []
   priorityClassName: ""
 
-# It takes the keys of `etcd` too, except `storage`: its data is in memory.
+# It takes the keys of `etcd` too.
 coordinator:
+  # Its data is in memory, or with `true` on a volume, which survives a pod but
+  # makes writes slower. Choose before you install: see docs/helm.md.
+  volume: false
+  storage:
+    size: 2Gi
   resources:
     requests: {cpu: 100m, memory: 640Mi}
 

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -167,6 +168,25 @@ func TestDefaultsKeepTheQuorumAndTheData(t *testing.T) {
 	_, errs, err := helm(t, "", "template", "metaetcd", "--is-upgrade")
 	require.Error(t, err)
 	require.Contains(t, errs, "a new authority would lock out")
+}
+
+func TestCoordinatorOnAVolume(t *testing.T) {
+	tier.Set(t, tier.CI)
+	coordinator := func(values string) appsv1.StatefulSetSpec {
+		return decode[appsv1.StatefulSet](t, render(t, values)["StatefulSet"])["metaetcd-coordinator"].Spec
+	}
+	isData := func(v corev1.Volume) bool { return v.Name == "data" }
+	inMemory := coordinator("certificates: {source: cert-manager}")
+	require.True(t, slices.ContainsFunc(inMemory.Template.Spec.Volumes, isData))
+
+	onVolume := coordinator("certificates: {source: cert-manager}\ncoordinator: {volume: true}\netcd: {storage: {className: fast}}")
+	require.False(t, slices.ContainsFunc(onVolume.Template.Spec.Volumes, isData))
+	require.Len(t, onVolume.VolumeClaimTemplates, 1)
+	claim := onVolume.VolumeClaimTemplates[0]
+	require.Equal(t, "data", claim.Name)
+	require.Equal(t, "2Gi", claim.Spec.Resources.Requests.Storage().String())
+	require.Equal(t, "fast", *claim.Spec.StorageClassName)
+	require.Equal(t, inMemory.Template.Annotations, onVolume.Template.Annotations, "it must restart when the members change")
 }
 
 func TestValuesReachTheObjects(t *testing.T) {

@@ -82,6 +82,7 @@ func TestChart(t *testing.T) {
 		})
 		step(t, "an upgrade without a certificate, or to fewer servers, is refused", func(t *testing.T) {
 			s.helmFails(t, "fewer could lose their quorum", "--set=etcd.servers=1")
+			s.helmFails(t, "coordinator.volume cannot change", "--set=coordinator.volume=true")
 			s.kubectl(t, "delete secret metaetcd-clusters")
 			s.helmFails(t, "a new authority would lock out")
 		})

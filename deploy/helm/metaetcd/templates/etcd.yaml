@@ -15,10 +15,14 @@ spec:
     - {name: peer, port: 2380}
 {{- range $cluster := (include "metaetcd.clusters" . | fromJson).all }}
 {{- $labels := printf "%s\nmetaetcd/cluster: %q" (include "metaetcd.labels" (list $ "etcd")) .name }}
-{{- $inMemory := eq .name "coordinator" }}
+{{- $isCoordinator := eq .name "coordinator" }}
+{{- $inMemory := and $isCoordinator (not .volume) }}
 {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name .name) }}
   {{- if gt (int .spec.replicas) (int $cluster.servers) }}
     {{- fail (printf "%s has %d servers, and fewer could lose their quorum: move its keys to a new member instead" $cluster.name (int .spec.replicas)) }}
+  {{- end }}
+  {{- if ne $inMemory (empty .spec.volumeClaimTemplates) }}
+    {{- fail (printf "coordinator.volume cannot change while the StatefulSet %s exists: see docs/helm.md" .metadata.name) }}
   {{- end }}
 {{- end }}
 ---
@@ -41,7 +45,7 @@ spec:
       labels: {{- $labels | nindent 8 }}
       annotations:
         # Servers restart only for changes of their own. The coordinator's must also find the members.
-        checksum/config: {{ list .endpoints .flags (ternary (include "metaetcd.founded" $) "" $inMemory) | toJson | sha256sum }}
+        checksum/config: {{ list .endpoints .flags (ternary (include "metaetcd.founded" $) "" $isCoordinator) | toJson | sha256sum }}
     spec:
       {{- include "metaetcd.pod" (list $ .) | nindent 6 }}
       terminationGracePeriodSeconds: 45
