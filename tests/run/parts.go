@@ -82,7 +82,8 @@ var parts = []part{
 
 	// Tests of their own.
 	{name: "pairs", nightly: true, tier: tier.Pairs},
-	{name: "nodes", nightly: true, tier: tier.Nodes},
+	{name: "nodes", nightly: true, tier: tier.Nodes, alone: true},
+	{name: "nodechanges", nightly: true, tier: tier.NodeChanges, alone: true},
 	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
 	{name: "releases", nightly: true, tier: tier.Releases},
 	{name: "install", nightly: true, tier: tier.Install},

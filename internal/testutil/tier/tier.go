@@ -37,6 +37,8 @@ const (
 	Pairs Tier = "pairs"
 	// Nodes holds the nodes' cases on real etcds.
 	Nodes Tier = "nodes"
+	// NodeChanges holds the nodes' planned changes, and the procedures of their manual.
+	NodeChanges Tier = "nodechanges"
 	// Soak holds the nodes under random faults.
 	Soak Tier = "soak"
 	// Releases holds the long comparisons with earlier releases.

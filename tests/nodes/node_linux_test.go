@@ -1,4 +1,4 @@
-package node_test
+package nodes
 
 import (
 	"context"
@@ -13,10 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // Two commands give a meta cluster. Its host then reboots, which empties the coordinator.
 func TestOneHost(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	w := onLoopback(t, 1, "ash")
 	h, url := w.hosts[0], fmt.Sprintf("https://%s.100:%d", w.subnet, servePort)
@@ -39,9 +42,6 @@ func TestOneHost(t *testing.T) {
 	require.Contains(t, w.fail(h.flags("node", "force", "ash")...), "has a quorum")
 	require.Contains(t, w.fail(h.flags("node", "init")...), "exists already")
 	require.Contains(t, w.fail("node", "forget", h.name, "--config", w.config()), "no quorum on other hosts")
-	if testing.Short() {
-		return
-	}
 
 	old := h.status("coordinator").Header.ClusterId
 	h.crash()
@@ -57,9 +57,7 @@ func TestOneHost(t *testing.T) {
 }
 
 func TestHostIsReplaced(t *testing.T) {
-	if testing.Short() {
-		t.Skip("founding and joining take about half a minute")
-	}
+	tier.Set(t, tier.Nodes)
 	t.Parallel()
 	w := onLoopback(t, 3, "ash")
 	l, h := w.running(), w.hosts[0]
@@ -75,6 +73,7 @@ func TestHostIsReplaced(t *testing.T) {
 }
 
 func TestBadInputStartsNothing(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	w := onLoopback(t, 1, "ash")
 	h, stranger := w.hosts[0], w.newHost()
@@ -104,7 +103,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 		{strings.ReplaceAll(good, "metaetcd/clusters", "metaetcd/users"), "", "incompatible key usage"},
 		{good + "etcd-flags: {quota-bytes: 1}", "", "flag provided but not defined: -quota-bytes"},
 		{good + "etcd-flags: {heartbeat-interval: soon}", "", "invalid value"},
-		{good + "etcd-flags: {force-new-cluster: true}", "", "line 12, column 14: etcd-flags: only the node may set force-new-cluster"},
+		{good + "etcd-flags: {force-new-cluster: true}", "", "line 13, column 14: etcd-flags: only the node may set force-new-cluster"},
 		{good + "etcd-flags: {--force-new-cluster: true}", "", "without its dashes"},
 		{good + "etcd-flags: {auto-compaction-retention: 1h}", "", "history that metaetcd needs"},
 	} {

@@ -1,9 +1,11 @@
-package node_test
+package nodes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -11,16 +13,31 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
+
+const (
+	loadPrefix = "/load/"
+	// pauseLength is the shortest wait for a write that counts as a pause.
+	pauseLength = time.Second
+)
+
+// waits is what the writers have suffered during one fault.
+type waits struct {
+	failed              int           // requests
+	longest             time.Duration // that a writer has gone without a success
+	longestWithMajority time.Duration // the same, counted from when most hosts were available
+}
 
 // load is two `metaetcd serve` with a writer each. A single one would hold the
 // clock, and hide the coordinator's outages.
 type load struct {
 	*world
-	serves  []*process
+	release string // the command, if it is not the world's
 	clients []*clientv3.Client
 	cancel  context.CancelFunc
-	writers sync.WaitGroup
+	tasks   sync.WaitGroup
 
 	mu      sync.Mutex
 	next    int
@@ -28,8 +45,11 @@ type load struct {
 	highest int64
 	written [2]int
 	faults  []string
-	failed  int           // requests, since the last report
-	longest time.Duration // that a writer has gone without a success, since the last report
+
+	lastWrite     [2]time.Time
+	resumed       time.Time // the end of the last pause
+	majoritySince time.Time // zero while the test keeps most hosts away
+	waited        waits
 }
 
 // running starts the nodes and a load.
@@ -43,6 +63,8 @@ func (w *world) running() *load {
 
 func (w *world) newLoad() *load {
 	l := &load{world: w, acked: map[string]int64{}}
+	l.lastWrite = [2]time.Time{time.Now(), time.Now()}
+	l.setMajority(true)
 	l.begin()
 	w.Cleanup(l.end)
 	l.awaitWrites()
@@ -51,22 +73,36 @@ func (w *world) newLoad() *load {
 
 func (l *load) begin() {
 	ctx, cancel := context.WithCancel(l.Context())
-	l.cancel, l.serves, l.clients = cancel, nil, nil
+	l.cancel, l.clients = cancel, nil
 	for i := range l.written {
 		url := fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+i)
-		l.serves = append(l.serves, l.spawn(fmt.Sprint("serve", i), nil, "serve", "--config", l.config(), "--listen-client-urls", url))
+		argv := []string{cmp.Or(l.release, l.program), "serve", "--config", l.config(), "--listen-client-urls", url}
+		log := l.openLog(fmt.Sprint("serve", i))
 		client := l.dial("user", url)
 		l.clients = append(l.clients, client)
-		l.writers.Go(func() { l.keepWriting(ctx, i, client) })
+		l.tasks.Go(func() { keepRunning(ctx, argv, log) })
+		l.tasks.Go(func() { l.keepWriting(ctx, i, client) })
+	}
+}
+
+// keepRunning restarts a program as its unit would. `serve` exits if it starts while
+// the coordinator is being replaced.
+func keepRunning(ctx context.Context, argv []string, log *os.File) {
+	defer func() { _ = log.Close() }()
+	for ctx.Err() == nil {
+		cmd := command(ctx, argv...)
+		cmd.Stdout, cmd.Stderr = log, log
+		fmt.Fprintln(log, "it has ended:", cmd.Run())
+		_ = syncutil.Pause(ctx, time.Second)
 	}
 }
 
 // end stops the writers, and kills the processes.
 func (l *load) end() {
 	l.cancel()
-	l.writers.Wait()
-	for _, p := range l.serves {
-		p.kill()
+	l.tasks.Wait()
+	for _, client := range l.clients {
+		client.Close()
 	}
 }
 
@@ -77,17 +113,17 @@ func (l *load) restart() {
 }
 
 func (l *load) keepWriting(ctx context.Context, writer int, client *clientv3.Client) {
-	for last := time.Now(); ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+	for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
 		l.mu.Lock()
 		l.next++
-		key, floor := fmt.Sprint("/load/", l.next), l.highest
+		key, floor := fmt.Sprint(loadPrefix, l.next), l.highest
 		l.mu.Unlock()
 		once, cancel := context.WithTimeout(ctx, 10*time.Second)
 		resp, err := client.Put(once, key, "")
 		cancel()
 		l.mu.Lock()
 		if err != nil {
-			l.failed++
+			l.waited.failed++
 		} else {
 			revision := resp.Header.Revision
 			if revision <= floor {
@@ -95,10 +131,52 @@ func (l *load) keepWriting(ctx context.Context, writer int, client *clientv3.Cli
 			}
 			l.acked[key], l.highest = revision, max(l.highest, revision)
 			l.written[writer]++
-			l.longest, last = max(l.longest, time.Since(last)), time.Now()
+			l.noteWait(writer)
 		}
 		l.mu.Unlock()
 	}
+}
+
+// noteWait records how long a writer has waited for its success. The caller holds mu.
+func (l *load) noteWait(writer int) {
+	wait := time.Since(l.lastWrite[writer])
+	l.lastWrite[writer] = time.Now()
+	if wait >= pauseLength {
+		l.resumed = time.Now()
+	}
+	l.waited.longest = max(l.waited.longest, wait)
+	if !l.majoritySince.IsZero() {
+		l.waited.longestWithMajority = max(l.waited.longestWithMajority, min(wait, time.Since(l.majoritySince)))
+	}
+}
+
+// setMajority says whether most hosts are intact and connected.
+func (l *load) setMajority(available bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !available {
+		l.majoritySince = time.Time{}
+	} else if l.majoritySince.IsZero() {
+		l.majoritySince = time.Now()
+	}
+}
+
+// pauseSince returns how long after a moment the last pause has ended.
+func (l *load) pauseSince(moment time.Time) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return max(0, l.resumed.Sub(moment))
+}
+
+func (l *load) waits() waits {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.waited
+}
+
+func (l *load) acknowledged() int {
+	counts := l.counts()
+	return counts[0] + counts[1]
 }
 
 func (l *load) counts() [2]int {
@@ -122,7 +200,7 @@ func (l *load) awaitWrites() {
 func (l *load) survive(name string, fault, remedy func()) {
 	l.Helper()
 	l.mu.Lock()
-	l.failed, l.longest = 0, 0
+	l.waited = waits{}
 	l.mu.Unlock()
 	fault()
 	began := time.Now()
@@ -131,10 +209,9 @@ func (l *load) survive(name string, fault, remedy func()) {
 	whole := time.Since(began)
 	l.awaitWrites()
 	require.Empty(l, l.lost(), "acknowledged writes are lost")
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	waited := l.waits()
 	l.Logf("%s: whole after %.1f s; longest wait for a write %.1f s; %d requests failed",
-		name, whole.Seconds(), l.longest.Seconds(), l.failed)
+		name, whole.Seconds(), waited.longest.Seconds(), waited.failed)
 }
 
 // lost returns the acknowledged keys that are missing, and forgets them. It fails the
@@ -150,7 +227,7 @@ func (l *load) lost() (keys []string) {
 	l.await("a list", func() bool {
 		ctx, cancel := context.WithTimeout(l.Context(), 10*time.Second)
 		defer cancel()
-		resp, _ = l.clients[0].Get(ctx, "/load/", clientv3.WithPrefix())
+		resp, _ = l.clients[0].Get(ctx, loadPrefix, clientv3.WithPrefix())
 		return resp != nil
 	})
 	stored := map[string]int64{}

@@ -1,8 +1,7 @@
-package node_test
+package nodes
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -14,13 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// The cases run with: go test ./cmd/metaetcd/internal/node -run Case -v -timeout 30m -cases
-
-func nothing() {}
-
-func TestCaseFounding(t *testing.T) {
+func TestFounding(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		a, b, c := w.hosts[0], w.hosts[1], w.hosts[2]
 		each(w.hosts, func(h *host) { h.name = h.id + ".test" })
@@ -29,11 +27,11 @@ func TestCaseFounding(t *testing.T) {
 		resolve(b)
 		a.start()
 		b.start()
-		a.awaitLog(`waiting to hear from host3.test \(the name does not resolve`)
+		a.awaitLog(`waiting to hear from host-3.test \(the name does not resolve`)
 		resolve(c)
-		a.awaitLog(`host3.test \(connection refused`)
+		a.awaitLog(`host-3.test \(connection refused`)
 		c.start("--config", w.write(w.path("other.yaml"), w.file(a, c)))
-		a.awaitLog("the file on host3.test lists other endpoints")
+		a.awaitLog("the file on host-3.test lists other endpoints")
 		c.stop()
 		c.start()
 		// Its own name need not resolve for a server to start.
@@ -45,7 +43,8 @@ func TestCaseFounding(t *testing.T) {
 	})
 }
 
-func TestCaseHostsComeInTurn(t *testing.T) {
+func TestHostsComeInTurn(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		a := w.hosts[0]
 		each(w.hosts, (*host).unplug)
@@ -79,7 +78,8 @@ func TestCaseHostsComeInTurn(t *testing.T) {
 	})
 }
 
-func TestCaseDisks(t *testing.T) {
+func TestDisks(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, h := w.running(), w.leader("ash")
 		l.survive("the leader's data is deleted under it", nothing, func() {
@@ -105,7 +105,8 @@ func TestCaseDisks(t *testing.T) {
 	})
 }
 
-func TestCaseWrongDisks(t *testing.T) {
+func TestWrongDisks(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, a, b := w.running(), w.hosts[0], w.hosts[1]
 		identity := a.status("ash").Header.MemberId
@@ -145,7 +146,8 @@ func TestCaseWrongDisks(t *testing.T) {
 	})
 }
 
-func TestCaseReboots(t *testing.T) {
+func TestReboots(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		mount := func(h *host) { script(t, "mkdir -p $1/coordinator; mount -t tmpfs tmpfs $1/coordinator", h.dir) }
 		unmount := func(h *host) { script(t, "umount --lazy $1/coordinator", h.dir) }
@@ -166,7 +168,8 @@ func TestCaseReboots(t *testing.T) {
 	})
 }
 
-func TestCaseInterruptedJoin(t *testing.T) {
+func TestInterruptedJoin(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, b, c := w.running(), w.hosts[1], w.hosts[2]
 		data := filepath.Join(c.dir, "ash", "data")
@@ -228,14 +231,15 @@ func emptyCoordinator(hosts []*host) (disks []string) {
 	return disks
 }
 
-func TestCaseCoordinatorIsWiped(t *testing.T) {
+func TestCoordinatorIsWiped(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l := w.running()
 		l.survive("two at once", nothing, func() { emptyCoordinator(w.hosts[:2]) })
 		l.survive("all at once", nothing, func() { emptyCoordinator(w.hosts) })
 		l.survive("at random", func() {
 			for range 8 {
-				h, pause := w.hosts[rand.N(3)], rand.N(6*time.Second)
+				h, pause := w.hosts[seed.N(t, 3)], seed.N(t, 6*time.Second)
 				t.Log("wiping", h.id, "and pausing for", pause)
 				h.kill()
 				require.NoError(t, os.RemoveAll(filepath.Join(h.dir, "coordinator")))
@@ -246,23 +250,9 @@ func TestCaseCoordinatorIsWiped(t *testing.T) {
 	})
 }
 
-func TestCaseRestartBesideADeadHost(t *testing.T) {
-	isolate(t, func(w *world) {
-		l, dead := w.running(), w.hosts[0]
-		l.survive("the others restart in turn", func() {
-			dead.crash()
-			for _, h := range w.hosts[1:] {
-				began := time.Now()
-				emptyCoordinator([]*host{h})
-				l.awaitWrites()
-				t.Logf("%s: served after %.0f s", h.id, time.Since(began).Seconds())
-			}
-		}, func() { dead.start() })
-	})
-}
-
 // The file still lists a member that has left, and is switched off.
-func TestCaseFormerMemberIsOff(t *testing.T) {
+func TestFormerMemberIsOff(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l := w.running()
 		w.succeed("member", "remove", "birch", "--config", w.config())
@@ -279,7 +269,8 @@ func TestCaseFormerMemberIsOff(t *testing.T) {
 	})
 }
 
-func TestCaseOldCoordinatorReturns(t *testing.T) {
+func TestOldCoordinatorReturns(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l := w.running()
 		var disks []string
@@ -301,7 +292,8 @@ func TestCaseOldCoordinatorReturns(t *testing.T) {
 	})
 }
 
-func TestCaseForce(t *testing.T) {
+func TestForce(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, survivor := w.running(), w.hosts[2]
 		each(w.hosts[:2], (*host).kill)
@@ -328,7 +320,8 @@ func TestCaseForce(t *testing.T) {
 }
 
 // No witness and no process remembers the revisions that the survivor lacks.
-func TestCaseLaggingSurvivor(t *testing.T) {
+func TestLaggingSurvivor(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, survivor := w.running(), w.hosts[2]
 		survivor.crash()
@@ -355,7 +348,8 @@ func TestCaseLaggingSurvivor(t *testing.T) {
 	})
 }
 
-func TestCaseTwoHostsStayAway(t *testing.T) {
+func TestTwoHostsStayAway(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l, survivor := w.running(), w.hosts[2]
 		each(w.hosts[:2], (*host).crash)
@@ -370,7 +364,8 @@ func TestCaseTwoHostsStayAway(t *testing.T) {
 	})
 }
 
-func TestCaseMemberIsEmptyAndReturns(t *testing.T) {
+func TestMemberIsEmptyAndReturns(t *testing.T) {
+	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {
 		l := w.running()
 		var disks []string

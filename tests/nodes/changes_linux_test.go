@@ -1,4 +1,4 @@
-package node_test
+package nodes
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,21 +15,23 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// These cases are planned changes. cases_linux_test.go has the faults.
+// These cases are planned changes.
 
 // withScript replaces the certificates with those of deploy/certificates.sh.
 func (w *world) withScript() {
 	require.NoError(w, os.RemoveAll(w.path("pki")))
-	script(w.T, `../../../../deploy/certificates.sh "$@"`,
+	script(w.T, `../../deploy/certificates.sh "$@"`,
 		w.path("pki"), w.hosts[0].ip, w.hosts[1].ip, w.hosts[2].ip, "metaetcd="+w.subnet+".100")
 }
 
 // plainEtcd starts a server as release 0.4 did.
 func (h *host) plainEtcd(cluster, dir, peer, peers string) *process {
 	args := []string{
-		"etcd", "--name=" + h.ip, "--data-dir=" + dir, "--initial-cluster-token=" + cluster, "--initial-cluster=" + peers,
+		h.program, "etcd", "--name=" + h.ip, "--data-dir=" + dir, "--initial-cluster-token=" + cluster, "--initial-cluster=" + peers,
 		"--listen-client-urls=" + endpoints(cluster, h), "--advertise-client-urls=" + endpoints(cluster, h),
 		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--log-level=warn",
 	}
@@ -36,10 +39,11 @@ func (h *host) plainEtcd(cluster, dir, peer, peers string) *process {
 		args = append(args, side+"client-cert-auth", side+"trusted-ca-file="+h.path("pki", h.ip, "ca.crt"),
 			side+"cert-file="+h.path("pki", h.ip, "tls.crt"), side+"key-file="+h.path("pki", h.ip, "tls.key"))
 	}
-	return h.spawn(h.id+"-"+cluster, h.prefix, args...)
+	return h.spawn(h.id+"-"+cluster, slices.Concat(h.prefix, args)...)
 }
 
-func TestCaseAdoptsKubeadm(t *testing.T) {
+func TestAdoptsKubeadm(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
 	isolate(t, func(w *world) {
 		w.withScript()
 		plain := map[*host][]*process{}
@@ -68,7 +72,8 @@ func TestCaseAdoptsKubeadm(t *testing.T) {
 }
 
 // Each cluster has one server on a host of its own, whose peer URL is on loopback.
-func TestCaseAdoptsSystemdAndGrows(t *testing.T) {
+func TestAdoptsSystemdAndGrows(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
 	isolate(t, func(w *world) {
 		w.withScript()
 		sole := w.file(w.hosts...)
@@ -123,7 +128,8 @@ func TestCaseAdoptsSystemdAndGrows(t *testing.T) {
 	})
 }
 
-func TestCaseChangedAddress(t *testing.T) {
+func TestChangedAddress(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
 	isolate(t, func(w *world) {
 		l, old, moved := w.running(), w.hosts[2], w.newHost()
 		oldFile := w.write(w.path("old.yaml"), strings.ReplaceAll(w.file(w.hosts...), "pki/", "old-pki/"))
@@ -153,7 +159,8 @@ func TestCaseChangedAddress(t *testing.T) {
 	})
 }
 
-func TestCaseRenewalAndDefragmentation(t *testing.T) {
+func TestRenewalAndDefragmentation(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
 	isolate(t, func(w *world) {
 		l := w.running()
 		l.survive("the certificates are renewed", nothing, func() {

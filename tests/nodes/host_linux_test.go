@@ -1,0 +1,151 @@
+package nodes
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// host is a machine with a node.
+type host struct {
+	*world
+	*process
+	id, ip string
+	name   string // in the file
+	dir    string
+	prefix []string // runs a program on it
+
+	// These apply to each start of its node.
+	unit      []string // runs the node with the mounts of a unit
+	release   string   // the command, if it is not the world's
+	nodeFlags []string
+}
+
+func (w *world) newHost() *host {
+	number := len(w.machines) + 1
+	h := &host{world: w, id: fmt.Sprint("host-", number), ip: fmt.Sprint(w.subnet, ".", number)}
+	w.machines = append(w.machines, h)
+	h.name, h.dir = h.ip, w.path(h.id)
+	require.NoError(w, os.Mkdir(h.dir, 0o700))
+	if w.isolated {
+		h.prefix = []string{"nsenter", "--net=/run/netns/" + h.id}
+		script(w.T, `ip netns add $1; ip link add name $1 type veth peer name eth0 netns $1; ip link set $1 master switch up
+			nsenter --net=/run/netns/$1 sh -ec "ip link set lo up; ip address add $2/24 dev eth0; ip link set eth0 up"`, h.id, h.ip)
+	}
+	if w.named {
+		h.register()
+	}
+	return h
+}
+
+// flags name the host's node.
+func (h *host) flags(command ...string) []string {
+	return append(command, "--config", h.config(), "--host", h.name, "--data-dir", h.dir)
+}
+
+// start connects the host, and starts its node.
+func (h *host) start(flags ...string) {
+	h.plug("master switch")
+	probes := fmt.Sprintf("--listen-metrics-urls=http://%s:%d", h.ip, probePort)
+	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, h.flags(cmp.Or(h.release, h.program), "node", probes), h.nodeFlags, flags)...)
+}
+
+func (h *host) plug(how string) {
+	if h.isolated {
+		script(h.T, "ip link set $1 "+how, h.id)
+	}
+}
+
+func (h *host) unplug() { h.plug("nomaster") }
+
+// stop shuts the node down in order.
+func (h *host) stop() {
+	h.terminate()
+	require.True(h, h.cmd.ProcessState.Success())
+}
+
+// crash ends the node at once, and packets to the host get no answer.
+func (h *host) crash() {
+	h.unplug()
+	h.kill()
+}
+
+// powerOff is a crash that also loses what is in memory.
+func (h *host) powerOff() {
+	h.crash()
+	require.NoError(h, os.RemoveAll(h.etcdFile("coordinator")))
+}
+
+// etcdProcess returns the process ID of a cluster's etcd, or 0.
+func (h *host) etcdProcess(cluster string) int {
+	for _, pid := range h.children() {
+		argv, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		if strings.Contains(string(argv), "--data-dir="+h.etcdFile(cluster)) {
+			return pid
+		}
+	}
+	return 0
+}
+
+func (h *host) signalEtcd(cluster string, signal syscall.Signal) {
+	pid := h.etcdProcess(cluster)
+	require.NotZero(h, pid)
+	require.NoError(h, syscall.Kill(pid, signal))
+}
+
+func (h *host) get(route string) (code int, body string) {
+	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	resp, err := client.Get(fmt.Sprintf("http://%s:%d%s", h.ip, probePort, route))
+	if err != nil {
+		return 0, ""
+	}
+	defer func() { _ = resp.Body.Close() }()
+	text, _ := io.ReadAll(resp.Body)
+	return resp.StatusCode, string(text)
+}
+
+// metric returns the value of a series of the node, or 0.
+func (h *host) metric(series string) int {
+	_, text := h.get("/metrics")
+	_, rest, _ := strings.Cut(text, "\nmetaetcd_node_"+series+" ")
+	line, _, _ := strings.Cut(rest, "\n")
+	n, _ := strconv.Atoi(line)
+	return n
+}
+
+func (h *host) gauge(name, cluster string) int {
+	return h.metric(fmt.Sprintf("%s{etcd=%q}", name, cluster))
+}
+
+func (h *host) actions(action, cluster string) int {
+	return h.metric(fmt.Sprintf("actions_total{action=%q,etcd=%q}", action, cluster))
+}
+
+// awaitLog waits until the node has logged something since it started.
+func (h *host) awaitLog(pattern string) {
+	h.Helper()
+	h.await(h.id+" to log "+pattern, func() bool { return regexp.MustCompile(pattern).MatchString(h.output()) })
+}
+
+// awaitLogOf waits until the node has logged a line about a cluster that matches all patterns.
+func (h *host) awaitLogOf(cluster string, patterns ...string) {
+	h.Helper()
+	h.await(fmt.Sprintf("%s to log %q for %s", h.id, patterns, cluster), func() bool {
+		lines := strings.Split(h.output(), "\n")
+		for _, pattern := range append(patterns, `"etcd":"`+cluster+`"`) {
+			wanted := regexp.MustCompile(pattern)
+			lines = slices.DeleteFunc(lines, func(line string) bool { return !wanted.MatchString(line) })
+		}
+		return len(lines) > 0
+	})
+}

@@ -1,0 +1,136 @@
+package nodes
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/upstream"
+)
+
+var logs = flag.String("logs", "", "`directory` that keeps the logs of all processes")
+
+const (
+	top = "../.." // of the repository
+
+	// isolatedEnv is set in the process that isolate starts, and names programDir.
+	isolatedEnv = "NODE_TEST_PROGRAMS"
+	// worldsAtOnce is the default of -parallel, since a world mostly waits.
+	worldsAtOnce = "3"
+)
+
+// programDir holds the programs that the tests have built.
+var programDir = os.Getenv(isolatedEnv)
+
+func isIsolated() bool { return os.Getenv(isolatedEnv) != "" }
+
+func TestMain(m *testing.M) {
+	if isIsolated() {
+		m.Run()
+		return
+	}
+	var err error
+	if programDir, err = os.MkdirTemp("", "nodes"); err != nil {
+		panic(err)
+	}
+	defer func() { _ = os.RemoveAll(programDir) }()
+	if err := flag.Set("test.parallel", worldsAtOnce); err != nil {
+		panic(err)
+	}
+	m.Run()
+}
+
+// building has a mutex for the name of each program.
+var building sync.Map
+
+// program returns the path of a program, which the first caller builds. An isolated
+// process has no network, so call it before isolate.
+func program(name string, build func(path string)) string {
+	entry, _ := building.LoadOrStore(name, new(sync.Mutex))
+	mu := entry.(*sync.Mutex)
+	mu.Lock()
+	defer mu.Unlock()
+	path := filepath.Join(programDir, name)
+	if _, err := os.Stat(path); err != nil {
+		build(path)
+	}
+	return path
+}
+
+// currentCommand returns the metaetcd command of this checkout.
+func currentCommand(t *testing.T) string {
+	return program("metaetcd", func(path string) {
+		_, err := upstream.Go(t.Context(), "", nil, "build", "-ldflags=-s -w", "-o", path, "github.com/metaetcd/metaetcd/cmd/metaetcd")
+		require.NoError(t, err)
+	})
+}
+
+// etcdOf returns the newest etcd of a minor version.
+func etcdOf(t *testing.T, minor string) string {
+	return program("etcd-"+minor, func(path string) {
+		module := filepath.Join("..", "versions", "servers", minor)
+		_, err := upstream.Go(t.Context(), module, []string{"GOWORK=off"}, "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/server/v3")
+		require.NoError(t, err)
+	})
+}
+
+// isolate runs a test beside others, in a new process with namespaces of its own. It is
+// root there, reaches no network but its own, and its mounts and processes end with it.
+// The world has three hosts and two members.
+func isolate(t *testing.T, test func(*world)) {
+	t.Parallel()
+	isolateNow(t, test)
+}
+
+// isolateNow is isolate without waiting for a turn.
+func isolateNow(t *testing.T, test func(*world)) {
+	if !isIsolated() {
+		runAgainInNamespaces(t)
+		return
+	}
+	require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
+	script(t, `mount -t tmpfs tmpfs /run
+		echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts
+		echo nameserver 127.0.0.1 >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf
+		ip link add name switch address 02:00:00:00:00:01 type bridge
+		ip link set lo up; ip address add 192.0.2.100/24 dev switch; ip link set switch up`)
+	test(newWorld(t, "192.0.2", true, 3, []string{"ash", "birch"}))
+}
+
+func runAgainInNamespaces(t *testing.T) {
+	tier.Tool(t, "ip")
+	tier.Tool(t, "nsenter")
+	currentCommand(t)
+	self, err := os.Executable()
+	require.NoError(t, err)
+	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
+	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"),
+		"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run="+only, "-logs="+*logs)
+	// The temporary directory is the parent's, so that it goes even if the child is killed.
+	temporary, err := os.MkdirTemp(programDir, "")
+	require.NoError(t, err)
+	defer func() { _ = os.RemoveAll(temporary) }()
+	cmd.Env = append(os.Environ(), isolatedEnv+"="+programDir, "TMPDIR="+temporary)
+	var output bytes.Buffer
+	cmd.Stdout = io.MultiWriter(t.Output(), &output)
+	cmd.Stderr = cmd.Stdout
+	require.NoError(t, cmd.Run())
+	require.Contains(t, output.String(), fmt.Sprintf("--- PASS: %s (", t.Name()))
+}
+
+func script(t *testing.T, text string, args ...string) {
+	t.Helper()
+	out, err := exec.Command("sh", append([]string{"-ec", text, "sh"}, args...)...).CombinedOutput()
+	require.NoError(t, err, "%s:\n%s", text, out)
+}

@@ -1,0 +1,121 @@
+package nodes
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// These tests have children of the node that exit, are corrupt, or hang.
+
+// onEachEtcd runs a test with each minor version that a node accepts. The rules read what
+// is no stable interface of etcd: its last words, and its answer to a removed server.
+func onEachEtcd(t *testing.T, test func(*world)) {
+	t.Parallel()
+	for _, minor := range []string{"3.6", "3.7"} {
+		t.Run(minor, func(t *testing.T) {
+			etcd := etcdOf(t, minor)
+			isolate(t, func(w *world) {
+				w.clusters = w.clusters[:2]
+				w.configure("etcd-flags: {snapshot-count: 50}\n")
+				each(w.hosts, func(h *host) { h.nodeFlags = []string{"--etcd", etcd} })
+				test(w)
+				require.True(t, strings.HasPrefix(w.hosts[0].status("ash").Version, minor+"."))
+			})
+		})
+	}
+}
+
+// replaces spoils the data of ash on a host, and expects the node to replace it for a reason.
+func (l *load) replaces(h *host, name, why string, spoil func()) {
+	l.Helper()
+	l.survive(name, func() {
+		h.stop()
+		l.awaitWrites()
+		spoil()
+	}, func() { h.start() })
+	h.awaitLogOf("ash", why, "move_aside")
+	aside := h.aside("ash")
+	require.Len(l, aside, 1)
+	require.NoError(l, os.RemoveAll(aside[0]))
+}
+
+func TestOutdatedData(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	onEachEtcd(t, func(w *world) {
+		l := w.running()
+		leader, h := w.leader("ash"), w.hosts[0]
+		if h == leader {
+			h = w.hosts[1]
+		}
+		var old image
+		l.survive("a follower restarts", func() {
+			h.stop()
+			old = h.takeImage()
+		}, func() { h.start() })
+
+		// The leader remembers how far the follower had come, and etcd panics.
+		l.replaces(h, "it goes back", "cannot run on this data.*tocommit", func() { h.restore(old) })
+		// That identity is removed by now, which only the status 410 shows.
+		l.replaces(h, "it goes back again", "was removed from its cluster", func() { h.restore(old) })
+	})
+}
+
+// awaitStuck waits until the node asks for the operator, and checks that /readyz says why.
+func (h *host) awaitStuck(cluster, why string) {
+	h.Helper()
+	h.await(h.id+" to be stuck with "+why, func() bool {
+		code, body := h.get("/readyz")
+		return code == http.StatusServiceUnavailable && strings.Contains(body, why) && h.gauge("server_stuck", cluster) == 1
+	})
+}
+
+// Exits that do not blame the data, as with a full disk, are reported and cost no voter.
+func TestEtcdKeepsExiting(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		h, broken := w.hosts[0], w.path("broken")
+		etcd := w.write(w.path("etcd"), fmt.Sprintf(`#!/bin/sh
+case "$*" in */ash/*) [ ! -e %s ] || { echo "panic: no space left on device" >&2; exit 2; } ;; esac
+exec %s etcd "$@"
+`, broken, w.program))
+		require.NoError(t, os.Chmod(etcd, 0o700))
+		h.nodeFlags = []string{"--etcd", etcd}
+		l := w.running()
+		before := identities(h)
+		l.survive("the cause ends", func() {
+			w.write(broken, "")
+			h.signalEtcd("ash", syscall.SIGKILL)
+			h.awaitStuck("ash", "keeps exiting")
+			require.Contains(t, w.fail("node", "status", "--config", w.config()), "keeps exiting")
+			l.awaitWrites()
+		}, func() { require.NoError(t, os.Remove(broken)) })
+		require.Empty(t, h.aside("ash"))
+		require.Equal(t, before, identities(h))
+	})
+}
+
+func TestEtcdHangs(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		l := w.running()
+		before := identities(w.hosts...)
+		l.survive("the leaders of a member and of the coordinator hang", nothing, func() {
+			hung := map[string]*host{"ash": w.leader("ash"), "coordinator": w.leader("coordinator")}
+			for name, h := range hung {
+				h.signalEtcd(name, syscall.SIGSTOP)
+			}
+			for name, h := range hung {
+				w.await("a restart of "+name, func() bool { return h.actions("restart", name) > 0 })
+			}
+		})
+		require.Equal(t, before, identities(w.hosts...))
+	})
+}

@@ -1,0 +1,231 @@
+package nodes
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// The faults are those of the node's model, and etcds that hang. Most hosts keep their
+// disks, so the nodes must heal each one without a command, and lose nothing. At night,
+// four worlds add up to an hour.
+func TestRandomFaults(t *testing.T) {
+	tier.Set(t, tier.Soak)
+	t.Parallel()
+	var worlds sync.WaitGroup
+	defer worlds.Wait()
+	for i := range tier.Size(1, 4) {
+		worlds.Go(func() {
+			t.Run(fmt.Sprint(i), func(t *testing.T) {
+				isolateNow(t, func(w *world) { newSoak(w).run(tier.Size(3*time.Minute, 15*time.Minute)) })
+			})
+		})
+	}
+}
+
+// soak injects faults in rounds. Each round begins with whole clusters, and has one victim,
+// which is the only host that may lose or change its disks.
+type soak struct {
+	*load
+	random *rand.Rand
+	images map[*host][]image
+	twins  map[*host]*host
+	faults map[string]int // how often each has happened
+
+	// The rest is about the current round.
+	victim  *host
+	spoiled bool // the victim does not count as intact
+	cut     map[*host]bool
+}
+
+func newSoak(w *world) *soak {
+	s := &soak{random: seed.Rand(w), twins: map[*host]*host{}, faults: map[string]int{}, cut: map[*host]bool{}}
+	all := w.hosts
+	for _, h := range all {
+		h.underUnit()
+		s.twins[h] = h.twin()
+	}
+	l, sole := w.startAlone()
+	l.grow(all[1:]...)
+	s.load = l
+	s.images = map[*host][]image{all[0]: {sole}}
+	for _, h := range all {
+		h.stop()
+		s.images[h] = append(s.images[h], h.takeImage())
+		h.start()
+		w.awaitWhole()
+	}
+	return s
+}
+
+func (s *soak) run(length time.Duration) {
+	var longest, longestWithMajority time.Duration
+	began, rounds := time.Now(), 0
+	for ; time.Since(began) < length; rounds++ {
+		s.survive(fmt.Sprint("round ", rounds), s.injectFaults, s.endFaults)
+		waits := s.waits()
+		s.Logf("of that, %.1f s while most hosts were intact and connected", waits.longestWithMajority.Seconds())
+		longest = max(longest, waits.longest)
+		longestWithMajority = max(longestWithMajority, waits.longestWithMajority)
+	}
+	s.Logf("%d rounds in %.1f minutes, with %d acknowledged writes", rounds, time.Since(began).Minutes(), s.acknowledged())
+	for _, name := range slices.Sorted(maps.Keys(s.faults)) {
+		s.Logf("%3d times: %s", s.faults[name], name)
+	}
+	s.Logf("longest outage: %.1f s while most hosts were intact and connected, and %.1f s in all",
+		longestWithMajority.Seconds(), longest.Seconds())
+}
+
+func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }
+
+func (s *soak) injectFaults() {
+	s.victim = pick(s.random, s.hosts)
+	if s.random.IntN(3) > 0 {
+		s.spoil(s.victim)
+	} else {
+		s.disturb(s.victim)
+	}
+	for range s.random.IntN(4) {
+		s.pause()
+		s.disturb(pick(s.random, s.hosts))
+	}
+	s.pause()
+}
+
+// pause lets the next fault strike at any step of the recovery from the last.
+func (s *soak) pause() { time.Sleep(time.Duration(s.random.Int64N(int64(8 * time.Second)))) }
+
+// note records a fault, and tells the load whether it may expect service.
+func (s *soak) note(h *host, fault string) {
+	s.faults[fault]++
+	s.Logf("%s %s: %s", time.Now().UTC().Format(time.TimeOnly), h.id, fault)
+	s.countMajority()
+}
+
+func (s *soak) countMajority() {
+	available := 0
+	for _, h := range s.hosts {
+		if h.runs() && !s.cut[h] && (h != s.victim || !s.spoiled) {
+			available++
+		}
+	}
+	s.setMajority(available > len(s.hosts)/2)
+}
+
+// bringBack connects a host, and starts its node if that is down.
+func (s *soak) bringBack(h *host) {
+	delete(s.cut, h)
+	h.plug("master switch")
+	if !h.runs() {
+		h.start()
+	}
+	s.countMajority()
+}
+
+// spoil changes the disks of a host. The other two first acknowledge writes without it,
+// so each of them has all that were acknowledged.
+func (s *soak) spoil(h *host) {
+	h.powerOff()
+	s.awaitWrites()
+	s.spoiled = true
+	kind := s.random.IntN(5)
+	// A node asks for the operator once three directories lie aside, so that disk is replaced.
+	if slices.ContainsFunc(s.members(), func(name string) bool { return len(h.aside(name)) >= 2 }) {
+		kind = 0
+	}
+	switch kind {
+	case 0:
+		h.wipe(s.members()...)
+		s.note(h, "the disks are replaced")
+	case 1:
+		d := pick(s.random, damages)
+		d.apply(h, pick(s.random, s.members()))
+		s.note(h, d.name)
+	case 2:
+		now := h.takeImage()
+		h.restore(pick(s.random, s.images[h]))
+		s.images[h] = append(s.images[h], now)
+		s.note(h, "it goes back to an image")
+	case 3:
+		h.restore(s.images[h][0])
+		s.note(h, "it goes back to its first image")
+	case 4:
+		h.restore(pick(s.random, s.images[pick(s.random, s.without(h))]))
+		s.note(h, "it becomes a clone of another host")
+	}
+	s.bringBack(h)
+}
+
+// disturb injects a fault that leaves the disks alone. A host that is away returns instead.
+func (s *soak) disturb(h *host) {
+	if !h.runs() || s.cut[h] {
+		s.bringBack(h)
+		s.note(h, "it returns")
+		return
+	}
+	switch s.random.IntN(8) {
+	case 0:
+		h.terminate() // it may have started too recently to handle the signal
+		s.note(h, "the node stops")
+	case 1:
+		h.kill()
+		s.note(h, "the node is killed, and restarts")
+		s.bringBack(h)
+	case 2:
+		h.powerOff()
+		s.note(h, "it is switched off")
+	case 3:
+		h.powerOff()
+		s.note(h, "it reboots")
+		s.bringBack(h)
+	case 4:
+		h.unplug()
+		s.cut[h] = true
+		s.note(h, "it is cut off")
+	case 5:
+		s.end()
+		each(s.hosts, (*host).powerOff)
+		s.note(h, "the power fails everywhere, and returns here first")
+		s.begin()
+		s.bringBack(h)
+	case 6:
+		if twin := s.twins[h]; !twin.runs() {
+			twin.start()
+			s.note(h, "a second machine takes its name")
+		}
+	case 7:
+		// A second hung etcd would take the quorum away, and so count as the test's outage.
+		if pid := h.etcdProcess(pick(s.random, s.clusters)); pid != 0 && h == s.victim {
+			require.NoError(s, syscall.Kill(pid, syscall.SIGSTOP))
+			s.spoiled = true
+			s.note(h, "an etcd hangs")
+		}
+	}
+}
+
+// endFaults brings all hosts back. A victim that is away returns only once the other two serve.
+func (s *soak) endFaults() {
+	each(s.without(s.victim), s.bringBack)
+	s.awaitWrites()
+	s.bringBack(s.victim)
+	s.awaitWhole()
+	s.spoiled = false
+	for _, twin := range s.twins {
+		if twin.runs() {
+			twin.powerOff()
+			for _, name := range s.members() {
+				require.NoDirExists(s, twin.etcdFile(name, "member"), "a second machine has joined")
+			}
+		}
+	}
+}
