@@ -48,25 +48,33 @@ func (s *Server) Dial(via Interceptor, opts ...grpc.DialOption) (*clientv3.Clien
 func (s *Server) listen(
 	via Interceptor, leases *leaseServer,
 ) (dial func(context.Context, string) (net.Conn, error), stop func()) {
-	s.KeepHistory()
 	pipe := bufconn.Listen(1 << 20)
+	return func(ctx context.Context, _ string) (net.Conn, error) {
+		dialMu.Lock()
+		defer dialMu.Unlock()
+		conn, err := pipe.DialContext(ctx)
+		return addressedConn{conn, &net.TCPAddr{}}, err
+	}, s.serve(pipe, via, leases)
+}
+
+// Serve serves what Dial does on a listener, until stop is called.
+func (s *Server) Serve(l net.Listener, via Interceptor) (stop func()) {
+	return s.serve(l, via, &leaseServer{s: s})
+}
+
+func (s *Server) serve(l net.Listener, via Interceptor, leases *leaseServer) (stop func()) {
+	s.KeepHistory()
 	server := grpc.NewServer()
 	pb.RegisterKVServer(server, &kvServer{kv: client{s: s, via: via}})
 	pb.RegisterWatchServer(server, s.WatchServer())
 	pb.RegisterLeaseServer(server, leases)
 	pb.RegisterMaintenanceServer(server, &maintenanceServer{s: s})
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(pipe) })
-	stop = func() {
+	serving.Go(func() { _ = server.Serve(l) })
+	return func() {
 		server.Stop()
 		serving.Wait()
 	}
-	return func(ctx context.Context, _ string) (net.Conn, error) {
-		dialMu.Lock()
-		defer dialMu.Unlock()
-		conn, err := pipe.DialContext(ctx)
-		return addressedConn{conn, &net.TCPAddr{}}, err
-	}, stop
 }
 
 // addressedConn has a local address of its own, like a real connection.
