@@ -13,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/reshard"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // NewMover returns a mover for one call, which runs in this process.
@@ -131,27 +130,6 @@ func (e *Engine) announce() {
 			return
 		}
 		e.Process.registration.Set(e.record.Version(), joining)
-		for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
-			joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool {
-				return e.reach(ctx, name) == nil
-			})
-			e.Process.registration.Set(e.record.Version(), joining)
-		}
+		e.reachJoining(ctx, joining)
 	})
-}
-
-// reach checks that the process has a working client for a joining member.
-func (e *Engine) reach(ctx context.Context, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
-	defer cancel()
-	conn, err := e.Process.member(ctx, e.record, name)
-	if err != nil {
-		return err
-	}
-	// It has no identity until the mover has made it join.
-	t, err := topology.Read(ctx, conn.Only(nil).Member(), e.record, 0)
-	if err == nil && t.Version() < e.record.Version() {
-		return fmt.Errorf("metaetcd: member %s has the records of an earlier move", name)
-	}
-	return err
 }

@@ -47,6 +47,9 @@ func (s *Subject) Health(ctx context.Context) error {
 	if s.Stopper.Stopped() {
 		return s.Stopper.Cause()
 	}
+	if unreached := s.unreached.Load(); unreached != nil {
+		errs = append(errs, *unreached)
+	}
 	warnings := s.wrongEndpoints()
 	for _, name := range slices.Sorted(maps.Keys(s.Clusters)) {
 		outdated, _ := s.outdatedServers(name)
@@ -54,6 +57,10 @@ func (s *Subject) Health(ctx context.Context) error {
 	}
 	return cmp.Or(errors.Join(errs...), errors.Join(warnings...))
 }
+
+// SetUnreached makes Health report why the process cannot reach the members that
+// are joining. err is nil if it can.
+func (s *Subject) SetUnreached(err error) { s.unreached.Store(&err) }
 
 func (s *Subject) coordinatorHealth(ctx context.Context) error {
 	var alarm error

@@ -5,6 +5,7 @@ package observe
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -40,6 +41,8 @@ type Subject struct {
 	Timeout   time.Duration // for one request to a cluster
 	Logger    *zap.Logger
 	Logged    *sync.Map // the warnings that are not logged again
+
+	unreached atomic.Pointer[error] // see SetUnreached
 }
 
 func (s *Subject) coordinator() *directory.Conn { return s.Clusters[""] }

@@ -156,7 +156,7 @@ func (d *Directory) Adopt(t format.TopologyRecord, name string, cli *clientv3.Cl
 // unless it has done so before.
 func (d *Directory) dial(ctx context.Context, p place) (*Conn, error) {
 	if d.cfg.Dial == nil {
-		return nil, errors.New("no Config.Dial")
+		return nil, errors.New("no Config.Dial (metaetcd.Connect sets one)")
 	}
 	p.dialing.Lock()
 	defer p.dialing.Unlock()

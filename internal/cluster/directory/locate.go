@@ -164,8 +164,10 @@ func (d *Directory) Recorded(ctx context.Context, t format.TopologyRecord, name 
 	return conn, nil
 }
 
-// Member is Assume, but if the member was replaced and has two addresses, it first
-// gives each Grace to respond. The member need not.
+// Member returns the connection that most likely leads to a member, which may be
+// unavailable. A member that was replaced may be at its configured address or at the
+// recorded one, so each gets Grace to respond. Member fails with ErrMissingMember if
+// it needs a client for the recorded endpoints, and gets none.
 func (d *Directory) Member(ctx context.Context, t format.TopologyRecord, name string) (*Conn, error) {
 	p := d.member(t, name)
 	if _, sure := d.likeliest(p); p.replaced && !sure && p.configured != nil && !p.onlyConfigured() {

@@ -1,0 +1,76 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// reachJoining connects to the members that a move adds, and registers which
+// are left. The move does not switch until none is, so the process reports each
+// one that it cannot reach, in its log and through Health.
+func (e *Engine) reachJoining(ctx context.Context, joining []string) {
+	logger, began := e.Process.logger, time.Now()
+	logged := map[string]bool{}
+	for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
+		var problems []error
+		joining = slices.DeleteFunc(slices.Clone(joining), func(name string) bool {
+			err := e.reach(ctx, name)
+			switch {
+			case ctx.Err() != nil:
+			case err == nil && logged[name]:
+				logger.Info("reached the member that is joining", zap.String("member", name))
+			case err == nil:
+			// The first attempts usually come before the mover has made the member join.
+			case errors.Is(err, topology.ErrMissingMember), time.Since(began) >= e.Process.timeout:
+				problem := e.unreachedError(name, err)
+				problems = append(problems, problem)
+				if !logged[name] {
+					logger.Error("cannot reach a member that is joining", zap.String("member", name), zap.Error(problem))
+				}
+				logged[name] = true
+			}
+			return err == nil
+		})
+		e.Observed.SetUnreached(errors.Join(problems...))
+		e.Process.registration.Set(e.record.Version(), joining)
+	}
+}
+
+// reach checks that the process has a working client for a joining member.
+func (e *Engine) reach(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+	defer cancel()
+	conn, err := e.Process.member(ctx, e.record, name)
+	if err != nil {
+		return err
+	}
+	// It has no identity until the mover has made it join.
+	t, err := topology.Read(ctx, conn.Only(nil).Member(), e.record, 0)
+	if errors.Is(err, topology.ErrLostMember) || err == nil && t.Version() < e.record.Version() {
+		return errors.New("the etcd there has no records of this move")
+	}
+	return err
+}
+
+// unreachedError explains an error of reach, and names the remedy. It does not
+// wrap a *topology.Error, which would hide the other problems that Health finds.
+func (e *Engine) unreachedError(name string, err error) error {
+	cause := errors.New(err.Error())
+	remedy := "make sure that its etcd runs, and that this process has a route and credentials for it"
+	if missing, ok := errors.AsType[*topology.Error](err); ok && errors.Is(err, topology.ErrMissingMember) {
+		cause = fmt.Errorf("%w: %s", missing.Kind, missing.Got)
+		remedy = "restart this process with a Config.Dial that can connect there"
+	}
+	return &wire.Error{Member: name, Err: fmt.Errorf(
+		"it is joining at %q, and the move waits until this process reaches it: %w; %s, or run `metaetcd reshard abort`",
+		e.record.State().Endpoints[name], cause, remedy)}
+}
