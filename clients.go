@@ -35,8 +35,8 @@ func checkClient(member string, cli *clientv3.Client) error {
 }
 
 // wrapperIn returns the type of the application's wrapper in an interface value,
-// or nil. What Install has put there is none: it is not meant for the client's
-// own etcd.
+// or nil. It ignores the interfaces that Install has set, which are not meant for
+// the client's own etcd.
 func wrapperIn(service reflect.Value) reflect.Type {
 	if service.Kind() != reflect.Interface || service.IsNil() {
 		return nil

@@ -50,17 +50,11 @@
 //
 // # Usage
 //
-// Open one etcd client for each cluster, and pass them to [New]. The first call
-// creates the meta cluster. Later calls check that their configuration matches
+// [Connect] reads the configuration file that the metaetcd command uses too. The
+// first call creates the meta cluster. Later calls check that their file matches
 // it.
 //
-//	c, err := metaetcd.New(ctx, metaetcd.Config{
-//		Coordinator: coordinator, // *clientv3.Client
-//		Members: []metaetcd.Member{
-//			{Name: "ash", Client: ash},
-//			{Name: "birch", Client: birch},
-//		},
-//	})
+//	c, err := metaetcd.Connect(ctx, "metaetcd.yaml")
 //	if err != nil {
 //		return err
 //	}
@@ -75,19 +69,21 @@
 //		…
 //	}
 //
-// For code that takes a *clientv3.Client, such as etcd's concurrency package or
-// the storage layer of k8s.io/apiserver, use [Client.Install]. Pass it a real
-// client with endpoints, not one from clientv3.NewCtxClient, because some of
-// that code asks the endpoints which features they support. To serve clients in
-// other languages, use [Client.Register] with a gRPC server.
+// For code that takes a *clientv3.Client, such as etcd's concurrency package,
+// call [Client.NewEtcdClient]. A lock lists its prefix, so place locks on one
+// member with a [Rule]; [Client.MembersOf] says where keys live. To serve clients
+// in other languages, use [Client.Register] with a gRPC server.
 //
-// Package github.com/metaetcd/metaetcd/kube does all this for a Kubernetes API
-// server. The command `metaetcd serve` is a complete server, and adds etcd's
+// docs/library.md is a guide to locks, watches, retries, compaction, shutdown and
+// tests.
+//
+// Package github.com/metaetcd/metaetcd/kube puts a Kubernetes API server on a
+// meta cluster. The command `metaetcd serve` is a complete server, and adds etcd's
 // users and roles. The library checks no users.
 //
 // [Client.AddMember], [Client.RemoveMember] and [Client.Reshard] change the
-// members and the placement while all processes run. Set Config.Dial, so that a
-// process can reach members that are added after it was configured.
+// members and the placement while all processes run. Each follows the change, and
+// its file stays valid.
 //
 // Set Logger, Metrics and Tracing in [Config] to observe a Client.
 // docs/operations/monitor.md explains what to monitor.
@@ -96,12 +92,13 @@
 //
 // Besides etcd's errors, [errors.Is] and [errors.As] find these:
 //
-//   - [*TopologyError]: [New] or [Client.Reshard] rejected the configuration or
-//     the state of the clusters. Its Kind gives the reason, such as
-//     [ErrSameCluster], [ErrVersion] or [ErrNotEmpty].
+//   - [*TopologyError]: [Connect], [New] or [Client.Reshard] rejected the
+//     configuration or the state of the clusters. Its Kind gives the reason, such
+//     as [ErrConfig], [ErrSameCluster] or [ErrNotEmpty].
 //   - [*MemberError]: one cluster is out of space, denies permission or does
 //     not respond. The error names the cluster and wraps etcd's error. Callers
-//     that use [Client.Install] or [Client.Register] get only etcd's error.
+//     that use [Client.NewEtcdClient], [Client.Install] or [Client.Register] get
+//     only etcd's error.
 //   - [*ForeignKeyError]: another client has written directly to a member.
 //   - [*WrongCoordinatorError], [*ForeignCoordinatorError]: the coordinator is
 //     not the recorded one, or it serves another meta cluster.
@@ -117,16 +114,23 @@
 //     the meta cluster, so that member is unavailable until `metaetcd repair`
 //     has undone it. docs/operations/secure.md shows how to prevent that with
 //     etcd's authentication.
-//  3. Set DialKeepAliveTime and DialKeepAliveTimeout on the etcd clients, so
-//     that they detect a silent network partition. Configure TLS and
-//     credentials there too.
-//  4. Give requests a deadline. A request that needs an unavailable cluster
+//  3. Give requests a deadline. A request that needs an unavailable cluster
 //     waits until its context ends or the Client is closed, unless it uses
 //     [clientv3.WithRequireLeader].
-//  5. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
+//  4. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
 //     process.
-//  6. Drain the channels of watches and keep-alives, as with clientv3.
-//  7. Never restore the coordinator from a backup; start it empty. A member
+//  5. Drain the channels of watches and keep-alives, as with clientv3.
+//  6. Never restore the coordinator from a backup; start it empty. A member
 //     that was restored or wiped is unavailable until `metaetcd member replace`.
-//  8. Call [Client.Close] before you close the etcd clients.
+//
+// # Using your own etcd clients
+//
+// [New] takes one etcd client for each cluster instead of a file. The caller then
+// does what Connect would:
+//
+//  1. Configure TLS and credentials. Set DialKeepAliveTime and
+//     DialKeepAliveTimeout, so that the clients detect a silent network partition.
+//  2. Set Config.Dial. Otherwise the process holds up every move that adds a
+//     member, and cannot follow a replacement.
+//  3. Call [Client.Close] before closing the etcd clients.
 package metaetcd

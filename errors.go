@@ -59,10 +59,10 @@ var ErrOutdatedServer error = observe.ErrOutdatedServer
 // Like [ErrOutdatedServer], Health returns it only if it finds no other problem.
 var ErrWrongEndpoint error = observe.ErrWrongEndpoint
 
-// TopologyError is returned by [New] for a configuration that is invalid or
-// does not match the existing meta cluster. Nothing has been written, unless
-// another process was creating a meta cluster on the same etcd clusters at the
-// same time. [Client.Reshard] returns it for a layout or a new member that it
+// TopologyError is returned by [Connect] and [New] for a configuration that is
+// invalid or does not match the existing meta cluster. Nothing has been written,
+// unless another process was creating a meta cluster on the same etcd clusters at
+// the same time. [Client.Reshard] returns it for a layout or a new member that it
 // rejects.
 //
 // [errors.Is] matches the error against its Kind.
@@ -83,8 +83,9 @@ func (e *TopologyError) Unwrap() error { return e.Kind }
 
 // These errors are the kinds of [TopologyError].
 var (
-	// ErrConfig means that the configuration is invalid in itself. No cluster
-	// was contacted.
+	// ErrConfig means that the configuration or its file is invalid, or that a
+	// cluster is set up in a way that metaetcd cannot use, such as behind `etcd
+	// grpc-proxy` or with too low a --max-txn-ops.
 	ErrConfig error = topology.ErrConfig
 	// ErrSameCluster means that two clients report the same etcd cluster ID.
 	// They lead to the same cluster, or to two clusters that were started with
@@ -169,8 +170,9 @@ func grpcError(err error) error {
 // and [errors.Is] to match the rpctypes error that it wraps.
 //
 // Errors that the request itself causes, such as rpctypes.ErrRequestTooLarge,
-// are not wrapped. Neither are errors returned through [Client.Install] or
-// [Client.Register], because code written for etcd compares them with ==.
+// are not wrapped. Neither are errors returned through [Client.NewEtcdClient],
+// [Client.Install] or [Client.Register], because code written for etcd compares
+// them with ==.
 type MemberError struct {
 	Member string // the member's name, or empty for the coordinator
 	Err    error  // the error that the cluster returned

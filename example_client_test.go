@@ -11,7 +11,7 @@ import (
 
 // Each put gets a higher revision than all earlier ones, on any member.
 func ExampleClient_Put() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	first, err := c.Put(ctx, "/colours/red", "ff0000")
 	check(err)
@@ -26,7 +26,7 @@ func ExampleClient_Put() {
 
 // A range is read across all members at one revision.
 func ExampleClient_Get() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	for _, key := range []string{"/colours/red", "/colours/green", "/colours/blue"} {
 		_, err := c.Put(ctx, key, "")
@@ -46,7 +46,7 @@ func ExampleClient_Get() {
 
 // A large range arrives in chunks, all read at one revision.
 func ExampleClient_GetStream() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	for i := range 20 {
 		_, err := c.Put(ctx, fmt.Sprintf("/jobs/%02d", i), "queued")
@@ -64,7 +64,7 @@ func ExampleClient_GetStream() {
 }
 
 func ExampleClient_Delete() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	for _, key := range []string{"/jobs/1", "/jobs/2"} {
 		_, err := c.Put(ctx, key, "done")
@@ -79,7 +79,7 @@ func ExampleClient_Delete() {
 // A transaction may compare and write keys on any members. It takes effect
 // atomically, at one revision.
 func ExampleClient_Txn() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	_, err := c.Put(ctx, "/stock/apples", "1")
 	check(err)
@@ -103,7 +103,7 @@ func ExampleClient_Txn() {
 }
 
 func ExampleClient_Do() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	for _, op := range []clientv3.Op{clientv3.OpPut("/k", "v"), clientv3.OpGet("/k"), clientv3.OpDelete("/k")} {
 		resp, err := c.Do(ctx, op)
@@ -126,7 +126,7 @@ func ExampleClient_Do() {
 // Some process must compact regularly. Afterwards, no process can read older
 // revisions.
 func ExampleClient_Compact() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	first, err := c.Put(ctx, "/k", "1")
 	check(err)
@@ -142,7 +142,7 @@ func ExampleClient_Compact() {
 
 // List, then watch from the next revision: no event is missed or repeated.
 func ExampleClient_Watch() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	_, err := c.Put(ctx, "/jobs/1", "queued")
 	check(err)
@@ -175,7 +175,7 @@ func ExampleClient_Watch() {
 // A progress notification confirms that all events up to its revision have been
 // delivered.
 func ExampleClient_RequestProgress() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -200,7 +200,7 @@ func ExampleClient_RequestProgress() {
 }
 
 func ExampleClient_Grant() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60) // seconds
 	check(err)
@@ -212,7 +212,7 @@ func ExampleClient_Grant() {
 
 // Revoking a lease deletes its keys on all members.
 func ExampleClient_Revoke() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60)
 	check(err)
@@ -229,7 +229,7 @@ func ExampleClient_Revoke() {
 }
 
 func ExampleClient_TimeToLive() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60)
 	check(err)
@@ -244,7 +244,7 @@ func ExampleClient_TimeToLive() {
 }
 
 func ExampleClient_Leases() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60)
 	check(err)
@@ -258,7 +258,7 @@ func ExampleClient_Leases() {
 
 // This key exists for as long as the process keeps its lease alive.
 func ExampleClient_KeepAlive() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60)
 	check(err)
@@ -276,7 +276,7 @@ func ExampleClient_KeepAlive() {
 }
 
 func ExampleClient_KeepAliveOnce() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	lease, err := c.Grant(ctx, 60)
 	check(err)

@@ -4,34 +4,25 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 	"net"
 	"os"
-	"sync"
-	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
-	"go.uber.org/goleak"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
-// This is the program from the README.
+// In these examples, configFile starts a coordinator and the members ash and
+// birch, and returns the path of a file that names them. A program has a path
+// like "/etc/metaetcd/metaetcd.yaml" instead.
 func Example() {
-	ctx := context.Background()
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-	})
+	c, err := metaetcd.Connect(ctx, configFile())
 	check(err)
 	defer c.Close()
 	_, err = c.Put(ctx, "/greeting", "hello")
@@ -44,16 +35,36 @@ func Example() {
 	// Output: /greeting = hello
 }
 
-// The first New creates the meta cluster. Later calls, in any process, must
-// name the same members.
-func ExampleNew() {
-	cfg := metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-	}
-	// New waits for unavailable clusters until the deadline.
+// A function sets what a file cannot, and may override what it does.
+func ExampleConnect() {
+	// Connect waits for unavailable clusters until the deadline.
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+	c, err := metaetcd.Connect(ctx, configFile("member-timeout: 5s"), func(cfg *metaetcd.Config) {
+		cfg.Logger = zap.NewNop()
+		fmt.Println("from the file:", cfg.MemberTimeout)
+	})
+	check(err)
+	defer c.Close()
+
+	_, err = metaetcd.Connect(ctx, "missing.yaml")
+	fmt.Println(errors.Is(err, metaetcd.ErrConfig), errors.Is(err, os.ErrNotExist))
+	// Output:
+	// from the file: 5s
+	// true true
+}
+
+// New is for a program that creates the etcd clients itself. The first call
+// creates the meta cluster. Later ones, in any process, must name the same members.
+func ExampleNew() {
+	cfg := metaetcd.Config{
+		Coordinator: newEtcd("coordinator"), // a *clientv3.Client
+		Members:     []metaetcd.Member{{Name: "ash", Client: newEtcd("ash")}, {Name: "birch", Client: newEtcd("birch")}},
+		// Without Dial, this process would hold up `metaetcd member add`.
+		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+			return clientv3.New(clientv3.Config{Endpoints: m.Endpoints}) // with the same TLS and keep-alives as the others
+		},
+	}
 	c, err := metaetcd.New(ctx, cfg)
 	check(err)
 	defer c.Close()
@@ -64,16 +75,12 @@ func ExampleNew() {
 	// Output: metaetcd: member birch: the member is missing from the configuration: want [ash birch]: got [ash]
 }
 
-// Only Coordinator and Members are required.
+// Logger, Metrics and Tracing are the fields that only a program can set.
 func ExampleConfig() {
 	registry := prometheus.NewRegistry()
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator:   dial("127.0.0.1:2379"),
-		Members:       []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}},
-		Sharding:      metaetcd.Sharding{Segments: 2},
-		Logger:        zap.NewNop(),
-		Metrics:       registry,
-		MemberTimeout: 5 * time.Second, // for distant members
+	c, err := metaetcd.Connect(ctx, configFile(), func(cfg *metaetcd.Config) {
+		cfg.Logger = zap.NewNop()
+		cfg.Metrics = registry
 	})
 	check(err)
 	defer c.Close()
@@ -88,33 +95,34 @@ func ExampleConfig() {
 	// Output: metaetcd_watchers 0
 }
 
-// Keys that share their first two segments live on one member, so lists and
-// transactions within that prefix need no other. The sharding cannot change
-// once the meta cluster is created.
+// With two segments, "/pods/default/web" is placed by "/pods/", so lists and
+// transactions of pods need only one member. Reshard changes the sharding of a
+// running meta cluster.
 func ExampleSharding() {
-	cfg := metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-		Sharding:    metaetcd.Sharding{Segments: 2}, // places "/pods/default/web" by "/pods/"
-	}
-	c, err := metaetcd.New(ctx, cfg)
+	c, err := metaetcd.Connect(ctx, configFile("segments: 2"))
 	check(err)
-	check(c.Close())
+	defer c.Close()
+	fmt.Println("members with pods:", len(c.MembersOf("/pods/", clientv3.WithPrefix())))
 
-	cfg.Sharding.Segments = 3
-	_, err = metaetcd.New(ctx, cfg)
-	fmt.Println(errors.Is(err, metaetcd.ErrSharding))
-	// Output: true
+	byNamespace := metaetcd.Layout{
+		Members:  []metaetcd.Member{{Name: "ash"}, {Name: "birch"}},
+		Sharding: metaetcd.Sharding{Segments: 3},
+	}
+	check(c.Reshard(ctx, byNamespace, metaetcd.Rebalance{}))
+	fmt.Println("members with pods:", len(c.MembersOf("/pods/", clientv3.WithPrefix())))
+	fmt.Println("with those of a namespace:", len(c.MembersOf("/pods/default/", clientv3.WithPrefix())))
+	// Output:
+	// members with pods: 1
+	// members with pods: 2
+	// with those of a namespace: 1
 }
 
-// Install makes the meta cluster available to code that takes a
+// NewEtcdClient makes the meta cluster available to code that takes a
 // *clientv3.Client, such as etcd's concurrency package.
-func ExampleClient_Install() {
-	c := open()
-	defer c.Close()
-	cli := dial("127.0.0.1:3379") // Endpoints, Status and the rest still refer to this server.
-	defer cli.Close()
-	c.Install(cli)
+func ExampleClient_NewEtcdClient() {
+	c := connect()
+	defer c.Close() // closes cli too
+	cli := c.NewEtcdClient()
 
 	session, err := concurrency.NewSession(cli)
 	check(err)
@@ -128,9 +136,37 @@ func ExampleClient_Install() {
 	// Output: holders: 1
 }
 
+// A lock lists its prefix, so it needs all members that may hold such keys. A rule
+// reduces those to one.
+func ExampleClient_MembersOf() {
+	c, err := metaetcd.Connect(ctx, configFile("placement: [{prefix: /locks/, members: [ash]}]"))
+	check(err)
+	defer c.Close()
+	fmt.Println(c.MembersOf("/jobs/", clientv3.WithPrefix()))
+	fmt.Println(c.MembersOf("/locks/", clientv3.WithPrefix()))
+	// Output:
+	// [ash birch]
+	// [ash]
+}
+
+// Install is for a client that other code has created, and holds on to.
+func ExampleClient_Install() {
+	c := connect()
+	defer c.Close()
+	cli := newEtcd("other") // Snapshot, Status and the rest still go to this etcd.
+	c.Install(cli)
+
+	_, err := cli.Put(ctx, "/greeting", "hello")
+	check(err)
+	resp, err := c.Get(ctx, "/greeting")
+	check(err)
+	fmt.Println(string(resp.Kvs[0].Value))
+	// Output: hello
+}
+
 // Register turns a gRPC server into a proxy for etcd clients in any language.
 func ExampleClient_Register() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	check(err)
@@ -155,14 +191,12 @@ func ExampleClient_Register() {
 
 // Health names each cluster that has a problem. Give it a deadline.
 func ExampleClient_Health() {
-	ash := dial("127.0.0.1:3379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
-	check(err)
+	c := connect()
 	defer c.Close()
 	fmt.Println("at first:", c.Health(ctx))
 
-	etcds[ash].SetDown(true)
-	defer etcds[ash].SetDown(false)
+	etcds["ash"].SetDown(true)
+	defer etcds["ash"].SetDown(false)
 	soon, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	if memberErr, ok := errors.AsType[*metaetcd.MemberError](c.Health(soon)); ok {
@@ -173,9 +207,9 @@ func ExampleClient_Health() {
 	// later: ash
 }
 
-// Close the Client before the etcd clients that it uses.
+// Requests fail once the client is closed.
 func ExampleClient_Close() {
-	c := open()
+	c := connect()
 	check(c.Close())
 	_, err := c.Put(ctx, "/late", "x")
 	fmt.Println(errors.Is(err, metaetcd.ErrClosed))
@@ -185,7 +219,7 @@ func ExampleClient_Close() {
 // Reads at the same revision form a consistent snapshot, across any number of
 // calls.
 func ExampleClient_Revision() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	_, err := c.Put(ctx, "/left", "1")
 	check(err)
@@ -208,7 +242,7 @@ func ExampleClient_Revision() {
 
 // A linearizable list waits until the closed revision covers earlier writes.
 func ExampleClient_ClosedRevision() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	put, err := c.Put(ctx, "/k", "v")
 	check(err)
@@ -220,28 +254,27 @@ func ExampleClient_ClosedRevision() {
 
 // Kind says what is wrong, and the other fields give the details.
 func ExampleTopologyError() {
-	clock, ash := dial("127.0.0.1:2379"), dial("127.0.0.1:3379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
+	file := configFile("slots: 64")
+	c, err := metaetcd.Connect(ctx, file)
 	check(err)
 	check(c.Close())
 
-	_, err = metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "oak", Client: ash}}})
+	_, err = metaetcd.Connect(ctx, file, func(cfg *metaetcd.Config) { cfg.Sharding.Slots = 32 })
 	if topologyErr, ok := errors.AsType[*metaetcd.TopologyError](err); ok {
-		fmt.Println(errors.Is(err, metaetcd.ErrRenamedMember), topologyErr.Member, topologyErr.Want)
+		fmt.Println(errors.Is(err, metaetcd.ErrSlots), topologyErr.Want, topologyErr.Got)
 	}
-	// Output: true oak ash
+	// Output: true 64 32
 }
 
 // A full member rejects writes. The error names the member and wraps etcd's
 // error.
 func ExampleMemberError() {
-	ash := dial("127.0.0.1:3379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
+	c, err := metaetcd.Connect(ctx, configFile(allOnAsh))
 	check(err)
 	defer c.Close()
-	full := etcds[ash]
-	full.set(func() { full.full = true })
-	defer full.set(func() { full.full = false })
+	ash := etcds["ash"]
+	ash.set(func() { ash.full = true })
+	defer ash.set(func() { ash.full = false })
 
 	_, err = c.Put(ctx, "/k", "v")
 	if e, ok := errors.AsType[*metaetcd.MemberError](err); ok {
@@ -253,15 +286,14 @@ func ExampleMemberError() {
 // Another program writes directly to a member while no client is running. The
 // member is unavailable until `metaetcd repair` has undone that.
 func ExampleForeignKeyError() {
-	ash := dial("127.0.0.1:3379")
-	cfg := metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}}
-	c, err := metaetcd.New(ctx, cfg)
+	file := configFile(allOnAsh)
+	c, err := metaetcd.Connect(ctx, file)
 	check(err)
 	check(c.Close())
-	_, err = ash.Put(ctx, "/counter", "\x00\x00\x00\x00\x00\x00\x00\x07")
+	_, err = etcds["ash"].client().Put(ctx, "/counter", "\x00\x00\x00\x00\x00\x00\x00\x07")
 	check(err)
 
-	c, err = metaetcd.New(ctx, cfg)
+	c, err = metaetcd.Connect(ctx, file)
 	check(err)
 	defer c.Close()
 	if foreign, ok := errors.AsType[*metaetcd.ForeignKeyError](c.Health(ctx)); ok {
@@ -272,14 +304,12 @@ func ExampleForeignKeyError() {
 
 // The coordinator's endpoints now lead to a different etcd cluster.
 func ExampleWrongCoordinatorError() {
-	clock := dial("127.0.0.1:2379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}})
-	check(err)
+	c := connect()
 	defer c.Close()
-	moved := etcds[clock]
+	moved := etcds["coordinator"]
 	moved.set(func() { moved.other = 12345 })
 
-	_, err = c.Revision(ctx)
+	_, err := c.Revision(ctx)
 	if wrong, ok := errors.AsType[*metaetcd.WrongCoordinatorError](err); ok {
 		fmt.Println(wrong.Got)
 	}
@@ -289,16 +319,13 @@ func ExampleWrongCoordinatorError() {
 // A backup of another meta cluster's coordinator is restored on this one by
 // mistake.
 func ExampleForeignCoordinatorError() {
-	clock, another := dial("127.0.0.1:2379"), dial("127.0.0.1:5379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: clock, Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}})
-	check(err)
+	check(connect().Close())
+	backup := etcds["coordinator"].Save()
+	c := connect()
 	defer c.Close()
-	other, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: another, Members: []metaetcd.Member{{Name: "oak", Client: dial("127.0.0.1:4379")}}})
-	check(err)
-	check(other.Close())
-	etcds[clock].Restore(etcds[another].Save())
+	etcds["coordinator"].Restore(backup)
 
-	_, err = c.Revision(ctx)
+	_, err := c.Revision(ctx)
 	_, ok := errors.AsType[*metaetcd.ForeignCoordinatorError](err)
 	fmt.Println(ok)
 	// Output: true
@@ -306,7 +333,7 @@ func ExampleForeignCoordinatorError() {
 
 // Keys that begin with byte 0 are reserved.
 func Example_reservedKey() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	_, err := c.Put(ctx, "\x00mine", "v")
 	fmt.Println(errors.Is(err, metaetcd.ErrReservedKey))
@@ -316,10 +343,9 @@ func Example_reservedKey() {
 // The client is closed while a write is in flight to a member that does not
 // respond.
 func Example_unknownOutcome() {
-	ash := dial("127.0.0.1:3379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: ash}}})
+	c, err := metaetcd.Connect(ctx, configFile(allOnAsh))
 	check(err)
-	silent := etcds[ash]
+	silent := etcds["ash"]
 	silent.set(func() { silent.held = true })
 
 	ended := make(chan error)
@@ -331,106 +357,4 @@ func Example_unknownOutcome() {
 	check(c.Close())
 	fmt.Println(errors.Is(<-ended, metaetcd.ErrUnknownOutcome))
 	// Output: true
-}
-
-// The examples run on in-memory etcd servers. In a real program, dial would
-// call clientv3.New instead. The examples of errors also use the type
-// etcd to inject faults.
-
-var ctx = context.Background()
-
-// dial starts an in-memory etcd cluster and returns a client for it. It ignores
-// the endpoint.
-func dial(_ string) *clientv3.Client {
-	e := &etcd{Server: etcdfake.New(uint64(len(etcds) + 1)), writeHeld: make(chan struct{}, 1)}
-	cli, stop, err := e.Dial(e.intercept)
-	check(err)
-	etcds[cli], cleanups = e, append(cleanups, stop)
-	return cli
-}
-
-// relocate returns a client that reaches the same cluster at another address.
-func relocate(old *clientv3.Client, address string) *clientv3.Client {
-	network := &etcdfake.Network{}
-	network.Point(address, etcds[old].Server)
-	cli, err := network.Client("http://" + address)
-	check(err)
-	cleanups = append(cleanups, func() {
-		_ = cli.Close()
-		network.Close()
-	})
-	return cli
-}
-
-// open creates and opens a meta cluster with two members.
-func open() *metaetcd.Client {
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-	})
-	check(err)
-	return c
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
-}
-
-// etcd is an in-memory cluster with fault injection.
-type etcd struct {
-	*etcdfake.Server
-	writeHeld chan struct{} // signaled when a write is held
-
-	mu    sync.Mutex
-	full  bool   // writes fail with ErrNoSpace
-	held  bool   // writes get no response
-	other uint64 // if not 0, the cluster ID in responses
-}
-
-var (
-	etcds    = map[*clientv3.Client]*etcd{} // by client
-	cleanups []func()                       // stop the servers and clients
-)
-
-func (e *etcd) set(change func()) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	change()
-}
-
-// intercept applies the faults to each KV request.
-func (e *etcd) intercept(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-	e.mu.Lock()
-	full, held, other := e.full, e.held, e.other
-	e.mu.Unlock()
-	switch {
-	case full && etcdfake.Writes(req):
-		return nil, rpctypes.ErrGRPCNoSpace
-	case held && etcdfake.Writes(req):
-		select {
-		case e.writeHeld <- struct{}{}:
-		default:
-		}
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	resp, err := do()
-	if withHeader, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok && other != 0 {
-		withHeader.GetHeader().ClusterId = other
-	}
-	return resp, err
-}
-
-func TestMain(m *testing.M) {
-	code := m.Run()
-	for _, end := range cleanups {
-		end()
-	}
-	if err := goleak.Find(); err != nil && code == 0 {
-		log.Println(err)
-		code = 1
-	}
-	os.Exit(code)
 }

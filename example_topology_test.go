@@ -13,14 +13,12 @@ import (
 
 // Rules keep leases apart, and spread pods over two members by namespace.
 func ExampleRule() {
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}, {Name: "birch", Client: dial("127.0.0.1:4379")}},
-		Placement: []metaetcd.Rule{
+	c, err := metaetcd.Connect(ctx, configFile(), func(cfg *metaetcd.Config) { // or in the file, under placement
+		cfg.Placement = []metaetcd.Rule{
 			{Prefix: "/registry/pods/", Members: []string{"ash", "birch"}, Segments: 4},
 			{Prefix: "/registry/leases/", Members: []string{"birch"}},
 			{Prefix: "/registry/", Members: []string{"ash"}},
-		},
+		}
 	})
 	check(err)
 	defer c.Close()
@@ -36,18 +34,16 @@ func ExampleRule() {
 }
 
 func ExampleClient_Topology() {
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}},
-	})
-	check(err)
+	c := connect()
 	defer c.Close()
 	topology, err := c.Topology(ctx)
 	check(err)
 	for _, m := range topology.Members {
-		fmt.Println(m.Name, m.State, m.Slots)
+		fmt.Println(m.Name, m.State)
 	}
-	// Output: ash active 4096
+	// Output:
+	// ash active
+	// birch active
 }
 
 func ExampleRule_String() {
@@ -56,19 +52,16 @@ func ExampleRule_String() {
 }
 
 func ExampleClient_MemberClients() {
-	ash, birch := dial("127.0.0.1:3379"), dial("127.0.0.1:4379")
-	c, err := metaetcd.New(ctx, metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "birch", Client: birch}, {Name: "ash", Client: ash}},
-	})
-	check(err)
+	c := connect()
 	defer c.Close()
 	for _, m := range c.MemberClients() {
-		fmt.Println(m.Name, m.Client == ash)
+		status, err := m.Client.Status(ctx, m.Client.Endpoints()[0])
+		check(err)
+		fmt.Println(m.Name, "alarms:", len(status.Errors))
 	}
 	// Output:
-	// ash true
-	// birch false
+	// ash alarms: 0
+	// birch alarms: 0
 }
 
 func printMembers(c *metaetcd.Client) {
@@ -92,13 +85,13 @@ func putPods(c *metaetcd.Client) {
 // podsOnCedar returns a layout that gives the pods a new member of their own.
 func podsOnCedar() metaetcd.Layout {
 	return metaetcd.Layout{
-		Members:   []metaetcd.Member{{Name: "ash"}, {Name: "birch"}, {Name: "cedar", Client: dial("127.0.0.1:5379")}},
+		Members:   []metaetcd.Member{{Name: "ash"}, {Name: "birch"}, {Name: "cedar", Client: newEtcd("cedar")}},
 		Placement: []metaetcd.Rule{{Prefix: "/pods/", Members: []string{"cedar"}}},
 	}
 }
 
 func ExampleClient_Reshard() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	putPods(c)
 
@@ -112,7 +105,7 @@ func ExampleClient_Reshard() {
 }
 
 func ExampleClient_PlanReshard() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	putPods(c)
 
@@ -128,10 +121,10 @@ func ExampleClient_PlanReshard() {
 }
 
 func ExampleClient_AddMember() {
-	c := open()
+	c := connect()
 	defer c.Close()
 
-	check(c.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: dial("127.0.0.1:5379")}, metaetcd.Rebalance{}))
+	check(c.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: newEtcd("cedar")}, metaetcd.Rebalance{}))
 	printMembers(c)
 	// Output:
 	// ash active
@@ -141,7 +134,7 @@ func ExampleClient_AddMember() {
 
 // A removed member serves reads of the past until that is compacted.
 func ExampleClient_RemoveMember() {
-	c := open()
+	c := connect()
 	defer c.Close()
 
 	check(c.RemoveMember(ctx, "ash", metaetcd.Rebalance{}))
@@ -163,12 +156,13 @@ func ExampleClient_RemoveMember() {
 // A member that was added gets a new address. The topology's next version
 // records it for the processes that have Config.Dial.
 func ExampleClient_UpdateMembers() {
-	c := open()
+	c := connect()
 	defer c.Close()
-	cedar := dial("127.0.0.1:5379")
+	cedar := newEtcd("cedar")
 	check(c.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: cedar}, metaetcd.Rebalance{}))
 
-	check(c.UpdateMembers(ctx, metaetcd.Member{Name: "cedar", Client: relocate(cedar, "cedar:2379")}))
+	atNewAddress := etcds["cedar"].client()
+	check(c.UpdateMembers(ctx, metaetcd.Member{Name: "cedar", Client: atNewAddress}))
 	topology, err := c.Topology(ctx)
 	check(err)
 	fmt.Println("version", topology.Version)
@@ -176,7 +170,7 @@ func ExampleClient_UpdateMembers() {
 }
 
 func ExampleClient_CoordinatorClient() {
-	c := open()
+	c := connect()
 	defer c.Close()
 
 	status, err := pb.NewMaintenanceClient(c.CoordinatorClient().ActiveConnection()).Status(ctx, &pb.StatusRequest{})
@@ -187,29 +181,21 @@ func ExampleClient_CoordinatorClient() {
 
 // A running client follows the coordinator to another etcd.
 func ExampleReplaceCoordinator() {
-	next := relocate(dial("127.0.0.1:6379"), "clock:2379")
-	cfg := metaetcd.Config{
-		Coordinator: dial("127.0.0.1:2379"),
-		Members:     []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}},
-		Dial: func(context.Context, metaetcd.MemberInfo) (*clientv3.Client, error) {
-			return next, nil // A real one dials the endpoints that it is given.
-		},
-	}
-	c, err := metaetcd.New(ctx, cfg)
-	check(err)
+	c := connect()
 	defer c.Close()
 
-	_, err = metaetcd.ReplaceCoordinator(ctx, cfg, next)
+	next := newEtcd("next")
+	_, err := metaetcd.ReplaceCoordinator(ctx, metaetcd.Config{Coordinator: c.CoordinatorClient(), Members: c.MemberClients()}, next)
 	check(err)
-	_, err = c.Put(ctx, "greeting", "hello")
+	_, err = c.Put(ctx, "/greeting", "hello")
 	check(err)
-	fmt.Println(c.CoordinatorClient().Endpoints())
-	// Output: [http://clock:2379]
+	fmt.Println("followed:", c.CoordinatorClient().Endpoints()[0] == next.Endpoints()[0])
+	// Output: followed: true
 }
 
 // A move outlives the call that began it, until it is continued or aborted.
 func ExampleClient_AbortReshard() {
-	c := open()
+	c := connect()
 	defer c.Close()
 	putPods(c)
 
@@ -230,25 +216,20 @@ func ExampleClient_AbortReshard() {
 	// birch active
 }
 
-// A process follows a move to a member that its configuration does not list.
-func ExampleConfig_dial() {
-	cedar := dial("127.0.0.1:5379")
-	cfg := metaetcd.Config{Coordinator: dial("127.0.0.1:2379"), Members: []metaetcd.Member{{Name: "ash", Client: dial("127.0.0.1:3379")}}}
-	mover, err := metaetcd.New(ctx, cfg)
+// A file stays valid after a member is added, because Connect sets Dial.
+func ExampleConnect_afterAMove() {
+	file := configFile() // names ash and birch
+	mover, err := metaetcd.Connect(ctx, file)
 	check(err)
-	check(mover.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: cedar}, metaetcd.Rebalance{}))
+	check(mover.AddMember(ctx, metaetcd.Member{Name: "cedar", Client: newEtcd("cedar")}, metaetcd.Rebalance{}))
 	check(mover.Close())
 
-	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-		fmt.Println("dialing", m.Name)
-		return cedar, nil // a real program calls clientv3.New with m.Endpoints
-	}
-	c, err := metaetcd.New(ctx, cfg)
+	c, err := metaetcd.Connect(ctx, file)
 	check(err)
 	defer c.Close()
 	printMembers(c)
 	// Output:
-	// dialing cedar
 	// ash active
+	// birch active
 	// cedar active
 }

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -155,6 +156,14 @@ var waitingMethods = map[string]func(ctx context.Context, c *Client, lease clien
 		c.Install(cli)
 		return errorOf(cli.Get(ctx, "k"))
 	},
+	"NewEtcdClient": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
+		cli := c.NewEtcdClient()
+		_, err := cli.Get(ctx, "k")
+		if status.Code(err) == codes.Canceled { // c has closed cli
+			return ErrClosed
+		}
+		return err
+	},
 	"Register": func(ctx context.Context, c *Client, _ clientv3.LeaseID) error {
 		var r kvRegistrar
 		c.Register(&r)
@@ -167,6 +176,7 @@ var localMethods = map[string]func(ctx context.Context, c *Client){
 	"ClosedRevision":    func(_ context.Context, c *Client) { c.ClosedRevision() },
 	"RequestProgress":   func(ctx context.Context, c *Client) { _ = c.RequestProgress(ctx) },
 	"MemberClients":     func(_ context.Context, c *Client) { c.MemberClients() },
+	"MembersOf":         func(_ context.Context, c *Client) { c.MembersOf("k") },
 	"Close":             func(_ context.Context, c *Client) { _ = c.Close() },
 	"CoordinatorClient": func(_ context.Context, c *Client) { c.CoordinatorClient() },
 }

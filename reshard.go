@@ -10,7 +10,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/reshard"
 )
 
@@ -215,11 +214,8 @@ func goalOf(layout func(format.TopologyRecord) (Layout, error)) reshard.Change {
 		if err != nil {
 			return reshard.Goal{}, err
 		}
-		goal := reshard.Goal{Members: map[string]*clientv3.Client{}, Spec: topology.Spec{
-			Slots:  cmp.Or(to.Sharding.Slots, t.Slots),
-			Policy: keyspace.Policy{Segments: to.Sharding.Segments, Separator: to.Sharding.Separator},
-			Rules:  rules(to.Placement),
-		}}
+		to.Sharding.Slots = cmp.Or(to.Sharding.Slots, t.Slots)
+		goal := reshard.Goal{Members: map[string]*clientv3.Client{}, Spec: specOf(to.Sharding, to.Placement)}
 		for _, m := range to.Members {
 			if _, twice := goal.Members[m.Name]; twice {
 				return goal, &topology.Error{

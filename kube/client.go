@@ -4,16 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"path"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/kubernetes"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -23,25 +19,16 @@ import (
 // newClient returns an etcd client that the meta cluster serves. The server
 // creates one for each resource, and closes it.
 func (s *Store) newClient() (*kubernetes.Client, error) {
-	// The server skips its version check for a client without endpoints, and
-	// only New can set them. Its connection stays idle.
-	cli, err := kubernetes.New(clientv3.Config{
-		Endpoints: []string{s.endpoint},
-		Logger:    zap.NewNop(),
-		DialOptions: []grpc.DialOption{grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
-			return nil, errors.ErrUnsupported
-		})},
-	})
-	if err != nil {
-		return nil, err
-	}
-	// Install gives the client a watch stream of its own, so that a progress
-	// request reaches only the watches of one resource. Its errors do not name
-	// the cluster, so requests use the metaetcd client's own methods.
-	s.meta.Install(cli.Client)
+	// Each client has a watch stream of its own, so that a progress request
+	// reaches only the watches of one resource.
+	cli := &kubernetes.Client{Client: s.meta.NewEtcdClient()}
+	cli.Kubernetes = cli
+	// The server remembers the features of each endpoint, and labels metrics with it.
+	cli.SetEndpoints(s.endpoint)
+	// The errors of the etcd client do not name the cluster, so requests use the
+	// metaetcd client's own methods.
 	cli.KV = kv{s.meta.KV, s}
 	cli.Lease = lease{cli.Lease, s}
-	cli.Maintenance = maintenance{cli.Maintenance}
 	return cli, nil
 }
 
@@ -126,15 +113,4 @@ type lease struct {
 func (l lease) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	resp, err := l.store.meta.Grant(ctx, ttl)
 	return resp, l.store.explain(ctx, err)
-}
-
-// maintenance is the Maintenance interface of the server's clients.
-type maintenance struct{ clientv3.Maintenance }
-
-// Status reports the version of etcd that the library behaves like. The server
-// serves consistent lists from its watch cache only after it has seen a version
-// whose progress notifications are reliable. The library sends those itself, so
-// the members' versions and availability do not matter.
-func (maintenance) Status(context.Context, string) (*clientv3.StatusResponse, error) {
-	return &clientv3.StatusResponse{Version: version.Version}, nil
 }

@@ -2,10 +2,10 @@
 // cluster. It works with any server that is built on k8s.io/apiserver, and
 // needs no change to Kubernetes.
 //
-// [Options] adds the flag --metaetcd-config to a server. A program that has its
-// own [metaetcd.Config] calls [Open] instead. Either way, the server's
-// EtcdOptions then lead to the meta cluster, and [Store.ApplyTo] adjusts its
-// health checks and metrics.
+// [Options] adds the flag --metaetcd-config to a server, and connects as
+// [metaetcd.Connect] does. A program that has its own [metaetcd.Config] calls
+// [Open] instead. Either way, the server's EtcdOptions then lead to the meta
+// cluster, and [Store.ApplyTo] adjusts its health checks and metrics.
 //
 // # How it works
 //

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/server/healthz"
 	"k8s.io/apiserver/pkg/server/options"
@@ -40,8 +41,7 @@ const (
 // use. The methods of a nil Store do nothing.
 type Store struct {
 	meta         *metaetcd.Client
-	clusters     io.Closer            // nil if the caller owns the etcd clients
-	certificates prometheus.Collector // of their files; may be nil
+	certificates prometheus.Collector // of the configuration file; may be nil
 	endpoint     string
 	prefix       string // of the server's keys
 	health       *clusterHealth
@@ -64,32 +64,39 @@ func Open(ctx context.Context, cfg metaetcd.Config, etcd *options.EtcdOptions) (
 	if err != nil {
 		return nil, err
 	}
-	s, err := open(ctx, cfg, storage)
+	s, err := open(ctx, storage, func(ctx context.Context, adjust func(*metaetcd.Config)) (*metaetcd.Client, error) {
+		adjust(&cfg)
+		return metaetcd.New(ctx, cfg)
+	})
 	if err != nil {
 		etcd.StorageConfig.Transport.ServerList = nil // the caller may try again
 	}
 	return s, err
 }
 
-func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Config) (*Store, error) {
+// connector opens a meta cluster with the configuration that adjust has completed.
+type connector func(ctx context.Context, adjust func(*metaetcd.Config)) (*metaetcd.Client, error)
+
+func open(ctx context.Context, storage storagebackend.Config, connect connector) (*Store, error) {
 	if err := install(); err != nil {
 		return nil, err
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = newLogger()
-	}
-	if cfg.Metrics == nil {
-		cfg.Metrics = legacyregistry.Registerer()
-	}
-	cfg.AwayTimeout = cmp.Or(cfg.AwayTimeout, awayTimeout)
 	opening, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	meta, err := metaetcd.New(opening, cfg)
+	var logger *zap.Logger
+	meta, err := connect(opening, func(cfg *metaetcd.Config) {
+		logger = cmp.Or(cfg.Logger, newLogger())
+		cfg.Logger = logger
+		if cfg.Metrics == nil {
+			cfg.Metrics = legacyregistry.Registerer()
+		}
+		cfg.AwayTimeout = cmp.Or(cfg.AwayTimeout, awayTimeout)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("open the meta cluster: %w", err)
 	}
 	if t, err := meta.Topology(opening); err == nil && len(t.Members) > 1 && len(t.Placement) == 0 && t.Sharding.Segments == 0 {
-		cfg.Logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
+		logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
 	}
 	s := &Store{
 		meta:     meta,
@@ -98,7 +105,7 @@ func open(ctx context.Context, cfg metaetcd.Config, storage storagebackend.Confi
 		health: &clusterHealth{
 			health:  meta.Health,
 			timeout: cmp.Or(storage.ReadycheckTimeout, storagebackend.DefaultReadinessTimeout),
-			logger:  cfg.Logger,
+			logger:  logger,
 		},
 	}
 	lasting, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -197,9 +204,6 @@ func (s *Store) shutDown() error {
 	s.stopMonitor()
 	if s.certificates != nil {
 		legacyregistry.Registerer().Unregister(s.certificates)
-	}
-	if s.clusters != nil {
-		err = errors.Join(err, s.clusters.Close())
 	}
 	return err
 }

@@ -15,9 +15,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -173,12 +173,9 @@ func TestConnectLogsInLater(t *testing.T) {
 			Coordinator: configfile.Cluster{Endpoints: cluster.Coordinator.Endpoints()},
 			Members:     []configfile.Member{{Name: "ash", Cluster: configfile.Cluster{Endpoints: cluster.Members[0].Endpoints()}}},
 		}
-		clusters, err := file.Connect(ctx, nil)
-		require.NoError(t, err)
-		defer func() { require.NoError(t, clusters.Close()) }()
 		ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 		defer cancel()
-		meta, err := metaetcd.New(ctx, clusters.Config)
+		meta, err := fromfile.Connect(ctx, &file)
 		if err != nil {
 			return err
 		}

@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -40,10 +40,7 @@ func TestPasswordBesideACertificate(t *testing.T) {
 		Coordinator: configfile.Cluster{Endpoints: cluster.Coordinator.Endpoints()},
 		Members:     []configfile.Member{{Name: "ash", Cluster: configfile.Cluster{Endpoints: member.Endpoints()}}},
 	}
-	clusters, err := file.Connect(ctx, nil)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, clusters.Close()) }()
-	meta, err := metaetcd.New(ctx, clusters.Config)
+	meta, err := fromfile.Connect(ctx, &file)
 	require.NoError(t, err)
 	_, err = meta.Put(ctx, "k", "v")
 	require.NoError(t, err)

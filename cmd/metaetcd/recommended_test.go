@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -20,7 +21,7 @@ func ringOf(t *testing.T, path string) *keyspace.Ring {
 	t.Helper()
 	file, err := configfile.Read(path)
 	require.NoError(t, err)
-	cfg, err := file.Config()
+	cfg, err := fromfile.Settings(file)
 	require.NoError(t, err)
 	var rules []keyspace.Rule
 	for _, r := range cfg.Placement {

@@ -20,6 +20,9 @@
 // A stream uses one goroutine, for the server's handler, and ends when the
 // handler returns. The handler's context ends with the caller's, so a handler
 // that honors its context does not leak.
+//
+// [Server] is for code that uses a client's connection instead of its
+// interfaces. That is a real gRPC connection, without those exceptions.
 package bridge
 
 import (

@@ -1,5 +1,5 @@
-// Package configfile reads the configuration file that the metaetcd command and
-// the linked kube-apiserver share, and connects to the clusters that it names.
+// Package configfile reads the configuration file of metaetcd.Connect and of
+// the metaetcd command, and connects to the clusters that it names.
 //
 // Any part of the input may be a piece of a password: in {user: root:a,b}, YAML
 // takes b for a key. Errors therefore give positions and expected forms, and

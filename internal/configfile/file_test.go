@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 const clusters = `coordinator: {endpoints: ['http://127.0.0.1:1']}
@@ -139,7 +140,7 @@ func TestPaths(t *testing.T) {
 
 func rulesOf(t *testing.T, f *configfile.File) []metaetcd.Rule {
 	t.Helper()
-	cfg, err := f.Config()
+	cfg, err := fromfile.Settings(f)
 	require.NoError(t, err)
 	return cfg.Placement
 }

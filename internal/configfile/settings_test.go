@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 // A new field of Config fails this test until it has a setting. The command
@@ -34,7 +35,7 @@ canary: true
 	connected, err := mustRead(t, text).Connect(t.Context(), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, connected.Close()) }()
-	cfg := connected.Config
+	cfg := fromfile.Config(connected.Config)
 	require.NotNil(t, cfg.Dial)
 	cfg.Dial = nil // functions cannot be compared
 	require.Equal(t, metaetcd.Config{
@@ -49,6 +50,9 @@ canary: true
 	var check func(v reflect.Value)
 	check = func(v reflect.Value) {
 		for field, value := range v.Fields() {
+			if !field.IsExported() { // for the project's tests
+				continue
+			}
 			if value.Kind() == reflect.Struct {
 				check(value)
 			} else if !slices.Contains(fromTheProgram, field.Name) {
@@ -69,12 +73,12 @@ func TestAutoCompaction(t *testing.T) {
 		revision + keep + "1000": {Revisions: 1000},
 	} {
 		f := mustRead(t, text)
-		cfg, err := f.Config()
+		cfg, err := fromfile.Settings(f)
 		require.NoError(t, err, text)
 		require.Equal(t, want, cfg.AutoCompaction, text)
 
 		f.KeepCommonSettings()
-		cfg, err = f.Config()
+		cfg, err = fromfile.Settings(f)
 		require.NoError(t, err)
 		require.Zero(t, cfg.AutoCompaction)
 	}
@@ -110,7 +114,7 @@ members:
 	require.NoError(t, err)
 	defer func() { require.NoError(t, connected.Close()) }()
 	for name, want := range map[string]string{"": "clock", "ash": "ash", "birch": "default", "cedar": "default"} {
-		cli, err := connected.Config.Dial(t.Context(), metaetcd.MemberInfo{Name: name, Endpoints: []string{"http://127.0.0.1:4"}})
+		cli, err := connected.Config.Dial(t.Context(), name, []string{"http://127.0.0.1:4"})
 		require.NoError(t, err)
 		require.Equal(t, want, cli.Username)
 		require.NoError(t, cli.Close())

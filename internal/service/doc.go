@@ -1,7 +1,7 @@
 // Package service implements etcd's KV, Watch and Lease services on a process.
 // A service validates a request, hands it to the current engine, and converts
 // its error. The public client calls the services through package bridge, and a
-// gRPC server calls them directly.
+// gRPC server calls them directly. [Status] describes the process to etcd's clients.
 package service
 
 import "context"

@@ -74,9 +74,10 @@ var layers = []layer{
 	{name: "repair", imports: "change clock cluster/damage cluster/maintain cluster/registry cluster/topology cluster/wire " +
 		"log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
-	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire engine " +
-		"kv/commit kv/translate observe replace reshard service"},
-	{name: "configfile", imports: "cluster/topology cluster/wire"},
+	{name: "configfile", imports: "cluster/directory cluster/topology cluster/wire"},
+	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire configfile " +
+		"engine kv/commit kv/translate observe replace reshard service"},
+	{name: "fromfile", imports: "configfile"},
 
 	{name: "testutil/arch"},
 	{name: "testutil/tier", pure: true},

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
@@ -62,14 +61,9 @@ func (h *host) openStore(t *testing.T) *metaetcd.Client {
 	t.Helper()
 	path := h.path("/tmp/outside.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(strings.ReplaceAll(readFile(t, h.path(configFile)), "/etc/", h.path("/etc")+"/")), 0o600))
-	file, err := configfile.Read(path)
-	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	clusters, err := file.Connect(ctx, nil)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = clusters.Close() })
-	client, err := metaetcd.New(ctx, clusters.Config)
+	client, err := metaetcd.Connect(ctx, path)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
 	return client

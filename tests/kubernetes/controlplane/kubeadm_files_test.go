@@ -87,7 +87,7 @@ func TestKubeadmWithAnyNumberOfMembers(t *testing.T) {
 		cfg, err := file.Config()
 		require.NoError(t, err)
 		var used []string
-		for _, rule := range cfg.Placement {
+		for _, rule := range cfg.Placement.Rules {
 			used = append(used, rule.Members...)
 		}
 		require.Subset(t, used, names[:n], "a member has no keys")

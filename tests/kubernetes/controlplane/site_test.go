@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
@@ -66,7 +67,7 @@ func (s *site) startEtcds(t *testing.T) {
 		return "[" + s.startEtcd(t, name, servers) + "]"
 	})
 	require.NoError(t, os.WriteFile(s.path(configFile), []byte(text), 0o600))
-	cfg, err := s.file(t).Config()
+	cfg, err := fromfile.Settings(s.file(t))
 	require.NoError(t, err)
 	s.placement = cfg.Placement
 }
@@ -109,10 +110,11 @@ func (s *site) withStore(t *testing.T, use func(*metaetcd.Client, metaetcd.Confi
 	clusters, err := s.file(t).Connect(ctx, nil)
 	require.NoError(t, err)
 	defer func() { _ = clusters.Close() }()
-	store, err := metaetcd.New(ctx, clusters.Config)
+	cfg := fromfile.Config(clusters.Config)
+	store, err := metaetcd.New(ctx, cfg)
 	require.NoError(t, err)
 	defer store.Close()
-	use(store, clusters.Config)
+	use(store, cfg)
 }
 
 // shell returns the arguments that run a script in the repository's root.
