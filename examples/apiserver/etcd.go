@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 )
@@ -20,13 +19,14 @@ const startTimeout = 30 * time.Second
 // TLS, for experiments.
 type embedded struct {
 	etcds []*embed.Etcd
+	file  string // the configuration file that names them
 	dir   string // removed by stop; empty if the data is kept
 }
 
 // startEmbedded starts a coordinator and members under dir, or under a
 // temporary directory if dir is empty. Each member finds its data again by its
 // name.
-func startEmbedded(dir string, members int) (_ *embedded, _ etcdFlags, err error) {
+func startEmbedded(dir string, members int) (_ *embedded, err error) {
 	e := &embedded{}
 	defer func() {
 		if err != nil {
@@ -35,27 +35,28 @@ func startEmbedded(dir string, members int) (_ *embedded, _ etcdFlags, err error
 	}()
 	if dir == "" {
 		if e.dir, err = os.MkdirTemp("", "metaetcd-apiserver-"); err != nil {
-			return nil, etcdFlags{}, err
+			return nil, err
 		}
 		dir = e.dir
 	}
-	var flags etcdFlags
-	if flags.coordinator, err = e.start(dir, "coordinator"); err != nil {
-		return nil, etcdFlags{}, err
+	endpoint, err := e.start(dir, "coordinator")
+	if err != nil {
+		return nil, err
 	}
+	text := fmt.Sprintf("segments: %d\ncoordinator: {endpoints: [%q]}\nmembers:\n", segments, endpoint)
 	for i := range members {
 		name := fmt.Sprintf("member-%d", i)
-		endpoints, err := e.start(dir, name)
-		if err != nil {
-			return nil, etcdFlags{}, err
+		if endpoint, err = e.start(dir, name); err != nil {
+			return nil, err
 		}
-		flags.members = append(flags.members, namedEndpoints{name, endpoints})
+		text += fmt.Sprintf("  - {name: %s, endpoints: [%q]}\n", name, endpoint)
 	}
-	return e, flags, nil
+	e.file = filepath.Join(dir, "metaetcd.yaml")
+	return e, os.WriteFile(e.file, []byte(text), 0o600)
 }
 
-// start starts one single-server cluster and returns its endpoints.
-func (e *embedded) start(dir, name string) ([]string, error) {
+// start starts one single-server cluster and returns its endpoint.
+func (e *embedded) start(dir, name string) (string, error) {
 	any := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
 	cfg := embed.NewConfig()
 	cfg.Name, cfg.InitialClusterToken = name, name
@@ -66,16 +67,16 @@ func (e *embedded) start(dir, name string) ([]string, error) {
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
-		return nil, fmt.Errorf("start etcd %s: %w", name, err)
+		return "", fmt.Errorf("start etcd %s: %w", name, err)
 	}
 	e.etcds = append(e.etcds, etcd)
 	select {
 	case <-etcd.Server.ReadyNotify():
-		return []string{etcd.Clients[0].Addr().String()}, nil
+		return etcd.Clients[0].Addr().String(), nil
 	case err := <-etcd.Err():
-		return nil, fmt.Errorf("start etcd %s: %w", name, err)
+		return "", fmt.Errorf("start etcd %s: %w", name, err)
 	case <-time.After(startTimeout):
-		return nil, fmt.Errorf("start etcd %s: not ready", name)
+		return "", fmt.Errorf("start etcd %s: not ready", name)
 	}
 }
 
@@ -87,13 +88,4 @@ func (e *embedded) stop() error {
 		return nil
 	}
 	return os.RemoveAll(e.dir)
-}
-
-// closeClients closes the clients that a meta cluster borrowed.
-func closeClients(clients []*clientv3.Client) error {
-	var errs []error
-	for _, cli := range clients {
-		errs = append(errs, cli.Close())
-	}
-	return errors.Join(errs...)
 }

@@ -51,11 +51,7 @@ func metaFixture(t *testing.T) fixture {
 	return fixture{
 		open: openMeta(cluster, legacyregistry.Registerer()),
 		check: func(t *testing.T, s *runningServer) {
-			var members []*clientv3.Client
-			for _, m := range cluster.Members {
-				members = append(members, m.Client(t))
-			}
-			storage.Sizes(members...)
+			storage.Sizes(cluster.Client(t))
 			metrics, err := read(s.config, "/metrics")
 			require.NoError(t, err)
 			require.Contains(t, string(metrics), "metaetcd_")
@@ -75,12 +71,9 @@ func metaFixture(t *testing.T) fixture {
 // openMeta returns a function that opens the meta cluster and registers its
 // metrics.
 func openMeta(cluster *metaetcdtest.Cluster, metrics prometheus.Registerer) func(t *testing.T) (storage.Dial, func(context.Context) error, func() error) {
-	real := clientv3.Config{Endpoints: cluster.Members[0].Endpoints()}
 	return func(t *testing.T) (storage.Dial, func(context.Context) error, func() error) {
-		config := cluster.Config()
-		config.Metrics = metrics
-		meta, err := metaetcd.New(t.Context(), config)
+		meta, err := metaetcd.Connect(t.Context(), cluster.ConfigFile(t), func(cfg *metaetcd.Config) { cfg.Metrics = metrics })
 		require.NoError(t, err)
-		return storage.Meta(meta, real), meta.Health, meta.Close
+		return storage.Meta(meta), meta.Health, meta.Close
 	}
 }

@@ -7,9 +7,11 @@
 //	kubectl --kubeconfig "${TMPDIR:-/tmp}/metaetcd.kubeconfig" get crds
 //
 // By default it embeds a coordinator and three members. To use an existing meta
-// cluster, name its clusters and pass the -segments that it was created with:
+// cluster, name its configuration file:
 //
-//	go run . -coordinator 127.0.0.1:2379 -member ash=127.0.0.1:3379 -member birch=127.0.0.1:4379
+//	go run . -config metaetcd.yaml
+//
+// For a new one, `segments: 5` in the file keeps each resource on one member.
 package main
 
 import (
@@ -47,30 +49,26 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) (err error) {
-	var etcds etcdFlags
 	fs := flag.NewFlagSet("apiserver", flag.ContinueOnError)
+	file := fs.String("config", "", "configuration `file` of the meta cluster (default: embed one)")
 	listen := fs.String("listen", "127.0.0.1:6443", "address to serve at, on loopback; port 0 chooses a free one")
 	kubeconfig := fs.String("kubeconfig", filepath.Join(os.TempDir(), "metaetcd.kubeconfig"), "file for the throw-away credentials, written at the start")
 	dir := fs.String("data-dir", "", "where the embedded etcds keep their data (default: a temporary directory, removed at the end)")
 	members := fs.Int("members", 3, "how many members to embed")
 	encryption := fs.String("encryption-provider-config", "", "file with the configuration of encryption at rest")
-	etcds.register(fs)
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
 	if fs.NArg() > 0 {
 		return fmt.Errorf("unknown argument %q", fs.Arg(0))
 	}
-	if err := etcds.check(); err != nil {
-		return err
-	}
-	if etcds.empty() {
-		servers, found, startErr := startEmbedded(*dir, *members)
+	if *file == "" {
+		servers, startErr := startEmbedded(*dir, *members)
 		if startErr != nil {
 			return startErr
 		}
 		defer func() { err = errors.Join(err, servers.stop()) }()
-		etcds.coordinator, etcds.members = found.coordinator, found.members
+		*file = servers.file
 	}
 	creds, err := newCredentials()
 	if err != nil {
@@ -81,12 +79,19 @@ func run(ctx context.Context, args []string) (err error) {
 		return err
 	}
 	defer func() { _ = listener.Close() }()
+	meta, err := metaetcd.Connect(ctx, *file, func(cfg *metaetcd.Config) {
+		cfg.Metrics = legacyregistry.Registerer() // served at /metrics
+	})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, meta.Close()) }()
 	address := listener.Addr().String()
 	if err := creds.writeKubeconfig(*kubeconfig, address); err != nil {
 		return err
 	}
 	fmt.Printf("serving at https://%s; kubectl --kubeconfig %s get crds\n", address, *kubeconfig)
-	return serveMeta(ctx, etcds, serverConfig{listener: listener, creds: creds, encryption: *encryption})
+	return serveMeta(ctx, meta, serverConfig{listener: listener, creds: creds, encryption: *encryption})
 }
 
 // loopback listens on address, which must be a loopback address because the
@@ -103,24 +108,10 @@ func loopback(ctx context.Context, address string) (net.Listener, error) {
 	return config.Listen(ctx, "tcp", address)
 }
 
-// serveMeta opens the meta cluster and serves until the context ends.
-func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err error) {
-	config, clients, err := etcds.dial()
-	defer func() { err = errors.Join(err, closeClients(clients)) }()
+// serveMeta serves until the context ends.
+func serveMeta(ctx context.Context, meta *metaetcd.Client, cfg serverConfig) (err error) {
+	cfg.backend, err = storage.New(storage.Meta(meta), compaction) //nolint:contextcheck // its clients live until meta is closed
 	if err != nil {
-		return err
-	}
-	config.Metrics = legacyregistry.Registerer() // served at /metrics
-	meta, err := metaetcd.New(ctx, config)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, meta.Close()) }()
-	real, err := etcds.clientConfig(etcds.members[0].endpoints)
-	if err != nil {
-		return err
-	}
-	if cfg.backend, err = storage.New(storage.Meta(meta, real), compaction); err != nil { //nolint:contextcheck // what is installed lives as long as its client
 		return err
 	}
 	defer func() { err = errors.Join(err, cfg.backend.Close()) }()
@@ -137,6 +128,6 @@ func serveMeta(ctx context.Context, etcds etcdFlags, cfg serverConfig) (err erro
 	if err != nil {
 		return err
 	}
-	storage.Sizes(clients...) // after newServer, which installs its own monitors
+	storage.Sizes(meta) // after newServer, which installs its own monitors
 	return server.PrepareRun().RunWithContext(ctx)
 }

@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // asProgram is the environment variable that makes the test binary run main.
@@ -113,6 +115,18 @@ func TestProgram(t *testing.T) {
 	require.Len(t, left, 1, "the file with the credentials, and nothing else, stays")
 }
 
+func TestProgramReadsTheFile(t *testing.T) {
+	tier.Set(t, tier.CI)
+	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity())
+	temporary := t.TempDir()
+	p := launch(t, temporary, "-listen", "127.0.0.1:0", "-config", cluster.ConfigFile(t))
+	define(t, p.serves(t, filepath.Join(temporary, "metaetcd.kubeconfig")))
+	p.stops(t)
+	stored, err := cluster.Client(t).Get(t.Context(), etcdPrefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+	require.NoError(t, err)
+	require.EqualValues(t, 1, stored.Count, "the definition")
+}
+
 // Data in -data-dir survives a restart, and -kubeconfig gets new credentials.
 func TestProgramKeepsItsData(t *testing.T) {
 	tier.Set(t, tier.CI)
@@ -144,11 +158,9 @@ func TestProgramRejectsBadFlags(t *testing.T) {
 		args []string
 		want string
 	}{
-		"members without a coordinator": {[]string{"-member", "ash=127.0.0.1:1"}, "go together"},
-		"a stray argument":              {[]string{"serve"}, "unknown argument"},
-		"TLS for its own etcds":         {[]string{"-cacert", "ca.pem"}, "-coordinator and -member"},
-		"a member without a name":       {[]string{"-coordinator", "127.0.0.1:1", "-member", "127.0.0.1:1"}, "name=endpoint"},
-		"to be reached by others":       {[]string{"-listen", "0.0.0.0:0", "-coordinator", "127.0.0.1:1", "-member", "ash=127.0.0.1:1"}, "loopback"},
+		"a stray argument":        {[]string{"serve"}, "unknown argument"},
+		"an empty file":           {[]string{"-listen", "127.0.0.1:0", "-config", os.DevNull}, "no coordinator"},
+		"to be reached by others": {[]string{"-listen", "0.0.0.0:0", "-config", os.DevNull}, "loopback"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			args := append([]string{"-kubeconfig", filepath.Join(t.TempDir(), "kubeconfig")}, tt.args...)

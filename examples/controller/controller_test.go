@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -12,155 +14,141 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 const (
-	prefix  = "/test/"
-	settled = 2 * time.Minute
+	prefix = "/test/"
+	hang   = 2 * time.Minute // ends a wait that must succeed
+	tick   = 10 * time.Millisecond
 )
 
-// store is a plain etcd or a meta cluster. Every test runs on both.
-type store interface {
-	clientv3.KV
-	clientv3.Watcher
+// always stands for an election that the controller has won, until a test puts the key.
+var always = clientv3.Compare(clientv3.CreateRevision("/deposed"), "=", 0)
+
+func newCluster(t *testing.T, opts ...metaetcdtest.Option) *metaetcdtest.Cluster {
+	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Slots: 64}))
+	return metaetcdtest.New(t, 3, opts...)
 }
 
-func onBoth(t *testing.T, f func(t *testing.T, s store)) {
+// onBoth runs a test on a plain etcd, and on a meta cluster.
+func onBoth(t *testing.T, f func(t *testing.T, cli *clientv3.Client)) {
 	t.Run("plain", func(t *testing.T) { f(t, metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)) })
-	t.Run("meta", func(t *testing.T) { f(t, metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)) })
+	t.Run("meta", func(t *testing.T) { f(t, newCluster(t).Client(t).NewEtcdClient()) })
 }
 
-// start runs a controller until the returned function is called, or the test ends.
-func start(t *testing.T, c *Controller) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- c.Run(ctx) }()
-	var stopped bool
+// background calls f, and ends its context when stop is called or the test ends.
+func background(t *testing.T, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { f(ctx) })
 	stop = func() {
-		if !stopped {
-			stopped = true
-			cancel()
-			require.ErrorIs(t, <-done, context.Canceled)
-		}
+		cancel()
+		running.Wait()
 	}
 	t.Cleanup(stop)
 	return stop
 }
 
-func want(t *testing.T, s store, app, count string) int64 {
+// start runs a controller without an election.
+func start(t *testing.T, cli *clientv3.Client, log *zap.Logger) (stop func()) {
+	return background(t, func(ctx context.Context) {
+		assert.ErrorIs(t, NewController(cli, prefix, log).Run(ctx, always), context.Canceled)
+	})
+}
+
+func want(t *testing.T, kv clientv3.KV, app, count string) int64 {
 	t.Helper()
-	resp, err := s.Put(t.Context(), prefix+specs+app, count)
+	resp, err := kv.Put(t.Context(), prefix+specs+app, count)
 	require.NoError(t, err)
 	return resp.Header.Revision
 }
 
 // instancesBecome waits until the app has exactly these instances and a
 // matching status.
-func instancesBecome(t *testing.T, s store, app string, names ...string) {
+func instancesBecome(t *testing.T, kv clientv3.KV, app string, names ...string) {
 	t.Helper()
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		resp, err := s.Get(context.Background(), prefix+instances+app+"/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-		require.NoError(t, err)
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		resp, err := kv.Txn(t.Context()).Then(clientv3.OpGet(prefix+instances+app+"/", clientv3.WithPrefix()),
+			clientv3.OpGet(prefix+specs+app), clientv3.OpGet(prefix+statuses+app)).Commit()
+		require.NoError(c, err)
 		var got []string
-		for _, kv := range resp.Kvs {
+		for _, kv := range resp.Responses[0].GetResponseRange().Kvs {
 			got = append(got, strings.TrimPrefix(string(kv.Key), prefix+instances+app+"/"))
 		}
-		require.Equal(t, names, got)
-		spec, err := s.Get(context.Background(), prefix+specs+app)
-		require.NoError(t, err)
-		status, err := s.Get(context.Background(), prefix+statuses+app)
-		require.NoError(t, err)
-		require.Len(t, status.Kvs, len(spec.Kvs))
-		if len(spec.Kvs) > 0 {
-			require.GreaterOrEqual(t, status.Kvs[0].ModRevision, spec.Kvs[0].ModRevision)
+		require.Equal(c, names, got)
+		spec, status := resp.Responses[1].GetResponseRange().Kvs, resp.Responses[2].GetResponseRange().Kvs
+		require.Len(c, status, len(spec))
+		if len(spec) > 0 {
+			require.Equal(c, fmt.Sprint(spec[0].ModRevision, len(names)), string(status[0].Value))
 		}
-	}, settled, 20*time.Millisecond)
+	}, hang, tick)
 }
-
-func newController(s store) *Controller { return NewController(s, s, prefix, zap.NewNop()) }
 
 func TestInstancesFollowTheSpec(t *testing.T) {
-	onBoth(t, func(t *testing.T, s store) {
-		want(t, s, "web", "3") // before the controller starts
-		start(t, newController(s))
-		instancesBecome(t, s, "web", "0", "1", "2")
+	onBoth(t, func(t *testing.T, cli *clientv3.Client) {
+		want(t, cli, "web", "3") // before the controller starts
+		start(t, cli, zap.NewNop())
+		instancesBecome(t, cli, "web", "0", "1", "2")
 
-		want(t, s, "web", "1")
-		want(t, s, "db", "2")
-		instancesBecome(t, s, "web", "0")
-		instancesBecome(t, s, "db", "0", "1")
+		want(t, cli, "web", "1")
+		want(t, cli, "db", "2")
+		instancesBecome(t, cli, "web", "0")
+		instancesBecome(t, cli, "db", "0", "1")
 
-		_, err := s.Delete(t.Context(), prefix+instances+"db/0") // another writer interferes
+		_, err := cli.Delete(t.Context(), prefix+instances+"db/0") // another writer interferes
 		require.NoError(t, err)
-		instancesBecome(t, s, "db", "0", "1")
+		instancesBecome(t, cli, "db", "0", "1")
 
-		_, err = s.Delete(t.Context(), prefix+specs+"db")
+		want(t, cli, "web", "many") // is ignored
+		_, err = cli.Delete(t.Context(), prefix+specs+"db")
 		require.NoError(t, err)
-		instancesBecome(t, s, "db")
+		instancesBecome(t, cli, "db")
+		resp, err := cli.Get(t.Context(), prefix+instances, clientv3.WithPrefix())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, resp.Count)
 	})
 }
 
-func TestCompetingControllers(t *testing.T) {
-	onBoth(t, func(t *testing.T, s store) {
-		for range 3 {
-			start(t, newController(s))
-		}
-		for _, count := range []string{"9", "2", "6", "0", "3"} {
-			want(t, s, "web", count)
-		}
-		instancesBecome(t, s, "web", "0", "1", "2")
+func TestDeposedLeaderWritesNothing(t *testing.T) {
+	onBoth(t, func(t *testing.T, cli *clientv3.Client) {
+		_, err := cli.Put(t.Context(), "/deposed", "")
+		require.NoError(t, err)
+		want(t, cli, "web", "3")
+		ctx, cancel := context.WithTimeout(t.Context(), hang)
+		defer cancel()
+		require.ErrorIs(t, NewController(cli, prefix, zap.NewNop()).Run(ctx, always), errNotLeading)
+		resp, err := cli.Get(t.Context(), prefix, clientv3.WithPrefix())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, resp.Count, "only the spec")
 	})
 }
 
-func TestCompactionOvertakesTheWatch(t *testing.T) {
-	onBoth(t, func(t *testing.T, s store) {
+func TestInformerListsAgainOnlyAfterACompaction(t *testing.T) {
+	onBoth(t, func(t *testing.T, cli *clientv3.Client) {
 		core, logs := observer.New(zap.InfoLevel)
-		c := NewController(s, s, prefix, zap.New(core))
-		want(t, s, "web", "1")
-		stop := start(t, c)
-		instancesBecome(t, s, "web", "0")
-		stop()
+		informer := NewInformer(cli, prefix, zap.New(core))
+		runUntil := func(app, spec string, lists int) {
+			t.Helper()
+			var changed sync.Map
+			stop := background(t, func(ctx context.Context) { informer.Run(ctx, func(app string) { changed.Store(app, true) }) })
+			require.Eventually(t, func() bool {
+				_, told := changed.Load(app)
+				return told && string(informer.Get(app)[specs+app].GetValue()) == spec
+			}, hang, tick)
+			stop()
+			require.Equal(t, lists, logs.FilterMessage("listed").Len())
+		}
+		want(t, cli, "web", "1")
+		runUntil("web", "1", 1)
+		want(t, cli, "web", "2")
+		runUntil("web", "2", 1)
 
-		missed := want(t, s, "web", "3")
-		latest := want(t, s, "web", "2")
-		require.LessOrEqual(t, c.next, missed)
-		_, err := s.Compact(t.Context(), latest)
+		_, err := cli.Delete(t.Context(), prefix+specs+"web")
 		require.NoError(t, err)
-
-		stop = start(t, c)
-		instancesBecome(t, s, "web", "0", "1")
-		stop()
-		require.Len(t, logs.FilterMessage("listed").All(), 2)
-		require.Greater(t, c.next, latest)
-	})
-}
-
-func TestInterruptedWatchIsResumed(t *testing.T) {
-	onBoth(t, func(t *testing.T, s store) {
-		core, logs := observer.New(zap.InfoLevel)
-		c := NewController(s, s, prefix, zap.New(core))
-		want(t, s, "web", "3")
-		stop := start(t, c)
-		instancesBecome(t, s, "web", "0", "1", "2")
-		stop()
-		want(t, s, "web", "1")
-		start(t, c)
-		instancesBecome(t, s, "web", "0")
-		require.Len(t, logs.FilterMessage("listed").All(), 1, "the watch went on without a list")
-	})
-}
-
-func TestInvalidSpecsAreIgnored(t *testing.T) {
-	onBoth(t, func(t *testing.T, s store) {
-		want(t, s, "web", "2")
-		start(t, newController(s))
-		instancesBecome(t, s, "web", "0", "1")
-		want(t, s, "web", "many")
-		want(t, s, "db", "1")
-		instancesBecome(t, s, "db", "0")
-		resp, err := s.Get(t.Context(), prefix+instances+"web/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+		_, err = cli.Compact(t.Context(), want(t, cli, "db", "1"))
 		require.NoError(t, err)
-		require.EqualValues(t, 2, resp.Count)
+		runUntil("web", "", 2)
 	})
 }

@@ -2,17 +2,18 @@
 // Users write how many instances of an app they want, and it creates and
 // deletes them.
 //
-//	controller --coordinator 127.0.0.1:2379 --member ash=10.0.0.1:2379 --member birch=10.0.0.2:2379,10.0.0.3:2379
+//	controller --config metaetcd.yaml --name one   # and --name two, on another host
+//	etcdctl put /controller/spec/web 3             # through `metaetcd serve`
 //
-// The TLS files apply to all connections, unless a connection names its own:
+// Its parts are those of most controllers, and work on a plain etcd too:
 //
-//	controller --cacert ca.pem --cert me.pem --key me-key.pem \
-//	    --coordinator https://clock:2379 \
-//	    --member ash=https://ash:2379 \
-//	    --member "birch=https://birch:2379;cacert=birch-ca.pem;cert=birch.pem;key=birch-key.pem"
+//   - leader.go elects one replica to do the work.
+//   - informer.go lists and watches the keys into a cache.
+//   - queue.go holds the apps that have changed, and retries those that failed.
+//   - controller.go reconciles one app at a time in each of several workers.
 //
-// Without --member, the same controller uses the coordinator's endpoints as a
-// plain etcd.
+// Give the file a rule like {prefix: /locks/, members: [ash]}. Otherwise the
+// election needs every member.
 package main
 
 import (
@@ -22,135 +23,68 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 )
 
-const openTimeout = 30 * time.Second
+const (
+	connectTimeout = 30 * time.Second
+	// shutdownTimeout is how long a replica may take to resign.
+	shutdownTimeout = 5 * time.Second
+)
+
+type options struct {
+	config string // the path of the configuration file
+	name   string
+	prefix string
+	ttl    int
+}
 
 func main() {
+	var o options
+	flag.StringVar(&o.config, "config", "metaetcd.yaml", "configuration `file` of the meta cluster")
+	flag.StringVar(&o.name, "name", fmt.Sprint("process-", os.Getpid()), "name of this replica")
+	flag.StringVar(&o.prefix, "prefix", "/controller/", "prefix of the keys to manage")
+	flag.IntVar(&o.ttl, "ttl", 15, "`seconds` after which another replica takes over from a leader that has died")
+	flag.Parse()
+	log := zap.Must(zap.NewProduction())
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, os.Args[1:])
+	err := run(ctx, o, log)
 	stop()
-	if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, flag.ErrHelp) {
-		fmt.Fprintln(os.Stderr, "controller:", err)
-		os.Exit(1)
+	if err != nil && !errors.Is(err, context.Canceled) {
+		log.Fatal("the controller has failed", zap.Error(err))
 	}
 }
 
-// options holds the parsed command line.
-type options struct {
-	prefix      string
-	coordinator connection
-	members     map[string]connection
-}
-
-func parse(args []string) (*options, error) {
-	var files tlsFiles
-	var coordinator string
-	var members []string
-	o := &options{members: map[string]connection{}}
-	fs := flag.NewFlagSet("controller", flag.ContinueOnError)
-	fs.StringVar(&o.prefix, "prefix", "/controller/", "prefix of the keys to manage")
-	fs.StringVar(&coordinator, "coordinator", "", "endpoints of the coordinator: endpoint[,endpoint…][;cacert=file][;cert=file][;key=file]")
-	fs.Func("member", "name=endpoints of a member, as with --coordinator; repeat for each member", func(s string) error {
-		members = append(members, s)
-		return nil
-	})
-	fs.StringVar(&files.cacert, "cacert", "", "CA certificates to verify the servers")
-	fs.StringVar(&files.cert, "cert", "", "client certificate")
-	fs.StringVar(&files.key, "key", "", "key of the certificate")
-	err := fs.Parse(args)
-	if err != nil {
-		return nil, err
-	}
-	if fs.NArg() > 0 {
-		return nil, fmt.Errorf("unknown argument %q", fs.Arg(0))
-	}
-	// Parse connections last, because the default files may follow them on the
-	// command line.
-	if o.coordinator, err = parseConnection(coordinator, files); err != nil {
-		return nil, fmt.Errorf("--coordinator: %w", err)
-	}
-	for _, m := range members {
-		name, rest, _ := strings.Cut(m, "=")
-		if _, twice := o.members[name]; twice {
-			return nil, fmt.Errorf("--member: duplicate name %q", name)
-		}
-		if o.members[name], err = parseConnection(rest, files); err != nil {
-			return nil, fmt.Errorf("--member %s: %w", m, err)
-		}
-	}
-	return o, nil
-}
-
-func run(ctx context.Context, args []string) (err error) {
-	o, err := parse(args)
-	if err != nil {
-		return err
-	}
-	log, err := zap.NewProduction()
-	if err != nil {
-		return err
-	}
-	kv, watcher, closeAll, err := o.open(ctx, log)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, closeAll()) }()
-	return NewController(kv, watcher, o.prefix, log).Run(ctx)
-}
-
-// open connects to the meta cluster, or to the plain etcd if there are no members.
-func (o *options) open(ctx context.Context, log *zap.Logger) (_ clientv3.KV, _ clientv3.Watcher, _ func() error, err error) {
-	var closers []func() error
-	closeAll := func() error {
-		var errs []error
-		for _, c := range slices.Backward(closers) {
-			errs = append(errs, c())
-		}
-		return errors.Join(errs...)
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, closeAll())
-		}
-	}()
-	dial := func(c connection) (*clientv3.Client, error) {
-		cli, err := c.dial()
-		if err == nil {
-			closers = append(closers, cli.Close)
-		}
-		return cli, err
-	}
-
-	cfg := metaetcd.Config{Logger: log}
-	if cfg.Coordinator, err = dial(o.coordinator); err != nil {
-		return nil, nil, nil, err
-	}
-	if len(o.members) == 0 {
-		return cfg.Coordinator, cfg.Coordinator, closeAll, nil
-	}
-	for name, conn := range o.members {
-		cli, err := dial(conn)
-		if err != nil {
-			return nil, nil, nil, fmt.Errorf("member %s: %w", name, err)
-		}
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: name, Client: cli})
-	}
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+// run runs one replica until ctx ends.
+func run(ctx context.Context, o options, log *zap.Logger) error {
+	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	meta, err := metaetcd.New(ctx, cfg)
+	c, err := metaetcd.Connect(connecting, o.config, func(cfg *metaetcd.Config) { cfg.Logger = log.Named("metaetcd") })
 	if err != nil {
-		return nil, nil, nil, err
+		return err
 	}
-	closers = append(closers, meta.Close)
-	return meta, meta, closeAll, nil
+	defer c.Close()
+	cli := c.NewEtcdClient() //nolint:contextcheck // it lives until c is closed
+
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		election := Election{Client: cli, Key: "/locks" + o.prefix + "leader", Name: o.name, TTL: o.ttl, Log: log}
+		election.Run(ctx, NewController(cli, o.prefix, log).Run)
+	}()
+	<-ctx.Done()
+	select {
+	case <-stopped:
+	case <-time.After(shutdownTimeout):
+		// Resigning waits for an unavailable cluster. Close ends that wait.
+	}
+	err = c.Close()
+	<-stopped
+	return err
 }

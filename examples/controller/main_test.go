@@ -1,53 +1,94 @@
 package main
 
 import (
-	"path/filepath"
+	"context"
+	"fmt"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-func TestParse(t *testing.T) {
-	o, err := parse([]string{
-		"--member", "birch=https://b1:2379,https://b2:2379;cacert=b.pem", "--coordinator", "https://c:2379",
-		"--member", "ash=https://a:2379", "--cacert", "ca.pem", "--cert", "me.pem", "--key", "me-key.pem",
-	})
-	require.NoError(t, err)
-	files := tlsFiles{"ca.pem", "me.pem", "me-key.pem"}
-	require.Equal(t, connection{[]string{"https://c:2379"}, files}, o.coordinator)
-	require.Equal(t, map[string]connection{
-		"ash":   {[]string{"https://a:2379"}, files},
-		"birch": {[]string{"https://b1:2379", "https://b2:2379"}, tlsFiles{"b.pem", "me.pem", "me-key.pem"}},
-	}, o.members)
+// replica is a running program.
+type replica struct {
+	logs *observer.ObservedLogs
+	stop func()
 }
 
-func TestParseErrors(t *testing.T) {
-	for name, args := range map[string][]string{
-		"no coordinator":    {"--member", "ash=a:2379"},
-		"no endpoints":      {"--coordinator", "c:2379", "--member", "ash"},
-		"a name twice":      {"--coordinator", "c:2379", "--member", "ash=a:2379", "--member", "ash=b:2379"},
-		"an unknown file":   {"--coordinator", "c:2379;ca=ca.pem"},
-		"a stray argument":  {"--coordinator", "c:2379", "d:2379"},
-		"an unknown option": {"--coordinator", "c:2379", "--peer", "d:2379"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			_, err := parse(args)
-			require.Error(t, err)
-		})
+func startReplica(t *testing.T, file, name string, ttl int) replica {
+	core, logs := observer.New(zap.InfoLevel)
+	return replica{logs, background(t, func(ctx context.Context) {
+		assert.NoError(t, run(ctx, options{config: file, name: name, prefix: prefix, ttl: ttl}, zap.New(core)))
+	})}
+}
+
+func (r replica) count(message string) int { return r.logs.FilterMessageSnippet(message).Len() }
+
+func (r replica) await(t *testing.T, message string) {
+	t.Helper()
+	require.Eventually(t, func() bool { return r.count(message) > 0 }, hang, tick, message)
+}
+
+func (r replica) terms() int { return r.logs.FilterMessage("leading").Len() }
+
+// faultyCluster has TLS, the locks on its first member, and the instances on its last.
+func faultyCluster(t *testing.T) *metaetcdtest.Cluster {
+	return newCluster(t, metaetcdtest.WithSecurity(), metaetcdtest.WithPlacement(
+		metaetcd.Rule{Prefix: "/locks/", Members: []string{"member-0"}},
+		metaetcd.Rule{Prefix: prefix, Members: []string{"member-1"}},
+		metaetcd.Rule{Prefix: prefix + instances, Members: []string{"member-2"}},
+	))
+}
+
+func TestReplicasOutlastAMemberAndTheCoordinator(t *testing.T) {
+	tier.Set(t, tier.CI)
+	const ttl = 600 // no lease expires in this test
+	cluster := faultyCluster(t)
+	file, user := cluster.ConfigFile(t), cluster.Client(t)
+	one := startReplica(t, file, "one", ttl)
+	want(t, user, "web", "1")
+	instancesBecome(t, user, "web", "0")
+	two := startReplica(t, file, "two", ttl)
+
+	cluster.Members[2].Stop()
+	want(t, user, "web", "3")
+	one.await(t, "the list or the watch has failed")
+	cluster.Members[2].Start()
+	instancesBecome(t, user, "web", "0", "1", "2")
+
+	cluster.Coordinator.Stop()
+	cluster.Coordinator.Wipe()
+	cluster.Coordinator.Start()
+	want(t, user, "web", "2")
+	instancesBecome(t, user, "web", "0", "1")
+	require.Equal(t, []int{1, 0}, []int{one.terms(), two.terms()}, "the leader has kept its lease")
+	require.Equal(t, 1, one.count("listed"), "it has resumed its watch")
+
+	one.stop() // It resigns, so the other need not wait for the lease.
+	want(t, user, "web", "1")
+	instancesBecome(t, user, "web", "0")
+	require.Equal(t, 1, two.terms())
+}
+
+func TestLeaderStepsDownWithoutTheCoordinator(t *testing.T) {
+	tier.Set(t, tier.CI)
+	cluster := faultyCluster(t)
+	user, r := cluster.Client(t), startReplica(t, cluster.ConfigFile(t), "one", 2)
+	want(t, user, "web", "1")
+	instancesBecome(t, user, "web", "0")
+
+	cluster.Coordinator.Stop()
+	r.await(t, "not leading")
+	cluster.Coordinator.Start()
+	for i := range 2 {
+		want(t, user, fmt.Sprint("app-", i), "1")
+		instancesBecome(t, user, fmt.Sprint("app-", i), "0")
 	}
-}
-
-func TestMissingFilesAreAnError(t *testing.T) {
-	c, err := parseConnection("https://a:2379;cacert=/does/not/exist.pem", tlsFiles{})
-	require.NoError(t, err)
-	_, err = c.dial()
-	require.Error(t, err)
-}
-
-func TestOpenReturnsTheErrorOfADial(t *testing.T) {
-	missing := tlsFiles{cacert: filepath.Join(t.TempDir(), "missing.pem")}
-	o := &options{coordinator: connection{endpoints: []string{"https://127.0.0.1:0"}, tls: missing}}
-	_, _, _, err := o.open(t.Context(), zap.NewNop())
-	require.ErrorContains(t, err, "missing.pem")
+	require.GreaterOrEqual(t, r.terms(), 2)
 }

@@ -22,9 +22,8 @@ type process struct {
 
 func open(t *testing.T, cluster *metaetcdtest.Cluster) *process {
 	t.Helper()
-	cfg, metrics := cluster.Config(), prometheus.NewRegistry()
-	cfg.Metrics = metrics
-	c, err := metaetcd.New(t.Context(), cfg)
+	metrics := prometheus.NewRegistry()
+	c, err := metaetcd.Connect(t.Context(), cluster.ConfigFile(t), func(cfg *metaetcd.Config) { cfg.Metrics = metrics })
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	return &process{c, metrics}
@@ -44,17 +43,17 @@ func (p *process) holdsClock() bool {
 // A second process starts a controller while the first one holds the clock, and
 // then continues alone. No controller sees an error.
 func TestAnotherProcessTakesOver(t *testing.T) {
-	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
+	cluster := newCluster(t)
 	core, warnings := observer.New(zap.WarnLevel)
 	log := zap.New(core)
 	retire := func() {}
 	for range 3 {
 		p := open(t, cluster)
-		stop := start(t, NewController(p, p, prefix, log))
+		stop := start(t, p.NewEtcdClient(), log)
 		want(t, p, "web", "3") // the previous process is still running
 		instancesBecome(t, p, "web", "0", "1", "2")
 		retire()
-		for i, deadline := 0, time.Now().Add(settled); !p.holdsClock(); i++ {
+		for i, deadline := 0, time.Now().Add(hang); !p.holdsClock(); i++ {
 			require.True(t, time.Now().Before(deadline), "it does not take the clock")
 			want(t, p, "web", strconv.Itoa(i%3))
 		}

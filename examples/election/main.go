@@ -2,8 +2,11 @@
 // using etcd's concurrency package. Start it twice and kill the leader. The
 // other process takes over when the leader's lease expires.
 //
-//	election --name one --coordinator 127.0.0.1:2379 --member ash=127.0.0.1:12379 --member birch=127.0.0.1:22379
-//	election --name two …
+//	election --config metaetcd.yaml --name one
+//	election --config metaetcd.yaml --name two
+//
+// Give the file a rule like {prefix: /locks/, members: [ash]}. Otherwise the
+// election needs every member.
 package main
 
 import (
@@ -14,8 +17,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -25,7 +26,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-const openTimeout = 30 * time.Second
+const connectTimeout = 30 * time.Second
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -39,45 +40,39 @@ func main() {
 
 // options holds the parsed command line.
 type options struct {
-	name        string
-	ttl         int
-	coordinator string
-	members     map[string]string // endpoints by name
+	config string
+	name   string
+	ttl    int
 }
 
 func parse(args []string) (*options, error) {
-	o := &options{members: map[string]string{}}
+	o := &options{}
 	fs := flag.NewFlagSet("election", flag.ContinueOnError)
+	fs.StringVar(&o.config, "config", "metaetcd.yaml", "configuration `file` of the meta cluster")
 	fs.StringVar(&o.name, "name", "", "name of this process")
 	fs.IntVar(&o.ttl, "ttl", 5, "TTL of the leader's lease, in seconds")
-	fs.StringVar(&o.coordinator, "coordinator", "", "endpoint of the coordinator")
-	fs.Func("member", "name=endpoint of a member; repeat for each member", func(s string) error {
-		name, endpoint, ok := strings.Cut(s, "=")
-		if !ok {
-			return errors.New("want name=endpoint")
-		}
-		o.members[name] = endpoint
-		return nil
-	})
 	if err := fs.Parse(args); err != nil {
 		return nil, err
 	}
-	if o.name == "" || o.coordinator == "" || len(o.members) == 0 {
-		return nil, errors.New("--name, --coordinator and --member are needed")
+	if o.name == "" {
+		return nil, errors.New("--name is needed")
 	}
 	return o, nil
 }
 
-func run(ctx context.Context, args []string, out io.Writer) (err error) {
+func run(ctx context.Context, args []string, out io.Writer) error {
 	o, err := parse(args)
 	if err != nil {
 		return err
 	}
-	cli, closeAll, err := o.open(ctx)
+	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	c, err := metaetcd.Connect(connecting, o.config)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, closeAll()) }()
+	defer c.Close()
+	cli := c.NewEtcdClient() //nolint:contextcheck // it lives until c is closed
 	for {
 		if err := lead(ctx, cli, o, out); err != nil {
 			return err
@@ -99,7 +94,7 @@ func lead(ctx context.Context, cli *clientv3.Client, o *options, out io.Writer) 
 		defer cancel()
 		_, _ = cli.Revoke(last, s.Lease())
 	}()
-	e := concurrency.NewElection(s, "/election")
+	e := concurrency.NewElection(s, "/locks/election")
 	fmt.Fprintln(out, o.name, "campaigns")
 	if err := e.Campaign(s.Ctx(), o.name); err != nil { //nolint:contextcheck // it ends with ctx and with the session
 		return errors.Join(ctx.Err(), ignore(err, context.Canceled)) // nil if only the session ended
@@ -115,53 +110,4 @@ func ignore(err, what error) error {
 		return nil
 	}
 	return err
-}
-
-// open opens the meta cluster and installs it in a *clientv3.Client, which the
-// concurrency package requires.
-func (o *options) open(ctx context.Context) (_ *clientv3.Client, _ func() error, err error) {
-	var closers []func() error
-	closeAll := func() error {
-		var errs []error
-		for _, c := range slices.Backward(closers) {
-			errs = append(errs, c())
-		}
-		return errors.Join(errs...)
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, closeAll())
-		}
-	}()
-	dial := func(endpoint string) (*clientv3.Client, error) {
-		cli, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second})
-		if err == nil {
-			closers = append(closers, func() error { return ignore(cli.Close(), context.Canceled) })
-		}
-		return cli, err
-	}
-	var cfg metaetcd.Config
-	if cfg.Coordinator, err = dial(o.coordinator); err != nil {
-		return nil, nil, err
-	}
-	for name, endpoint := range o.members {
-		cli, err := dial(endpoint)
-		if err != nil {
-			return nil, nil, err
-		}
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: name, Client: cli})
-	}
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
-	meta, err := metaetcd.New(ctx, cfg)
-	if err != nil {
-		return nil, nil, err
-	}
-	closers = append(closers, meta.Close)
-	cli, err := dial(o.coordinator) // any endpoint works, as it gets no requests
-	if err != nil {
-		return nil, nil, err
-	}
-	meta.Install(cli) //nolint:contextcheck // what is installed lives as long as its client
-	return cli, closeAll, nil
 }

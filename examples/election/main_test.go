@@ -39,10 +39,7 @@ type process struct {
 
 func launch(t *testing.T, cluster *metaetcdtest.Cluster, name string) *process {
 	t.Helper()
-	args := []string{"--name", name, "--coordinator", cluster.Coordinator.Endpoint()}
-	for _, m := range cluster.Members {
-		args = append(args, "--member", m.Name()+"="+m.Endpoint())
-	}
+	args := []string{"--config", cluster.ConfigFile(t), "--name", name}
 	p := &process{Cmd: exec.Command(os.Args[0], args...), lines: make(chan string, 16)}
 	p.Env = append(os.Environ(), asProgram+"=1")
 	p.Stderr = os.Stderr
@@ -96,21 +93,7 @@ func TestLeaderKilled(t *testing.T) {
 	three.expectLine(t, "three leads")
 }
 
-func TestParseErrors(t *testing.T) {
-	for name, args := range map[string][]string{
-		"no name":        {"--coordinator", "c:2379", "--member", "ash=a:2379"},
-		"no coordinator": {"--name", "one", "--member", "ash=a:2379"},
-		"no members":     {"--name", "one", "--coordinator", "c:2379"},
-		"no endpoint":    {"--name", "one", "--coordinator", "c:2379", "--member", "ash"},
-	} {
-		_, err := parse(args)
-		require.Error(t, err, name)
-	}
-}
-
-func TestOpenReturnsTheErrorOfNew(t *testing.T) {
-	cluster := metaetcdtest.New(t, 1)
-	withoutMembers := &options{coordinator: cluster.Config().Coordinator.Endpoints()[0]}
-	_, _, err := withoutMembers.open(t.Context())
-	require.ErrorIs(t, err, metaetcd.ErrConfig)
+func TestBadArguments(t *testing.T) {
+	require.ErrorContains(t, run(t.Context(), nil, io.Discard), "--name")
+	require.ErrorIs(t, run(t.Context(), []string{"--name", "one", "--config", os.DevNull}, io.Discard), metaetcd.ErrConfig)
 }

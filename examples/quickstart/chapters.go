@@ -27,12 +27,12 @@ func (t *tour) spread(ctx context.Context) error {
 	}
 	t.say("Alice and Bob put in turn:  %s", strings.Join(line[:len(line)/2], "  "))
 	t.say("                            %s", strings.Join(line[len(line)/2:], "  "))
-	for i, m := range t.cluster.members {
-		resp, err := t.alice.borrowed[i+1].Get(ctx, "/fruit/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	for _, m := range t.alice.MemberClients() {
+		resp, err := m.Client.Get(ctx, "/fruit/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 		if err != nil {
 			return err
 		}
-		t.say("etcd %-6s holds %s", m.name, keys(resp))
+		t.say("etcd %-6s holds %s", m.Name, keys(resp))
 	}
 	return nil
 }

@@ -3,10 +3,10 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -16,6 +16,7 @@ type cluster struct {
 	coordinator *server
 	members     []*server
 	plain       *server
+	file        string // names the meta cluster's servers
 }
 
 // startCluster starts all servers at once.
@@ -39,7 +40,20 @@ func startCluster() (_ *cluster, err error) {
 	if c.plain, err = newServer("plain", ""); err != nil {
 		return nil, err
 	}
-	return c, each(c.servers(), (*server).start)
+	if err := each(c.servers(), (*server).start); err != nil {
+		return c, err
+	}
+	return c, c.writeFile()
+}
+
+// writeFile writes the configuration file, which an operator would provide.
+func (c *cluster) writeFile() error {
+	text := fmt.Sprintf("coordinator: {endpoints: [%q]}\nmembers:\n", &c.coordinator.addr)
+	for _, m := range c.members {
+		text += fmt.Sprintf("  - {name: %s, endpoints: [%q]}\n", m.name, &m.addr)
+	}
+	c.file = filepath.Join(c.coordinator.dir, "metaetcd.yaml")
+	return os.WriteFile(c.file, []byte(text), 0o600)
 }
 
 const sharedMemory = "/dev/shm"
@@ -77,51 +91,14 @@ func each(servers []*server, f func(*server) error) error {
 // client is a user of the meta cluster, as independent as a separate process.
 type client struct {
 	*metaetcd.Client
-	name     string
-	borrowed []*clientv3.Client
+	name string
 }
 
 // open shows all the code needed to open a meta cluster.
-func (c *cluster) open(ctx context.Context, name string) (_ *client, err error) {
-	user := &client{name: name}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, user.Close())
-		}
-	}()
-	var cfg metaetcd.Config
-	if cfg.Coordinator, err = user.dial(ctx, c.coordinator); err != nil {
+func (c *cluster) open(ctx context.Context, name string) (*client, error) {
+	meta, err := metaetcd.Connect(ctx, c.file)
+	if err != nil {
 		return nil, err
 	}
-	for _, m := range c.members {
-		cli, err := user.dial(ctx, m)
-		if err != nil {
-			return nil, err
-		}
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.name, Client: cli})
-	}
-	user.Client, err = metaetcd.New(ctx, cfg)
-	return user, err
-}
-
-func (u *client) dial(ctx context.Context, s *server) (*clientv3.Client, error) {
-	cli, err := s.dial(ctx)
-	if err == nil {
-		u.borrowed = append(u.borrowed, cli)
-	}
-	return cli, err
-}
-
-// Close closes the meta cluster's client and then the etcd clients that it
-// borrowed. It is idempotent.
-func (u *client) Close() error {
-	var errs []error
-	if u.Client != nil {
-		errs = append(errs, u.Client.Close())
-	}
-	for _, cli := range u.borrowed {
-		errs = append(errs, cli.Close())
-	}
-	u.Client, u.borrowed = nil, nil
-	return errors.Join(errs...)
+	return &client{meta, name}, nil
 }

@@ -2,7 +2,7 @@
 // cluster. It wraps the server's RESTOptionsGetters, which determine how each
 // resource's storage is created.
 //
-//	backend, err := storage.New(storage.Meta(meta, clientv3.Config{Endpoints: endpoints, TLS: tls}), 5*time.Minute)
+//	backend, err := storage.New(storage.Meta(meta), 5*time.Minute)
 //	defer backend.Close()
 //	config.RESTOptionsGetter = backend.RESTOptions(config.RESTOptionsGetter)
 //
@@ -31,17 +31,12 @@ import (
 // Dial returns a new client of the store, which the caller closes.
 type Dial func() (*kubernetes.Client, error)
 
-// Meta returns a Dial whose clients use the meta cluster's KV, Watcher and
-// Lease. real must point to a real etcd, such as any member. The API server
-// asks its endpoints for etcd's version before it serves consistent reads from
-// the watch cache.
-func Meta(meta *metaetcd.Client, real clientv3.Config) Dial {
+// Meta returns a Dial whose clients use the meta cluster.
+func Meta(meta *metaetcd.Client) Dial {
 	return func() (*kubernetes.Client, error) {
-		cli, err := kubernetes.New(real)
-		if err == nil {
-			meta.Install(cli.Client)
-		}
-		return cli, err
+		cli := &kubernetes.Client{Client: meta.NewEtcdClient()}
+		cli.Kubernetes = cli
+		return cli, nil
 	}
 }
 
@@ -101,14 +96,15 @@ func (r restOptions) GetRESTOptions(resource schema.GroupResource, example runti
 	return opts, nil
 }
 
-// Sizes makes the server report the size of each given etcd's database, as
+// Sizes makes the server report the size of each member's database, as
 // apiserver_storage_size_bytes.
-func Sizes(clients ...*clientv3.Client) {
-	var monitors []metrics.Monitor
-	for _, cli := range clients {
-		monitors = append(monitors, monitor{cli})
-	}
-	metrics.SetStorageMonitorGetter(func() ([]metrics.Monitor, error) { return monitors, nil })
+func Sizes(meta *metaetcd.Client) {
+	metrics.SetStorageMonitorGetter(func() (monitors []metrics.Monitor, _ error) {
+		for _, m := range meta.MemberClients() {
+			monitors = append(monitors, monitor{m.Client})
+		}
+		return monitors, nil
+	})
 }
 
 // monitor borrows its client.
