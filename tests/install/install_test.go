@@ -1,7 +1,6 @@
 package install
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -28,23 +27,12 @@ func TestPut(t *testing.T) {
 `
 
 // TestInstall does what a user does outside any checkout, with a repository
-// that has HEAD as its branch main. A contributor does not pin, so the test pins
-// that copy, as the workflow does after a merge.
+// that has HEAD as its branch main.
 func TestInstall(t *testing.T) {
 	tier.Set(t, tier.Install)
 	here := checkout(t)
-	if _, err := os.Stat(filepath.Join(here.dir, ".git")); err != nil {
-		tier.Missing(t, "needs the git history")
-	}
 	t.Parallel()
-	// After a release, a pin is valid only with the tag that it follows.
-	merged := here.in(t.TempDir()).with(committer...)
-	merged.run("git", "init", "--quiet", "--initial-branch=unborn")
-	merged.run("git", "fetch", "--quiet", "--tags", here.dir, "HEAD:main")
-	merged.run("git", "checkout", "--quiet", "main")
-	if _, _, err := merged.try("scripts/modules.sh", "check"); err != nil {
-		merged.run("scripts/modules.sh", "pin")
-	}
+	merged := published(here)
 	version := `v\S+-` + merged.run("git", "rev-parse", "HEAD")[:12]
 	if tag := merged.run("git", "tag", "--points-at=HEAD", "cmd/metaetcd/v*"); tag != "" {
 		version = strings.NewReplacer("cmd/metaetcd/", "", "\n", "|").Replace("(" + tag + ")")
