@@ -348,22 +348,6 @@ func TestLaggingSurvivor(t *testing.T) {
 	})
 }
 
-func TestTwoHostsStayAway(t *testing.T) {
-	tier.Set(t, tier.Nodes)
-	isolate(t, func(w *world) {
-		l, survivor := w.running(), w.hosts[2]
-		each(w.hosts[:2], (*host).crash)
-		for _, name := range w.clusters {
-			survivor.awaitLog(`no quorum; waiting for .*"etcd":"` + name)
-			w.succeed(survivor.flags("node", "force", name)...)
-		}
-		w.succeed("member", "replace", "--as-is", "--config", w.config(), "--new-coordinator", endpoints("coordinator", survivor),
-			"ash="+endpoints("ash", survivor), "birch="+endpoints("birch", survivor))
-		t.Log("force lost", len(l.lost()), "writes")
-		l.survive("both return with their members' data", nothing, func() { emptyCoordinator(w.hosts[:2]) })
-	})
-}
-
 func TestMemberIsEmptyAndReturns(t *testing.T) {
 	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {

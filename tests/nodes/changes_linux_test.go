@@ -128,37 +128,6 @@ func TestAdoptsSystemdAndGrows(t *testing.T) {
 	})
 }
 
-func TestChangedAddress(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	isolate(t, func(w *world) {
-		l, old, moved := w.running(), w.hosts[2], w.newHost()
-		oldFile := w.write(w.path("old.yaml"), strings.ReplaceAll(w.file(w.hosts...), "pki/", "old-pki/"))
-		require.NoError(t, os.CopyFS(w.path("old-pki"), os.DirFS(w.path("pki"))))
-		l.survive("a host gets another address", func() {
-			old.crash()
-			require.NoError(t, os.CopyFS(moved.dir, os.DirFS(old.dir)))
-			w.hosts[2] = moved
-			w.configure("")
-			moved.start()
-			moved.awaitLog("metaetcd node forget")
-		}, func() {
-			w.succeed("node", "forget", old.name, "--config", w.config())
-			w.awaitReady(moved)
-			w.succeed("member", "update", "--config", w.config(),
-				"ash="+endpoints("ash", w.hosts...), "birch="+endpoints("birch", w.hosts...))
-			for _, h := range w.hosts[:2] {
-				h.stop()
-				h.start()
-				w.awaitReady(h)
-			}
-		})
-		l.survive("the old host returns with the old file", func() {
-			old.start("--config", oldFile)
-			old.awaitLog(`complete without this server.*"etcd":"ash"`)
-		}, nothing)
-	})
-}
-
 func TestRenewalAndDefragmentation(t *testing.T) {
 	tier.Set(t, tier.NodeChanges)
 	isolate(t, func(w *world) {

@@ -106,6 +106,34 @@ func TestOldImageOfTheFirstHost(t *testing.T) {
 	})
 }
 
+// This image has the operator's permission to run alone, so it may have writes of its own.
+func TestOldImageFromAfterInit(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		first, others := w.hosts[0], w.hosts[1:]
+		w.succeed(first.flags("node", "init")...)
+		first.start()
+		w.awaitReady(first)
+		l := w.newLoad()
+		first.stop()
+		sole := first.takeImage()
+		l.survive("the other hosts come", nothing, func() { each(w.hosts, start) })
+		before := identities(others...)
+
+		l.survive("the image starts", func() {
+			first.powerOff()
+			l.awaitWrites()
+			first.restore(sole)
+			first.start()
+			first.requireHeld("old copy")
+			l.awaitWrites()
+			require.Equal(t, 1, first.gauge("server_stuck", "ash"))
+			require.Empty(t, first.aside("ash"))
+		}, first.setAside)
+		require.Equal(t, before, identities(others...))
+	})
+}
+
 func TestClones(t *testing.T) {
 	tier.Set(t, tier.Nodes)
 	isolate(t, func(w *world) {

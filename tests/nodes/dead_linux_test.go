@@ -50,6 +50,12 @@ func (h *host) underUnit() {
 	h.sandbox("")
 }
 
+// withPrivateMemory gives the node a tmpfs that only it sees, and that ends with it, as the
+// chart and the unit of release 0.5 do.
+func (h *host) withPrivateMemory() {
+	h.sandbox(`mkdir -p "$0/coordinator"; mount -t tmpfs tmpfs "$0/coordinator"`)
+}
+
 func (h *host) coordinatorID() uint64 { return h.status("coordinator").Header.ClusterId }
 
 // startAndTime starts hosts, and logs how long it takes from then until writes return.
@@ -101,5 +107,37 @@ func TestRestartsBesideADeadHost(t *testing.T) {
 		each(alive, (*host).powerOff)
 		l.begin()
 		l.startAndTime("the power fails", alive...)
+	})
+}
+
+// A rolling upgrade of the chart empties each coordinator in turn.
+func TestRollingRestartWithPrivateMemory(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		each(w.hosts, (*host).withPrivateMemory)
+		l, dead := w.running(), w.hosts[1]
+		l.survive("the dead host returns", func() {
+			dead.powerOff()
+			for _, h := range w.without(dead) {
+				h.stop()
+				l.startAndTime("a node restarts", h)
+			}
+		}, func() { dead.start() })
+	})
+}
+
+func TestPowerFailsAndOneHostStaysDead(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		each(w.hosts, (*host).underUnit)
+		l := w.running()
+		for _, dead := range w.hosts[:2] {
+			l.survive(dead.id+" returns", func() {
+				l.end()
+				each(w.hosts, (*host).powerOff)
+				l.begin()
+				l.startAndTime("the power fails", w.without(dead)...)
+			}, func() { dead.start() })
+		}
 	})
 }

@@ -179,6 +179,20 @@ func (l *load) acknowledged() int {
 	return counts[0] + counts[1]
 }
 
+// acknowledgedKeys returns the revision of each key that must exist.
+func (l *load) acknowledgedKeys() map[string]int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.acked)
+}
+
+// expectOnly replaces the keys that must exist.
+func (l *load) expectOnly(keys map[string]int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acked = keys
+}
+
 func (l *load) counts() [2]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()

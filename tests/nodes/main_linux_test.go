@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
@@ -73,6 +74,13 @@ func currentCommand(t *testing.T) string {
 	return program("metaetcd", func(path string) {
 		_, err := upstream.Go(t.Context(), "", nil, "build", "-ldflags=-s -w", "-o", path, "github.com/metaetcd/metaetcd/cmd/metaetcd")
 		require.NoError(t, err)
+	})
+}
+
+// releasedCommand returns the metaetcd command of a release.
+func releasedCommand(t *testing.T, commit release.Commit) string {
+	return program("metaetcd-"+commit.String(), func(path string) {
+		require.NoError(t, os.Rename(release.Export(t, commit).Command(t), path))
 	})
 }
 

@@ -47,6 +47,21 @@ func (l *load) replaces(h *host, name, why string, spoil func()) {
 	require.NoError(l, os.RemoveAll(aside[0]))
 }
 
+func TestCorruptData(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	onEachEtcd(t, func(w *world) {
+		l, h := w.running(), w.hosts[0]
+		for _, d := range damages {
+			l.replaces(h, d.name, "(cannot run on this data|write-ahead log)", func() { d.apply(h, "ash") })
+		}
+		l.awaitWrites() // enough for a snapshot, which then lacks its database
+		l.awaitWrites()
+		l.replaces(h, "the database is deleted", "cannot run on this data", func() {
+			require.NoError(w, os.Remove(h.etcdFile("ash", "member", "snap", "db")))
+		})
+	})
+}
+
 func TestOutdatedData(t *testing.T) {
 	tier.Set(t, tier.Nodes)
 	onEachEtcd(t, func(w *world) {
@@ -65,6 +80,24 @@ func TestOutdatedData(t *testing.T) {
 		l.replaces(h, "it goes back", "cannot run on this data.*tocommit", func() { h.restore(old) })
 		// That identity is removed by now, which only the status 410 shows.
 		l.replaces(h, "it goes back again", "was removed from its cluster", func() { h.restore(old) })
+	})
+}
+
+// The corrupt data may be the only copy of a write besides the dead host's.
+func TestCorruptDataBesideADeadHost(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		l, dead, h := w.running(), w.hosts[0], w.hosts[1]
+		l.survive("the dead host returns", func() {
+			dead.powerOff()
+			l.awaitWrites()
+			h.stop()
+			damages[0].apply(h, "ash")
+			h.start()
+			h.awaitStuck("ash", "cannot run on this data")
+			require.Empty(t, h.aside("ash"))
+		}, func() { dead.start() })
+		require.Len(t, h.aside("ash"), 1)
 	})
 }
 
@@ -117,5 +150,34 @@ func TestEtcdHangs(t *testing.T) {
 			}
 		})
 		require.Equal(t, before, identities(w.hosts...))
+	})
+}
+
+// serveOnEachHost is the line of the file's serve section that nodes with --serve need.
+const serveOnEachHost = "  listen-client-urls: https://0.0.0.0:2379\n"
+
+// A rolling restart that waits for /readyz must stop at the first host.
+func TestBadServeSectionIsNotReady(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		w.configure(serveOnEachHost)
+		each(w.hosts, func(h *host) { h.nodeFlags = []string{"--serve"} })
+		l, h := w.running(), w.hosts[0]
+		for name, line := range map[string]string{
+			"a key is misspelt": "  listen-client-url: https://0.0.0.0:2379\n",
+			"a file is missing": "  client-crl-file: missing.crl\n",
+		} {
+			l.survive(name, func() {
+				h.stop()
+				h.start("--config", w.write(w.path("bad.yaml"), w.file(w.hosts...)+serveOnEachHost+line))
+				w.await("serve to exit again and again", func() bool {
+					code, body := h.get("/readyz")
+					require.NotEqual(t, http.StatusOK, code)
+					onlyServe := strings.Count(body, "[-]") == 1 && strings.Contains(body, "[-]serve")
+					return onlyServe && h.metric(`child_exits_total{child="serve"}`) >= 4
+				})
+				h.stop()
+			}, func() { h.start() })
+		}
 	})
 }
