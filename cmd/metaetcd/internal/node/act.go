@@ -71,6 +71,7 @@ func (s *server) startOnData(now situation) error {
 			return err
 		}
 	}
+	s.lg.Info("starting etcd", zap.Uint64("committed_index", now.stored.index))
 	s.startEtcd(now.data)
 	return nil
 }

@@ -107,7 +107,8 @@ func (s situation) misplacedAdvice(members raftList) string {
 	if voters := members.voters(); !s.isSole() && 2*len(s.unlisted(voters)) >= len(voters) {
 		return "most hosts of its cluster are not in the file: if they have new addresses, start their nodes, and " + s.forceAdvice()
 	}
-	return "put the disk back there, run " + s.command("set-aside") + " if it is a clone, or `metaetcd node forget HOST` if the host has moved"
+	return "put the disk back there, run " + s.command("set-aside") + " if it is a clone, " +
+		"or `metaetcd node forget HOST` if the host has moved"
 }
 
 // holdBackSole keeps an old copy of a cluster's first server from taking writes.

@@ -33,7 +33,8 @@ func (s situation) mayFound() decision {
 	called := slices.ContainsFunc(s.callers, func(c caller) bool { return !c.isAmong(others.in(empty, founding)) })
 	switch {
 	case len(holders) > 0 && s.ordered && s.coordinator:
-		return because(wait, "waiting for a quorum to join; data is on %s", holders).advise("if none comes, run %s there too", s.command("force"))
+		return because(wait, "waiting for a quorum to join; data is on %s", holders).
+			advise("if none comes, run %s there too", s.command("force"))
 	case len(holders) > 0:
 		return because(wait, "waiting for a quorum to join; data is on %s", holders)
 	case len(founders) > 0:

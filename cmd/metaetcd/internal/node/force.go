@@ -57,7 +57,8 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 	next := fmt.Sprintf("`metaetcd member replace %s --as-is`, with all forced members in one command", name)
 	if name == coordinatorName {
 		loss = "The coordinator starts empty: it forgets how far the members have come, and a move is given up."
-		next = fmt.Sprintf("`metaetcd coordinator replace %s` or, with forced members, give their command `--new-coordinator %[1]s`", own.client)
+		next = fmt.Sprintf("`metaetcd coordinator replace %s` or, with forced members, give their command `--new-coordinator %[1]s`",
+			own.client)
 	}
 	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers must be gone for good: any that returns gives up its data.")
 	if err := confirm(cmd, fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
@@ -108,9 +109,12 @@ func checkForce(name string, positions []position, self int, anyway bool) error 
 		return fmt.Errorf("%s has no usable data of %s: run the command on a survivor", own.host, name)
 	case own.learner:
 		return errors.New("this server had not finished joining: run the command on another survivor, or restore a backup")
-	case unknown != nil && !anyway:
-		return fmt.Errorf("%w, and may have more of %s: try again, or give --anyway", unknown, name)
-	case best.committed > own.committed && !anyway:
+	case anyway:
+	case unknown != nil:
+		return fmt.Errorf("%w; compare the survivors by that, and give --anyway on the best", unknown)
+	case own.state == held && own.committed == 0 && best.host != "":
+		return fmt.Errorf("%s has more of %s, since etcd cannot run on the data here: run the command there", best.host, name)
+	case best.committed > own.committed:
 		return fmt.Errorf("%s has more of %s, up to index %d against %d: run the command there, or give --anyway to lose the difference",
 			best.host, name, best.committed, own.committed)
 	}

@@ -24,8 +24,11 @@ var (
 		stopFault, stopFault, startFault, startFault, startFault, cutFault, wipeFault, wipeFault, {"power", (*model).losePower},
 	}
 	rareFaults = []fault{
-		{"corrupt", (*model).corrupt}, {"full", (*model).fillDisk}, {"twin", (*model).addTwin},
-		{"image", (*model).restoreImage}, {"clone", (*model).clone},
+		{"corrupt", (*model).corrupt},
+		{"full", (*model).fillDisk},
+		{"twin", (*model).addTwin},
+		{"image", (*model).restoreImage},
+		{"clone", (*model).clone},
 	}
 	forceFault = fault{"force", (*model).orderForce}
 )

@@ -283,8 +283,14 @@ func (w *model) story() string { return strings.Join(w.trace[:min(len(w.trace), 
 
 func TestModel(t *testing.T) {
 	for _, v := range []variant{
-		{3, false, true}, {3, false, false}, {3, true, true}, {3, true, false},
-		{5, false, true}, {5, false, false}, {5, true, true}, {5, true, false},
+		{3, false, true},
+		{3, false, false},
+		{3, true, true},
+		{3, true, false},
+		{5, false, true},
+		{5, false, false},
+		{5, true, true},
+		{5, true, false},
 	} {
 		t.Run(v.String(), func(t *testing.T) {
 			first, runs := seed.Of(t), uint64(tier.Size(100, 20_000))

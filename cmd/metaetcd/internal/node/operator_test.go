@@ -26,6 +26,7 @@ func TestForceRefuses(t *testing.T) {
 		want, anyway  string
 	}{
 		{"the only survivor", "ash", positionsOf("x 1a 2b 3c, empty, silent", 5, 0, 0), ok, ok},
+		{"even if it does not tell its index", "ash", positionsOf("x 1a 2b 3c, silent, x- 1a 2b 3c", 0, 0, 0), ok, ok},
 		{"an equal one", "ash", positionsOf("x 1a 2b 3c, x 1a 2b 3c", 5, 5), ok, ok},
 		{"a worse one", "ash", positionsOf("x 1a 2b 3c, x 1a 2b 3c", 5, 6), "b has more of ash, up to index 6 against 5", ok},
 		{"worse than one that is held", "ash", positionsOf("x 1a 2b 3c, x- 1a 2b 3c", 5, 6), "b has more", ok},
@@ -65,6 +66,11 @@ func TestStatusRows(t *testing.T) {
 	require.Equal(t, "abc", well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), verdict{known: true, recorded: 'x'})))
 	require.Empty(t, well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), verdict{known: true, recorded: 'y'})), "it is not adopted")
 	require.Empty(t, well(rowsOf("ash", positionsOf("x! 1a 2b 3z, x! 1a 2b 3z", 5, 5), verdict{})), "a voter is not listed")
+
+	require.True(t, rowsOf("ash", positionsOf("x 1a 2b 3c, silent, silent", 0, 0, 0), verdict{})[0].BestSurvivor, "it is the only one")
+	unknown := rowsOf("ash", positionsOf("x 1a 2b 3c 4d 5e, x 1a 2b 3c 4d 5e", 5, 0), verdict{})[0]
+	require.False(t, unknown.BestSurvivor)
+	require.Contains(t, unknown.Note, "b does not say")
 
 	positions := positionsOf("x 1a 2b 3c 4d 5e, x- 1a 2b 3c 4d 5e, empty, empty, silent", 5, 6, 0, 0, 0)
 	positions[1].why = "a reason"

@@ -8,9 +8,11 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -131,6 +133,9 @@ func rootCause(err error) error {
 	}
 	for errors.Unwrap(err) != nil {
 		err = errors.Unwrap(err)
+	}
+	if os.IsTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) { // a dead host gives these in turn, and each change is logged
+		return os.ErrDeadlineExceeded
 	}
 	return err
 }

@@ -52,7 +52,8 @@ func (n *node) placeServeSocket() (cleanUp func(), err error) {
 	}
 	dir, errTemporary := os.MkdirTemp("", "metaetcd-node-")
 	if errTemporary != nil {
-		return nil, fmt.Errorf("no place for the socket of serve; use a shorter --data-dir, or set TMPDIR: %w", errors.Join(err, errTemporary))
+		return nil, fmt.Errorf("no place for the socket of serve; use a shorter --data-dir, or set TMPDIR: %w",
+			errors.Join(err, errTemporary))
 	}
 	n.serveSocket = filepath.Join(dir, name)
 	return func() { _ = os.RemoveAll(dir) }, nil

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -35,14 +36,21 @@ func (c *cluster) positions(ctx context.Context, servers answers) []position {
 }
 
 // bestSurvivor returns the voter of a cluster that has the highest committed index, and
-// among equals the first. It is zero if there is none, or if one cannot be compared.
+// among equals the first. It is zero if there is none. An etcd that has had no quorum since
+// its start serves no client, so its index is unknown, and it cannot be compared.
 func bestSurvivor(all []position, clusterID uint64) (best position, err error) {
-	for _, p := range all {
-		switch {
-		case p.clusterID != clusterID || p.learner:
-		case p.state == running && p.committed == 0:
-			return position{}, fmt.Errorf("the etcd on %s does not say how far it has come", p.host)
-		case p.committed > best.committed:
+	survivors := slices.DeleteFunc(slices.Clone(all), func(p position) bool {
+		return p.clusterID != clusterID || p.learner || p.state != running && p.committed == 0
+	})
+	if len(survivors) == 1 {
+		return survivors[0], nil
+	}
+	for _, p := range survivors {
+		if p.committed == 0 {
+			return position{}, fmt.Errorf("the etcd on %s does not say how far it has come: "+
+				"its node has logged that as committed_index when it started etcd", p.host)
+		}
+		if p.committed > best.committed {
 			best = p
 		}
 	}
