@@ -99,12 +99,22 @@ var parts = []part{
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", nightly: true, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
-	{name: "bench-one", nightly: true, tier: tier.BenchOne, alone: true},
-	{name: "bench-scale", nightly: true, tier: tier.BenchScale, alone: true},
-	{name: "bench-kube", nightly: true, tier: tier.BenchKube, make: "kube-binaries", alone: true},
+	{name: "bench-one", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: func(t test) bool {
+		return t.tier == tier.BenchOne && !t.below(slices.Concat(moveBenchmarks, backupBenchmarks)...)
+	}},
+	{name: "bench-moves", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, moveBenchmarks...)},
+	{name: "bench-backup", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, backupBenchmarks...)},
+	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true},
+	{name: "bench-kube", nightly: true, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }
 
+// The benchmarks' floors assume Go's default for the garbage collector.
+var defaultGC = []string{"GOGC=100"}
+
 var (
+	moveBenchmarks   = []string{"tests/bench/reshard", "tests/bench/resume"}
+	backupBenchmarks = []string{"tests/bench/backup", "tests/bench/fleet"}
+
 	faultSuites = []string{"tests/faults", "tests/reshard"}
 	// clockSuites are the suites whose processes may hold the clock.
 	clockSuites = []string{
@@ -119,6 +129,11 @@ func isUsual(t test) bool { return (t.tier == tier.Quick || t.tier == tier.CI) &
 
 func usualIn(dirs ...string) func(test) bool {
 	return func(t test) bool { return isUsual(t) && t.below(dirs...) }
+}
+
+// in chooses the tests of one tier in some directories.
+func in(named tier.Tier, dirs ...string) func(test) bool {
+	return func(t test) bool { return t.tier == named && t.below(dirs...) }
 }
 
 func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.grows }
