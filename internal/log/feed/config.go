@@ -64,8 +64,8 @@ type Config struct {
 }
 
 // leastGrace returns the grace period of a quick member.
-func (cfg *Config) leastGrace() time.Duration {
-	if cfg.FenceEagerly {
+func (c *Config) leastGrace() time.Duration {
+	if c.FenceEagerly {
 		return 0
 	}
 	return leastGrace

@@ -113,7 +113,7 @@ func (s *settlement) eachMember(ctx context.Context, read func(context.Context, 
 	cfg := s.f.cfg
 	err := syncutil.FanOutAll(len(cfg.Members), func(i int) error {
 		if !s.f.opened[i].Load() || cfg.Guards[i].Damage() != nil {
-			return nil
+			return nil //nolint:nilerr // a damaged member only contributes no evidence
 		}
 		ctx, done := syncutil.Until(ctx, cfg.Members[i].UpContext())
 		return done(read(ctx, cfg.Members[i]))

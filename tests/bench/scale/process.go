@@ -95,7 +95,7 @@ func (c *child) measure(ctx context.Context, w Window) (r Report, err error) {
 	if err != nil {
 		return r, err
 	}
-	defer client.Close()
+	defer func() { _ = client.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = client.Close() })()
 	err = client.Call(roleProcess+".Measure", w, &r)
 	return r, err
