@@ -82,6 +82,7 @@ func TestConnectAsDeployed(t *testing.T) {
 }
 
 func TestLeasingOnAnEtcdClient(t *testing.T) {
+	tier.Set(t, tier.CI)
 	c := connect(t, newCluster(t, 2).ConfigFile(t))
 	open := func() clientv3.KV {
 		kv, stop, err := leasing.NewKV(c.NewEtcdClient(), "/leasing/")

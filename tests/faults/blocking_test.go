@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -33,6 +34,7 @@ func requestContext(t *testing.T) context.Context {
 // TestRangeDeleteWhileMemberUnavailable checks that a range delete that waits
 // for one member does not block the others.
 func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	fakemeta.Run(t, members, func(t *testing.T, w fakemeta.World) {
 		healthy, lost := w.Key(0, 0), w.Cluster.Members[members-1]
 		processes := []*engine.Engine{w.Engine, w.Open()}
@@ -80,6 +82,7 @@ func TestRangeDeleteWhileMemberUnavailable(t *testing.T) {
 // for an earlier one of its process only on members where that one has an
 // unapplied part, and not even there while it can make progress elsewhere.
 func TestPendingPartsDoNotBlockOtherTransactions(t *testing.T) {
+	tier.Set(t, tier.CI)
 	fakemeta.Run(t, members, func(t *testing.T, w fakemeta.World) {
 		var keys [members]string
 		var thaws [members]func()

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // This file runs the procedures of the manual's page on nodes.
@@ -51,6 +53,7 @@ func section(t *testing.T, heading string) string {
 
 // An operator searches the page for the words of a message.
 func TestPageQuotesTheMessagesOfTheNode(t *testing.T) {
+	tier.Set(t, tier.CI)
 	files, err := filepath.Glob(filepath.Join(top, "cmd", "metaetcd", "internal", "node", "*.go"))
 	require.NoError(t, err)
 	var source strings.Builder

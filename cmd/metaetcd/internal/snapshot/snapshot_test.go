@@ -79,7 +79,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 		require.Equal(t, ttl, left.GrantedTTL)
 		require.Greater(t, left.TTL, ttl/2, "a renewal does not give it its TTL")
 	}
-	hash, err := plain.HashKV(ctx, "", snap.Revision)
+	hash, err := plain.HashKV(ctx, plain.Endpoints()[0], snap.Revision)
 	require.NoError(t, err)
 	ours, err := snapshot.Hash(ctx, cli, snap.Revision, t.TempDir())
 	require.NoError(t, err)
