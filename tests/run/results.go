@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 
@@ -80,7 +81,7 @@ func (r *results) take(e event) {
 	case "output":
 		r.record(top, e)
 	case "skip":
-		if e.Test != "" && !r.excused[id{e.Package, e.Test}] {
+		if e.Test != "" && !r.isExcused(e) {
 			r.skipped[top] = true
 		}
 		fallthrough
@@ -92,6 +93,17 @@ func (r *results) take(e event) {
 			r.endTest(top, e)
 		}
 	}
+}
+
+// isExcused reports whether a test, or one above it, has logged that it is not
+// applicable. The latter excuses the skips of another project's subtests.
+func (r *results) isExcused(e event) bool {
+	for name := e.Test; name != "." && name != "/"; name = path.Dir(name) {
+		if r.excused[id{e.Package, name}] {
+			return true
+		}
+	}
+	return false
 }
 
 func (r *results) record(top id, e event) {

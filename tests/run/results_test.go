@@ -39,6 +39,10 @@ func TestVerdicts(t *testing.T) {
 			events: []event{says("TestA/b", tier.NotApplicableMark+"not Linux"), ends("TestA/b", "skip"), ends("TestA", "pass"), ends("", "pass")},
 			passes: true, shows: "p TestA/b: not Linux",
 		},
+		"it excuses its subtests": {
+			events: []event{says("TestA", tier.NotApplicableMark+"theirs"), ends("TestA/b/c", "skip"), ends("TestA", "pass"), ends("", "pass")},
+			passes: true, shows: "p TestA: theirs",
+		},
 		"TestMain runs nothing": {
 			events: []event{ends("", "pass")},
 			shows:  "did not run 1 tests to their end, such as TestA",
