@@ -182,7 +182,7 @@ func newSizedStore(t *testing.T, n int, plain bool) *sizedStore {
 	for group := range n / 10 {
 		events := s.Watch(ctx, s.group(group), clientv3.WithPrefix())
 		go func() {
-			for range events { //nolint:revive // They only have to be read.
+			for range events { // They only have to be read.
 			}
 		}()
 	}

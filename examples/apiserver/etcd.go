@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"net/url"
@@ -43,16 +44,17 @@ func startEmbedded(dir string, members int) (_ *embedded, err error) {
 	if err != nil {
 		return nil, err
 	}
-	text := fmt.Sprintf("segments: %d\ncoordinator: {endpoints: [%q]}\nmembers:\n", segments, endpoint)
+	var text bytes.Buffer
+	fmt.Fprintf(&text, "segments: %d\ncoordinator: {endpoints: [%q]}\nmembers:\n", segments, endpoint)
 	for i := range members {
 		name := fmt.Sprintf("member-%d", i)
 		if endpoint, err = e.start(dir, name); err != nil {
 			return nil, err
 		}
-		text += fmt.Sprintf("  - {name: %s, endpoints: [%q]}\n", name, endpoint)
+		fmt.Fprintf(&text, "  - {name: %s, endpoints: [%q]}\n", name, endpoint)
 	}
 	e.file = filepath.Join(dir, "metaetcd.yaml")
-	return e, os.WriteFile(e.file, []byte(text), 0o600)
+	return e, os.WriteFile(e.file, text.Bytes(), 0o600)
 }
 
 // start starts one single-server cluster and returns its endpoint.

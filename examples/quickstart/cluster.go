@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -48,12 +49,13 @@ func startCluster() (_ *cluster, err error) {
 
 // writeFile writes the configuration file, which an operator would provide.
 func (c *cluster) writeFile() error {
-	text := fmt.Sprintf("coordinator: {endpoints: [%q]}\nmembers:\n", &c.coordinator.addr)
+	var text bytes.Buffer
+	fmt.Fprintf(&text, "coordinator: {endpoints: [%q]}\nmembers:\n", &c.coordinator.addr)
 	for _, m := range c.members {
-		text += fmt.Sprintf("  - {name: %s, endpoints: [%q]}\n", m.name, &m.addr)
+		fmt.Fprintf(&text, "  - {name: %s, endpoints: [%q]}\n", m.name, &m.addr)
 	}
 	c.file = filepath.Join(c.coordinator.dir, "metaetcd.yaml")
-	return os.WriteFile(c.file, []byte(text), 0o600)
+	return os.WriteFile(c.file, text.Bytes(), 0o600)
 }
 
 const sharedMemory = "/dev/shm"
