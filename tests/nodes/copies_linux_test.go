@@ -154,6 +154,7 @@ func TestClones(t *testing.T) {
 		l.restart()
 
 		before := identities(all[:2]...)
+		inImage := len(all[1].aside("ash")) // what the first part has left there
 		l.survive("a clone of a voter replaces a host", func() {
 			all[1].stop()
 			voter := all[1].takeImage()
@@ -163,7 +164,7 @@ func TestClones(t *testing.T) {
 			l.awaitWrites()
 			all[2].restore(voter)
 		}, func() { all[2].start() })
-		require.Len(t, all[2].aside("ash"), 1)
+		require.Len(t, all[2].aside("ash"), inImage+1)
 		require.Equal(t, before, identities(all[:2]...))
 	})
 }
