@@ -23,6 +23,7 @@ import (
 // Three servers write while the coordinator is replaced: first a live one and, at
 // night, then a dead one. No configuration changes.
 func TestCoordinatorReplace(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	long, servers, leases := tier.AtNight(), 1, 1
 	if long {

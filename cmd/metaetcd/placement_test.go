@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -75,6 +76,7 @@ func TestPlacementOfAPlainEtcd(t *testing.T) {
 }
 
 func TestCommandsUnderRules(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(
 		metaetcd.Rule{Prefix: "/r/", Members: []string{"member-0"}},

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -77,6 +78,7 @@ func setAlarm(t *testing.T, n *metaetcdtest.Node, action pb.AlarmRequest_AlarmAc
 }
 
 func TestMovesRefuseBadInput(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "/r/", Members: []string{"member-0"}}))
 	other := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // readAt reads all keys at a past revision.
@@ -61,6 +62,7 @@ func TestCompactByAgeWaitsOnePeriodAfterTheStart(t *testing.T) {
 }
 
 func TestCompactByCountBesideAnotherCompactor(t *testing.T) {
+	tier.Set(t, tier.CI)
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		const keep = 3
 		w.Open().Process.AutoCompact().ByCount(keep)

@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // lateWrites has a process that reads member 0 all the time, while member 1 is slow
@@ -86,6 +87,7 @@ func (w *lateWrites) put(late int32) int32 {
 
 // The time is that of the synctest bubble, in which only waiting takes any.
 func TestOneLateWriteDelaysNoReader(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newLateWrites(t)
 		for range 3 {
@@ -101,6 +103,7 @@ func TestOneLateWriteDelaysNoReader(t *testing.T) {
 // A writer that was never quicker loses one attempt to the fences. One that has just
 // become slow loses two.
 func TestSlowWriterGetsThrough(t *testing.T) {
+	tier.Set(t, tier.CI)
 	const always = 100
 	synctest.Test(t, func(t *testing.T) {
 		w := newLateWrites(t)

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // These tests bound how long a fault delays others. The time is that of the synctest
@@ -63,6 +64,7 @@ func dieDuring(t *testing.T, c *fakemeta.Cluster, req *pb.TxnRequest, write int3
 
 // A gap costs a grace period and a fence. Locks cost their TTL as well.
 func TestDeadWriterDelaysOthersBriefly(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for keys, limit := range map[int]time.Duration{1: 25 * time.Millisecond, 2: 500 * time.Millisecond} {
 		for step, died := 0, true; died; step++ {
 			died = false
@@ -108,6 +110,7 @@ func TestHungMemberDelaysOnlyItsOwnKeys(t *testing.T) {
 }
 
 func TestWritesResumeSoonAfterTheCoordinator(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, wiped := range []bool{false, true} {
 		t.Run(fmt.Sprint("wiped=", wiped), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

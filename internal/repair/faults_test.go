@@ -96,6 +96,7 @@ func TestARepairKilledAtAnyStepCanBeRepeated(t *testing.T) {
 // One command stops before a write, and sends it when another has finished and
 // users have written again.
 func TestALateWriteOfAnotherRepairHasNoEffect(t *testing.T) {
+	tier.Set(t, tier.CI)
 	atEveryWrite(t, func(t *testing.T, w *world, at func(etcdfake.Interceptor) etcdfake.Interceptor) {
 		p, want := w.damaged()
 		var overtaken sync.WaitGroup

@@ -16,11 +16,13 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // A process that cannot dial holds up the switch, while a large key is copied again
 // and again. Afterwards the past must still be readable.
 func TestAJoiningMemberIsCompacted(t *testing.T) {
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		const value = 300 << 10
 		f := newFleet(t, layout("ash"))

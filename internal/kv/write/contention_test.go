@@ -16,11 +16,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // Ten processes that repeatedly swap one key send few more requests than
 // commit. Without backoff, nine in ten swaps would be rejected.
 func TestContendedSwapsRarelyConflict(t *testing.T) {
+	tier.Set(t, tier.CI)
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
 		const each = 20
 		key := []byte(w.Key(0, 0))
