@@ -283,9 +283,10 @@ func TestTwoHostsAreLostAndTheirDataIsBroughtBack(t *testing.T) {
 		})
 
 		p = w.procedure("Bring back data that was moved aside")
+		ports := map[string]string{"ash": ":12410", "birch": ":12420"}
 		for _, name := range w.members() {
 			for step := 1; step <= 5; step++ {
-				p.run(step, " ash ", " "+name+" ")
+				p.run(step, " ash ", " "+name+" ", " ash=", " "+name+"=", ports["ash"], ports[name])
 			}
 			w.awaitWhole()
 			l.awaitWrites()
