@@ -80,6 +80,10 @@ func putPods(c *metaetcd.Client) {
 	}
 	_, err := c.Txn(ctx).Then(ops...).Commit()
 	check(err)
+	// The transaction returns once it is decided. A plan scans the members as they
+	// are, so wait until each has applied its part, as this read does.
+	_, err = c.Get(ctx, "/pods/", clientv3.WithPrefix())
+	check(err)
 }
 
 // podsOnCedar returns a layout that gives the pods a new member of their own.
