@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/examples
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227220505-dbf1ed8573d2
+	github.com/metaetcd/metaetcd v0.0.0-20261228092121-a66efdedc5dc
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227225523-8eeb7749466b
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1

@@ -89,7 +89,7 @@ require (
 )
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227220505-dbf1ed8573d2
+	github.com/metaetcd/metaetcd v0.0.0-20261228092121-a66efdedc5dc
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/v3 v3.7.3
 	go.etcd.io/etcd/server/v3 v3.7.3

@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/cmd/kube-apiserver
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261227220505-dbf1ed8573d2
+	github.com/metaetcd/metaetcd v0.0.0-20261228092121-a66efdedc5dc
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227225523-8eeb7749466b
 	github.com/spf13/cobra v1.10.2
