@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261228092121-a66efdedc5dc
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261227225523-8eeb7749466b
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261228092130-ba98a96fc6c2
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/v3 v3.7.3
