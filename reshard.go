@@ -8,9 +8,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/admin/reshard"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/reshard"
 )
 
 // Layout is a set of members and the placement of keys on them.

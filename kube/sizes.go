@@ -12,7 +12,7 @@ import (
 	"k8s.io/component-base/metrics/legacyregistry"
 	"k8s.io/klog/v2"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // sizeTimeout is how long a scrape waits for the clusters, as upstream does.

@@ -3,25 +3,25 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/backupcmd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/certificates"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/check"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/coordinator"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer/importercmd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/probe"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/repair"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot/snapshotcmd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/upgrade"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/certificates"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/check"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/coordinator"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/dev"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/importer"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/member"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/probe"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/repair"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/serve"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/snapshot"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/upgrade"
 )
 
-// commands returns the subcommands. Their packages under internal/ do not import each
+// commands returns the subcommands. Their packages in internal/command do not import each
 // other, so what one needs of another is passed here.
 func commands() []*cobra.Command {
 	return []*cobra.Command{
@@ -34,9 +34,9 @@ func commands() []*cobra.Command {
 		coordinator.Command(),
 		reshard.Command(),
 		placement.Command(),
-		importercmd.Command(),
-		snapshotcmd.Command(),
-		backupcmd.Command(),
+		importer.Command(),
+		snapshot.Command(),
+		backup.Command(),
 		check.Command(),
 		probe.Command(),
 		repair.Command(),

@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"

@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"

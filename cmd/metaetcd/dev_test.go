@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

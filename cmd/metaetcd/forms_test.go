@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/serve"
 )
 
 // accepted checks that serve takes its flags, and goes on to miss its clusters.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )

@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A package that defines commands is imported only here. What two commands share
-// belongs in a library.
+// The packages that define commands are those in internal/command, and they are
+// imported only here. What two commands share belongs in a library.
 func TestNoPackageImportsACommand(t *testing.T) {
 	const module = "github.com/metaetcd/metaetcd/cmd/metaetcd/"
 	definesCommand := regexp.MustCompile(`(?m)^func \w*Command\(.*\*cobra\.Command \{$`)
@@ -37,7 +37,10 @@ func TestNoPackageImportsACommand(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, err)
-	require.True(t, isCommand["internal/serve"], "the search finds commands")
+	require.True(t, isCommand["internal/command/serve"], "the search finds commands")
+	for dir := range isCommand {
+		assert.Equal(t, "internal/command", path.Dir(dir), "%s defines commands", dir)
+	}
 	for file, imported := range imports {
 		for _, dir := range imported {
 			assert.False(t, isCommand[dir], "%s imports %s, which defines commands", file, dir)

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/dev"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/serve"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/dev"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/serve"
 	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 

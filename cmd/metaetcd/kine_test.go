@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/placement"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

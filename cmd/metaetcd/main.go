@@ -22,8 +22,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/node"
 )
 
 func main() {

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/placement"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

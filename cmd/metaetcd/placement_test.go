@@ -14,8 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/placement"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/placement"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"

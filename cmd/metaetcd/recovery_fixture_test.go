@@ -22,7 +22,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

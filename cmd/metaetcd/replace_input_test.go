@@ -12,7 +12,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/member"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

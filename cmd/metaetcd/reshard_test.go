@@ -13,10 +13,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/member"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/member"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/reshard"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/status"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )

@@ -19,7 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"

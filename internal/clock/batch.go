@@ -9,9 +9,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // batch is a set of calls that share one transaction. Callers can join it,

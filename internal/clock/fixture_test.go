@@ -12,7 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"

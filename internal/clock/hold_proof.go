@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/notify"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

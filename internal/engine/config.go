@@ -10,7 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/tracing"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 )
 
 // Config is the validated configuration of a process, with defaults filled in.

@@ -17,8 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 func (e *Engine) commitConfig() commit.Config {

@@ -7,12 +7,12 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/admin/reshard"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
-	"github.com/metaetcd/metaetcd/internal/reshard"
 )
 
 // NewMover returns a mover for one call, which runs in this process.

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )

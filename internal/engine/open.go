@@ -21,8 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/observe"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // Engine holds the components of a process for one version of the topology. It is

@@ -22,10 +22,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/watch"
 	"github.com/metaetcd/metaetcd/internal/observe"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Process is one process of a meta cluster. It has one Engine at a time, and

@@ -20,10 +20,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/replace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/replace"
 )
 
 // moveToD returns the layout that takes "b/m/" from b to the new member d.

@@ -19,12 +19,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/replace"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )

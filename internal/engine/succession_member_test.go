@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/replace"
+	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"

@@ -8,11 +8,11 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // required names the members that must have a grant's record before the caller

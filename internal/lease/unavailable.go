@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

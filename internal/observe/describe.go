@@ -9,10 +9,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/admin/reshard"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/reshard"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 

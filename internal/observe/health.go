@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // Health reads the clock and each member's records, and checks for alarms and

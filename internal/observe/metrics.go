@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/tracing"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 )
 
 // Metrics holds the Prometheus counters and histograms of one process. They

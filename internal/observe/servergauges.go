@@ -7,15 +7,15 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
-	"github.com/metaetcd/metaetcd/internal/expiry"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 )
 
 // serverGauges reports on each etcd server. It asks them during the scrape, so a
 // process that nobody scrapes sends nothing.
 type serverGauges struct {
 	up     *prometheus.Desc
-	expiry expiry.Gauge
+	expiry certexpiry.Gauge
 }
 
 func newServerGauges() serverGauges {
@@ -23,7 +23,7 @@ func newServerGauges() serverGauges {
 		up: prometheus.NewDesc("metaetcd_server_up",
 			"1 if an etcd server of a member or the coordinator responds, votes and has a leader, otherwise 0.",
 			[]string{"member", "server"}, nil),
-		expiry: expiry.ServerGauge(),
+		expiry: certexpiry.ServerGauge(),
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/watch"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // Subject has the parts of an engine that are observed. It is safe for concurrent use.

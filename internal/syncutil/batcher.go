@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/tracing"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 )
 
 // BatcherConfig configures a Batcher for requests of type Q and responses of

@@ -27,7 +27,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/expiry"
+	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -68,7 +68,7 @@ func exported(t *testing.T) (all series, ours []string) {
 	cfg.Metrics = reg
 	files, err := transport.SelfCert(zap.NewNop(), t.TempDir(), []string{"127.0.0.1:0"}, 1)
 	require.NoError(t, err)
-	reg.MustRegister(expiry.Files(files.CertFile))
+	reg.MustRegister(certexpiry.Files(files.CertFile))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cli, err := metaetcd.New(ctx, cfg)
@@ -96,7 +96,7 @@ func exported(t *testing.T) (all series, ours []string) {
 			ours = append(ours, name)
 		}
 	}
-	source, err = os.ReadFile("../../cmd/metaetcd/internal/node/health.go")
+	source, err = os.ReadFile("../../cmd/metaetcd/internal/command/node/health.go")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`metaetcd_node_\w+`).FindAllString(string(source), -1) {
 		all[name] = map[string]bool{"job": true, "instance": true, "etcd": true}

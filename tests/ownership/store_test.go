@@ -8,8 +8,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 // store adapts an engine to the workload. It replaces metaetcd.Client because

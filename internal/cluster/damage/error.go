@@ -7,7 +7,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )

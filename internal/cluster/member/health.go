@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 

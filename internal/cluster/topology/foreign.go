@@ -7,7 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 

@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // Version returns the version of an etcd cluster's servers, or an empty string

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
-	"github.com/metaetcd/metaetcd/internal/tracing"
 )
 
 // Op is one write to a member. Its callbacks run on the write queue's

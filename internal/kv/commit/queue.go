@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"

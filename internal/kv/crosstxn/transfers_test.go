@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )

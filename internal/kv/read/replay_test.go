@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"pgregory.net/rapid"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 

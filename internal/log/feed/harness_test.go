@@ -26,10 +26,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/log/watch"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
-	"github.com/metaetcd/metaetcd/internal/watch"
 )
 
 // feedHarness is a meta cluster of two or more members. It needs a synctest

@@ -12,7 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"

@@ -28,55 +28,56 @@ type layer struct {
 
 // foundation lists the packages that any package further down the table may
 // import without naming them.
-var foundation = []string{"tracing", "expiry", "syncutil", "keyspace", "format", "cluster/request"}
+var foundation = []string{"observe/tracing", "observe/certexpiry", "syncutil", "keyspace", "format", "etcd/request"}
 
 // layers is the import table. A package imports only those listed before it.
 var layers = []layer{
-	{name: "tracing", pure: true},
-	{name: "expiry", pure: true},
+	{name: "observe/tracing", pure: true},
+	{name: "observe/certexpiry", pure: true},
 	{name: "syncutil", pure: true},
 	{name: "keyspace", pure: true},
 	{name: "format", pure: true},
-	{name: "cluster/request", pure: true},
+	{name: "etcd/request", pure: true},
 
 	{name: "kv/translate", pure: true},
 	{name: "log/mergedlog", pure: true},
 	{name: "bridge"},
-	{name: "cluster/wire"},
+	{name: "etcd/wire"},
 
-	{name: "clock", imports: "cluster/wire"},
-	{name: "cluster/topology", imports: "clock cluster/wire"},
-	{name: "cluster/directory", imports: "clock cluster/topology cluster/wire"},
-	{name: "cluster/registry", imports: "clock cluster/wire"},
-	{name: "cluster/maintain", imports: "cluster/wire"},
-	{name: "kv/commit", imports: "cluster/wire kv/translate log/mergedlog"},
-	{name: "log/history", imports: "cluster/wire log/mergedlog"},
-	{name: "watch", imports: "log/history log/mergedlog"},
+	{name: "clock", imports: "etcd/wire"},
+	{name: "cluster/topology", imports: "clock etcd/wire"},
+	{name: "cluster/directory", imports: "clock cluster/topology etcd/wire"},
+	{name: "cluster/registry", imports: "clock etcd/wire"},
+	{name: "admin/bulk", imports: "etcd/wire"},
+	{name: "kv/commit", imports: "etcd/wire kv/translate log/mergedlog"},
+	{name: "log/history", imports: "etcd/wire log/mergedlog"},
+	{name: "log/watch", imports: "log/history log/mergedlog"},
 
-	{name: "cluster/member", imports: "cluster/topology cluster/wire kv/translate log/history log/mergedlog"},
-	{name: "cluster/damage", imports: "clock cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
-	{name: "lease", imports: "clock cluster/member cluster/wire kv/translate"},
-	{name: "log/feed", imports: "clock cluster/damage cluster/member cluster/wire lease log/history log/mergedlog"},
+	{name: "cluster/member", imports: "cluster/topology etcd/wire kv/translate log/history log/mergedlog"},
+	{name: "cluster/damage", imports: "clock cluster/member cluster/topology etcd/wire log/history log/mergedlog"},
+	{name: "lease", imports: "clock cluster/member etcd/wire kv/translate"},
+	{name: "log/feed", imports: "clock cluster/damage cluster/member etcd/wire lease log/history log/mergedlog"},
 	{name: "kv/read", imports: "clock cluster/member kv/commit kv/translate lease log/feed log/mergedlog"},
-	{name: "kv/crosstxn", imports: "cluster/member cluster/wire kv/commit kv/translate log/feed log/mergedlog"},
-	{name: "kv/write", imports: "cluster/member cluster/wire kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
-	{name: "authstore", imports: "clock cluster/member cluster/registry cluster/wire lease"},
-	{name: "change", imports: "clock cluster/damage cluster/member cluster/topology cluster/wire kv/crosstxn lease"},
-	{name: "reshard", imports: "change clock cluster/maintain cluster/member cluster/topology cluster/wire log/history log/mergedlog"},
-	{name: "replace", imports: "authstore change clock cluster/damage cluster/directory cluster/maintain cluster/topology " +
-		"cluster/wire lease"},
-	{name: "compact", imports: "clock cluster/damage cluster/directory cluster/member cluster/wire kv/read log/feed"},
-	{name: "observe", imports: "clock cluster/damage cluster/directory cluster/member cluster/registry cluster/wire lease " +
-		"log/feed reshard watch"},
-	{name: "engine", imports: "authstore bridge clock cluster/damage cluster/directory cluster/member cluster/registry " +
-		"cluster/topology cluster/wire compact kv/commit kv/crosstxn kv/read kv/translate kv/write lease " +
-		"log/feed log/history log/mergedlog observe replace reshard watch"},
-	{name: "repair", imports: "change clock cluster/damage cluster/maintain cluster/registry cluster/topology cluster/wire " +
-		"log/history log/mergedlog"},
+	{name: "kv/crosstxn", imports: "cluster/member etcd/wire kv/commit kv/translate log/feed log/mergedlog"},
+	{name: "kv/write", imports: "cluster/member etcd/wire kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
+	{name: "authstore", imports: "clock cluster/member cluster/registry etcd/wire lease"},
+	{name: "admin/freeze", imports: "clock cluster/damage cluster/member cluster/topology etcd/wire kv/crosstxn lease"},
+	{name: "admin/reshard", imports: "admin/bulk admin/freeze clock cluster/member cluster/topology etcd/wire log/history " +
+		"log/mergedlog"},
+	{name: "admin/replace", imports: "admin/bulk admin/freeze authstore clock cluster/damage cluster/directory " +
+		"cluster/topology etcd/wire lease"},
+	{name: "compact", imports: "clock cluster/damage cluster/directory cluster/member etcd/wire kv/read log/feed"},
+	{name: "observe", imports: "admin/reshard clock cluster/damage cluster/directory cluster/member cluster/registry " +
+		"etcd/wire lease log/feed log/watch"},
+	{name: "engine", imports: "admin/replace admin/reshard authstore bridge clock cluster/damage cluster/directory " +
+		"cluster/member cluster/registry cluster/topology compact etcd/wire kv/commit kv/crosstxn kv/read kv/translate kv/write " +
+		"lease log/feed log/history log/mergedlog log/watch observe"},
+	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
+		"etcd/wire log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease"},
-	{name: "configfile", imports: "cluster/directory cluster/topology cluster/wire"},
-	{name: "", imports: "authstore bridge clock cluster/directory cluster/member cluster/topology cluster/wire configfile " +
-		"engine kv/commit kv/translate observe replace reshard service"},
+	{name: "configfile", imports: "cluster/directory cluster/topology etcd/wire"},
+	{name: "", imports: "admin/replace admin/reshard authstore bridge clock cluster/directory cluster/member " +
+		"cluster/topology configfile engine etcd/wire kv/commit kv/translate observe service"},
 	{name: "fromfile", imports: "configfile"},
 
 	{name: "testutil/arch"},

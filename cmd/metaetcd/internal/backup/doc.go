@@ -14,7 +14,7 @@
 // decide nothing but the state that a time means (state.go).
 //
 // log.go lists the recorded writes, and putback.go writes some keys of a state to
-// the running meta cluster. Package backupcmd has the commands.
+// the running meta cluster. Package backup has the commands.
 //
 // # Invariants
 //

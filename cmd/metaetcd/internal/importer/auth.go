@@ -18,7 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 

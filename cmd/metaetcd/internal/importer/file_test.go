@@ -24,7 +24,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer/importercmd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/importer"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -56,7 +56,7 @@ func importFile(t *testing.T, into *metaetcdtest.Cluster, file string, args ...s
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var out bytes.Buffer
-	cmd := importercmd.Command()
+	cmd := importer.Command()
 	cmd.SetArgs(args)
 	cmd.SetOut(&out)
 	cmd.SilenceErrors, cmd.SilenceUsage = true, true

@@ -25,7 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 

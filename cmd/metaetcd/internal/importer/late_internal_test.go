@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 

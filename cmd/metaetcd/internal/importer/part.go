@@ -15,7 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )

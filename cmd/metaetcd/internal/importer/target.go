@@ -11,10 +11,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/cluster/maintain"
-	"github.com/metaetcd/metaetcd/internal/cluster/request"
+	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -39,10 +39,10 @@ func (c importClaim) Renew(int) *pb.TxnRequest { return c.Import.Renew() }
 type target struct {
 	claim   Claim
 	ring    *keyspace.Ring
-	names   []string           // of the ring's members
-	members []pb.KVClient      // nil for a member that is not being filled
-	readers []clientv3.KV      // the same, but they wait for a member that restarts
-	writers []*maintain.Writer // the same, guarded by the `import` record
+	names   []string       // of the ring's members
+	members []pb.KVClient  // nil for a member that is not being filled
+	readers []clientv3.KV  // the same, but they wait for a member that restarts
+	writers []*bulk.Writer // the same, guarded by the `import` record
 
 	statuses []func(context.Context) (*pb.StatusResponse, error) // the same
 }
@@ -51,7 +51,7 @@ type target struct {
 func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client) *target {
 	t := &target{claim: claim, ring: ring, names: ring.Names()}
 	n := len(t.names)
-	t.members, t.readers, t.writers = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]*maintain.Writer, n)
+	t.members, t.readers, t.writers = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]*bulk.Writer, n)
 	t.statuses = make([]func(context.Context) (*pb.StatusResponse, error), n)
 	for i, name := range t.names {
 		if client := clients[name]; client != nil {
@@ -140,8 +140,8 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 }
 
 // newWriter returns the writer for a member.
-func (t *target) newWriter(member int) *maintain.Writer {
-	e := maintain.Etcd{Name: t.names[member], KV: t.members[member]}
+func (t *target) newWriter(member int) *bulk.Writer {
+	e := bulk.Etcd{Name: t.names[member], KV: t.members[member]}
 	renew := func(ctx context.Context) (int64, error) {
 		resp, err := e.Txn(ctx, t.claim.Renew(member))
 		if err == nil && !resp.Succeeded {
@@ -149,14 +149,14 @@ func (t *target) newWriter(member int) *maintain.Writer {
 		}
 		return resp.GetHeader().GetRevision(), err
 	}
-	return &maintain.Writer{Etcd: e, Guard: format.KeyImport, Compares: t.claim.Guard(member), Renew: renew}
+	return &bulk.Writer{Etcd: e, Guard: format.KeyImport, Compares: t.claim.Guard(member), Renew: renew}
 }
 
 // write retries a batch until the member acknowledges it.
 func (t *target) write(ctx context.Context, member int, changes []change) error {
 	failed := false // so some of the changes may be applied already
 	return wire.Halve(changes, func(part []change) error {
-		err := maintain.Again.Do(ctx, func(ctx context.Context) error {
+		err := bulk.Again.Do(ctx, func(ctx context.Context) error {
 			err := t.try(ctx, member, part, failed)
 			failed = failed || err != nil
 			return err

@@ -16,7 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // Topology is the output of `metaetcd reshard status`, and of a move that has ended.

@@ -22,7 +22,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // checks backs etcd's health endpoints. Only /health depends on the members: a

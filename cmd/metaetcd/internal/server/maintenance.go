@@ -18,7 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // maintenanceServer implements etcd's Maintenance service over all clusters. No

@@ -8,7 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // etcdMetrics exports those of etcd's metrics that mean the same for a meta

@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/clock"
-	"github.com/metaetcd/metaetcd/internal/cluster/wire"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 

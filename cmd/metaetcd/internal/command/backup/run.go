@@ -1,0 +1,144 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/spf13/cobra"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
+)
+
+type runFlags struct {
+	clusters *connect.Flags
+	log      *cli.Log
+	to       string
+	listen   []string
+	cfg      backup.Config
+}
+
+// minInterval catches a wrong unit. Each interval adds a file.
+const minInterval = 10 * time.Millisecond
+
+// bucketHeadInterval spaces out the heads in a bucket, which bills each request and
+// may keep each version.
+const bucketHeadInterval = time.Minute
+
+func runCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "run",
+		Short: "Record every write until stopped",
+		Long: `Save a snapshot, and then every write with its time, the leases and the users, until stopped.
+
+The run continues where an earlier one has ended. It takes a new snapshot on a schedule, and when a compaction or a replaced member has
+broken its watch. It outlasts outages of the clusters and of the target. Several runs may write to one directory.
+
+For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
+AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
+		Example: `  metaetcd backup run --to /var/backups/metaetcd --config cluster.yaml
+  metaetcd backup run --to s3://backups/production --keep 72h --config cluster.yaml`,
+		Args: cobra.NoArgs,
+	}
+	fs := cmd.Flags()
+	f := &runFlags{clusters: connect.AddFlags(fs), log: cli.AddLogFlags(fs, zapcore.InfoLevel, "json")}
+	fs.StringVar(&f.to, "to", "", "`directory` of the backup, or s3://BUCKET/PREFIX")
+	fs.DurationVar(&f.cfg.Interval, "interval", 2*time.Second, "how often new writes are saved")
+	fs.DurationVar(&f.cfg.SnapshotInterval, "snapshot-interval", time.Hour, "how often a snapshot is saved")
+	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "how far back every moment can be restored")
+	fs.StringVar(&f.cfg.TempDir, "temp-dir", "",
+		"`directory` for temporary files, which take up to twice the size of the data (default: the system's)")
+	fs.StringSliceVar(&f.listen, "listen-metrics-urls", nil, "http:// `URLs` that serve /metrics")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), cmd.ErrOrStderr()) }
+	return cmd
+}
+
+func (f *runFlags) check() error {
+	switch {
+	case f.to == "":
+		return cli.Usagef("name the directory of the backup with --to")
+	case f.cfg.Interval < minInterval:
+		return cli.Usagef("--interval must be at least %s", minInterval)
+	case f.cfg.SnapshotInterval < f.cfg.Interval:
+		return cli.Usagef("--snapshot-interval must not be shorter than --interval")
+	case f.cfg.Keep <= 0:
+		return cli.Usagef("--keep must be more than 0")
+	}
+	probe, err := os.CreateTemp(f.cfg.TempDir, "metaetcd-backup-*")
+	if err != nil {
+		return fmt.Errorf("--temp-dir: %w", err)
+	}
+	return errors.Join(probe.Close(), os.Remove(probe.Name()))
+}
+
+func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
+	if err := f.check(); err != nil {
+		return err
+	}
+	cfg := f.cfg
+	if cfg.Logger, err = f.log.Logger(stderr); err != nil {
+		return err
+	}
+	defer f.log.Close()
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	registry.MustRegister(certexpiry.Files(f.clusters.CertificateFiles()...))
+	stop, err := serveMetrics(f.listen, registry)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	clusters, err := f.clusters.Dial(ctx, cfg.Logger)
+	if err != nil {
+		return backup.UnlessEnded(ctx, err)
+	}
+	defer func() { err = errors.Join(err, clusters.Close()) }()
+	if cfg.Store, err = store.Create(f.to); err != nil {
+		return err
+	}
+	if store.IsS3(f.to) {
+		cfg.HeadInterval = bucketHeadInterval
+	}
+	cfg.Metrics, cfg.Timeout = registry, clusters.Timeout()
+	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
+		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
+	}
+	return backup.Run(ctx, cfg)
+}
+
+// serveMetrics serves /metrics at some URLs until stop is called.
+func serveMetrics(urls []string, from prometheus.Gatherer) (stop func(), err error) {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(from, promhttp.HandlerOpts{}))
+	server := &http.Server{Handler: mux, ReadTimeout: time.Minute, WriteTimeout: time.Minute}
+	stop = func() { _ = server.Close() }
+	for _, text := range urls {
+		u, err := url.Parse(text)
+		if err != nil || u.Scheme != "http" || u.Port() == "" {
+			stop()
+			return nil, cli.Usagef("--listen-metrics-urls: want http://HOST:PORT")
+		}
+		listener, err := net.Listen("tcp", u.Host)
+		if err != nil {
+			stop()
+			return nil, fmt.Errorf("--listen-metrics-urls: %w", err)
+		}
+		go func() { _ = server.Serve(listener) }() // it closes the listener
+	}
+	return stop, nil
+}

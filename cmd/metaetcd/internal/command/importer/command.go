@@ -1,0 +1,201 @@
+// Package importer implements `metaetcd import`.
+package importer
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"sync"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+)
+
+type command struct {
+	clusters  *connect.Flags
+	from      *connect.Source
+	backup    *importer.BackupFlags
+	follow    bool
+	dryRun    bool
+	bump      int64
+	bumpGiven bool
+	highest   int64 // that the continuous backups among the sources know of
+
+	skipReserved  bool
+	skipPasswords bool
+	skipAuth      bool
+}
+
+// maxBump leaves enough revisions for any realistic workload.
+const maxBump = 1 << 60
+
+// Command returns `metaetcd import`.
+func Command() *cobra.Command {
+	c := &command{}
+	cmd := &cobra.Command{
+		Use:   "import",
+		Short: "Import an etcd or a snapshot into a new meta cluster",
+		Long: `Copy an etcd, or a snapshot of one, into an empty coordinator and empty members, and make them a meta cluster.
+
+Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
+there. To resume an interrupted import, run it again.
+
+From the directory of "metaetcd backup run", or its s3:// URL, it copies the newest state, or that of --to-revision or --to-time. The meta
+cluster then continues after the highest revision in the whole backup, plus --bump-revision.
+
+With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
+cluster continues after the highest revision. A snapshot may be packed with zip or gzip.
+
+Users and roles are copied, and authentication stays enabled. Only a snapshot has their password hashes: a running etcd with users needs
+--skip-passwords or --skip-auth.
+
+With --follow, the source may take writes until you cut over with Enter or SIGUSR1. Then stop its writers. Once it has been idle for a second,
+all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
+source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
+		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
+  metaetcd import --from backup.db --config cluster.yaml
+  metaetcd import --from http://main:2379 --from-prefix /registry/events/=http://events:2379 --config cluster.yaml --follow`,
+		Args: cobra.NoArgs,
+	}
+	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())
+	c.backup = importer.AddBackupFlags(cmd.Flags())
+	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
+	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
+	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
+		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back "+
+			"(default: 1000000000 for a continuous backup, otherwise 0)")
+	cmd.Flags().Bool("mark-compacted", false,
+		"has no effect, because older revisions always count as compacted; accepted as in etcdutl")
+	cmd.Flags().BoolVar(&c.skipReserved, "skip-reserved-keys", false,
+		"omit keys that begin with byte 0, which a meta cluster cannot hold, instead of failing")
+	cmd.Flags().BoolVar(&c.skipPasswords, "skip-passwords", false,
+		"import the users of a running etcd without their passwords, except that of --from-user")
+	cmd.Flags().BoolVar(&c.skipAuth, "skip-auth", false,
+		"import no users and roles, so that the meta cluster asks for no login")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		c.bumpGiven = cmd.Flags().Changed("bump-revision")
+		return c.run(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
+	}
+	return cmd
+}
+
+func (c *command) run(ctx context.Context, in io.Reader, out io.Writer) error {
+	err := c.runImport(ctx, in, out)
+	if errors.Is(err, context.Canceled) && ctx.Err() != nil {
+		return errors.New("interrupted: run it again with the same flags to resume")
+	}
+	return err
+}
+
+func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (err error) {
+	if err := c.from.Check(); err != nil {
+		return err
+	}
+	var files []string
+	for _, from := range c.from.All() {
+		if from.File() != "" {
+			files = append(files, from.File())
+		}
+	}
+	if err := c.backup.Check(files...); err != nil {
+		return err
+	}
+	if c.follow && len(files) > 0 {
+		return cli.Usagef("--follow needs an etcd, but %s is a file", files[0])
+	}
+	if c.backup.SkipHashCheck && len(files) == 0 {
+		return cli.Usagef("--skip-hash-check is for a file, but --from names an etcd")
+	}
+	if c.skipPasswords && c.from.File() != "" {
+		return cli.Usagef("--skip-passwords is for an etcd, but %s is a file, which has the password hashes",
+			c.from.File())
+	}
+	if c.skipPasswords && c.skipAuth {
+		return cli.Usagef("--skip-passwords imports the users and --skip-auth does not: choose one")
+	}
+	if c.bump < 0 || c.bump > maxBump {
+		return cli.Usagef("--bump-revision must be between 0 and %d", int64(maxBump))
+	}
+	clusters, err := c.clusters.Dial(ctx, zap.NewNop())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, clusters.Close()) }()
+	cfg := importer.Config{
+		Bump: c.bump, SkipReserved: c.skipReserved, SkipPasswords: c.skipPasswords, SkipAuth: c.skipAuth,
+		DryRun: c.dryRun, Out: out, Timeout: c.clusters.Timeout(),
+	}
+	if cfg.Target, _, err = clusters.Config(ctx); err != nil {
+		return err
+	}
+	var sources []importer.Prefixed
+	for _, from := range c.from.All() {
+		s, closer, openErr := c.open(ctx, from, out)
+		if openErr != nil {
+			return openErr
+		}
+		defer func() { err = errors.Join(err, closer.Close()) }()
+		sources = append(sources, s)
+	}
+	cfg.Source, cfg.Name, cfg.Prefixed = sources[0].Source, sources[0].Name, sources[1:]
+	cfg.Above = c.highest
+	if c.highest != 0 && !c.bumpGiven {
+		cfg.Bump = backup.Bump
+	}
+	if c.bump != 0 && c.from.File() == "" { // a resumed import derives the cutover revision from the bump
+		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
+	}
+	if c.follow && !c.dryRun {
+		cut, stop := cutOver(in)
+		defer stop()
+		cfg.CutOver = cut
+	}
+	return importer.Run(ctx, cfg)
+}
+
+// open opens a backup, or connects to an etcd.
+func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer) (importer.Prefixed, io.Closer, error) {
+	if from.File() == "" {
+		etcd, name, err := from.Dial(ctx, c.clusters.Timeout(), zap.NewNop())
+		return importer.Prefixed{Source: etcd, Name: name, Prefixes: from.Prefixes}, etcd, err
+	}
+	b, err := c.backup.Open(ctx, from.File(), out)
+	if err != nil {
+		return importer.Prefixed{}, nil, err
+	}
+	c.highest = max(c.highest, b.Highest)
+	return importer.Prefixed{Source: b.Source, Name: b.Name, Prefixes: from.Prefixes}, b, nil
+}
+
+// cutOver returns a channel that is closed when in yields a line or the cutover
+// signal arrives.
+func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
+	triggered, signals, quit := make(chan struct{}), make(chan os.Signal, 1), make(chan struct{})
+	trigger := sync.OnceFunc(func() { close(triggered) })
+	notify(signals)
+	go func() {
+		select {
+		case <-signals:
+			trigger()
+		case <-quit:
+		}
+	}()
+	go func() { // may run until exit, as a terminal read cannot be interrupted
+		if _, err := bufio.NewReader(in).ReadString('\n'); err == nil {
+			trigger()
+		}
+	}()
+	return triggered, func() {
+		signal.Stop(signals)
+		close(quit)
+	}
+}

@@ -1,0 +1,237 @@
+package placement
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// tally counts the keys of one member.
+type tally struct {
+	owners *survey.Owners
+	name   string // of the member
+
+	owned, strays Size
+	moving        Size          // the part of owned that has another member in the other layout
+	explained     Size          // the part of strays that the move has put or left here
+	byRule        map[int]Size  // by the result of ring.RuleOf
+	writes        map[int]int64 // of owned keys, likewise
+	prefixes      ranking
+	tenants       shares // nil without --tenants
+	err           error  // if set, the counts are partial and are not reported
+}
+
+// sizeOf returns the size of a member's pair as users see it.
+func sizeOf(kv *mvccpb.KeyValue) Size {
+	value := kv.Value
+	if _, user, err := format.ParseHeader(value); err == nil { // `metaetcd check` reports the others
+		value = user
+	}
+	return Size{Keys: 1, Bytes: int64(len(kv.Key) + len(value))}
+}
+
+func (t *tally) add(kv *mvccpb.KeyValue) {
+	size := sizeOf(kv)
+	owner, other := t.owners.Of(kv.Key)
+	if owner != t.name {
+		t.strays.add(size)
+		if other == t.name {
+			t.explained.add(size)
+		}
+		return
+	}
+	if other != owner {
+		t.moving.add(size)
+	}
+	rule := t.owners.Ring.RuleOf(kv.Key)
+	sum := t.byRule[rule]
+	sum.add(size)
+	t.byRule[rule] = sum
+	t.owned.add(size)
+	t.prefixes.add(kv.Key, size)
+	if t.tenants != nil {
+		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).held.add(size)
+	}
+}
+
+// addWrite ignores the copies and deletes by which a move changes other members
+// than a key's owner.
+func (t *tally) addWrite(kv *mvccpb.KeyValue) {
+	if owner, _ := t.owners.Of(kv.Key); owner != t.name {
+		return
+	}
+	t.writes[t.owners.Ring.RuleOf(kv.Key)]++
+	t.prefixes.addWrite(kv.Key)
+	if t.tenants != nil {
+		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).written.add(sizeOf(kv))
+	}
+}
+
+func (t *tally) unavailable() error { return fmt.Errorf("member %s is unavailable: %w", t.name, t.err) }
+
+// count reads all members concurrently.
+func (c *command) count(
+	ctx context.Context, members []metaetcd.Member, recorded format.TopologyRecord, owners *survey.Owners, side io.Writer,
+) []tally {
+	if c.watch > 0 {
+		fmt.Fprintf(side, "counting writes for %s\n", c.watch)
+	}
+	progress := cli.NewProgress(side, "keys read", 0)
+	names, separator := survey.InUse(recorded), cmp.Or(recorded.Separator, keyspace.DefaultSeparator)
+	tallies := make([]tally, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		t := &tallies[i]
+		*t = tally{
+			owners:   owners,
+			name:     name,
+			byRule:   map[int]Size{},
+			writes:   map[int]int64{},
+			prefixes: ranking{separator: separator, depth: c.depth, top: c.top},
+		}
+		if c.tenants {
+			t.tenants = shares{}
+		}
+		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
+		if at < 0 {
+			t.err = errors.New("it is not configured: name it with --member, or in the file")
+			continue
+		}
+		wg.Go(func() {
+			client := members[at].Client
+			kv := survey.KV(ctx, client, topology.IdentityByName(recorded, name))
+			if c.watch > 0 {
+				t.err = etcd{kv: kv, watcher: client, timeout: c.flags.Timeout()}.eachWrite(ctx, c.watch, t.addWrite)
+			}
+			if t.err == nil {
+				t.err = eachKey(ctx, kv, c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
+					t.add(kv)
+					progress.Add(1)
+				})
+			}
+			if t.err != nil {
+				t.err = survey.Explain(ctx, []survey.Cluster{{Member: name, Client: client}}, t.err)
+			}
+		})
+	}
+	wg.Wait()
+	progress.Done()
+	return tallies
+}
+
+// summarize returns a report that is valid for the members that could be read. The
+// error names the others.
+func summarize(ring *keyspace.Ring, move *Move, window Window, tallies []tally) (*Report, error) {
+	usage := func(index int, rule keyspace.Rule) RuleUsage {
+		u := RuleUsage{Rule: describe(ring, rule)}
+		var writes int64
+		for _, t := range tallies {
+			if t.err == nil {
+				u.add(t.byRule[index])
+				writes += t.writes[index]
+			} else if slices.Contains(u.Members, t.name) {
+				u.Incomplete = true
+			}
+		}
+		u.Rate = window.rate(writes)
+		return u
+	}
+	r := &Report{
+		Window: window,
+		Move:   move,
+		Rules:  []RuleUsage{},
+		NoRule: usage(keyspace.NoRule, keyspace.Rule{Segments: ring.Policy().Segments}),
+	}
+	for i, rule := range ring.Rules() {
+		r.Rules = append(r.Rules, usage(i, rule))
+	}
+	var unread []error
+	for _, t := range tallies {
+		var writes int64
+		for _, n := range t.writes {
+			writes += n
+		}
+		m := Member{
+			Name:     t.name,
+			Size:     t.owned,
+			Rate:     window.rate(writes),
+			Strays:   t.strays,
+			Prefixes: t.prefixes.result(window),
+		}
+		if t.err != nil {
+			m = Member{Name: t.name, Prefixes: []Prefix{}, Error: t.err.Error()}
+			unread = append(unread, t.unavailable())
+		}
+		r.Members = append(r.Members, m)
+		switch {
+		case move == nil:
+		case t.err != nil:
+			move.Incomplete = true
+		default:
+			move.add(t.moving)
+			move.Strays.add(t.explained)
+		}
+	}
+	return r, errors.Join(unread...)
+}
+
+const (
+	maxPageKeys = 4096
+	// maxPageBytes bounds memory: a larger page is dropped unread, and requested
+	// again with fewer keys.
+	maxPageBytes = 4 * request.PageBytes
+)
+
+// eachKey calls f with a member's user keys in ascending order. Each page is
+// read at the latest revision, so a compaction cannot end the scan.
+func eachKey(ctx context.Context, kv pb.KVClient, timeout time.Duration, f func(*mvccpb.KeyValue)) error {
+	all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: maxPageKeys}
+	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return readPage(ctx, kv, timeout, r) }
+	for page, err := range request.Pages(all, read) {
+		if err != nil {
+			return rpctypes.Error(err)
+		}
+		for _, one := range page.Kvs {
+			f(one)
+		}
+	}
+	return nil
+}
+
+func readPage(
+	ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest,
+) (*pb.RangeResponse, error) {
+	maxBytes := maxPageBytes
+	if req.Limit == 1 {
+		maxBytes = math.MaxInt32
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	page, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+		return kv.Range(ctx, req, grpc.MaxCallRecvMsgSize(maxBytes))
+	})
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return nil, fmt.Errorf("no response within %s: %w", timeout, ctx.Err())
+	}
+	return page, err
+}

@@ -1,8 +1,0 @@
-//go:build !unix
-
-package importercmd
-
-import "os"
-
-// notify does nothing, because this platform has no SIGUSR1.
-func notify(chan<- os.Signal) {}

@@ -1,0 +1,210 @@
+package wire_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+var errEnough = errors.New("enough")
+
+// slowEvents delays each watch response with events, and so all that follow it.
+type slowEvents struct {
+	grpc.ClientStream
+	delay time.Duration
+}
+
+func (s slowEvents) RecvMsg(m any) error {
+	if err := s.ClientStream.RecvMsg(m); err != nil || len(m.(*pb.WatchResponse).Events) == 0 {
+		return err
+	}
+	return status.FromContextError(syncutil.Pause(s.Context(), s.delay)).Err()
+}
+
+func dialSlowEvents(t *testing.T, delay time.Duration, via etcdfake.Interceptor) pb.WatchClient {
+	t.Helper()
+	s := etcdfake.New(1)
+	cli, stop, err := s.Dial(via, grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		stream, err := open(ctx, desc, cc, method, opts...)
+		return slowEvents{stream, delay}, err
+	}))
+	require.NoError(t, err)
+	t.Cleanup(stop)
+	etcdfake.Seed(t, s, "k", nil)
+	return watchesOf(t, cli)
+}
+
+func untilAnEvent(evs []*mvccpb.Event) error {
+	if len(evs) > 0 {
+		return errEnough
+	}
+	return nil
+}
+
+func TestSilentStreamIsKeptWhileItsServerResponds(t *testing.T) {
+	hung := func(ctx context.Context, _ proto.Message, _ func() (proto.Message, error)) (proto.Message, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	otherServer := func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+		return &pb.RangeResponse{Header: &pb.ResponseHeader{MemberId: 12345}}, nil
+	}
+	for name, c := range map[string]struct {
+		reads        etcdfake.Interceptor
+		delay, after time.Duration
+	}{
+		"busy server":                {nil, 50 * time.Second, 50 * time.Second},
+		"stuck stream":               {nil, time.Hour, time.Minute},
+		"hung server":                {hung, time.Hour, 2 * time.Second},
+		"only other servers respond": {otherServer, time.Hour, 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				watches, start := dialSlowEvents(t, c.delay, c.reads), time.Now()
+				err := wire.Watch(t.Context(), watches, 2, true, untilAnEvent)
+				require.Equal(t, c.after, time.Since(start))
+				require.Equal(t, c.delay == c.after, errors.Is(err, errEnough), "%v", err)
+				require.Equal(t, c.delay != c.after, wire.IsStreamBroken(err), "%v", err)
+			})
+		})
+	}
+}
+
+// A server that is too slow even for probes gets twice the time on each new
+// stream, so the work is not repeated forever.
+func TestSilenceTimeoutDoubles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		watches := dialSlowEvents(t, 20*time.Second, func(context.Context, proto.Message, func() (proto.Message, error)) (proto.Message, error) {
+			return nil, errors.New("overloaded")
+		})
+		streams := 1
+		for ; wire.IsStreamBroken(wire.Watch(t.Context(), watches, 2, true, untilAnEvent)); streams++ {
+			require.Less(t, streams, 10)
+		}
+		require.Equal(t, 5, streams)
+	})
+}
+
+// fragmenting has revisions 1 to 4. Revisions 2 and 3 fit only as fragments.
+type fragmenting struct {
+	pb.UnimplementedWatchServer
+	requests chan string
+}
+
+func (s *fragmenting) Watch(stream pb.Watch_WatchServer) error {
+	req, err := stream.Recv()
+	if err != nil {
+		return err
+	}
+	create := req.GetCreateRequest()
+	s.requests <- fmt.Sprintf("from %d, fragments %t", create.StartRevision, create.Fragment)
+	responses := []*pb.WatchResponse{{Created: true}}
+	switch {
+	case create.Fragment:
+		responses = append(responses, response(true, 600, 2), response(false, 600, 3), &pb.WatchResponse{WatchId: clientv3.InvalidWatchID})
+	case create.StartRevision == 1:
+		responses = append(responses, response(false, 1, 1), response(false, 600, 2, 3))
+	default:
+		responses = append(responses, response(false, 1, 4))
+	}
+	for _, resp := range responses {
+		if err := stream.Send(resp); err != nil {
+			return err
+		}
+	}
+	<-stream.Context().Done()
+	return nil
+}
+
+func TestFragmentsAreUsedOnlyWhileResponsesDoNotFit(t *testing.T) {
+	s := &fragmenting{requests: make(chan string, 10)}
+	addr := serve(t, func(g *grpc.Server) { pb.RegisterWatchServer(g, s) })
+	watches := watchesOf(t, (&server{addr: addr}).dial(t, clientv3.Config{}, grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		return open(ctx, desc, cc, method, append(opts, grpc.MaxCallRecvMsgSize(1000))...)
+	})))
+	var revs []int64
+	err := wire.Watch(t.Context(), watches, 1, true, func(evs []*mvccpb.Event) error {
+		for _, ev := range evs {
+			revs = append(revs, ev.Kv.ModRevision)
+		}
+		if len(revs) >= 4 {
+			return errEnough
+		}
+		return nil
+	})
+	require.Equal(t, errEnough, err)
+	require.Equal(t, []int64{1, 2, 3, 4}, revs)
+	for _, want := range []string{"from 1, fragments false", "from 2, fragments true", "from 4, fragments false"} {
+		require.Equal(t, want, <-s.requests)
+	}
+}
+
+func TestSlowScanIsNotMultiplied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var scans atomic.Int32
+		cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if len(req.(*pb.RangeRequest).RangeEnd) > 0 {
+				scans.Add(1)
+				_ = syncutil.Pause(ctx, 10*time.Second)
+			}
+			return do()
+		})
+		require.NoError(t, err)
+		defer stop()
+		cli.SetEndpoints("http://fake", "http://other")
+		_, err = wire.KV(cli).Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+		require.NoError(t, err)
+		require.EqualValues(t, 2, scans.Load())
+	})
+}
+
+func TestKeysThatDoNotFitComeInPages(t *testing.T) {
+	s := etcdfake.New(1)
+	s.KeepHistory()
+	put := func(key string) {
+		etcdfake.Seed(t, s, key, []byte("v"))
+	}
+	for i := range 200 {
+		put(fmt.Sprintf("k%03d", i))
+	}
+	small, whole := wire.KV(dialTo(t, s, 1000)), wire.KV(dialTo(t, s, 1<<20))
+	for _, r := range []*pb.RangeRequest{{}, {KeysOnly: true}, {Limit: 150}, {Limit: 200}, {Revision: 120}, {MinCreateRevision: 30}} {
+		r.Key, r.RangeEnd = []byte("k"), []byte("l")
+		want, err := whole.Range(t.Context(), r)
+		require.NoError(t, err)
+		got, err := small.Range(t.Context(), r)
+		require.NoError(t, err)
+		require.True(t, proto.Equal(want, got), "%v: %v", r, got)
+	}
+
+	// Keys that are written between the pages are not in the result.
+	written := wire.KV(dialTo(t, s, 1000, func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if r, ok := req.(*pb.RangeRequest); ok && string(r.Key) != "k" {
+			put("kz")
+		}
+		return do()
+	}))
+	got, err := written.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+	require.NoError(t, err)
+	require.Len(t, got.Kvs, 200)
+}

@@ -1,0 +1,108 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+
+	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
+)
+
+// Report is what a server says about itself. It is zero if there is no response.
+type Report struct {
+	// Status is nil if the server permits that only to root.
+	Status *pb.StatusResponse
+	// HasLeader is false for a server that is cut off from most of its peers.
+	HasLeader bool
+	// Expires is when the certificate of the connection expires. It is zero
+	// without TLS.
+	Expires time.Time
+}
+
+// Votes reports whether the server counts towards its cluster's quorum now.
+func (r Report) Votes() bool { return r.HasLeader && !r.Status.GetIsLearner() }
+
+// Survey asks all servers for their status; see AskAll.
+func (s *Servers) Survey(ctx context.Context, patience time.Duration) []Reply[Report] {
+	return AskAll(ctx, s, patience, report)
+}
+
+func report(ctx context.Context, c *grpc.ClientConn) (Report, error) {
+	var server peer.Peer
+	maintenance := pb.NewMaintenanceClient(c)
+	resp, err := maintenance.Status(ctx, &pb.StatusRequest{}, grpc.Peer(&server))
+	r := Report{Status: resp, HasLeader: !slices.Contains(resp.GetErrors(), rpctypes.ErrNoLeader.Error())}
+	if withheld(err) { // etcd checks for a leader before it checks the user
+		_, err = maintenance.Status(clientv3.WithRequireLeader(ctx), &pb.StatusRequest{})
+		r.HasLeader = !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader)
+		if withheld(err) || !r.HasLeader {
+			err = nil
+		}
+	}
+	if err != nil {
+		return Report{}, err
+	}
+	if info, ok := server.AuthInfo.(credentials.TLSInfo); ok {
+		r.Expires = certexpiry.OfServer(info.State)
+	}
+	return r, nil
+}
+
+const (
+	// recentFor is how long Recent repeats a survey's result.
+	recentFor = time.Second
+	// recentTimeout limits its wait for a cluster of which no server responds.
+	recentTimeout = time.Second
+	// handshakeInterval is how often it connects anew. A connection keeps the
+	// certificate that it began with, even after the server has renewed that.
+	handshakeInterval = 10 * time.Minute
+)
+
+// recentSurvey is the state of Recent.
+type recentSurvey struct {
+	mu         sync.Mutex
+	replies    []Reply[Report]
+	at         time.Time
+	handshakes time.Time            // when it last connected anew
+	expires    map[string]time.Time // by endpoint, from the latest handshake
+}
+
+// Recent is Survey for metrics. It asks at most once a second, and takes at most
+// a second. Its replies have no Conn, and must not be changed. They keep Expires
+// for a server that has stopped responding, which its certificate may have caused.
+func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
+	r := &s.recent
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Since(r.at) < recentFor {
+		return r.replies
+	}
+	ctx, cancel := context.WithTimeout(ctx, recentTimeout)
+	defer cancel()
+	via := s
+	if r.expires == nil {
+		r.expires, r.handshakes = map[string]time.Time{}, time.Now()
+	} else if len(r.expires) > 0 && time.Since(r.handshakes) >= handshakeInterval {
+		via, r.handshakes = ServersOf(s.cli), time.Now()
+		defer via.Close()
+	}
+	r.replies = via.Survey(ctx, Briefly)
+	for i := range r.replies {
+		reply := &r.replies[i]
+		if seen := reply.Value.Expires; !seen.IsZero() && (via != s || r.expires[reply.Endpoint].IsZero()) {
+			r.expires[reply.Endpoint] = seen
+		}
+		reply.Value.Expires, reply.Conn = r.expires[reply.Endpoint], nil
+	}
+	r.at = time.Now()
+	return r.replies
+}

@@ -1,0 +1,62 @@
+package wire_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+)
+
+func TestHasReliableProgress(t *testing.T) {
+	for version, want := range map[string]bool{
+		"": false, "3.4.40": false, "3.5.0": false, "3.5.21": false, "3.5.22": true, "3.5.35": true,
+		"3.6.0": false, "3.6.1": false, "3.6.2": true, "3.7.0": true, "3.7.0-rc.1": true, "4.0.0": true, "2.9.9": false, "unknown": false,
+	} {
+		require.Equal(t, want, wire.HasReliableProgress(version), version)
+	}
+}
+
+// versioned is a server that reports a version, or hangs if it has none.
+type versioned struct {
+	pb.UnimplementedMaintenanceServer
+	version string
+}
+
+func (v versioned) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
+	if v.version == "" {
+		<-ctx.Done()
+	}
+	return &pb.StatusResponse{Version: v.version}, ctx.Err()
+}
+
+// A watch may run on any server, so an old server determines the version,
+// whichever one the client would ask. A hung server does not block the call.
+func TestVersionReportsOldServer(t *testing.T) {
+	for _, c := range []struct {
+		servers []string
+		want    string
+	}{
+		{[]string{"3.6.2", "3.5.7", "3.6.2"}, "3.5.7"},
+		{[]string{"", "3.6.2"}, "3.6.2"},
+		{[]string{"3.5.7"}, "3.5.7"},
+	} {
+		var all []*server
+		for _, v := range c.servers {
+			all = append(all, &server{addr: serve(t, func(g *grpc.Server) { pb.RegisterMaintenanceServer(g, versioned{version: v}) })})
+		}
+		servers := serversOf(t, all...)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for range 5 {
+			got, err := servers.Version(ctx)
+			require.NoError(t, err)
+			require.Equal(t, c.want, got)
+		}
+		require.NoError(t, ctx.Err())
+	}
+}
