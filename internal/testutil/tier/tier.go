@@ -41,6 +41,8 @@ const (
 	NodeChanges Tier = "nodechanges"
 	// Soak holds the nodes under random faults.
 	Soak Tier = "soak"
+	// Runbooks holds the pages of the manual whose commands run as they stand.
+	Runbooks Tier = "runbooks"
 	// Releases holds the long comparisons with earlier releases.
 	Releases Tier = "releases"
 	// Install holds what a user does outside the checkout.
