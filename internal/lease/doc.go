@@ -36,6 +36,8 @@
 //     its lease was reaped.
 //   - An unavailable member may lack a grant's record, or keep an ended lease's
 //     keys, until it recovers. One record anywhere proves the grant.
+//   - A lease's keys are deleted together, unless it has too many, a member is
+//     full, or one has been unavailable for wire.NoLeaderAfter.
 //   - A key is deleted only if it is unchanged since it was seen attached under
 //     a dead record.
 //   - ErrLeaseNotFound is returned only when the lease has neither a sentinel

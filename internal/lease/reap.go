@@ -134,7 +134,7 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error
 	}
 	dead := *known[0]
 	dead.Dead = true
-	deleted, err := l.deleteKeys(ctx, g.id, recs, dead)
+	deleted, err := l.deleteKeys(ctx, g.id, recs, dead, unavailable)
 	r.add(deleted)
 	if err = deferUnavailable(err); err != nil || unavailable != nil {
 		return r, errors.Join(err, unavailable)
@@ -157,9 +157,12 @@ func (l *Lessor) checkEnded(ctx context.Context, guard []*pb.Compare, g grant) e
 }
 
 // deleteKeys deletes the keys attached to a lease whose records in recs are all
-// marked dead.
+// marked dead. skipped says why recs lacks a member, or is nil.
+//
+// A lease's keys must go at one revision. So deleteKeys leaves out a member only in
+// an outage that lasts. After a shorter one, it returns errMoved and deletes nothing.
 func (l *Lessor) deleteKeys(
-	ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord,
+	ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord, skipped error,
 ) (r reapResult, err error) {
 	parts := make([][]Attached, len(recs))
 	unavailable := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
@@ -176,6 +179,9 @@ func (l *Lessor) deleteKeys(
 	keys := slices.Concat(parts...)
 	if unavailable != nil && !errors.Is(unavailable, wire.ErrUnavailable) || len(keys) == 0 {
 		return r, unavailable
+	}
+	if skipped = errors.Join(skipped, unavailable); skipped != nil && !l.outageLasts(skipped) {
+		return r, errMoved
 	}
 	on := membersWithKeys(parts)
 	err = l.whileAvailable(ctx, on, func(ctx context.Context) (err error) {

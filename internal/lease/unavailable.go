@@ -60,6 +60,13 @@ func (l *Lessor) forAvailable(ctx context.Context, needed []int, f func(ctx cont
 	}
 }
 
+// outageLasts reports whether it is useless to wait for the members that an
+// attempt has skipped: one is full, or has been unavailable for longer than it takes
+// to reopen a stream or to elect a leader.
+func (l *Lessor) outageLasts(skipped error) bool {
+	return errors.As(skipped, new(fullError)) || slices.ContainsFunc(l.cfg.Members, (*member.Member).NoLeader)
+}
+
 // awaitAllAvailable waits until all members are available. It returns false if
 // ctx ends first.
 func (l *Lessor) awaitAllAvailable(ctx context.Context) bool {

@@ -234,7 +234,7 @@ func TestReapWhileMemberIsUnavailable(t *testing.T) {
 			_, err := l.Revoke(t.Context(), 7)
 			revoked <- err
 		}()
-		time.Sleep(5 * time.Second)
+		time.Sleep(wire.NoLeaderAfter + time.Second)
 		require.Nil(t, w.members[0].Get("a"))
 		require.NotNil(t, w.members[1].Get("b"))
 		require.Equal(t, 2, w.records(7), "dead records must remain until all keys are deleted")
@@ -265,7 +265,7 @@ func TestRevokeThatAnotherProcessFinishesIsShared(t *testing.T) {
 			assert.NoError(t, err)
 			revision <- rev
 		}()
-		time.Sleep(5 * time.Second)
+		time.Sleep(wire.NoLeaderAfter + time.Second)
 		_, err = w.open(nil).Revoke(t.Context(), 7)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		require.Nil(t, w.members[1].Get("b"))
@@ -293,4 +293,41 @@ func TestRevokeWhileMemberIsUnavailable(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NotErrorIs(t, err, wire.ErrUnavailable)
 	})
+}
+
+// A stream breaks whenever a server restarts. The keys of a lease that ends
+// meanwhile must still go at one revision, as in etcd.
+func TestShortOutageDoesNotSplitAReap(t *testing.T) {
+	for name, c := range map[string]struct {
+		outage time.Duration
+		want   []int // the keys of each delete
+	}{
+		"short":   {wire.NoLeaderAfter / 2, []int{2}},
+		"lasting": {wire.NoLeaderAfter * 2, []int{1, 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newLeaseHarness(t, 2)
+				members, adjust := flakyMembers(2)
+				var deletes []int
+				l := w.open(nil, adjust, func(cfg *Config) {
+					cfg.Delete = func(_ context.Context, keys []Attached) (int64, error) {
+						deletes = append(deletes, len(keys))
+						return 1, w.remove(keys)
+					}
+				})
+				id, _, err := l.Grant(t.Context(), 0, 60)
+				require.NoError(t, err)
+				w.attach(0, "a", id)
+				w.attach(1, "b", id)
+
+				members[1].hang()
+				members[1].markUnavailable()
+				time.AfterFunc(c.outage, members[1].heal)
+				_, err = l.Revoke(t.Context(), id)
+				require.NoError(t, err)
+				require.Equal(t, c.want, deletes)
+			})
+		})
+	}
 }
