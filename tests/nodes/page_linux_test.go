@@ -54,8 +54,9 @@ func section(t *testing.T, heading string) string {
 // An operator searches the page for the words of a message.
 func TestPageQuotesTheMessagesOfTheNode(t *testing.T) {
 	tier.Set(t, tier.CI)
-	files, err := filepath.Glob(filepath.Join(top, "cmd", "metaetcd", "internal", "node", "*.go"))
+	files, err := filepath.Glob(filepath.Join(top, "cmd", "metaetcd", "internal", "command", "node", "*.go"))
 	require.NoError(t, err)
+	require.NotEmpty(t, files)
 	var source strings.Builder
 	for _, path := range files {
 		if !strings.HasSuffix(path, "_test.go") {
