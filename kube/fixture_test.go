@@ -62,10 +62,10 @@ func writeConfig(t *testing.T, cluster *metaetcdtest.Cluster) string {
 		fmt.Fprintf(&text, "- {name: %s, endpoints: [%q]}\n", m.Name(), terminateTLS(t, secure, m))
 	}
 	dir := t.TempDir()
-	for name, content := range map[string][]byte{"tls.crt": certPEM, "tls.key": keyPEM, "cluster.yaml": []byte(text.String())} {
+	for name, content := range map[string][]byte{"tls.crt": certPEM, "tls.key": keyPEM, "metaetcd.yaml": []byte(text.String())} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), content, 0o600))
 	}
-	return filepath.Join(dir, "cluster.yaml")
+	return filepath.Join(dir, "metaetcd.yaml")
 }
 
 // terminateTLS returns the URL of a TLS proxy for a node.

@@ -15,7 +15,7 @@ import (
 
 func writeFile(t *testing.T, text string) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "cluster.yaml")
+	path := filepath.Join(t.TempDir(), "metaetcd.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	return path
 }

@@ -101,7 +101,7 @@ func TestPlacementInTheManual(t *testing.T) {
 	require.NoError(t, err)
 	example := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindSubmatch(page)
 	require.NotNil(t, example)
-	path := filepath.Join(t.TempDir(), "cluster.yaml")
+	path := filepath.Join(t.TempDir(), "metaetcd.yaml")
 	const members = "members: [{name: ash, endpoints: 'a:1'}, {name: birch, endpoints: 'b:1'}, {name: cedar, endpoints: 'c:1'}]\n"
 	require.NoError(t, os.WriteFile(path, append([]byte(members), example[1]...), 0o600))
 	const tenant = "/app/jobs/a/"

@@ -33,7 +33,7 @@ func restoreCommand() *cobra.Command {
 
 These are ordinary writes with new revisions, in the order in which the keys were created. Keys that exist are skipped, and none is deleted.
 A key keeps its lease. If that has ended, it is granted again with its ID and TTL. The command is safe to repeat.`,
-		Example: "  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config cluster.yaml --dry-run",
+		Example: "  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config metaetcd.yaml --dry-run",
 		Args:    cobra.ExactArgs(1),
 	}
 	fs := cmd.Flags()

@@ -51,8 +51,8 @@ broken its watch. It outlasts outages of the clusters and of the target. Several
 
 For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
 AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
-		Example: `  metaetcd backup run --to /var/backups/metaetcd --config cluster.yaml
-  metaetcd backup run --to s3://backups/production --keep 72h --config cluster.yaml`,
+		Example: `  metaetcd backup run --to /var/backups/metaetcd --config metaetcd.yaml
+  metaetcd backup run --to s3://backups/production --keep 72h --config metaetcd.yaml`,
 		Args: cobra.NoArgs,
 	}
 	fs := cmd.Flags()

@@ -34,7 +34,7 @@ be retired. It needs every member, and uses the configured coordinator's credent
 Running processes connect to the URLs. Keys, revisions and watches are unaffected, and every lease starts again with
 its full TTL. If the command is interrupted, run it again. If the processes cannot use the URLs, run it again with
 others of the same etcd.`,
-		Example:           "  metaetcd coordinator replace http://10.0.0.9:2379 --config cluster.yaml",
+		Example:           "  metaetcd coordinator replace http://10.0.0.9:2379 --config metaetcd.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

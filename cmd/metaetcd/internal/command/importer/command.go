@@ -62,8 +62,8 @@ With --follow, the source may take writes until you cut over with Enter or SIGUS
 all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
 source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
 		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
-  metaetcd import --from backup.db --config cluster.yaml
-  metaetcd import --from http://main:2379 --from-prefix /registry/events/=http://events:2379 --config cluster.yaml --follow`,
+  metaetcd import --from backup.db --config metaetcd.yaml
+  metaetcd import --from http://main:2379 --from-prefix /registry/events/=http://events:2379 --config metaetcd.yaml --follow`,
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())

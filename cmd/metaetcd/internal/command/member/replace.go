@@ -55,9 +55,9 @@ their watchers list again. No revision is reused.
 
 The command checks everything before it writes anything, says what will be lost, and asks first on a terminal. If it is interrupted,
 run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
-		Example: `  metaetcd member replace birch --empty --config cluster.yaml
-  metaetcd member replace birch=https://10.0.0.9:2379 --from backup.db --config cluster.yaml
-  metaetcd member replace ash birch cedar --as-is --config cluster.yaml`,
+		Example: `  metaetcd member replace birch --empty --config metaetcd.yaml
+  metaetcd member replace birch=https://10.0.0.9:2379 --from backup.db --config metaetcd.yaml
+  metaetcd member replace ash birch cedar --as-is --config metaetcd.yaml`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

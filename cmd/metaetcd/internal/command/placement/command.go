@@ -57,10 +57,10 @@ With --tenants, sum each /NAME/ over all members instead, and show first the one
 With --from, show the largest and the busiest prefixes of a plain etcd or of kine instead, to choose rules before you import it.
 
 With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
-		Example: `  metaetcd placement --config cluster.yaml
-  metaetcd placement --config cluster.yaml --tenants
+		Example: `  metaetcd placement --config metaetcd.yaml
+  metaetcd placement --config metaetcd.yaml --tenants
   metaetcd placement --from https://old-etcd:2379 --watch 1m
-  metaetcd placement /registry/pods/default/web-0 --config cluster.yaml`,
+  metaetcd placement /registry/pods/default/web-0 --config metaetcd.yaml`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	c := &command{flags: connect.AddFlags(cmd.Flags()), output: cli.AddOutputFlag(cmd.Flags())}

@@ -33,8 +33,9 @@ func Command() *cobra.Command {
 
 A file that has any of placement, segments and separator gives all three. One that has none keeps the current ones.
 Without --config or --member, the file also says how to reach the meta cluster.` + aboutMoves,
-		Example: "  metaetcd reshard --config cluster.yaml --to new.yaml --dry-run\n  metaetcd reshard --config cluster.yaml --to new.yaml --rate 20MB",
-		Args:    cobra.NoArgs,
+		Example: `  metaetcd reshard --config metaetcd.yaml --to next.yaml --dry-run
+  metaetcd reshard --config metaetcd.yaml --to next.yaml --rate 20MB`,
+		Args: cobra.NoArgs,
 	}
 	var to string
 	cmd.Flags().StringVar(&to, "to", "", "configuration `file` with the new layout")
@@ -61,7 +62,7 @@ func AddCommand() *cobra.Command {
 
 Running processes connect to these URLs with their default credentials. If the --config file lists the new member, the command uses
 its credentials from there, and NAME alone is enough.` + aboutMoves,
-		Example:           "  metaetcd member add cedar=http://cedar:2379 --config cluster.yaml --rate 20MB",
+		Example:           "  metaetcd member add cedar=http://cedar:2379 --config metaetcd.yaml --rate 20MB",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
@@ -83,7 +84,7 @@ func RemoveCommand() *cobra.Command {
 		Use:               "remove NAME",
 		Short:             "Move a member's keys to the others, and retire it",
 		Long:              `Move a member's keys to the others. It is then retired: it serves earlier revisions until they are compacted.` + aboutMoves,
-		Example:           "  metaetcd member remove ash --config cluster.yaml",
+		Example:           "  metaetcd member remove ash --config metaetcd.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

@@ -22,7 +22,7 @@ func UpdateCommand() *cobra.Command {
 The old endpoints need not work, but name all members whose endpoints are dead in one command.
 
 Running processes that do not list the member in their configuration connect to the new URLs. Callers notice one short pause.`,
-		Example:           "  metaetcd member update cedar=http://10.0.0.9:2379 --config cluster.yaml",
+		Example:           "  metaetcd member update cedar=http://10.0.0.9:2379 --config metaetcd.yaml",
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

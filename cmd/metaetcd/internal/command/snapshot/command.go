@@ -40,7 +40,7 @@ func saveCommand() *cobra.Command {
 
 The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
 It includes the users and roles with their password hashes. Temporary files in the same directory take up to twice its size, plus the writes made meanwhile.`,
-		Example: "  metaetcd snapshot save backup.db --config cluster.yaml",
+		Example: "  metaetcd snapshot save backup.db --config metaetcd.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
 	flags := connect.AddFlags(cmd.Flags())
