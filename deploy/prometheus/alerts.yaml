@@ -298,6 +298,22 @@ groups:
             by one, or raise --quota-backend-bytes. On the coordinator: check that the etcd user of
             the processes has the role root, which compaction needs.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/compact.md
+      - alert: MetaetcdMemberFillsUp
+        # Defragmenting does not lower the bytes in use. The alert waits as long as
+        # the trend looks back, so a single step, such as an import, does not fire it.
+        expr: >-
+          etcd_mvcc_db_total_size_in_use_in_bytes / etcd_server_quota_backend_bytes > 0.5
+          and predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes[6h], 7 * 24 * 3600) / etcd_server_quota_backend_bytes > 0.8
+          unless on (job, instance) metaetcd_up
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data of {{ $labels.instance }} takes {{ humanizePercentage $value }} of its quota, and will pass 80% within a week"
+          description: >-
+            Check that a process compacts the meta cluster. If one does, the keys have grown, and
+            `metaetcd placement` says whether to move some, or to add a member.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/placement.md#see-what-each-member-holds
       - alert: MetaetcdServerWithoutLeader
         expr: etcd_server_has_leader == 0 unless on (job, instance) metaetcd_up
         for: 1m

@@ -64,6 +64,7 @@ var healthy = []string{
 	`metaetcd_node_server_stuck{job="h",instance="a",etcd="ash"} 0x20`,
 	`metaetcd_node_data_aside{job="h",instance="a",etcd="ash"} 0x20`,
 	`etcd_mvcc_db_total_size_in_bytes{job="s",instance="ash"} 1e9x20`,
+	`etcd_mvcc_db_total_size_in_use_in_bytes{job="s",instance="ash"} 1e9x20`,
 	`etcd_server_quota_backend_bytes{job="s",instance="ash"} 2e9x20`,
 	`etcd_server_has_leader{job="s",instance="ash"} 1x20`,
 	`etcd_disk_wal_fsync_duration_seconds_bucket{job="s",instance="ash",le="0.064"} 0+600x20`,
@@ -103,6 +104,7 @@ var symptoms = map[string][]string{
 	"MetaetcdBackupBehind":        {`metaetcd_backup_age_seconds{job="m",instance="b"} 2+60x20`},
 	"MetaetcdBackupFails":         {`metaetcd_backup_failures_total{job="m",instance="b",step="snapshot"} 0+1x20`},
 	"MetaetcdServerSpaceLow":      {`etcd_mvcc_db_total_size_in_bytes{job="s",instance="ash"} 1.7e9x20`},
+	"MetaetcdMemberFillsUp":       {`etcd_mvcc_db_total_size_in_use_in_bytes{job="s",instance="ash"} 1.1e9+1e5x20`},
 	"MetaetcdServerWithoutLeader": {`etcd_server_has_leader{job="s",instance="ash"} 0x20`},
 	"MetaetcdServerDiskSlow":      {`etcd_disk_wal_fsync_duration_seconds_bucket{job="s",instance="ash",le="0.064"} 0+300x20`},
 }
