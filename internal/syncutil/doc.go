@@ -2,9 +2,14 @@
 // share:
 //
 //   - [Stopper] ties goroutines and contexts to a component's lifecycle.
+//   - [Join] and [Until] make a context that also ends when others do.
+//   - [Pause], [Await], [Wake] and [Gather] let goroutines wait for each other.
 //   - [Retry], [Backoff] and [Cooldown] pace work after failures.
 //   - [Outage] and [Outages] let a series of failures be logged once.
 //   - [Batcher] combines concurrent calls into shared requests.
 //   - [Latches] queues the cross-member transactions of one process.
 //   - [FanOut] runs calls concurrently and waits for them.
+//   - [Quickest] asks one source after another, and takes the first result.
+//   - [Stragglers] tells when the remaining ones of several requests are late.
+//   - [Watermark] is a number that only rises.
 package syncutil

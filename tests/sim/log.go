@@ -37,7 +37,7 @@ type StampLocation struct {
 }
 
 var (
-	skipsAreForeign    = newRule("mSkip", "a revision that the reserved stream skips is a foreign write, and stops the process")
+	skipsAreForeign    = newRule("mSkip", "a revision that the reserved stream skips is a foreign write")
 	progressShowsSkips = newRule("mProgressSkip", "progress beyond the last reserved revision also reveals a foreign write")
 )
 
@@ -66,7 +66,8 @@ func (p *Process) handleReserved(s *Stream, r Response) {
 }
 
 // stopOnForeign stops the process because the stream skipped revisions up to
-// rev. It fails the run if none of them is a foreign write.
+// rev. It fails the run if none of them is a foreign write. The library takes only
+// that member out of service instead, which the model leaves out.
 func (p *Process) stopOnForeign(s *Stream, rev int) {
 	for i := s.pos; i < rev; i++ {
 		if s.m.log[i].foreign {

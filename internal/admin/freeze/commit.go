@@ -262,8 +262,9 @@ func (f *freeze) fates() map[int]crosstxn.Fate {
 	return fates
 }
 
-// lastRevision returns a revision that no process has returned one above. The gap of a cut
-// makes up for what lost members do not show.
+// lastRevision returns an upper bound of every revision that a process has returned.
+// If the change cuts a member's history, that member may have had higher revisions
+// than the others show. The revisions that a cut skips cover those.
 func (f *freeze) lastRevision(ctx context.Context, all []*member.Member) (int64, error) {
 	if f.cuts() {
 		return f.Highest(f.Topology), nil

@@ -8,8 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 )
 
-// state is what a Point means in a backup: a snapshot of a span, and the segments
-// to apply to it.
+// state is the snapshot and the segments that restore a Point. They all belong to
+// one span.
 type state struct {
 	span     *span
 	base     base
@@ -117,10 +117,11 @@ func (st *state) isBetterThan(other *state) bool {
 // atTime returns the state after the last whole segment that was received by t,
 // or nil if s does not have t.
 //
-// The times of the segments pass t once, unless the run's clock was set back.
-// Where it jumped over t, the run has marked a gap. So the pass with the shortest
-// gap is the true one. Of equal ones the last is chosen, which later segments can
-// only make newer.
+// Usually one segment is the last before t, and the next one is later than t. If the
+// run's wall clock was set back, several such places exist. Where the clock jumped
+// forward over t, the run has marked a gap, so atTime takes the place with the
+// shortest gap. Of equal ones it takes the last, so that segments which are saved
+// later can only make the result newer.
 func (s *span) atTime(t time.Time) *state {
 	var st *state
 	for end := range len(s.segments) + 1 {

@@ -168,7 +168,7 @@ func (all answers) mayAdopt(clusterID uint64) bool {
 	return !all.split() && all.most(all.of(clusterID).quorums())
 }
 
-// String names the hosts, and says why a silent one is.
+// String names the hosts, with the error of each that did not answer.
 func (all answers) String() string {
 	var hosts []string
 	for _, a := range all {
