@@ -21,26 +21,41 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/upgrade"
 )
 
-// commands returns the subcommands. Their packages in internal/command do not import each
-// other, so what one needs of another is passed here.
-func commands() []*cobra.Command {
-	return []*cobra.Command{
+// addCommands adds the subcommands to root, in the groups that its help shows. Their
+// packages in internal/command do not import each other, so what one needs of another
+// is passed here.
+func addCommands(root *cobra.Command) {
+	addGroup(root, "Setup Commands:",
 		dev.Command(serve.Command().Flags()),
 		certificates.Command(),
 		node.Command(),
 		serve.Command(),
+	)
+	addGroup(root, "Inspection Commands:",
 		status.Command(),
+		placement.Command(),
+		check.Command(),
+		probe.Command(),
+	)
+	addGroup(root, "Change and Repair Commands:",
 		member.Command(reshard.AddCommand(), reshard.UpdateCommand(), reshard.RemoveCommand()),
 		coordinator.Command(),
 		reshard.Command(),
-		placement.Command(),
-		importer.Command(),
-		snapshot.Command(),
-		backup.Command(),
-		check.Command(),
-		probe.Command(),
 		repair.Command(),
 		upgrade.Command(),
-		versionCommand(),
+	)
+	addGroup(root, "Backup and Import Commands:",
+		backup.Command(),
+		snapshot.Command(),
+		importer.Command(),
+	)
+	root.AddCommand(versionCommand())
+}
+
+func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title})
+	for _, cmd := range commands {
+		cmd.GroupID = title
 	}
+	root.AddCommand(commands...)
 }

@@ -85,6 +85,6 @@ Flags override the environment, which overrides the --config file.`,
 			return nil
 		},
 	}
-	root.AddCommand(commands()...)
+	addCommands(root)
 	return root
 }

@@ -80,7 +80,7 @@ func TestMessagesForTypos(t *testing.T) {
 }
 
 func TestHelpVersionAndCompletionSucceed(t *testing.T) {
-	require.Contains(t, succeed(t), "Available Commands:")
+	require.Regexp(t, `Setup Commands:\n  certificates `, succeed(t))
 	require.Contains(t, succeed(t, "--version"), "metaetcd version ")
 	require.Contains(t, succeed(t, "completion", "bash"), "__start_metaetcd")
 	require.Contains(t, succeed(t, cobra.ShellCompRequestCmd, "snapshot", "sa"), "save")

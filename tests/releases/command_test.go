@@ -65,7 +65,7 @@ func requireAll(t *testing.T, released, today []string) {
 }
 
 var (
-	subcommandsPattern = regexp.MustCompile(`(?s)Available Commands:\n(.*?)\n\n`)
+	subcommandsPattern = regexp.MustCompile(`(?s) Commands:\n(.*?)\n\n`) // once for each group
 	flagPattern        = regexp.MustCompile(`(?m)^  (?:(-\w),|   ) (--[\w-]+)`)
 )
 
@@ -83,7 +83,7 @@ func commandLines(t *testing.T, binary string, path ...string) (lines []string) 
 			}
 		}
 	}
-	if match := subcommandsPattern.FindStringSubmatch(help); match != nil {
+	for _, match := range subcommandsPattern.FindAllStringSubmatch(help, -1) {
 		for line := range strings.Lines(match[1]) {
 			lines = append(lines, commandLines(t, binary, slices.Concat(path, strings.Fields(line)[:1])...)...)
 		}

@@ -1,0 +1,234 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+)
+
+// This file generates docs/reference/commands from the commands' help.
+
+const commandsDir = "commands/"
+
+// guides names the page of docs/operations that shows a command in use. A command
+// without an entry has that of its parent.
+var guides = map[string]string{
+	"backup":         "backup.md",
+	"certificates":   "secure.md",
+	"check":          "check.md",
+	"coordinator":    "recover.md",
+	"import":         "import.md",
+	"member":         "reshard.md",
+	"member replace": "recover.md",
+	"node":           "node.md",
+	"placement":      "placement.md",
+	"probe":          "serve.md",
+	"repair":         "recover.md",
+	"reshard":        "reshard.md",
+	"serve":          "serve.md",
+	"snapshot":       "backup.md",
+	"status":         "monitor.md",
+	"upgrade":        "upgrade.md",
+}
+
+// commandPages returns a page for each command that can run, and their index, by
+// their paths below docs/reference.
+func commandPages(root *cobra.Command) map[string]string {
+	pages := map[string]string{commandsDir + "README.md": indexPage(root)}
+	for _, cmd := range runnable(root) {
+		pages[commandsDir+pageName(cmd)] = commandPage(cmd)
+	}
+	return pages
+}
+
+// runnable returns the visible commands at and below top that do more than hold others.
+func runnable(top *cobra.Command) (all []*cobra.Command) {
+	walk(top, func(cmd *cobra.Command, _ []string) {
+		if cmd.Runnable() && !cmd.Hidden {
+			all = append(all, cmd)
+		}
+	})
+	return all
+}
+
+// words returns what selects a command, such as "member add".
+func words(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.CommandPath(), "metaetcd ") }
+
+func pageName(cmd *cobra.Command) string { return strings.ReplaceAll(words(cmd), " ", "-") + ".md" }
+
+const indexIntro = `# Commands
+
+` + generated + `
+
+These pages have the same text as ~metaetcd COMMAND --help~. For all commands:
+
+* Every flag is also an environment variable: ~--dial-timeout~ is ~METAETCD_DIAL_TIMEOUT~.
+* A flag overrides its variable, which overrides [~metaetcd.yaml~](../file.md).
+* A flag may have one dash or two.
+* The exit code is 1 after a failure, and 2 if the command line is invalid.
+`
+
+const clusterFlagsIntro = `
+## Flags that describe the meta cluster
+
+Most commands take these. Usually ~--config metaetcd.yaml~ is the only one that you need.
+`
+
+// backticks writes them for each ~, since a raw string cannot have any.
+func backticks(text string) string { return strings.ReplaceAll(text, "~", "`") }
+
+func indexPage(root *cobra.Command) string {
+	var page strings.Builder
+	page.WriteString(backticks(indexIntro))
+	for _, group := range slices.Concat(root.Groups(), []*cobra.Group{{Title: "Other Commands:"}}) {
+		title := strings.TrimSuffix(group.Title, ":")
+		fmt.Fprintf(&page, "\n## %s%s\n\n| Command | Purpose |\n| --- | --- |\n", title[:1], strings.ToLower(title[1:]))
+		for _, top := range root.Commands() {
+			if top.GroupID == group.ID {
+				page.WriteString(commandRows(runnable(top)))
+			}
+		}
+	}
+	page.WriteString(backticks(clusterFlagsIntro))
+	page.WriteString(flagTable(clusterFlags()))
+	return page.String()
+}
+
+func commandRows(commands []*cobra.Command) string {
+	var rows strings.Builder
+	for _, cmd := range commands {
+		fmt.Fprintf(&rows, "| [`%s`](%s) | %s |\n", words(cmd), pageName(cmd), escape(cmd.Short))
+	}
+	return rows.String()
+}
+
+func commandPage(cmd *cobra.Command) string {
+	var page strings.Builder
+	fmt.Fprintf(&page, "# %s\n\n%s\n\n%s.\n\n```text\n%s\n```\n", cmd.CommandPath(), generated, escape(cmd.Short), cmd.UseLine())
+	if cmd.Long != "" {
+		page.WriteString(prose(cmd.Long))
+	}
+	if cmd.Example != "" {
+		fmt.Fprintf(&page, "\n## Examples\n\n```sh\n%s\n```\n", unindent(cmd.Example))
+	}
+	if below := runnable(cmd)[1:]; len(below) > 0 {
+		page.WriteString("\n## Subcommands\n\n| Command | Purpose |\n| --- | --- |\n" + commandRows(below))
+	}
+	page.WriteString(flagSections(cmd))
+	page.WriteString("\n## See also\n\n")
+	if guide := cmp.Or(guides[words(cmd)], guides[words(cmd.Parent())]); guide != "" {
+		fmt.Fprintf(&page, "* [The guide](../../operations/%s), which shows the command in use\n", guide)
+	}
+	page.WriteString("* [All commands](README.md)\n")
+	return page.String()
+}
+
+// prose converts a help text to Markdown. An indented paragraph stays as it is.
+func prose(text string) string {
+	var out strings.Builder
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		if strings.HasPrefix(paragraph, "  ") {
+			fmt.Fprintf(&out, "\n```text\n%s\n```\n", unindent(paragraph))
+		} else {
+			fmt.Fprintf(&out, "\n%s\n", escape(paragraph))
+		}
+	}
+	return out.String()
+}
+
+func unindent(text string) string { return strings.ReplaceAll("\n"+text, "\n  ", "\n")[1:] }
+
+// escape keeps Markdown from interpreting a help text.
+var escape = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "[", `\[`).Replace
+
+// flagSections lists a command's own flags, and then those of its log. For the
+// flags that describe the meta cluster, it links to the index.
+func flagSections(cmd *cobra.Command) string {
+	own := visibleFlags(cmd.Flags())
+	shared := clusterFlags()
+	takesShared := !slices.ContainsFunc(shared, func(f *pflag.Flag) bool { return !hasSameFlag(own, f) })
+	if takesShared {
+		own = slices.DeleteFunc(own, func(f *pflag.Flag) bool { return hasSameFlag(shared, f) })
+	}
+	logFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	cli.AddLogFlags(logFlags, zap.InfoLevel, "json")
+	var plain, logging []*pflag.Flag
+	for _, f := range own {
+		if logFlags.Lookup(f.Name) != nil {
+			logging = append(logging, f)
+		} else {
+			plain = append(plain, f)
+		}
+	}
+
+	var out strings.Builder
+	if len(plain) > 0 || takesShared {
+		out.WriteString("\n## Flags\n" + flagTable(plain))
+	}
+	if takesShared {
+		out.WriteString("\nThe command takes `--config` and the other " +
+			"[flags that describe the meta cluster](README.md#flags-that-describe-the-meta-cluster).\n")
+	}
+	if len(logging) > 0 {
+		out.WriteString("\n## Flags of the log\n" + flagTable(logging))
+	}
+	return out.String()
+}
+
+func clusterFlags() []*pflag.Flag {
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	connect.AddFlags(fs)
+	return visibleFlags(fs)
+}
+
+func visibleFlags(fs *pflag.FlagSet) (all []*pflag.Flag) {
+	fs.VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden {
+			all = append(all, f)
+		}
+	})
+	return all
+}
+
+func hasSameFlag(flags []*pflag.Flag, f *pflag.Flag) bool {
+	return slices.ContainsFunc(flags, func(other *pflag.Flag) bool { return flagRow(other) == flagRow(f) })
+}
+
+func flagTable(flags []*pflag.Flag) string {
+	if len(flags) == 0 {
+		return ""
+	}
+	var table strings.Builder
+	table.WriteString("\n| Flag | Meaning |\n| --- | --- |\n")
+	for _, f := range flags {
+		table.WriteString(flagRow(f))
+	}
+	return table.String()
+}
+
+func flagRow(f *pflag.Flag) string {
+	name := "--" + f.Name
+	if f.Shorthand != "" {
+		name = "-" + f.Shorthand + ", " + name
+	}
+	kind, usage := pflag.UnquoteUsage(f)
+	if f.NoOptDefVal == "" {
+		name += "=" + kind
+	}
+	usage = escape(usage)
+	switch value := strings.Trim(f.DefValue, "[]"); {
+	case f.Name == "name": // the page must be the same on every machine
+		usage += " (default: the host name)"
+	case !slices.Contains([]string{"", "0", "0s", "false"}, value):
+		usage += " (default `" + value + "`)"
+	}
+	return fmt.Sprintf("| `%s` | %s |\n", strings.ReplaceAll(name, "|", `\|`), usage)
+}

@@ -1,0 +1,183 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/configfile"
+)
+
+// This file generates docs/reference/file.md. The parser says which keys exist, so a
+// key without a row, or a row without a key, fails the test. In the texts, ~ stands
+// for a backtick.
+
+// fileKey is a row of the page.
+type fileKey struct{ name, value, meaning string }
+
+// fileSection is a table of the page: the keys of one kind of mapping.
+type fileSection struct {
+	title, intro string
+	// places are files with the unknown key x in each place where such a mapping may be.
+	places []string
+	keys   []fileKey
+}
+
+const fileIntro = `# metaetcd.yaml
+
+` + generated + `
+
+One file describes a meta cluster to the commands (~--config~), to programs (~metaetcd.Connect~) and to the linked kube-apiserver
+(~--metaetcd-config~). This page lists every key. [Configure](../operations/configure.md#the-configuration-file) has an example, and the
+rules for paths, lists and passwords. An unknown key is an error.
+`
+
+var credentialKeys = []fileKey{
+	{"cacert", "path", "The CA certificates that verify a cluster's servers. The default is the system's"},
+	{"cert", "path", "The client certificate. Nodes also give it to their etcd servers"},
+	{"key", "path", "The key of ~cert~. Both may be in one file"},
+	{"user", "~NAME:PASSWORD~", "The user to log in as, if a cluster has etcd's authentication enabled"},
+}
+
+var clusterKeys = []fileKey{
+	{"endpoints", "list of URLs", "The client URLs of the cluster's servers. Required"},
+	{"etcd-flags", "flags", "Flags for this cluster's servers. They override the top level's [~etcd-flags~](#etcd-flags)"},
+	{"cacert", "path", "Overrides the top level's for this cluster"},
+	{"cert", "path", "Overrides the top level's, together with ~key~"},
+	{"key", "path", "The key of this ~cert~"},
+	{"user", "~NAME:PASSWORD~", "Overrides the top level's for this cluster"},
+}
+
+func fileSections() []fileSection {
+	return []fileSection{{
+		title:  "The top level",
+		intro:  "~cacert~, ~cert~, ~key~ and ~user~ apply to every cluster that has none of its own. The keys after those are flags too.",
+		places: []string{"x: 1"},
+		keys: slices.Concat([]fileKey{
+			{"coordinator", "[a cluster](#the-coordinator)", "The etcd cluster that allocates revisions. Required"},
+			{"members", "list of [members](#a-member)", "The etcd clusters that hold the keys. At least one is required"},
+			{"spares", "list of [members](#a-member)", "Clusters that nodes run, but that hold no keys until you run ~metaetcd member add~"},
+			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is what is recorded, or no rule"},
+			{"shards", "list of [shards](#a-shard)", "Stands for ~members~ and ~placement~, in a file of etcd-sharding-proxy"},
+			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
+			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
+		}, credentialKeys, settingKeys()),
+	}, {
+		title:  "The coordinator",
+		intro:  "These keys go below ~coordinator~.",
+		places: []string{"coordinator: {x: 1}"},
+		keys:   clusterKeys,
+	}, {
+		title:  "A member",
+		intro:  "These keys go into each item of ~members~ and of ~spares~.",
+		places: []string{"members: [{x: 1}]", "spares: [{x: 1}]"},
+		keys: slices.Concat([]fileKey{
+			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins. Required"},
+		}, clusterKeys),
+	}, {
+		title:  "A placement rule",
+		intro:  "These keys go into each item of ~placement~. [Place keys](../operations/placement.md) says how to choose rules.",
+		places: []string{"placement: [{x: 1}]"},
+		keys: []fileKey{
+			{"prefix", "text", "The rule covers the keys that begin with it"},
+			{"start", "text", "Instead of a prefix: the first key that the rule covers"},
+			{"end", "text", "The first key that the rule no longer covers. The default is no bound"},
+			{"members", "list of names", "The members that share these keys. The default is all"},
+			{"segments", "number", "Keeps keys on one member if they are equal up to that separator. The default, 0, places each key by itself"},
+		},
+	}, {
+		title:  "A shard",
+		intro:  "These keys go into each item of ~shards~. See [the migration](../operations/other-proxies.md#from-etcd-sharding-proxy).",
+		places: []string{"shards: [{x: 1}]"},
+		keys: []fileKey{
+			{"address", "list of URLs", "The endpoints of the member that holds the range. Required"},
+			{"start", "text", "The first key of the range. It must equal the end of the shard before it"},
+			{"end", "text", "The first key after the range"},
+			{"startBytes", "list of numbers", "~start~, as bytes from 0 to 255"},
+			{"endBytes", "list of numbers", "~end~, as bytes from 0 to 255"},
+		},
+	}}
+}
+
+// settingKeys describes the keys that are flags too, with the flags' help.
+func settingKeys() (keys []fileKey) {
+	values := map[string]string{"int": "number", "bool": "~true~ or ~false~", "string": "text", "duration": "duration"}
+	for _, s := range configfile.Settings() {
+		meaning := escape(strings.ReplaceAll(s.Usage, "`", ""))
+		keys = append(keys, fileKey{s.Name, values[s.Type], strings.ToUpper(meaning[:1]) + meaning[1:]})
+	}
+	return keys
+}
+
+const fileOutro = `
+## serve
+
+Each key is a flag of [~metaetcd serve~](commands/serve.md) without its dashes. ~metaetcd dev~ takes those that it has too, and programs
+ignore the section.
+
+~~~yaml
+serve:
+  listen-client-urls: [https://0.0.0.0:2379]
+  client-cert-auth: true
+~~~
+
+The keys are: %s.
+
+## etcd-flags
+
+Each key is a flag of etcd without its dashes. Only [~metaetcd node~](commands/node.md) uses the section.
+
+~~~yaml
+etcd-flags:
+  quota-backend-bytes: 4294967296
+  heartbeat-interval: 200
+~~~
+
+A node refuses the flags that it sets itself: those for the server's name, directories, URLs, certificates and membership. It also
+refuses ~auto-compaction-mode~ and ~auto-compaction-retention~, which belong at the top level, because etcd's own compaction would remove
+history that metaetcd needs.
+`
+
+func filePage(t *testing.T, root *cobra.Command) string {
+	var page strings.Builder
+	page.WriteString(fileIntro)
+	for _, section := range fileSections() {
+		fmt.Fprintf(&page, "\n## %s\n\n%s\n\n| Key | Value | Meaning |\n| --- | --- | --- |\n", section.title, section.intro)
+		var described []string
+		for _, key := range section.keys {
+			fmt.Fprintf(&page, "| ~%s~ | %s | %s |\n", key.name, key.value, key.meaning)
+			described = append(described, key.name)
+		}
+		for _, place := range section.places {
+			require.ElementsMatch(t, acceptedKeys(t, place), described, "the parser (A) and fileSections (B) differ at %s", place)
+		}
+	}
+
+	serve, _, err := root.Find([]string{"serve"})
+	require.NoError(t, err)
+	var names []string
+	serve.Flags().VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden && f.Name != "config" {
+			names = append(names, "~"+f.Name+"~")
+		}
+	})
+	fmt.Fprintf(&page, fileOutro, strings.Join(names, ",\n"))
+	return backticks(page.String())
+}
+
+// acceptedKeys returns the keys that the parser offers in place of an unknown one.
+func acceptedKeys(t *testing.T, text string) []string {
+	path := filepath.Join(t.TempDir(), "metaetcd.yaml")
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	_, err := configfile.Read(path)
+	require.ErrorContains(t, err, "unknown key; want one of ")
+	_, list, _ := strings.Cut(err.Error(), "want one of ")
+	return strings.Split(list, ", ")
+}
