@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -41,18 +42,11 @@ type Table struct {
 // rows. Without -w, a terminal gets the table format, and a pipe or a file the
 // simple one.
 func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
-	form := o.form
-	if form == "" {
-		form = "simple"
-		if isTerminal(w) {
-			form = "table"
-		}
-	}
-	if form == "json" {
+	if o.IsJSON() {
 		return json.NewEncoder(w).Encode(result)
 	}
 	for i, t := range tables {
-		if form == "simple" {
+		if !o.IsTable(w) {
 			for _, row := range t.Rows {
 				fmt.Fprintln(w, strings.Join(row, ", "))
 			}
@@ -61,15 +55,34 @@ func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-		for _, row := range append([][]string{t.Header}, t.Rows...) {
-			fmt.Fprintln(tw, strings.Join(printable(row), "\t"))
-		}
-		if err := tw.Flush(); err != nil {
+		if err := t.Write(w); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// IsJSON reports whether Print writes JSON.
+func (o *Output) IsJSON() bool { return o.form == "json" }
+
+// IsTable reports whether Print writes the table format to w. People read that
+// format, so it may gain columns. Scripts count those of the simple format.
+func (o *Output) IsTable(w io.Writer) bool { return o.form == "table" || o.form == "" && isTerminal(w) }
+
+// Write writes t in the table format.
+func (t Table) Write(w io.Writer) error {
+	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	for _, row := range append([][]string{t.Header}, t.Rows...) {
+		fmt.Fprintln(tw, strings.Join(printable(row), "\t"))
+	}
+	return tw.Flush()
+}
+
+// Bar draws a share, and adds it in per cent. The bar is full from 1 on.
+func Bar(share float64) string {
+	const width = 10
+	filled := int(math.Round(width * min(max(share, 0), 1)))
+	return fmt.Sprintf("%s%s %3.0f%%", strings.Repeat("█", filled), strings.Repeat("░", width-filled), 100*share)
 }
 
 // printable quotes the cells that would break a column or control the terminal.

@@ -34,7 +34,7 @@ type Status struct {
 
 	Topology *roster.Topology `json:"topology,omitempty"` // nil like Meta
 	Damaged  []Damage         `json:"damaged,omitempty"`
-	// Warnings tell of missing voters, learners, and certificates that expire soon.
+	// Warnings tell of missing voters, learners, nearly full databases, and certificates that expire soon.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
@@ -67,6 +67,7 @@ type Server struct {
 	Leader   bool     `json:"leader"`
 	DBSize   int64    `json:"db_size"`
 	InUse    int64    `json:"db_size_in_use"`
+	Quota    int64    `json:"quota,omitempty"`  // 0 if it does not report one, and negative if it has none
 	Slots    int      `json:"slots"`            // of its member
 	Behind   int64    `json:"behind"`           // revisions since its member's last write
 	Errors   []string `json:"errors,omitempty"` // alarms, or why it does not respond
@@ -86,8 +87,8 @@ func Command() *cobra.Command {
 		Use:   "status",
 		Short: "Show the status of a meta cluster and its servers",
 		Long: `Show the meta cluster as a new process sees it, and each server: whether it responds, version, leader, size of its
-database, slots of its member, alarms. Some versions of etcd show version,
-leader and sizes only to the role root; other users see ? in their place.
+database, slots of its member, alarms. The table and JSON also have its quota, which etcd reports from 3.6 on.
+Some versions of etcd show version, leader and sizes only to the role root; other users see ? in their place.
 The revision is 0 while an unavailable or damaged member keeps a new process from knowing it.
 
 Then come the running processes and, if the layout has ever changed, the members' states and the move under way.
@@ -95,8 +96,8 @@ Then come the running processes and, if the layout has ever changed, the members
 A server's state is up, down, damaged (the error says why, and what to run), unauthenticated (it needs another --user)
 or tls-error (check the certificates and the URL's scheme).
 
-Warnings name the voters that a cluster is missing, its learners, and the certificates that expire within 30 days.
-They do not change the exit code.
+Warnings name the voters that a cluster is missing, its learners, the databases above 80% of their quota, and the certificates
+that expire within 30 days. They do not change the exit code.
 
 The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
 or if the meta cluster cannot be opened.`,
@@ -117,7 +118,7 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	defer func() { _ = clusters.Close() }()
 	var s Status
 	problems := s.collect(ctx, clusters, flags.CertificateFiles())
-	if err := output.Print(w, s, s.tables()...); err != nil {
+	if err := output.Print(w, s, s.tables(output.IsTable(w))...); err != nil {
 		return err
 	}
 	for _, warning := range s.Warnings {
@@ -150,6 +151,7 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certif
 			one.Version, one.Errors, one.Restricted = server.Status.Version, server.Status.Errors, server.Restricted
 			one.Leader = !server.Restricted && server.Status.Leader == server.Status.Header.MemberId
 			one.DBSize, one.InUse = server.Status.DbSize, server.Status.DbSizeInUse
+			one.Quota = quotaOf(server)
 		} else {
 			one.Errors = []string{server.Err.Error()}
 		}
@@ -310,7 +312,22 @@ func gather(registry *prometheus.Registry) (map[string]int64, error) {
 	return values, nil
 }
 
-func (s *Status) tables() []cli.Table {
+// ofQuota draws the size of the server's database against its quota.
+func (s Server) ofQuota() string {
+	switch {
+	case s.Quota > 0:
+		return fmt.Sprintf("%s of %s", cli.Bar(float64(s.DBSize)/float64(s.Quota)), humanize.Bytes(uint64(s.Quota)))
+	case s.Quota < 0:
+		return "none"
+	case s.Up:
+		return "?"
+	}
+	return ""
+}
+
+// tables leaves out the quota unless withQuota is set, so that the columns of the
+// simple format keep their places.
+func (s *Status) tables(withQuota bool) []cli.Table {
 	var all []cli.Table
 	if m := s.Meta; m != nil {
 		all = append(all, cli.Table{
@@ -320,11 +337,11 @@ func (s *Status) tables() []cli.Table {
 			}},
 		})
 	}
-	servers := cli.Table{
-		Header: []string{
-			"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE", "SLOTS", "BEHIND", "ERRORS",
-		},
+	servers := cli.Table{Header: []string{"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE"}}
+	if withQuota {
+		servers.Header = append(servers.Header, "QUOTA")
 	}
+	servers.Header = append(servers.Header, "SLOTS", "BEHIND", "ERRORS")
 	for _, server := range s.Servers {
 		state := "up"
 		switch {
@@ -343,6 +360,9 @@ func (s *Status) tables() []cli.Table {
 		}
 		if server.Restricted || server.Denied != "" {
 			reported = slices.Repeat([]string{"?"}, len(reported))
+		}
+		if withQuota {
+			reported = append(reported, server.ofQuota())
 		}
 		servers.Rows = append(servers.Rows, slices.Concat(
 			[]string{server.Cluster, server.Endpoint, state}, reported,

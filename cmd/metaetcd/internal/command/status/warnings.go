@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 )
 
@@ -24,7 +25,7 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 		if n < 0 {
 			n = len(rest)
 		}
-		for _, warning := range membership(rest[:n]) {
+		for _, warning := range slices.Concat(membership(rest[:n]), space(rest[:n])) {
 			all = append(all, fmt.Sprintf("%s: %s", rest[0].Cluster, warning))
 		}
 		rest = rest[n:]
@@ -43,6 +44,34 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 		certificate("the certificate in "+path, expires)
 	}
 	return all
+}
+
+// nearlyFull is the part of its quota at which a database gets a warning, and the
+// alert MetaetcdServerSpaceLow fires.
+const nearlyFull = 0.8
+
+// quotaOf returns the quota of a server, as wire.Quota does.
+func quotaOf(s survey.Server) int64 { return wire.Quota((*pb.StatusResponse)(s.Status)) }
+
+// space warns of the first server of one etcd cluster whose database is nearly full.
+func space(servers []survey.Server) []string {
+	for _, s := range servers {
+		quota := float64(quotaOf(s))
+		if quota <= 0 || float64(s.Status.DbSize) <= nearlyFull*quota {
+			continue
+		}
+		var remedy string
+		switch {
+		case float64(s.Status.DbSizeInUse) <= nearlyFull*quota:
+			remedy = "defragment it"
+		case s.Member == "":
+			remedy = "check that the etcd user of the processes has the role root, which compaction needs"
+		default:
+			remedy = "compact and defragment it, or ask `metaetcd placement` whether to move keys"
+		}
+		return []string{fmt.Sprintf("the database of %s takes %.0f%% of its quota: %s", s.Endpoint, 100*float64(s.Status.DbSize)/quota, remedy)}
+	}
+	return nil
 }
 
 // membership compares the servers that one etcd cluster lists with those at its
