@@ -12,8 +12,9 @@
 #
 # One CA signs for the etcd servers and for metaetcd as their client. A second
 # signs for metaetcd's server and its users. Existing certificates are kept, so
-# you can add a name later; delete one to replace it. Keep FOLDER/authorities
-# offline, and bring it back for that.
+# you can add a name later; delete one to replace it. The CAs are beside FOLDER,
+# in FOLDER-authorities, unless FOLDER/authorities exists. Keep them offline, and
+# bring them back for that.
 set -euf
 umask 077
 folder=${1:-pki}
@@ -43,13 +44,13 @@ alt_names() {
 }
 
 authority() { # NAME
-	[ -e "$folder/authorities/$1.crt" ] || quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+	[ -e "$authorities/$1.crt" ] || quietly openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
 		-days 3650 -sha256 -subj "/CN=metaetcd $1" -addext "keyUsage=critical,keyCertSign,cRLSign" \
-		-keyout "$folder/authorities/$1.key" -out "$folder/authorities/$1.crt"
+		-keyout "$authorities/$1.key" -out "$authorities/$1.crt"
 }
 
 certificate() { # FOLDER AUTHORITY NAME[=HOST,…] USAGES
-	to=$folder/$1 ca=$folder/authorities/$2
+	to=$folder/$1 ca=$authorities/$2
 	if [ -s "$to/tls.crt" ]; then
 		openssl x509 -checkend 2592000 -noout -in "$to/tls.crt" >/dev/null ||
 			echo "certificates.sh: $to/tls.crt ends within 30 days: delete it and run this again" >&2
@@ -77,15 +78,19 @@ for name; do
 	alt_names "$name" >/dev/null
 done
 
+mkdir -p "$folder"
+authorities=$folder/authorities
+[ -d "$authorities" ] || authorities=$(CDPATH='' cd -- "$folder" && pwd)-authorities
+
 # A new CA would sign certificates that the existing ones do not trust.
 for ca in clusters users; do
-	if [ ! -s "$folder/authorities/$ca.crt" ] || [ ! -s "$folder/authorities/$ca.key" ]; then
+	if [ ! -s "$authorities/$ca.crt" ] || [ ! -s "$authorities/$ca.key" ]; then
 		signed=$(find "$folder/." -name authorities -prune -o \( -name '*.crt' -o -name '*.pem' \) -print 2>/dev/null || true)
-		[ -z "$signed" ] || die "$folder has certificates, but not their CA: bring back $folder/authorities"
+		[ -z "$signed" ] || die "$folder has certificates, but not their CA: bring back $authorities"
 	fi
 done
 
-mkdir -p "$folder/authorities"
+mkdir -p "$authorities"
 authority clusters
 authority users
 for name; do

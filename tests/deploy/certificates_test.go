@@ -89,7 +89,8 @@ func TestCertificatesNeedTheirAuthority(t *testing.T) {
 	pki := t.TempDir()
 	out, err := certificatesScript(t, pki, "ash")
 	require.NoError(t, err, out)
-	authorities, offline := filepath.Join(pki, "authorities"), filepath.Join(t.TempDir(), "offline")
+	require.NoDirExists(t, filepath.Join(pki, "authorities"), "the folder is copied to the hosts")
+	authorities, offline := pki+"-authorities", filepath.Join(t.TempDir(), "offline")
 	require.NoError(t, os.Rename(authorities, offline))
 	out, err = certificatesScript(t, pki, "birch")
 	require.Error(t, err)
@@ -98,8 +99,13 @@ func TestCertificatesNeedTheirAuthority(t *testing.T) {
 	require.NoDirExists(t, filepath.Join(pki, "birch"))
 
 	require.NoError(t, os.Rename(offline, authorities))
-	out, err = certificatesScript(t, pki, "birch")
+	out, err = certificatesScript(t, pki+"/", "birch")
 	require.NoError(t, err, out)
+
+	require.NoError(t, os.Rename(authorities, filepath.Join(pki, "authorities"))) // as release 0.5 had it
+	out, err = certificatesScript(t, pki, "cedar")
+	require.NoError(t, err, out)
+	require.NoDirExists(t, authorities)
 }
 
 // Three servers form a cluster whose peers require certificates.

@@ -24,6 +24,7 @@ import (
 // withScript replaces the certificates with those of deploy/certificates.sh.
 func (w *world) withScript() {
 	require.NoError(w, os.RemoveAll(w.path("pki")))
+	require.NoError(w, os.RemoveAll(w.path("pki-authorities")))
 	script(w.T, `../../deploy/certificates.sh "$@"`,
 		w.path("pki"), w.hosts[0].ip, w.hosts[1].ip, w.hosts[2].ip, "metaetcd="+w.subnet+".100")
 }

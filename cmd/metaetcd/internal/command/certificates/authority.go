@@ -1,19 +1,8 @@
 package certificates
 
 import (
-	"crypto"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"errors"
 	"fmt"
-	"io/fs"
-	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -24,196 +13,141 @@ import (
 	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
+// authority is one of the two authorities, with all that depends on it.
+type authority struct {
+	name string // clusters or users
+	path string // of its files, without their endings
+
+	current *issuer // signs; nil before the first run
+	// During a replacement, one more issuer is trusted: at first next, and then old.
+	next, old *issuer
+
+	leaves  []*leaf  // the first is that of its servers
+	trust   []string // the files that must trust it
+	servers []string // the URLs of those that trust it
+}
+
+// The endings of the issuers' paths.
 const (
-	authorityLife = 3650 * day
-	// backdate makes a new certificate valid on a host whose clock is behind.
-	backdate = day
+	nextEnding = ".next"
+	oldEnding  = ".old"
 )
 
-// authority is a certificate authority, in the files path.crt and path.key.
-type authority struct {
-	path   string
-	leaves []leaf
-
-	certificate *x509.Certificate // nil if it does not exist yet
-	key         crypto.PrivateKey
+func readAuthority(dir, name string) (*authority, error) {
+	a := &authority{name: name, path: filepath.Join(dir, name)}
+	var err error
+	if a.current, err = readIssuer(a.path); err != nil {
+		return nil, err
+	}
+	if a.next, err = readIssuer(a.path + nextEnding); err != nil {
+		return nil, err
+	}
+	a.old, err = readIssuer(a.path + oldEnding)
+	return a, err
 }
 
-// leaf is a certificate to issue.
-type leaf struct {
-	configfile.Credentials // its files
-	name                   string
-	hosts                  []string
-	usages                 []x509.ExtKeyUsage
+// issuers returns those that exist.
+func (a *authority) issuers() []*issuer {
+	return slices.DeleteFunc([]*issuer{a.current, a.next, a.old}, func(i *issuer) bool { return i == nil })
 }
 
-// hostsIn returns the hosts of the certificate in a file, if there is one.
-func hostsIn(path string) (hosts []string) {
-	for _, c := range readCertificates(path) {
-		hosts = append(hosts, c.DNSNames...)
-		for _, ip := range c.IPAddresses {
-			hosts = append(hosts, ip.String())
-		}
-	}
-	return hosts
+func (a *authority) isBeingReplaced() bool { return a.next != nil || a.old != nil }
+
+func (a *authority) hasSigned(c *x509.Certificate) bool {
+	return slices.ContainsFunc(a.issuers(), func(i *issuer) bool { return i.hasSigned(c) })
 }
 
-// load reads the authority, if it exists. It fails if the leaves trust another
-// one, because running servers would reject their new certificates.
-func (a *authority) load() error {
-	if fileutil.Exist(a.path + ".crt") {
-		pair, err := tls.LoadX509KeyPair(a.path+".crt", a.path+".key")
-		switch {
-		case err != nil:
-			return fmt.Errorf("the authority %s.crt: %w", a.path, err)
-		case !pair.Leaf.IsCA:
-			return fmt.Errorf("%s.crt is not the certificate of an authority", a.path)
-		case time.Now().After(pair.Leaf.NotAfter):
-			return fmt.Errorf("the authority %s.crt has ended: start again in another --dir, and restart every server", a.path)
-		}
-		a.certificate, a.key = pair.Leaf, pair.PrivateKey
+// add makes l one of the leaves, unless another has its file.
+func (a *authority) add(l *leaf) {
+	if !slices.Contains(a.trust, l.CACert) {
+		a.trust = append(a.trust, l.CACert)
 	}
-	for _, l := range a.leaves {
-		switch trusted := l.CACert; {
-		case a.certificate == nil && (fileutil.Exist(trusted) || fileutil.Exist(l.Cert)):
-			return cli.Usagef("there are certificates, but their authority %s.crt is missing: name its directory with --authorities",
-				a.path)
-		case fileutil.Exist(trusted) && !slices.ContainsFunc(readCertificates(trusted), a.certificate.Equal):
-			return cli.Usagef("%s does not trust %s.crt: name the right directory with --authorities", trusted, a.path)
-		}
+	if !slices.ContainsFunc(a.leaves, func(other *leaf) bool { return absolute(other.Cert) == absolute(l.Cert) }) {
+		a.leaves = append(a.leaves, l)
 	}
+}
+
+// want adds a leaf, which may exist already.
+func (a *authority) want(files configfile.Credentials, name string, hosts []string, usages ...x509.ExtKeyUsage) error {
+	l, err := readLeaf(files)
+	if err != nil {
+		return err
+	}
+	l.name = name
+	l.hosts = distinct(slices.Concat(l.hosts, hosts))
+	l.usages = usages
+	a.add(l)
 	return nil
 }
 
-func (a *authority) createIfMissing() error {
-	if a.certificate != nil {
+// check fails if the files trust another authority, because running servers would
+// reject what this one signs.
+func (a *authority) check() error {
+	if a.current == nil {
+		if slices.ContainsFunc(a.trust, fileutil.Exist) || slices.ContainsFunc(a.leaves, (*leaf).exists) {
+			return cli.Usagef("there are certificates, but their authority %[1]s.crt is missing: name its directory with --authorities. "+
+				"If it is lost, copy %[2]s to %[1]s.crt, and use `metaetcd certificates replace-authority`", a.path, a.trust[0])
+		}
 		return nil
 	}
-	key, keyPEM, err := keyIn(a.path + ".key")
-	if err != nil {
-		return err
-	}
-	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: "metaetcd " + filepath.Base(a.path)},
-		NotBefore: time.Now().Add(-backdate), NotAfter: time.Now().Add(authorityLife),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
-	if err != nil {
-		return err
-	}
-	if err := writePair(a.path+".crt", a.path+".key", der, keyPEM); err != nil {
-		return err
-	}
-	return a.load()
-}
-
-// issue writes the files of l. A renewal changes only the certificate, so a server
-// that rereads the files never finds it beside the wrong key.
-func (a *authority) issue(l leaf, end time.Time) error {
-	key, keyPEM, err := keyIn(l.Key)
-	if err != nil {
-		return err
-	}
-	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: l.name},
-		NotBefore: time.Now().Add(-backdate), NotAfter: end,
-		BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: l.usages,
-	}
-	for _, host := range l.hosts {
-		if ip := net.ParseIP(host); ip != nil {
-			template.IPAddresses = append(template.IPAddresses, ip)
-		} else {
-			template.DNSNames = append(template.DNSNames, host)
-		}
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.certificate, key.Public(), a.key)
-	if err != nil {
-		return fmt.Errorf("%s: %w", l.Cert, err)
-	}
-	if !fileutil.Exist(l.CACert) { // an existing one may hold two authorities
-		if err := write(l.CACert, certificatePEM(a.certificate.Raw), 0o644); err != nil {
+	for _, path := range a.trust {
+		trusted, err := readCertificates(path)
+		if err != nil {
 			return err
 		}
-	}
-	return writePair(l.Cert, l.Key, der, keyPEM)
-}
-
-// keyIn returns the key in a file, or a new one if there is no file.
-func keyIn(path string) (key crypto.Signer, keyPEM []byte, err error) {
-	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return newKey()
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		parsed, _ := x509.ParsePKCS8PrivateKey(block.Bytes)
-		if key, ok := parsed.(crypto.Signer); ok {
-			return key, pem.EncodeToMemory(block), nil
+		if fileutil.Exist(path) && !a.current.isTrustedBy(trusted) {
+			return cli.Usagef("%s does not trust %s.crt: name the right directory with --authorities", path, a.path)
 		}
-	}
-	return nil, nil, fmt.Errorf("%s has no key in PKCS #8: delete it to get a new one", path)
-}
-
-func newKey() (crypto.Signer, []byte, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, nil, err
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	return key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), err
-}
-
-// readCertificates returns the valid certificates in a file, if it can be read.
-func readCertificates(path string) (all []*x509.Certificate) {
-	text, _ := os.ReadFile(path)
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			all = append(all, c)
-		}
-	}
-	return all
-}
-
-func certificatePEM(der []byte) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
-}
-
-// writePair writes a certificate and its key, which may have the same path.
-func writePair(certPath, keyPath string, der, keyPEM []byte) error {
-	if certPath == keyPath {
-		return write(certPath, append(certificatePEM(der), keyPEM...), 0o600)
-	}
-	if !fileutil.Exist(keyPath) {
-		if err := write(keyPath, keyPEM, 0o600); err != nil {
-			return err
-		}
-	}
-	return write(certPath, certificatePEM(der), 0o644)
-}
-
-// write replaces a file in one step. It keeps the mode and the owner, so that a
-// server can still read the file after root has renewed it.
-func write(path string, text []byte, mode fs.FileMode) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	if old, missing := os.Stat(path); missing == nil {
-		mode, err = old.Mode(), errors.Join(err, cli.CopyOwner(f.Name(), old))
-	}
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
 	}
 	return nil
+}
+
+// prepareToSign loads the key of the current issuer, or creates the first one.
+func (a *authority) prepareToSign(out *changes) (err error) {
+	if a.current == nil {
+		a.current, err = newIssuer(a.path, a.name, out)
+		return err
+	}
+	if a.current.hasEnded() {
+		return fmt.Errorf("the authority %s.crt ended on %s: run `metaetcd certificates replace-authority now` with the same flags. "+
+			"To replace only this one, add the word %s",
+			a.path, a.current.end().Format(time.DateOnly), a.name)
+	}
+	if err := a.current.loadKey(); err != nil {
+		return fmt.Errorf("the authority %s.crt: %w; if its key is lost, use `metaetcd certificates replace-authority`", a.path, err)
+	}
+	return nil
+}
+
+// createTrust writes the files of trusted authorities that are missing. They hold an
+// intermediate without its root, which would admit all that the root's owner signs.
+func (a *authority) createTrust(out *changes) {
+	var text []byte
+	for _, i := range a.issuers() {
+		text = append(text, encode(i.certificate())...)
+	}
+	for _, path := range a.trust {
+		if !fileutil.Exist(path) {
+			out.write(path, text, publicMode)
+		}
+	}
+}
+
+// isForeign reports whether another authority has signed the certificate that l has now.
+func (a *authority) isForeign(l *leaf) bool { return l.exists() && !a.hasSigned(l.previous) }
+
+// daysOf returns for how many days l was issued, or 0 if that was as long as its issuer.
+// A new leaf follows the servers'.
+func (a *authority) daysOf(l *leaf) int {
+	if !l.exists() {
+		l = a.leaves[0]
+	}
+	if !l.exists() || a.isForeign(l) {
+		return 0
+	}
+	if slices.ContainsFunc(a.issuers(), func(i *issuer) bool { return i.end().Equal(l.previous.NotAfter) }) {
+		return 0
+	}
+	life := l.previous.NotAfter.Sub(l.previous.NotBefore) - backdate
+	return max(1, int(life.Round(day)/day))
 }

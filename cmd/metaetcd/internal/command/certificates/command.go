@@ -1,5 +1,5 @@
 // Package certificates implements `metaetcd certificates`, which issues and renews
-// the certificates of a meta cluster.
+// the certificates of a meta cluster, and replaces their authorities.
 //
 // There are two authorities. One signs for the etcd servers and their clients, and
 // the other for `metaetcd serve` and its users, who therefore cannot reach an etcd
@@ -7,34 +7,40 @@
 package certificates
 
 import (
-	"cmp"
-	"crypto/x509"
 	"fmt"
 	"io"
-	"net"
-	"net/url"
-	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
 )
 
 const (
-	day = 24 * time.Hour
-
-	forServers, forClients = x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth
+	// firstUser gets a certificate from a first run without --users.
+	firstUser = "user"
+	// asBefore is the value of days without the flag.
+	asBefore = -1
+	// notice is how long before an authority's end each run warns.
+	notice = 90 * day
 )
 
 type options struct {
 	config, dir, authorities string
 	hosts, users             []string
+	withFirstUser            bool
 	days                     int
+}
+
+// addPlaces adds the flags that say where the files are.
+func (o *options) addPlaces(fs *pflag.FlagSet) {
+	fs.StringVar(&o.config, "config", "", "YAML configuration `file`")
+	fs.StringVar(&o.dir, "dir", "",
+		"`directory` of the certificates that the file does not name (default: pki, beside the configuration file)")
+	fs.StringVar(&o.authorities, "authorities", "",
+		"`directory` of the two authorities (default: DIR-authorities beside --dir, or DIR/authorities if that exists)")
 }
 
 // Command returns `metaetcd certificates`.
@@ -50,149 +56,129 @@ func Command() *cobra.Command {
 
 A certificate and its key may have the same path. If those of serve do, each user gets one file too, NAME.pem.
 
-The first run creates two authorities. Keep them offline, and copy the rest to every host. To renew the certificates, or
-to add a host, run the command again with the same authorities. It keeps the keys; delete one to replace it.`,
+The first run creates two authorities, in pki-authorities. Keep that offline, and copy pki to every host.
+
+Each later run renews all of these, and all in --dir that the authorities have signed. Each certificate keeps its
+key, its names and its number of days. --hosts and --users add to them. Delete a key to get a new one.`,
 		Example: "  metaetcd certificates --config metaetcd.yaml --hosts etcd.example.com",
 		Args:    cobra.NoArgs,
 	}
 	var o options
 	fs := cmd.Flags()
-	fs.StringVar(&o.config, "config", "", "YAML configuration `file`")
-	fs.StringVar(&o.dir, "dir", "",
-		"`directory` of the certificates that the file does not name (default: pki, beside the configuration file)")
-	fs.StringVar(&o.authorities, "authorities", "", "`directory` of the two authorities (default: authorities, in --dir)")
+	o.addPlaces(fs)
 	fs.StringSliceVar(&o.hosts, "hosts", nil, "more `names` and IP addresses for the servers' certificates, such as a load balancer's")
-	fs.StringSliceVar(&o.users, "users", []string{"user"},
-		"`names` of the clients of metaetcd serve that get a certificate")
-	fs.IntVar(&o.days, "days", 0, "`number` of days that the certificates last (default: as long as their authority, at first ten years)")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return o.run(cmd.OutOrStdout(), cmd.ErrOrStderr()) }
+	fs.StringSliceVar(&o.users, "users", nil,
+		"`names` of more clients of metaetcd serve that get a certificate (default: "+firstUser+", in the first run)")
+	fs.IntVar(&o.days, "days", 0,
+		"`number` of days that the certificates last, or 0 for as long as their authority (default: as before, at first ten years)")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.days < 0 {
+			return cli.Usagef("--days must not be negative")
+		}
+		if !fs.Changed("days") {
+			o.days = asBefore
+		}
+		o.withFirstUser = !fs.Changed("users")
+		return o.run(cmd.OutOrStdout(), cmd.ErrOrStderr())
+	}
+	cmd.AddCommand(replaceCommand())
 	return cmd
 }
 
-func (o options) run(out, side io.Writer) error {
-	if o.config == "" {
-		return cli.Usagef("name the configuration file with --config")
-	}
-	if o.days < 0 {
-		return cli.Usagef("--days must not be negative")
-	}
-	file, err := configfile.Read(o.config)
-	if err != nil {
-		return cli.Usagef("--config: %w", err)
-	}
-	o.dir = cmp.Or(o.dir, filepath.Join(filepath.Dir(o.config), "pki"))
-	o.authorities = cmp.Or(o.authorities, filepath.Join(o.dir, "authorities"))
-	clusters, users, err := o.plan(file)
+func (o *options) run(out, side io.Writer) error {
+	p, err := o.plan()
 	if err != nil {
 		return err
 	}
-	// Nothing is written until both authorities have passed their checks.
-	for _, a := range []*authority{clusters, users} {
-		if err := a.load(); err != nil {
+	w := &work{side: side}
+	for _, a := range p.both() {
+		if err := w.renew(a, o.days); err != nil {
 			return err
 		}
 	}
-	for _, a := range []*authority{clusters, users} {
-		if err := a.createIfMissing(); err != nil {
-			return err
-		}
-		end := a.certificate.NotAfter
-		if left := time.Until(end); o.days > 0 && o.days <= int(left/day) {
-			end = time.Now().Add(time.Duration(o.days) * day)
-		} else if o.days > 0 || left < 90*day {
-			fmt.Fprintf(side, "warning: the authority %s.crt ends on %s, and so do its certificates\n", a.path, end.Format(time.DateOnly))
-		}
-		for _, l := range a.leaves {
-			if err := a.issue(l, end); err != nil {
-				return err
-			}
-			fmt.Fprintln(out, strings.TrimSpace(l.Cert+" is valid until "+end.Format(time.DateOnly)+"  "+strings.Join(l.hosts, " ")))
+	if err := w.finish(out); err != nil {
+		return err
+	}
+	for _, a := range p.both() {
+		if a.isBeingReplaced() {
+			fmt.Fprintf(side, "warning: the replacement of %s.crt is not finished; its next step is `replace-authority %s`\n",
+				a.path, a.nextStep())
 		}
 	}
-	fmt.Fprintf(side, "Keep %s offline: renewing needs it. Copy the other files to every host.\n", o.authorities)
-	return nil
-}
-
-var (
-	hostName = regexp.MustCompile(`^(\*\.)?\w[\w.-]*$`)
-	userName = regexp.MustCompile(`^\w[\w.:@-]{0,63}$`)
-)
-
-// plan returns the authorities, and what each is to sign.
-func (o options) plan(file *configfile.File) (clusters, users *authority, err error) {
-	if len(file.Hosts()) == 0 {
-		return nil, nil, cli.Usagef("--config: the file has no endpoints, so there is no host to name")
-	}
-	hosts := distinct(slices.Concat(file.Hosts(), o.hosts, []string{"localhost", "127.0.0.1", "::1"}))
-	clusters, users = &authority{path: filepath.Join(o.authorities, "clusters")}, &authority{path: filepath.Join(o.authorities, "users")}
-	for _, m := range slices.Concat([]configfile.Member{{Cluster: file.Coordinator}}, file.Members, file.Spares) {
-		files := m.Or(file.Credentials).Or(o.folder("metaetcd/clusters"))
-		if !slices.ContainsFunc(clusters.leaves, func(l leaf) bool { return l.Cert == files.Cert && l.CACert == files.CACert }) {
-			clusters.leaves = append(clusters.leaves, leaf{files, "metaetcd", hosts, []x509.ExtKeyUsage{forServers, forClients}})
-		}
-	}
-
-	path := func(flag string) string { return file.Path(strings.Join(file.ServeValues(flag), ",")) }
-	files := configfile.Credentials{CACert: path("trusted-ca-file"), Cert: path("cert-file"), Key: path("key-file")}
-	files = files.Or(o.folder("metaetcd/users"))
-	// Clients may rely on a name that only an earlier --hosts gave.
-	hosts = distinct(slices.Concat(hosts, serveHosts(file), hostsIn(files.Cert)))
-	users.leaves = []leaf{{files, "metaetcd", hosts, []x509.ExtKeyUsage{forServers}}}
-	for _, host := range hosts {
-		if net.ParseIP(host) == nil && !hostName.MatchString(host) {
-			return nil, nil, cli.Usagef("%q is neither a host name nor an IP address; give it without a scheme or a port", host)
-		}
-	}
-	for _, name := range distinct(o.users) {
-		if !userName.MatchString(name) || name == "authorities" {
-			return nil, nil, cli.Usagef("--users: a name is up to 64 letters, digits and . : @ _ -, other than authorities")
-		}
-		own := o.folder(name)
-		if pem := filepath.Join(o.dir, name+".pem"); files.Cert == files.Key {
-			own = configfile.Credentials{CACert: files.CACert, Cert: pem, Key: pem}
-		}
-		users.leaves = append(users.leaves, leaf{own, name, nil, []x509.ExtKeyUsage{forClients}})
-	}
-	return clusters, users, checkPaths(clusters, users)
-}
-
-func (o options) folder(name string) configfile.Credentials {
-	dir := filepath.Join(o.dir, name)
-	return configfile.Credentials{
-		CACert: filepath.Join(dir, "ca.crt"), Cert: filepath.Join(dir, "tls.crt"), Key: filepath.Join(dir, "tls.key"),
-	}
-}
-
-// checkPaths fails if one file would have to hold two different things.
-func checkPaths(authorities ...*authority) error {
-	owners := map[string]string{}
-	for _, a := range authorities {
-		for _, l := range a.leaves {
-			if l.Cert == "" || l.Key == "" {
-				return cli.Usagef("--config: a certificate requires its key: name both")
-			}
-			own := a.path + " " + l.name
-			for _, use := range [][2]string{{l.CACert, a.path}, {l.Cert, own}, {l.Key, own}} {
-				path, _ := filepath.Abs(use[0])
-				if owner, used := owners[path]; used && owner != use[1] {
-					return cli.Usagef("%s would have to hold two different certificates: give each its own path", use[0])
-				}
-				owners[path] = use[1]
-			}
-		}
+	p.warnOfExposure(side)
+	if !p.exposesKeys() {
+		fmt.Fprintf(side, "Copy %s to every host. Keep %s offline: renewing needs it.\n", p.dir, p.authorities)
 	}
 	return nil
 }
 
-// serveHosts returns the hosts in the URLs of the file's serve section.
-func serveHosts(file *configfile.File) (hosts []string) {
-	for _, text := range slices.Concat(file.ServeValues("listen-client-urls"), file.ServeValues("advertise-client-urls")) {
-		u, err := url.Parse(text)
-		if err == nil && u.Scheme == "https" && u.Hostname() != "" && !net.ParseIP(u.Hostname()).IsUnspecified() {
-			hosts = append(hosts, u.Hostname())
+// warnOfExposure says if the files give away more than they should.
+func (p *plan) warnOfExposure(side io.Writer) {
+	if p.exposesKeys() {
+		fmt.Fprintf(side, "warning: %s holds the keys of the authorities. Before you copy %s to a host, move it to %s, or offline\n",
+			p.authorities, p.dir, besideDir(p.dir))
+	}
+	for _, path := range p.clusters.trust {
+		if trusted, _ := readCertificates(path); p.users.current.isTrustedBy(trusted) {
+			fmt.Fprintf(side, "warning: %s trusts the authority of the users too, so they can write to the members directly\n", path)
 		}
 	}
-	return hosts
 }
 
-func distinct(hosts []string) []string { return slices.Compact(slices.Sorted(slices.Values(hosts))) }
+// work is the changes of one run, and the lines that report them.
+type work struct {
+	changes
+	report []string
+	side   io.Writer // for warnings
+}
+
+func (w *work) reportf(format string, args ...any) {
+	w.report = append(w.report, strings.TrimSpace(fmt.Sprintf(format, args...)))
+}
+
+// finish applies the changes, and then reports them.
+func (w *work) finish(out io.Writer) error {
+	if err := w.apply(); err != nil {
+		return err
+	}
+	for _, line := range w.report {
+		fmt.Fprintln(out, line)
+	}
+	return nil
+}
+
+// renew issues all leaves of a, for a number of days, for 0 or asBefore.
+func (w *work) renew(a *authority, days int) error {
+	if err := a.prepareToSign(&w.changes); err != nil {
+		return err
+	}
+	a.createTrust(&w.changes)
+	last := a.current.end()
+	left := time.Until(last)
+	warn := left < notice
+	for _, l := range a.leaves {
+		if a.isForeign(l) {
+			fmt.Fprintf(w.side, "warning: %s is not renewed, because %s.crt has not signed it; delete it to get a new one\n", l.Cert, a.path)
+			continue
+		}
+		wanted := days
+		if days == asBefore {
+			wanted = a.daysOf(l)
+		}
+		end := last
+		if wanted > int(left/day) {
+			warn = true
+		} else if wanted > 0 {
+			end = time.Now().Add(time.Duration(wanted) * day)
+		}
+		if err := l.issue(a.current, end, &w.changes); err != nil {
+			return err
+		}
+		w.reportf("%s is valid until %s  %s", l.Cert, end.Format(time.DateOnly), strings.Join(l.hostsFor(a.current), " "))
+	}
+	if warn {
+		fmt.Fprintf(w.side, "warning: the authority %s.crt ends on %s, and no certificate outlasts it; "+
+			"before then, use `metaetcd certificates replace-authority`\n", a.path, last.Format(time.DateOnly))
+	}
+	return nil
+}

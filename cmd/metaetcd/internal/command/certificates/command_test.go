@@ -3,10 +3,10 @@ package certificates
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 
+	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -24,17 +25,36 @@ serve: {listen-client-urls: "https://0.0.0.0:2379", advertise-client-urls: "http
 `
 
 // setUp changes to a directory with the file.
-func setUp(t *testing.T) {
+func setUp(t *testing.T) { setUpWith(t, file) }
+
+func setUpWith(t *testing.T, text string) {
 	t.Chdir(t.TempDir())
-	require.NoError(t, os.WriteFile("metaetcd.yaml", []byte(file), 0o600))
+	require.NoError(t, os.WriteFile("metaetcd.yaml", []byte(text), 0o600))
 }
 
-func issue(flags ...string) error {
+// call runs the command, and returns all that it prints.
+func call(args ...string) (string, error) {
+	var out strings.Builder
 	cmd := Command()
-	cmd.SetArgs(append([]string{"--config=metaetcd.yaml"}, flags...))
-	cmd.SetOut(io.Discard)
-	cmd.SetErr(io.Discard)
-	return cmd.Execute()
+	cmd.SilenceUsage = true
+	cmd.SetArgs(append([]string{"--config=metaetcd.yaml"}, args...))
+	cmd.SetIn(strings.NewReader(""))
+	cmd.SetOut(&out)
+	cmd.SetErr(&out)
+	err := cmd.Execute()
+	return out.String(), err
+}
+
+func issue(args ...string) error {
+	_, err := call(args...)
+	return err
+}
+
+func succeed(t *testing.T, args ...string) string {
+	t.Helper()
+	out, err := call(args...)
+	require.NoError(t, err, out)
+	return out
 }
 
 func leafIn(t *testing.T, folder string) *x509.Certificate {
@@ -66,7 +86,8 @@ func TestIssueAndRenew(t *testing.T) {
 	require.Error(t, verify(t, "user", etcd, "", x509.ExtKeyUsageClientAuth), "a user must not reach an etcd")
 	first := leafIn(t, etcd)
 	require.WithinDuration(t, time.Now().Add(authorityLife), first.NotAfter, time.Hour)
-	keys, _ := filepath.Glob("pki/*/*.key")
+	keys, _ := filepath.Glob("pki-authorities/*.key")
+	keys = append(keys, "pki/user/tls.key")
 	require.Len(t, keys, 3)
 	for _, key := range keys {
 		info, err := os.Stat(key)
@@ -74,11 +95,11 @@ func TestIssueAndRenew(t *testing.T) {
 		require.Equal(t, os.FileMode(0o600), info.Mode())
 	}
 
-	require.NoError(t, os.Rename("pki/authorities", "offline"))
+	require.NoError(t, os.Rename("pki-authorities", "offline"))
 	require.ErrorContains(t, issue(), "is missing: name its directory with --authorities")
-	require.NoDirExists(t, "pki/authorities")
+	require.NoDirExists(t, "pki-authorities")
 	require.NoError(t, issue("--dir=other"))
-	require.ErrorContains(t, issue("--authorities=other/authorities"), "does not trust")
+	require.ErrorContains(t, issue("--authorities=other-authorities"), "does not trust")
 	require.True(t, first.Equal(leafIn(t, etcd)))
 
 	require.NoError(t, issue("--authorities=offline", "--days=30"))
@@ -124,6 +145,117 @@ func TestBadInputWritesNothing(t *testing.T) {
 	require.ErrorContains(t, issue("--days=-1"), "negative")
 	require.ErrorContains(t, issue("--config="+os.DevNull), "no endpoints")
 	require.NoDirExists(t, "pki")
+	require.NoDirExists(t, "pki-authorities")
+
+	require.NoError(t, issue())
+	require.NoError(t, os.WriteFile("pki/user/tls.key", []byte("no key"), 0o600))
+	before := filesIn(t, ".")
+	require.ErrorContains(t, issue(), "pki/user/tls.key holds no private key")
+	require.Equal(t, before, filesIn(t, "."))
+}
+
+// Users copy pki as a whole.
+func TestKeysOfAuthoritiesAreNotInTheCopiedDirectory(t *testing.T) {
+	setUp(t)
+	require.Contains(t, succeed(t, "--dir=pki/"), "Copy pki/ to every host. Keep pki-authorities offline")
+	for _, name := range []string{"clusters", "users"} {
+		key, err := os.ReadFile("pki-authorities/" + name + ".key")
+		require.NoError(t, err)
+		for path, text := range filesIn(t, "pki") {
+			require.NotContains(t, text, string(key), path)
+		}
+	}
+
+	require.NoError(t, os.Rename("pki-authorities", "pki/authorities")) // as release 0.5 had it
+	require.Contains(t, succeed(t), "warning: pki/authorities holds the keys of the authorities")
+	require.NoDirExists(t, "pki-authorities")
+	require.NoError(t, verify(t, "user", serve, "", x509.ExtKeyUsageClientAuth))
+
+	here, err := os.Getwd()
+	require.NoError(t, err)
+	require.Equal(t, here+"-authorities", besideDir("."))
+}
+
+func TestRenewalKeepsAllAsItIs(t *testing.T) {
+	for name, layout := range map[string]string{"folders": file, "single files": singleFiles("a:1", "b:2")} {
+		t.Run(name, func(t *testing.T) {
+			setUpWith(t, layout)
+			succeed(t, "--users=root,acme", "--hosts=balancer", "--days=30")
+			first := leavesIn(t, "pki")
+			require.Len(t, first, 4)
+			renew := func(days time.Duration, flags ...string) {
+				before := leavesIn(t, "pki")
+				succeed(t, flags...)
+				after := leavesIn(t, "pki")
+				require.Len(t, after, len(first))
+				for path, c := range after {
+					require.NotEqual(t, before[path].SerialNumber, c.SerialNumber, path)
+					require.WithinDuration(t, time.Now().Add(days*day), c.NotAfter, time.Hour, path)
+					require.Equal(t, first[path].Subject, c.Subject, path)
+					require.Equal(t, first[path].DNSNames, c.DNSNames, path)
+					require.Equal(t, first[path].IPAddresses, c.IPAddresses, path)
+					require.Equal(t, first[path].ExtKeyUsage, c.ExtKeyUsage, path)
+					require.Equal(t, first[path].PublicKey, c.PublicKey, path)
+				}
+			}
+			renew(30)
+			renew(365, "--days=365")
+			renew(365)
+			renew(3650, "--days=0")
+			renew(3650)
+
+			succeed(t, "--days=7")
+			succeed(t, "--users=globex")
+			require.Len(t, leavesIn(t, "pki"), 5)
+			for path, c := range leavesIn(t, "pki") {
+				require.WithinDuration(t, time.Now().Add(7*day), c.NotAfter, time.Hour, path)
+			}
+		})
+	}
+}
+
+// serve's certificate may be from a public authority, while its users' are from ours.
+func TestRenewalLeavesForeignCertificatesAlone(t *testing.T) {
+	setUpWith(t, singleFiles("a:1", "b:2"))
+	succeed(t)
+	public := makeAuthority(t, "public", nil, nil)
+	var out changes
+	for _, path := range []string{"pki/serve.pem", "pki/guest.pem"} {
+		l := leaf{Credentials: configfile.Credentials{Cert: path, Key: path}, usages: []x509.ExtKeyUsage{forServers}}
+		require.NoError(t, l.issue(public, public.end(), &out))
+	}
+	require.NoError(t, out.apply())
+	before := filesIn(t, "pki")
+	require.Contains(t, succeed(t), "warning: pki/serve.pem is not renewed")
+	after := filesIn(t, "pki")
+	require.Equal(t, before["pki/serve.pem"], after["pki/serve.pem"])
+	require.Equal(t, before["pki/guest.pem"], after["pki/guest.pem"])
+	require.NotEqual(t, before["pki/user.pem"], after["pki/user.pem"])
+}
+
+func TestIntermediateAuthorities(t *testing.T) {
+	setUpWith(t, singleFiles("etcd.corp.example:1", "etcd.corp.example:2"))
+	root := makeAuthority(t, "root", nil, nil)
+	limited := func(c *x509.Certificate) { c.PermittedDNSDomains = []string{"corp.example"} }
+	upper := makeAuthority(t, "upper", root, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(200 * day) })
+	makeAuthority(t, "pki-authorities/clusters", root, limited)
+	makeAuthority(t, "pki-authorities/users", upper, nil)
+	require.ErrorContains(t, issue("--hosts=elsewhere.example"), "may not sign it")
+	require.NoDirExists(t, "pki")
+	succeed(t)
+
+	for path, usage := range map[string]x509.ExtKeyUsage{"clusters.pem": forServers, "serve.pem": forServers, "user.pem": forClients} {
+		require.NoError(t, verifyFile(t, "pki/"+path, "root.crt", usage), "a client that trusts only the root")
+	}
+	require.NoError(t, verifyFile(t, "pki/serve.pem", "pki/users-ca.crt", forServers))
+	require.Error(t, verifyFile(t, "pki/user.pem", "pki/clusters-ca.crt", forClients), "the members must not trust the root")
+	require.Equal(t, upper.end(), leavesIn(t, "pki")["pki/serve.pem"].NotAfter)
+
+	for _, path := range []string{"pki/users-ca.crt", "pki/clusters-ca.crt"} {
+		require.NotContains(t, succeed(t), "warning")
+		require.NoError(t, os.WriteFile(path, encode(root.certificate()), 0o600))
+	}
+	require.Contains(t, succeed(t), "warning: pki/clusters-ca.crt trusts the authority of the users too")
 }
 
 func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {
@@ -134,7 +266,9 @@ func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {
 	setUp(t)
 	out, err := exec.Command(script, "pki", "old").CombinedOutput()
 	require.NoError(t, err, "%s", out)
+	before := leafIn(t, "old")
 	require.NoError(t, issue())
+	require.False(t, before.Equal(leafIn(t, "old")), "it is renewed")
 	require.NoError(t, verify(t, etcd, "old", "192.0.2.1", x509.ExtKeyUsageServerAuth))
 	require.NoError(t, verify(t, "old", etcd, "old", x509.ExtKeyUsageServerAuth))
 }

@@ -143,6 +143,7 @@ func (f *nodeFlags) run(ctx context.Context, serveArgs []string, stderr io.Write
 		return err
 	}
 	lg.Info("starting", zap.String("host", n.host), zap.String("version", buildinfo.Version()))
+	n.warnOfAuthorityKeys(f.config, lg)
 	return n.run(ctx, lg)
 }
 

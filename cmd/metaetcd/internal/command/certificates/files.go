@@ -1,0 +1,160 @@
+package certificates
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+)
+
+// This file reads and writes PEM files.
+
+const (
+	publicMode fs.FileMode = 0o644
+	secretMode fs.FileMode = 0o600
+)
+
+// keyPair is a private key, and its text in a file.
+type keyPair struct {
+	crypto.Signer
+	text []byte
+}
+
+func newKey() (keyPair, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return keyPair{}, err
+	}
+	der, err := x509.MarshalPKCS8PrivateKey(key)
+	return keyPair{key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})}, err
+}
+
+// readKey returns the first key in a file.
+func readKey(path string) (keyPair, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return keyPair{}, err
+	}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if key := parseKey(block.Bytes); key != nil {
+			return keyPair{key, pem.EncodeToMemory(block)}, nil
+		}
+	}
+	return keyPair{}, fmt.Errorf("%s holds no private key that is usable without a password", path)
+}
+
+// parseKey returns nil unless der is a key in one of the forms that crypto/tls reads.
+func parseKey(der []byte) crypto.Signer {
+	if key, err := x509.ParseECPrivateKey(der); err == nil {
+		return key
+	}
+	if key, err := x509.ParsePKCS1PrivateKey(der); err == nil {
+		return key
+	}
+	parsed, _ := x509.ParsePKCS8PrivateKey(der)
+	key, _ := parsed.(crypto.Signer)
+	return key
+}
+
+// readCertificates returns the valid certificates in a file, or none if there is no file.
+func readCertificates(path string) ([]*x509.Certificate, error) {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	var all []*x509.Certificate
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			all = append(all, c)
+		}
+	}
+	return all, err
+}
+
+func encode(certificates ...*x509.Certificate) (text []byte) {
+	for _, c := range certificates {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+	}
+	return text
+}
+
+// changes collects what a command is to do to files, so that it does nothing if one of its checks fails.
+type changes struct{ steps []func() error }
+
+func (c *changes) write(path string, text []byte, mode fs.FileMode) {
+	c.steps = append(c.steps, func() error { return replaceFile(path, text, mode) })
+}
+
+// copy copies a file as it is when its turn comes. It does nothing if there is no such file.
+func (c *changes) copy(from, to string, mode fs.FileMode) {
+	c.steps = append(c.steps, func() error {
+		text, err := os.ReadFile(from)
+		if err != nil {
+			return unlessMissing(err)
+		}
+		return replaceFile(to, text, mode)
+	})
+}
+
+func (c *changes) remove(path string) {
+	c.steps = append(c.steps, func() error { return unlessMissing(os.Remove(path)) })
+}
+
+// apply makes the changes in their order.
+func (c *changes) apply() error {
+	for _, step := range c.steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func unlessMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// replaceFile writes a file in one step. It keeps the mode and the owner, so that a
+// server can still read the file after root has renewed it.
+func replaceFile(path string, text []byte, mode fs.FileMode) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".new-")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(text)
+	if old, missing := os.Stat(path); missing == nil {
+		mode = old.Mode()
+		err = errors.Join(err, cli.CopyOwner(f.Name(), old))
+	}
+	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
+	if err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return nil
+}
+
+// absolute returns a form of path that is equal for equal files, unless they are links.
+func absolute(path string) string {
+	if full, err := filepath.Abs(path); err == nil {
+		return full
+	}
+	return filepath.Clean(path)
+}

@@ -1,0 +1,280 @@
+package certificates
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+)
+
+// This file replaces an authority. After each step, the files of that step work with
+// those of the one before, so the hosts may take them one by one:
+//
+//	after     the authorities' directory   trusted    signs
+//	          NAME                         old        old
+//	begin     NAME, NAME.next              old, new   old
+//	switch    NAME.old, NAME               old, new   new
+//	finish    NAME.retired-TIME, NAME      new        new
+//
+// No step needs the old key. A step that was interrupted may be repeated.
+
+// step is the first argument of replace-authority.
+type step string
+
+const (
+	stepBegin  step = "begin"
+	stepSwitch step = "switch"
+	stepFinish step = "finish"
+	stepNow    step = "now" // the three others
+)
+
+// replacement is one run of replace-authority.
+type replacement struct {
+	options
+	only      string // the name of an authority, or "" for both
+	anyway    bool
+	out, side io.Writer
+}
+
+func replaceCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "replace-authority begin|switch|finish|now [clusters|users]",
+		Short: "Replace the authorities, without an outage",
+		Long: `Replace both authorities, or the one that you name, in three steps. After each, give its files to all hosts and clients.
+
+  begin   Create a new authority, and trust it beside the old one. Then restart the nodes, one at a time.
+  switch  Issue all certificates from the new one, with new keys.
+  finish  Stop trusting the old one. Then restart the nodes, one at a time.
+
+switch and finish ask the servers in the file, and refuse if one has missed the step before.
+
+now takes all steps at once, for an authority that has ended or was stolen. Old and new files do not work together, so stop
+all nodes, copy the files, and start them again.
+
+No step needs the old key. To bring your own authority, put it beside the old one first, as NAME.next.crt and NAME.next.key.`,
+		Example: "  metaetcd certificates replace-authority begin --config metaetcd.yaml",
+		Args:    cobra.RangeArgs(1, 2),
+	}
+	r := new(replacement)
+	r.addPlaces(cmd.Flags())
+	cmd.Flags().BoolVar(&r.anyway, "anyway", false, "take the step without asking the servers whether they are ready for it")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		r.out = cmd.OutOrStdout()
+		r.side = cmd.ErrOrStderr()
+		if len(args) == 2 {
+			r.only = args[1]
+		}
+		return r.run(cmd.Context(), step(args[0]), cmd.InOrStdin())
+	}
+	return cmd
+}
+
+func (r *replacement) run(ctx context.Context, s step, in io.Reader) error {
+	if !slices.Contains([]step{stepBegin, stepSwitch, stepFinish, stepNow}, s) {
+		return cli.Usagef("the step must be begin, switch, finish or now")
+	}
+	if !slices.Contains([]string{"", "clusters", "users"}, r.only) {
+		return cli.Usagef("the authority must be clusters or users")
+	}
+	steps := []step{s}
+	if s == stepNow {
+		if err := cli.Confirm(ctx, in, r.side, "Hosts and clients with the new files will refuse those with the old ones. Go on?"); err != nil {
+			return err
+		}
+		steps = []step{stepBegin, stepSwitch, stepFinish}
+		r.anyway = true
+	}
+	var p *plan
+	var chosen []*authority
+	for _, s := range steps {
+		var err error
+		if p, err = r.plan(); err != nil {
+			return err
+		}
+		if chosen, err = r.choose(p, s); err != nil {
+			return err
+		}
+		if err := r.take(ctx, s, chosen); err != nil {
+			return err
+		}
+	}
+	p.warnOfExposure(r.side)
+	fmt.Fprintln(r.side, advice(s, p.dir, slices.Contains(chosen, p.clusters)))
+	return nil
+}
+
+// choose returns the authorities that a step is for.
+func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
+	var chosen []*authority
+	for _, a := range p.both() {
+		if a.current == nil {
+			return nil, cli.Usagef("there is no authority %s.crt to replace: run `metaetcd certificates` first", a.path)
+		}
+		if (r.only == "" || r.only == a.name) && (s == stepBegin || a.isBeingReplaced()) {
+			chosen = append(chosen, a)
+		}
+	}
+	if len(chosen) == 0 {
+		return nil, cli.Usagef("no replacement is under way: the first step is begin")
+	}
+	return chosen, nil
+}
+
+func (r *replacement) take(ctx context.Context, s step, chosen []*authority) error {
+	w := &work{side: r.side}
+	for _, a := range chosen {
+		var err error
+		switch s {
+		case stepBegin:
+			err = w.trustNext(a)
+		case stepSwitch:
+			err = w.switchToNext(a)
+		default:
+			err = w.retireOld(a)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if s != stepBegin && !r.anyway {
+		if err := checkServers(ctx, s, chosen, r.side); err != nil {
+			return err
+		}
+	}
+	return w.finish(r.out)
+}
+
+// advice says what the operator has to do after a step. etcd reads the authorities that it
+// trusts only when it starts, and serve for each connection.
+func advice(s step, dir string, forEtcd bool) string {
+	text := "Copy " + dir + " to every host, and give every client its new files."
+	switch {
+	case s == stepNow && forEtcd:
+		text += " Then stop all nodes, and start them again."
+	case s != stepSwitch && forEtcd:
+		text += " Then restart the nodes, one at a time."
+	}
+	switch s {
+	case stepBegin:
+		text += " The next step is switch."
+	case stepSwitch:
+		text += " The next step is finish."
+	}
+	return text
+}
+
+// nextStep returns the step that continues a replacement.
+func (a *authority) nextStep() step {
+	signedByOld := func(l *leaf) bool { return l.exists() && !a.current.hasSigned(l.previous) && a.hasSigned(l.previous) }
+	if a.next != nil || slices.ContainsFunc(a.leaves, signedByOld) {
+		return stepSwitch
+	}
+	return stepFinish
+}
+
+// trustNext is the step begin.
+func (w *work) trustNext(a *authority) (err error) {
+	if a.old != nil {
+		return cli.Usagef("a replacement of %s.crt is under way: its next step is %s", a.path, a.nextStep())
+	}
+	if slices.ContainsFunc(a.trust, func(path string) bool { return absolute(path) == absolute(a.path+".crt") }) {
+		return cli.Usagef("--config: the file trusts %s.crt itself: copy that out of the authorities' directory, and name the copy", a.path)
+	}
+	if a.next == nil {
+		if a.next, err = newIssuer(a.path+nextEnding, a.name, &w.changes); err != nil {
+			return err
+		}
+	}
+	if a.next.hasEnded() || a.next.certificate().Equal(a.current.certificate()) {
+		return cli.Usagef("%s.crt has ended, or is the old authority: delete it to get a new one", a.next.path)
+	}
+	if err := a.next.loadKey(); err != nil {
+		return fmt.Errorf("the authority %s.crt: %w", a.next.path, err)
+	}
+	for _, path := range a.trust {
+		trusted, err := readCertificates(path)
+		if err != nil {
+			return err
+		}
+		for _, i := range a.issuers() {
+			if !i.isTrustedBy(trusted) {
+				trusted = append(trusted, i.certificate())
+			}
+		}
+		w.write(path, encode(trusted...), publicMode)
+		w.reportf("%s trusts the old and the new authority", path)
+	}
+	return nil
+}
+
+// switchToNext is the step switch.
+func (w *work) switchToNext(a *authority) error {
+	if a.next == nil { // the step is repeated
+		return w.renew(a, asBefore)
+	}
+	for _, path := range a.trust {
+		trusted, err := readCertificates(path)
+		if err != nil {
+			return err
+		}
+		if !a.next.isTrustedBy(trusted) {
+			return cli.Usagef("%s does not trust %s.crt yet: the first step is begin", path, a.next.path)
+		}
+	}
+	// An issuer exists once its certificate does, so that is written last, and removed first.
+	if a.old == nil {
+		w.copyIssuer(a.path, a.path+oldEnding)
+		a.old = a.current
+	}
+	w.copyIssuer(a.next.path, a.path)
+	w.removeIssuer(a.next.path)
+	a.current, a.next = a.next, nil
+	return w.renew(a, asBefore)
+}
+
+// retireOld is the step finish. It keeps the old authority's files, because they may be the only copy.
+func (w *work) retireOld(a *authority) error {
+	if a.nextStep() != stepFinish {
+		return cli.Usagef("not all certificates are from the new authority yet: the next step for %s.crt is switch", a.path)
+	}
+	for _, path := range a.trust {
+		trusted, err := readCertificates(path)
+		if err != nil {
+			return err
+		}
+		trusted = slices.DeleteFunc(trusted, func(c *x509.Certificate) bool {
+			alone := []*x509.Certificate{c}
+			return a.old.isTrustedBy(alone) && !a.current.isTrustedBy(alone)
+		})
+		if !a.current.isTrustedBy(trusted) {
+			trusted = append(trusted, a.current.certificate())
+		}
+		w.write(path, encode(trusted...), publicMode)
+		if a.old.isTrustedBy(trusted) {
+			w.reportf("%s still trusts the old authority, because it trusts a certificate that has signed both", path)
+		} else {
+			w.reportf("%s no longer trusts the old authority", path)
+		}
+	}
+	moment := strings.ReplaceAll(time.Now().UTC().Format("20060102T150405.000Z"), ".", "")
+	w.copyIssuer(a.old.path, a.path+".retired-"+moment)
+	w.removeIssuer(a.old.path)
+	return nil
+}
+
+func (w *work) copyIssuer(from, to string) {
+	w.copy(from+".key", to+".key", secretMode)
+	w.copy(from+".crt", to+".crt", publicMode)
+}
+
+func (w *work) removeIssuer(path string) {
+	w.remove(path + ".crt")
+	w.remove(path + ".key")
+}
