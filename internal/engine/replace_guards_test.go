@@ -204,3 +204,36 @@ func TestReplaceOneMemberAndKeepAnother(t *testing.T) {
 		s.requireWhole(last, c)
 	})
 }
+
+// Reading a target's keys takes longer the more it has, so the timeout does not limit that.
+func TestReplaceTimesOutOnlyForUnavailableClusters(t *testing.T) {
+	const timeout = 5 * time.Second
+	onSite(t, func(t *testing.T, s *site) {
+		p := s.newPair("ours", 1)
+		c := p.open()
+		saved := p.a.Save()
+		s.put(c, "a/k", "lost")
+		require.NoError(t, c.Close())
+		p.restart("a", p.a, saved)
+		r := onto("a", p.host("a"))
+		r.asIs = true
+		r.opts = []grpc.DialOption{onUnary(func(req proto.Message, send func() error) error {
+			if scan, ok := req.(*pb.RangeRequest); ok && string(scan.Key) == format.FirstUserKey {
+				time.Sleep(timeout + time.Second)
+			}
+			return send()
+		})}
+		cfg := p.replaceConfig(r)
+		cfg.Timeout = timeout
+		start := time.Now()
+		_, err := replace.Prepare(s.within(time.Minute), cfg)
+		require.NoError(t, err)
+		require.Greater(t, time.Since(start), cfg.Timeout)
+
+		p.lose("b")
+		start = time.Now()
+		_, err = replace.Prepare(s.within(time.Minute), cfg)
+		require.ErrorContains(t, err, "member b")
+		require.LessOrEqual(t, time.Since(start), 2*cfg.Timeout)
+	})
+}

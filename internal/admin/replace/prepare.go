@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -54,10 +55,22 @@ type Config struct {
 	// resumes only one with the same.
 	Source string
 
+	// Timeout limits each of Prepare's two waits for clusters that are unavailable. It does
+	// not limit reading their history and keys, which takes longer the more they hold.
+	// If it is 0, only the context ends a wait.
+	Timeout time.Duration
+
 	Logger *zap.Logger // nil disables logging
 }
 
 func (cfg Config) asIs(name string) bool { return cfg.AsIs || slices.Contains(cfg.Keep, name) }
+
+func (cfg Config) limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	if cfg.Timeout == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, cfg.Timeout)
+}
 
 // Replacement is one run of a replacement. Only KV, Guard and Renew are safe for
 // concurrent use.
@@ -80,26 +93,30 @@ type Replacement struct {
 }
 
 // Prepare checks a replacement, and writes nothing. It returns ErrIntact, or a
-// *topology.Error for other bad input. It waits for unavailable clusters until ctx
-// ends.
+// *topology.Error for other bad input.
 func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, zap.NewNop())
 	if len(cfg.Targets) == 0 {
 		return nil, invalid("", "no member is named")
 	}
 	r := &Replacement{surveyor: newSurveyor(cfg), claims: map[string]format.ImportRecord{}}
-	held, err := r.connectTargets(ctx)
+	soon, cancel := cfg.limit(ctx)
+	defer cancel()
+	held, err := r.connectTargets(soon)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.discover(ctx, held); err != nil {
+	if err := r.discover(soon, held); err != nil {
 		return nil, err
 	}
 	// A misspelled name must not make the survey wait for the member that is lost.
 	if err := r.checkNames(baseFor(r.newest, held)); err != nil {
 		return nil, err
 	}
-	v, err := r.awaitSurvey(ctx)
+	// If no other member responds, the search has used up its time. The survey names them.
+	soon, cancel = cfg.limit(ctx)
+	defer cancel()
+	v, err := r.awaitSurvey(soon)
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +130,7 @@ func Prepare(ctx context.Context, cfg Config) (*Replacement, error) {
 	if err := cmp.Or(r.checkDistinct(v), r.checkCompetitors(v)); err != nil {
 		return nil, err
 	}
-	seen, err := r.checkWitnesses(ctx)
+	seen, err := r.checkWitnesses(soon)
 	if err != nil {
 		return nil, err
 	}

@@ -278,10 +278,9 @@ func (r *replacement) prepare(ctx context.Context) (err error) {
 		Keep:           r.keep,
 		Force:          r.force,
 		Source:         r.backup.Describe(r.from),
+		Timeout:        r.dialed.Timeout(),
 		Logger:         r.logger,
 	}
-	ctx, cancel := context.WithTimeout(ctx, r.dialed.Timeout())
-	defer cancel()
 	r.protocol, err = replace.Prepare(ctx, cfg)
 	return err
 }
