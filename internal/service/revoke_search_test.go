@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -166,5 +168,37 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 		for id := int64(1); id <= leases; id++ {
 			requireDeletedAt(t, w, keyOf(id), revs[id])
 		}
+	})
+}
+
+// The revoker has found the delete of a key that was attached during the call. It then
+// asks the member which grant's record it had, but a compaction comes first.
+func TestRevokeNamesNoDeleteWhoseGrantIsCompacted(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		attach(t, w)
+		var g fakemeta.Gate
+		revoker := w.OpenWithGate(&g)
+		reaped, asking, compacted := make(chan struct{}), make(chan struct{}), make(chan struct{})
+		ask := sync.OnceFunc(func() { close(asking) })
+		g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if readsRecord(fmt.Sprint(req)) {
+				<-reaped
+			}
+			if past, ok := req.(*pb.RangeRequest); ok && past.Revision > 0 && readsRecord(fmt.Sprint(req)) {
+				ask()
+				<-compacted
+			}
+			return do()
+		})
+		time.AfterFunc(time.Millisecond, func() { fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(w.Key(0, 0), "late", revokedLease)) })
+		wait := startRevoke(t, revoker)
+		w.Put(w.Key(0, 1), "v")
+		close(reaped)
+		<-asking
+		_, err := w.Process.ServeCompact(t.Context(), &pb.CompactionRequest{Revision: w.Put(w.Key(0, 1), "v")})
+		require.NoError(t, err)
+		close(compacted)
+		_, err = wait()
+		require.ErrorIs(t, err, rpctypes.ErrGRPCTimeout)
 	})
 }
