@@ -36,9 +36,6 @@ const (
 	// bySyncGroup is for watchers of the past. etcd reads the history once for
 	// each 512 of them, so three times in the large store.
 	bySyncGroup
-	// byScan is for Health. Its search for foreign keys makes the members count
-	// keys in proportion to all that they hold, so those are only logged.
-	byScan
 )
 
 // just is the prepare of an operation that needs no preparation.
@@ -218,7 +215,8 @@ var watchOperations = []operation{
 var metaOperations = []operation{
 	{name: "New", prepare: just(func(s *sizedStore) error { return s.newcomer().Close() }), allowed: linear},
 	{name: "Revision", prepare: just(func(s *sizedStore) error { return errorOf(s.client.Revision(s.ctx)) }), allowed: constant},
-	{name: "Health", prepare: just(func(s *sizedStore) error { return s.client.Health(s.ctx) }), allowed: byScan},
+	// Each call searches the next keys for foreign ones, so only the first is the same in both stores.
+	{name: "Health", prepare: just(func(s *sizedStore) error { return s.client.Health(s.ctx) }), allowed: linear, once: true},
 	{name: "Topology", prepare: just(func(s *sizedStore) error { return errorOf(s.client.Topology(s.ctx)) }), allowed: constant},
 	{name: "UpdateMembers", prepare: just(func(s *sizedStore) error {
 		return s.client.UpdateMembers(s.ctx, s.client.MemberClients()...)

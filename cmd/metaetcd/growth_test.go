@@ -53,11 +53,6 @@ func TestWorkGrowsAsOnAPlainEtcd(t *testing.T) {
 				allowed = storeFactor
 			case bySyncGroup:
 				allowed = 3 * storeFactor
-			case byScan:
-				if kind == "counted keys" {
-					continue
-				}
-				allowed = storeFactor
 			case constant:
 			}
 			assert.LessOrEqual(t, of(to), growthSlack*allowed*of(from)+of(idleWork),
