@@ -36,11 +36,13 @@ var allSeries = []series{
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.9),
 	},
 	{
-		// The disks are slower, so that two cores can serve more etcds. They are
-		// full at 32 members, so 64 must only not do worse.
-		name: "slower disks", members: []int{16, 32, 64}, disk: throttle.Limits{Bytes: 256 << 10}, writers: 24,
-		warmup: 15 * time.Second, duration: 20 * time.Second,
-		floor: func(members int) floor.Floor { return perMember(0.8)(min(members, 32)) },
+		// This series and the next have slower disks, so that two cores can serve more etcds.
+		name: "slower disks", members: []int{16, 32}, disk: throttle.Limits{Bytes: 256 << 10}, writers: 24,
+		warmup: 15 * time.Second, duration: 20 * time.Second, floor: perMember(0.8),
+	},
+	{
+		name: "slowest disks", members: []int{64}, disk: throttle.Limits{Bytes: 128 << 10}, writers: 12,
+		warmup: 25 * time.Second, duration: 20 * time.Second, floor: perMember(0.8),
 	},
 	{
 		name: "processors", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128,
