@@ -308,6 +308,34 @@ func TestFullMemberIsNotReadPastADelayedWrite(t *testing.T) {
 	})
 }
 
+// The revision that is read is closed. But a new process first waits until all that had
+// arrived on the member is closed too.
+func TestPastReadNamesTheFullMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFullCluster(t)
+		running := c.Open()
+		past := fakemeta.Put(t, running, c.keys[0], "past")
+		fakemeta.Put(t, running, c.keys[0], "v")
+		c.requireClosed(c.Open())
+		thaw := c.gate.Freeze(func(req proto.Message) bool { return mentions(req, "delayed") })
+		delayed := make(chan error, 1)
+		go func() { delayed <- c.put(0, "delayed") }()
+		synctest.Wait()
+		fakemeta.Put(t, running, c.Key(0, 1), "later")
+		c.Members[0].SetFull(true)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		_, err := c.Open().Reads.Range(ctx, &pb.RangeRequest{Key: []byte(c.keys[0]), Revision: past})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "member m0: it has an alarm or is out of space")
+
+		c.Members[0].SetFull(false)
+		thaw()
+		require.NoError(t, <-delayed)
+	})
+}
+
 // A member with a CORRUPT alarm refuses fences too, but is not read without one.
 func TestNewProcessDoesNotReadACorruptMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
