@@ -33,9 +33,6 @@ const (
 	linear
 	// constant is for the other operations that etcd lacks.
 	constant
-	// bySyncGroup is for watchers of the past. etcd reads the history once for
-	// each 512 of them, so three times in the large store.
-	bySyncGroup
 )
 
 // just is the prepare of an operation that needs no preparation.
@@ -208,7 +205,7 @@ var watchOperations = []operation{
 			err = errors.Join(err, <-errs)
 		}
 		return err
-	}), allowed: bySyncGroup, once: true},
+	}), allowed: linear},
 }
 
 // metaOperations need a meta cluster.

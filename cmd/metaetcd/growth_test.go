@@ -51,8 +51,6 @@ func TestWorkGrowsAsOnAPlainEtcd(t *testing.T) {
 				allowed = max(1, of(plainLarge[op.name])/max(1, of(plainSmall[op.name])))
 			case linear:
 				allowed = storeFactor
-			case bySyncGroup:
-				allowed = 3 * storeFactor
 			case constant:
 			}
 			assert.LessOrEqual(t, of(to), growthSlack*allowed*of(from)+of(idleWork),

@@ -48,7 +48,7 @@ type sharedWatches struct {
 
 // sharedWatch is one watch of a member's history, with a window of the revisions
 // that it has received last. It advances a step whenever its foremost reader asks,
-// so no reader waits for a slower one. A reader that falls out of the window
+// so no reader waits for another's consumer. A reader that falls out of the window
 // continues on another watch.
 type sharedWatch struct {
 	stop  context.CancelFunc
@@ -62,9 +62,15 @@ type sharedWatch struct {
 	mu         sync.Mutex
 	window     []parsedRevision // all revisions in [from, next)
 	from, next int64
-	bytes      int64         // of window
-	stepped    chan struct{} // closed when the running step ends; nil if none runs
-	err        error         // why it cannot deliver next
+	bytes      int64 // of window
+	running    *step // nil if none runs
+	err        error // why it cannot deliver next
+}
+
+// step is one advance of a watch.
+type step struct {
+	ended   chan struct{}
+	waiting sync.WaitGroup // the readers that have yet to notice its end
 }
 
 // join returns a watch for a reader of the revisions in [from, target], who must
@@ -113,7 +119,7 @@ func (p *memberHistory) openWatch(ctx context.Context, from int64) *sharedWatch 
 // run receives the member's revisions, a step at a time, until the watch fails,
 // is idle or is stopped.
 func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
-	var step []parsedRevision
+	var revs []parsedRevision
 	var bytes int64
 	parser := mergedlog.NewParser(p.id)
 	goal, err := w.awaitGoal(ctx)
@@ -123,18 +129,18 @@ func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
 			if err != nil {
 				return false, err
 			}
-			step = append(step, parsed)
+			revs = append(revs, parsed)
 			bytes += parsed.bytes
 			if r.Rev < goal && bytes < p.h.pageBytes/stepsPerPage {
 				return true, nil
 			}
-			w.endStep(step, p.h.pageBytes, nil)
-			step, bytes = nil, 0
+			w.endStep(revs, p.h.pageBytes, nil)
+			revs, bytes = nil, 0
 			goal, err = w.awaitGoal(ctx)
 			return err == nil, err
 		})
 	}
-	w.endStep(step, p.h.pageBytes, err)
+	w.endStep(revs, p.h.pageBytes, err)
 }
 
 // perRevision is a revision's memory beyond its events.
@@ -166,9 +172,19 @@ func (w *sharedWatch) awaitGoal(ctx context.Context) (int64, error) {
 	}
 }
 
-// endStep adds revisions to the window, drops earlier ones beyond maxBytes, and
-// wakes the readers. An error ends the watch.
+// endStep publishes a step's revisions, and wakes the readers. An error ends the watch.
+// It returns when all of them have woken. Among thousands, the first would otherwise
+// push those that only lack a processor out of the window.
 func (w *sharedWatch) endStep(revs []parsedRevision, maxBytes int64, err error) {
+	if s := w.publish(revs, maxBytes, err); s != nil {
+		close(s.ended)
+		s.waiting.Wait()
+	}
+}
+
+// publish adds revisions to the window, and drops earlier ones beyond maxBytes. It
+// returns the step that was running.
+func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) *step {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, r := range revs {
@@ -183,10 +199,9 @@ func (w *sharedWatch) endStep(revs []parsedRevision, maxBytes int64, err error) 
 	}
 	w.window = slices.Concat(kept, revs) // Readers may still use the old slice.
 	w.err = err
-	if w.stepped != nil {
-		close(w.stepped)
-		w.stepped = nil
-	}
+	ended := w.running
+	w.running = nil
+	return ended
 }
 
 // passes reports whether the watch has a revision, or will soon come to it anyway.
@@ -201,19 +216,21 @@ func (w *sharedWatch) passes(rev int64) bool {
 // revisions up to target. read fails like Member.Watch, or with errOutOfReach.
 func (w *sharedWatch) read(ctx context.Context, from, target int64) ([]parsedRevision, error) {
 	for {
-		revs, stepped, err := w.readOrStep(from, target)
-		if stepped == nil {
+		revs, running, err := w.readOrStep(from, target)
+		if running == nil {
 			return revs, cmp.Or(err, ctx.Err())
 		}
-		if err := syncutil.Await(ctx, stepped); err != nil {
+		err = syncutil.Await(ctx, running.ended)
+		running.waiting.Done()
+		if err != nil {
 			return nil, err
 		}
 	}
 }
 
 // readOrStep is read without waiting. If the watch has yet to come to the
-// revision, it returns a channel that is closed after the next step.
-func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, stepped <-chan struct{}, _ error) {
+// revision, it returns the running step, and counts the caller as waiting for it.
+func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, running *step, _ error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
@@ -226,9 +243,10 @@ func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, steppe
 		return nil, nil, errOutOfReach
 	case w.err != nil:
 		return nil, nil, w.err
-	case w.stepped == nil:
-		w.stepped = make(chan struct{})
+	case w.running == nil:
+		w.running = &step{ended: make(chan struct{})}
 		w.goals <- target
 	}
-	return nil, w.stepped, nil
+	w.running.waiting.Add(1)
+	return nil, w.running, nil
 }
