@@ -150,7 +150,10 @@ func TestCommandsUnderRules(t *testing.T) {
 		require.NoError(t, err)
 		require.Regexp(t, `(?m)^member-1, has keys that belong on other members: "/r/nodes/a", .*\n$`, fails(t, with("check")...).stdout)
 		report.Members[1].Strays = placement.Size{Keys: 1, Bytes: 20}
-		require.Equal(t, report, printed[placement.Report](t, 0, with("placement")...))
+		got := printed[placement.Report](t, 0, with("placement")...)
+		require.Equal(t, report.Advice.Current[1].Bytes, got.Advice.Current[1].Bytes)
+		got.Advice = report.Advice // the sizes of the databases may have changed
+		require.Equal(t, report, got)
 	})
 	t.Run("unavailable member", func(t *testing.T) {
 		cluster.Members[1].Stop()

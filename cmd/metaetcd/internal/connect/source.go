@@ -3,6 +3,7 @@ package connect
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -100,6 +102,11 @@ func (s *Source) Check() error {
 func exists(path string) bool {
 	_, err := os.Stat(configfile.ExpandHome(path))
 	return err == nil
+}
+
+// TLS returns the TLS settings for the source's endpoints. Call Check first.
+func (s *Source) TLS() (*tls.Config, error) {
+	return transport.TLSInfo{CertFile: s.cluster.Cert, KeyFile: s.cluster.Key, TrustedCAFile: s.cluster.CACert}.ClientConfig()
 }
 
 // Dial connects to the etcd, which must respond within timeout. id identifies

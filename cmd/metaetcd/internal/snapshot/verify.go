@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -27,33 +26,43 @@ const sector = 512
 // Verify checks that path is a complete snapshot, taken by etcd or metaetcd, and
 // returns what etcdutl reports of it. It unpacks a packed one to a temporary file.
 func Verify(ctx context.Context, path string) (status etcdutl.Status, err error) {
+	err = withDatabase(ctx, path, RestoreOptions{}, func(database string) error {
+		if err := verifyDatabase(ctx, database, path); err != nil {
+			return err
+		}
+		if status, err = etcdutl.NewV3(zap.NewNop()).Status(database); err != nil {
+			return fmt.Errorf("%s is damaged: %w", path, err)
+		}
+		return nil
+	})
+	return status, err
+}
+
+// withDatabase checks a snapshot's checksum, and passes the path of its database to
+// use, which must only read. That is a temporary copy if the file cannot be mapped, or
+// may be that of a running server, which locks and changes it.
+func withDatabase(ctx context.Context, path string, opts RestoreOptions, use func(database string) error) error {
 	database := path
-	err = readFile(ctx, path, func(c unpacked) error {
-		if !c.packed {
+	err := readFile(ctx, path, func(c unpacked) error {
+		if !c.packed && c.size >= 0 && !opts.SkipHashCheck {
 			_, err := c.copyTo(io.Discard, path, false)
 			return err
 		}
-		temp, err := os.CreateTemp("", "metaetcd-verify-")
+		temp, err := os.CreateTemp(opts.TempDir, "metaetcd-verify-")
 		if err != nil {
 			return err
 		}
 		database = temp.Name()
-		_, err = c.copyToFile(temp, path, false)
+		_, err = c.copyToFile(temp, path, opts.SkipHashCheck)
 		return cmp.Or(err, temp.Close())
 	})
 	if database != path {
 		defer func() { _ = os.Remove(database) }()
 	}
-	if err == nil {
-		err = verifyDatabase(ctx, database, path)
-	}
 	if err != nil {
-		return status, err
+		return err
 	}
-	if status, err = etcdutl.NewV3(zap.NewNop()).Status(database); err != nil {
-		return status, fmt.Errorf("%s is damaged: %w", path, err)
-	}
-	return status, nil
+	return use(database)
 }
 
 // readFile passes the contents of the file at path to read. Reading them fails once
@@ -132,7 +141,14 @@ func (s *sectorWriter) Write(b []byte) (int, error) {
 
 // verifyDatabase reads the whole database at path, because etcd's packages end
 // the process when they meet damage. Errors call the file name.
-func verifyDatabase(ctx context.Context, path, name string) (err error) {
+func verifyDatabase(ctx context.Context, path, name string) error {
+	return viewDatabase(path, name, func(tx *bolt.Tx) error {
+		return verifyBuckets(ctx, tx, name, func([]byte, *mvccpb.KeyValue) error { return nil })
+	})
+}
+
+// viewDatabase passes an etcd's database to view. Errors call the file name.
+func viewDatabase(path, name string, view func(*bolt.Tx) error) (err error) {
 	defer recoverDamage(name, &err)
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page can point outside the mapping
 	info, err := os.Stat(path)
@@ -154,29 +170,30 @@ func verifyDatabase(ctx context.Context, path, name string) (err error) {
 		if tx.Bucket(schema.Key.Name()) == nil || tx.Bucket(schema.Meta.Name()) == nil {
 			return fmt.Errorf("%s is not a snapshot of an etcd: it is a database without keys", name)
 		}
-		err := tx.ForEach(func(name []byte, b *bolt.Bucket) error { return verifyBucket(ctx, name, b) })
-		if err != nil && ctx.Err() == nil {
-			return fmt.Errorf("%s is damaged: %w", name, err)
-		}
-		return err
+		return view(tx)
 	})
 }
 
-func verifyBucket(ctx context.Context, name []byte, b *bolt.Bucket) error {
-	var previous []byte
-	return b.ForEach(func(key, value []byte) error {
-		if bytes.Compare(previous, key) >= 0 {
-			return errors.New("its records are out of order")
-		}
-		previous = key
-		if !bytes.Equal(name, schema.Key.Name()) {
-			return nil
-		}
-		revision := mvcc.BytesToRev(key)
-		if err := proto.Unmarshal(value, &mvccpb.KeyValue{}); err != nil {
-			return fmt.Errorf("revision %d: %w", revision.Main, err)
-		}
-		return ctx.Err()
+// verifyBuckets reads all records, and passes each revision of a key to visit, in their
+// order. visit may retain kv. Errors call the file name.
+func verifyBuckets(ctx context.Context, tx *bolt.Tx, name string, visit func(revision []byte, kv *mvccpb.KeyValue) error) error {
+	return tx.ForEach(func(bucket []byte, b *bolt.Bucket) error {
+		var previous []byte
+		return b.ForEach(func(key, value []byte) error {
+			if bytes.Compare(previous, key) >= 0 {
+				return fmt.Errorf("%s is damaged: its records are out of order", name)
+			}
+			previous = key
+			if !bytes.Equal(bucket, schema.Key.Name()) {
+				return nil
+			}
+			revision := mvcc.BytesToRev(key)
+			kv := &mvccpb.KeyValue{}
+			if err := proto.Unmarshal(value, kv); err != nil {
+				return fmt.Errorf("%s is damaged: revision %d: %w", name, revision.Main, err)
+			}
+			return cmp.Or(visit(key, kv), ctx.Err())
+		})
 	})
 }
 

@@ -1,6 +1,7 @@
 // Package placement implements `metaetcd placement`, which shows where keys
 // live. It reads the members directly, so it needs neither the coordinator nor
-// every member, and it writes nothing. It can also read a plain etcd.
+// every member, and it writes nothing. It can also read plain etcds and their
+// snapshots. Package advice turns what it has measured into a verdict.
 package placement
 
 import (
@@ -16,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/advice"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
@@ -30,6 +32,9 @@ type command struct {
 	depth, top int
 	watch      time.Duration
 	tenants    bool
+	quota      quota
+	rate       cli.Rate
+	skipHash   bool
 }
 
 // The defaults with --from and --tenants, whose one table is for writing rules.
@@ -38,6 +43,9 @@ const (
 	plainWatch = 10 * time.Second
 )
 
+// defaultRate is half of the disk bandwidth that etcd recommends for large clusters.
+const defaultRate = 50e6
+
 // tenantDepth makes /NAME/ a prefix.
 const tenantDepth = 2
 
@@ -45,21 +53,26 @@ const tenantDepth = 2
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "placement [KEY]",
-		Short: "Show the keys and bytes of each placement rule and member, or where one key lives",
+		Short: "Say whether metaetcd helps an etcd and how to place its keys, or show where keys live",
 		Long: `Without KEY, read all keys. Show each recorded rule with its members, keys and bytes, the same for the keys that no rule covers,
 and the largest prefixes on each member. Bytes are those of the current keys and values, without history.
 During a move, each key counts once, on its owner, and a last table shows the move.
 If a member cannot be read, the others are still shown, and the exit code is 1.
 With --watch, first count the puts and deletes for a while. Show them per second, and add the busiest prefixes.
+Advice follows: whether a move is worth its cost, and if so the rules for "metaetcd reshard --to".
 
 With --tenants, sum each /NAME/ over all members instead, and show first the one that writes the most bytes.
 
-With --from, show the largest and the busiest prefixes of a plain etcd or of kine instead, to choose rules before you import it.
+With --from, show the largest and the busiest prefixes of a plain etcd, of kine or of a snapshot instead. The advice is then the
+cheapest that suffices: one etcd, Kubernetes' --etcd-servers-overrides, or a number of members with their rules.
+
+The command only reads. In the simple format, which a pipe gets, the advice goes to standard error.
 
 With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
 		Example: `  metaetcd placement --config metaetcd.yaml
   metaetcd placement --config metaetcd.yaml --tenants
   metaetcd placement --from https://old-etcd:2379 --watch 1m
+  metaetcd placement --from snapshot.db
   metaetcd placement /registry/pods/default/web-0 --config metaetcd.yaml`,
 		Args: cobra.MaximumNArgs(1),
 	}
@@ -71,10 +84,15 @@ With KEY, show the member and the rule of that key, whether or not it exists. On
 		fmt.Sprintf("number of largest prefixes, and of busiest, to show for each member; with --from or --tenants, %d", plainTop))
 	cmd.Flags().DurationVar(&c.watch, "watch", 0,
 		fmt.Sprintf("how long to count writes (default: not at all, and %s with --from or --tenants)", plainWatch))
+	c.quota, c.rate = advice.MaxQuota, defaultRate
+	cmd.Flags().Var(&c.quota, "quota", "the largest --quota-backend-bytes that you would give one etcd")
+	cmd.Flags().Var(&c.rate, "rate", "bytes per second to read from each running etcd; 0 means no limit")
+	cmd.Flags().BoolVar(&c.skipHash, "skip-hash-check", false,
+		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	c.source = connect.AddSourceFlags(cmd.Flags())
-	cmd.Flags().Lookup("from").Usage = "`URLs` of a plain etcd to read instead of a meta cluster, comma-separated"
+	cmd.Flags().Lookup("from").Usage = "`URLs` of a plain etcd, comma-separated, or a snapshot, to read instead of a meta cluster"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		plain := cmd.Flags().Changed("from")
+		plain := cmd.Flags().Changed("from") || cmd.Flags().Changed("from-prefix")
 		if err := c.check(args, plain); err != nil {
 			return err
 		}
@@ -123,9 +141,10 @@ func (c *command) run(ctx context.Context, args []string, out, side io.Writer) e
 	}
 	defer func() { _ = clusters.Close() }()
 	var (
-		result any
-		tables []cli.Table
-		unread error
+		result  any
+		tables  []cli.Table
+		unread  error
+		advised *advice.Advice
 	)
 	err = survey.AtOneVersion(ctx, clusters, func(recorded format.TopologyRecord, members []metaetcd.Member) error {
 		// With swapped endpoints, all keys would look like strays.
@@ -151,13 +170,16 @@ func (c *command) run(ctx context.Context, args []string, out, side io.Writer) e
 		}
 		var report *Report
 		report, unread = summarize(owners.Ring, moveOf(recorded), window, tallies)
-		result, tables = report, report.tables()
+		if unread == nil && report.Move == nil {
+			report.Advice = c.adviseMembers(ctx, recorded, owners.Ring, tallies)
+		}
+		result, tables, advised = report, report.tables(), report.Advice
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.output.Print(out, result, tables...), unread)
+	return errors.Join(c.output.Print(out, result, tables...), c.printAdvice(out, side, advised), unread)
 }
 
 // Location is the output of `metaetcd placement KEY`.

@@ -6,22 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"sync"
-	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/advice"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -30,6 +25,7 @@ import (
 type tally struct {
 	owners *survey.Owners
 	name   string // of the member
+	client *clientv3.Client
 
 	owned, strays Size
 	moving        Size          // the part of owned that has another member in the other layout
@@ -37,6 +33,7 @@ type tally struct {
 	byRule        map[int]Size  // by the result of ring.RuleOf
 	writes        map[int]int64 // of owned keys, likewise
 	prefixes      ranking
+	census        *advice.Census
 	tenants       shares // nil without --tenants
 	err           error  // if set, the counts are partial and are not reported
 }
@@ -69,6 +66,7 @@ func (t *tally) add(kv *mvccpb.KeyValue) {
 	t.byRule[rule] = sum
 	t.owned.add(size)
 	t.prefixes.add(kv.Key, size)
+	t.census.AddKey(kv.Key, size.Bytes)
 	if t.tenants != nil {
 		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).held.add(size)
 	}
@@ -82,6 +80,7 @@ func (t *tally) addWrite(kv *mvccpb.KeyValue) {
 	}
 	t.writes[t.owners.Ring.RuleOf(kv.Key)]++
 	t.prefixes.addWrite(kv.Key)
+	t.census.AddWrite(kv.Key, sizeOf(kv).Bytes)
 	if t.tenants != nil {
 		t.tenants.of(kv.Key[:t.prefixes.prefixLength(kv.Key)]).written.add(sizeOf(kv))
 	}
@@ -108,6 +107,7 @@ func (c *command) count(
 			byRule:   map[int]Size{},
 			writes:   map[int]int64{},
 			prefixes: ranking{separator: separator, depth: c.depth, top: c.top},
+			census:   advice.NewCensus(len(names)),
 		}
 		if c.tenants {
 			t.tenants = shares{}
@@ -117,26 +117,33 @@ func (c *command) count(
 			t.err = errors.New("it is not configured: name it with --member, or in the file")
 			continue
 		}
+		t.client = members[at].Client
 		wg.Go(func() {
-			client := members[at].Client
-			kv := survey.KV(ctx, client, topology.IdentityByName(recorded, name))
-			if c.watch > 0 {
-				t.err = etcd{kv: kv, watcher: client, timeout: c.flags.Timeout()}.eachWrite(ctx, c.watch, t.addWrite)
-			}
-			if t.err == nil {
-				t.err = eachKey(ctx, kv, c.flags.Timeout(), func(kv *mvccpb.KeyValue) {
-					t.add(kv)
-					progress.Add(1)
-				})
-			}
-			if t.err != nil {
-				t.err = survey.Explain(ctx, []survey.Cluster{{Member: name, Client: client}}, t.err)
+			from := c.etcdOf(survey.KV(ctx, t.client, topology.IdentityByName(recorded, name)), t.client)
+			if err := c.countMember(ctx, from, t, progress); err != nil {
+				t.err = survey.Explain(ctx, []survey.Cluster{{Member: name, Client: t.client}}, err)
 			}
 		})
 	}
 	wg.Wait()
 	progress.Done()
 	return tallies
+}
+
+func (c *command) countMember(ctx context.Context, from etcd, t *tally, progress *cli.Progress) error {
+	if c.watch > 0 {
+		if err := from.eachWrite(ctx, c.watch, t.addWrite); err != nil {
+			return err
+		}
+	}
+	for kv, err := range from.keys(ctx) {
+		if err != nil {
+			return err
+		}
+		t.add(kv)
+		progress.Add(1)
+	}
+	return nil
 }
 
 // summarize returns a report that is valid for the members that could be read. The
@@ -193,45 +200,4 @@ func summarize(ring *keyspace.Ring, move *Move, window Window, tallies []tally) 
 		}
 	}
 	return r, errors.Join(unread...)
-}
-
-const (
-	maxPageKeys = 4096
-	// maxPageBytes bounds memory: a larger page is dropped unread, and requested
-	// again with fewer keys.
-	maxPageBytes = 4 * request.PageBytes
-)
-
-// eachKey calls f with a member's user keys in ascending order. Each page is
-// read at the latest revision, so a compaction cannot end the scan.
-func eachKey(ctx context.Context, kv pb.KVClient, timeout time.Duration, f func(*mvccpb.KeyValue)) error {
-	all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: maxPageKeys}
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return readPage(ctx, kv, timeout, r) }
-	for page, err := range request.Pages(all, read) {
-		if err != nil {
-			return rpctypes.Error(err)
-		}
-		for _, one := range page.Kvs {
-			f(one)
-		}
-	}
-	return nil
-}
-
-func readPage(
-	ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest,
-) (*pb.RangeResponse, error) {
-	maxBytes := maxPageBytes
-	if req.Limit == 1 {
-		maxBytes = math.MaxInt32
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	page, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, req, grpc.MaxCallRecvMsgSize(maxBytes))
-	})
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return nil, fmt.Errorf("no response within %s: %w", timeout, ctx.Err())
-	}
-	return page, err
 }

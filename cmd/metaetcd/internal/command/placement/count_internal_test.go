@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -89,8 +90,28 @@ func TestPagesAreBoundedWhenValuesGrow(t *testing.T) {
 		}
 	}
 	var got []*mvccpb.KeyValue
-	require.NoError(t, eachKey(t.Context(), kv, time.Minute, func(kv *mvccpb.KeyValue) { got = append(got, kv) }))
+	for one, err := range (etcd{kv: kv, timeout: time.Minute}).keys(t.Context()) {
+		require.NoError(t, err)
+		got = append(got, one)
+	}
 	require.True(t, slices.Equal(kv.kvs, got), "each key once, in order")
 	require.LessOrEqual(t, kv.largest, maxPageBytes)
 	require.Less(t, kv.requests, 200)
+}
+
+func TestKeysAreReadAtTheRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const rate = 1e6
+		kv, value := &pagedKV{}, make([]byte, 10_000)
+		for i := range 10_000 {
+			kv.kvs = append(kv.kvs, &mvccpb.KeyValue{Key: fmt.Appendf(nil, "%06d", i), Value: value})
+		}
+		began, read := time.Now(), 0.0
+		for one, err := range (etcd{kv: kv, timeout: time.Minute, rate: rate}).keys(t.Context()) {
+			require.NoError(t, err)
+			read += float64(len(one.Value))
+			require.LessOrEqual(t, read, rate*time.Since(began).Seconds()+maxPageBytes)
+		}
+		require.InEpsilon(t, read/rate, time.Since(began).Seconds(), 0.05)
+	})
 }

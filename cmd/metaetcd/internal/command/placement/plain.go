@@ -4,13 +4,15 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
+	"sync"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/advice"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -20,49 +22,91 @@ type Plain struct {
 	Rate
 	Prefixes []Prefix `json:"prefixes"` // the largest and the busiest, by size
 	Window
+	Advice *advice.Advice `json:"advice"`
 }
 
-// runPlain shows the prefixes of a plain etcd.
+// runPlain shows the prefixes of plain etcds or snapshots, and advises on them.
 func (c *command) runPlain(ctx context.Context, out, side io.Writer) error {
-	if err := c.source.Check(); err != nil {
-		return err
-	}
-	if c.source.File() != "" {
-		return cli.Usagef("--from: want the URLs of a running etcd")
-	}
-	client, _, err := c.source.Dial(ctx, c.flags.Timeout(), zap.NewNop())
+	all, err := c.openSources(ctx, side)
+	defer all.close()
 	if err != nil {
 		return err
 	}
-	defer func() { _ = client.Close() }()
-
-	from := etcd{kv: wire.KV(client), watcher: client, timeout: c.flags.Timeout()}
+	var p Plain
 	prefixes := ranking{separator: keyspace.DefaultSeparator, depth: c.depth, top: c.top}
-	p := Plain{Window: Window{c.watch.Seconds()}}
-	var writes int64
-	if c.watch > 0 {
+	if c.watch > 0 && slices.ContainsFunc(all, (*source).runs) {
 		fmt.Fprintf(side, "counting writes for %s\n", c.watch)
-		err := from.eachWrite(ctx, c.watch, func(kv *mvccpb.KeyValue) {
-			writes++
-			prefixes.addWrite(kv.Key)
-		})
+		writes, err := c.countWrites(ctx, all, &prefixes)
 		if err != nil {
-			return fmt.Errorf("--from: %w", err)
+			return err
 		}
+		p.Window = Window{c.watch.Seconds()}
+		p.Rate = p.rate(writes)
 	}
+	if p.Size, err = countKeys(ctx, all, &prefixes, side); err != nil {
+		return err
+	}
+	p.Prefixes = prefixes.result(p.Window)
+	var etcds []advice.Etcd
+	for _, s := range all {
+		c.measureSpace(ctx, s)
+		etcds = append(etcds, s.Etcd)
+	}
+	p.Advice = advice.ForEtcds(etcds, int64(c.quota))
+	if err := c.output.Print(out, p, p.table()); err != nil {
+		return err
+	}
+	return c.printAdvice(out, side, p.Advice)
+}
+
+// countWrites watches the running etcds at the same time, and measures their disks
+// meanwhile. It returns the number of writes.
+func (c *command) countWrites(ctx context.Context, all sources, prefixes *ranking) (writes int64, err error) {
+	var mu sync.Mutex
+	group, ctx := errgroup.WithContext(ctx)
+	for _, s := range all {
+		if !s.runs() {
+			continue
+		}
+		group.Go(func() error {
+			before := s.metrics.scrape(ctx)
+			err := s.reader.eachWrite(ctx, c.watch, func(kv *mvccpb.KeyValue) {
+				if all.owner(kv.Key) != s {
+					return
+				}
+				s.Census.AddWrite(kv.Key, int64(len(kv.Key)+len(kv.Value)))
+				mu.Lock()
+				defer mu.Unlock()
+				writes++
+				prefixes.addWrite(kv.Key)
+			})
+			if err != nil {
+				return s.failed(err)
+			}
+			s.Seconds = c.watch.Seconds()
+			s.Disk = diskBetween(before, s.metrics.scrape(ctx))
+			return nil
+		})
+	}
+	err = group.Wait()
+	return writes, err
+}
+
+func countKeys(ctx context.Context, all sources, prefixes *ranking, side io.Writer) (total Size, err error) {
 	progress := cli.NewProgress(side, "keys read", 0)
-	err = eachKey(ctx, from.kv, from.timeout, func(kv *mvccpb.KeyValue) {
-		size := Size{Keys: 1, Bytes: int64(len(kv.Key) + len(kv.Value))}
-		p.add(size)
-		prefixes.add(kv.Key, size)
+	defer progress.Done()
+	err = all.eachRevision(ctx, func(s *source, r revision) {
+		if r.Old {
+			s.Census.AddWrite(r.Key, r.Bytes)
+			return
+		}
+		size := Size{Keys: 1, Bytes: r.Bytes}
+		total.add(size)
+		prefixes.add(r.Key, size)
+		s.Census.AddKey(r.Key, r.Bytes)
 		progress.Add(1)
 	})
-	progress.Done()
-	if err != nil {
-		return fmt.Errorf("--from: %w", err)
-	}
-	p.Rate, p.Prefixes = p.rate(writes), prefixes.result(p.Window)
-	return c.output.Print(out, p, p.table())
+	return total, err
 }
 
 func (p Plain) table() cli.Table {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/advice"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -20,6 +21,8 @@ type Report struct {
 	Members []Member    `json:"members"` // sorted by name
 	Move    *Move       `json:"move,omitempty"`
 	Window
+	// Advice is nil during a move, and if a member could not be read.
+	Advice *advice.Advice `json:"advice,omitempty"`
 }
 
 // Window is the time during which writes were counted.

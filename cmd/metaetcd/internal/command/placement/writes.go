@@ -22,6 +22,11 @@ type etcd struct {
 	kv      pb.KVClient
 	watcher clientv3.Watcher
 	timeout time.Duration // for each response
+	rate    int64         // the most bytes of keys to read per second; 0 means no limit
+}
+
+func (c *command) etcdOf(kv pb.KVClient, watcher clientv3.Watcher) etcd {
+	return etcd{kv: kv, watcher: watcher, timeout: c.flags.Timeout(), rate: int64(c.rate)}
 }
 
 func (e etcd) revision(ctx context.Context) (int64, error) {

@@ -1,0 +1,102 @@
+package advice
+
+import (
+	"bytes"
+	"iter"
+)
+
+// piece is the keys that one rule places: those with a prefix, except the keys of
+// other pieces within it.
+type piece struct {
+	prefix string
+	items  []item
+	Usage
+	// divisible is set if the piece may be spread by the segment after its prefix.
+	divisible bool
+}
+
+// grain says how finely to divide the keys. Its unit is a member's fair share.
+type grain struct {
+	divide  float64 // a larger prefix is divided at its next separator
+	ownRule float64 // a larger part of a divided prefix gets a rule of its own
+}
+
+// grains lists the grains that a planner tries, those with fewer rules first.
+var grains = []grain{
+	{1, 1},
+	{1, 1. / 2},
+	{1, 1. / 4},
+	{1, 1. / 8},
+	{1, negligible},
+	{1. / 2, 1. / 2},
+	{1. / 2, 1. / 4},
+	{1. / 2, negligible},
+}
+
+// negligible is the part of a fair share below which keys need no rule.
+const negligible = 1. / 16
+
+// divider cuts the keys into pieces.
+type divider struct {
+	model
+	grain
+	fair   float64 // the fullness of a member if all were equal
+	pieces []piece
+}
+
+// divide returns the pieces of all keys. One of them has the empty prefix.
+func (m model) divide(g grain, fair float64) []piece {
+	d := divider{model: m, grain: g, fair: fair}
+	d.addPiece("", d.cut("", m.items), true)
+	return d.pieces
+}
+
+func (d *divider) addPiece(prefix string, items []item, divisible bool) {
+	d.pieces = append(d.pieces, piece{prefix, items, sum(items), divisible})
+}
+
+func (d *divider) shares(items []item) float64 { return d.limits.fullness(sum(items)) / d.fair }
+
+// cut makes pieces of the large parts of a prefix, and returns the other items.
+func (d *divider) cut(prefix string, items []item) (rest []item) {
+	for part, below := range parts(prefix, items, d.separator) {
+		needsRule := d.kube.isLeases(part) || d.kube.isEvents(part)
+		switch shares := d.shares(below); {
+		case part == prefix:
+			rest = append(rest, below...)
+		case d.kube.containsRoot(part), shares > d.grain.divide && !d.kube.mustStayWhole(part):
+			if left := d.cut(part, below); needsRule || d.shares(left) > negligible {
+				d.addPiece(part, left, true)
+			} else {
+				rest = append(rest, left...)
+			}
+		case needsRule, shares > d.ownRule:
+			d.addPiece(part, below, false)
+		default:
+			rest = append(rest, below...)
+		}
+	}
+	return rest
+}
+
+// parts groups the sorted items of a prefix by the segment after it, and yields each
+// longer prefix with its items. Keys without a further separator come with the prefix
+// itself.
+func parts(prefix string, items []item, separator byte) iter.Seq2[string, []item] {
+	partOf := func(it item) []byte {
+		return it.key[:len(prefix)+bytes.IndexByte(it.key[len(prefix):], separator)+1]
+	}
+	return func(yield func(string, []item) bool) {
+		for rest := items; len(rest) > 0; {
+			part := partOf(rest[0])
+			n := 1
+			for n < len(rest) && bytes.Equal(partOf(rest[n]), part) {
+				n++
+			}
+			if !yield(string(part), rest[:n]) {
+				return
+			}
+			rest = rest[n:]
+		}
+	}
+}

@@ -1,0 +1,197 @@
+package advice
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// This file turns measurements into the space that keys need, and into limits.
+
+const (
+	// MaxQuota is the largest quota that etcd's documentation suggests.
+	MaxQuota = 8 << 30
+	// defaultQuota is etcd's quota without --quota-backend-bytes.
+	defaultQuota = 2 << 30
+	// headroom is the part of a limit that an etcd should use. It is below the 80%
+	// at which the alerts fire.
+	headroom = 0.7
+	// historySeconds is the most history that API servers keep. They compact every
+	// five minutes, up to the revision of the time before.
+	historySeconds = 600
+	// recordBytes is about what etcd stores with each revision of a key.
+	recordBytes = 64
+	// maxPageFactor is how many times its records a database may take, because its
+	// pages are not full.
+	maxPageFactor = 2
+	// slowSync is the 99th percentile of syncs that etcd's FAQ tolerates, in seconds.
+	slowSync = 0.010
+)
+
+// item is a sampled key or write, with the usage of all that it stands for.
+type item struct {
+	key  []byte
+	etcd string // its name
+	Usage
+}
+
+func sum(items []item) (total Usage) {
+	for _, it := range items {
+		total.add(it.Usage)
+	}
+	return total
+}
+
+// limits are what one etcd should hold and take at most.
+type limits struct {
+	needs   float64
+	written float64 // 0 unless a disk is known to limit the writes
+}
+
+// fullness is 1 for a usage that reaches one of the limits.
+func (l limits) fullness(u Usage) float64 {
+	if l.written == 0 {
+		return u.Needs / l.needs
+	}
+	return max(u.Needs/l.needs, u.Written/l.written)
+}
+
+func (l limits) fit(u Usage) bool { return l.fullness(u) <= 1 }
+
+// model is all that was measured, in the form that the advice needs.
+type model struct {
+	etcds     []Measured
+	items     []item // by key
+	total     Usage
+	kube      kubernetes
+	separator byte
+	quota     int64 // the largest that an etcd may get
+	limits    limits
+}
+
+func newModel(etcds []Etcd, quota int64, separator byte) model {
+	m := model{kube: kubernetesOf(etcds), separator: separator, quota: quota, limits: limits{needs: headroom * float64(quota)}}
+	for _, e := range etcds {
+		items := e.items()
+		m.items = append(m.items, items...)
+		m.etcds = append(m.etcds, Measured{e, sum(items)})
+	}
+	if m.kube.root != "" { // these get their rules even if they have no keys yet
+		m.items = append(m.items, item{key: []byte(m.kube.root + leases)}, item{key: []byte(m.kube.root + events)})
+	}
+	slices.SortStableFunc(m.items, func(a, b item) int { return bytes.Compare(a.key, b.key) })
+	m.total = sum(m.items)
+	return m
+}
+
+// items returns the sampled keys and writes of an etcd.
+func (e Etcd) items() (items []item) {
+	// The records that the database is known to hold show how full its pages are.
+	var stored float64
+	for _, r := range e.Census.keys.records {
+		n := e.Census.keys.standsFor(r)
+		items = append(items, item{r.key, e.Name, Usage{Keys: n, Bytes: n * float64(r.bytes), Needs: n * weight(r.bytes)}})
+		stored += n * weight(r.bytes)
+	}
+	for _, r := range e.Census.writes.records {
+		n := e.Census.writes.standsFor(r)
+		var u Usage
+		if e.Snapshot {
+			stored += n * weight(r.bytes)
+		} else {
+			u.Written = n * float64(r.bytes) / e.Seconds
+			n *= historySeconds / e.Seconds
+			stored += n * weight(r.bytes) / 2 // right after a compaction
+		}
+		u.History = n * float64(r.bytes)
+		if e.needsHistory() {
+			u.Needs = n * weight(r.bytes)
+		}
+		items = append(items, item{r.key, e.Name, u})
+	}
+	factor := float64(maxPageFactor)
+	if e.InUse > 0 {
+		factor = min(max(float64(e.InUse)/stored, 1), maxPageFactor)
+	}
+	for i := range items {
+		items[i].Needs *= factor
+	}
+	return items
+}
+
+// needsHistory is false for a snapshot whose old revisions may be of any age.
+func (e Etcd) needsHistory() bool { return !e.Snapshot || e.Census.kubernetes.compacts }
+
+// quotaWithin returns the etcd's quota, or else the default. It is at most largest.
+func (e Etcd) quotaWithin(largest int64) int64 {
+	if e.Quota < 0 {
+		return largest
+	}
+	return min(cmp.Or(e.Quota, defaultQuota), largest)
+}
+
+func (e Etcd) hasSlowDisk() bool { return e.Disk != nil && e.Disk.P99 > slowSync }
+
+// waitsForDisk reports whether the disk limits the etcd's writes. A fast disk can be
+// busy too, because etcd syncs whenever it has a write, so it must be slow as well.
+func (e Measured) waitsForDisk() bool {
+	return e.hasSlowDisk() && e.Disk.Busy > headroom && e.Written > 0
+}
+
+// withDisks returns a model in which each etcd has the slowest of the disks that
+// limit writes.
+func (m model) withDisks() model {
+	for _, e := range m.etcds {
+		if e.waitsForDisk() {
+			written := headroom * e.Written / e.Disk.Busy
+			m.limits.written = min(written, cmp.Or(m.limits.written, written))
+		}
+	}
+	return m
+}
+
+// firstSegments returns a key up to its n-th separator, or its last if it has fewer.
+func firstSegments(key []byte, n int, separator byte) []byte {
+	length := 0
+	for range n {
+		length += bytes.IndexByte(key[length:], separator) + 1
+	}
+	return key[:length]
+}
+
+// resourceSegments makes /app/jobs/ a resource among keys that are not Kubernetes'.
+const resourceSegments = 3
+
+// resources returns all resources, the one that is nearest to a limit first.
+func (m model) resources() (all []Resource) {
+	at := map[string]int{}
+	for _, it := range m.items {
+		if it.Usage == (Usage{}) {
+			continue
+		}
+		prefix, ok := m.kube.resourceOf(it.key)
+		if !ok {
+			prefix = firstSegments(it.key, resourceSegments, m.separator)
+		}
+		if _, known := at[string(prefix)]; !known {
+			at[string(prefix)] = len(all)
+			all = append(all, Resource{Prefix: format.QuotedKey(prefix)})
+		}
+		all[at[string(prefix)]].add(it.Usage)
+	}
+	slices.SortStableFunc(all, func(a, b Resource) int { return cmp.Compare(m.limits.fullness(b.Usage), m.limits.fullness(a.Usage)) })
+	return all
+}
+
+// below returns the usage of the keys with a prefix.
+func (m model) below(prefix string) (u Usage) {
+	for _, it := range m.items {
+		if strings.HasPrefix(string(it.key), prefix) {
+			u.add(it.Usage)
+		}
+	}
+	return u
+}
