@@ -6,6 +6,10 @@ image:
 
 clusterDomain: cluster.local
 
+# Pods run as user 65532, or with `false` as the user and group that the
+# platform assigns. `auto` is `false` on OpenShift.
+fixedUser: auto
+
 # Each member may have the keys of `etcd` below, which override those. With
 # `endpoints` here and for the coordinator, the chart runs no etcd and uses yours.
 # `spare: true` keeps a member out of a new meta cluster until `member add`.
@@ -50,6 +54,7 @@ coordinator:
 
 serve:
   replicas: 2
+  # The members follow max-request-bytes and member-max-txn-ops.
   flags: {}
   service:
     type: ClusterIP
@@ -64,7 +69,7 @@ certificates:
   # chart: it creates them once, for ten years. cert-manager: that issues and
   # renews them. secrets: you name three, each with ca.crt, tls.crt and tls.key.
   source: chart
-  # Further host names of `serve`.
+  # Further host names and IP addresses of `serve`, unless its Secret is your own.
   hosts: []
   # Your own Secrets, for any source. `clusters` is for the etcd servers and
   # their clients, `serve` for that server, and `user` for `helm test`.
@@ -72,7 +77,7 @@ certificates:
 
 backup:
   enabled: false
-  # s3://BUCKET/PREFIX, or empty for a volume.
+  # s3://BUCKET/PREFIX, or /backup/NAME on a volume. Empty is /backup/metaetcd.
   to: ""
   storage:
     size: 100Gi
@@ -80,6 +85,33 @@ backup:
   # A Secret with AWS_ variables, or a service account with a cloud identity.
   envSecret: ""
   serviceAccountName: ""
+  # Further variables, as in a pod: [{name: AWS_ENDPOINT_URL, value: "https://s3.example.com"}].
+  env: []
+  # A Secret whose ca.crt verifies the S3 server.
+  caSecret: ""
+  flags: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# Fills a new release: see docs/helm.md. Nothing is served while `from` is set.
+import:
+  # An etcd's URLs, a backup's s3://BUCKET/PREFIX, or a backup or snapshot below /import.
+  from: ""
+  # Further sources by prefix: {/registry/events/: "https://events:2379"}.
+  prefixes: {}
+  # The claim to mount at /import.
+  claimName: ""
+  # A Secret with ca.crt, tls.crt and tls.key, for an etcd.
+  tlsSecret: ""
+  # As for the backup. A login to an etcd is the variable METAETCD_FROM_USER.
+  envSecret: ""
+  serviceAccountName: ""
+  env: []
+  caSecret: ""
+  # Such as follow, to-time or bump-revision: see docs/operations/import.md.
   flags: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -44,12 +45,26 @@ coordinator: {endpoints: ["https://clock:2379"]}
 members: [{name: ash, endpoints: ["https://ash:2379"]}]
 certificates: {source: secrets, secrets: {clusters: a, serve: b, user: c}}
 backup: {enabled: true, to: "s3://bucket/prefix", envSecret: aws, serviceAccountName: backup}`
+	importing = `
+certificates: {source: cert-manager}
+backup: {enabled: true}
+import:
+  from: https://old:2379
+  prefixes: {/registry/events/: /import/events.db}
+  claimName: files
+  tlsSecret: old
+  flags: {follow: true, bump-revision: 1000000000}`
 )
 
 // helm runs a command on the chart. It has no configuration, and so no cluster.
 func helm(t *testing.T, values string, args ...string) (stdout string, stderr string, err error) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "helm"), append(args, chart, "--values=-", "--namespace=store")...)
+	return helmIn(t, chart, values, args...)
+}
+
+func helmIn(t *testing.T, dir, values string, args ...string) (stdout string, stderr string, err error) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "helm"), append(args, dir, "--values=-", "--namespace=store")...)
 	var out, errs bytes.Buffer
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = []string{"HOME=" + t.TempDir()}, strings.NewReader(values), &out, &errs
 	err = cmd.Run()
@@ -59,9 +74,9 @@ func helm(t *testing.T, values string, args ...string) (stdout string, stderr st
 // rendered holds the documents of each kind.
 type rendered map[string][]string
 
-func render(t *testing.T, values string) rendered {
+func render(t *testing.T, values string, flags ...string) rendered {
 	t.Helper()
-	out, errs, err := helm(t, values, "template", "metaetcd")
+	out, errs, err := helm(t, values, append([]string{"template", "metaetcd"}, flags...)...)
 	require.NoError(t, err, errs)
 	r := rendered{}
 	for document := range strings.SplitSeq(out, "\n---\n") {
@@ -96,24 +111,34 @@ func (r rendered) file(t *testing.T, name string) *configfile.File {
 	return file
 }
 
+// pods returns the pod of each workload, by the workload's name.
+func (r rendered) pods(t *testing.T) map[string]corev1.PodSpec {
+	t.Helper()
+	pods := map[string]corev1.PodSpec{}
+	for name, set := range decode[appsv1.StatefulSet](t, r["StatefulSet"]) {
+		pods[name] = set.Spec.Template.Spec
+	}
+	for name, deployment := range decode[appsv1.Deployment](t, r["Deployment"]) {
+		pods[name] = deployment.Spec.Template.Spec
+	}
+	for name, pod := range decode[corev1.Pod](t, r["Pod"]) {
+		pods[name] = pod.Spec
+	}
+	for name, job := range decode[batchv1.Job](t, r["Job"]) {
+		pods[name] = job.Spec.Template.Spec
+	}
+	return pods
+}
+
 func TestEveryPodIsRestricted(t *testing.T) {
 	tier.Set(t, tier.CI)
 	evaluator, err := policy.NewEvaluator(policy.DefaultChecks(), nil)
 	require.NoError(t, err)
-	for values, count := range map[string]int{"": 6, everything: 7, external: 3} {
+	for values, count := range map[string]int{"": 7, everything: 8, external: 3, importing: 7} {
 		out, errs, err := helm(t, values, "lint", "--strict")
 		require.NoError(t, err, out+errs)
 		r := render(t, values)
-		pods := map[string]corev1.PodSpec{}
-		for name, set := range decode[appsv1.StatefulSet](t, r["StatefulSet"]) {
-			pods[name] = set.Spec.Template.Spec
-		}
-		for name, deployment := range decode[appsv1.Deployment](t, r["Deployment"]) {
-			pods[name] = deployment.Spec.Template.Spec
-		}
-		for name, pod := range decode[corev1.Pod](t, r["Pod"]) {
-			pods[name] = pod.Spec
-		}
+		pods := r.pods(t)
 		require.Len(t, pods, count)
 		for name, pod := range pods {
 			restricted := api.LevelVersion{Level: api.LevelRestricted, Version: api.LatestVersion()}

@@ -58,10 +58,18 @@ never had. Once all those members are gone, the wanted layout takes its place.
 {{- toJson $layout }}
 {{- end }}
 
+{{/* The keys of the file from which the nodes derive the members' limits, whichever value sets them. */}}
+{{- define "metaetcd.limits" -}}
+{{- $flags := .Values.serve.flags | default dict }}
+{{- $limits := merge (pick $flags "member-max-txn-ops") (pick .Values.config "member-max-txn-ops") }}
+{{- with pick $flags "max-request-bytes" }}{{ $_ := set $limits "serve" . }}{{ end }}
+{{- toJson $limits }}
+{{- end }}
+
 {{/* Takes the root and a layout, and renders a configuration file. Clusters that the layout lacks are its spares. */}}
 {{- define "metaetcd.file" -}}
 {{- $root := first . }}
-{{- $file := merge (last . | fromJson) (deepCopy $root.Values.config) }}
+{{- $file := merge (last . | fromJson) (include "metaetcd.limits" $root | fromJson) (deepCopy $root.Values.config) }}
 {{- $_ := merge $file (dict "cacert" "/pki/clusters/ca.crt" "cert" "/pki/clusters/tls.crt" "key" "/pki/clusters/tls.key") }}
 {{- range $cluster := (include "metaetcd.clusters" $root | fromJson).all }}
   {{- $entry := pick $cluster "name" "endpoints" }}

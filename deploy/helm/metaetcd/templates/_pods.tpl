@@ -21,9 +21,9 @@ app.kubernetes.io/component: {{ last . }}
 {{ include "metaetcd.name" . }}-etcd.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* Takes the root, and clusters, serve or user. */}}
-{{- define "metaetcd.secret" -}}
-{{ get (first .).Values.certificates.secrets (last .) | default (printf "%s-%s" (include "metaetcd.name" (first .)) (last .)) }}
+{{/* Not empty while the release imports, and so runs neither `serve` nor the backup. */}}
+{{- define "metaetcd.importing" -}}
+{{ (.Values.import).from | default "" }}
 {{- end }}
 
 {{/* Takes the root and the values of a component. */}}
@@ -34,9 +34,15 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
+  {{- $fixed := (first .).Values.fixedUser | toString }}
+  {{- if eq $fixed "auto" }}
+    {{- $fixed = (first .).Capabilities.APIVersions.Has "security.openshift.io/v1" | not | toString }}
+  {{- end }}
+  {{- if ne $fixed "false" }}
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- with (first .).Values.image.pullSecrets }}
@@ -45,7 +51,7 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
-{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with get $values $key }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
@@ -94,11 +100,17 @@ readinessProbe:
 {{- end }}
 {{- end }}
 
-{{/* Takes the values `storage`. */}}
-{{- define "metaetcd.claim" -}}
-accessModes: [ReadWriteOnce]
-resources: {requests: {storage: {{ .size }}}}
-{{- with .className }}
-storageClassName: {{ quote . }}
+{{/* Takes the values of the backup or the import, and renders their container's variables. */}}
+{{- define "metaetcd.environment" -}}
+env:
+  - {name: METAETCD_CONFIG, value: /etc/metaetcd/metaetcd.yaml}
+  {{- if .caSecret }}
+  - {name: AWS_CA_BUNDLE, value: /pki/s3/ca.crt}
+  {{- end }}
+  {{- range .env }}
+  - {{ toJson . }}
+  {{- end }}
+{{- with .envSecret }}
+envFrom: [{secretRef: {name: {{ quote . }}}}]
 {{- end }}
 {{- end }}

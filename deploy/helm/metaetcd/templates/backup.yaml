@@ -1,5 +1,6 @@
-{{- if .Values.backup.enabled }}
+{{- if and .Values.backup.enabled (not (include "metaetcd.importing" .)) }}
 {{- $backup := .Values.backup }}
+{{- $onVolume := not (hasPrefix "s3://" $backup.to) }}
 {{- $name := printf "%s-backup" (include "metaetcd.name" .) }}
 {{- $labels := include "metaetcd.labels" (list . "backup") }}
 apiVersion: apps/v1
@@ -19,9 +20,6 @@ spec:
         checksum/config: {{ include "metaetcd.checksum" . }}
     spec:
       {{- include "metaetcd.pod" (list . $backup) | nindent 6 }}
-      {{- with $backup.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
       containers:
         - name: backup
           {{- include "metaetcd.container" (list . $backup) | nindent 10 }}
@@ -31,24 +29,27 @@ spec:
             - {{ printf "--to=%s" ($backup.to | default "/backup/metaetcd") | quote }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             {{- include "metaetcd.flags" $backup.flags | indent 12 }}
-          env:
-            - {name: METAETCD_CONFIG, value: /etc/metaetcd/metaetcd.yaml}
-          {{- with $backup.envSecret }}
-          envFrom: [{secretRef: {name: {{ quote . }}}}]
-          {{- end }}
+          {{- include "metaetcd.environment" $backup | nindent 10 }}
           ports:
             - {name: metrics, containerPort: 2381}
           volumeMounts:
             {{- include "metaetcd.mounts" . | nindent 12 }}
             - {name: tmp, mountPath: /tmp}
-            {{- if not $backup.to }}
+            {{- if $backup.caSecret }}
+            - {name: s3, mountPath: /pki/s3, readOnly: true}
+            {{- end }}
+            {{- if $onVolume }}
             - {name: backup, mountPath: /backup}
             {{- end }}
       volumes:
         {{- include "metaetcd.volumes" . | nindent 8 }}
         - {name: tmp, emptyDir: {}}
-{{- if not $backup.to }}
+        {{- with $backup.caSecret }}
+        - {name: s3, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
+        {{- end }}
+{{- if $onVolume }}
         - {name: backup, persistentVolumeClaim: {claimName: {{ $name }}}}
+{{- include "metaetcd.checkBackupClaim" . }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

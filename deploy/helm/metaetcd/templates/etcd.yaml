@@ -17,14 +17,10 @@ spec:
 {{- $labels := printf "%s\nmetaetcd/cluster: %q" (include "metaetcd.labels" (list $ "etcd")) .name }}
 {{- $isCoordinator := eq .name "coordinator" }}
 {{- $inMemory := and $isCoordinator (not .volume) }}
-{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace (printf "%s-%s" $name .name) }}
-  {{- if gt (int .spec.replicas) (int $cluster.servers) }}
-    {{- fail (printf "%s has %d servers, and fewer could lose their quorum: move its keys to a new member instead" $cluster.name (int .spec.replicas)) }}
-  {{- end }}
-  {{- if ne $inMemory (empty .spec.volumeClaimTemplates) }}
-    {{- fail (printf "coordinator.volume cannot change while the StatefulSet %s exists: see docs/helm.md" .metadata.name) }}
-  {{- end }}
-{{- end }}
+{{- include "metaetcd.checkCluster" (list $ .) }}
+{{- /* Servers restart only for changes of their own. The coordinator's must also find the members. */}}
+{{- $limits := include "metaetcd.limits" $ | fromJson }}
+{{- $reads := ternary (include "metaetcd.founded" $) (ternary "" $limits (empty $limits)) $isCoordinator }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -44,8 +40,7 @@ spec:
     metadata:
       labels: {{- $labels | nindent 8 }}
       annotations:
-        # Servers restart only for changes of their own. The coordinator's must also find the members.
-        checksum/config: {{ list .endpoints .flags (ternary (include "metaetcd.founded" $) "" $isCoordinator) | toJson | sha256sum }}
+        checksum/config: {{ list .endpoints .flags $reads | toJson | sha256sum }}
     spec:
       {{- include "metaetcd.pod" (list $ .) | nindent 6 }}
       terminationGracePeriodSeconds: 45

@@ -11,6 +11,7 @@ spec:
   selector: {{- $labels | nindent 4 }}
   ports:
     - {name: client, port: 2379}
+{{- if not (include "metaetcd.importing" .) }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -76,3 +77,4 @@ spec:
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- $labels | nindent 6 }}
+{{- end }}
