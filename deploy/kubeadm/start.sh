@@ -52,7 +52,7 @@ install_pod() { # TEMPLATE NAME
 	mv "$manifests/.$2" "$manifests/$2"
 }
 
-passes() { curl --silent --fail --noproxy '*' --max-time 5 --output /dev/null "$1"; }
+passes() { curl --silent --fail --noproxy '*' --max-time 5 --output /dev/null "$@"; }
 stopped() { ! passes "http://$self:23793/livez" && ! passes http://127.0.0.1:23792/livez; }
 
 await() { # WHAT COMMAND…
@@ -90,4 +90,10 @@ done
 await "no earlier pod runs" stopped
 install_pod node.yaml metaetcd.yaml
 [ -z "$to" ] || install_pod backup.yaml metaetcd-backup.yaml
+# Without the pod, this host's API server has no store. A kubelet that has begun to delete the
+# pod's mirror there waits and retries, and can overlook the new manifest for minutes.
+if [ -z "$kubelet" ] && ! passes --retry 15 --retry-delay 1 --retry-connrefused "http://$self:23793/livez"; then
+	echo "start.sh: the pod has not started yet: restarting the kubelet, which leaves containers running" >&2
+	systemctl restart kubelet
+fi
 await "http://$self:23793/$goal passes" passes "http://$self:23793/$goal"
