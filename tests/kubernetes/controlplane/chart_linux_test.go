@@ -37,12 +37,7 @@ type chartSite struct {
 
 func TestChart(t *testing.T) {
 	tier.Set(t, tier.Chart)
-	if os.Getuid() != 0 {
-		tier.Missing(t, "needs root, because the pods have a user of their own")
-	}
-	isolate(t, func(t *testing.T) {
-		s := &chartSite{kubeadmSite: newKubeadmSite(t)}
-		step(t, "create a cluster", s.create)
+	onChartSite(t, func(t *testing.T, s *chartSite) {
 		step(t, "install", func(t *testing.T) { s.helm(t, "install") })
 		step(t, "helm test", func(t *testing.T) { s.runHelm(t, "test", "metaetcd") })
 
@@ -77,15 +72,32 @@ func TestChart(t *testing.T) {
 		})
 		w.step(t, "uninstall, and install again", func(t *testing.T) {
 			s.runHelm(t, "uninstall", "metaetcd", "--cascade=foreground", "--wait")
+			require.Contains(t, s.failHelm(t, "install", "metaetcd", chart, "--set=etcd.servers=1"), "fewer could lose their quorum")
 			s.helm(t, "install", members("ash", "birch", "cedar", "dogwood"))
 			s.command(t, "check")
 		})
-		step(t, "an upgrade without a certificate, or to fewer servers, is refused", func(t *testing.T) {
+		step(t, "upgrades that would do harm, or end halfway, are refused", func(t *testing.T) {
 			s.helmFails(t, "fewer could lose their quorum", "--set=etcd.servers=1")
 			s.helmFails(t, "coordinator.volume cannot change", "--set=coordinator.volume=true")
-			s.kubectl(t, "delete secret metaetcd-clusters")
+			s.helmFails(t, "storage cannot change", "--set=etcd.storage.className=other")
+			s.helmFails(t, "clusterDomain cannot change", "--set=clusterDomain=example.com")
+			s.helmFails(t, "this release serves already", "--set=import.from=https://old:2379")
+			s.kubectl(t, "delete secret metaetcd-clusters metaetcd-clusters-authority")
 			s.helmFails(t, "a new authority would lock out")
 		})
+	})
+}
+
+// onChartSite runs a test under isolate, with a new cluster.
+func onChartSite(t *testing.T, test func(*testing.T, *chartSite)) {
+	t.Helper()
+	if os.Getuid() != 0 {
+		tier.Missing(t, "needs root, because the pods have a user of their own")
+	}
+	isolate(t, func(t *testing.T) {
+		s := &chartSite{kubeadmSite: newKubeadmSite(t)}
+		step(t, "create a cluster", s.create)
+		test(t, s)
 	})
 }
 
@@ -109,28 +121,29 @@ spec:
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [%[1]s]}]}]}}`
 
 func (s *chartSite) create(t *testing.T) {
-	s.prepare(t, "--members=ash")
-	s.initialize(t)
-	asWorker, _, _ := strings.Cut(s.joining, "--control-plane")
+	s.initializeStock(t)
+	asWorker := s.hosts[0].run(t, "kubeadm token create --print-join-command 2>/dev/null")
 	storage := `
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
 provisioner: kubernetes.io/no-provisioner
-volumeBindingMode: WaitForFirstConsumer`
+volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: true`
 	for i, h := range s.hosts {
 		if i > 0 {
 			h.run(t, asWorker)
 		}
-		for n := range 6 {
+		for n := range 8 {
 			require.NoError(t, os.MkdirAll(h.path(fmt.Sprint("/volumes/", n)), 0o755))
 			storage += fmt.Sprintf(volume, h.name, n)
 		}
 	}
-	s.kubectl(t, "apply --filename=- <<'EOF'"+storage+"\nEOF")
+	s.apply(t, storage)
 	s.kubectl(t, "taint node host-1 node-role.kubernetes.io/control-plane-")
 	s.kubectl(t, "create namespace "+chartNamespace)
 	s.kubectl(t, "label namespace "+chartNamespace+" pod-security.kubernetes.io/enforce=restricted")
+	s.kubectl(t, "config set-context --current --namespace="+chartNamespace)
 	s.dns = serveDNS(t, s.client, chartNamespace)
 }
 
@@ -164,8 +177,39 @@ func (s *chartSite) helm(t *testing.T, verb string, args ...string) string {
 
 func (s *chartSite) helmFails(t *testing.T, message string, args ...string) {
 	t.Helper()
-	upgrade := s.helmCommand(t, append([]string{"upgrade", "metaetcd", chart, "--reuse-values"}, args...)...)
-	require.Contains(t, execute(t, append([]string{"sh", "-c", `! "$@"`, "sh"}, upgrade...)...), message)
+	require.Contains(t, s.failHelm(t, append([]string{"upgrade", "metaetcd", chart, "--reuse-values"}, args...)...), message)
+}
+
+// failHelm runs a command of helm that must fail, and returns its output.
+func (s *chartSite) failHelm(t *testing.T, args ...string) string {
+	t.Helper()
+	return execute(t, append([]string{"sh", "-c", `! "$@"`, "sh"}, s.helmCommand(t, args...)...)...)
+}
+
+// runBlock runs a block of docs/helm.md in dir, as if that were the top of the repository.
+func (s *chartSite) runBlock(t *testing.T, dir, name string) string {
+	t.Helper()
+	script := blocks(t, "helm.md")[name]
+	require.NotEmpty(t, script, name)
+	deploy, err := filepath.Abs(filepath.Join(top, "deploy"))
+	require.NoError(t, err)
+	execute(t, "ln", "-sfn", deploy, filepath.Join(dir, "deploy"))
+	return execute(t, "env", "-i", "--chdir="+dir, "HOME="+dir, "PATH="+os.Getenv("PATH"),
+		"KUBECONFIG="+s.hosts[0].path("/etc/kubernetes/admin.conf"), "bash", "-ec", script)
+}
+
+// apply creates an object in the release's namespace.
+func (s *chartSite) apply(t *testing.T, manifest string) {
+	t.Helper()
+	s.kubectl(t, "apply --filename=- <<'EOF'\n"+manifest+"\nEOF")
+}
+
+// values returns helm's flag for a file with that text.
+func values(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "values.yaml")
+	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+	return "--values=" + path
 }
 
 // awaitPods waits until every pod is up to date and ready, and none is being deleted.
@@ -211,14 +255,8 @@ func (s *chartSite) dial(t *testing.T) *clientv3.Client {
 		}
 		return ""
 	})
-	secret, err := s.client.CoreV1().Secrets(chartNamespace).Get(t.Context(), "metaetcd-user", metav1.GetOptions{})
-	require.NoError(t, err)
-	pair, err := tls.X509KeyPair(secret.Data[corev1.TLSCertKey], secret.Data[corev1.TLSPrivateKeyKey])
-	require.NoError(t, err)
-	roots := x509.NewCertPool()
-	require.True(t, roots.AppendCertsFromPEM(secret.Data["ca.crt"]))
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{"https://localhost:2379"}, TLS: &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots},
+		Endpoints: []string{"https://localhost:2379"}, TLS: s.userTLS(t), MaxCallSendMsgSize: 10 << 20,
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: pollInterval, MaxDelay: pollInterval}, MinConnectTimeout: 5 * time.Second,
@@ -227,6 +265,24 @@ func (s *chartSite) dial(t *testing.T) *clientv3.Client {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
 	return client
+}
+
+// userTLS returns the settings of a client with the Secret metaetcd-user.
+func (s *chartSite) userTLS(t *testing.T) *tls.Config {
+	t.Helper()
+	data := s.secret(t, "metaetcd-user")
+	pair, err := tls.X509KeyPair(data[corev1.TLSCertKey], data[corev1.TLSPrivateKeyKey])
+	require.NoError(t, err)
+	roots := x509.NewCertPool()
+	require.True(t, roots.AppendCertsFromPEM(data["ca.crt"]))
+	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots}
+}
+
+func (s *chartSite) secret(t *testing.T, name string) map[string][]byte {
+	t.Helper()
+	secret, err := s.client.CoreV1().Secrets(chartNamespace).Get(t.Context(), name, metav1.GetOptions{})
+	require.NoError(t, err)
+	return secret.Data
 }
 
 // follow runs the command of the notes that begins with the given words.

@@ -44,6 +44,8 @@ func newLAN(t *testing.T) *lan {
 	execute(t, "ip", "address", "add", gateway+"/24", "dev", "lan")
 	l := &lan{images: map[string]string{
 		"gcr.io/etcd-development/etcd":      etcdBinary,
+		"registry.k8s.io/etcd":              etcdBinary,
+		"registry.k8s.io/pause":             "/usr/bin/true", // for the Job by which `kubeadm upgrade apply` checks the cluster
 		"localhost/metaetcd":                binaries.Metaetcd,
 		"localhost/metaetcd-kube-apiserver": binaries.Linked,
 	}}

@@ -40,7 +40,7 @@ func readFile(t *testing.T, path ...string) string {
 // with each other, with the page, or with those for other control planes.
 func TestKubeadmFiles(t *testing.T) {
 	tier.Set(t, tier.CI)
-	tested := []string{"configure", "start", "init", "balancer", "manifest", "upload", "upgrade"}
+	tested := []string{"configure", "start", "init", "balancer", "manifest", "upload", "apply", "upgrade"}
 	require.ElementsMatch(t, tested, slices.Collect(maps.Keys(blocks(t, "kubeadm.md"))))
 
 	dir := t.TempDir()

@@ -2,8 +2,6 @@ package controlplane_test
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"regexp"
 	"strconv"
@@ -25,15 +23,17 @@ const apiEndpoint = gateway + ":6443"
 // kubeadmSite is the three hosts of docs/kubeadm.md, and their load balancer.
 type kubeadmSite struct {
 	*lan
-	page    map[string]string
-	joining string // the command that `kubeadm init` has printed
-	client  kubernetes.Interface
+	page     map[string]string
+	balancer haproxy
+	joining  string // the command that `kubeadm init` has printed
+	client   kubernetes.Interface
 }
 
 func TestKubeadm(t *testing.T) {
 	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
 		s := newKubeadmSite(t)
+		s.balancer = startHAProxy(t, s.page["balancer"])
 		first, second, third := s.hosts[0], s.hosts[1], s.hosts[2]
 		step(t, "prepare the hosts", func(t *testing.T) { s.prepare(t, "") })
 		step(t, "init", s.initialize)
@@ -47,14 +47,12 @@ func TestKubeadm(t *testing.T) {
 		w.step(t, "the balancer notices a dead serve", func(t *testing.T) {
 			const mark = "/var/lib/metaetcd/coordinator/data/mark"
 			first.run(t, "touch "+mark+"; rm /etc/kubernetes/manifests/metaetcd.yaml")
-			eventually(t, "only the second check fails", func() error {
-				if checks := s.checks(t.Context(), first); checks[0] != nil || checks[1] == nil {
-					return fmt.Errorf("the checks give %v", checks)
-				}
-				return nil
-			})
+			s.balancer.await(t, first, "DOWN")
+			require.NoError(t, fetch(t.Context(), "https://"+first.address+":6443/readyz?exclude=etcd&exclude=etcd-readiness"))
+			w.check(t)
 			first.run(t, s.page["start"])
 			s.awaitRedundancy(t)
+			s.balancer.await(t, first, "UP")
 			require.FileExists(t, first.path(mark), "the coordinator's data must outlive the pod")
 			require.Equal(t, "tmpfs\n", first.run(t, "stat --file-system --format=%T "+mark))
 		})
@@ -76,14 +74,8 @@ func TestKubeadm(t *testing.T) {
 			third.run(t, "for try in $(seq 60); do metaetcd backup verify /backup && exit; sleep 1; done; false")
 		})
 		w.step(t, "an upgrade keeps the store and the probes", func(t *testing.T) {
-			before := third.apiserver(t)
-			third.run(t, s.page["upgrade"])
-			require.Equal(t, before.Command, third.apiserver(t).Command)
-			live, ready := probes(t, stock.probes)
-			require.Equal(t, live, third.apiserver(t).LivenessProbe.HTTPGet.Path)
-			require.Equal(t, ready, third.apiserver(t).ReadinessProbe.HTTPGet.Path)
-			first.run(t, s.page["manifest"]+"\n"+s.page["upload"])
-			require.Contains(t, first.apiserver(t).Command, "--etcd-servers=https://127.0.0.1:23790")
+			s.upgrade(t, first, "apply")
+			s.upgrade(t, third, "upgrade")
 		})
 		w.step(t, "an upgrade to the linked server", func(t *testing.T) {
 			third.run(t, s.configure("--linked", 1)+"\n"+strings.ReplaceAll(s.page["upgrade"], "/stock", "/linked"))
@@ -97,30 +89,16 @@ func TestKubeadm(t *testing.T) {
 
 func newKubeadmSite(t *testing.T) *kubeadmSite {
 	t.Helper()
-	s := &kubeadmSite{lan: newLAN(t), page: blocks(t, "kubeadm.md")}
-	balance(t, apiEndpoint, func() string {
-		for _, h := range s.hosts {
-			if errors.Join(s.checks(t.Context(), h)...) == nil {
-				return h.address + ":6443"
-			}
-		}
-		return ""
-	})
-	return s
+	return &kubeadmSite{lan: newLAN(t), page: blocks(t, "kubeadm.md")}
 }
 
-var balancerCheck = regexp.MustCompile(`connect port (\d+)( ssl)?\nhttp-check send uri (\S+)`)
-
-// checks returns the results of the page's checks of a host.
-func (s *kubeadmSite) checks(ctx context.Context, h *host) (results []error) {
-	for _, check := range balancerCheck.FindAllStringSubmatch(s.page["balancer"], -1) {
-		scheme := "http"
-		if check[2] != "" {
-			scheme = "https"
-		}
-		results = append(results, fetch(ctx, scheme+"://"+h.address+":"+check[1]+check[3]))
-	}
-	return results
+// initializeStock gives the first host a control plane with kubeadm's own etcd.
+// That is the only API server, so a forwarder stands in for the load balancer.
+func (s *kubeadmSite) initializeStock(t *testing.T) {
+	first := s.hosts[0]
+	balance(t, apiEndpoint, func() string { return first.address + ":6443" })
+	first.run(t, "kubeadm init --kubernetes-version=$(kubeadm version --output=short) --control-plane-endpoint="+apiEndpoint)
+	s.connect(t)
 }
 
 // configure returns the first lines of that block, with options for the script.
@@ -162,6 +140,11 @@ func (s *kubeadmSite) initialize(t *testing.T) {
 	out := s.hosts[0].run(t, s.page["init"])
 	s.joining = joinCommand.FindString(out)
 	require.NotEmpty(t, s.joining, out)
+	s.connect(t)
+}
+
+// connect creates the client of the cluster's administrator.
+func (s *kubeadmSite) connect(t *testing.T) {
 	admin, err := clientcmd.BuildConfigFromFlags("", s.hosts[0].path("/etc/kubernetes/admin.conf"))
 	require.NoError(t, err)
 	admin.QPS = -1
@@ -173,13 +156,50 @@ func (s *kubeadmSite) initialize(t *testing.T) {
 
 func (s *kubeadmSite) join(t *testing.T, h *host) {
 	h.run(t, s.joining+" --patches=/etc/metaetcd/stock")
-	eventually(t, h.name+" serves", func() error { return errors.Join(s.checks(t.Context(), h)...) })
+	s.balancer.await(t, h, "UP")
 }
 
 func (s *kubeadmSite) rejoin(t *testing.T, h *host) {
 	s.hosts[0].kubectl(t, "delete node "+h.name)
 	s.awaitRedundancy(t)
 	s.join(t, h)
+}
+
+// upgrade runs a block of the page that upgrades a host, to the version that it has already.
+func (s *kubeadmSite) upgrade(t *testing.T, h *host, block string) {
+	t.Helper()
+	s.awaitHealth(t)
+	before := h.apiserver(t)
+	h.run(t, "VERSION=$(kubeadm version --output=short)\necho y | "+s.page[block])
+	after := h.apiserver(t)
+	require.Equal(t, before.Command, after.Command)
+	require.Contains(t, after.Command, "--etcd-servers=https://127.0.0.1:23790")
+	live, ready := probes(t, stock.probes)
+	require.Equal(t, live, after.LivenessProbe.HTTPGet.Path)
+	require.Equal(t, ready, after.ReadinessProbe.HTTPGet.Path)
+}
+
+// probeJob can run on a control plane's host.
+const probeJob = `
+apiVersion: batch/v1
+kind: Job
+metadata: {generateName: probe-}
+spec:
+  template:
+    spec:
+      restartPolicy: Never
+      tolerations: [{operator: Exists}]
+      containers: [{name: probe, image: registry.k8s.io/pause}]`
+
+// awaitHealth waits for what kubeadm demands before an upgrade: that all hosts
+// are ready, and that a Job runs. After an outage of the API server, the
+// scheduler and the controllers back off for longer than kubeadm waits.
+func (s *kubeadmSite) awaitHealth(t *testing.T) {
+	t.Helper()
+	first := s.hosts[0]
+	job := first.kubectl(t, "create --output=name --filename=- <<'EOF'\n"+probeJob+"\nEOF")
+	first.kubectl(t, "wait "+job+" --for=condition=Complete --timeout=2m")
+	first.kubectl(t, "wait node --all --for=condition=Ready --timeout=2m")
 }
 
 // apiserver returns the container in the host's manifest of the API server.

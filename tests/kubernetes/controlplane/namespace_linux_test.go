@@ -3,6 +3,7 @@ package controlplane_test
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"testing"
@@ -50,4 +51,18 @@ func execute(t *testing.T, argv ...string) string {
 	out, err := exec.CommandContext(t.Context(), argv[0], argv[1:]...).CombinedOutput()
 	require.NoError(t, err, "%q:\n%s", argv, out)
 	return string(out)
+}
+
+// background runs a program, with an empty environment, until the test ends.
+func background(t *testing.T, name string, argv ...string) {
+	t.Helper()
+	log, err := os.Create(filepath.Join(t.ArtifactDir(), name+".log"))
+	require.NoError(t, err)
+	cmd := exec.CommandContext(t.Context(), argv[0], argv[1:]...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = []string{"HOME=" + t.TempDir()}, log, log
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() {
+		_ = cmd.Wait()
+		_ = log.Close()
+	})
 }

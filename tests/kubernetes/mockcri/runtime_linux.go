@@ -75,18 +75,30 @@ func Start(cfg Config) (*Runtime, error) {
 // Close stops serving, and kills all containers.
 func (r *Runtime) Close() {
 	r.server.Stop()
-	r.Kill("")
+	r.Signal("", os.Kill)
 }
 
-// Kill kills the containers of the pods whose names begin with prefix.
-func (r *Runtime) Kill(prefix string) {
+// Signal signals the containers of the pods whose names begin with prefix.
+func (r *Runtime) Signal(prefix string, signal os.Signal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.containers {
 		if strings.HasPrefix(c.pod.config.Metadata.Name, prefix) && c.process != nil {
-			_ = c.process.Kill()
+			_ = c.process.Signal(signal)
 		}
 	}
+}
+
+// Runs reports whether a container of the named pod is running.
+func (r *Runtime) Runs(pod string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, c := range r.containers {
+		if c.pod.config.Metadata.Name == pod && c.state == cri.ContainerState_CONTAINER_RUNNING {
+			return true
+		}
+	}
+	return false
 }
 
 var errNotFound = status.Error(codes.NotFound, "not found")
