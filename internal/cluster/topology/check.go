@@ -182,7 +182,16 @@ func (o *opener) checkRecords(v *view) error {
 // checkCoordinator rejects a coordinator that has another meta cluster's clock.
 // For a new meta cluster, that is any clock.
 func (o *opener) checkCoordinator(v *view) error {
-	if served := v.coordinator.Cluster; served != 0 && served != o.want.ClusterID {
+	served := v.coordinator.Cluster
+	// While all members are being replaced, only their claims name the meta
+	// cluster. It is no new one, and checkEmpty rejects them with the remedy.
+	claimed := func(m memberView) bool {
+		return m.importing != nil && m.importing.Replaces != nil && m.importing.Topology.ClusterID == served
+	}
+	if o.want.ClusterID == 0 && slices.ContainsFunc(v.members, claimed) {
+		return nil
+	}
+	if served != 0 && served != o.want.ClusterID {
 		e := &Error{Kind: ErrForeignCoordinator, Want: "none", Got: hex(served)}
 		if o.want.ClusterID != 0 {
 			e.Want = hex(o.want.ClusterID)

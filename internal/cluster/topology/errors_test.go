@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -87,6 +88,24 @@ func TestErrors(t *testing.T) {
 				}
 			},
 			kind: topology.ErrForeignCoordinator, text: []string{"want none"},
+		},
+		"all members are being replaced": {
+			created: true,
+			damage: func(s *setup) {
+				for name, e := range s.etcds {
+					resp, err := e.Client(nil).Range(s.t.Context(), &pb.RangeRequest{Key: []byte(format.KeyTopology)})
+					require.NoError(s.t, err)
+					if len(resp.Kvs) == 0 {
+						continue
+					}
+					recorded, err := format.ParseTopology(resp.Kvs[0].Value)
+					require.NoError(s.t, err)
+					claim := format.ImportRecord{Source: "nothing", Run: "1", Topology: recorded, Replaces: &format.Replaces{Member: name}}
+					e.Wipe()
+					etcdfake.Seed(s.t, e, format.KeyImport, claim.Encode())
+				}
+			},
+			kind: topology.ErrLostMember, member: "a", text: []string{"run `metaetcd member replace` again"},
 		},
 		"members with a foreign coordinator": {
 			created: true,
