@@ -43,6 +43,9 @@ func Diagnose(ctx context.Context, endpoint string, err error, prefix string) (K
 	if status.Code(err) != codes.Unavailable {
 		return "", err
 	}
+	if mentions(err, "x509: certificate has expired") {
+		return TLSError, errors.New("the server's certificate has expired or is not yet valid: renew it, or correct this host's clock")
+	}
 	if _, reason, ok := strings.Cut(status.Convert(err).Message(), "remote error: tls: "); ok {
 		return TLSError, fmt.Errorf("the server rejects the connection (%s): check %scert and %skey",
 			strings.Trim(reason, `"`), prefix, prefix)
