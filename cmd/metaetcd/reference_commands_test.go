@@ -18,25 +18,29 @@ import (
 
 const commandsDir = "commands/"
 
-// guides names the page of docs/operations that shows a command in use. A command
+// guides names the page below docs that shows a command in use. A command
 // without an entry has that of its parent.
 var guides = map[string]string{
-	"backup":         "backup.md",
-	"certificates":   "secure.md",
-	"check":          "check.md",
-	"coordinator":    "recover.md",
-	"import":         "import.md",
-	"member":         "reshard.md",
-	"member replace": "recover.md",
-	"node":           "node.md",
-	"placement":      "placement.md",
-	"probe":          "serve.md",
-	"repair":         "recover.md",
-	"reshard":        "reshard.md",
-	"serve":          "serve.md",
-	"snapshot":       "backup.md",
-	"status":         "monitor.md",
-	"upgrade":        "upgrade.md",
+	"backup":          "operations/backup.md",
+	"certificates":    "operations/secure.md",
+	"check":           "operations/check.md",
+	"coordinator":     "runbooks/coordinator-lost.md",
+	"import":          "operations/import.md",
+	"member":          "operations/reshard.md",
+	"member replace":  "runbooks/member-lost.md",
+	"node":            "operations/node.md",
+	"node bring-back": "runbooks/wrong-survivor.md",
+	"node force":      "runbooks/two-hosts-lost.md",
+	"node set-aside":  "runbooks/node-stuck.md",
+	"node status":     "runbooks/node-stuck.md",
+	"placement":       "operations/placement.md",
+	"probe":           "operations/serve.md",
+	"repair":          "runbooks/foreign-write.md",
+	"reshard":         "operations/reshard.md",
+	"serve":           "operations/serve.md",
+	"snapshot":        "operations/backup.md",
+	"status":          "operations/monitor.md",
+	"upgrade":         "operations/upgrade.md",
 }
 
 // commandPages returns a page for each command that can run, and their index, by
@@ -125,7 +129,7 @@ func commandPage(cmd *cobra.Command) string {
 	page.WriteString(flagSections(cmd))
 	page.WriteString("\n## See also\n\n")
 	if guide := cmp.Or(guides[words(cmd)], guides[words(cmd.Parent())]); guide != "" {
-		fmt.Fprintf(&page, "* [The guide](../../operations/%s), which shows the command in use\n", guide)
+		fmt.Fprintf(&page, "* [The guide](../../%s), which shows the command in use\n", guide)
 	}
 	page.WriteString("* [All commands](README.md)\n")
 	return page.String()

@@ -24,7 +24,7 @@ import (
 // withScript replaces the certificates with those of deploy/certificates.sh.
 func (w *world) withScript() {
 	require.NoError(w, os.RemoveAll(w.path("pki")))
-	require.NoError(w, os.RemoveAll(w.path("pki-authorities")))
+	require.NoError(w, os.RemoveAll(w.authorities()))
 	script(w.T, `../../deploy/certificates.sh "$@"`,
 		w.path("pki"), w.hosts[0].ip, w.hosts[1].ip, w.hosts[2].ip, "metaetcd="+w.subnet+".100")
 }
@@ -90,7 +90,7 @@ func TestAdoptsSystemdAndGrows(t *testing.T) {
 		}
 		w.write(w.config(), sole)
 		l := w.newLoad()
-		w.succeed("certificates", "--config", w.config())
+		w.issueCertificates()
 		for i, h := range w.hosts {
 			plain[i].terminate()
 			h.start()

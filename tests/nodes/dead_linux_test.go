@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -15,15 +16,18 @@ import (
 
 // These tests have a host that stays dead, and the mounts of the shipped units.
 
-// setting returns a value from a unit in deploy/systemd, or "".
-func (w *world) setting(unit, key string) string {
+// settings returns the values of a key in a unit in deploy/systemd.
+func (w *world) settings(unit, key string) (values []string) {
 	text, err := os.ReadFile(filepath.Join(top, "deploy", "systemd", unit))
 	require.NoError(w, err)
-	if match := regexp.MustCompile(`(?m)^` + key + `=(.*)$`).FindSubmatch(text); match != nil {
-		return string(match[1])
+	for _, match := range regexp.MustCompile(`(?m)^`+key+`=(.*)$`).FindAllSubmatch(text, -1) {
+		values = append(values, string(match[1]))
 	}
-	return ""
+	return values
 }
+
+// setting returns the first of them, or "".
+func (w *world) setting(unit, key string) string { return cmp.Or(w.settings(unit, key)...) }
 
 // sandbox runs the node in a mount namespace of its own, as ProtectSystem=strict does: it
 // can write only to its state directory. more is a further command in that namespace.

@@ -29,11 +29,18 @@ type host struct {
 	unit      []string // runs the node with the mounts of a unit
 	release   string   // the command, if it is not the world's
 	nodeFlags []string
+
+	// These belong to its own system, which the manual's commands run in.
+	etc      string // the directory that it sees as /etc/metaetcd
+	service  string // the shipped unit that start runs there, if any
+	system   *process
+	terminal *terminal
 }
 
-func (w *world) newHost() *host {
-	number := len(w.machines) + 1
-	h := &host{world: w, id: fmt.Sprint("host-", number), ip: fmt.Sprint(w.subnet, ".", number)}
+func (w *world) newHost() *host { return w.newHostNamed(fmt.Sprint("host-", len(w.machines)+1)) }
+
+func (w *world) newHostNamed(id string) *host {
+	h := &host{world: w, id: id, ip: fmt.Sprint(w.subnet, ".", len(w.machines)+1), etc: w.dir}
 	w.machines = append(w.machines, h)
 	h.name, h.dir = h.ip, w.path(h.id)
 	require.NoError(w, os.Mkdir(h.dir, 0o700))
@@ -56,6 +63,10 @@ func (h *host) flags(command ...string) []string {
 // start connects the host, and starts its node.
 func (h *host) start(flags ...string) {
 	h.plug("master switch")
+	if h.service != "" {
+		h.startService()
+		return
+	}
 	probes := fmt.Sprintf("--listen-metrics-urls=http://%s:%d", h.ip, probePort)
 	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, h.flags(cmp.Or(h.release, h.program), "node", probes), h.nodeFlags, flags)...)
 }
@@ -88,9 +99,14 @@ func (h *host) powerOff() {
 
 // etcdProcess returns the process ID of a cluster's etcd, or 0.
 func (h *host) etcdProcess(cluster string) int {
+	return h.child("--data-dir=[^\x00]*/" + cluster + "/data")
+}
+
+// child returns the process ID of the node's child whose arguments match a pattern, or 0.
+func (h *host) child(pattern string) int {
 	for _, pid := range h.children() {
 		argv, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if strings.Contains(string(argv), "--data-dir="+h.etcdFile(cluster)) {
+		if regexp.MustCompile(pattern).Match(argv) {
 			return pid
 		}
 	}

@@ -75,14 +75,22 @@ func (l *load) begin() {
 	ctx, cancel := context.WithCancel(l.Context())
 	l.cancel, l.clients = cancel, nil
 	for i := range l.written {
-		url := fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+i)
-		argv := []string{cmp.Or(l.release, l.program), "serve", "--config", l.config(), "--listen-client-urls", url}
-		log := l.openLog(fmt.Sprint("serve", i))
-		client := l.dial("user", url)
+		client := l.dial(asUser, l.serverOf(ctx, i))
 		l.clients = append(l.clients, client)
-		l.tasks.Go(func() { keepRunning(ctx, argv, log) })
 		l.tasks.Go(func() { l.keepWriting(ctx, i, client) })
 	}
+}
+
+// serverOf returns the URL of a writer's `metaetcd serve`, and starts that unless the nodes run it.
+func (l *load) serverOf(ctx context.Context, writer int) string {
+	if l.installed {
+		return "https://" + l.hosts[len(l.hosts)-1].name + ":2379"
+	}
+	url := fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+writer)
+	argv := []string{cmp.Or(l.release, l.program), "serve", "--config", l.config(), "--listen-client-urls", url}
+	log := l.openLog(fmt.Sprint("serve", writer))
+	l.tasks.Go(func() { keepRunning(ctx, argv, log) })
+	return url
 }
 
 // keepRunning restarts a program as its unit would. `serve` exits if it starts while
@@ -97,10 +105,15 @@ func keepRunning(ctx context.Context, argv []string, log *os.File) {
 	}
 }
 
-// end stops the writers, and kills the processes.
-func (l *load) end() {
+// stopWriting stops the writers, and kills the processes that the load has started.
+func (l *load) stopWriting() {
 	l.cancel()
 	l.tasks.Wait()
+}
+
+// end also closes the clients.
+func (l *load) end() {
+	l.stopWriting()
 	for _, client := range l.clients {
 		client.Close()
 	}

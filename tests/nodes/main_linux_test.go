@@ -2,17 +2,21 @@ package nodes
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -20,7 +24,10 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
-var logs = flag.String("logs", "", "`directory` that keeps the logs of all processes")
+var (
+	logs     = flag.String("logs", "", "`directory` that keeps the logs of all processes")
+	programs = flag.String("programs", "", "`directory` that keeps the programs which the tests build, and whose programs they reuse")
+)
 
 const (
 	top = "../.." // of the repository
@@ -41,14 +48,16 @@ func TestMain(m *testing.M) {
 		m.Run()
 		return
 	}
-	var err error
-	if programDir, err = os.MkdirTemp("", "nodes"); err != nil {
-		panic(err)
-	}
-	defer func() { _ = os.RemoveAll(programDir) }()
 	if err := flag.Set("test.parallel", worldsAtOnce); err != nil {
 		panic(err)
 	}
+	flag.Parse()
+	temporary, err := os.MkdirTemp("", "nodes")
+	if err != nil {
+		panic(err)
+	}
+	defer func() { _ = os.RemoveAll(temporary) }()
+	programDir = cmp.Or(*programs, temporary)
 	m.Run()
 }
 
@@ -73,6 +82,15 @@ func program(name string, build func(path string)) string {
 func currentCommand(t *testing.T) string {
 	return program("metaetcd", func(path string) {
 		_, err := upstream.Go(t.Context(), "", nil, "build", "-ldflags=-s -w", "-o", path, "github.com/metaetcd/metaetcd/cmd/metaetcd")
+		require.NoError(t, err)
+	})
+}
+
+// buildEtcdctl puts etcdctl beside the command.
+func buildEtcdctl(t *testing.T) {
+	program("etcdctl", func(path string) {
+		module := filepath.Join(top, "cmd", "metaetcd") // it names the tool
+		_, err := upstream.Go(t.Context(), module, nil, "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/etcdctl/v3")
 		require.NoError(t, err)
 	})
 }
@@ -123,17 +141,27 @@ func runAgainInNamespaces(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"),
-		"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run="+only, "-logs="+*logs)
+	ctx := t.Context()
+	if *hold != "" { // Ctrl-C is a usual end then, and must leave no files.
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, os.Interrupt)
+		defer stop()
+	}
+	cmd := exec.CommandContext(ctx, tier.Tool(t, "unshare"), "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child",
+		self, "-test.v", "-test.run="+only, "-logs="+*logs, "-hold="+*hold, "-patience="+patience.String())
 	// The temporary directory is the parent's, so that it goes even if the child is killed.
-	temporary, err := os.MkdirTemp(programDir, "")
+	temporary, err := os.MkdirTemp("", "world")
 	require.NoError(t, err)
 	defer func() { _ = os.RemoveAll(temporary) }()
 	cmd.Env = append(os.Environ(), isolatedEnv+"="+programDir, "TMPDIR="+temporary)
 	var output bytes.Buffer
 	cmd.Stdout = io.MultiWriter(t.Output(), &output)
 	cmd.Stderr = cmd.Stdout
-	require.NoError(t, cmd.Run())
+	require.NoError(t, cmd.Start())
+	if *hold != "" {
+		assert.NoError(t, writeWayIn(cmd.Process.Pid))
+	}
+	require.NoError(t, cmd.Wait())
 	require.Contains(t, output.String(), fmt.Sprintf("--- PASS: %s (", t.Name()))
 }
 

@@ -28,7 +28,7 @@ func TestOneHost(t *testing.T) {
 	defer cancel()
 	h.start("--serve", "--", "--listen-client-urls", url)
 	w.awaitWhole()
-	client := w.dial("user", url)
+	client := w.dial(asUser, url)
 	first, err := client.Put(ctx, "k", "1")
 	require.NoError(t, err)
 
@@ -49,7 +49,7 @@ func TestOneHost(t *testing.T) {
 	h.start("--serve", "--", "--listen-client-urls", url)
 	w.await("a new coordinator", func() bool { return h.actions("replace_coordinator", "coordinator") == 1 })
 	require.NotEqual(t, old, h.status("coordinator").Header.ClusterId, "each founding has a new cluster ID")
-	second, err := w.dial("user", url).Put(ctx, "k", "2", clientv3.WithPrevKV())
+	second, err := w.dial(asUser, url).Put(ctx, "k", "2", clientv3.WithPrevKV())
 	require.NoError(t, err)
 	require.Equal(t, first.Header.Revision, second.PrevKv.ModRevision)
 	require.Greater(t, second.Header.Revision, first.Header.Revision)

@@ -1,9 +1,7 @@
 package nodes
 
 import (
-	"os"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,11 +10,14 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// These tests follow docs/operations/node.md.
+// These tests follow the planned changes of this page.
+const nodePage = "operations/node.md"
 
 // followPage is isolate with the page's host names.
 func followPage(t *testing.T, test func(*world)) {
-	tier.Tool(t, "curl")
+	for _, tool := range []string{"bash", "curl", "hostname", "tar"} {
+		tier.Tool(t, tool)
+	}
 	isolate(t, func(w *world) {
 		w.useNames()
 		test(w)
@@ -24,7 +25,7 @@ func followPage(t *testing.T, test func(*world)) {
 }
 
 func (w *world) restartInTurn(hosts ...*host) {
-	p := w.procedure("Restart the nodes")
+	p := w.procedure(nodePage, "Restart the nodes")
 	for _, h := range hosts {
 		p.run(1, "host-1", h.id)
 	}
@@ -36,46 +37,19 @@ func (w *world) list(hosts ...*host) {
 	w.write(w.config(), w.file(hosts...))
 }
 
-func TestStatusAndSetAside(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
-		l, h := w.running(), w.hosts[0]
-		l.survive("a host is off", func() {
-			w.hosts[2].powerOff()
-			w.procedure("Look at all servers").run(1)
-			w.fail("node", "status", "--config", w.config())
-		}, func() { w.hosts[2].start() })
-
-		p, before := w.procedure("Set a server's data aside"), h.status("ash").Header.MemberId
-		l.survive("data is set aside", nothing, func() {
-			joined := h.actions("join", "ash")
-			p.run(1)
-			w.await("a join", func() bool { return h.actions("join", "ash") > joined })
-			w.await("the join to end", func() bool {
-				_, err := w.call("node", "status", "--config", w.config())
-				return err == nil
-			})
-		})
-		require.NotEqual(t, before, h.status("ash").Header.MemberId)
-		require.Len(t, h.aside("ash"), 1)
-		p.run(2)
-		require.Empty(t, h.aside("ash"))
-	})
-}
-
 func TestGrowAndShrink(t *testing.T) {
 	tier.Set(t, tier.NodeChanges)
 	followPage(t, func(w *world) {
 		all := append(slices.Clone(w.hosts), w.newHost(), w.newHost())
 		l, _ := w.startAlone()
-		add, remove := w.procedure("Add hosts"), w.procedure("Remove hosts")
+		add, remove := w.procedure(nodePage, "Add hosts"), w.procedure(nodePage, "Remove hosts")
 		for _, n := range []int{3, 5} {
 			l.survive("two hosts are added", nothing, func() {
 				w.list(all[:n]...)
 				add.run(1)
 				add.run(2, "host-4", all[n-2].id, "host-5", all[n-1].id)
 				w.restartInTurn(all[:n-2]...)
-				add.run(4)
+				add.run(4, "host-5", all[n-1].id)
 			})
 			l.restart()
 		}
@@ -86,6 +60,7 @@ func TestGrowAndShrink(t *testing.T) {
 			w.restartInTurn(w.hosts...)
 			remove.run(3)
 		})
+		w.follow(sectionOf(t, nodePage, "See the servers"))
 		l.survive("one of the three is off", func() {
 			all[0].powerOff()
 			l.awaitWrites()
@@ -131,7 +106,7 @@ func TestUpgrade(t *testing.T) {
 			h.nodeFlags = []string{"--serve"}
 			h.withPrivateMemory()
 		}
-		l, p := w.running(), w.procedure("Upgrade")
+		l, p := w.running(), w.procedure(nodePage, "Upgrade")
 		l.release = old
 		l.restart()
 		for i, h := range w.hosts {
@@ -161,84 +136,6 @@ func TestUpgrade(t *testing.T) {
 	})
 }
 
-// move returns a host at a new address, with the disks of h.
-func (h *host) move() *host {
-	h.unplug()
-	moved := h.newHost()
-	require.NoError(h, os.Remove(moved.dir))
-	script(h.T, `cp --archive --sparse=always "$1" "$2"`, h.dir, moved.dir)
-	return moved
-}
-
-func TestOneHostGetsANewAddress(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
-		l, old, p := w.running(), w.hosts[2], w.procedure("One host gets a new address")
-		oldFile := w.write(w.path("old.yaml"), strings.ReplaceAll(w.file(w.hosts...), "pki/", "old-pki/"))
-		require.NoError(t, os.CopyFS(w.path("old-pki"), os.DirFS(w.path("pki"))))
-		l.survive("it moves", nothing, func() {
-			p.run(1)
-			w.list(w.hosts[0], w.hosts[1], old.move())
-			p.run(2)
-			p.run(3)
-			w.restartInTurn(w.hosts[:2]...)
-		})
-		l.restart()
-		l.survive("the old host returns with the old file", func() {
-			old.start("--config", oldFile)
-			old.awaitLogOf("ash", "complete without this server")
-		}, nothing)
-	})
-}
-
-// bestSurvivor returns the host that `node status` names for a member.
-func (w *world) bestSurvivor(member string) string {
-	for line := range strings.Lines(w.fail("node", "status", "--config", w.config())) {
-		if cells := strings.Split(line, ", "); cells[0] == member && strings.Contains(line, "the best survivor;") {
-			return cells[1]
-		}
-	}
-	w.Fatalf("%s has no best survivor", member)
-	return ""
-}
-
-func TestAllHostsGetNewAddresses(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
-		l, p := w.running(), w.procedure("All hosts get new addresses")
-		// This records the endpoints in the topology, where they will be outdated.
-		w.succeed("member", "update", "--config", w.config(), "ash="+endpoints("ash", w.hosts...), "birch="+endpoints("birch", w.hosts...))
-		l.survive("they move", l.end, func() {
-			p.run(1)
-			w.list(w.hosts[0].move(), w.hosts[1].move(), w.hosts[2].move())
-			p.run(2)
-			p.run(3)
-			var renames []string
-			for _, name := range w.members() {
-				force := func(on string) string {
-					return on + "$ metaetcd node force " + name + " --config /etc/metaetcd/metaetcd.yaml --host " + on
-				}
-				renames = append(renames, force("host-4"), force(w.bestSurvivor(name)))
-			}
-			p.run(4, renames...)
-			w.awaitVoters()
-			p.run(5)
-			l.begin()
-		})
-	})
-}
-
-// goOnAlone follows the procedure until the third host serves. It returns the lost keys.
-func (l *load) goOnAlone(p *procedure) []string {
-	for step := 1; step <= 4; step++ {
-		p.run(step)
-	}
-	l.awaitWrites()
-	lost := l.lost()
-	l.Log("force has lost", len(lost), "writes")
-	return lost
-}
-
 // The commands run outside the unit, so they cannot see a private tmpfs. The lost hosts are
 // only cut off. Against the page's advice, both return at once, with a quorum of their own.
 func TestHostsReturnAfterForce(t *testing.T) {
@@ -250,8 +147,9 @@ func TestHostsReturnAfterForce(t *testing.T) {
 				each(w.hosts, mounts)
 				l, lost, survivor := w.running(), w.hosts[:2], w.hosts[2]
 				each(lost, (*host).unplug)
-				p := w.procedure("Two of three hosts are lost")
-				l.goOnAlone(p)
+				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), "Go on from the survivor"))
+				l.awaitWrites()
+				l.Log("force has lost", len(l.lost()), "writes")
 				coordinator, members := survivor.coordinatorID(), identities(survivor)
 				l.survive("both return", nothing, func() {
 					each(lost, func(h *host) { h.plug("master switch") })
@@ -259,42 +157,8 @@ func TestHostsReturnAfterForce(t *testing.T) {
 				})
 				require.Equal(t, coordinator, survivor.coordinatorID())
 				require.Equal(t, members, identities(survivor))
-				l.survive("one restarts", lost[0].stop, func() { p.run(5) })
+				l.survive("one restarts", lost[0].stop, func() { lost[0].start() })
 			})
 		})
 	}
-}
-
-func TestTwoHostsAreLostAndTheirDataIsBroughtBack(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
-		l, survivor := w.running(), w.hosts[2]
-		survivor.powerOff()
-		l.awaitWrites()
-		beforeForce := l.acknowledgedKeys()
-		l.awaitWrites() // now both know that those are committed
-		each(w.hosts[:2], (*host).powerOff)
-		survivor.start()
-		p := w.procedure("Two of three hosts are lost")
-		require.NotEmpty(t, l.goOnAlone(p), "the survivor did not lag")
-		l.survive("they return in turn", nothing, func() {
-			p.run(5)
-			p.run(5, "host-1", "host-2")
-		})
-
-		p = w.procedure("Bring back data that was moved aside")
-		ports := map[string]string{"ash": ":12410", "birch": ":12420"}
-		for _, name := range w.members() {
-			for step := 1; step <= 5; step++ {
-				p.run(step, " ash ", " "+name+" ", " ash=", " "+name+"=", ports["ash"], ports[name])
-			}
-			w.awaitWhole()
-			l.awaitWrites()
-		}
-		l.end()
-		l.expectOnly(beforeForce)
-		l.begin()
-		l.awaitWrites()
-		require.Empty(t, l.lost(), "writes from before the force are not back")
-	})
 }

@@ -38,7 +38,7 @@ func (w *world) spawn(name string, argv ...string) *process {
 	w.Cleanup(func() {
 		last := p.runs()
 		p.kill()
-		if last && w.Failed() {
+		if last && w.Failed() && p.output() != "" {
 			own := regexp.MustCompile(`(?m)^(\{"child"|(coordinator|ash|birch|cedar): ).*\n`).ReplaceAllString(p.output(), "")
 			w.Logf("the log of %s ends with:\n%s", name, own[max(0, len(own)-3000):])
 		}
@@ -53,6 +53,15 @@ func (p *process) output() string {
 
 // runs reports whether the process was started, and the test has not ended it.
 func (p *process) runs() bool { return p != nil && p.cmd.ProcessState == nil }
+
+// isAlive is runs, but also notices that the process has ended by itself.
+func (p *process) isAlive() bool {
+	if !p.runs() {
+		return false
+	}
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
+	return !strings.Contains(string(stat), ") Z ")
+}
 
 func (p *process) terminate() {
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)

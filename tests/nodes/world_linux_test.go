@@ -45,6 +45,9 @@ type world struct {
 	hosts     []*host // those in the file
 	machines  []*host // all
 	named     bool    // the file has their names, and not their addresses
+	installed bool    // the file is the shipped one, and the nodes run serve
+
+	requests chan request // of systemctl and apt, if the hosts are named
 }
 
 // onLoopback returns a world whose hosts are addresses of the loopback interface.
@@ -103,8 +106,12 @@ serve:
 // configure writes the file for w.hosts and more, and issues its certificates.
 func (w *world) configure(more string) {
 	w.write(w.config(), w.file(w.hosts...)+more)
-	w.succeed("certificates", "--config", w.config())
+	w.issueCertificates()
 }
+
+func (w *world) authorities() string { return w.path("pki-authorities") }
+
+func (w *world) issueCertificates() { w.succeed("certificates", "--config", w.config()) }
 
 func (w *world) write(path, text string) string {
 	require.NoError(w, os.WriteFile(path, []byte(text), 0o600))
@@ -191,15 +198,28 @@ func each(hosts []*host, do func(*host)) {
 
 func start(h *host) { h.start() }
 
+// The certificates of a client, as directories below pki.
+const asUser, asProcess = "user", "metaetcd/clusters"
+
+func (w *world) credentials(pki string) configfile.Credentials {
+	in := func(name string) string { return w.path("pki", name) }
+	switch {
+	case !w.installed:
+		return configfile.Credentials{CACert: in(pki + "/ca.crt"), Cert: in(pki + "/tls.crt"), Key: in(pki + "/tls.key")}
+	case pki == asUser:
+		return configfile.Credentials{CACert: in("users-ca.crt"), Cert: in("user.pem"), Key: in("user.pem")}
+	}
+	return configfile.Credentials{CACert: in("clusters-ca.crt"), Cert: in("clusters.pem"), Key: in("clusters.pem")}
+}
+
 func (w *world) dial(pki, endpoints string) *clientv3.Client {
-	dir := w.path("pki", pki)
 	// With gRPC's own delays, the time until writes return would be the client's.
 	soon := backoff.Config{BaseDelay: pollInterval, Multiplier: 1, MaxDelay: pollInterval}
 	reconnect := grpc.WithConnectParams(grpc.ConnectParams{Backoff: soon, MinConnectTimeout: 5 * time.Second})
 	dialer := configfile.Dialer{Options: []grpc.DialOption{reconnect}}
 	client, err := dialer.Dial(w.Context(), configfile.Cluster{
 		Endpoints:   configfile.SplitList(endpoints),
-		Credentials: configfile.Credentials{CACert: dir + "/ca.crt", Cert: dir + "/tls.crt", Key: dir + "/tls.key"},
+		Credentials: w.credentials(pki),
 	})
 	require.NoError(w, err)
 	w.Cleanup(func() { _ = client.Close() })
@@ -208,7 +228,7 @@ func (w *world) dial(pki, endpoints string) *clientv3.Client {
 
 // etcd returns a client for the host's server of a cluster.
 func (h *host) etcd(cluster string) *clientv3.Client {
-	return h.dial("metaetcd/clusters", endpoints(cluster, h))
+	return h.dial(asProcess, endpoints(cluster, h))
 }
 
 func (h *host) status(cluster string) *clientv3.StatusResponse {

@@ -85,6 +85,7 @@ var parts = []part{
 	{name: "nodes", nightly: true, tier: tier.Nodes, alone: true},
 	{name: "nodechanges", nightly: true, tier: tier.NodeChanges, alone: true},
 	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
+	{name: "runbooks", nightly: true, tier: tier.Runbooks, alone: true},
 	{name: "releases", nightly: true, tier: tier.Releases},
 	{name: "install", nightly: true, tier: tier.Install},
 	{name: "robustness", nightly: true, tier: tier.Robustness},

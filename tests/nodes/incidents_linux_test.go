@@ -1,0 +1,364 @@
+package nodes
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const notice, verification = "How you notice", "Verify"
+
+// The load writes through the last host, so the faults of one host strike the second.
+var incidents = []incident{
+	{
+		name: "host-lost", page: "host-lost.md", cause: loseAHost,
+		sections: []string{notice, "Replace the host", verification},
+	},
+	{
+		name: "two-hosts-lost", page: "two-hosts-lost.md", cause: loseTwoHosts, then: loseTheSurvivor, losesWrites: true,
+		sections: []string{notice, "Go on from the survivor", "Bring the other hosts back", verification},
+	},
+	{
+		name: "wrong-survivor", page: "wrong-survivor.md", cause: forceTheWrongHost,
+		sections: []string{notice, "Bring the data back", verification},
+	},
+	{
+		name: "disk-lost", page: "disk-lost.md", cause: loseADisk,
+		sections: []string{notice, "Replace the disk", verification},
+	},
+	{
+		name: "disk-corrupt", page: "disk-lost.md", cause: corruptADisk,
+		sections: []string{"If the data is corrupt", verification, "Delete the old data"},
+	},
+	{
+		name: "member-lost", page: "member-lost.md", cause: loseAMember, backup: true,
+		sections: []string{notice, "Load it from the backup", verification},
+	},
+	{
+		name: "member-rolled-back", page: "member-rolled-back.md", cause: rollAMemberBack, backup: true,
+		sections: []string{notice, "Load it from the backup", verification},
+	},
+	{
+		name: "member-rolled-back-no-backup", page: "member-rolled-back.md", cause: rollAMemberBack, losesWrites: true,
+		sections: []string{notice, "Accept it as it is", verification},
+	},
+	{
+		name: "member-full", page: "member-full.md", cause: fillAMember, birch: "    etcd-flags: {quota-backend-bytes: 8000000}\n",
+		sections: []string{notice, "Free space", verification},
+	},
+	{
+		name: "member-slow", page: "member-slow.md", cause: slowAServer,
+		sections: []string{"Find the slow server", "Take the host out of service", verification},
+	},
+	{
+		name: "coordinator-lost", page: "coordinator-lost.md", cause: cutThePower,
+		sections: []string{"Check that the nodes have replaced it", verification},
+	},
+	{
+		name: "coordinator-corrupt", page: "coordinator-lost.md", cause: corruptTheCoordinator,
+		sections: []string{notice, "Start a new coordinator", verification},
+	},
+	{
+		name: "certificates-ended", page: "certificates-ended.md", cause: endTheCertificates,
+		sections: []string{notice, "Renew the certificates", verification},
+	},
+	{
+		name: "keys-deleted", page: "keys-deleted.md", cause: deleteKeys, backup: true,
+		sections: []string{"Put the keys back", verification},
+	},
+	{
+		name: "one-address-changed", page: "addresses-changed.md", cause: moveOneHost, then: startTheOldHost,
+		sections: []string{notice, "One host has a new address", verification},
+	},
+	{
+		name: "all-addresses-changed", page: "addresses-changed.md", cause: moveAllHosts,
+		sections: []string{"All hosts have new addresses", verification},
+	},
+	{
+		name: "foreign-write", page: "foreign-write.md", cause: writeToAMember,
+		sections: []string{notice, "Repair the member", verification},
+	},
+	{
+		name: "node-stuck", page: "node-stuck.md", cause: corruptASurvivor,
+		sections: []string{"Look at all servers", "Set a server's data aside"},
+	},
+	{
+		name: "process-fails", page: "process-fails.md", cause: killAServe,
+		sections: []string{"Find the cause", verification},
+	},
+	{
+		name: "backup-behind", page: "backup-behind.md", cause: killTheBackup, then: (*drill).awaitBackup, backup: true,
+		sections: []string{notice, "Make it catch up", verification},
+	},
+}
+
+// loseAHost leaves a new machine in the place of the second host.
+func loseAHost(d *drill) adapter {
+	h := d.hosts[1]
+	h.powerOff()
+	h.wipe(d.members()...)
+	script(d.T, `rm -r "$1"/*`, h.etc)
+	d.awaitWrites()
+	return nil
+}
+
+func loseTwoHosts(d *drill) adapter {
+	d.leaveALaggingSurvivor()
+	return nil
+}
+
+// leaveALaggingSurvivor writes without the third host, and then leaves only that one. It
+// returns keys that both of the others know to be committed.
+func (d *drill) leaveALaggingSurvivor() (committed map[string]int64) {
+	all := d.hosts
+	all[2].powerOff()
+	d.hosts = all[:2]
+	d.restart()
+	committed = d.acknowledgedKeys()
+	d.awaitWrites()
+	d.end()
+	each(all[:2], (*host).powerOff)
+	all[2].start()
+	d.hosts = all
+	d.begin()
+	return committed
+}
+
+// loseTheSurvivor checks that no process depends on the host that has gone on alone.
+func loseTheSurvivor(d *drill) {
+	d.hosts[2].powerOff()
+	d.hosts = d.hosts[:2]
+	d.restart()
+	d.hosts[0].shell("metaetcd check --config /etc/metaetcd/metaetcd.yaml")
+}
+
+func forceTheWrongHost(d *drill) adapter {
+	beforeForce := d.leaveALaggingSurvivor()
+	for _, heading := range []string{"Go on from the survivor", "Bring the other hosts back"} {
+		d.follow(sectionOf(d.T, runbook("two-hosts-lost.md"), heading))
+	}
+	d.awaitWhole()
+	d.awaitWrites()
+	require.NotEmpty(d, d.lost(), "the survivor did not lag")
+	d.end()
+	d.expectOnly(beforeForce)
+	return nil
+}
+
+// loseADisk lets the second host come up without the disk of ash.
+func loseADisk(d *drill) adapter {
+	h := d.hosts[1]
+	h.stop()
+	h.wipe("ash")
+	require.NoError(d, os.Mkdir(filepath.Join(h.dir, "ash"), 0o700))
+	h.start()
+	h.awaitStuck("ash", "probably not mounted")
+	return nil
+}
+
+func corruptADisk(d *drill) adapter {
+	h := d.hosts[1]
+	h.stop()
+	damages[0].apply(h, "ash")
+	h.start()
+	h.awaitLogOf("ash", "moved the data aside")
+	return nil
+}
+
+// corruptASurvivor spoils data that has once run alone, which its node never gives up by itself.
+func corruptASurvivor(d *drill) adapter {
+	h := d.hosts[1]
+	h.stop()
+	damages[0].apply(h, "ash")
+	d.write(h.etcdFile("ash", "alone"), "")
+	h.start()
+	h.awaitStuck("ash", "it has run alone")
+	return nil
+}
+
+// whileOff changes the disks of all hosts at once. The backup, if there is one, has all writes before.
+func (d *drill) whileOff(change func(*host)) {
+	d.stopWriting()
+	if d.backup != nil {
+		d.awaitBackup()
+	}
+	each(d.hosts, (*host).stop)
+	each(d.hosts, change)
+	each(d.hosts, start)
+	d.awaitVoters()
+	d.end()
+}
+
+func loseAMember(d *drill) adapter {
+	d.whileOff(func(h *host) { h.wipe("birch") })
+	return nil
+}
+
+func rollAMemberBack(d *drill) adapter {
+	images := map[*host]image{}
+	d.whileOff(func(h *host) { images[h] = h.takeImage() })
+	d.awaitWhole()
+	d.begin()
+	d.awaitWrites()
+	d.whileOff(func(h *host) { h.putIn("birch", filepath.Join(string(images[h]), "birch")) })
+	return nil
+}
+
+// fillAMember overwrites one key until the history has filled birch.
+func fillAMember(d *drill) adapter {
+	ctx, client := d.request()
+	for {
+		if _, err := client.Put(ctx, "/jobs/report", strings.Repeat("x", 200_000)); err != nil {
+			require.ErrorIs(d, err, rpctypes.ErrNoSpace)
+			return nil
+		}
+	}
+}
+
+// slowAServer lets the second host's server of birch lead, and then run only now and then.
+func slowAServer(d *drill) adapter {
+	h := d.hosts[1]
+	ctx, _ := d.request()
+	_, err := d.leader("birch").etcd("birch").MoveLeader(ctx, h.status("birch").Header.MemberId)
+	require.NoError(d, err)
+	pid := h.etcdProcess("birch")
+	require.NotZero(d, pid)
+	go func() {
+		for syscall.Kill(pid, syscall.SIGSTOP) == nil {
+			time.Sleep(400 * time.Millisecond)
+			_ = syscall.Kill(pid, syscall.SIGCONT)
+			if syncutil.Pause(d.Context(), 20*time.Millisecond) != nil {
+				return
+			}
+		}
+	}()
+	d.awaitWrites()
+	return nil
+}
+
+func cutThePower(d *drill) adapter {
+	each(d.hosts, (*host).powerOff)
+	each(d.hosts, start)
+	return nil
+}
+
+// corruptTheCoordinator raises the alarm of a leader that finds another hash on a follower.
+func corruptTheCoordinator(d *drill) adapter {
+	ctx, _ := d.request()
+	h := d.hosts[1]
+	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT, MemberID: h.status("coordinator").Header.MemberId}
+	_, err := pb.NewMaintenanceClient(h.etcd("coordinator").ActiveConnection()).Alarm(ctx, alarm)
+	require.NoError(d, err)
+	return nil
+}
+
+func deleteKeys(d *drill) adapter {
+	d.put("/jobs/3", "queued") // so that the page can show a put
+	ctx, client := d.request()
+	resp, err := client.Delete(ctx, "/jobs/", clientv3.WithPrefix())
+	require.NoError(d, err)
+	d.awaitBackup()
+	return restoreBefore(resp.Header.Revision)
+}
+
+// restoreBefore chooses the revision that a reader takes from `backup log`.
+func restoreBefore(deleted int64) adapter {
+	return func(text string) string {
+		return regexp.MustCompile(`--to-revision \d+`).ReplaceAllString(text, fmt.Sprint("--to-revision ", deleted-1))
+	}
+}
+
+// move returns a host at a new address, with the disks and the files of h, whose node is down.
+func (h *host) move() *host {
+	h.unplug()
+	moved := h.newHost()
+	script(h.T, `cp --archive --sparse=always "$1/." "$2"`, h.dir, moved.dir)
+	moved.install(nodeUnit, h.etc)
+	return moved
+}
+
+func moveOneHost(d *drill) adapter {
+	d.hosts[2].stop()
+	d.hosts = []*host{d.hosts[0], d.hosts[1], d.hosts[2].move()}
+	d.hosts[2].start()
+	return nil
+}
+
+// startTheOldHost checks that a copy at the old address, with the old file, does no harm.
+func startTheOldHost(d *drill) {
+	old := d.machine("host-3")
+	d.survive("the old host returns", func() {
+		old.start()
+		old.awaitLogOf("ash", "complete without this server")
+	}, nothing)
+}
+
+func moveAllHosts(d *drill) adapter {
+	// This records the endpoints in the topology, where they will be outdated.
+	d.succeed("member", "update", "--config", d.config(), "ash="+endpoints("ash", d.hosts...), "birch="+endpoints("birch", d.hosts...))
+	d.end()
+	each(d.hosts, (*host).stop)
+	d.hosts = []*host{d.hosts[0].move(), d.hosts[1].move(), d.hosts[2].move()}
+	return func(step string) string {
+		if !strings.Contains(step, "best survivor") {
+			return step
+		}
+		for _, name := range d.members() {
+			// The page has host-4 in each line, and in each command, that is about the best survivor.
+			about := regexp.MustCompile(`(?m)^ *(` + name + ` +host-4 |host-4\$ metaetcd node force ` + name + ` ).*\n( *The writes.*\n.*\n)?`)
+			step = about.ReplaceAllStringFunc(step, strings.NewReplacer("host-4", d.bestSurvivor(name)).Replace)
+		}
+		return step
+	}
+}
+
+// bestSurvivor returns the host that `node status` names for a member, once all its servers answer.
+func (d *drill) bestSurvivor(member string) (name string) {
+	held := regexp.MustCompile(`(?m)^` + member + ` +(\S+) +held .*`)
+	d.await("the best survivor of "+member, func() bool {
+		output, _ := d.hosts[0].console().enter("metaetcd node status --config /etc/metaetcd/metaetcd.yaml")
+		rows := held.FindAllStringSubmatch(output, -1)
+		for _, row := range rows {
+			if strings.Contains(row[0], "the best survivor;") {
+				name = row[1]
+			}
+		}
+		return len(rows) == len(d.hosts) && name != ""
+	})
+	return name
+}
+
+func writeToAMember(d *drill) adapter {
+	ctx, _ := d.request()
+	birch := d.hosts[0].etcd("birch")
+	_, err := birch.Put(ctx, "/jobs/1", "done")
+	require.NoError(d, err)
+	_, err = birch.Delete(ctx, "/jobs/2")
+	require.NoError(d, err)
+	return nil
+}
+
+func killAServe(d *drill) adapter {
+	pid := d.hosts[1].child("\x00serve\x00")
+	require.NotZero(d, pid)
+	require.NoError(d, syscall.Kill(pid, syscall.SIGKILL))
+	return nil
+}
+
+func killTheBackup(d *drill) adapter {
+	d.backup.kill()
+	d.awaitWrites()
+	return nil
+}

@@ -1,0 +1,133 @@
+package nodes
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// incident is something that goes wrong, and the part of a runbook that mends it.
+type incident struct {
+	name string
+	page string // in docs/runbooks
+	// sections are the headings whose commands the reader runs, in this order.
+	sections []string
+
+	birch       string // more lines for that member in the file
+	backup      bool   // the continuous backup runs
+	losesWrites bool
+
+	// cause makes it happen. If the reader must adapt the page's commands to what is
+	// there, it returns a function that does so.
+	cause func(*drill) adapter
+	// then checks more than drill.verify does. It may be nil.
+	then func(*drill)
+}
+
+// adapter changes the text of a step just before its commands run.
+type adapter func(text string) string
+
+func runbook(page string) string { return "runbooks/" + page }
+
+// Each incident happens on three hosts, and its page mends it.
+func TestRunbooks(t *testing.T) {
+	tier.Set(t, tier.Runbooks)
+	t.Parallel()
+	buildEtcdctl(t)
+	for _, in := range incidents {
+		t.Run(in.name, func(t *testing.T) { followPage(t, in.play) })
+	}
+}
+
+func (in incident) play(w *world) {
+	d := w.newDrill(in.birch)
+	if in.backup {
+		d.startBackup()
+	}
+	adapt := in.cause(d)
+	if *hold != "" {
+		d.waitForReader(runbook(in.page))
+		d.verify(in.losesWrites)
+		return
+	}
+	for _, heading := range in.sections {
+		for _, step := range stepNumber.Split(sectionOf(w.T, runbook(in.page), heading), -1) {
+			if !consoleBlock.MatchString(step) {
+				continue
+			}
+			if adapt != nil {
+				step = adapt(step)
+			}
+			w.follow(step)
+		}
+	}
+	d.verify(in.losesWrites)
+	if in.then != nil {
+		in.then(d)
+	}
+}
+
+func runbookPages(t *testing.T) (pages []string) {
+	entries, err := os.ReadDir(filepath.Join(top, "docs", "runbooks"))
+	require.NoError(t, err)
+	for _, entry := range entries {
+		pages = append(pages, entry.Name())
+	}
+	return pages
+}
+
+func TestEveryCommandOfTheRunbooksHasAnIncident(t *testing.T) {
+	var written, followed []string
+	for _, page := range runbookPages(t) {
+		for _, s := range sectionsOf(t, runbook(page)) {
+			if len(exchangesIn(t, s.text)) > 0 {
+				written = append(written, page+": "+s.heading)
+			}
+		}
+	}
+	for _, in := range incidents {
+		for _, heading := range in.sections {
+			followed = append(followed, in.page+": "+heading)
+		}
+	}
+	require.ElementsMatch(t, written, slices.Compact(slices.Sorted(slices.Values(followed))))
+}
+
+func TestTheIndexHasEveryRunbookAndDrill(t *testing.T) {
+	index := readPage(t, runbook("README.md"))
+	for _, page := range runbookPages(t) {
+		assert.True(t, page == "README.md" || strings.Contains(index, "]("+page), "the index lacks %s", page)
+	}
+	for _, in := range incidents {
+		assert.True(t, strings.Contains(index, "`"+in.name+"`"), "the index lacks the drill %s", in.name)
+	}
+}
+
+// An operator searches the page for the words of a message.
+func TestRunbookQuotesTheMessagesOfTheNode(t *testing.T) {
+	files, err := filepath.Glob(filepath.Join(top, "cmd", "metaetcd", "internal", "command", "node", "*.go"))
+	require.NoError(t, err)
+	require.NotEmpty(t, files)
+	var source strings.Builder
+	for _, path := range files {
+		if !strings.HasSuffix(path, "_test.go") {
+			text, err := os.ReadFile(path)
+			require.NoError(t, err)
+			source.Write(text)
+		}
+	}
+	table := sectionOf(t, runbook("node-stuck.md"), "Find the message")
+	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(table, -1)
+	require.NotEmpty(t, rows)
+	for _, row := range rows {
+		assert.True(t, strings.Contains(source.String(), row[1]), "no message has the words %q", row[1])
+	}
+}

@@ -1,0 +1,85 @@
+package nodes
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// blocksIn returns the content of a text's code blocks in one language.
+func blocksIn(text, language string) (blocks []string) {
+	for _, match := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(text, -1) {
+		blocks = append(blocks, match[1])
+	}
+	return blocks
+}
+
+func TestTutorial(t *testing.T) {
+	tier.Set(t, tier.Runbooks)
+	buildEtcdctl(t)
+	followPage(t, func(w *world) {
+		page, dir := readPage(t, "tutorial.md"), w.spareDir()
+		w.write(filepath.Join(dir, "metaetcd.yaml"), blocksIn(page, "yaml")[0])
+		shell := w.openTerminal(dir)
+		for _, e := range exchangesIn(t, page) {
+			if strings.Contains(e.line, "--to-revision") {
+				e.line = restoreBefore(shell.revisionOfDelete())(e.line)
+			}
+			shell.expect(e)
+		}
+	})
+}
+
+// revisionOfDelete reads the tutorial's backup as its reader does.
+func (t *terminal) revisionOfDelete() (revision int64) {
+	output, _ := t.enter("metaetcd backup log backup --prefix /jobs/ | grep DELETE")
+	_, err := fmt.Sscan(output, &revision)
+	require.NoError(t, err, output)
+	return revision
+}
+
+// The README's commands have no prompts, and show no output. This test knows for each
+// where it runs, and how to tell that it has worked.
+func TestReadme(t *testing.T) {
+	tier.Set(t, tier.Runbooks)
+	buildEtcdctl(t)
+	followPage(t, func(w *world) {
+		dir := w.spareDir()
+		w.write(filepath.Join(dir, "metaetcd.yaml"), w.shippedFile())
+		shell := w.openTerminal(dir)
+		succeeds := func(line string) bool {
+			_, failed := shell.enter(line)
+			return !failed
+		}
+		// The examples' tests, CI itself and tests/install run these.
+		elsewhere := regexp.MustCompile(`^(make (demo|test)|go (install|get)|export (GOPRIVATE|GIT_CONFIG))`)
+		for line := range strings.Lines(strings.Join(blocksIn(readPage(t, "../README.md"), "sh"), "")) {
+			line, _, _ = strings.Cut(line, " #")
+			switch line = strings.TrimSpace(line); {
+			case elsewhere.MatchString(line):
+			case line == "metaetcd dev":
+				shell.expect(exchange{line: line + " &>dev.log &"})
+				w.await("dev", func() bool { return succeeds("etcdctl endpoint health") })
+			case strings.HasPrefix(line, "metaetcd node "):
+				for _, h := range w.hosts {
+					h.install(nodeUnit, dir)
+					h.shell("cd /etc/metaetcd; " + strings.ReplaceAll(line, "host-1", h.id) + " &>/var/cache/node.log &")
+				}
+			default:
+				require.True(t, succeeds(line), line)
+			}
+		}
+		shell.expect(exchange{line: "etcdctl get /greeting", shown: "/greeting\nhello"})
+		for _, h := range w.hosts {
+			w.await("a write through "+h.id, func() bool {
+				return succeeds("metaetcd probe https://" + h.id + ":2379 --cacert pki/users-ca.crt --cert pki/user.pem --key pki/user.pem")
+			})
+		}
+	})
+}
