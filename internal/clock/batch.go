@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -193,7 +194,7 @@ func (c *Clock) recordFailure(err error) {
 	*last = err
 	c.mu.Unlock()
 	if first && !c.stopper.Stopped() {
-		c.log.Warn("the clock does not respond; retrying", zap.Error(err))
+		c.log.Warn("the clock does not respond; retrying", zap.Error(err), runbook.CoordinatorLost.Field())
 	}
 }
 

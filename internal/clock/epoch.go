@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // epochState is a process's view of the epoch and of the clock's ownership. It
@@ -201,7 +202,7 @@ const restoredHint = "; was it restored from a snapshot? Creating a new clock"
 // destroy deletes a clock that cannot be trusted, unless the guard shows that
 // another process has already done so.
 func (c *Clock) destroy(ctx context.Context, guard *pb.Compare, reason string, fields ...zap.Field) error {
-	c.log.Error(reason, fields...)
+	c.log.Error(reason, append(fields, runbook.CoordinatorLost.Field())...)
 	_, err := c.exchange(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{guard},
 		Success: []*pb.RequestOp{deleteRecords(clockPrefix, clockEnd)},

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -31,7 +32,8 @@ func (e *WrongCoordinatorError) Error() string {
 }
 
 // ReplaceHint is the advice in every error about a wrong coordinator.
-const ReplaceHint = "if the recorded one is gone, `metaetcd coordinator replace URL` adopts an empty etcd"
+const ReplaceHint = "if the recorded one is gone, `metaetcd coordinator replace URL` adopts an empty etcd; see " +
+	string(runbook.CoordinatorLost)
 
 // ForeignCoordinatorError means that the coordinator has another user: it holds
 // a key that is not metaetcd's, or the clock of another meta cluster.

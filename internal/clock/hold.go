@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -296,7 +297,7 @@ func (c *Clock) revoke(ctx context.Context, in *epochState) error {
 			return err
 		}
 		if resp.Succeeded {
-			c.log.Warn("revoked the hold of an unresponsive clock holder", zap.Int64("epoch", in.rec.Epoch))
+			c.log.Warn("revoked the hold of an unresponsive clock holder", zap.Int64("epoch", in.rec.Epoch), runbook.ProcessFails.Field())
 			if c.cfg.Hooks.Revoked != nil {
 				c.cfg.Hooks.Revoked()
 			}

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -29,7 +30,7 @@ func (e *Engine) fail(err error) {
 
 // stop stops the process, and with it the engine, because of err.
 func (p *Process) stop(err error) {
-	p.logger.Error("stopping the client", zap.Error(err))
+	p.logger.Error("stopping the client", zap.Error(err), runbook.ProcessFails.Field())
 	p.stopper.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
 }
 

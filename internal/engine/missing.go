@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -24,7 +25,7 @@ func (e *Engine) checkMissing() {
 	for _, i := range e.id.Missing {
 		if e.guards[i].Damage() == nil {
 			e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
-				zap.String("member", e.id.Names[i]))
+				zap.String("member", e.id.Names[i]), runbook.MemberLost.Field())
 		}
 		e.Stopper.Spawn(func() {
 			if e.check(e.Stopper.Context(), i) {

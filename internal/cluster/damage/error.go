@@ -10,6 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // Kind is a cause of damage. Its values are stored in witnesses, and label a
@@ -86,8 +87,20 @@ func (e *Error) cause(keys string) string {
 	return fmt.Sprintf("another client has written to it directly, from its revision %d on%s", e.Revision, keys)
 }
 
-// Remedy names the command to run.
-func (e *Error) Remedy() string {
+// Remedy names the command to run, and its runbook.
+func (e *Error) Remedy() string { return e.command() + e.runbook().See() }
+
+func (e *Error) runbook() runbook.Page {
+	switch {
+	case e.Kind == GoneBack:
+		return runbook.MemberRolledBack
+	case e.Kind == Empty && !e.emptied:
+		return runbook.MemberLost
+	}
+	return runbook.ForeignWrite
+}
+
+func (e *Error) command() string {
 	replace := "`metaetcd member replace " + e.Member + "`"
 	switch e.Kind {
 	case Foreign:

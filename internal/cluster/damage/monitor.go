@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -224,7 +225,7 @@ func (m *Monitor) store(ctx context.Context, outage *syncutil.Outage, write func
 	case err == nil:
 		outage.End()
 	case !wire.IsTransient(err) && ctx.Err() == nil && outage.Begin(): // Others report an outage.
-		m.logger.Warn("could not record what the members hold; a rollback may go unnoticed", zap.Error(err))
+		m.logger.Warn("could not record what the members hold; a rollback may go unnoticed", zap.Error(err), runbook.CoordinatorLost.Field())
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -103,7 +104,7 @@ func (d *Directory) register(cli *clientv3.Client, dialed bool) *client {
 	if d.clients[cli] == nil {
 		d.clients[cli] = &client{dialed: dialed, servers: wire.NewServers(d.stopper, cli, func(r *wire.RefusedError) {
 			d.cfg.Logger.Error("an endpoint leads to the wrong etcd, and gets no requests",
-				zap.String("endpoint", r.Endpoint), zap.String("found", r.Finding))
+				zap.String("endpoint", r.Endpoint), zap.String("found", r.Finding), runbook.AddressesChanged.Field())
 		})}
 	}
 	return d.clients[cli]

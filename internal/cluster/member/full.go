@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // refusalLasts is how long a member counts as full after it has refused a write.
@@ -32,6 +33,7 @@ func (m *Member) RefusesWrites() bool {
 // full, and rev was not closed there. It does not match etcd's ErrNoSpace, which
 // would tell a writer that nothing was written.
 func (m *Member) HeldUp(rev int64, err error) error {
-	err = fmt.Errorf("it has an alarm or is out of space, and revision %d cannot be closed until it accepts writes: %w", rev, err)
+	err = fmt.Errorf("it has an alarm or is out of space, and revision %d cannot be closed until it accepts writes%s: %w",
+		rev, runbook.MemberFull.See(), err)
 	return wire.WithMember(m.Name, wire.FinalError{Err: err, Code: codes.Unavailable})
 }

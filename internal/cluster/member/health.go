@@ -8,6 +8,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // ScanForeignKeys checks the next limit keys, and returns a *ForeignKeyError
@@ -65,5 +66,5 @@ type ForeignKeyError struct {
 
 func (e *ForeignKeyError) Error() string {
 	return fmt.Sprintf("metaetcd: member %s holds the key %q, which metaetcd did not write: "+
-		"run `metaetcd repair`, and allow only metaetcd to write to members", e.Member, e.Key)
+		"run `metaetcd repair`, and allow only metaetcd to write to members%s", e.Member, e.Key, runbook.ForeignWrite.See())
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -125,7 +126,8 @@ func (r *Runner) sendWithRetry(
 		m.MarkSuspect()
 		if rejected := commit.Definite(err) || wire.IsFull(err); rejected && !warned {
 			warned = true
-			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied", zap.String("member", m.Name), zap.Error(err))
+			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied",
+				zap.String("member", m.Name), zap.Error(err), runbook.MemberFull.Field())
 		}
 		r.cfg.Logger.Debug("could not apply a part of a decided transaction; retrying",
 			zap.String("member", m.Name), zap.Error(err))

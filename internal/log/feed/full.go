@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -233,7 +234,7 @@ func (f *Feed) noteFence(m *member.Member, err error) {
 	case err == nil:
 		f.refusing[m.Index].End()
 	case wire.IsFull(err) && f.refusing[m.Index].Begin():
-		f.cfg.Logger.Warn(FullMessage, zap.String("member", m.Name), zap.Error(err))
+		f.cfg.Logger.Warn(FullMessage, zap.String("member", m.Name), zap.Error(err), runbook.MemberFull.Field())
 	}
 }
 

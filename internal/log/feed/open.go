@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -215,7 +216,7 @@ func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, miss
 	for _, m := range f.cfg.Members {
 		if !f.opened[m.Index].Load() && m.MarkDown() {
 			f.cfg.Logger.Warn("a member is unavailable; serving requests that need only the others",
-				zap.String("member", m.Name))
+				zap.String("member", m.Name), runbook.MemberLost.Field())
 		}
 	}
 	f.Go(func(ctx context.Context) { //nolint:contextcheck // bound to the feed, not to the call

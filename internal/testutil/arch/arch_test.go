@@ -28,7 +28,7 @@ type layer struct {
 
 // foundation lists the packages that any package further down the table may
 // import without naming them.
-var foundation = []string{"observe/tracing", "observe/certexpiry", "syncutil", "keyspace", "format", "etcd/request"}
+var foundation = []string{"observe/tracing", "observe/certexpiry", "syncutil", "keyspace", "format", "etcd/request", "runbook"}
 
 // layers is the import table. A package imports only those listed before it.
 var layers = []layer{
@@ -38,6 +38,7 @@ var layers = []layer{
 	{name: "keyspace", pure: true},
 	{name: "format", pure: true},
 	{name: "etcd/request", pure: true},
+	{name: "runbook", pure: true},
 
 	{name: "kv/translate", pure: true},
 	{name: "log/mergedlog", pure: true},

@@ -45,6 +45,32 @@ func TestNoBrokenLinks(t *testing.T) {
 	}))
 }
 
+// address matches the address of one of the repository's own files.
+var address = regexp.MustCompile(`https://github\.com/metaetcd/metaetcd/blob/main/([\w/.-]*\w)(?:#([\w-]+))?`)
+
+// Messages, alerts and units send the operator to pages by their addresses.
+func TestAddressesOfOwnPagesExist(t *testing.T) {
+	found := 0
+	for _, dir := range []string{"internal/runbook", "deploy", "docs"} {
+		require.NoError(t, filepath.WalkDir(filepath.Join(top, dir), func(path string, d fs.DirEntry, err error) error {
+			if err != nil || !d.Type().IsRegular() {
+				return err
+			}
+			text, err := os.ReadFile(path)
+			for _, m := range address.FindAllStringSubmatch(string(text), -1) {
+				found++
+				target, anchor := filepath.Join(top, m[1]), m[2]
+				require.FileExists(t, target, "%s names %s", path, m[0])
+				if anchor != "" {
+					require.Contains(t, anchors(t, target), anchor, "%s names %s", path, m[0])
+				}
+			}
+			return err
+		}))
+	}
+	require.Greater(t, found, 30)
+}
+
 // anchors returns the anchors of a document's headings.
 func anchors(t *testing.T, path string) (all []string) {
 	text, err := os.ReadFile(path)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -136,7 +137,7 @@ func (s *server) moveAside(has data) error {
 	if err != nil {
 		return err
 	}
-	s.lg.Warn("moved the data aside; delete it once the cluster is whole", zap.String("path", to))
+	s.lg.Warn("moved the data aside; delete it once the cluster is whole", zap.String("path", to), runbook.DiskLost.Field())
 	return nil
 }
 

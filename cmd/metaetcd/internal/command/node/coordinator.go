@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -164,7 +165,8 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 		return false, fmt.Errorf("cannot replace the coordinator: %w; to replace a member too, give `--new-coordinator %s`", err, s.list())
 	}
 	s.metrics.actions.WithLabelValues(s.name, "replace_coordinator").Inc()
-	s.lg.Warn("the coordinator had lost its data, and is replaced", zap.Bool("move_aborted", change.MoveAborted))
+	s.lg.Warn("the coordinator had lost its data, and is replaced", zap.Bool("move_aborted", change.MoveAborted),
+		runbook.CoordinatorLost.Field())
 	return true, nil
 }
 

@@ -12,6 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // stallTime is how long a step may take. One that takes longer hangs on the disk, or on
@@ -119,7 +121,11 @@ func (n *node) readyz(w http.ResponseWriter, r *http.Request) {
 			report += fmt.Sprintf("[+]%s ok\n", s.name)
 			continue
 		}
-		report += fmt.Sprintf("[-]%s failed: %s\n", s.name, cmp.Or(h.why, "it is not a voter with a leader"))
+		why := cmp.Or(h.why, "it is not a voter with a leader")
+		if h.stuck {
+			why += runbook.NodeStuck.See()
+		}
+		report += fmt.Sprintf("[-]%s failed: %s\n", s.name, why)
 		if !s.spare || n.local[0].spare {
 			code = http.StatusServiceUnavailable
 		}

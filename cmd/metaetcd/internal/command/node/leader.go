@@ -110,7 +110,8 @@ func (s *server) defragment(ctx context.Context) error {
 	case isFragmented(statuses[s.self]):
 		next := statuses[(s.self+1)%len(statuses)].Header.GetMemberId()
 		if _, err := s.clients[s.address()].MoveLeader(ctx, next); err != nil {
-			return fmt.Errorf("cannot hand over the leadership in order to be defragmented: %w; if that lasts, run `metaetcd defrag`", err)
+			return fmt.Errorf("cannot hand over the leadership in order to be defragmented: %w; "+
+				"if that lasts, run `etcdctl defrag` through `metaetcd serve`", err)
 		}
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -102,7 +103,9 @@ func (j *journal) note(lg *zap.Logger, d decision) {
 	case message == "":
 		lg.Info("running", field)
 	case d.stuck:
-		lg.Warn(message, field)
+		lg.Warn(message, field, runbook.NodeStuck.Field())
+	case d.remedy != "":
+		lg.Info(message, field, runbook.NodeStuck.Field())
 	default:
 		lg.Info(message, field)
 	}

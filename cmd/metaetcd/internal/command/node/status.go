@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -68,7 +69,7 @@ func (s *site) printStatus(cmd *cobra.Command, output *cli.Output) error {
 	for _, r := range rows {
 		table.Rows = append(table.Rows, r.cells())
 		if !r.isWell() {
-			err = errors.New("not all clusters are whole")
+			err = errors.New("not all clusters are whole" + runbook.Index.See())
 		}
 	}
 	return cmp.Or(output.Print(cmd.OutOrStdout(), rows, table), err)

@@ -25,6 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // Status is the command's output.
@@ -124,8 +125,14 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	for _, warning := range s.Warnings {
 		fmt.Fprintln(side, "warning:", warning)
 	}
+	// The message about a damaged member names its own page.
+	if len(s.Damaged) == 0 && slices.ContainsFunc(s.Servers, Server.hasErrors) {
+		return errors.Join(problems, errors.New("not all servers are well"+runbook.Index.See()))
+	}
 	return problems
 }
+
+func (s Server) hasErrors() bool { return len(s.Errors) > 0 }
 
 // collect fills in as much of s as it can, and returns the problems it finds.
 func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certificates []string) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // This file finds what works today, but will not survive the next failure or the
@@ -33,7 +34,8 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 	certificate := func(which string, expires time.Time) {
 		if left := expires.Sub(now); !expires.IsZero() && left < certexpiry.Notice {
 			verb := map[bool]string{true: "expires", false: "has expired"}[left > 0]
-			all = append(all, fmt.Sprintf("%s %s on %s: renew it", which, verb, expires.UTC().Format(time.RFC3339)))
+			all = append(all, fmt.Sprintf("%s %s on %s: renew it%s",
+				which, verb, expires.UTC().Format(time.RFC3339), runbook.CertificatesEnded.See()))
 		}
 	}
 	for _, s := range servers {

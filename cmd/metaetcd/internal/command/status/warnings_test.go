@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 func TestWarnings(t *testing.T) {
@@ -52,7 +53,7 @@ func TestWarnings(t *testing.T) {
 			s[0].Status.DbSize, s[0].Status.DbSizeInUse, s[0].Status.DbSizeQuota = 90, 85, 100
 			return s
 		},
-		"the certificate of http://1 expires on 2030-01-30T00:00:00Z: renew it": func(s []survey.Server) []survey.Server {
+		"the certificate of http://1 expires on 2030-01-30T00:00:00Z: renew it" + runbook.CertificatesEnded.See(): func(s []survey.Server) []survey.Server {
 			s[0].Expires = now.AddDate(0, 0, 29)
 			return s
 		},

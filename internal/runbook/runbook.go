@@ -1,0 +1,30 @@
+// Package runbook names the pages of docs/runbooks, so that a message which needs
+// the operator can say where to read on.
+package runbook
+
+import "go.uber.org/zap"
+
+// Page is the address of a runbook.
+type Page string
+
+// The addresses are spelt out, so that the test of the manual's links finds them.
+const (
+	Index             Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md"
+	AddressesChanged  Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/addresses-changed.md"
+	CertificatesEnded Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-ended.md"
+	CoordinatorLost   Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md"
+	DiskLost          Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md"
+	ForeignWrite      Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/foreign-write.md"
+	MemberFull        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md"
+	MemberLost        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md"
+	MemberRolledBack  Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-rolled-back.md"
+	NodeStuck         Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md"
+	ProcessFails      Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md"
+)
+
+// See returns the words that follow a message. The parentheses keep the address apart
+// from whatever a caller appends.
+func (p Page) See() string { return " (see " + string(p) + ")" }
+
+// Field returns the field of a log entry.
+func (p Page) Field() zap.Field { return zap.String("runbook", string(p)) }
