@@ -19,7 +19,7 @@ groups:
           description: >-
             The process is dead, cannot be scraped, or is still waiting for its clusters. Its log
             has the cause. A server may be killed for its memory.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdClientStopped
         expr: metaetcd_up == 0
         labels:
@@ -29,7 +29,7 @@ groups:
           description: >-
             Every request of this process fails; its log has the cause. Find out what changed a
             member or the coordinator, and restart the process.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdMemberDamaged
         expr: max by (job, member, cause) (metaetcd_member_damaged) == 1
         labels:
@@ -41,7 +41,7 @@ groups:
             the keys. After foreign_write or bad_records, run `metaetcd repair`. After gone_back or
             empty, check the address, and run `metaetcd member replace {{ $labels.member }}` with
             --empty, --from BACKUP or --as-is.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md#a-member-is-damaged
       - alert: MetaetcdCanaryRefused
         expr: metaetcd_canary_refusals_total > 0
         labels:
@@ -53,7 +53,7 @@ groups:
             guards prevented harm, but processes without Config.Canary lack them. Unless another
             client wrote to the member, this is a bug: set Config.Canary in all processes, and
             report it.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#logs
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdMemberAway
         expr: max by (job, member) (metaetcd_member_up) == 0 unless max by (job, member) (metaetcd_member_damaged) == 1
         for: 1m
@@ -64,7 +64,7 @@ groups:
           description: >-
             No process can reach the member. Requests for its keys wait, as do lists and watches
             that span it. Check that its servers run and have a leader.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md
       - alert: MetaetcdMemberUnreachable
         expr: metaetcd_member_up == 0 and on (job, member) max by (job, member) (metaetcd_member_up) == 1
         for: 1m
@@ -75,7 +75,7 @@ groups:
           description: >-
             Other processes can. Check the network between the two, and the certificates and
             password of this process.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdCoordinatorAway
         expr: min by (job) (metaetcd_coordinator_up) == 0
         for: 1m
@@ -84,10 +84,10 @@ groups:
         annotations:
           summary: The coordinator of {{ $labels.job }} is unavailable
           description: >-
-            Writes and linearizable reads wait, except in a process that holds the clock. Bring the
-            coordinator back, or start it empty with the same token and peer URLs. Never restore it
-            from a snapshot.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#coordinator
+            Writes and linearizable reads wait, except in a process that holds the clock. Bring its
+            servers back. If they have lost their data, nodes replace the coordinator by themselves, and
+            an etcd of your own must start empty. Never restore it from a snapshot.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md
       - alert: MetaetcdRedundancyLost
         # Other alerts cover a cluster that has lost all its servers.
         expr: >-
@@ -101,7 +101,7 @@ groups:
           description: >-
             The server is down, is cut off from its peers, or is still a learner; `metaetcd status`
             says which. Requests are served, but the next failure may stop the cluster.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#status
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md
       - alert: MetaetcdCertificateExpires
         expr: metaetcd_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
         for: 1h
@@ -112,7 +112,7 @@ groups:
           description: >-
             From then on, every new connection that needs it fails. Renew it, or the authority that
             has signed it.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/secure.md#rotate-certificates
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-ended.md
       - alert: MetaetcdClockRebuilt
         expr: increase(metaetcd_clock_rebuilds_total[15m]) > 0
         labels:
@@ -122,7 +122,7 @@ groups:
           description: >-
             {{ $labels.instance }} rebuilt the clock, and no write was lost. Unless the restart was
             planned, find out why the coordinator came back empty or with older data.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#coordinator
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md
       - alert: MetaetcdRevisionStuck
         expr: metaetcd_highest_stamp - metaetcd_closed_revision > 0 and changes(metaetcd_closed_revision[3m]) == 0
         for: 1m
@@ -134,7 +134,7 @@ groups:
             Watches, lists over all members and most transactions wait. A member is unavailable, is
             out of space, or rejects its part of a decided transaction. The other alerts and the log
             say which.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md#find-your-page
       - alert: MetaetcdMemberRefuses
         # etcd rejects a request just above its size limit with InvalidArgument.
         # gRPC rejects a much larger one with ResourceExhausted.
@@ -147,7 +147,7 @@ groups:
           description: >-
             If the member has a NOSPACE alarm, compact, defragment and disarm. Otherwise its
             --max-request-bytes or --max-txn-ops is smaller than what users write.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/full-database.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdWritesFenced
         expr: sum by (job, member) (rate(metaetcd_conflicts_total{reason="fenced"}[5m])) > 1
         for: 10m
@@ -158,7 +158,7 @@ groups:
           description: >-
             They are retried, which adds latency. The member is slower than the grace period: check
             its disk and network.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md
       - alert: MetaetcdGraceLong
         expr: metaetcd_grace_seconds > 0.5
         for: 15m
@@ -169,7 +169,7 @@ groups:
           description: >-
             A process that dies delays all readers by this long. Members are slow, or this process
             is short of CPU.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md
       - alert: MetaetcdWritersDie
         expr: sum by (job) (rate(metaetcd_roll_forwards_total[15m]) + rate(metaetcd_lock_aborts_total[15m])) > 0.1
         for: 15m
@@ -180,7 +180,7 @@ groups:
           description: >-
             Other processes finish or abort them, while requests for the same keys wait. Look for
             processes that restart repeatedly or stall.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#processes
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdRequestsFail
         expr: >-
           sum by (job) (rate(metaetcd_request_duration_seconds_count{code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|Unknown|DataLoss"}[5m]))
@@ -193,7 +193,7 @@ groups:
           description: >-
             The callers are not at fault. metaetcd_member_requests_total shows which member rejects
             requests or does not respond.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md#find-your-page
       - alert: MetaetcdRequestsSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, method, le)
@@ -207,7 +207,7 @@ groups:
             Linearizable reads wait for the slowest write in flight, and writes wait for the
             coordinator. Check the members' disks and the network to the coordinator. A trace shows
             where a request waited.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#traces
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md
       - alert: MetaetcdWatchersLag
         expr: metaetcd_lagging_watchers > 0
         for: 10m
@@ -219,7 +219,7 @@ groups:
             They are reading history from the members. Their consumers are too slow, or writes
             arrive faster than the process can deliver them. A larger Config.LogBytes keeps more
             events in memory.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md#metrics
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdBackupBehind
         # One of several runs is enough. The second part covers a job whose runs
         # are all dead.
@@ -234,7 +234,7 @@ groups:
           description: >-
             No run is alive, the target is slow, full or unavailable, or an unavailable member has
             stalled the watch. The run's log says which. What the backup already has stays restorable.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/backup-behind.md
       - alert: MetaetcdBackupFails
         expr: sum by (job, step) (increase(metaetcd_backup_failures_total{step=~"snapshot|retention|leases|users"}[12m])) > 0
         for: 15m
@@ -245,7 +245,7 @@ groups:
           description: >-
             Writes may still be saved, but the backup grows, or its leases or users are out of date.
             The run's log has the cause. Check the space in --temp-dir and on the target.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/backup.md#back-up-continuously
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/backup-behind.md
 
   # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
   - name: metaetcd-nodes
@@ -260,7 +260,7 @@ groups:
           description: >-
             It has found something that it must not decide alone, such as a lost quorum or a disk that is
             not mounted. Its log says what, and names the command.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#when-something-fails
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md
       - alert: MetaetcdNodeServerNotReady
         expr: metaetcd_node_server_ready == 0 unless metaetcd_node_server_stuck == 1
         for: 15m
@@ -271,7 +271,7 @@ groups:
           description: >-
             It waits for other hosts, keeps exiting, or is a learner that does not catch up. The node's
             /readyz and its log say which.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#when-something-fails
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md
       - alert: MetaetcdNodeDataAside
         expr: metaetcd_node_data_aside > 0
         for: 15m
@@ -282,7 +282,7 @@ groups:
           description: >-
             The data belongs to a server that was removed from its cluster, and takes up space. Delete
             the directory aside-TIME once the cluster is whole.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/node.md#files
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md
 
   - name: metaetcd-servers
     rules:
@@ -297,7 +297,7 @@ groups:
             On a member: check that a process compacts the meta cluster, defragment the servers one
             by one, or raise --quota-backend-bytes. On the coordinator: check that the etcd user of
             the processes has the role root, which compaction needs.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/compact.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdMemberFillsUp
         # Defragmenting does not lower the bytes in use. The alert waits as long as
         # the trend looks back, so a single step, such as an import, does not fire it.
@@ -313,7 +313,7 @@ groups:
           description: >-
             Check that a process compacts the meta cluster. If one does, the keys have grown, and
             `metaetcd placement` says whether to move some, or to add a member.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/placement.md#see-what-each-member-holds
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdServerWithoutLeader
         expr: etcd_server_has_leader == 0 unless on (job, instance) metaetcd_up
         for: 1m
@@ -324,7 +324,7 @@ groups:
           description: >-
             If most servers of its cluster report this, the cluster is unavailable. Restore its
             other servers, or the network between them.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/recover.md#members
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/two-hosts-lost.md
       - alert: MetaetcdServerDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -335,4 +335,4 @@ groups:
           description: >-
             Every write to this member waits for the disk, and so do linearizable reads. Give the
             member a faster or dedicated disk.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/configure.md#sizing
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md

@@ -4,35 +4,74 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
-	"github.com/prometheus/common/model"
-	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// alertRow matches a row with an alert's name, its severity, and some advice.
-var alertRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (\\w+) \\| \\S.* \\|$")
+const runbooksURL = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/"
+
+var (
+	runbooks = filepath.Join(operations, "..", "runbooks")
+
+	// alertRow matches a row with an alert's name, its severity, and a link to a runbook.
+	alertRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (\\w+) \\| \\[.*\\]\\(\\.\\./runbooks/(.*)\\) \\|$")
+	// summaryRow matches a row with an alert's name, and an example of its summary.
+	summaryRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (.*?) \\|")
+)
+
+func readPage(t *testing.T, dir, name string) string {
+	text, err := os.ReadFile(filepath.Join(dir, name))
+	require.NoError(t, err)
+	return string(text)
+}
 
 func TestManualListsExactlyTheAlerts(t *testing.T) {
 	tier.Set(t, tier.CI)
-	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
-	require.Empty(t, errs)
-	var shipped []string
-	for _, group := range groups.Groups {
-		for _, rule := range group.Rules {
-			shipped = append(shipped, rule.Alert+" "+rule.Labels["severity"])
-		}
+	var shipped, listed []string
+	for _, rule := range rules(t) {
+		shipped = append(shipped, rule.Alert+" "+rule.Labels["severity"]+" "+rule.Annotations["runbook_url"])
 	}
 	require.NotEmpty(t, shipped)
-
-	page, err := os.ReadFile(filepath.Join(operations, "monitor.md"))
-	require.NoError(t, err)
-	var listed []string
-	for _, row := range alertRow.FindAllStringSubmatch(string(page), -1) {
-		listed = append(listed, row[1]+" "+row[2])
+	for _, row := range alertRow.FindAllStringSubmatch(readPage(t, operations, "monitor.md"), -1) {
+		listed = append(listed, row[1]+" "+row[2]+" "+runbooksURL+row[3])
 	}
 	require.ElementsMatch(t, shipped, listed, "alerts.yaml (A) and the table in docs/operations/monitor.md (B) differ")
+}
+
+// The test of the manual's links checks the anchors.
+func TestEachAlertLeadsToARunbookThatNamesIt(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for _, rule := range rules(t) {
+		link, ok := strings.CutPrefix(rule.Annotations["runbook_url"], runbooksURL)
+		require.True(t, ok, "the runbook_url of %s is not in docs/runbooks", rule.Alert)
+		page, _, _ := strings.Cut(link, "#")
+		assert.True(t, strings.Contains(readPage(t, runbooks, page), "`"+rule.Alert+"`"), "%s does not name %s", page, rule.Alert)
+	}
+}
+
+func TestRunbooksQuoteTheSummariesOfTheAlerts(t *testing.T) {
+	tier.Set(t, tier.CI)
+	variable := regexp.MustCompile(`{{.*?}}`)
+	summaries := map[string]string{} // as patterns
+	for _, rule := range rules(t) {
+		const blank = "\x00"
+		quoted := regexp.QuoteMeta(variable.ReplaceAllString(rule.Annotations["summary"], blank))
+		summaries[rule.Alert] = "^" + strings.ReplaceAll(quoted, blank, `\S+`) + "$"
+	}
+	pages, err := os.ReadDir(runbooks)
+	require.NoError(t, err)
+	quotes := 0
+	for _, page := range pages {
+		for _, row := range summaryRow.FindAllStringSubmatch(readPage(t, runbooks, page.Name()), -1) {
+			require.Contains(t, summaries, row[1], page.Name())
+			assert.Regexp(t, summaries[row[1]], row[2], page.Name())
+			quotes++
+		}
+	}
+	require.NotZero(t, quotes)
 }

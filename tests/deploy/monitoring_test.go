@@ -188,14 +188,6 @@ func TestMonitoring(t *testing.T) {
 				for _, text := range []string{"summary", "description"} {
 					require.NotEmpty(t, rule.Annotations[text], rule.Alert)
 				}
-				_, link, ok := strings.Cut(rule.Annotations["runbook_url"], "/docs/operations/")
-				require.True(t, ok, "%s: the runbook is not in docs/operations", rule.Alert)
-				page, anchor, _ := strings.Cut(link, "#")
-				runbook, err := os.ReadFile(filepath.Join(operations, page))
-				require.NoError(t, err, rule.Alert)
-				if anchor != "" {
-					require.Contains(t, anchorsOf(string(runbook)), anchor, "%s: no such heading in %s", rule.Alert, page)
-				}
 			}
 		}
 	})
@@ -238,14 +230,4 @@ func TestMonitoring(t *testing.T) {
 			require.Contains(t, string(docs), "`"+name, "docs/operations/monitor.md does not list it")
 		}
 	})
-}
-
-var heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
-
-// anchorsOf returns the anchors of a document's headings.
-func anchorsOf(doc string) (all []string) {
-	for _, h := range heading.FindAllStringSubmatch(doc, -1) {
-		all = append(all, strings.ReplaceAll(strings.ToLower(h[1]), " ", "-"))
-	}
-	return all
 }
