@@ -57,7 +57,7 @@ func (p *Plane) StartControllers(ctx context.Context, bin *Binaries) (_ *Control
 	if c.Client, err = kubernetes.NewForConfig(p.clientConfig(ln.Addr().String())); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(p.file("kubeconfig"), fmt.Appendf(nil, kubeconfig, ln.Addr(), p.file("serving.crt"), p.token), 0o600); err != nil {
+	if err := os.WriteFile(p.Kubeconfig(), fmt.Appendf(nil, kubeconfig, ln.Addr(), p.file("serving.crt"), p.token), 0o600); err != nil {
 		return nil, err
 	}
 	for name, flags := range map[string][]string{
@@ -71,7 +71,7 @@ func (p *Plane) StartControllers(ctx context.Context, bin *Binaries) (_ *Control
 		if err := checkSkew(binary, server.GitVersion); err != nil {
 			return nil, err
 		}
-		argv := append([]string{binary, "--kubeconfig=" + p.file("kubeconfig"), "--bind-address=" + loopback, "--secure-port=0"}, flags...)
+		argv := append([]string{binary, "--kubeconfig=" + p.Kubeconfig(), "--bind-address=" + loopback, "--secure-port=0"}, flags...)
 		c.wg.Go(func() { c.supervise(ctx, filepath.Join(p.logs, name+".log"), argv) })
 	}
 	return c, nil
@@ -138,3 +138,6 @@ func (p *Plane) dial(ctx context.Context) (conn net.Conn, err error) {
 	}
 	return conn, err
 }
+
+// Kubeconfig returns the path of an administrator's file. It works while the controllers run.
+func (p *Plane) Kubeconfig() string { return p.file("kubeconfig") }

@@ -21,11 +21,12 @@ import (
 
 // PutBackOptions configures PutBack.
 type PutBackOptions struct {
+	Keys      Selection
 	Overwrite bool // replace the keys that exist with another value or lease
 	DryRun    bool
 	Timeout   time.Duration // for one transaction with its leases
 	TempDir   string        // empty means the system's temporary directory
-	Out       io.Writer     // gets a line for each key and each ended lease, and a summary
+	Out       io.Writer     // gets a line for each key and each ended lease, a summary, and warnings
 }
 
 // The limits of one transaction. It fits in one request of a member with etcd's
@@ -47,9 +48,10 @@ type putBack struct {
 
 	live                           map[int64]bool // leases that were found or granted
 	restored, overwritten, skipped int
+	objects                        kubernetesObjects // among the keys that were written
 }
 
-// PutBack writes the keys of from to a running meta cluster, as any client would.
+// PutBack writes the chosen keys of from to a running meta cluster, as any client would.
 // Each write compares what it replaces, so PutBack is safe to repeat, and without
 // Overwrite it never undoes another client's write.
 //
@@ -59,9 +61,10 @@ func PutBack(ctx context.Context, meta *metaetcd.Client, from *snapshot.Restored
 	var services registrar
 	meta.Register(&services)
 	p := &putBack{PutBackOptions: opts, meta: meta, lessor: bridge.LeaseClient(services.lease), from: from, live: map[int64]bool{}}
+	defer p.objects.warn(opts.Out)
 	var batch []*mvccpb.KeyValue
 	var size int
-	err := snapshot.ByCreation(snapshot.Pairs(ctx, from, 0), opts.TempDir, func(kv *mvccpb.KeyValue) (err error) {
+	err := snapshot.ByCreation(opts.Keys.filter(snapshot.Pairs(ctx, from, 0)), opts.TempDir, func(kv *mvccpb.KeyValue) (err error) {
 		if len(batch) == batchKeys || size+proto.Size(kv) > batchBytes {
 			err = p.write(ctx, batch)
 			batch, size = nil, 0
@@ -159,12 +162,14 @@ func (p *putBack) report(kv, found *mvccpb.KeyValue) {
 	switch {
 	case found == nil:
 		p.restored++
+		p.objects.add(kv)
 		p.printf("restored     %s", Show(kv.Key))
 	case isSame(found, kv):
 		p.skipped++
 		p.printf("skipped      %s: it exists, and is the same", Show(kv.Key))
 	case p.Overwrite:
 		p.overwritten++
+		p.objects.add(kv)
 		p.printf("overwritten  %s", Show(kv.Key))
 	default:
 		p.skipped++

@@ -1,9 +1,12 @@
 package backup
 
 import (
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // Selection chooses keys. The zero value chooses all.
@@ -19,6 +22,17 @@ func (s Selection) has(key []byte) bool {
 	text := string(key)
 	return slices.Contains(s.Keys, text) ||
 		slices.ContainsFunc(s.Prefixes, func(prefix string) bool { return strings.HasPrefix(text, prefix) })
+}
+
+// filter passes on the chosen pairs, and any error.
+func (s Selection) filter(pairs iter.Seq2[*mvccpb.KeyValue, error]) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		for kv, err := range pairs {
+			if (err != nil || s.has(kv.Key)) && !yield(kv, err) {
+				return
+			}
+		}
+	}
 }
 
 // Show returns a key or a value as one word of a line. It quotes those that would

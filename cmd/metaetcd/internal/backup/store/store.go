@@ -42,6 +42,9 @@ type File struct {
 
 var scheme = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9+.-]*://`)
 
+// IsURL reports whether a location is no path.
+func IsURL(location string) bool { return scheme.MatchString(location) }
+
 // IsS3 reports whether a location names a bucket.
 func IsS3(location string) bool { return strings.EqualFold(scheme.FindString(location), "s3://") }
 
@@ -59,7 +62,7 @@ func Open(location string) (Store, error) {
 		return openBucket(location[len("s3://"):])
 	case location == "":
 		return nil, cli.Usagef("the name of the backup's directory is empty")
-	case scheme.MatchString(location):
+	case IsURL(location):
 		return nil, cli.Usagef("%s is not supported: a backup is in a directory, or at s3://BUCKET/PREFIX",
 			scheme.FindString(location))
 	}

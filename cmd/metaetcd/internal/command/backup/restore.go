@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -12,61 +13,123 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 type restoreFlags struct {
 	clusters *connect.Flags
 	moment   *backup.PointFlags
-	keys     backup.Selection
 	opts     backup.PutBackOptions
+
+	skipHashCheck bool
 }
 
 func restoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "restore DIR",
+		Use:   "restore DIR|FILE",
 		Short: "Put some keys of a past moment back into the running meta cluster",
 		Long: `Put the keys that --prefix and --exact choose back into the running meta cluster, as they were at --to-revision or --to-time.
+They come from the directory of "metaetcd backup run" or its s3:// URL. Or they come from a snapshot of a meta cluster or of a plain etcd,
+which needs neither of those flags.
 
 These are ordinary writes with new revisions, in the order in which the keys were created. Keys that exist are skipped, and none is deleted.
 A key keeps its lease. If that has ended, it is granted again with its ID and TTL. The command is safe to repeat.`,
-		Example: "  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config metaetcd.yaml --dry-run",
-		Args:    cobra.ExactArgs(1),
+		Example: `  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config metaetcd.yaml --dry-run
+  metaetcd backup restore last-night.db --prefix /jobs/ --config metaetcd.yaml`,
+		Args: cobra.ExactArgs(1),
 	}
 	fs := cmd.Flags()
 	f := &restoreFlags{clusters: connect.AddFlags(fs), moment: backup.AddPointFlags(fs)}
 	fs.Lookup("to-revision").Usage = "restore the keys of this `revision`"
-	addSelectionFlags(fs, &f.keys)
+	addSelectionFlags(fs, &f.opts.Keys)
 	fs.BoolVar(&f.opts.Overwrite, "overwrite", false, "also replace the keys that exist with another value or lease")
 	fs.BoolVar(&f.opts.DryRun, "dry-run", false, "report what would be done, without writing")
+	fs.BoolVar(&f.skipHashCheck, "skip-hash-check", false,
+		"accept a snapshot whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.opts.TempDir, "temp-dir", "",
-		"`directory` for temporary files, which take twice the size of the chosen keys (default: the system's)")
+		"`directory` for temporary files: twice the size of the chosen keys, and a snapshot's copy (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args[0], cmd.OutOrStdout()) }
 	return cmd
 }
 
-func (f *restoreFlags) check() (backup.Point, error) {
+// source is a backup that has been found, but not yet read.
+type source struct {
+	name string // of its state, for messages
+	hint string // for when it has none of the keys
+	open func(ctx context.Context, out io.Writer) (*snapshot.Restored, error)
+}
+
+// find checks the flags, and finds the backup at a location.
+func (f *restoreFlags) find(ctx context.Context, location string) (*source, error) {
 	p, err := f.moment.Point()
-	switch {
-	case err != nil:
-		return p, err
-	case len(f.keys.Prefixes)+len(f.keys.Keys) == 0:
-		return p, cli.Usagef("choose the keys with --prefix or --exact; `metaetcd import` restores a whole meta cluster")
-	case p.IsZero():
-		return p, cli.Usagef("choose the moment with --to-revision or --to-time; `metaetcd backup log` helps to find it")
+	if err != nil {
+		return nil, err
 	}
-	return p, checkSelection(f.keys)
+	if len(f.opts.Keys.Prefixes)+len(f.opts.Keys.Keys) == 0 {
+		return nil, cli.Usagef("choose the keys with --prefix or --exact; `metaetcd import` restores a whole meta cluster")
+	}
+	if err := checkSelection(f.opts.Keys); err != nil {
+		return nil, err
+	}
+	if path := configfile.ExpandHome(location); !store.IsURL(location) {
+		info, err := os.Stat(path)
+		if err != nil {
+			return nil, err
+		}
+		if !info.IsDir() {
+			return f.findSnapshot(path, p)
+		}
+	}
+	return f.findContinuous(ctx, location, p)
+}
+
+func (f *restoreFlags) findContinuous(ctx context.Context, location string, p backup.Point) (*source, error) {
+	if p.IsZero() {
+		return nil, cli.Usagef("choose the moment with --to-revision or --to-time; `metaetcd backup log` helps to find it")
+	}
+	if f.skipHashCheck {
+		return nil, cli.Usagef("--skip-hash-check is for a snapshot: a continuous backup is always checked")
+	}
+	c, err := backup.Open(ctx, location)
+	if err != nil {
+		return nil, err
+	}
+	open := func(ctx context.Context, out io.Writer) (*snapshot.Restored, error) {
+		return c.RestoreKeys(ctx, p, f.opts.Keys, f.opts.TempDir, out)
+	}
+	return &source{name: p.String(), hint: "find a moment before their deletion with `metaetcd backup log`", open: open}, nil
+}
+
+func (f *restoreFlags) findSnapshot(path string, p backup.Point) (*source, error) {
+	if !p.IsZero() {
+		return nil, cli.Usagef("--to-revision and --to-time are for the directory of `metaetcd backup run`: a snapshot has one state")
+	}
+	open := func(ctx context.Context, out io.Writer) (*snapshot.Restored, error) {
+		r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.opts.TempDir, SkipHashCheck: f.skipHashCheck})
+		if err != nil {
+			return nil, err
+		}
+		// A member's values begin with a header, which must not come back as a part of them.
+		own, err := r.Get(ctx, format.KeyTopology, clientv3.WithPrefix(), clientv3.WithCountOnly())
+		if err == nil && own.Count > 0 {
+			err = fmt.Errorf("%s is a snapshot of a single member, not of a meta cluster; `metaetcd snapshot save` writes one of those", path)
+		}
+		if err != nil {
+			return nil, errors.Join(err, r.Close())
+		}
+		fmt.Fprintf(out, "snapshot: revision %d\n", own.Header.Revision)
+		return r, nil
+	}
+	return &source{name: "the snapshot", hint: "try one from before their deletion", open: open}, nil
 }
 
 func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) (err error) {
-	p, err := f.check()
-	if err != nil {
-		return err
-	}
-	c, err := backup.Open(ctx, location)
+	found, err := f.find(ctx, location)
 	if err != nil {
 		return err
 	}
@@ -75,12 +138,12 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
-	from, err := c.RestoreKeys(ctx, p, f.keys, f.opts.TempDir, out)
+	from, err := found.open(ctx, out)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, from.Close()) }()
-	if err := f.checkMatches(ctx, from, p, out); err != nil {
+	if err := f.checkMatches(ctx, from, found, out); err != nil {
 		return err
 	}
 	opts := f.opts
@@ -91,18 +154,19 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 	if err != nil {
 		return err
 	}
-	if id := resp.Header.ClusterId; id != from.MetaCluster { // as after an import
+	if id := resp.Header.ClusterId; from.MetaCluster != 0 && id != from.MetaCluster { // as after an import
 		fmt.Fprintf(out, "warning: the backup is of meta cluster %x, and this is %x\n", from.MetaCluster, id)
 	}
 	return backup.PutBack(ctx, meta.Client, from, opts)
 }
 
 // checkMatches warns of each flag that chooses no key, and fails if none does.
-func (f *restoreFlags) checkMatches(ctx context.Context, from snapshot.Getter, p backup.Point, out io.Writer) error {
+func (f *restoreFlags) checkMatches(ctx context.Context, from snapshot.Getter, found *source, out io.Writer) error {
+	chosen := f.opts.Keys
 	var unmatched []string
-	for i, key := range slices.Concat(f.keys.Keys, f.keys.Prefixes) {
+	for i, key := range slices.Concat(chosen.Keys, chosen.Prefixes) {
 		flag, opts := "--exact", []clientv3.OpOption{clientv3.WithCountOnly()}
-		if i >= len(f.keys.Keys) {
+		if i >= len(chosen.Keys) {
 			flag, opts = "--prefix", append(opts, clientv3.WithPrefix())
 		}
 		resp, err := from.Get(ctx, key, opts...)
@@ -113,11 +177,11 @@ func (f *restoreFlags) checkMatches(ctx context.Context, from snapshot.Getter, p
 			unmatched = append(unmatched, flag+" "+backup.Show([]byte(key)))
 		}
 	}
-	if len(unmatched) == len(f.keys.Keys)+len(f.keys.Prefixes) {
-		return fmt.Errorf("%s has none of these keys; find a moment before their deletion with `metaetcd backup log`", p)
+	if len(unmatched) == len(chosen.Keys)+len(chosen.Prefixes) {
+		return fmt.Errorf("%s has none of these keys; %s", found.name, found.hint)
 	}
 	for _, flag := range unmatched {
-		fmt.Fprintf(out, "warning: %s has no key for %s\n", p, flag)
+		fmt.Fprintf(out, "warning: %s has no key for %s\n", found.name, flag)
 	}
 	return nil
 }
