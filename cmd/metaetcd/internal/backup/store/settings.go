@@ -96,7 +96,9 @@ func (s *settings) readProfile() error {
 		} else if err != nil {
 			return err
 		}
-		file, err := ini.LoadSources(ini.LoadOptions{AllowNestedValues: true}, text)
+		// A command line needs its quotes, and may have # and ; in its words.
+		options := ini.LoadOptions{AllowNestedValues: true, PreserveSurroundedQuote: true, SpaceBeforeInlineComment: true}
+		file, err := ini.LoadSources(options, text)
 		if err != nil { // its text would quote a line, which may have a key
 			return fmt.Errorf("%s is not in the format of AWS's profiles", path)
 		}
@@ -114,10 +116,10 @@ var errNoProfile = errors.New("AWS_PROFILE names no profile of ~/.aws/credential
 // lacksProfile reports whether a profile was asked for, and not found.
 func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && os.Getenv("AWS_PROFILE") != "" }
 
-// key returns a key of the profile.
+// key returns a key of the profile, without quotes around it.
 func (s *settings) key(name string) (value string) {
 	for _, section := range s.profile {
-		value = cmp.Or(value, section.Key(name).String())
+		value = cmp.Or(value, strings.Trim(section.Key(name).String(), `"'`))
 	}
 	return value
 }
@@ -154,7 +156,10 @@ func (s *settings) credentials(client *http.Client) (*credentials.Credentials, e
 		return credentials.NewEnvAWS(), nil
 	}
 	for _, section := range s.profile {
-		if section.Key("aws_access_key_id").String() != "" || section.Key("credential_process").String() != "" {
+		if line := section.Key("credential_process").String(); line != "" {
+			return newProcessCredentials(line)
+		}
+		if section.Key("aws_access_key_id").String() != "" {
 			return credentials.NewFileAWSCredentials(section.path, section.Name()), nil
 		}
 	}

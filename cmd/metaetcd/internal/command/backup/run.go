@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/spf13/cobra"
+	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
 	"github.com/metaetcd/metaetcd"
@@ -113,12 +114,29 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	}
 	if store.IsS3(f.to) {
 		cfg.HeadInterval = bucketHeadInterval
+		warnOfVersions(ctx, cfg.Store, cfg.Logger)
 	}
 	cfg.Metrics, cfg.Timeout = registry, clusters.Timeout()
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
 		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
 	}
 	return backup.Run(ctx, cfg)
+}
+
+// versionsTimeout limits how long warnOfVersions delays a run.
+const versionsTimeout = 5 * time.Second
+
+// warnOfVersions warns if a bucket would grow for ever in spite of --keep.
+func warnOfVersions(ctx context.Context, bucket store.Store, lg *zap.Logger) {
+	ctx, cancel := context.WithTimeout(ctx, versionsTimeout)
+	defer cancel()
+	switch keeps, err := store.KeepsDeleted(ctx, bucket); {
+	case err != nil:
+		lg.Warn("the bucket has versions, so --keep only hides old files; check that a lifecycle rule expires noncurrent versions",
+			zap.Error(err))
+	case keeps:
+		lg.Warn("the bucket has versions, so --keep only hides old files; add a lifecycle rule that expires noncurrent versions")
+	}
 }
 
 // serveMetrics serves /metrics at some URLs until stop is called.
