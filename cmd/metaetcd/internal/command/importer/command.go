@@ -2,14 +2,10 @@
 package importer
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
-	"sync"
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
@@ -174,28 +170,4 @@ func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer)
 	}
 	c.highest = max(c.highest, b.Highest)
 	return importer.Prefixed{Source: b.Source, Name: b.Name, Prefixes: from.Prefixes}, b, nil
-}
-
-// cutOver returns a channel that is closed when in yields a line or the cutover
-// signal arrives.
-func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
-	triggered, signals, quit := make(chan struct{}), make(chan os.Signal, 1), make(chan struct{})
-	trigger := sync.OnceFunc(func() { close(triggered) })
-	notify(signals)
-	go func() {
-		select {
-		case <-signals:
-			trigger()
-		case <-quit:
-		}
-	}()
-	go func() { // may run until exit, as a terminal read cannot be interrupted
-		if _, err := bufio.NewReader(in).ReadString('\n'); err == nil {
-			trigger()
-		}
-	}()
-	return triggered, func() {
-		signal.Stop(signals)
-		close(quit)
-	}
 }

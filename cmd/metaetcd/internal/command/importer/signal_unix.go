@@ -3,6 +3,7 @@
 package importer
 
 import (
+	"errors"
 	"os"
 	"os/signal"
 	"syscall"
@@ -10,3 +11,10 @@ import (
 
 // notify relays the cutover signal to c.
 func notify(c chan<- os.Signal) { signal.Notify(c, syscall.SIGUSR1) }
+
+// runOnInBackground makes a read of the terminal fail while the command is a shell's
+// background job. Otherwise the read would stop the whole process.
+func runOnInBackground() { signal.Ignore(syscall.SIGTTIN) }
+
+// isInBackground reports whether a read has failed for that reason.
+func isInBackground(err error) bool { return errors.Is(err, syscall.EIO) }

@@ -1,0 +1,54 @@
+package importer
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"os"
+	"os/signal"
+	"sync"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// foregroundInterval is how often a background job looks whether it has got its terminal back.
+const foregroundInterval = 200 * time.Millisecond
+
+// cutOver returns a channel that is closed when in yields a line or the cutover
+// signal arrives.
+func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	triggered, signals := make(chan struct{}), make(chan os.Signal, 1)
+	trigger := sync.OnceFunc(func() { close(triggered) })
+	notify(signals)
+	go func() {
+		select {
+		case <-signals:
+			trigger()
+		case <-ctx.Done():
+		}
+	}()
+	runOnInBackground()
+	go func() { // may run until exit, as a terminal read cannot be interrupted
+		if awaitLine(ctx, in) == nil {
+			trigger()
+		}
+	}()
+	return triggered, func() {
+		signal.Stop(signals)
+		cancel()
+	}
+}
+
+// awaitLine reads a line. In a background job, it waits for the foreground.
+func awaitLine(ctx context.Context, in io.Reader) error {
+	for lines := bufio.NewReader(in); ; {
+		if _, err := lines.ReadString('\n'); !isInBackground(err) {
+			return err
+		}
+		if err := syncutil.Pause(ctx, foregroundInterval); err != nil {
+			return err
+		}
+	}
+}
