@@ -143,6 +143,14 @@ etcd-flags:
 A node refuses the flags that it sets itself: those for the server's name, directories, URLs, certificates and membership. It also
 refuses ~auto-compaction-mode~ and ~auto-compaction-retention~, which belong at the top level, because etcd's own compaction would remove
 history that metaetcd needs.
+
+Before it starts any server, a node tries the flags on a throwaway etcd in ~TMPDIR~, and exits with etcd's reason if they do not work. That
+adds up to an election timeout to its start. If no etcd can run there even without the flags, the node warns and goes on.
+
+* ~listen-metrics-urls~ needs another port for each cluster, so it cannot stand at the top level. The node's own flag of that name serves
+  the metrics of all its servers.
+* If ~log-outputs~ lacks ~stderr~, the node cannot read why an etcd has exited. It then never moves corrupt data aside by itself.
+* Give ~max-request-bytes~ to ~serve~ instead. The node gives the members that much, and room for metaetcd's headers.
 `
 
 func filePage(t *testing.T, root *cobra.Command) string {

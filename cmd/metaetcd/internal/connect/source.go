@@ -114,7 +114,7 @@ func (s *Source) TLS() (*tls.Config, error) {
 func (s *Source) Dial(
 	ctx context.Context, timeout time.Duration, lg *zap.Logger,
 ) (client *clientv3.Client, id string, err error) {
-	dialer := configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout)}
+	dialer := configfile.Dialer{Logger: lg, LoginTimeout: min(loginTimeout, timeout), Outside: true}
 	if client, err = dialer.Dial(ctx, s.cluster); err != nil {
 		return nil, "", fmt.Errorf("%s: %w", s.flag, err)
 	}

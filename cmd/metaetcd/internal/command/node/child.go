@@ -37,6 +37,7 @@ type child struct {
 	exits  prometheus.Counter
 
 	longestDelay time.Duration
+	environment  func() []string
 
 	process   *process // nil unless it was running when last asked
 	delay     time.Duration
@@ -133,7 +134,7 @@ func (c *child) start(argv []string) {
 		return
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Env, cmd.SysProcAttr = childEnvironment(), childAttributes()
+	cmd.Env, cmd.SysProcAttr = c.environment(), childAttributes()
 	p, started := &process{began: time.Now(), done: make(chan struct{})}, make(chan error)
 	go func() {
 		// The kernel kills the child when the thread that has started it ends.
@@ -206,5 +207,14 @@ func childEnvironment() []string {
 		name, _, _ := strings.Cut(variable, "=")
 		forEtcd := strings.HasPrefix(name, "ETCD_") && name != "ETCD_UNSUPPORTED_ARCH"
 		return forEtcd || name == "METAETCD_LISTEN_METRICS_URLS" || name == "NOTIFY_SOCKET"
+	})
+}
+
+// etcdEnvironment also omits the proxy for the way out, to which etcd would send the
+// traffic for its peers.
+func etcdEnvironment() []string {
+	return slices.DeleteFunc(childEnvironment(), func(variable string) bool {
+		name, _, _ := strings.Cut(variable, "=")
+		return strings.EqualFold(name, "HTTP_PROXY") || strings.EqualFold(name, "HTTPS_PROXY")
 	})
 }

@@ -138,6 +138,9 @@ func (f *nodeFlags) run(ctx context.Context, serveArgs []string, stderr io.Write
 	if err := n.checkPorts(); err != nil {
 		return err
 	}
+	if err := n.tryEtcdFlags(ctx, lg); err != nil {
+		return err
+	}
 	defer n.disconnect()
 	if err := n.connect(ctx); err != nil {
 		return err

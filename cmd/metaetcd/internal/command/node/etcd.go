@@ -42,9 +42,8 @@ var reservedFlag = regexp.MustCompile(`^(name|(data|wal)-dir|(listen|advertise)-
 
 var flagName = regexp.MustCompile(`^[a-z][a-z0-9-]+$`)
 
-// etcdSettings returns the flags that are the same for all servers of c. Later ones
-// override earlier ones.
-func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
+// ownSettings returns the flags that the node chooses for all servers of c.
+func ownSettings(file *configfile.File, c *cluster) ([]string, error) {
 	args := []string{"--log-level=warn", "--enable-grpc-gateway=false"}
 	if c.name != coordinatorName {
 		limit := userRequestBytes
@@ -67,6 +66,16 @@ func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
 		// That check compares the caller's address, which fails with NAT and late DNS.
 		args = append(args, "--peer-skip-client-san-verification")
 	}
+	return args, nil
+}
+
+// etcdSettings returns ownSettings, followed by the file's etcd-flags. Later flags
+// override earlier ones.
+func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
+	args, err := ownSettings(file, c)
+	if err != nil {
+		return nil, err
+	}
 	for _, flag := range slices.Concat(file.EtcdFlags, c.EtcdFlags) {
 		switch {
 		case !flagName.MatchString(flag.Name) || len(flag.Values) == 0:
@@ -79,6 +88,16 @@ func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
 		args = append(args, "--"+flag.Name+"="+configfile.FlagValue("int", strings.Join(flag.Values, ",")))
 	}
 	return args, nil
+}
+
+// metricsURLs returns the URLs of etcd's --listen-metrics-urls, which only etcd-flags set.
+func (s *server) metricsURLs() []string {
+	for _, flag := range slices.Backward(s.settings) {
+		if urls, ok := strings.CutPrefix(flag, "--listen-metrics-urls="); ok {
+			return configfile.SplitList(urls)
+		}
+	}
+	return nil
 }
 
 var etcdVersion = regexp.MustCompile(`etcd Version: (\d+)\.(\d+)`)

@@ -62,7 +62,10 @@ func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error 
 }
 
 func (n *node) newChild(name string, lg *zap.Logger) *child {
-	return &child{name: name, output: n.output, lg: lg, exits: n.metrics.exits.WithLabelValues(name), longestDelay: maxDelay}
+	return &child{
+		name: name, output: n.output, lg: lg, exits: n.metrics.exits.WithLabelValues(name),
+		longestDelay: maxDelay, environment: etcdEnvironment,
+	}
 }
 
 // checkCertificate verifies the certificate as the server's peers and clients will.
@@ -99,19 +102,23 @@ func (c *cluster) checkCertificate(host string) error {
 func (n *node) checkPorts() error {
 	type port struct{ user, address string }
 	var ports []port
+	addURLs := func(user string, urls []string) {
+		for _, text := range urls {
+			if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.Scheme, "http") {
+				ports = append(ports, port{user, u.Host})
+			}
+		}
+	}
 	for _, s := range n.local {
 		me := s.address()
 		ports = append(ports, port{s.name, s.bindAddress(me.client)}, port{"the peers of " + s.name, s.bindAddress(me.peer)})
+		addURLs("the etcd flag listen-metrics-urls of "+s.name, s.metricsURLs())
 	}
 	for _, address := range n.probes {
 		ports = append(ports, port{"--listen-metrics-urls", address})
 	}
 	clients, probes, _ := n.serveURLs()
-	for _, text := range slices.Concat(clients, probes) {
-		if u, err := url.Parse(text); err == nil && strings.HasPrefix(u.Scheme, "http") {
-			ports = append(ports, port{"serve", u.Host})
-		}
-	}
+	addURLs("serve", slices.Concat(clients, probes))
 	for i, p := range ports {
 		listener, err := net.Listen("tcp", p.address)
 		if err == nil {

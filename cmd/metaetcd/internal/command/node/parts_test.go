@@ -33,10 +33,12 @@ func runOnce(t *testing.T, c *child, script string) {
 func TestChildIsNotStartedInATightLoop(t *testing.T) {
 	var output bytes.Buffer
 	c := (&node{output: &output, metrics: newMetrics()}).newChild("ash", zap.NewNop())
-	t.Setenv("ETCD_NAME", "another")
+	for _, withheld := range []string{"ETCD_NAME", "HTTPS_PROXY", "http_proxy"} {
+		t.Setenv(withheld, "another")
+	}
 	for _, want := range []time.Duration{1, 2, 4, 8, 16, 16} {
 		output.Reset()
-		runOnce(t, c, `echo '{"msg":"a"}'; printf "b$ETCD_NAME" >&2; exit 1`)
+		runOnce(t, c, `echo '{"msg":"a"}'; printf "b$ETCD_NAME$HTTPS_PROXY$http_proxy" >&2; exit 1`)
 		require.Equal(t, want*time.Second, c.delay)
 		require.Equal(t, "{\"child\":\"ash\",\"msg\":\"a\"}\nash: b\n", output.String())
 	}

@@ -75,6 +75,7 @@ func (n *node) superviseServe(ctx context.Context, lg *zap.Logger) {
 	serve, argv := n.newChild("serve", lg), n.serveCommand()
 	// serve exits while a new coordinator is not adopted yet, and must be back soon after.
 	serve.longestDelay = 2 * interval
+	serve.environment = childEnvironment // it avoids the proxy by itself, except for its traces
 	defer serve.stop(stopTime)
 	for serve.start(argv); syncutil.Pause(ctx, quickInterval) == nil; {
 		serve.start(argv)

@@ -50,7 +50,7 @@ Never name a member or the coordinator: only metaetcd may write to those.`,
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()
-		client, err := configfile.Dialer{LoginTimeout: *timeout}.Dial(ctx, server)
+		client, err := configfile.Dialer{LoginTimeout: *timeout, Outside: true}.Dial(ctx, server)
 		if err != nil {
 			return err
 		}
