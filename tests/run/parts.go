@@ -48,7 +48,8 @@ var parts = []part{
 	{name: "race", tier: tier.Quick, flags: race, holds: racedInCI},
 
 	// The usual tests again, at their long sizes.
-	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests") }},
+	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
+	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(mover) }},
 	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
 	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
@@ -111,6 +112,9 @@ var parts = []part{
 
 // The benchmarks' floors assume Go's default for the garbage collector.
 var defaultGC = []string{"GOGC=100"}
+
+// mover has a part of its own, because it meets each fault at every step of a move.
+const mover = "internal/admin/reshard"
 
 var (
 	moveBenchmarks   = []string{"tests/bench/reshard", "tests/bench/resume"}

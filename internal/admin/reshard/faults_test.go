@@ -172,6 +172,7 @@ func TestFaultAtEveryStepOfAMove(t *testing.T) {
 			last = first
 		}
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			for step, more := first, true; more && step <= last && !t.Failed(); step++ {
 				t.Run(fmt.Sprint(step), func(t *testing.T) {
 					more = false

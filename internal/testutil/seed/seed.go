@@ -92,6 +92,11 @@ func of(tb testing.TB) randomness {
 	fmt.Fprintln(hash, run, tb.Name(), rounds[tb.Name()])
 	r := randomness{seed: hash.Sum64(), generator: New(hash.Sum64())}
 	byTest[tb] = r
+	tb.Cleanup(func() { // a test that has ended still refers to all that its cleanups have used
+		mu.Lock()
+		defer mu.Unlock()
+		delete(byTest, tb)
+	})
 	tb.Logf("to repeat: %s", command(run, tb.Name()))
 	return r
 }
