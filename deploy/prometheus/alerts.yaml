@@ -222,17 +222,23 @@ groups:
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdBackupBehind
         # One of several runs is enough. The second part covers a job whose runs
-        # are all dead.
+        # are all dead. The third covers runs that exit at their start, and so have no
+        # metrics: it knows their job by its name, which is the meta cluster's with "-backup".
         expr: >-
           min by (job) (metaetcd_backup_age_seconds) > 60
           or (max by (job) (present_over_time(metaetcd_backup_age_seconds[1d])) unless on (job) metaetcd_backup_age_seconds)
+          or (
+            max by (job) (up)
+            and on (job) label_replace(max by (job) (present_over_time(metaetcd_up[1d])), "job", "$1-backup", "job", "(.*)")
+            unless on (job) metaetcd_backup_revision > 0
+          )
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: The backup of {{ $labels.job }} lacks recent writes
           description: >-
-            No run is alive, the target is slow, full or unavailable, or an unavailable member has
+            No run is alive, the target is wrong, slow, full or unavailable, or an unavailable member has
             stalled the watch. The run's log says which. What the backup already has stays restorable.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/backup-behind.md
       - alert: MetaetcdBackupFails

@@ -138,6 +138,25 @@ func TestAlertForBackupsThatAreDown(t *testing.T) {
 	require.Empty(t, firing(t, []string{`metaetcd_backup_age_seconds{job="m",instance="second"} 2+60x20`}))
 }
 
+// With a wrong bucket, a run exits at its start, and is seldom or never scraped.
+func TestAlertForABackupThatHasNeverWorked(t *testing.T) {
+	tier.Set(t, tier.CI)
+	const behind = "MetaetcdBackupBehind"
+	const down = `up{job="m-backup",instance="c"} 0x20`
+	for name, c := range map[string]struct{ series, want []string }{
+		"never scraped": {[]string{down}, []string{behind}},
+		"scraped now and then": {[]string{
+			`up{job="m-backup",instance="c"} 0 0 1 0 0 1 0 0 1 0 0 1 0 0 1 0 0 1 0 0 1`,
+			`metaetcd_backup_age_seconds{job="m-backup",instance="c"} 1x20`,
+			`metaetcd_backup_revision{job="m-backup",instance="c"} 0x20`,
+		}, []string{behind}},
+		"a second run works":       {[]string{down, `metaetcd_backup_revision{job="m-backup",instance="d"} 7x20`}, nil},
+		"another program's backup": {[]string{`up{job="files-backup",instance="c"} 0x20`}, nil},
+	} {
+		require.ElementsMatch(t, c.want, firing(t, c.series), name)
+	}
+}
+
 // A member rejects a request with one of two codes, depending on how far it
 // exceeds --max-request-bytes. Both must fire the alert.
 func TestAlertForRequestsAboveAMembersLimit(t *testing.T) {
