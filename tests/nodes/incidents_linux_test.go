@@ -146,7 +146,7 @@ func loseTheSurvivor(d *drill) {
 
 func forceTheWrongHost(d *drill) adapter {
 	beforeForce := d.leaveALaggingSurvivor()
-	for _, heading := range []string{"Go on from the survivor", "Bring the other hosts back"} {
+	for _, heading := range []string{notice, "Go on from the survivor", "Bring the other hosts back"} {
 		d.follow(sectionOf(d.T, runbook("two-hosts-lost.md"), heading))
 	}
 	d.awaitWhole()
