@@ -33,12 +33,14 @@ func TestStockRestoredObjectsAreCheckedAndUndone(t *testing.T) {
 	etcdctl, err := tool.Output()
 	require.NoError(t, err)
 	page, snapshot := blocks(t, "operations/backup.md"), filepath.Join(t.TempDir(), "last-night.db")
+	var runs int
 	run := func(block string) string {
+		runs++ // each run needs a log of its own
 		const user = "/etc/metaetcd/pki/user"
 		settings := fmt.Sprintf("export KUBECONFIG=%s HOME=%s ETCDCTL_CACERT=%[3]s/ca.crt ETCDCTL_CERT=%[3]s/tls.crt ETCDCTL_KEY=%[3]s/tls.key\n"+
 			`etcdctl() { %s --endpoints=%s "$@"; }`, w.plane.Kubeconfig(), t.TempDir(), user,
 			strings.TrimSpace(string(etcdctl)), strings.TrimPrefix(w.serveURLs[0], "https://"))
-		return w.run(t, block, settings+"\nset +e\n"+page[block]+"\ntrue")
+		return w.run(t, fmt.Sprint(block, "-", runs), settings+"\nset +e\n"+page[block]+"\ntrue")
 	}
 
 	const secret = "/registry/secrets/shop/password"
