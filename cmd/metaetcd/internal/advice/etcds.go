@@ -75,6 +75,9 @@ func (m model) split(a *Advice) bool {
 			m.quotaStep("etcd"),
 			{Action: Override, How: "Restart the API servers with your URLs in --etcd-servers-overrides=" + strings.Join(flag, ",")},
 		}
+		if len(m.etcds) > 1 {
+			a.Notes = append(a.Notes, "Keep the overrides that you have in the flag, or their objects disappear.")
+		}
 		a.Notes = append(a.Notes, "An override moves no objects. Events may be left behind, but copy those of other resources. "+
 			"Then delete the old ones, compact and defragment.")
 		return true

@@ -119,6 +119,11 @@ func TestVerdictsOnSeveralEtcds(t *testing.T) {
 
 	a = ForEtcds([]Etcd{main, measured(Etcd{Name: "events"}, resource("events", 5*gb, 0))}, MaxQuota)
 	require.Contains(t, a.Verdict, "with 3 members")
+
+	main = measured(Etcd{Name: "main"}, plane(resource("pods", 2*gb, 0), resource("events", 2*gb, 0)))
+	a = ForEtcds([]Etcd{main, measured(Etcd{Name: "secrets"}, resource("secrets", mb, 0))}, MaxQuota)
+	require.Equal(t, []string{"/events"}, a.Overrides)
+	require.Contains(t, a.Text(), "Keep the overrides that you have", "the flag of the advice lacks the secrets")
 }
 
 func TestLargeEventsAreAlone(t *testing.T) {
