@@ -198,3 +198,23 @@ func TestAdviceOnMembers(t *testing.T) {
 	require.EqualValues(t, after.Members[1].Bytes, a.Layout.Moves)
 	require.Equal(t, advice.Keep, after.Advice.Kind)
 }
+
+// The members have TLS and users, and the command is not root.
+func TestAdviceOnSecureMembers(t *testing.T) {
+	tier.Set(t, tier.Long)
+	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithSecurity(), metaetcdtest.WithUnsafeNoFsync(),
+		metaetcdtest.WithPlacement(metaetcd.Rule{Prefix: "/app/", Members: []string{"member-0"}}))
+	meta := cluster.Client(t)
+	putTenants(t, meta)
+	defer keepWriting(t, meta, "/app/busy")()
+	files := cluster.Coordinator.Certificate("metaetcd")
+	args := []string{"placement", "--watch=1s", "--cacert=" + files.TrustedCAFile, "--cert=" + files.CertFile, "--key=" + files.KeyFile}
+	for _, flag := range flagsOf(cluster) {
+		args = append(args, strings.ReplaceAll(flag, "http://", "https://"))
+	}
+	a := printed[placement.Report](t, 0, args...).Advice
+	require.Equal(t, advice.Keep, a.Kind)
+	require.EqualValues(t, 1, a.Current[0].OfBytes)
+	require.EqualValues(t, 1, a.Current[0].OfWrites)
+	require.EqualValues(t, 2<<30, a.Etcds[0].Quota)
+}

@@ -187,14 +187,14 @@ func (s *chartSite) failHelm(t *testing.T, args ...string) string {
 }
 
 // runBlock runs a block of docs/helm.md in dir, as if that were the top of the repository.
-func (s *chartSite) runBlock(t *testing.T, dir, name string) string {
+func (s *chartSite) runBlock(t *testing.T, dir, name string) {
 	t.Helper()
 	script := blocks(t, "helm.md")[name]
 	require.NotEmpty(t, script, name)
 	deploy, err := filepath.Abs(filepath.Join(top, "deploy"))
 	require.NoError(t, err)
 	execute(t, "ln", "-sfn", deploy, filepath.Join(dir, "deploy"))
-	return execute(t, "env", "-i", "--chdir="+dir, "HOME="+dir, "PATH="+os.Getenv("PATH"),
+	execute(t, "env", "-i", "--chdir="+dir, "HOME="+dir, "PATH="+os.Getenv("PATH"),
 		"KUBECONFIG="+s.hosts[0].path("/etc/kubernetes/admin.conf"), "bash", "-ec", script)
 }
 

@@ -25,7 +25,7 @@ func TestASampleIsBoundedAndPredictsShares(t *testing.T) {
 		require.Less(t, len(r.key), 2*maxKeyBytes)
 	}
 	a := ForEtcds([]Etcd{e}, MaxQuota)
-	requireSound(t, a.Layout, pairs, MaxQuota)
+	requireSound(t, a.Layout, pairs)
 	require.InEpsilon(t, len(pairs), a.Etcds[0].Keys, 0.1)
 	require.InEpsilon(t, 150*mb, newModel([]Etcd{e}, MaxQuota, '/').below("/large/").Bytes, 1e-9)
 	require.Contains(t, a.Text(), "estimates from a sample")

@@ -104,7 +104,7 @@ func TestVerdictsOnOneEtcd(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.kind == Members, a.Layout != nil)
 			if a.Layout != nil {
-				requireSound(t, a.Layout, c.pairs, MaxQuota)
+				requireSound(t, a.Layout, c.pairs)
 			}
 		})
 	}
@@ -129,7 +129,7 @@ func TestVerdictsOnSeveralEtcds(t *testing.T) {
 func TestLargeEventsAreAlone(t *testing.T) {
 	pairs := plane(resource("events", 2.5*gb, 0), uneven(widgets, 5*gb, 0))
 	l := ForEtcds([]Etcd{measured(Etcd{}, pairs)}, MaxQuota).Layout
-	ring := requireSound(t, l, pairs, MaxQuota)
+	ring := requireSound(t, l, pairs)
 	for _, p := range pairs {
 		isWithEvents := slices.Contains(membersOf(ring, "/registry/events/"), ring.MemberOf([]byte(p.key)))
 		require.Equal(t, strings.HasPrefix(p.key, "/registry/events/"), isWithEvents, "%s\n%s", p.key, l.YAML)
@@ -163,7 +163,7 @@ func TestEveryLayoutKeepsKubernetesRules(t *testing.T) {
 		if a.Layout == nil {
 			return
 		}
-		ring := requireSound(t, a.Layout, pairs, MaxQuota)
+		ring := requireSound(t, a.Layout, pairs)
 		for _, other := range []string{"/registry/leases/", "/registry/roles/"} {
 			for _, member := range membersOf(ring, other) {
 				require.NotContains(rt, membersOf(ring, "/registry/events/"), member, "%s\n%s", other, a.Layout.YAML)

@@ -96,7 +96,7 @@ func membersOf(ring *keyspace.Ring, prefix string) []int {
 }
 
 // requireSound checks what every layout promises, with the ring that its YAML gives.
-func requireSound(t *testing.T, l *Layout, pairs []pair, quota float64) *keyspace.Ring {
+func requireSound(t *testing.T, l *Layout, pairs []pair) *keyspace.Ring {
 	t.Helper()
 	ring := pasted(t, t.TempDir(), l)
 	held := make([]float64, len(l.Members))
@@ -107,7 +107,7 @@ func requireSound(t *testing.T, l *Layout, pairs []pair, quota float64) *keyspac
 	}
 	for i, m := range l.Members {
 		require.InDelta(t, held[i]/total, m.OfBytes, 0.01, m.Member)
-		require.LessOrEqual(t, m.Needs, headroom*quota, m.Member)
+		require.LessOrEqual(t, m.Needs, headroom*MaxQuota, m.Member)
 	}
 	for _, p := range pairs {
 		if root, ok := strings.CutSuffix(p.key, systemNamespace); ok {

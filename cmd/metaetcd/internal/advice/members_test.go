@@ -73,7 +73,7 @@ func TestVerdictsOnMembers(t *testing.T) {
 				return
 			}
 			require.Contains(t, actions(a), Reshard)
-			next := requireSound(t, a.Layout, c.pairs, MaxQuota)
+			next := requireSound(t, a.Layout, c.pairs)
 			require.NotContains(t, next.Names(), "member-1", "a removed member has had that name")
 			var moves, total float64
 			for _, p := range c.pairs {

@@ -2,6 +2,7 @@ package advice
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -128,9 +129,7 @@ func (p *packer) pack(pieces []piece) (rules []keyspace.Rule) {
 	})
 	for _, pc := range pieces {
 		best := p.choose(pc)
-		for member, u := range best.usage {
-			p.usage[member] = u
-		}
+		maps.Copy(p.usage, best.usage)
 		rules = append(rules, best.rule)
 	}
 	return rules
