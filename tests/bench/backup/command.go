@@ -24,12 +24,27 @@ const pollInterval = 50 * time.Millisecond
 // command is a running metaetcd.
 type command struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed once err and peak are set
+	done chan struct{} // closed once err and the peaks are set
 	err  error
 	peak int64 // resident bytes
+	// unmapped is the most resident bytes that were seen outside of mapped files.
+	unmapped int64
 }
 
-var highWaterMark = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
+var (
+	highWaterMark = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
+	anonymous     = regexp.MustCompile(`RssAnon:\s*(\d+) kB`)
+)
+
+// bytesIn returns a field of a process's status, or 0 if the process has ended.
+func bytesIn(status []byte, field *regexp.Regexp) int64 {
+	m := field.FindSubmatch(status)
+	if m == nil {
+		return 0
+	}
+	kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
+	return kB << 10
+}
 
 // start runs a command against a meta cluster.
 func (o *options) start(ctx context.Context, on rig.Target, args ...string) (*command, error) {
@@ -37,6 +52,11 @@ func (o *options) start(ctx context.Context, on rig.Target, args ...string) (*co
 	for _, m := range on.Members {
 		args = append(args, "--member", m.Name+"=http://"+m.Endpoint)
 	}
+	return o.launch(ctx, args...)
+}
+
+// launch runs a command with just these arguments.
+func (o *options) launch(ctx context.Context, args ...string) (*command, error) {
 	c := &command{cmd: exec.CommandContext(ctx, o.binary, args...), done: make(chan struct{})}
 	var log bytes.Buffer
 	c.cmd.Stderr = &log
@@ -49,10 +69,8 @@ func (o *options) start(ctx context.Context, on rig.Target, args ...string) (*co
 		defer close(c.done)
 		for { // the peak of getrusage would include that of this process
 			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.cmd.Process.Pid))
-			if m := highWaterMark.FindSubmatch(status); m != nil {
-				kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
-				c.peak = kB << 10
-			}
+			c.peak = max(c.peak, bytesIn(status, highWaterMark))
+			c.unmapped = max(c.unmapped, bytesIn(status, anonymous))
 			select {
 			case err := <-ended:
 				if err != nil {

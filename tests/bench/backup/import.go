@@ -24,7 +24,7 @@ import (
 // restore of it, in turns, for the first number of keys.
 func (o *options) importTime(ctx context.Context) error {
 	file := filepath.Join(o.work, "snapshot.db")
-	if err := o.saveEtcd(ctx, file, o.keys[0]); err != nil {
+	if err := o.saveEtcd(ctx, file, o.keys[0], value); err != nil {
 		return err
 	}
 	var ratios []float64
@@ -47,7 +47,7 @@ func (o *options) importTime(ctx context.Context) error {
 }
 
 // saveEtcd fills a plain etcd, and saves its snapshot.
-func (o *options) saveEtcd(ctx context.Context, file string, keys int) (err error) {
+func (o *options) saveEtcd(ctx context.Context, file string, keys int, value func() string) (err error) {
 	cluster, err := o.layout.Plain()
 	if err != nil {
 		return err

@@ -1,12 +1,14 @@
 //go:build linux
 
-// Command backup measures `metaetcd backup run` and `metaetcd import`,
-// with random values of 2 KiB. Each etcd and each command runs in its own process.
+// Command backup measures `metaetcd backup run` and `metaetcd import`, with
+// random values of 2 KiB, and `metaetcd placement` on a snapshot of 2 GB. Each
+// etcd and each command runs in its own process.
 // The three writing "processes" are clients in this one.
 //
 //	make bench NAME=backup
 //	make bench NAME=backup BENCH='-run memory -keys 100000'
 //	make bench NAME=backup BENCH='-run import'
+//	make bench NAME=backup BENCH='-run placement'
 package main
 
 import (
@@ -50,10 +52,10 @@ func main() { rig.Main(nil, measure) }
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
 	fs := flag.NewFlagSet("backup", flag.ContinueOnError)
-	run := fs.String("run", ".", "a regular expression that chooses among age, throughput, memory and import")
+	run := fs.String("run", ".", "a regular expression that chooses among age, throughput, memory, import and placement")
 	keys := fs.String("keys", "100000,1000000", "numbers of keys for memory, comma-separated; import takes the first")
 	fs.IntVar(&o.rate, "rate", 2000, "writes per second for age")
-	fs.IntVar(&o.rounds, "rounds", 3, "pairs of measurements for throughput and import")
+	fs.IntVar(&o.rounds, "rounds", 3, "pairs of measurements for throughput, import and placement")
 	fs.DurationVar(&o.length, "for", 5*time.Second, "time of each measurement; age takes four times as long")
 	fs.DurationVar(&o.commit, "commit", 10*time.Millisecond, "time that a slow disk adds to each commit")
 	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
@@ -95,7 +97,7 @@ func measure(ctx context.Context, args []string) (err error) {
 	for _, m := range []struct {
 		name string
 		run  func(context.Context) error
-	}{{"age", o.age}, {"throughput", o.throughput}, {"memory", o.memory}, {"import", o.importTime}} {
+	}{{"age", o.age}, {"throughput", o.throughput}, {"memory", o.memory}, {"import", o.importTime}, {"placement", o.placement}} {
 		if !o.run.MatchString(m.name) {
 			continue
 		}

@@ -21,11 +21,22 @@ func TestMain(m *testing.M) {
 
 func TestFloors(t *testing.T) {
 	tier.Set(t, tier.BenchKube)
+	require.NoError(t, bench(t.Context(), build(t)))
+}
+
+func TestFloorsOfTheAdvice(t *testing.T) {
+	tier.Set(t, tier.BenchKube)
+	require.NoError(t, bench(t.Context(), append(build(t), "-advice")))
+}
+
+// build returns the flags that name the binaries.
+func build(t *testing.T) []string {
+	t.Helper()
 	dir := t.TempDir()
 	command, err := served.Build(t.Context(), dir)
 	require.NoError(t, err)
 	linked := filepath.Join(dir, "kube-apiserver")
 	output, err := exec.CommandContext(t.Context(), "../../../../cmd/kube-apiserver/build.sh", linked).CombinedOutput()
 	require.NoError(t, err, "%s", output)
-	require.NoError(t, bench(t.Context(), []string{"-metaetcd", command, "-linked", linked}))
+	return []string{"-metaetcd", command, "-linked", linked}
 }

@@ -9,7 +9,8 @@
 // mix of node leases, pods and events, and again with mostly pods.
 //
 // With -flood it instead saturates only the etcd that has the events, and measures
-// lease renewals beside that.
+// lease renewals beside that. With -advice it tests the verdicts of `metaetcd
+// placement` on three loads, and compares the layout that it advises with others.
 //
 // It needs Linux, root and cgroup v1's blkio controller.
 //
@@ -43,6 +44,7 @@ type options struct {
 	binaries   controlplane.Binaries
 	stock      bool
 	floods     bool
+	advises    bool
 	apiserver  string // the binary
 	stores     *regexp.Regexp
 	writers    int
@@ -63,6 +65,7 @@ func parse(args []string) (o *options, err error) {
 	o.binaries.Flags(fs)
 	fs.BoolVar(&o.stock, "stock", false, "use Kubernetes' own kube-apiserver, and metaetcd serve for the meta cluster")
 	fs.BoolVar(&o.floods, "flood", false, "measure lease renewals while events saturate their disk")
+	fs.BoolVar(&o.advises, "advice", false, "test the verdicts of metaetcd placement, and compare its layout with others")
 	run := fs.String("run", ".", "only stores whose name this regular expression matches")
 	fs.IntVar(&o.writers, "writers", 512, "concurrent writers over all API servers; half as many with mostly pods")
 	fs.IntVar(&o.namespaces, "namespaces", 128, "namespaces of pods and events")
@@ -77,12 +80,15 @@ func parse(args []string) (o *options, err error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
-	o.sheet = floor.NewSheet(fs, "metaetcd", "linked", "kube-bin", "logs")
+	o.sheet = floor.NewSheet(fs, "metaetcd", "linked", "kube-bin", "logs", "advice")
 	if o.stores, err = regexp.Compile(*run); err != nil {
 		return nil, fmt.Errorf("-run: %w", err)
 	}
 	if o.writers < servers || o.namespaces < 1 || min(o.light, o.warmup, o.duration) <= 0 || min(o.limits.Bytes, o.limits.Operations) < 0 {
 		return nil, fmt.Errorf("-writers must be at least %d, -namespaces and times must be positive, and limits must not be negative", servers)
+	}
+	if o.floods && o.advises {
+		return nil, errors.New("-flood and -advice exclude each other")
 	}
 	if o.binaries.Metaetcd == "" || (o.binaries.Linked == "" && !o.stock) {
 		return nil, errors.New("needs binaries: run make bench NAME=kube")
@@ -108,6 +114,9 @@ func bench(ctx context.Context, args []string) error {
 			return "", nil
 		}
 		return disks.Group(etcd)
+	}
+	if o.advises {
+		return errors.Join(o.followAdvice(ctx, disks), o.sheet.Judge(os.Stdout))
 	}
 	o.printTitle()
 	var results []*result

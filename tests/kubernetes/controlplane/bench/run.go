@@ -63,14 +63,21 @@ type run struct {
 
 func (r *run) atEnd(cleanup func() error) { r.cleanups = append(r.cleanups, cleanup) }
 
+// end stops what the run has started, and removes its files.
+func (r *run) end() (err error) {
+	for _, cleanup := range slices.Backward(r.cleanups) {
+		err = errors.Join(err, cleanup())
+	}
+	return err
+}
+
 func (o *options) measure(ctx context.Context, s store, disks *throttle.Disks) (_ *result, err error) {
 	r := &run{options: o, disks: disks}
-	defer func() {
-		for _, cleanup := range slices.Backward(r.cleanups) {
-			err = errors.Join(err, cleanup())
-		}
-	}()
+	defer func() { err = errors.Join(err, r.end()) }()
 	if err := r.start(ctx, s); err != nil {
+		return nil, err
+	}
+	if r.load, err = r.plane.NewLoad(ctx, r.writers, r.namespaces); err != nil {
 		return nil, err
 	}
 	res := &result{store: s.name}
@@ -90,8 +97,7 @@ func (o *options) measure(ctx context.Context, s store, disks *throttle.Disks) (
 	return res, nil
 }
 
-// start starts the store and the API servers, and prepares the load. The disks
-// have no limits yet.
+// start starts the store and the API servers. The disks have no limits yet.
 func (r *run) start(ctx context.Context, s store) (err error) {
 	r.atEnd(r.disks.Remove)
 	if r.dir, err = os.MkdirTemp("", "metaetcd-bench-"); err != nil {
@@ -117,8 +123,7 @@ func (r *run) start(ctx context.Context, s store) (err error) {
 		return err
 	}
 	r.plane = plane
-	r.load, err = plane.NewLoad(ctx, r.writers, r.namespaces)
-	return err
+	return nil
 }
 
 // apply runs a load under limits, and measures it after the warmup.

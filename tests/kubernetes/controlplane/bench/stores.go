@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
@@ -79,23 +80,34 @@ func (r *run) startOverrides(context.Context) (func(int) []string, error) {
 }
 
 func (r *run) startMembers(ctx context.Context) (func(int) []string, error) {
-	cluster, err := r.layout.Meta(4)
-	if err != nil {
-		return nil, err
-	}
-	r.atEnd(cluster.Stop)
-	text := fmt.Appendf(nil, "coordinator: {endpoints: [%q]}\nmembers:\n", "http://"+cluster.Coordinator)
-	for _, m := range cluster.Members {
-		text = fmt.Appendf(text, "  - {name: %s, endpoints: [%q]}\n", m.Name, "http://"+m.Endpoint)
-	}
-	file := filepath.Join(r.dir, "metaetcd.yaml")
 	rules := placement
 	if r.floods {
 		rules = floodPlacement
 	}
-	if err := os.WriteFile(file, append(text, rules...), 0o600); err != nil {
+	file, err := r.startClusters(rig.MemberNames(4), rules)
+	if err != nil {
 		return nil, err
 	}
+	return r.connectTo(ctx, file)
+}
+
+// startClusters starts a coordinator and members, and returns their configuration file.
+func (r *run) startClusters(members []string, rules string) (file string, err error) {
+	cluster, err := r.layout.Meta(len(members))
+	if err != nil {
+		return "", err
+	}
+	r.atEnd(cluster.Stop)
+	text := fmt.Appendf(nil, "coordinator: {endpoints: [%q]}\nmembers:\n", "http://"+cluster.Coordinator)
+	for i, m := range cluster.Members {
+		text = fmt.Appendf(text, "  - {name: %s, endpoints: [%q]}\n", members[i], "http://"+m.Endpoint)
+	}
+	file = filepath.Join(r.dir, "metaetcd.yaml")
+	return file, os.WriteFile(file, append(text, rules...), 0o600)
+}
+
+// connectTo returns the flags by which the API servers use the meta cluster of a file.
+func (r *run) connectTo(ctx context.Context, file string) (_ func(int) []string, err error) {
 	if !r.stock {
 		return same("--metaetcd-config=" + file), nil
 	}
