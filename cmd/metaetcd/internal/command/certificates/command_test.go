@@ -181,12 +181,12 @@ func TestRenewalKeepsAllAsItIs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			setUpWith(t, layout)
 			succeed(t, "--users=root,acme", "--hosts=balancer", "--days=30")
-			first := leavesIn(t, "pki")
+			first := leavesOf(t)
 			require.Len(t, first, 4)
 			renew := func(days time.Duration, flags ...string) {
-				before := leavesIn(t, "pki")
+				before := leavesOf(t)
 				succeed(t, flags...)
-				after := leavesIn(t, "pki")
+				after := leavesOf(t)
 				require.Len(t, after, len(first))
 				for path, c := range after {
 					require.NotEqual(t, before[path].SerialNumber, c.SerialNumber, path)
@@ -206,8 +206,8 @@ func TestRenewalKeepsAllAsItIs(t *testing.T) {
 
 			succeed(t, "--days=7")
 			succeed(t, "--users=globex")
-			require.Len(t, leavesIn(t, "pki"), 5)
-			for path, c := range leavesIn(t, "pki") {
+			require.Len(t, leavesOf(t), 5)
+			for path, c := range leavesOf(t) {
 				require.WithinDuration(t, time.Now().Add(7*day), c.NotAfter, time.Hour, path)
 			}
 		})
@@ -249,7 +249,7 @@ func TestIntermediateAuthorities(t *testing.T) {
 	}
 	require.NoError(t, verifyFile(t, "pki/serve.pem", "pki/users-ca.crt", forServers))
 	require.Error(t, verifyFile(t, "pki/user.pem", "pki/clusters-ca.crt", forClients), "the members must not trust the root")
-	require.Equal(t, upper.end(), leavesIn(t, "pki")["pki/serve.pem"].NotAfter)
+	require.Equal(t, upper.end(), leavesOf(t)["pki/serve.pem"].NotAfter)
 
 	for _, path := range []string{"pki/users-ca.crt", "pki/clusters-ca.crt"} {
 		require.NotContains(t, succeed(t), "warning")

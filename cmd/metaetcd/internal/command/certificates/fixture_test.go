@@ -42,10 +42,10 @@ func filesIn(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// leavesIn returns the certificates below a directory, and checks that each fits its key.
-func leavesIn(t *testing.T, dir string) map[string]*x509.Certificate {
+// leavesOf returns the certificates below pki, and checks that each fits its key.
+func leavesOf(t *testing.T) map[string]*x509.Certificate {
 	leaves := map[string]*x509.Certificate{}
-	for path := range filesIn(t, dir) {
+	for path := range filesIn(t, "pki") {
 		if strings.HasSuffix(path, ".pem") || strings.HasSuffix(path, "tls.crt") {
 			pair, err := tls.LoadX509KeyPair(path, strings.Replace(path, "tls.crt", "tls.key", 1))
 			require.NoError(t, err)

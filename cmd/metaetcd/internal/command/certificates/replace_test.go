@@ -71,7 +71,7 @@ func TestEachStepWorksWithTheOneBefore(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			setUpOffline(t)
 			prepare(t)
-			first, leaves := snapshot(t), leavesIn(t, "pki")
+			first, leaves := snapshot(t), leavesOf(t)
 			before := first
 			for _, step := range []string{"begin", "begin", "switch", "switch", "finish"} {
 				succeed(t, replace, step, "--anyway")
@@ -83,8 +83,8 @@ func TestEachStepWorksWithTheOneBefore(t *testing.T) {
 			for leaf, trust := range map[string]string{"clusters.pem": "clusters-ca.crt", "acme.pem": "users-ca.crt"} {
 				require.Error(t, verifyFile(t, filepath.Join(first, leaf), "pki/"+trust, forClients), "the old authority is still trusted")
 			}
-			require.Len(t, leavesIn(t, "pki"), len(leaves))
-			for path, c := range leavesIn(t, "pki") {
+			require.Len(t, leavesOf(t), len(leaves))
+			for path, c := range leavesOf(t) {
 				require.NotEqual(t, leaves[path].PublicKey, c.PublicKey, path)
 				require.Equal(t, leaves[path].Subject, c.Subject, path)
 			}
@@ -174,7 +174,7 @@ func TestAuthorityHasEnded(t *testing.T) {
 		require.ErrorContains(t, issue(), "run `metaetcd certificates replace-authority now` with the same flags")
 		require.Contains(t, succeed(t, replace, "now"), "stop all nodes")
 		require.NoError(t, accepts(t, "pki", "pki"))
-		require.WithinDuration(t, time.Now().Add(authorityLife), leavesIn(t, "pki")["pki/acme.pem"].NotAfter, time.Hour)
+		require.WithinDuration(t, time.Now().Add(authorityLife), leavesOf(t)["pki/acme.pem"].NotAfter, time.Hour)
 		require.NotContains(t, succeed(t), "warning")
 	})
 }

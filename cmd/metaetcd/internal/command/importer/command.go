@@ -151,7 +151,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		cfg.Name += fmt.Sprintf(" with --bump-revision=%d", c.bump)
 	}
 	if c.follow && !c.dryRun {
-		cut, stop := cutOver(in)
+		cut, stop := cutOver(ctx, in)
 		defer stop()
 		cfg.CutOver = cut
 	}

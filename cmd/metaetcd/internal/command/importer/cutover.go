@@ -17,8 +17,8 @@ const foregroundInterval = 200 * time.Millisecond
 
 // cutOver returns a channel that is closed when in yields a line or the cutover
 // signal arrives.
-func cutOver(in io.Reader) (cut <-chan struct{}, stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
+func cutOver(ctx context.Context, in io.Reader) (cut <-chan struct{}, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
 	triggered, signals := make(chan struct{}), make(chan os.Signal, 1)
 	trigger := sync.OnceFunc(func() { close(triggered) })
 	notify(signals)

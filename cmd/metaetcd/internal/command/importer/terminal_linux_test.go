@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // jobVariable makes the test's binary the shell's job.
@@ -29,8 +31,9 @@ func (loudInput) Read(p []byte) (int, error) {
 
 // `import --follow &` runs on in the background, and takes Enter after `fg`.
 func TestCutOverInABackgroundJob(t *testing.T) {
+	tier.Set(t, tier.CI)
 	if os.Getenv(jobVariable) != "" {
-		cut, stop := cutOver(loudInput{})
+		cut, stop := cutOver(t.Context(), loudInput{})
 		defer stop()
 		<-cut
 		fmt.Println("the job cuts over")
@@ -39,7 +42,7 @@ func TestCutOverInABackgroundJob(t *testing.T) {
 	keyboard, terminal := openTerminal(t)
 	// wait returns only if the job is stopped, or for the signal.
 	const script = `trap 'fg; exit' USR2; "$0" -test.run='^TestCutOverInABackgroundJob$' & wait $!; kill -KILL $!`
-	shell := exec.CommandContext(t.Context(), "bash", "-mc", script, os.Args[0])
+	shell := exec.CommandContext(t.Context(), tier.Tool(t, "bash"), "-mc", script, os.Args[0])
 	shell.Env = append(os.Environ(), jobVariable+"=1")
 	shell.Stdin, shell.Stdout, shell.Stderr = terminal, terminal, terminal
 	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
