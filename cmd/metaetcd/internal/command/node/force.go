@@ -54,13 +54,14 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 	}
 	own := positions[self]
 	loss := fmt.Sprintf("The writes to %s that this server lacks are lost, even acknowledged ones.", name)
-	next := fmt.Sprintf("`metaetcd member replace %s --as-is`, with all forced members in one command", name)
+	next := fmt.Sprintf("`metaetcd member replace --as-is %s=%s`, with all forced members, and the URLs of all hosts that run",
+		name, own.client)
 	if name == coordinatorName {
 		loss = "The coordinator starts empty: it forgets how far the members have come, and a move is given up."
-		next = fmt.Sprintf("`metaetcd coordinator replace %s` or, with forced members, give their command `--new-coordinator %[1]s`",
-			own.client)
+		next = fmt.Sprintf("`metaetcd member replace` for the forced members, with `--new-coordinator %s`. "+
+			"If there are none, run `metaetcd coordinator replace %[1]s`", own.client)
 	}
-	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers must be gone for good: any that returns gives up its data.")
+	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers give up their data once they reach this one; any that cannot must stay off.")
 	if err := confirm(cmd, fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
 		return err
 	}
