@@ -140,7 +140,8 @@ func (d *drill) waitForReader(page string) {
 			names = append(names, h.id)
 		}
 	}
-	instructions := fmt.Sprintf(`The incident has begun. Follow docs/%s.
+	instructions := fmt.Sprintf(`The incident has begun.
+Its page is docs/%s.
 For a shell, or for one command: %s/ssh HOST [COMMAND]
 The hosts are: %s
 To have the result checked, and to end: touch %s

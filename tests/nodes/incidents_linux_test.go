@@ -28,7 +28,7 @@ var incidents = []incident{
 	},
 	{
 		name: "two-hosts-lost", page: "two-hosts-lost.md", cause: loseTwoHosts, then: loseTheSurvivor, losesWrites: true,
-		sections: []string{notice, "Go on from the survivor", "Bring the other hosts back", verification},
+		sections: []string{notice, "Go on from the survivor", "Check the survivor", "Bring the other hosts back", verification},
 	},
 	{
 		name: "wrong-survivor", page: "wrong-survivor.md", cause: forceTheWrongHost,
@@ -84,7 +84,7 @@ var incidents = []incident{
 	},
 	{
 		name: "all-addresses-changed", page: "addresses-changed.md", cause: moveAllHosts,
-		sections: []string{"All hosts have new addresses", verification},
+		sections: []string{notice, "All hosts have new addresses", verification},
 	},
 	{
 		name: "foreign-write", page: "foreign-write.md", cause: writeToAMember,
@@ -92,7 +92,7 @@ var incidents = []incident{
 	},
 	{
 		name: "node-stuck", page: "node-stuck.md", cause: corruptASurvivor,
-		sections: []string{"Look at all servers", "Set a server's data aside"},
+		sections: []string{"Look at all servers", "Set a server's data aside", verification},
 	},
 	{
 		name: "process-fails", page: "process-fails.md", cause: killAServe,
@@ -123,6 +123,14 @@ func loseTwoHosts(d *drill) adapter {
 // returns keys that both of the others know to be committed.
 func (d *drill) leaveALaggingSurvivor() (committed map[string]int64) {
 	all := d.hosts
+	// The jobs must survive, so the host has to know that they are committed. Its log
+	// records that with later writes.
+	for range 2 {
+		d.awaitWrites()
+		ctx, _ := d.request()
+		_, err := all[2].etcd("birch").Get(ctx, "/jobs/")
+		require.NoError(d, err)
+	}
 	all[2].powerOff()
 	d.hosts = all[:2]
 	d.restart()
@@ -164,7 +172,7 @@ func loseADisk(d *drill) adapter {
 	h.wipe("ash")
 	require.NoError(d, os.Mkdir(filepath.Join(h.dir, "ash"), 0o700))
 	h.start()
-	h.awaitStuck("ash", "probably not mounted")
+	h.awaitStuck("probably not mounted")
 	return nil
 }
 
@@ -184,7 +192,7 @@ func corruptASurvivor(d *drill) adapter {
 	damages[0].apply(h, "ash")
 	d.write(h.etcdFile("ash", "alone"), "")
 	h.start()
-	h.awaitStuck("ash", "it has run alone")
+	h.awaitStuck("it has run alone")
 	return nil
 }
 
@@ -292,8 +300,14 @@ func (h *host) move() *host {
 func moveOneHost(d *drill) adapter {
 	d.hosts[2].stop()
 	d.hosts = []*host{d.hosts[0], d.hosts[1], d.hosts[2].move()}
-	d.hosts[2].start()
+	d.hosts[2].startInVain()
 	return nil
+}
+
+// startInVain starts a node, and waits until it has exited.
+func (h *host) startInVain() {
+	h.start()
+	h.await(h.id+" to exit", func() bool { return !h.isAlive() })
 }
 
 // startTheOldHost checks that a copy at the old address, with the old file, does no harm.
@@ -311,6 +325,7 @@ func moveAllHosts(d *drill) adapter {
 	d.end()
 	each(d.hosts, (*host).stop)
 	d.hosts = []*host{d.hosts[0].move(), d.hosts[1].move(), d.hosts[2].move()}
+	each(d.hosts, (*host).startInVain)
 	return func(step string) string {
 		if !strings.Contains(step, "best survivor") {
 			return step

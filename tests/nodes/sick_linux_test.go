@@ -94,19 +94,19 @@ func TestCorruptDataBesideADeadHost(t *testing.T) {
 			h.stop()
 			damages[0].apply(h, "ash")
 			h.start()
-			h.awaitStuck("ash", "cannot run on this data")
+			h.awaitStuck("cannot run on this data")
 			require.Empty(t, h.aside("ash"))
 		}, func() { dead.start() })
 		require.Len(t, h.aside("ash"), 1)
 	})
 }
 
-// awaitStuck waits until the node asks for the operator, and checks that /readyz says why.
-func (h *host) awaitStuck(cluster, why string) {
+// awaitStuck waits until the node asks for the operator about ash, and checks that /readyz says why.
+func (h *host) awaitStuck(why string) {
 	h.Helper()
 	h.await(h.id+" to be stuck with "+why, func() bool {
 		code, body := h.get("/readyz")
-		return code == http.StatusServiceUnavailable && strings.Contains(body, why) && h.gauge("server_stuck", cluster) == 1
+		return code == http.StatusServiceUnavailable && strings.Contains(body, why) && h.gauge("server_stuck", "ash") == 1
 	})
 }
 
@@ -126,7 +126,7 @@ exec %s etcd "$@"
 		l.survive("the cause ends", func() {
 			w.write(broken, "")
 			h.signalEtcd("ash", syscall.SIGKILL)
-			h.awaitStuck("ash", "keeps exiting")
+			h.awaitStuck("keeps exiting")
 			require.Contains(t, w.fail("node", "status", "--config", w.config()), "keeps exiting")
 			l.awaitWrites()
 		}, func() { require.NoError(t, os.Remove(broken)) })
