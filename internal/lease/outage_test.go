@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -109,6 +110,35 @@ func TestUnknownLeasesThatCannotBeRenewed(t *testing.T) {
 			require.Zero(t, responded)
 			require.Equal(t, outage+1, logs.FilterMessageSnippet("renewed again").Len())
 		}
+	})
+}
+
+// closedClock is the clock of an engine that a change of the topology has superseded.
+type closedClock struct {
+	*leaseHarness
+	syncs atomic.Int64
+}
+
+func (c *closedClock) Sync(context.Context) (int64, error) {
+	c.syncs.Add(1)
+	return 0, clock.ErrClosed
+}
+
+// Such an engine's lessor lives until the next engine has opened. That is no outage.
+func TestReaperEndsWithItsClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		core, logs := observer.New(zapcore.WarnLevel)
+		w := newLeaseHarness(t, 1)
+		closed := &closedClock{leaseHarness: w}
+		l := w.open(nil, func(cfg *Config) {
+			cfg.Logger = zap.New(core)
+			cfg.Clock = closed
+		})
+		l.stopper.Spawn(l.runReaper)
+		etcdfake.Seed(t, w.coordinator, epochKey, []byte("6"))
+		time.Sleep(5 * reconcileInterval)
+		require.Empty(t, logs.All())
+		require.EqualValues(t, 1, closed.syncs.Load())
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -47,6 +48,8 @@ func (l *Lessor) runReaper() {
 	for !l.stopper.Stopped() {
 		switch err := l.watchSentinels(l.stopper.Context()); {
 		case err == nil, l.stopper.Stopped():
+		case errors.Is(err, clock.ErrClosed):
+			return // The engine is superseded, and only renews leases. The next one reaps.
 		case wire.IsStreamBroken(err):
 			_ = syncutil.Pause(l.stopper.Context(), reconnectDelay)
 		default:
