@@ -27,8 +27,8 @@ var masks = []struct {
 }
 
 // chatter matches the lines that come at no particular point: the shell's notes on jobs,
-// and the notes of etcd's client on a request that it repeats.
-var chatter = regexp.MustCompile(`^\[\d+\][ +-]|^\{"level":"warn".*"logger":"etcd-client"`)
+// and the warnings of etcd's client and of the command about a step that they repeat.
+var chatter = regexp.MustCompile(`^\[\d+\][ +-]|^\{"level":"warn".*"logger":"etcd-client"|^\S+ warn .*; (retrying|trying again) `)
 
 // masked returns the lines of a text that count, with their masks, and with single spaces.
 func masked(text string) (lines []string) {
@@ -76,8 +76,10 @@ func TestResembles(t *testing.T) {
 		{"70 2026-12-26T21:01:56.310Z PUT /jobs/7", "8 2027-01-02T03:04:05.678Z PUT /jobs/7", true},
 		{"21-121 1 2.3 kB 50% 7", "3-4 2 980 B 0% 12", true},
 		{"[1] 4711\nOK", "OK", true},
+		{"2026-12-26T21:01:56.310Z\twarn\ta.go:1\tit has failed; retrying\t{}\nOK", "OK", true},
 
 		{"a", "", false},
+		{"2026-12-26T21:01:56.310Z\twarn\ta.go:1\tit has failed\t{}\nOK", "OK", false},
 		{"a\nb", "a", false},
 		{"a\nb", "b\na", false},
 		{"a\nb\nc", "a\nc", false},
