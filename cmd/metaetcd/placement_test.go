@@ -24,7 +24,7 @@ import (
 // printed runs a command line with -w=json, and decodes its output.
 func printed[T any](t *testing.T, code int, args ...string) (result T) {
 	t.Helper()
-	o := call(t, append(args, "-w=json")...)
+	o := call(t, append(args, "-o=json")...)
 	require.Equal(t, code, o.code, o.stderr)
 	require.NoError(t, json.Unmarshal([]byte(o.stdout), &result))
 	return result

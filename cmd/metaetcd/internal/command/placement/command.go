@@ -77,6 +77,7 @@ With KEY, show the member and the rule of that key, whether or not it exists. On
 		Args: cobra.MaximumNArgs(1),
 	}
 	c := &command{flags: connect.AddFlags(cmd.Flags()), output: cli.AddOutputFlag(cmd.Flags())}
+	cmd.Flags().VarP(cmd.Flags().Lookup("write-out").Value, "output", "o", "the same as --write-out, as in kubectl")
 	cmd.Flags().IntVar(&c.depth, "depth", 3,
 		fmt.Sprintf("number of separators in a prefix: 3 gives /registry/pods/, and 4 its namespaces; with --tenants, %d", tenantDepth))
 	cmd.Flags().BoolVar(&c.tenants, "tenants", false, "sum each prefix over all members, the busiest first")
