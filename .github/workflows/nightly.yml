@@ -44,6 +44,8 @@ jobs:
           go-version-file: go.mod
           cache-dependency-path: "**/go.sum"
       - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install --yes haproxy
+        if: matrix.part == 'kubeadm'
       # Some parts make namespaces and cgroups, which takes root.
       - name: make nightly
         env:
