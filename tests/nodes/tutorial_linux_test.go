@@ -66,6 +66,9 @@ func TestReadme(t *testing.T) {
 			case line == "metaetcd dev":
 				shell.expect(exchange{line: line + " &>dev.log &"})
 				w.await("dev", func() bool { return succeeds("etcdctl endpoint health") })
+			case strings.Contains(line, "snapshot.db"): // The reader brings that file.
+				require.True(t, succeeds("etcdctl snapshot save snapshot.db"))
+				require.True(t, succeeds(line), line)
 			case strings.HasPrefix(line, "metaetcd node "):
 				for _, h := range w.hosts {
 					h.install(nodeUnit, dir)
