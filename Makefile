@@ -119,7 +119,7 @@ fmt: ## format the code
 	@$(IN_KUBE_APISERVER) $(GOLANGCI_LINT) fmt ./...
 
 .PHONY: flags
-flags: ## rewrite docs/operations/flags.md from the command's flags
+flags: ## rewrite docs/reference from the commands and the file's parser
 	@cd cmd/metaetcd && go test -vet=off -count=1 -run '^TestFlagReference$$' . -rewrite
 
 .PHONY: cover
