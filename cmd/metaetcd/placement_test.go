@@ -24,7 +24,7 @@ import (
 // printed runs a command line with -w=json, and decodes its output.
 func printed[T any](t *testing.T, code int, args ...string) (result T) {
 	t.Helper()
-	o := call(t, append(args, "-o=json")...)
+	o := call(t, append(args, "-w=json")...)
 	require.Equal(t, code, o.code, o.stderr)
 	require.NoError(t, json.Unmarshal([]byte(o.stdout), &result))
 	return result
@@ -59,6 +59,7 @@ func TestPlacementOfAPlainEtcd(t *testing.T) {
 	}
 	require.Equal(t, `"/r/pods/", 2, 40 B`+"\n"+`"/r/\x1b/", 1, 6 B`+"\n"+`"", 1, 1 B`+"\nall keys, 4, 47 B\n",
 		succeed(t, "placement", from, "--watch=0"))
+	require.Contains(t, succeed(t, "placement", from, "--watch=0", "-o", "json"), `"prefix":"/r/pods/"`)
 
 	defer keepWriting(t, client, "/r/leases/a")()
 	var got placement.Plain
