@@ -21,6 +21,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
@@ -81,7 +82,7 @@ func program(name string, build func(path string)) string {
 // currentCommand returns the metaetcd command of this checkout.
 func currentCommand(t *testing.T) string {
 	return program("metaetcd", func(path string) {
-		_, err := upstream.Go(t.Context(), "", nil, "build", "-ldflags=-s -w", "-o", path, "github.com/metaetcd/metaetcd/cmd/metaetcd")
+		_, err := served.Build(t.Context(), filepath.Dir(path))
 		require.NoError(t, err)
 	})
 }
