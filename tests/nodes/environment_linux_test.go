@@ -7,6 +7,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -66,9 +67,74 @@ func TestUsualEtcdFlagsWork(t *testing.T) {
 	w.hosts[1].prefix = []string{"env", "TMPDIR=" + temporary}
 	w.running().awaitWrites()
 	w.hosts[0].awaitLog("could not try etcd-flags")
-	left, err := os.ReadDir(temporary)
+	require.Empty(t, entriesOf(t, temporary))
+}
+
+// withTrialScript returns a host with etcd-flags and a temporary directory of its own.
+// Its --etcd is a script, which runs some commands in place of the throwaway etcd.
+func withTrialScript(t *testing.T, commands string) (h *host, temporary string) {
+	w := onLoopback(t, 1, "ash")
+	w.configure("etcd-flags: {snapshot-count: 10000}")
+	etcd := w.write(w.path("etcd.sh"), fmt.Sprintf(`#!/bin/sh
+etcd="%s etcd"
+case "$*" in
+*--name=trial*) %s ;;
+*) exec $etcd "$@" ;;
+esac
+`, w.program, commands))
+	require.NoError(t, os.Chmod(etcd, 0o700))
+	temporary, err := os.MkdirTemp(w.dir, "")
 	require.NoError(t, err)
-	require.Empty(t, left)
+	h = w.hosts[0]
+	h.prefix, h.nodeFlags = []string{"env", "TMPDIR=" + temporary}, []string{"--etcd=" + etcd}
+	return h, temporary
+}
+
+func entriesOf(t *testing.T, dir string) []os.DirEntry {
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	return entries
+}
+
+// A throwaway etcd that hangs says nothing about the flags, and leaves nothing behind.
+func TestThrowawayEtcdHangs(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	t.Parallel()
+	h, temporary := withTrialScript(t, "exec sleep 3600")
+	startTrial := func() {
+		h.start()
+		h.await("the throwaway etcd", func() bool { return len(entriesOf(t, temporary)) > 0 })
+	}
+
+	startTrial()
+	h.stop()
+	require.NotContains(t, h.output(), "etcd-flags")
+	require.Empty(t, entriesOf(t, temporary))
+
+	startTrial()
+	h.crash()
+	require.Len(t, entriesOf(t, temporary), 1)
+
+	h.start()
+	h.awaitLog("could not try etcd-flags, because the throwaway etcd did not answer in time")
+	h.awaitReady(h)
+	require.Empty(t, entriesOf(t, temporary))
+}
+
+func TestThrowawayEtcdEndsWithItsScript(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	t.Parallel()
+	h, temporary := withTrialScript(t, `$etcd "$@" & echo $! >>"$TMPDIR/pids"; wait`)
+	h.start()
+	h.awaitReady(h)
+	require.NotContains(t, h.output(), "could not try")
+	pids, err := os.ReadFile(filepath.Join(temporary, "pids"))
+	require.NoError(t, err)
+	require.NotEmpty(t, pids)
+	for pid := range strings.FieldsSeq(string(pids)) {
+		running, _ := os.ReadFile("/proc/" + pid + "/cmdline") // a zombie's is empty
+		require.NotContains(t, string(running), "--name=trial")
+	}
 }
 
 // The hosts have a proxy for the way out. Go sends nothing for a loopback address to a

@@ -138,7 +138,7 @@ func (f *nodeFlags) run(ctx context.Context, serveArgs []string, stderr io.Write
 	if err := n.checkPorts(); err != nil {
 		return err
 	}
-	if err := n.tryEtcdFlags(ctx, lg); err != nil {
+	if err := n.tryEtcdFlags(ctx, lg); err != nil || ctx.Err() != nil {
 		return err
 	}
 	defer n.disconnect()

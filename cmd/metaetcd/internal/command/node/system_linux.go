@@ -1,6 +1,7 @@
 package node
 
 import (
+	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -11,6 +12,9 @@ import (
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }
+
+// killGroup kills a child, and the processes that it has started.
+func killGroup(child *os.Process) error { return syscall.Kill(-child.Pid, syscall.SIGKILL) }
 
 func isMountPoint(dir string) bool {
 	var x unix.Statx_t

@@ -3,12 +3,14 @@ package node
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -25,12 +27,15 @@ import (
 // This file tries the file's etcd-flags on a throwaway server. etcd checks many flags
 // only as it starts, and some only when a connection arrives.
 
-// trialTimeout is above the longest election that etcd's flags allow.
-const trialTimeout = 2 * time.Minute
+// trialsTimeout is for all trials together. /livez opens only after them, and the
+// shipped probes end a node that has not answered for 80 s.
+const trialsTimeout = 30 * time.Second
 
 // tryEtcdFlags fails if a server works without the file's flags, but not with them.
 // A host on which no throwaway server works must still start its real ones.
 func (n *node) tryEtcdFlags(ctx context.Context, lg *zap.Logger) error {
+	trying, cancel := context.WithTimeout(ctx, trialsTimeout)
+	defer cancel()
 	tried := map[string]bool{}
 	for _, s := range n.local {
 		own, err := ownSettings(n.file, s.cluster)
@@ -42,26 +47,42 @@ func (n *node) tryEtcdFlags(ctx context.Context, lg *zap.Logger) error {
 			continue
 		}
 		tried[all] = true
-		if s.trial(ctx, s.settings) == nil {
+		if s.trial(trying, n.trialDir(), s.settings) == nil {
 			continue
 		}
-		if err := s.trial(ctx, own); err != nil {
-			lg.Warn("could not try etcd-flags, because no etcd starts in the temporary directory", zap.String("etcd", s.name), zap.Error(err))
-			continue
-		}
+		without := s.trial(trying, n.trialDir(), own)
 		// The first failure may have been chance, such as a port that another program took.
-		if err := s.trial(ctx, s.settings); err != nil {
-			return cli.Usagef("%s: etcd does not work with the file's etcd-flags: %w", s.name, err)
+		with := s.trial(trying, n.trialDir(), s.settings)
+		switch {
+		case with == nil:
+		case ctx.Err() != nil:
+			return nil
+		case trying.Err() != nil:
+			lg.Warn("could not try etcd-flags, because the throwaway etcd did not answer in time",
+				zap.String("etcd", s.name), zap.Duration("timeout", trialsTimeout))
+		case without != nil:
+			lg.Warn("could not try etcd-flags, because no etcd starts in the temporary directory",
+				zap.String("etcd", s.name), zap.Error(without))
+		default:
+			return cli.Usagef("%s: etcd does not work with the file's etcd-flags: %w", s.name, with)
 		}
 	}
 	return nil
 }
 
+// trialDir is the same at each start, so that a trial removes what a killed node has left.
+func (n *node) trialDir() string {
+	sum := sha256.Sum256([]byte(n.host + " " + n.dir))
+	return filepath.Join(os.TempDir(), fmt.Sprintf("metaetcd-trial-%x", sum[:8]))
+}
+
 // trial starts an etcd with some settings, and calls it as a peer and as a client.
-// That etcd is alone in a temporary directory, and on ports of loopback that no other server knows.
-func (s *server) trial(ctx context.Context, settings []string) error {
-	dir, err := os.MkdirTemp("", "metaetcd-trial-")
-	if err != nil {
+// That etcd is alone in dir, and on ports of loopback that no other server knows.
+func (s *server) trial(ctx context.Context, dir string, settings []string) error {
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
@@ -78,12 +99,14 @@ func (s *server) trial(ctx context.Context, settings []string) error {
 		"--peer-skip-client-san-verification", // the certificate need not name loopback
 	})
 
-	ctx, stop := context.WithTimeout(ctx, trialTimeout)
+	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var output bytes.Buffer
 	etcd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	etcd.Env, etcd.SysProcAttr = etcdEnvironment(), childAttributes()
 	etcd.Stdout, etcd.Stderr = &output, &output
+	// --etcd may name a script, whose etcd would live on and keep the output open.
+	etcd.Cancel, etcd.WaitDelay = func() error { return killGroup(etcd.Process) }, time.Second
 	if err := etcd.Start(); err != nil {
 		return err
 	}
