@@ -30,6 +30,22 @@ func secretAt(t *testing.T, pod corev1.PodSpec, path string) string {
 	return pod.Volumes[volume].Secret.SecretName
 }
 
+// The root file system is read-only, and nodes, `serve`, backups and imports all write temporary files.
+func TestWorkloadsHaveATemporaryDirectory(t *testing.T) {
+	tier.Set(t, tier.CI)
+	seen := map[string]bool{}
+	for _, values := range []string{everything, importing} {
+		for name, pod := range render(t, values).pods(t) {
+			c := pod.Containers[0]
+			if len(c.Args) > 0 && slices.Contains([]string{"node", "serve", "backup", "import"}, c.Args[0]) {
+				seen[c.Args[0]] = true
+				require.Contains(t, c.VolumeMounts, corev1.VolumeMount{Name: "tmp", MountPath: "/tmp"}, name)
+			}
+		}
+	}
+	require.Len(t, seen, 4)
+}
+
 func TestImportRunsInPlaceOfServe(t *testing.T) {
 	tier.Set(t, tier.CI)
 	r := render(t, importing)

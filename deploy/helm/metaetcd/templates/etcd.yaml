@@ -77,8 +77,10 @@ spec:
           volumeMounts:
             {{- include "metaetcd.mounts" . | nindent 12 }}
             - {name: data, mountPath: /var/lib/metaetcd}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         {{- include "metaetcd.volumes" $ | nindent 8 }}
+        - {name: tmp, emptyDir: {}}
   {{- if $inMemory }}
         - {name: data, emptyDir: {medium: Memory}}
   {{- else }}
