@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -81,6 +83,27 @@ func TestRestoreFromASnapshot(t *testing.T) {
 			require.Contains(t, o.stderr, want)
 		}
 		require.Equal(t, []string{"newer"}, get("/"))
+	})
+
+	t.Run("of an etcd that is becoming a member", func(t *testing.T) {
+		etcd := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
+		put(etcd.Client(t), format.KeyImport, "claim")
+		put(etcd.Client(t), "/jobs/3", "header and value")
+		o := call(t, restore(saveEtcd(t, etcd), "--prefix=/", "--overwrite")...)
+		require.NotZero(t, o.code)
+		require.Contains(t, o.stderr, "is a snapshot of a single member")
+		require.Equal(t, []string{"newer"}, get("/"))
+	})
+
+	t.Run("of a corrupt etcd", func(t *testing.T) {
+		etcd := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
+		source := etcd.Client(t)
+		put(source, "/jobs/1", "doubtful")
+		alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_CORRUPT}
+		_, err := pb.NewMaintenanceClient(source.ActiveConnection()).Alarm(t.Context(), alarm)
+		require.NoError(t, err)
+		out := succeed(t, restore(saveEtcd(t, etcd), "--prefix=/", "--dry-run")...)
+		require.Contains(t, out, "warning: the snapshot has the alarm CORRUPT")
 	})
 
 	t.Run("of the meta cluster", func(t *testing.T) {

@@ -98,7 +98,7 @@ func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Ba
 	if err != nil {
 		return nil, err
 	}
-	warnAbout(out, r)
+	r.Warn(out)
 	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r}, nil
 }
 
@@ -118,15 +118,4 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, out i
 		name = "backup " + cmp.Or(c.Directory(), fmt.Sprintf("%x", r.MetaCluster))
 	}
 	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r}, nil
-}
-
-// warnAbout prints what an import does not carry over from a snapshot as it is.
-func warnAbout(out io.Writer, r *snapshot.Restored) {
-	for _, a := range r.Alarms {
-		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not imported\n",
-			a.Alarm, a.MemberID)
-	}
-	if r.Orphans > 0 {
-		fmt.Fprintf(out, "warning: %d keys have a lease that is missing from the snapshot; as in etcd, they will not expire\n", r.Orphans)
-	}
 }

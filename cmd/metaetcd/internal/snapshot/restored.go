@@ -55,6 +55,16 @@ type Restored struct {
 	leases map[clientv3.LeaseID]Lease
 }
 
+// Warn prints what a copy of the snapshot's keys does not carry over as it is.
+func (r *Restored) Warn(out io.Writer) {
+	for _, a := range r.Alarms {
+		fmt.Fprintf(out, "warning: the snapshot has the alarm %s of server %x, which is not carried over\n", a.Alarm, a.MemberID)
+	}
+	if r.Orphans > 0 {
+		fmt.Fprintf(out, "warning: %d keys have a lease that is missing from the snapshot; as in etcd, they will not expire\n", r.Orphans)
+	}
+}
+
 // Restore opens a snapshot, or with SkipHashCheck a server's snap/db. It does
 // not lock or change that file. The copy takes as much space as the file.
 func Restore(ctx context.Context, path string, opts RestoreOptions) (_ *Restored, err error) {

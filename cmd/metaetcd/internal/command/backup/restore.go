@@ -114,18 +114,32 @@ func (f *restoreFlags) findSnapshot(path string, p backup.Point) (*source, error
 		if err != nil {
 			return nil, err
 		}
-		// A member's values begin with a header, which must not come back as a part of them.
-		own, err := r.Get(ctx, format.KeyTopology, clientv3.WithPrefix(), clientv3.WithCountOnly())
-		if err == nil && own.Count > 0 {
-			err = fmt.Errorf("%s is a snapshot of a single member, not of a meta cluster; `metaetcd snapshot save` writes one of those", path)
-		}
+		revision, err := refuseMember(ctx, r, path)
 		if err != nil {
 			return nil, errors.Join(err, r.Close())
 		}
-		fmt.Fprintf(out, "snapshot: revision %d\n", own.Header.Revision)
+		fmt.Fprintf(out, "snapshot: revision %d\n", revision)
+		r.Warn(out)
 		return r, nil
 	}
 	return &source{name: "the snapshot", hint: "try one from before their deletion", open: open}, nil
+}
+
+// refuseMember returns the revision of a snapshot, unless it is a member's. Those values
+// begin with a header, which must not come back as a part of them. An etcd that is
+// still becoming a member has a claim in place of the topology.
+func refuseMember(ctx context.Context, r *snapshot.Restored, path string) (revision int64, err error) {
+	for _, key := range []string{format.KeyTopology, format.KeyImport} {
+		own, err := r.Get(ctx, key, clientv3.WithPrefix(), clientv3.WithCountOnly())
+		if err != nil {
+			return 0, err
+		}
+		if own.Count > 0 {
+			return 0, fmt.Errorf("%s is a snapshot of a single member, not of a meta cluster; `metaetcd snapshot save` writes one of those", path)
+		}
+		revision = own.Header.Revision
+	}
+	return revision, nil
 }
 
 func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) (err error) {
