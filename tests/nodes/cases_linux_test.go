@@ -302,7 +302,7 @@ func TestForce(t *testing.T) {
 		each(w.hosts[:2], start)
 		survivor.awaitLog("metaetcd node force ash")
 		require.Contains(t, w.fail(w.hosts[0].flags("node", "force", "ash")...), "run the command on a survivor")
-		require.Contains(t, w.succeed(survivor.flags("node", "force", "ash")...), "member replace ash --as-is")
+		require.Contains(t, w.succeed(survivor.flags("node", "force", "ash")...), "member replace --as-is ash="+endpoints("ash", survivor))
 		w.awaitWhole()
 		lock, err := survivor.etcd("ash").Get(t.Context(), format.KeyLock)
 		require.NoError(t, err)
