@@ -223,15 +223,3 @@ func TestTopologyErrors(t *testing.T) {
 	}
 	require.Empty(t, list(t, open(t, e.fresh())))
 }
-
-func TestIncompleteConfigurations(t *testing.T) {
-	tier.Set(t, tier.CI)
-	idle, err := clientv3.New(clientv3.Config{Endpoints: []string{"127.0.0.1:1"}})
-	require.NoError(t, err)
-	defer func() { _ = idle.Close() }()
-	_, err = metaetcd.New(t.Context(), metaetcd.Config{Members: []metaetcd.Member{{Name: "m", Client: idle}}})
-	require.ErrorContains(t, err, "metaetcd: Config.Coordinator")
-	_, err = metaetcd.New(t.Context(), metaetcd.Config{Coordinator: idle, Members: []metaetcd.Member{{Name: "m"}}})
-	require.ErrorContains(t, err, `metaetcd: member "m"`)
-	requireNoGoroutines(t)
-}

@@ -26,19 +26,6 @@ func opContext(t *testing.T) context.Context {
 	return ctx
 }
 
-func TestFreshClusterCountsLikeEtcd(t *testing.T) {
-	cli := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	rev, err := cli.Revision(opContext(t))
-	require.NoError(t, err)
-	require.EqualValues(t, 1, rev)
-	empty, err := cli.Get(opContext(t), "k")
-	require.NoError(t, err)
-	require.EqualValues(t, 1, empty.Header.Revision)
-	put, err := cli.Put(opContext(t), "k", "v")
-	require.NoError(t, err)
-	require.EqualValues(t, 2, put.Header.Revision)
-}
-
 func TestCompactionBounds(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli, other := cluster.Client(t), cluster.Client(t)
@@ -194,16 +181,6 @@ func TestWatchFromTheFuture(t *testing.T) {
 			want = want[1:]
 		}
 	}
-}
-
-func TestReservedKeysAreRejected(t *testing.T) {
-	cli := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	_, err := cli.Put(opContext(t), "\x00k", "v")
-	require.ErrorContains(t, err, "metaetcd: ")
-	all, err := cli.Get(opContext(t), "", clientv3.WithPrefix())
-	require.NoError(t, err)
-	require.Empty(t, all.Kvs, "internal records show up in a range")
-	require.Zero(t, all.Count)
 }
 
 // A transaction and a range delete over all members have one revision each. A

@@ -106,18 +106,16 @@ func TestElection(t *testing.T) {
 	}
 }
 
-// TestSTM checks that transfers preserve the total at every isolation level
-// that guarantees it.
+// TestSTM checks that transfers within one member preserve the total at every isolation
+// level that guarantees it. tests/client has transfers across members.
 func TestSTM(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
-	for name, sharding := range map[string]metaetcd.Sharding{"one member": bySegment, "members": {}} {
-		for _, iso := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads} {
-			t.Run(fmt.Sprintf("%s/%d", name, iso), func(t *testing.T) {
-				t.Parallel()
-				transfer(t, start(t, 3, sharding), iso)
-			})
-		}
+	for _, iso := range []concurrency.Isolation{concurrency.SerializableSnapshot, concurrency.Serializable, concurrency.RepeatableReads} {
+		t.Run(fmt.Sprint(iso), func(t *testing.T) {
+			t.Parallel()
+			transfer(t, start(t, 3, bySegment), iso)
+		})
 	}
 }
 
