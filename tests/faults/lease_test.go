@@ -117,9 +117,10 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 		t.Parallel()
 		b := newLeaseFixture(t)
 		witness, _ := b.open()
+		steps := stepsOfReaping(t, 2)
 		var survived atomic.Int32
 		t.Run("steps", func(t *testing.T) {
-			for _, step := range stepsOfReaping(t, 2) {
+			for _, step := range steps {
 				t.Run(fmt.Sprint(step), func(t *testing.T) {
 					t.Parallel()
 					if (&leaseFixture{t, b.cluster}).killReaper(witness, step) {
@@ -129,7 +130,7 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 			}
 		})
 		require.NotZero(t, survived.Load(), "a revocation takes more steps")
-		require.Less(t, survived.Load(), int32(maxSteps/4), "too few reapers were killed")
+		require.Less(t, survived.Load(), int32(len(steps)/2), "too few reapers were killed")
 		b.expectNothingLeft()
 	})
 	t.Run("alone", func(t *testing.T) {
