@@ -200,6 +200,28 @@ func putsKey(req proto.Message, key string) bool {
 	return slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return string(op.GetRequestPut().GetKey()) == key })
 }
 
+// The outage begins with the move, and is longer than a member may take before one.
+func TestAMoverWaitsForAMemberOnceItHasBegun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, layout("ash"))
+		f.open() // It writes the first topology.
+		var once sync.Once
+		mover := f.openVia(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if putsKey(req, format.KeyTopology) {
+				once.Do(func() {
+					f.etcd("birch").SetDown(true)
+					time.AfterFunc(20*time.Second, func() { f.etcd("birch").SetDown(false) })
+				})
+			}
+			return do()
+		})
+		began := time.Now()
+		require.NoError(t, mover.reshard(layout("ash", "birch")))
+		require.Greater(t, time.Since(began), 20*time.Second, "there was no outage")
+		require.Equal(t, map[string]metaetcd.MemberState{"ash": metaetcd.MemberActive, "birch": metaetcd.MemberActive}, mover.states())
+	})
+}
+
 // The mover stops right after it has begun the move, and sees the topology again
 // only after the abort.
 func TestAMoverDoesNotUndoAnAbort(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 func (m *Mover) Reshard(ctx context.Context, change Change) error {
 	var goal *format.Layout // set once the topology is on its way there
 	var begun format.Period // the version that this call has tried to commit first
+	var answered bool       // the clients that change gives have passed the preflight
 	return m.run(ctx, func(ctx context.Context, v *View) (done bool, err error) {
 		if goal == nil && begun.Other != nil && hasEnded(v.TopologyRecord, begun) {
 			goal = begun.Other // Beginning again would undo an abort.
@@ -27,9 +28,14 @@ func (m *Mover) Reshard(ctx context.Context, change Change) error {
 			}
 			if v.State().Stage == "" && !p.layout.SameAs(v.Layout()) {
 				begun = format.Period{Version: v.Version() + 1, Other: &p.layout}
-				return false, m.begin(ctx, v, p)
+				members, err := m.preflight(ctx, v, p)
+				if err != nil {
+					return false, err
+				}
+				answered = true
+				return false, m.begin(ctx, v, p, members)
 			}
-			if err := m.rejoin(ctx, v, p); err != nil {
+			if err := m.rejoin(ctx, v, p, answered); err != nil {
 				return false, err
 			}
 			goal = &p.layout

@@ -73,15 +73,19 @@ func resolve(v *View, change Change) (proposal, error) {
 
 // rejoin checks that a proposal is the move under way or, without one, the layout
 // in force. The process then uses the proposal's clients for joining members.
-func (m *Mover) rejoin(ctx context.Context, v *View, p proposal) error {
+// If those have answered before, their endpoints are not wrong, and it waits for them.
+func (m *Mover) rejoin(ctx context.Context, v *View, p proposal, answered bool) error {
 	switch state := v.State(); {
 	case state.Stage == format.StageCopying && !state.Other.SameAs(p.layout),
 		state.Stage == format.StagePurging && !v.Layout().SameAs(p.layout),
 		state.Stage == format.StageAborting:
 		return inProgress(v)
 	}
-	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
-	defer cancel()
+	if !answered {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, preflightTimeout)
+		defer cancel()
+	}
 	for name, cli := range p.clients {
 		if cli == nil {
 			continue
@@ -130,12 +134,9 @@ func checkSameMember(ctx context.Context, v *View, given *Member) error {
 	return err
 }
 
-// begin checks that a move can succeed, and commits its first version.
-func (m *Mover) begin(ctx context.Context, v *View, p proposal) error {
-	members, err := m.preflight(ctx, v, p)
-	if err != nil {
-		return err
-	}
+// begin checks that a move fits the members that have passed the preflight, and commits
+// its first version.
+func (m *Mover) begin(ctx context.Context, v *View, p proposal, members map[string]*Member) error {
 	next := copying(v.TopologyRecord, p.layout, members)
 	for _, name := range leaving(v.Layout(), p.layout) { // Configurations will drop it, and reads of the past need it.
 		next.Resharding.Endpoints[name] = m.Host.Address(ctx, v.TopologyRecord, name)
