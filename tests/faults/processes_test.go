@@ -144,13 +144,10 @@ func TestAServerFails(t *testing.T) {
 	c := clockaudit.Follow(t, metaetcdtest.New(t, 1, append(opts, metaetcdtest.WithCoordinatorServers(3))...))
 	plain := metaetcdtest.Plain(t, opts...)
 	ours, theirs := measureStalls(t, c.Client(t), workload.Timeout), measureStalls(t, plain.Client(t), 5*time.Second)
-	lasts := 6 * time.Second
-	if tier.AtNight() {
-		lasts = 20 * time.Second
-	}
+	lasts := time.Duration(tier.Size(6, 20)) * time.Second
 	for _, node := range c.Nodes() {
 		for _, f := range serverFaults {
-			for round := range rounds(1) {
+			for round := range tier.Size(1, 2) {
 				ours.requireServed(t)
 				ours.reset()
 				theirs.reset()

@@ -166,16 +166,17 @@ func TestFaultsAtSomeSteps(t *testing.T) {
 	})
 }
 
-// Each subtest injects all faults at one step. The last is the first one in which
-// no move gets that far.
+// Each step meets one fault, and the seed chooses which. All pairs would take more than an
+// hour here; the mover's own tests run them on etcds in memory. Each subtest has one step
+// for each fault. The last is the first one in which no move gets that far.
 func TestFaultsAtEveryStep(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for step, more := 1, true; more && !t.Failed() && step < maxSteps; step++ {
-		t.Run(fmt.Sprint(step), func(t *testing.T) {
+	for first, more := 1, true; more && !t.Failed() && first < maxSteps; first += len(faults) {
+		t.Run(fmt.Sprint(first), func(t *testing.T) {
 			more = false
 			underLoad(t, func(f *fixture) {
-				for _, at := range faults {
-					more = f.move(at, step) == 0 || more
+				for i, chosen := range seed.Rand(t).Perm(len(faults)) {
+					more = f.move(faults[chosen], first+i) == 0 || more
 				}
 			})
 		})
