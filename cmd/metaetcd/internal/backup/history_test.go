@@ -83,8 +83,10 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 		})
 	}
 	writeOn := func() int64 {
-		goal := written.Load() + writes
-		eventually(t, "the writers have gone on", func() bool { return written.Load() >= goal || ctx.Err() != nil })
+		before := written.Load()
+		for n := range writes { // One wait for all would demand a rate.
+			eventually(t, "the writers have gone on", func() bool { return written.Load() > before+n || ctx.Err() != nil })
+		}
 		revision, err := reader.Revision(t.Context())
 		require.NoError(t, err)
 		return revision
