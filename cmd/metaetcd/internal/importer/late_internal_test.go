@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -59,4 +61,29 @@ func TestLateRequestsChangeNothing(t *testing.T) {
 		unchanged()
 	}
 	require.Greater(t, len(late), 10)
+}
+
+// `member replace` prepares its target before it claims the etcd, and the claim then names
+// any run that has come between.
+func TestWriterGuardsWithTheClaimAsItIsMade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		etcd, coordinator := etcdfake.New(2), etcdfake.New(1).Client(nil)
+		members := []topology.Member{{Name: "ash", KV: etcd.Client(nil)}}
+		claim := &importClaim{}
+		begin := func() {
+			var err error
+			claim.Import, err = topology.BeginImport(t.Context(), coordinator, members, topology.Spec{Slots: 8}, "an etcd")
+			require.NoError(t, err)
+		}
+		begin()
+		to := &target{claim: claim, names: claim.Names, members: []pb.KVClient{etcd.Client(nil)}}
+		to.writers = append(to.writers, to.newWriter(0))
+		begin()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		now := &mvccpb.KeyValue{Key: []byte("k"), CreateRevision: 2, ModRevision: 2, Version: 1}
+		require.NoError(t, to.write(ctx, 0, []change{{key: now.Key, now: now}}))
+		require.NotEmpty(t, etcd.Get("k"))
+	})
 }

@@ -142,14 +142,16 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 // newWriter returns the writer for a member.
 func (t *target) newWriter(member int) *bulk.Writer {
 	e := bulk.Etcd{Name: t.names[member], KV: t.members[member]}
-	renew := func(ctx context.Context) (int64, error) {
+	w := &bulk.Writer{Etcd: e, Guard: format.KeyImport}
+	w.Renew = func(ctx context.Context) (int64, error) {
+		w.Compares = t.claim.Guard(member) // The claim may have been made after the writer, which renews before it writes.
 		resp, err := e.Txn(ctx, t.claim.Renew(member))
 		if err == nil && !resp.Succeeded {
 			err = topology.ErrTakenOver
 		}
 		return resp.GetHeader().GetRevision(), err
 	}
-	return &bulk.Writer{Etcd: e, Guard: format.KeyImport, Compares: t.claim.Guard(member), Renew: renew}
+	return w
 }
 
 // write retries a batch until the member acknowledges it.
