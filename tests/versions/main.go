@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
@@ -70,7 +71,8 @@ func run(ctx context.Context, args []string) error {
 // check runs a suite on the servers that the environment names, and returns how
 // many of its tests failed.
 func check(ctx context.Context, versions, suite, only string, verbose bool) (failed int, err error) {
-	o, err := upstream.GoTest(ctx, "", "", only, "github.com/metaetcd/metaetcd/tests/"+suite)
+	usualSizes := tier.Switch + "=" + string(tier.CI) // Otherwise the suite inherits the night's.
+	o, err := upstream.GoTest(ctx, "", "", only, "github.com/metaetcd/metaetcd/tests/"+suite, usualSizes)
 	if err != nil {
 		return 0, err
 	}
