@@ -51,9 +51,13 @@ func (c commands) testReadBackACut(t *testing.T) {
 	require.NoError(t, err)
 	before, err := old.Txn(s.ctx).Then(puts("key", "leased", 0, 12, clientv3.WithLease(lease.ID))...).Commit()
 	require.NoError(t, err)
-	for _, m := range s.Members {
-		_, err := m.DirectClient(t).Delete(s.ctx, spread("key", 0))
-		require.NoError(t, err)
+	// The parts of a transaction reach most members only after its response.
+	for deleted := int64(0); deleted == 0; {
+		for _, m := range s.Members {
+			resp, err := m.DirectClient(t).Delete(s.ctx, spread("key", 0))
+			require.NoError(t, err)
+			deleted += resp.Deleted
+		}
 	}
 	succeeds(t, s.command(c.released, "repair"))
 	require.Equal(t, 6, s.format())
