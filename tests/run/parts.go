@@ -52,8 +52,10 @@ var parts = []part{
 	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(mover) }},
 	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
+	{name: "long-histories", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
+	{name: "long-ownership", nightly: true, tier: tier.Long, holds: changesOwners},
 	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
-		return isLong(t) && t.below("tests") && !t.below(faultSuites...)
+		return isLong(t) && t.below("tests") && !t.below(slices.Concat(faultSuites, historySuites)...) && !changesOwners(t)
 	}},
 
 	// The usual tests again, in other modes.
@@ -120,7 +122,8 @@ var (
 	moveBenchmarks   = []string{"tests/bench/reshard", "tests/bench/resume"}
 	backupBenchmarks = []string{"tests/bench/backup", "tests/bench/fleet"}
 
-	faultSuites = []string{"tests/faults", "tests/reshard"}
+	faultSuites   = []string{"tests/faults", "tests/reshard"}
+	historySuites = []string{"tests/conformance", "tests/linearizability", "tests/integration"}
 	// clockSuites are the suites whose processes may hold the clock.
 	clockSuites = []string{
 		"tests/faults", "tests/client", "tests/conformance", "tests/ownership", "tests/integration", "tests/linearizability", "tests/recipes",
@@ -142,6 +145,11 @@ func in(named tier.Tier, dirs ...string) func(test) bool {
 }
 
 func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.grows }
+
+// changesOwners chooses a test that fills a part with ten minutes of real time, and an hour of simulated time.
+func changesOwners(t test) bool {
+	return t.below("tests/ownership") && t.name == "TestOwnershipChanges"
+}
 
 func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
 
