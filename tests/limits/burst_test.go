@@ -21,13 +21,16 @@ func TestBurstIsServed(t *testing.T) {
 	cli := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	burst := func(name string, send func(ctx context.Context, key string) error) {
 		t.Run(name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+			stalled := time.AfterFunc(time.Minute, cancel) // A deadline for all requests would demand a rate.
+			defer stalled.Stop()
 			var all errgroup.Group
 			start := make(chan struct{})
 			for i := range requests {
 				all.Go(func() error {
 					<-start
+					defer stalled.Reset(time.Minute)
 					return send(ctx, fmt.Sprint("k", i))
 				})
 			}

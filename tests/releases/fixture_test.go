@@ -20,14 +20,15 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
 
-const (
-	slots       = 512
-	testTimeout = 3 * time.Minute
-)
+const slots = 512
+
+// testTimeout is for a whole test. At night, one writes twenty times as much.
+var testTimeout = tier.Size(3*time.Minute, 15*time.Minute)
 
 // binDir holds the programs that several tests share.
 var binDir string
