@@ -5,7 +5,7 @@
 //
 //   - A timer, which is an etcd lease on the coordinator, and the sentinel, a
 //     key attached to the timer. The lease is alive while its sentinel exists.
-//     Keep-alives go only to the timer (timer.go, renew.go).
+//     Keep-alives go only to the timer (timer.go, renew.go, renewers.go).
 //   - A record on every member, which holds the grant, the TTL and whether the
 //     lease is dead. A put that attaches a key compares it (member.go,
 //     cache.go).

@@ -71,7 +71,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 	if err != nil {
 		return 0, err
 	}
-	l.renew.started(g, began, ttl)
+	l.renew.of(g).started(g, began, ttl)
 	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, need)
 	if err == nil && time.Since(began) > time.Duration(ttl)*time.Second/2 {
 		err = l.restart(ctx, g)
@@ -90,7 +90,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 
 // restart resets a timer to its full TTL after a slow grant.
 func (l *Lessor) restart(ctx context.Context, g int64) error {
-	left, err := l.renew.renewAndWait(ctx, g)
+	left, err := l.renew.of(g).renewAndWait(ctx, g)
 	if err == nil && left <= 0 {
 		err = errGone
 	}

@@ -70,7 +70,7 @@ type Config struct {
 type Lessor struct {
 	cfg   Config
 	cache *Cache
-	renew *renewer
+	renew *renewers
 
 	stopper *syncutil.Stopper // stopped by Close
 
@@ -128,7 +128,7 @@ func New(cfg Config) *Lessor {
 		l.succeed(old)
 	}
 	l.stopper = syncutil.NewStopper(context.Background())
-	l.renew = newRenewer(l.stopper, cfg)
+	l.renew = newRenewers(l.stopper, cfg)
 	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		return cfg.KV.Txn(ctx, req)
 	})

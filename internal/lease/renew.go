@@ -34,7 +34,7 @@ func (l *Lessor) Renew(ctx context.Context, id int64, done func(ttl int64, err e
 		l.renewUnknown(id, w) //nolint:contextcheck // other callers share the renewal
 		return
 	}
-	l.renew.add(ctx, rec.Grant, func(ttl int64, err error) { //nolint:contextcheck // other callers share the renewal
+	l.renew.of(rec.Grant).add(ctx, rec.Grant, func(ttl int64, err error) { //nolint:contextcheck // other callers share the renewal
 		if ttl > 0 || err != nil {
 			done(ttl, err)
 			return
@@ -103,7 +103,7 @@ func (l *Lessor) renewByID(ctx context.Context, id int64) (int64, error) {
 		}
 		var ttl int64
 		if err = l.adoptSentinel(ctx, id, rec); err == nil {
-			ttl, err = l.renew.renewAndWait(ctx, rec.Grant)
+			ttl, err = l.renew.of(rec.Grant).renewAndWait(ctx, rec.Grant)
 		}
 		if ttl > 0 || err != nil && !errors.Is(err, errGone) {
 			return ttl, err
@@ -131,7 +131,7 @@ type renewer struct {
 	log     *zap.Logger
 	wake    chan struct{}
 
-	outage syncutil.Outage // of the shared stream
+	outage *syncutil.Outage // of any renewer's shared stream
 
 	mu         sync.Mutex
 	running    bool
@@ -153,13 +153,13 @@ const (
 	// renewTimeout is how long the coordinator may take to respond before the
 	// stream is considered dead.
 	renewTimeout = 5 * time.Second
-	// maxDedicatedStreams limits the streams that serve a single timer.
-	maxDedicatedStreams = 1024
+	// maxDedicatedStreams limits a renewer's streams that serve a single timer.
+	maxDedicatedStreams = 32
 )
 
-func newRenewer(stopper *syncutil.Stopper, cfg Config) *renewer {
+func newRenewer(stopper *syncutil.Stopper, cfg Config, outage *syncutil.Outage) *renewer {
 	return &renewer{
-		lease: cfg.Lease, stopper: stopper, log: cfg.Logger, wake: make(chan struct{}, 1),
+		lease: cfg.Lease, stopper: stopper, log: cfg.Logger, outage: outage, wake: make(chan struct{}, 1),
 		waiting: map[int64]*renewal{}, inFlight: map[int64]struct{}{}, aliveUntil: map[int64]time.Time{},
 	}
 }

@@ -117,7 +117,7 @@ func (s *fakeStream) CloseSend() error { return nil }
 func openRenewer(t *testing.T, running ...int64) (*renewer, *fakeCoordinator) {
 	c := &fakeCoordinator{blocked: map[int64]bool{}}
 	stopper := syncutil.NewStopper(context.Background())
-	rn := newRenewer(stopper, Config{Lease: c, Logger: zap.NewNop()})
+	rn := newRenewer(stopper, Config{Lease: c, Logger: zap.NewNop()}, &syncutil.Outage{})
 	for _, g := range running {
 		rn.started(g, time.Now(), 3600)
 	}
