@@ -135,7 +135,8 @@ func refuseMember(ctx context.Context, r *snapshot.Restored, path string) (revis
 			return 0, err
 		}
 		if own.Count > 0 {
-			return 0, fmt.Errorf("%s is a snapshot of a single member, not of a meta cluster; `metaetcd snapshot save` writes one of those", path)
+			return 0, fmt.Errorf("%s is a snapshot of a single member, not of a meta cluster; "+
+				"`metaetcd snapshot save` writes one of those", path)
 		}
 		revision = own.Header.Revision
 	}
