@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229041007-a8f5b4ca7097
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261228092130-ba98a96fc6c2
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.3

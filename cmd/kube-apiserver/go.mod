@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229041007-a8f5b4ca7097
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261228092130-ba98a96fc6c2
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
 	github.com/spf13/cobra v1.10.2
 	github.com/stretchr/testify v1.12.1
 	k8s.io/api v0.37.2

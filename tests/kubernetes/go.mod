@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/go-logr/logr v1.4.4
 	github.com/metaetcd/metaetcd v0.0.0-20261229041007-a8f5b4ca7097
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261228092130-ba98a96fc6c2
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
 	github.com/metaetcd/metaetcd/tests v0.0.0-00010101000000-000000000000
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.72.0
