@@ -35,8 +35,8 @@ type allocTest struct {
 }
 
 var allocTests = []allocTest{
-	{"allocations per put, 128 writers", allocsPerPut, floor.Floor{}},
-	{"allocations per event, 1 watcher", allocsPerEvent, floor.Floor{}},
+	{"allocations per put, 128 writers", allocsPerPut, floor.AtMost(0.5)},
+	{"allocations per event, 1 watcher", allocsPerEvent, floor.AtMost(0.85)},
 }
 
 // runAllocations prints the client's allocations per put and per event. On a

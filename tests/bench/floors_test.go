@@ -18,3 +18,14 @@ func TestFloors(t *testing.T) {
 	tier.Set(t, tier.BenchOne)
 	require.NoError(t, bench(t.Context(), nil))
 }
+
+func TestEveryRowHasAFloor(t *testing.T) {
+	for _, g := range groups {
+		for _, row := range g.tests {
+			require.NotZero(t, row.floor, row.name)
+		}
+	}
+	for _, row := range allocTests {
+		require.NotZero(t, row.floor, row.name)
+	}
+}

@@ -115,10 +115,13 @@ func measureRenewals(ctx context.Context, c *rig.Cluster, s *rig.Side) (string, 
 	if err != nil {
 		return "", err
 	}
+	if len(left.Leases) != leases {
+		return "", fmt.Errorf("only %d of the leases are left", len(left.Leases))
+	}
 	seconds := renewFor.Seconds()
-	return fmt.Sprintf("%.0f grants/s; %.0f renewals/s, client %.3f CPU, server %.3f CPU; %d of %d leases live",
+	return fmt.Sprintf("%.0f grants/s; %.0f renewals/s, client %.3f CPU, server %.3f CPU",
 		leases/granted.Seconds(), (after.renewals-before.renewals)/seconds, (after.client-before.client).Seconds()/seconds,
-		(after.server-before.server).Seconds()/seconds, len(left.Leases), leases), nil
+		(after.server-before.server).Seconds()/seconds), nil
 }
 
 type usage struct {
