@@ -112,7 +112,7 @@ func (o *options) benchmarks() []benchmark {
 		all = append(all, benchmark{
 			name:    fmt.Sprintf("outage, %d watchers", n),
 			run:     func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.outageOf(ctx, c, n) },
-			seconds: floor.AtMost(5),
+			seconds: floor.AtMost(2),
 		})
 	}
 	for _, watched := range []string{"a key", "all"} {
@@ -120,7 +120,7 @@ func (o *options) benchmarks() []benchmark {
 			all = append(all, benchmark{
 				name:  fmt.Sprintf("past, %d watchers of %s", n, watched),
 				run:   func(ctx context.Context, c *rig.Cluster) (*row, error) { return o.past(ctx, c, n, watched != "all") },
-				ratio: floor.AtMost(5),
+				ratio: floor.AtMost(2),
 			})
 		}
 	}
@@ -130,7 +130,7 @@ func (o *options) benchmarks() []benchmark {
 			all = append(all, benchmark{
 				name:  fmt.Sprintf("range delete of %d keys, %s", n, when),
 				run:   func(ctx context.Context, c *rig.Cluster) (*row, error) { return rangeDelete(ctx, c, n, when == "past") },
-				ratio: floor.AtMost(5),
+				ratio: floor.AtMost(2),
 			})
 		}
 	}
