@@ -1,13 +1,9 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
-	"strconv"
-	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -136,26 +132,8 @@ func usageOf(c *rig.Cluster) (u usage, err error) {
 	if u.server, err = load.ProcessTime(c.Lessor().PID); err != nil {
 		return u, err
 	}
-	u.renewals, err = metric(c.Lessor().Endpoint, "etcd_debugging_lease_renewed_total")
+	u.renewals, err = c.Lessor().Metric("etcd_debugging_lease_renewed_total")
 	return u, err
-}
-
-// metric reads an unlabeled metric from an etcd.
-func metric(endpoint, name string) (float64, error) {
-	if !strings.Contains(endpoint, "://") {
-		endpoint = "http://" + endpoint
-	}
-	resp, err := http.Get(endpoint + "/metrics")
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
-		if value, ok := strings.CutPrefix(lines.Text(), name+" "); ok {
-			return strconv.ParseFloat(value, 64)
-		}
-	}
-	return 0, fmt.Errorf("%s has no metric %s", endpoint, name)
 }
 
 // measureEnds measures the revocation of a lease with many keys, and the time

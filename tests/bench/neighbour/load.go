@@ -52,6 +52,8 @@ const (
 type result struct {
 	p99    [kinds]time.Duration
 	events float64
+	// slowSyncs is the number of times that the disk of the leases member stalled.
+	slowSyncs int
 	counters
 }
 
@@ -137,6 +139,9 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	res := &result{events: float64(r.events.Load()) / seconds}
 	res.fences, res.rejected = (after.fences-before.fences)/seconds, (after.rejected-before.rejected)/seconds
 	res.held = held / samples
+	if res.slowSyncs, err = s.leases.SlowSyncs(); err != nil {
+		return nil, err
+	}
 	for k := range kinds {
 		if r.hists[k].Count() == 0 {
 			return nil, fmt.Errorf("no %s was completed", kindNames[k])

@@ -9,7 +9,9 @@
 // counts for every request that it delays. Each etcd runs in its own process.
 // The "processes" are clients in this one, each with its own connections.
 //
-// The last column is the share of the time for which a process held the clock.
+// Slow syncs are those of the leases member that took more than 128 ms. No trouble
+// causes them, so a row that has some shows a stall of the machine's disk. The last
+// column is the share of the time for which a process held the clock.
 //
 // The floods need root and cgroup v1's blkio controller.
 //
@@ -108,7 +110,7 @@ func compare(ctx context.Context, args []string) error {
 	for _, name := range kindNames {
 		fmt.Fprint(out, name, "\t")
 	}
-	fmt.Fprintln(out, "events/s\tfences/s\trejected/s\theld %\t")
+	fmt.Fprintln(out, "slow syncs\tevents/s\tfences/s\trejected/s\theld %\t")
 	for _, t := range troubles {
 		if !o.run.MatchString(t.name) {
 			continue
@@ -136,9 +138,9 @@ func printRows(out *tabwriter.Writer, t trouble, plain, meta *result) {
 	for _, p99 := range plain.p99 {
 		fmt.Fprintf(out, "%.1f\t", p99.Seconds()*1000)
 	}
-	fmt.Fprintf(out, "%.0f\t\t\t\t\n\tmeta\t", plain.events)
+	fmt.Fprintf(out, "%d\t%.0f\t\t\t\t\n\tmeta\t", plain.slowSyncs, plain.events)
 	for _, p99 := range meta.p99 {
 		fmt.Fprintf(out, "%.1f\t", p99.Seconds()*1000)
 	}
-	fmt.Fprintf(out, "%.0f\t%.1f\t%.1f\t%.0f\t\n", meta.events, meta.fences, meta.rejected, 100*meta.held)
+	fmt.Fprintf(out, "%d\t%.0f\t%.1f\t%.1f\t%.0f\t\n", meta.slowSyncs, meta.events, meta.fences, meta.rejected, 100*meta.held)
 }

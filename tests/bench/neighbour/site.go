@@ -25,6 +25,7 @@ const (
 // site is the servers and processes of one side.
 type site struct {
 	events    *rig.Server
+	leases    *rig.Server
 	disks     *throttle.Disks // nil unless the trouble is a flood
 	late      atomic.Bool     // the late stream is late now
 	processes []*process
@@ -68,7 +69,8 @@ func (s *site) start(ctx context.Context, o *options, t trouble, meta bool) (err
 	if err != nil {
 		return err
 	}
-	s.events, s.cleanup = cluster.Member(eventsMember), append(s.cleanup, cluster.Stop)
+	s.cleanup = append(s.cleanup, cluster.Stop)
+	s.events, s.leases = cluster.Member(eventsMember), cluster.Member(leasesMember)
 	for i := range o.processes {
 		target := cluster.Target
 		late := t.late && i == o.processes-1
