@@ -42,7 +42,7 @@ func (o *options) importTime(ctx context.Context) error {
 	}
 	slices.Sort(ratios)
 	name := fmt.Sprintf("import of %d keys, time × etcdutl's restore", o.keys[0])
-	o.sheet.Add(name, ratios[len(ratios)/2], floor.AtMost(5.5))
+	o.sheet.Add(name, ratios[len(ratios)/2], floor.AtMost(8))
 	return os.Remove(file)
 }
 

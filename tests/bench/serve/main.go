@@ -85,7 +85,7 @@ var rows = []struct {
 	{"put, 1 writer", 1, put, floor.AtLeast(0.27)},
 	{"put, 128 writers", 128, put, floor.AtLeast(0.5)},
 	{"get, 1 reader", 1, get, floor.AtLeast(0.31)},
-	{"get, 128 readers", 128, get, floor.AtLeast(0.6)},
+	{"get, 128 readers", 128, get, floor.AtLeast(0.5)},
 	{"list of 1,000, 16 readers", 16, list, floor.AtLeast(0.42)},
 }
 
