@@ -81,6 +81,31 @@ func TestPagingCostIsIndependentOfBacklog(t *testing.T) {
 	require.Less(t, (after.TotalAlloc-before.TotalAlloc)/n, uint64(1<<10), "bytes for each event")
 }
 
+// appendLateParts has n transactions wait for their second parts, which then
+// arrive in stamp order.
+func appendLateParts(t testing.TB, n int) *Log {
+	l := testLog(t, 2)
+	for part := range 2 {
+		for i := range int64(n) {
+			r := MemberRevision{Rev: 11 + i, Events: []*mvccpb.Event{partRec(6+i, 2, part)}}
+			require.NoError(t, l.Append(part, []MemberRevision{r}))
+		}
+	}
+	require.EqualValues(t, 5+n, l.Closed())
+	return l
+}
+
+// While the stream of one member lags, every transaction with a part there stays
+// incomplete. The cost of appending a part must not grow with their number.
+func TestAppendingCostIsIndependentOfIncompleteTransactions(t *testing.T) {
+	const n, stepsEach = 1 << 10, 20
+	l := appendLateParts(t, n)
+	require.LessOrEqual(t, l.partials.steps, stepsEach*n)
+	for member, stamps := range l.partials.awaited {
+		require.Empty(t, *stamps, "awaited on member %d", member)
+	}
+}
+
 // BenchmarkRangeDelete measures appending one revision that deletes n keys.
 func BenchmarkRangeDelete(b *testing.B) {
 	for _, n := range []int{20_000, 40_000, 80_000} {
@@ -100,25 +125,12 @@ func BenchmarkRangeDelete(b *testing.B) {
 	}
 }
 
-// BenchmarkPartials has n transactions wait for their second parts, which then
-// arrive in stamp order.
+// BenchmarkPartials measures transactions whose second parts are late.
 func BenchmarkPartials(b *testing.B) {
 	for _, n := range []int{5_000, 10_000, 20_000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
 			for b.Loop() {
-				l := testLog(b, 2)
-				for part := range 2 {
-					for i := range n {
-						stamp := int64(6 + i)
-						r := MemberRevision{Rev: int64(11 + i), Events: []*mvccpb.Event{partRec(stamp, 2, part)}}
-						if err := l.Append(part, []MemberRevision{r}); err != nil {
-							b.Fatal(err)
-						}
-					}
-				}
-				if w := l.Closed(); w != int64(5+n) {
-					b.Fatal(w)
-				}
+				appendLateParts(b, n)
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*n), "ns/txn")
 		})

@@ -18,6 +18,10 @@ type partials struct {
 	// order holds the stamps in byStamp and some removed ones. Its first stamp
 	// is always in byStamp.
 	order stampHeap
+	// awaited holds, by member number, the stamps with a missing part there. It
+	// also holds some whose parts have arrived since.
+	awaited map[int]*stampHeap
+	steps   int // calls of seenOn, for tests
 }
 
 type partial struct {
@@ -41,10 +45,16 @@ func (ps *partials) add(stamp int64, part format.Part, evs []Event) []Event {
 			evs:     make([]Event, 0, len(evs)+len(part.Counts)-1),
 		}
 		if ps.byStamp == nil {
-			ps.byStamp = map[int64]*partial{}
+			ps.byStamp, ps.awaited = map[int64]*partial{}, map[int]*stampHeap{}
 		}
 		ps.byStamp[stamp] = p
 		heap.Push(&ps.order, stamp)
+		for _, s := range p.of {
+			if ps.awaited[s.Member] == nil {
+				ps.awaited[s.Member] = &stampHeap{}
+			}
+			heap.Push(ps.awaited[s.Member], stamp)
+		}
 	}
 	if part.Index < len(p.seen) && !p.seen[part.Index] {
 		p.seen[part.Index] = true
@@ -137,20 +147,30 @@ func fixPrevKVs(n int, at func(i int) *Event) {
 }
 
 // lowestOn returns the lowest stamp > above with a missing part on the member
-// of that number, or forever.
+// of that number, or forever. Later calls do not return the stamps up to above
+// either.
 func (ps *partials) lowestOn(member int, above int64) int64 {
-	lowest := int64(forever)
-	for _, stamp := range ps.order { // Low stamps come early in the heap, so few are looked up.
-		if stamp > above && stamp < lowest && ps.byStamp[stamp] != nil && !ps.seenOn(stamp, member) {
-			lowest = stamp
+	ps.trim(member, above)
+	if stamps := ps.awaited[member]; stamps != nil && len(*stamps) > 0 {
+		return (*stamps)[0]
+	}
+	return forever
+}
+
+// trim removes a member's lowest awaited stamps, until one is > above and still
+// has a missing part there.
+func (ps *partials) trim(member int, above int64) {
+	for stamps := ps.awaited[member]; stamps != nil && len(*stamps) > 0; heap.Pop(stamps) {
+		if stamp := (*stamps)[0]; stamp > above && ps.byStamp[stamp] != nil && !ps.seenOn(stamp, member) {
+			return
 		}
 	}
-	return lowest
 }
 
 // seenOn reports whether a stamp is incomplete but has no missing part on the
 // member of that number.
 func (ps *partials) seenOn(stamp int64, member int) bool {
+	ps.steps++
 	p := ps.byStamp[stamp]
 	if p == nil {
 		return false
@@ -166,7 +186,11 @@ func (ps *partials) seenOn(stamp int64, member int) bool {
 }
 
 func (ps *partials) remove(stamp int64) {
+	p := ps.byStamp[stamp]
 	delete(ps.byStamp, stamp)
+	for _, s := range p.of {
+		ps.trim(s.Member, 0) // Nothing calls lowestOn for a member that has not begun.
+	}
 	for len(ps.order) > 0 {
 		if _, open := ps.byStamp[ps.order[0]]; open {
 			return
