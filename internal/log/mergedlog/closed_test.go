@@ -76,3 +76,16 @@ func TestClosedFor(t *testing.T) {
 	l.Fail(end)
 	require.ErrorIs(t, <-last, end)
 }
+
+// A member's part of a transaction may precede its stream, if the stamp is at or
+// below the revision at which the member began. The member does not wait for it.
+func TestAPartBeforeTheStreamHoldsNothingUp(t *testing.T) {
+	l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }})
+	l.Open(0, MemberState{Rev: 10, Epoch: 1, Fence: 8, Clock: 5})
+	l.Open(1, begin)
+	require.NoError(t, l.Append(1, raw(11, partRec(6, 2, 1))))
+	require.NoError(t, l.Append(1, raw(12, partRec(10, 2, 1))))
+	require.NoError(t, l.Begin(0, 8))
+	require.NoError(t, l.Append(0, at(11, fenceRec(1, 12))))
+	require.EqualValues(t, 9, l.ClosedFor([]int{0}, []byte{0}, []byte{0}), "only the part of stamp 10 is awaited")
+}
