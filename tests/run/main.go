@@ -21,6 +21,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -193,8 +194,11 @@ func (r *runner) goTest(ctx context.Context, p part, module string, tests []test
 		packages = appendNew(packages, t.pkg.path)
 	}
 	parallel := r.parallel
-	if p.alone {
+	switch {
+	case p.alone:
 		parallel = 1
+	case p.fillsACore:
+		parallel = min(parallel, runtime.NumCPU())
 	}
 	// make vet runs go vet, so the tests do not.
 	args := []string{

@@ -22,6 +22,9 @@ type part struct {
 	// alone says that the packages run one at a time and show their output,
 	// because they measure, or fill the machine.
 	alone bool
+	// fillsACore says that no more packages run at once than there are cores.
+	// Real servers under the race detector miss their own timeouts with less.
+	fillsACore bool
 	// mustLog is a text that some test logs if the part's mode has taken effect.
 	// Only a run of the whole part demands it.
 	mustLog string
@@ -62,7 +65,7 @@ var parts = []part{
 	{name: "race-library", nightly: true, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
 		return isRaceable(t) && t.pkg.library && !racedInCI(t)
 	}},
-	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
+	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && !racedInCI(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/faults", "tests/ownership")
 	}},
 	{
