@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
@@ -16,6 +17,7 @@ type comparison struct {
 	meta      *upstream.Outcomes
 	revisions int64              // that the tests wrote to the meta cluster
 	plain     *upstream.Outcomes // of the tests that failed on meta
+	took      time.Duration
 }
 
 // failed returns the tests that failed on the meta cluster, or that began and
@@ -38,8 +40,8 @@ func (c *comparison) differs(name string) bool {
 
 func (c *comparison) print(w io.Writer, pkg string, verbose bool) {
 	failed := c.failed()
-	fmt.Fprintf(w, "%-26s %4d passed, %d failed, %d skipped; %d revisions\n",
-		pkg, c.meta.Count(upstream.Pass), len(failed), c.meta.Count(upstream.Skip), c.revisions)
+	fmt.Fprintf(w, "%-26s %4d passed, %d failed, %d skipped; %d revisions; %s\n",
+		pkg, c.meta.Count(upstream.Pass), len(failed), c.meta.Count(upstream.Skip), c.revisions, c.took.Round(time.Second))
 	for _, name := range failed {
 		verdict := "fails on a plain etcd too"
 		if c.differs(name) {

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
@@ -36,7 +37,7 @@ func newRunner(module, dir string) (*runner, error) {
 
 // compare runs a package on meta, and the tests that failed there on plain.
 func (r *runner) compare(ctx context.Context, pkg, only string, meta, plain store) (*comparison, error) {
-	c := &comparison{plain: upstream.NewOutcomes()}
+	c, begin := &comparison{plain: upstream.NewOutcomes()}, time.Now()
 	var err error
 	if c.meta, c.revisions, err = r.test(ctx, pkg, only, meta); err != nil {
 		return nil, err
@@ -54,6 +55,7 @@ func (r *runner) compare(ctx context.Context, pkg, only string, meta, plain stor
 	if len(again) > 0 {
 		c.plain, _, err = r.test(ctx, pkg, "^("+strings.Join(slices.Compact(again), "|")+")$", plain)
 	}
+	c.took = time.Since(begin)
 	return c, err
 }
 
