@@ -99,7 +99,9 @@ var parts = []part{
 	{name: "versions", nightly: true, tier: tier.Versions, alone: true},
 	{name: "s3", nightly: true, tier: tier.S3},
 	{name: "kube-storage", nightly: true, tier: tier.KubeStorage, alone: true},
-	{name: "kube-integration", nightly: true, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
+	kubeIntegration("kube-integration", "TestServerTestsEndAsOnEtcd"),
+	kubeIntegration("kube-controllers", "TestControllerTestsEndAsOnEtcd"),
+	kubeIntegration("kube-resources", "TestResourceTestsEndAsOnEtcd"),
 	{name: "kube", nightly: true, tier: tier.Kube, make: "kube-binaries", alone: true},
 	{name: "kubeadm", nightly: true, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", nightly: true, tier: tier.Chart, make: "kube-binaries", alone: true},
@@ -113,6 +115,14 @@ var parts = []part{
 	{name: "bench-backup", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, backupBenchmarks...)},
 	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true},
 	{name: "bench-kube", nightly: true, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
+}
+
+// kubeIntegration returns the part of one test, which runs some of Kubernetes'
+// integration tests. All of them take an hour.
+func kubeIntegration(name, testName string) part {
+	return part{name: name, nightly: true, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true, holds: func(t test) bool {
+		return t.tier == tier.KubeIntegration && t.name == testName
+	}}
 }
 
 // The benchmarks' floors assume Go's default for the garbage collector.

@@ -3,6 +3,8 @@
 // only there.
 //
 //	make nightly PART=kube-integration
+//	make nightly PART=kube-controllers
+//	make nightly PART=kube-resources
 package main
 
 import (
@@ -18,10 +20,15 @@ import (
 
 func main() { rig.Main(nil, run) }
 
-// defaultPackages are the packages whose tests depend on how storage behaves.
-const defaultPackages = "apiserver,apiserver/apply,client,garbagecollector,etcd,controlplane,namespace,quota," +
-	"deployment,replicaset,statefulset,job,events,staleness,storageversionmigrator," +
-	"apiextensions,apiextensions/conversion"
+// These are the packages whose tests depend on how storage behaves. Each list
+// fills a part of the nightly tier.
+const (
+	serverPackages     = "apiserver,apiserver/apply,client"
+	controllerPackages = "deployment,replicaset,statefulset,job,garbagecollector,namespace"
+	resourcePackages   = "etcd,controlplane,quota,events,staleness,storageversionmigrator,apiextensions,apiextensions/conversion"
+
+	defaultPackages = serverPackages + "," + controllerPackages + "," + resourcePackages
+)
 
 // importPath returns the import path for a name in -packages.
 func importPath(name string) string {

@@ -8,7 +8,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-func TestIntegrationTestsEndAsOnEtcd(t *testing.T) {
+func TestServerTestsEndAsOnEtcd(t *testing.T) {
 	tier.Set(t, tier.KubeIntegration)
-	require.NoError(t, run(t.Context(), []string{"-metaetcd=../../../bin/metaetcd", "-module=../../../cmd/kube-apiserver"}))
+	requireAsOnEtcd(t, serverPackages)
+}
+
+func TestControllerTestsEndAsOnEtcd(t *testing.T) {
+	tier.Set(t, tier.KubeIntegration)
+	requireAsOnEtcd(t, controllerPackages)
+}
+
+func TestResourceTestsEndAsOnEtcd(t *testing.T) {
+	tier.Set(t, tier.KubeIntegration)
+	requireAsOnEtcd(t, resourcePackages)
+}
+
+func requireAsOnEtcd(t *testing.T, packages string) {
+	t.Helper()
+	args := []string{"-metaetcd=../../../bin/metaetcd", "-module=../../../cmd/kube-apiserver", "-packages=" + packages}
+	require.NoError(t, run(t.Context(), args))
 }
