@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261229041007-a8f5b4ca7097
+	github.com/metaetcd/metaetcd v0.0.0-20261229073600-b0038556a29a
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10
