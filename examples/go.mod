@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229073600-b0038556a29a
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229074233-67eb4cba529f
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.3

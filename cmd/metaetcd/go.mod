@@ -7,7 +7,7 @@ require (
 	github.com/go-ini/ini v1.67.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261229073600-b0038556a29a
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229041012-22af638638fd
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229074233-67eb4cba529f
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
