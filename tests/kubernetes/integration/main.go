@@ -23,9 +23,9 @@ func main() { rig.Main(nil, run) }
 // These are the packages whose tests depend on how storage behaves. Each list
 // fills a part of the nightly tier.
 const (
-	serverPackages     = "apiserver,apiserver/apply,client"
-	controllerPackages = "deployment,replicaset,statefulset,job,garbagecollector,namespace"
-	resourcePackages   = "etcd,controlplane,quota,events,staleness,storageversionmigrator,apiextensions,apiextensions/conversion"
+	serverPackages     = "apiserver,apiserver/apply,client,etcd,events"
+	controllerPackages = "deployment,replicaset,statefulset,job,garbagecollector,namespace,quota"
+	resourcePackages   = "controlplane,staleness,storageversionmigrator,apiextensions,apiextensions/conversion"
 
 	defaultPackages = serverPackages + "," + controllerPackages + "," + resourcePackages
 )
