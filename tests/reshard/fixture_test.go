@@ -158,21 +158,27 @@ func (f *fixture) checkLoad() {
 	f.requireNoStrays("/")
 }
 
-// pastRevisions returns all revisions of the load in a long run. Otherwise it
-// returns a sample, and those around each change of the topology.
+// pastRevisions returns the revisions around each change of the topology, and those
+// before and after the load's writes: all in a long run, and otherwise a sample. It does
+// not count through the revisions, because a new clock may have skipped a billion.
 func (f *fixture) pastRevisions() (revs []int64) {
 	resp, err := f.inState(metaetcd.MemberActive)[0].DirectClient(f.t).Get(f.bounded(), format.KeyTopology)
 	require.NoError(f.t, err)
 	top, err := format.ParseTopology(resp.Kvs[0].Value)
 	require.NoError(f.t, err)
-	first, last := f.run.Base(), f.run.Returned()
-	for rev := first; rev <= last; rev++ {
-		nearChange := slices.ContainsFunc(top.State().Past, func(p format.PastPeriod) bool { return p.Last-1 <= rev && rev <= p.Last+2 })
-		if tier.AtNight() || nearChange || rev%((last-first)/30+1) == 0 {
-			revs = append(revs, rev)
+	for _, p := range top.State().Past {
+		revs = append(revs, p.Last-1, p.Last, p.Last+1, p.Last+2)
+	}
+	const sample = 15
+	written := f.run.Written()
+	for i, rev := range written {
+		if tier.AtNight() || i%(len(written)/sample+1) == 0 {
+			revs = append(revs, rev-1, rev)
 		}
 	}
-	return revs
+	revs = slices.DeleteFunc(revs, func(rev int64) bool { return rev < f.run.Base() || rev > f.run.Returned() })
+	slices.Sort(revs)
+	return slices.Compact(revs)
 }
 
 // requireNoStrays checks that the active members together have each key with a

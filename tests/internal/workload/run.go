@@ -127,6 +127,18 @@ func (r *Run) Base() int64 { return r.h.Base }
 // Returned is the highest revision returned to any client.
 func (r *Run) Returned() int64 { return r.returned.Load() }
 
+// Written returns the revisions of the acknowledged writes.
+func (r *Run) Written() (revs []int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, w := range r.h.Writes {
+		if w.Rev > 0 {
+			revs = append(revs, w.Rev)
+		}
+	}
+	return revs
+}
+
 // recordReturned records that a revision was returned to a client.
 func (r *Run) recordReturned(rev int64) {
 	for old := r.returned.Load(); rev > old && !r.returned.CompareAndSwap(old, rev); old = r.returned.Load() {
