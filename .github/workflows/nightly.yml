@@ -46,11 +46,12 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install --yes haproxy
         if: matrix.part == 'kubeadm'
-      # Some parts make namespaces and cgroups, which takes root.
+      # Some parts make namespaces and cgroups, which takes root. The timeout allows
+      # for a cold cache, because some tests compile Kubernetes or a release.
       - name: make nightly
         env:
           PART: ${{ matrix.part }}
         run: |
           PATH=$(scripts/tools.sh nightly)
           git config --global --add safe.directory "$PWD"
-          sudo env "PATH=$PATH" "HOME=$HOME" make nightly PART="$PART"
+          sudo env "PATH=$PATH" "HOME=$HOME" make nightly PART="$PART" ARGS=-timeout=60m
