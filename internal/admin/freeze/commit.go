@@ -222,11 +222,17 @@ func (f *freeze) drain(ctx context.Context) (last int64, records []*pb.RequestOp
 		Logger:    f.Logger,
 	}
 	// A decided transaction has its stamp on its primary, so the result is final already.
-	start := sync.OnceValues(func() (int64, error) { return f.lastRevision(ctx, cfg.Members) })
-	g.Go(func() (err error) {
-		last, err = start()
-		return err
+	var lastErr error
+	known := make(chan struct{})
+	g.Go(func() error {
+		defer close(known)
+		last, lastErr = f.lastRevision(ctx, cfg.Members)
+		return lastErr
 	})
+	start := func() (int64, error) {
+		<-known
+		return last, lastErr
+	}
 	g.Go(func() (err error) {
 		var drained bool
 		f.result.Loss, drained, err = crosstxn.Drain(ctx, cfg, f.epoch, start, f.fates())
