@@ -52,7 +52,8 @@ var parts = []part{
 
 	// The usual tests again, at their long sizes.
 	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
-	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(mover) }},
+	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(mover) && !stallsTheMover(t) }},
+	{name: "long-stalls", nightly: true, tier: tier.Long, holds: stallsTheMover},
 	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
 	{name: "long-histories", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
@@ -128,7 +129,7 @@ func kubeIntegration(name, testName string) part {
 // The benchmarks' floors assume Go's default for the garbage collector.
 var defaultGC = []string{"GOGC=100"}
 
-// mover has a part of its own, because it meets each fault at every step of a move.
+// mover has two parts of its own, because it meets each fault at every step of a move.
 const mover = "internal/admin/reshard"
 
 var (
@@ -163,6 +164,8 @@ func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.gro
 func changesOwners(t test) bool {
 	return t.below("tests/ownership") && t.name == "TestOwnershipChanges"
 }
+
+func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
 
 func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
 

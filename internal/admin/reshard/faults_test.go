@@ -103,14 +103,12 @@ func (i *interruption) wakeAndWait() {
 	}
 }
 
-// moveFaults are the things that happen while the mover has stopped. Each leaves
+// scenarios are things that happen while the mover has stopped, by name. Each leaves
 // the meta cluster without a move.
-var moveFaults = map[string]func(i *interruption){
-	"mover killed": func(i *interruption) {
-		i.kill()
-		require.NoError(i.t, i.other.reshard(i.to))
-		i.wake() // its last requests arrive only now
-	},
+type scenarios map[string]func(i *interruption)
+
+// In stalls, the mover is only late, and may have a rival meanwhile.
+var stalls = scenarios{
 	"mover frozen": func(i *interruption) {
 		time.Sleep(3 * time.Second)
 		i.wake()
@@ -131,6 +129,14 @@ var moveFaults = map[string]func(i *interruption){
 			require.NoError(i.t, err)
 		}
 		require.NoError(i.t, i.other.reshard(i.to))
+	},
+}
+
+var moveFaults = scenarios{
+	"mover killed": func(i *interruption) {
+		i.kill()
+		require.NoError(i.t, i.other.reshard(i.to))
+		i.wake() // its last requests arrive only now
 	},
 	"coordinator wiped": func(i *interruption) {
 		i.coordinator.Wipe()
@@ -159,13 +165,22 @@ var moveFaults = map[string]func(i *interruption){
 	},
 }
 
-// The move takes keys from the home member, which leaves, to one that stays and
-// one that joins. By default, each fault strikes at one random step; at
-// night, at every step in turn.
 func TestFaultAtEveryStepOfAMove(t *testing.T) {
 	tier.Set(t, tier.CI)
-	const usualSteps = 80
-	for name, fault := range moveFaults {
+	atEveryStep(t, moveFaults)
+}
+
+func TestStallAtEveryStepOfAMove(t *testing.T) {
+	tier.Set(t, tier.CI)
+	atEveryStep(t, stalls)
+}
+
+// atEveryStep moves keys from the home member, which leaves, to one that stays and
+// one that joins. By default, each fault strikes at one random step; at
+// night, at every step in turn.
+func atEveryStep(t *testing.T, faults scenarios) {
+	const usualSteps = 220
+	for name, fault := range faults {
 		first, last := int64(1), int64(math.MaxInt64)
 		if !tier.AtNight() {
 			first += seed.Rand(t).Int64N(usualSteps)
