@@ -179,7 +179,7 @@ func TestStallAtEveryStepOfAMove(t *testing.T) {
 // one that joins. By default, each fault strikes at one random step; at
 // night, at every step in turn.
 func atEveryStep(t *testing.T, faults scenarios) {
-	const usualSteps = 220
+	const usualSteps = 200 // A move takes a few more.
 	for name, fault := range faults {
 		first, last := int64(1), int64(math.MaxInt64)
 		if !tier.AtNight() {
