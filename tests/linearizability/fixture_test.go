@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -143,8 +144,8 @@ func limit(rng *rand.Rand) time.Duration {
 	return waitTimeout
 }
 
-// check fails the test and writes a visualization if the history is not
-// linearizable.
+// check fails the test and writes a visualization unless the history is
+// found to be linearizable.
 func check(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	t.Helper()
 	start := time.Now()
@@ -153,7 +154,10 @@ func check(t *testing.T, model porcupine.Model, history []porcupine.Operation) {
 	if result == porcupine.Ok {
 		return
 	}
-	path := filepath.Join(os.TempDir(), "metaetcd-"+t.Name()+".html")
+	path := filepath.Join(os.TempDir(), "metaetcd-"+strings.ReplaceAll(t.Name(), "/", "-")+".html")
 	require.NoError(t, porcupine.VisualizePath(model, info, path))
+	if result == porcupine.Unknown {
+		t.Fatalf("the check timed out without a verdict: see %s", path)
+	}
 	t.Fatalf("the history is not linearizable: see %s", path)
 }

@@ -1,6 +1,7 @@
 package linearizability
 
 import (
+	"strconv"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -10,10 +11,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rounds returns n, or 20 times n at night.
-func rounds(n int) int {
-	if tier.AtNight() {
-		return 20 * n
+// histories runs a test once, or 20 times at night. One history of that length
+// would not do, because the check's cost grows with its square.
+func histories(t *testing.T, test func(*testing.T)) {
+	if !tier.AtNight() {
+		test(t)
+		return
 	}
-	return n
+	for i := 0; i < 20 && !t.Failed(); i++ {
+		t.Run(strconv.Itoa(i), test)
+	}
 }

@@ -172,13 +172,13 @@ func (in registerInput) do(ctx context.Context, kv clientv3.KV) (out registerOut
 // linearizable, even if some are canceled.
 func TestRegisters(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testRegisters(t, noFaults, rounds(200))
+	histories(t, func(t *testing.T) { testRegisters(t, noFaults, 200) })
 }
 
 // TestRegistersWhileMembersRestart is TestRegisters with member outages.
 func TestRegistersWhileMembersRestart(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testRegisters(t, restartMembers, rounds(80))
+	histories(t, func(t *testing.T) { testRegisters(t, restartMembers, 80) })
 }
 
 func testRegisters(t *testing.T, fault func(*testing.T, *metaetcdtest.Cluster) (end func()), n int) {

@@ -281,13 +281,13 @@ func storeNames(t *testing.T, cluster *metaetcdtest.Cluster) []string {
 // state that existed.
 func TestStore(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testStore(t, noFaults, rounds(200))
+	histories(t, func(t *testing.T) { testStore(t, noFaults, 200) })
 }
 
 // TestStoreWhileMembersRestart is TestStore with member outages.
 func TestStoreWhileMembersRestart(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testStore(t, restartMembers, rounds(80))
+	histories(t, func(t *testing.T) { testStore(t, restartMembers, 80) })
 }
 
 func testStore(t *testing.T, fault func(*testing.T, *metaetcdtest.Cluster) (end func()), n int) {
