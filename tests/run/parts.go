@@ -57,9 +57,10 @@ var parts = []part{
 	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
 	{name: "long-histories", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
+	{name: "long-conformance", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
 	{name: "long-ownership", nightly: true, tier: tier.Long, holds: changesOwners},
 	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
-		return isLong(t) && t.below("tests") && !t.below(slices.Concat(faultSuites, historySuites)...) && !changesOwners(t)
+		return isLong(t) && t.below("tests") && !t.below(slices.Concat(faultSuites, historySuites)...) && !t.below(conformance) && !changesOwners(t)
 	}},
 
 	// The usual tests again, in other modes.
@@ -132,12 +133,15 @@ var defaultGC = []string{"GOGC=100"}
 // mover has two parts of its own, because it meets each fault at every step of a move.
 const mover = "internal/admin/reshard"
 
+// conformance fills a part with 200,000 requests.
+const conformance = "tests/conformance"
+
 var (
 	moveBenchmarks   = []string{"tests/bench/reshard", "tests/bench/resume"}
 	backupBenchmarks = []string{"tests/bench/backup", "tests/bench/fleet"}
 
 	faultSuites   = []string{"tests/faults", "tests/reshard"}
-	historySuites = []string{"tests/conformance", "tests/linearizability", "tests/integration"}
+	historySuites = []string{"tests/linearizability", "tests/integration"}
 	// clockSuites are the suites whose processes may hold the clock.
 	clockSuites = []string{
 		"tests/faults", "tests/client", "tests/conformance", "tests/ownership", "tests/integration", "tests/linearizability", "tests/recipes",
