@@ -5,8 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"net"
 	"net/url"
 	"os/exec"
 	"strconv"
@@ -88,27 +86,6 @@ func (t *tail) Write(p []byte) (int, error) {
 	*t = append(*t, p...)
 	*t = (*t)[max(0, len(*t)-tailBytes):]
 	return len(p), nil
-}
-
-// Servers use ports below the ephemeral range.
-const (
-	firstPort = 10_000
-	lastPort  = 32_767
-)
-
-// freeAddr returns an unused address that is unlikely to be taken before the
-// server binds it.
-func freeAddr() (string, error) {
-	var last error
-	for range 100 {
-		ln, err := net.Listen("tcp",
-			net.JoinHostPort("127.0.0.1", strconv.Itoa(firstPort+rand.IntN(lastPort-firstPort))))
-		if err == nil {
-			return ln.Addr().String(), ln.Close()
-		}
-		last = err
-	}
-	return "", last
 }
 
 func flags(cfg *embed.Config, client, peer string) []string {
