@@ -28,17 +28,18 @@ type tally struct {
 
 // TestOwnershipChanges has two to five processes start and stop writing at
 // random, while holders freeze or crash. Every guarantee holds, and no caller
-// sees an error. A long run covers an hour of simulated time and ten minutes of
-// real time.
+// sees an error. A long run covers twenty minutes of simulated time and ten of
+// real time, or more on a machine that is too slow for enough changes.
 func TestOwnershipChanges(t *testing.T) {
 	tier.Set(t, tier.CI)
+	const enoughRounds = 50
 	for name, tt := range map[string]struct {
 		on    runner
 		lasts time.Duration
-	}{"simulated": {simulated, time.Hour}, "real": {embedded, 10 * time.Minute}} {
+	}{"simulated": {simulated, 20 * time.Minute}, "real": {embedded, 10 * time.Minute}} {
 		t.Run(name, func(t *testing.T) {
 			sum, lasted := map[string]*tally{acquired: {}, released: {}, revoked: {}}, time.Duration(0)
-			for more := true; more; more = tier.AtNight() && lasted < tt.lasts && !t.Failed() {
+			for round := 0; round == 0 || tier.AtNight() && !t.Failed() && (lasted < tt.lasts || round < enoughRounds); round++ {
 				t.Run("", func(t *testing.T) { tt.on(t, func(w *world) { lasted += w.changeOwners(sum) }) })
 			}
 			t.Logf("%s of traffic", lasted.Round(time.Second))

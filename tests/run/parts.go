@@ -164,7 +164,7 @@ func in(named tier.Tier, dirs ...string) func(test) bool {
 
 func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.grows }
 
-// changesOwners chooses a test that fills a part with ten minutes of real time, and an hour of simulated time.
+// changesOwners chooses a test that fills a part with ten minutes of real time, and twenty of simulated time.
 func changesOwners(t test) bool {
 	return t.below("tests/ownership") && t.name == "TestOwnershipChanges"
 }
