@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261229073600-b0038556a29a
+	github.com/metaetcd/metaetcd v0.0.0-20261229104345-a3c8a86c5a2b
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229074233-67eb4cba529f
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10

@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/cmd/kube-apiserver
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261229073600-b0038556a29a
+	github.com/metaetcd/metaetcd v0.0.0-20261229104345-a3c8a86c5a2b
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229074233-67eb4cba529f
 	github.com/spf13/cobra v1.10.2
