@@ -7,7 +7,7 @@ require (
 	github.com/go-ini/ini v1.67.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261229104345-a3c8a86c5a2b
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229074233-67eb4cba529f
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229110637-0be1b9a9d20e
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
