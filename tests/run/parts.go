@@ -52,7 +52,9 @@ var parts = []part{
 
 	// The usual tests again, at their long sizes.
 	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
-	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(mover) && !stallsTheMover(t) }},
+	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && t.below(mover) && !stallsTheMover(t)
+	}},
 	{name: "long-stalls", nightly: true, tier: tier.Long, holds: stallsTheMover},
 	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
@@ -60,7 +62,8 @@ var parts = []part{
 	{name: "long-conformance", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
 	{name: "long-ownership", nightly: true, tier: tier.Long, holds: changesOwners},
 	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
-		return isLong(t) && t.below("tests") && !t.below(slices.Concat(faultSuites, historySuites)...) && !t.below(conformance) && !changesOwners(t)
+		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t)
+		return isLong(t) && t.below("tests") && !inAnotherPart
 	}},
 
 	// The usual tests again, in other modes.

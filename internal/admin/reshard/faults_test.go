@@ -107,7 +107,7 @@ func (i *interruption) wakeAndWait() {
 // the meta cluster without a move.
 type scenarios map[string]func(i *interruption)
 
-// In stalls, the mover is only late, and may have a rival meanwhile.
+// stalls only delay the mover. A second mover may run meanwhile.
 var stalls = scenarios{
 	"mover frozen": func(i *interruption) {
 		time.Sleep(3 * time.Second)
