@@ -17,6 +17,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
 
 const (
@@ -40,11 +42,11 @@ type process struct {
 }
 
 func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (instance, error) {
-	client, err := freeAddr()
+	client, err := port.FreeAddress()
 	if err != nil {
 		return nil, err
 	}
-	peer, err := freeAddr()
+	peer, err := port.FreeAddress()
 	if err != nil {
 		return nil, err
 	}

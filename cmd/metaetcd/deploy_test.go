@@ -2,11 +2,8 @@ package main
 
 import (
 	"flag"
-	"fmt"
 	"io"
 	"maps"
-	"math/rand/v2"
-	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -26,6 +23,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	etcdflags "go.etcd.io/etcd/pkg/v3/flags"
 	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
 
 const deployment = "../../deploy"
@@ -226,15 +225,9 @@ func startEtcd(t *testing.T, cfg *embed.Config) *embed.Etcd {
 	return etcd
 }
 
-// freeAddr returns an unused address. Its port is below the ephemeral range, so
-// the system does not assign it meanwhile.
 func freeAddr(t *testing.T) string {
 	t.Helper()
-	for {
-		ln, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000))) // unseeded: any free port
-		if err == nil {
-			require.NoError(t, ln.Close())
-			return ln.Addr().String()
-		}
-	}
+	address, err := port.FreeAddress()
+	require.NoError(t, err)
+	return address
 }

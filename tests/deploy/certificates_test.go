@@ -3,9 +3,6 @@ package deploy
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +16,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -158,13 +156,9 @@ func startEtcd(t *testing.T, flags []string) {
 	t.Cleanup(func() { _ = cmd.Wait() })
 }
 
-// freeURL returns an unused URL. Its port is below the ephemeral range, so the
-// system does not assign it meanwhile.
 func freeURL(t *testing.T) string {
-	for {
-		if ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 10_000+rand.IntN(20_000))); err == nil { // unseeded: any free port
-			require.NoError(t, ln.Close())
-			return "https://" + ln.Addr().String()
-		}
-	}
+	t.Helper()
+	address, err := port.FreeAddress()
+	require.NoError(t, err)
+	return "https://" + address
 }

@@ -84,6 +84,7 @@ var layers = []layer{
 	{name: "testutil/arch"},
 	{name: "testutil/tier", pure: true},
 	{name: "testutil/seed", imports: "testutil/tier", pure: true},
+	{name: "testutil/port", pure: true},
 	{name: "testutil/kvtest", pure: true},
 	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest testutil/seed"},
 	{name: "testutil/mode", imports: "clock engine"},

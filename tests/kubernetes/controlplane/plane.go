@@ -16,6 +16,8 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/util/cert"
 	"k8s.io/client-go/util/keyutil"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
 
 const (
@@ -47,7 +49,7 @@ type Server struct {
 func New(dir, logs string, servers int) (_ *Plane, err error) {
 	addresses := make([]string, servers)
 	for i := range addresses {
-		if addresses[i], err = FreeAddress(); err != nil {
+		if addresses[i], err = port.FreeAddress(); err != nil {
 			return nil, err
 		}
 	}
@@ -104,7 +106,7 @@ func (p *Plane) clientConfig(address string) *rest.Config {
 // Launch starts a server without waiting for it. command is the binary with the
 // flags of its store; Launch adds the others.
 func (p *Plane) Launch(s *Server, command []string) error {
-	host, port, err := net.SplitHostPort(s.address)
+	host, securePort, err := net.SplitHostPort(s.address)
 	if err != nil {
 		return err
 	}
@@ -113,7 +115,7 @@ func (p *Plane) Launch(s *Server, command []string) error {
 		reconciler = "none" // the others reject that address
 	}
 	process, err := StartProcess(s.log, slices.Concat(command, []string{
-		"--bind-address=" + host, "--advertise-address=" + host, "--secure-port=" + port,
+		"--bind-address=" + host, "--advertise-address=" + host, "--secure-port=" + securePort,
 		"--endpoint-reconciler-type=" + reconciler,
 		"--service-cluster-ip-range=10.0.0.0/24",
 		"--tls-cert-file=" + p.file("serving.crt"), "--tls-private-key-file=" + p.file("serving.key"),

@@ -4,13 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
-	"sync"
 	"syscall"
 	"time"
 )
@@ -111,28 +107,4 @@ func (p *Process) Kill() {
 func (p *Process) failure(err error) error {
 	out := p.Output()
 	return fmt.Errorf("%s: %w; its output ends with:\n%s", filepath.Base(p.log), err, out[max(0, len(out)-tailBytes):])
-}
-
-// Servers keep their port across restarts. It is below the ephemeral range, so
-// that no outgoing connection takes it meanwhile.
-const (
-	firstPort = 10_000
-	lastPort  = 32_767
-)
-
-var usedPorts sync.Map
-
-// FreeAddress returns an unused loopback address, and never the same twice.
-func FreeAddress() (address string, err error) {
-	for range 100 {
-		port := firstPort + rand.IntN(lastPort-firstPort) // unseeded: any free port
-		if _, used := usedPorts.LoadOrStore(port, true); used {
-			continue
-		}
-		var ln net.Listener
-		if ln, err = net.Listen("tcp", net.JoinHostPort(loopback, strconv.Itoa(port))); err == nil {
-			return ln.Addr().String(), ln.Close()
-		}
-	}
-	return "", fmt.Errorf("no free port: %w", err)
 }

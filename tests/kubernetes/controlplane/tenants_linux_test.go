@@ -20,6 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
@@ -116,7 +117,7 @@ func newLandlord(t *testing.T) *landlord {
 
 func freeURL(t *testing.T) string {
 	t.Helper()
-	address, err := controlplane.FreeAddress()
+	address, err := port.FreeAddress()
 	require.NoError(t, err)
 	return "https://" + address
 }

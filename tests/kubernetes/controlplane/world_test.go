@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
@@ -78,7 +79,7 @@ func newWorld(t *testing.T, p procedure, servers int) *world {
 	require.NoError(t, err)
 	t.Cleanup(w.plane.Kill)
 	for range servers {
-		address, err := controlplane.FreeAddress()
+		address, err := port.FreeAddress()
 		require.NoError(t, err)
 		w.serveURLs = append(w.serveURLs, "https://"+address)
 	}

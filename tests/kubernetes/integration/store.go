@@ -5,6 +5,7 @@ import (
 	"net"
 	"path/filepath"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
@@ -15,7 +16,7 @@ type store func(ctx context.Context, dir string) (address string, stop func(), e
 
 func devServer(binary string) store {
 	return func(ctx context.Context, dir string) (string, func(), error) {
-		address, err := controlplane.FreeAddress()
+		address, err := port.FreeAddress()
 		if err != nil {
 			return "", nil, err
 		}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
@@ -122,7 +123,7 @@ func (r *run) connectTo(ctx context.Context, file string) (_ func(int) []string,
 
 // startServe starts the `metaetcd serve` of one API server, and returns its URL.
 func (r *run) startServe(ctx context.Context, i int, file string) (string, error) {
-	address, err := controlplane.FreeAddress()
+	address, err := port.FreeAddress()
 	if err != nil {
 		return "", err
 	}

@@ -1,6 +1,8 @@
-package metaetcdtest
+// Package port chooses the addresses of the servers that tests start.
+package port
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"strconv"
@@ -8,7 +10,8 @@ import (
 	"sync/atomic"
 )
 
-// Servers use ports below the ephemeral range.
+// Servers keep their port across restarts. It is below the ephemeral range, so
+// that no outgoing connection takes it meanwhile.
 const (
 	firstPort = 10_000
 	portCount = 32_768 - firstPort
@@ -17,13 +20,13 @@ const (
 // A port looks free until its server has bound it, so a test process draws each
 // once before it repeats any. The order is random to keep clear of other processes.
 var (
-	portOrder  = sync.OnceValue(func() []int { return rand.Perm(portCount) })
+	portOrder  = sync.OnceValue(func() []int { return rand.Perm(portCount) }) // unseeded: any free port
 	portsDrawn atomic.Int64
 )
 
-// freeAddr returns an unused address that is unlikely to be taken before the
-// server binds it.
-func freeAddr() (string, error) {
+// FreeAddress returns an unused loopback address that is unlikely to be taken
+// before the server binds it.
+func FreeAddress() (string, error) {
 	var last error
 	for range 100 {
 		port := firstPort + portOrder()[portsDrawn.Add(1)%portCount]
@@ -33,5 +36,5 @@ func freeAddr() (string, error) {
 		}
 		last = err
 	}
-	return "", last
+	return "", fmt.Errorf("no free port: %w", last)
 }
