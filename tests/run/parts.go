@@ -101,7 +101,10 @@ var parts = []part{
 	{name: "install", nightly: true, tier: tier.Install},
 	{name: "robustness", nightly: true, tier: tier.Robustness},
 	{name: "etcdsuite", nightly: true, tier: tier.EtcdSuite, alone: true},
-	{name: "versions", nightly: true, tier: tier.Versions, alone: true},
+	{name: "versions", nightly: true, tier: tier.Versions, alone: true, holds: func(t test) bool {
+		return t.tier == tier.Versions && !mixesVersions(t)
+	}},
+	{name: "versions-mixed", nightly: true, tier: tier.Versions, alone: true, holds: mixesVersions},
 	{name: "s3", nightly: true, tier: tier.S3},
 	{name: "kube-storage", nightly: true, tier: tier.KubeStorage, alone: true},
 	kubeIntegration("kube-integration", "TestServerTestsEndAsOnEtcd"),
@@ -173,6 +176,10 @@ func changesOwners(t test) bool {
 }
 
 func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
+
+func mixesVersions(t test) bool {
+	return t.tier == tier.Versions && t.name == "TestSuitesOnAMixtureOfVersions"
+}
 
 func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
 

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,5 +11,10 @@ import (
 
 func TestSuitesOnEveryVersion(t *testing.T) {
 	tier.Set(t, tier.Versions)
-	require.NoError(t, run(t.Context(), []string{"-v"}))
+	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors, " ")}))
+}
+
+func TestSuitesOnAMixtureOfVersions(t *testing.T) {
+	tier.Set(t, tier.Versions)
+	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors, ",")}))
 }
