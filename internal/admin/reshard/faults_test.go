@@ -85,8 +85,9 @@ func (i *interruption) kill() {
 }
 
 // expireRegistrations ends the leases of all registrations, which never expire on
-// a fake etcd.
+// a fake etcd. One that is still on its way arrives first, or it would stay forever.
 func (i *interruption) expireRegistrations() {
+	time.Sleep(2 * maxDelay)
 	for _, key := range i.coordinator.Keys() {
 		if strings.HasPrefix(key, clock.Prefix+"process/") {
 			i.coordinator.Expire(i.coordinator.LeaseOf(key))

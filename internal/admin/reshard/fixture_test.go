@@ -23,9 +23,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
+const maxDelay = 2 * time.Millisecond
+
 // network delays every request a little, so that requests overtake each other.
 func network(t *testing.T) etcdfake.Interceptor {
-	return etcdfake.Faults{MaxDelay: 2 * time.Millisecond}.Interceptor(t)
+	return etcdfake.Faults{MaxDelay: maxDelay}.Interceptor(t)
 }
 
 // fleet is a coordinator and any number of fake etcds, in a synctest bubble.
