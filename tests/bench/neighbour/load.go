@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -90,6 +91,9 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	if err := s.start(ctx, o, t, meta); err != nil {
 		return nil, err
 	}
+	// The system would otherwise flush what a build or the last row has left at a
+	// time of its choice, and delay the servers' syncs.
+	syscall.Sync()
 	for n := range nodes {
 		if _, err := s.processes[0].leases.Put(ctx, node(n), "0"); err != nil {
 			return nil, err
