@@ -95,9 +95,17 @@ func (w *world) changeOwners(sum map[string]*tally) time.Duration {
 
 // acquire has a process write until it holds the clock.
 func (w *world) acquire(p *process) change {
+	const busyFor = 5 * time.Second
 	begin := time.Now()
 	w.write(p)
-	w.await("the clock is acquired", p.holds)
+	w.await("the clock is acquired", func() bool { return p.holds() || !w.simulated && time.Since(begin) > busyFor })
+	if !w.simulated && !p.holds() {
+		// A process keeps the clock shared while members are slow to respond, and five
+		// writers make them so under the race detector. One writer does not.
+		p.pause()
+		w.await("the clock is acquired by one writer", func() bool { w.requireServes(p); return p.holds() })
+		w.write(p)
+	}
 	time.Sleep(seed.N(w.t, 500*time.Millisecond))
 	if seed.N(w.t, 2) == 0 {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
