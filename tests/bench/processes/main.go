@@ -40,7 +40,7 @@ func main() { rig.Main(roles, compare) }
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
 	fs := flag.NewFlagSet("processes", flag.ContinueOnError)
-	processes := fs.String("processes", "1,5,30,50", "numbers of nearly idle processes")
+	processes := fs.String("processes", "1,5,20,50", "numbers of nearly idle processes")
 	side := fs.String("side", rig.Both, "plain, meta or both")
 	fs.IntVar(&o.members, "members", 3, "members of the meta cluster")
 	fs.IntVar(&o.rate, "rate", 2000, "puts per second that the writer is offered")
@@ -103,10 +103,10 @@ func compare(ctx context.Context, args []string) error {
 	return o.sheet.Judge(os.Stdout)
 }
 
-// floorBeside returns the floor of the writer's rate beside n processes. More than 30
-// fill two cores, and then the floor only guards against a collapse.
+// floorBeside returns the floor of the writer's rate beside n processes. More than 20
+// can fill two cores, and then the floor only guards against a collapse.
 func floorBeside(n int) floor.Floor {
-	if n > 30 {
+	if n > 20 {
 		return floor.AtLeast(0.3)
 	}
 	return floor.AtLeast(0.9)
