@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229141747-ffb2e586d541
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229110637-0be1b9a9d20e
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229144624-def44263d122
 	github.com/spf13/cobra v1.10.2
 	github.com/stretchr/testify v1.12.1
 	k8s.io/api v0.37.2

@@ -7,7 +7,7 @@ require (
 	github.com/go-ini/ini v1.67.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261229141747-ffb2e586d541
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229110637-0be1b9a9d20e
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229144624-def44263d122
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1

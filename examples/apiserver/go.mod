@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229141747-ffb2e586d541
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229110637-0be1b9a9d20e
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229144624-def44263d122
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/v3 v3.7.3
