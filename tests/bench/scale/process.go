@@ -6,8 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net"
-	"net/rpc"
 	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
@@ -53,50 +51,9 @@ func processRole(ctx context.Context, config []byte) (string, func() error, erro
 	if err != nil {
 		return "", nil, err
 	}
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
+	address, stop, err := rig.Offer(ctx, func(w Window) (Report, error) { return a.measure(ctx, side, w) })
 	if err != nil {
 		return "", nil, errors.Join(err, side.Close())
 	}
-	measure := service(func(w Window) (Report, error) { return a.measure(ctx, side, w) })
-	if err := rpc.RegisterName(roleProcess, measure); err != nil {
-		return "", nil, errors.Join(err, listener.Close(), side.Close())
-	}
-	go func() {
-		if conn, err := listener.Accept(); err == nil {
-			rpc.ServeConn(conn)
-		}
-	}()
-	return listener.Addr().String(), func() error { return errors.Join(listener.Close(), side.Close()) }, nil
-}
-
-// service is what a process offers its parent. net/rpc requires that the types
-// of its arguments are exported.
-type service func(Window) (Report, error)
-
-// Measure runs the load until the window ends.
-func (s service) Measure(w Window, r *Report) (err error) {
-	*r, err = s(w)
-	return err
-}
-
-// child is the parent's handle of a process.
-type child struct{ *rig.Child }
-
-func spawn(a assignment) (*child, error) {
-	c, err := rig.Spawn(roleProcess, a)
-	if err != nil {
-		return nil, err
-	}
-	return &child{c}, nil
-}
-
-func (c *child) measure(ctx context.Context, w Window) (r Report, err error) {
-	client, err := rpc.Dial("tcp", c.Answer)
-	if err != nil {
-		return r, err
-	}
-	defer func() { _ = client.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = client.Close() })()
-	err = client.Call(roleProcess+".Measure", w, &r)
-	return r, err
+	return address, func() error { return errors.Join(stop(), side.Close()) }, nil
 }

@@ -87,7 +87,7 @@ type run struct {
 	result
 	limit    limit
 	cluster  *rig.Cluster
-	children []*child
+	children []*rig.Child
 }
 
 // run measures a plain etcd, if members is 0, or a meta cluster.
@@ -121,7 +121,7 @@ func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err
 // connect starts the processes, and waits until all have opened the store.
 func (r *run) connect(o *options) error {
 	began := time.Now()
-	r.children = make([]*child, o.processes)
+	r.children = make([]*rig.Child, o.processes)
 	var g errgroup.Group
 	for i := range r.children {
 		a := assignment{Target: r.cluster.Target, Process: i, Writers: o.writersOn(r.members), Mixed: o.mixed}
@@ -129,7 +129,7 @@ func (r *run) connect(o *options) error {
 			a.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s, %s.prof", o.name, sizeName(r.members)))
 		}
 		g.Go(func() (err error) {
-			r.children[i], err = spawn(a)
+			r.children[i], err = rig.Spawn(roleProcess, a)
 			return err
 		})
 	}
@@ -144,7 +144,7 @@ func (r *run) load(ctx context.Context, w Window) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for i, c := range r.children {
 		g.Go(func() (err error) {
-			reports[i], err = c.measure(ctx, w)
+			reports[i], err = rig.Call[Report](ctx, c, w)
 			return err
 		})
 	}
