@@ -10,7 +10,7 @@
 // It needs Linux for the processor times, and 6 GB of disk.
 //
 //	make bench NAME=fleet
-//	make bench NAME=fleet BENCH='-objects 50000 -leases 13000 -warmup 4s -side meta -profile /tmp'
+//	make bench NAME=fleet BENCH='-objects 50000 -leases 13000 -side meta -profile /tmp'
 package main
 
 import (
@@ -32,7 +32,7 @@ type options struct {
 
 	leases, objects    int
 	processes, writers int
-	warmup, duration   time.Duration
+	duration           time.Duration
 	logBytes           int64
 	side, profiles     string
 	layout             rig.Layout
@@ -53,7 +53,6 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.objects, "objects", 1_000_000, "other objects of 1 KiB")
 	fs.IntVar(&o.processes, "processes", 3, "processes that renew leases")
 	fs.IntVar(&o.writers, "writers", 128, "concurrent renewals in each process")
-	fs.DurationVar(&o.warmup, "warmup", 20*time.Second, "time for connecting, and for renewing each lease once")
 	fs.DurationVar(&o.duration, "duration", 10*time.Second, "time of each measurement")
 	fs.Int64Var(&o.logBytes, "log-bytes", 0, "Config.LogBytes; 0: the default")
 	fs.StringVar(&o.side, "side", "", "measure only `plain` or meta")
@@ -65,8 +64,8 @@ func parse(args []string) (*options, error) {
 	}
 	o.sheet = floor.NewSheet(fs)
 	switch {
-	case o.processes < 1 || o.writers < 1 || o.objects < 1 || o.warmup <= 0 || o.duration <= 0:
-		return nil, errors.New("-processes, -writers, -objects, -warmup and -duration must be positive")
+	case o.processes < 1 || o.writers < 1 || o.objects < 1 || o.duration <= 0:
+		return nil, errors.New("-processes, -writers, -objects and -duration must be positive")
 	case o.leases < o.processes*o.writers:
 		return nil, errors.New("-leases must give each writer a lease")
 	case o.side != "" && o.side != rig.Plain && o.side != rig.Meta:

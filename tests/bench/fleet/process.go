@@ -42,24 +42,23 @@ func starterRole(ctx context.Context, config []byte) (string, func() error, erro
 // assignment is the work of a process that behaves like an API server.
 type assignment struct {
 	Target     rig.Target
-	Watched    string      // a prefix, watched with previous values
-	First, End int         // the numbers of the leases that it renews
-	Writers    int         // 0 if it only watches
-	Marks      []time.Time // when it takes samples; it ends at the last
-	Profile    string      // the file for a CPU profile between the first and the last
+	Watched    string // a prefix, watched with previous values
+	First, End int    // the numbers of the leases that it renews
+	Writers    int    // 0 if it only watches
 }
 
-// sample is what a process has done since its start.
-type sample struct {
+// Window asks a process to measure itself, from now on.
+type Window struct {
+	Duration time.Duration
+	Profile  string // the file for a CPU profile; empty: none
+}
+
+// Report is what processes have done during a window.
+type Report struct {
 	Renewals, Events int64
 	Allocations      int64 // requests for stamps
 	CPU              time.Duration
-}
-
-// report is what a process has measured.
-type report struct {
-	Samples []sample // one for each mark
-	Heap    uint64   // live bytes at the last
+	Heap             uint64 // live bytes at its end, of the process that has most
 }
 
 // process is a running assignment.
@@ -68,8 +67,12 @@ type process struct {
 	side             *rig.Side
 	metrics          *prometheus.Registry
 	renewals, events atomic.Int64
+	// ready gets a value when the watch runs, and when a writer has renewed each of its leases.
+	ready chan struct{}
 }
 
+// processRole responds once it watches, and has renewed each of its leases. It
+// continues with both until it is stopped, and measures itself on request.
 func processRole(ctx context.Context, config []byte) (_ string, _ func() error, err error) {
 	p := &process{metrics: prometheus.NewRegistry()}
 	if err := json.Unmarshal(config, &p.assignment); err != nil {
@@ -79,24 +82,33 @@ func processRole(ctx context.Context, config []byte) (_ string, _ func() error, 
 	if p.side, err = p.Target.Open(ctx); err != nil {
 		return "", nil, err
 	}
+	p.ready = make(chan struct{}, 1+p.Writers)
 	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	go func() { cancel(p.watch(ctx)) }()
 	if p.Writers > 0 {
 		go func() { cancel(p.renew(ctx)) }()
 	}
-	r, err := p.observe(ctx)
+	for range cap(p.ready) {
+		select {
+		case <-p.ready:
+		case <-ctx.Done():
+			return "", nil, errors.Join(context.Cause(ctx), p.side.Close())
+		}
+	}
+	address, stop, err := rig.Offer(ctx, func(w Window) (Report, error) { return p.measure(ctx, w) })
 	if err != nil {
 		return "", nil, errors.Join(err, p.side.Close())
 	}
-	line, err := json.Marshal(r)
-	return string(line), p.side.Close, err
+	return address, func() error { return errors.Join(stop(), p.side.Close()) }, nil
 }
 
 func (p *process) watch(ctx context.Context) error {
-	for resp := range p.side.Watch(ctx, p.Watched, clientv3.WithPrefix(), clientv3.WithPrevKV()) {
+	for resp := range p.side.Watch(ctx, p.Watched, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify()) {
 		if err := resp.Err(); err != nil {
 			return fmt.Errorf("watch: %w", err)
+		}
+		if resp.Created {
+			p.ready <- struct{}{}
 		}
 		p.events.Add(int64(len(resp.Events)))
 	}
@@ -114,11 +126,8 @@ func (p *process) renew(ctx context.Context) error {
 		revisions[i] = kv.ModRevision
 	}
 	value := load.Value(leaseBytes)
-	return load.Each(ctx, p.Writers, p.Writers, func(ctx context.Context, writer int) error {
-		for i := writer; ; i += p.Writers {
-			if i >= len(revisions) {
-				i = writer
-			}
+	renewEach := func(ctx context.Context, writer int) error {
+		for i := writer; i < len(revisions); i += p.Writers {
 			key := leaseKey(p.First + i)
 			resp, err := p.side.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revisions[i])).
 				Then(clientv3.OpPut(key, value)).Else(clientv3.OpGet(key)).Commit()
@@ -131,39 +140,54 @@ func (p *process) renew(ctx context.Context) error {
 			revisions[i] = resp.Header.Revision
 			p.renewals.Add(1)
 		}
+		return nil
+	}
+	return load.Each(ctx, p.Writers, p.Writers, func(ctx context.Context, writer int) error {
+		if err := renewEach(ctx, writer); err != nil {
+			return err
+		}
+		p.ready <- struct{}{}
+		for {
+			if err := renewEach(ctx, writer); err != nil {
+				return err
+			}
+		}
 	})
 }
 
-// observe takes the samples.
-func (p *process) observe(ctx context.Context) (r report, err error) {
-	if time.Now().After(p.Marks[0]) {
-		return r, errors.New("the measurement began before the process had connected")
-	}
-	for i, mark := range p.Marks {
-		if err := sleepUntil(ctx, mark); err != nil {
-			return r, err
-		}
-		s, err := p.sample()
+func (p *process) measure(ctx context.Context, w Window) (Report, error) {
+	if w.Profile != "" {
+		stop, err := startProfile(w.Profile)
 		if err != nil {
-			return r, err
+			return Report{}, err
 		}
-		r.Samples = append(r.Samples, s)
-		if i == 0 && p.Profile != "" {
-			stop, err := startProfile(p.Profile)
-			if err != nil {
-				return r, err
-			}
-			defer stop()
-		}
+		defer stop()
+	}
+	before, err := p.sinceStart()
+	if err != nil {
+		return Report{}, err
+	}
+	if err := sleep(ctx, w.Duration); err != nil {
+		return Report{}, err
+	}
+	after, err := p.sinceStart()
+	if err != nil {
+		return Report{}, err
 	}
 	runtime.GC()
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
-	r.Heap = memory.HeapAlloc
-	return r, nil
+	return Report{
+		Renewals:    after.Renewals - before.Renewals,
+		Events:      after.Events - before.Events,
+		Allocations: after.Allocations - before.Allocations,
+		CPU:         after.CPU - before.CPU,
+		Heap:        memory.HeapAlloc,
+	}, nil
 }
 
-func (p *process) sample() (s sample, err error) {
+// sinceStart returns what the process has done so far, without its heap.
+func (p *process) sinceStart() (s Report, err error) {
 	s.Renewals, s.Events = p.renewals.Load(), p.events.Load()
 	if s.CPU, err = load.ProcessTime(0); err != nil {
 		return s, err
@@ -177,9 +201,9 @@ func (p *process) sample() (s sample, err error) {
 	return s, err
 }
 
-func sleepUntil(ctx context.Context, t time.Time) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
-	case <-time.After(time.Until(t)):
+	case <-time.After(d):
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)

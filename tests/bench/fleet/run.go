@@ -2,15 +2,12 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
@@ -19,20 +16,15 @@ import (
 const (
 	starts       = 5
 	healthChecks = 32
-	// joinTime is the time for the watching processes to start under load.
-	joinTime = 3 * time.Second
 )
 
-// result is what one side has measured. Its marks 0 and 1 enclose the time
-// with only the writing processes, and 2 and 3 that with the watching ones too.
+// result is what one side has measured.
 type result struct {
 	startSmall, start, list, health time.Duration
 
-	window             time.Duration // between two marks
-	renewers           []report
-	watcher, bystander report          // with only the last two marks
-	store, coordinator []time.Duration // processor times at each mark; store has the leases
-	busy               float64         // processors, between the first two
+	alone  usage         // with only the renewing processes
+	join   time.Duration // until the two watching processes were ready, under that load
+	joined usage         // with them too
 }
 
 // run is the measurement of one side.
@@ -149,65 +141,4 @@ func (r *run) profile(name string) string {
 		return ""
 	}
 	return filepath.Join(r.profiles, name+".prof")
-}
-
-func (r *run) measureRenewals(ctx context.Context) error {
-	marks := []time.Time{time.Now().Add(r.warmup)}
-	for _, d := range []time.Duration{r.duration, joinTime, r.duration} {
-		marks = append(marks, marks[len(marks)-1].Add(d))
-	}
-	r.window, r.renewers = r.duration, make([]report, r.processes)
-	g, ctx := errgroup.WithContext(ctx)
-	spawn := func(name string, at time.Time, a assignment, to *report) {
-		a.Target, a.Profile = r.cluster.Target, r.profile(name)
-		g.Go(func() error {
-			if err := sleepUntil(ctx, at); err != nil {
-				return err
-			}
-			child, err := rig.Spawn(roleProcess, a)
-			if err != nil {
-				return err
-			}
-			return errors.Join(json.Unmarshal([]byte(child.Answer), to), child.Stop())
-		})
-	}
-	for i := range r.processes {
-		spawn(fmt.Sprint("writer-", i), time.Now(), assignment{
-			Watched: leasePrefix,
-			First:   i * r.leases / r.processes,
-			End:     (i + 1) * r.leases / r.processes,
-			Writers: r.writers,
-			Marks:   marks,
-		}, &r.renewers[i])
-	}
-	spawn("watcher", marks[1], assignment{Watched: leasePrefix, Marks: marks[2:]}, &r.watcher)
-	spawn("bystander", marks[1], assignment{Watched: objectPrefix, Marks: marks[2:]}, &r.bystander)
-	g.Go(func() error { return r.observeServers(ctx, marks) })
-	return g.Wait()
-}
-
-func (r *run) observeServers(ctx context.Context, marks []time.Time) error {
-	var machine load.CPU
-	for i, mark := range marks {
-		if err := sleepUntil(ctx, mark); err != nil {
-			return err
-		}
-		first, err := load.ProcessTime(r.cluster.Lessor().PID)
-		if err != nil {
-			return err
-		}
-		store, coordinator := first, time.Duration(0)
-		if r.side == rig.Meta {
-			coordinator = first
-			if store, err = load.ProcessTime(r.cluster.Member(0).PID); err != nil {
-				return err
-			}
-		}
-		r.store, r.coordinator = append(r.store, store), append(r.coordinator, coordinator)
-		if i == 1 {
-			r.busy = machine.Busy()
-		}
-		machine = load.StartCPU()
-	}
-	return nil
 }

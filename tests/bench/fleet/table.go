@@ -10,18 +10,6 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 )
 
-// between returns what processes have done from a mark to the next.
-func between(mark int, reports ...report) (sum sample) {
-	for _, r := range reports {
-		from, to := r.Samples[mark], r.Samples[mark+1]
-		sum.Renewals += to.Renewals - from.Renewals
-		sum.Events += to.Events - from.Events
-		sum.Allocations += to.Allocations - from.Allocations
-		sum.CPU += to.CPU - from.CPU
-	}
-	return sum
-}
-
 // each returns the microseconds of d for each of n things, or 0 without any.
 func each(d time.Duration, n int64) float64 {
 	if n == 0 {
@@ -38,28 +26,24 @@ type figure struct {
 }
 
 func (r *result) figures() []figure {
-	alone, joined := between(0, r.renewers...), between(2, r.renewers...)
-	watcher, bystander := between(0, r.watcher), between(0, r.bystander)
-	coordinator := r.coordinator[1] - r.coordinator[0]
-	var heap uint64
-	for _, p := range r.renewers {
-		heap = max(heap, p.Heap)
-	}
+	alone, joined := r.alone.renewers, r.joined.renewers
+	watcher, bystander := r.joined.watcher, r.joined.bystander
 	var none floor.Floor
 	return []figure{
-		{"renewals per second", float64(alone.Renewals) / r.window.Seconds(), floor.AtLeast(0.9)},
+		{"renewals per second", float64(alone.Renewals) / r.alone.duration.Seconds(), floor.AtLeast(0.9)},
 		{"  events per renewal", float64(alone.Events) / float64(alone.Renewals), none},
-		{"  busy processors", r.busy, none},
+		{"  busy processors", r.alone.busy, none},
 		{"new process until its first write, ms", r.start.Seconds() * 1000, none},
 		{"  with a tenth of the keys", r.startSmall.Seconds() * 1000, none},
+		{"two new processes until they watch, under load, ms", r.join.Seconds() * 1000, none},
 		{"check of all clusters' health, ms", r.health.Seconds() * 1000, none},
 		{"list of all objects, s", r.list.Seconds(), floor.AtMost(1.5)},
-		{"largest live heap of a renewing process, MiB", float64(heap) / (1 << 20), none},
+		{"largest live heap of a renewing process, MiB", float64(joined.Heap) / (1 << 20), none},
 		{"µs of the renewing processes per renewal", each(alone.CPU, alone.Renewals), none},
-		{"µs of the leases' etcd per renewal", each(r.store[1]-r.store[0], alone.Renewals), none},
-		{"  with the two watching processes", each(r.store[3]-r.store[2], joined.Renewals), none},
-		{"µs of the coordinator per renewal", each(coordinator, alone.Renewals), none},
-		{"  per allocation of stamps", each(coordinator, alone.Allocations), none},
+		{"µs of the leases' etcd per renewal", each(r.alone.store, alone.Renewals), none},
+		{"  with the two watching processes", each(r.joined.store, joined.Renewals), none},
+		{"µs of the coordinator per renewal", each(r.alone.coordinator, alone.Renewals), none},
+		{"  per allocation of stamps", each(r.alone.coordinator, alone.Allocations), none},
 		{"µs of a process that watches the leases, per event", each(watcher.CPU, watcher.Events), none},
 		{"µs of a process that watches other keys, per renewal", each(bystander.CPU, joined.Renewals), none},
 	}
