@@ -15,6 +15,7 @@ import (
 
 const (
 	starts       = 5
+	lists        = 3
 	healthChecks = 32
 )
 
@@ -120,6 +121,7 @@ func (r *run) measureHealth(ctx context.Context) error {
 	})
 }
 
+// measureList finds the median time of a list of all objects.
 func (r *run) measureList(ctx context.Context) error {
 	if path := r.profile("list"); path != "" {
 		stop, err := startProfile(path)
@@ -129,9 +131,18 @@ func (r *run) measureList(ctx context.Context) error {
 		defer stop()
 	}
 	return r.with(ctx, func(side *rig.Side) error {
-		began := time.Now()
-		defer func() { r.list = time.Since(began) }()
-		return list(ctx, side, r.objects)
+		var times []time.Duration
+		for range lists {
+			began := time.Now()
+			if err := list(ctx, side, r.objects); err != nil {
+				return err
+			}
+			times = append(times, time.Since(began).Round(time.Millisecond))
+		}
+		fmt.Fprintf(os.Stderr, "%-5s lists took %v\n", r.side, times)
+		slices.Sort(times)
+		r.list = times[lists/2]
+		return nil
 	})
 }
 
