@@ -30,20 +30,20 @@ test: ## the quick tier: unit and model tests, and short runs on real etcd serve
 	@$(TIERS) quick
 
 .PHONY: test-all
-test-all: ## the rest of CI's tests: the next three targets
-	@$(TIERS) race ci sample
-
-.PHONY: test-race
-test-race: ## the quick tests of the library and the server, with the race detector
-	@$(TIERS) race
+test-all: ## the rest of CI's tests: the next two targets
+	@$(TIERS) ci sample
 
 .PHONY: test-integration
 test-integration: ## the tests that name CI as their tier (RUN='tests/faults TestBank')
 	@$(TIERS) ci
 
 .PHONY: test-sample
-test-sample: ## the few nightly tests that the commit's hash chooses
+test-sample: ## what the commit's hash chooses: a third of test-race, and a few other nightly tests
 	@$(TIERS) sample
+
+.PHONY: test-race
+test-race: ## the quick tests of the library and the server, with the race detector
+	@$(TIERS) race
 
 .PHONY: test-releases
 test-releases: RUN = ^tests/releases

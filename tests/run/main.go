@@ -7,7 +7,7 @@
 //	go run ./tests/run -list nightly
 //
 // Beside the names in parts.go, it takes nightly for all nightly parts, and
-// sample for the few nightly tests that the commit's hash chooses.
+// sample for the nightly tests that the commit's hash chooses.
 package main
 
 import (
@@ -130,6 +130,7 @@ func (r *runner) plan(ctx context.Context, names []string, filter *regexp.Regexp
 			if err != nil {
 				return nil, fmt.Errorf("the sample needs a commit: %w", err)
 			}
+			add(quickRace, drawRaced(string(commit), all))
 			add(drawSample(string(commit), all))
 			continue
 		}

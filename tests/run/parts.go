@@ -44,11 +44,13 @@ func (p part) has(t test) bool {
 // (golang/go#78156). It finds races with one too.
 var race = []string{"-race", "-cpu=1"}
 
+// quickRace is the part of which CI runs a share for every commit.
+var quickRace = part{name: "race", nightly: true, tier: tier.Quick, flags: race, holds: isInRace}
+
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
 	{name: "quick", tier: tier.Quick},
 	{name: "ci", tier: tier.CI},
-	{name: "race", tier: tier.Quick, flags: race, holds: racedInCI},
 
 	// The usual tests again, at their long sizes.
 	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
@@ -67,11 +69,12 @@ var parts = []part{
 	}},
 
 	// The usual tests again, in other modes.
+	quickRace,
 	{name: "race-library", nightly: true, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
-		return isRaceable(t) && t.pkg.library && !racedInCI(t)
+		return isRaceable(t) && t.pkg.library && !isInRace(t)
 	}},
 	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
-		return isRaceable(t) && !racedInCI(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/faults", "tests/ownership")
+		return isRaceable(t) && !isInRace(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/faults", "tests/ownership")
 	}},
 	{
 		name: "secure", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
@@ -183,7 +186,7 @@ func mixesVersions(t test) bool {
 
 func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
 
-// racedInCI chooses the quick tests of the library and of the server.
-func racedInCI(t test) bool {
+// isInRace chooses the quick tests of the library and of the server.
+func isInRace(t test) bool {
 	return isRaceable(t) && t.tier == tier.Quick && (t.pkg.library || t.below("cmd/metaetcd/internal/server"))
 }

@@ -123,6 +123,30 @@ func TestTheSampleRotatesWithTheCommit(t *testing.T) {
 	}
 }
 
+func TestEachCommitRacesAShareOfEveryPackage(t *testing.T) {
+	_, tests := repository(t)
+	raced := choose(tests, quickRace.has)
+	perPackage := func(tests []test) map[string]int {
+		counts := map[string]int{}
+		for _, test := range tests {
+			counts[test.pkg.path]++
+		}
+		return counts
+	}
+	drawn := map[string]bool{}
+	for commit := range 30 {
+		share := drawRaced(fmt.Sprint(commit), tests)
+		counts := perPackage(share)
+		for name, all := range perPackage(raced) {
+			require.InDelta(t, float64(all)/raceShares, counts[name], 0.99, name)
+		}
+		for _, test := range share {
+			drawn[test.String()] = true
+		}
+	}
+	require.Len(t, drawn, len(raced))
+}
+
 func TestReadingATestFile(t *testing.T) {
 	read := func(source string) (*goPackage, map[string]tier.Tier, error) {
 		file := filepath.Join(t.TempDir(), "a_test.go")
