@@ -121,7 +121,8 @@ func (r *run) measureHealth(ctx context.Context) error {
 	})
 }
 
-// measureList finds the median time of a list of all objects.
+// measureList finds the median time of a list of all objects. The first one after
+// the keys are created can take twice as long as the others, on either side.
 func (r *run) measureList(ctx context.Context) error {
 	if path := r.profile("list"); path != "" {
 		stop, err := startProfile(path)
