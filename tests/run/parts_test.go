@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"go/build"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -18,10 +20,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
+// testsOfTheRepository is shared, because finding them takes seconds.
+var testsOfTheRepository = sync.OnceValues(func() ([]test, error) {
+	root, err := findRoot(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	return findTests(context.Background(), root)
+})
+
 func repository(t *testing.T) (root string, tests []test) {
 	root, err := findRoot(t.Context())
 	require.NoError(t, err)
-	tests, err = findTests(t.Context(), root)
+	tests, err = testsOfTheRepository()
 	require.NoError(t, err)
 	return root, tests
 }
