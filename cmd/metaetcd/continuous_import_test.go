@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // An import of the newest state is interrupted, and resumes after the backup has
 // grown. It begins above all revisions of the backup.
 func TestImportOfABackupThatGrows(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	source := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	cli, dir, waiting := source.Client(t), t.TempDir(), bounded(t)

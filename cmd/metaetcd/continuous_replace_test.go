@@ -11,12 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // A member is lost twice while the backup runs, over TLS and as a user who is not
 // root. The first replacement is empty, and the second brings its keys back.
 func TestBackupOutlastsReplacements(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity(),
 		metaetcdtest.WithPlacement(

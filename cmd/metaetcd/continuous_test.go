@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -70,6 +71,7 @@ func backupSpans(t *testing.T, dir string) []backupSpan {
 }
 
 func TestContinuousBackup(t *testing.T) {
+	tier.Set(t, tier.CI)
 	dir := filepath.Join(t.TempDir(), "new", "backup")
 	backUpAndRestore(t, dir)
 

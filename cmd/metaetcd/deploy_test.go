@@ -25,6 +25,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/port"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const deployment = "../../deploy"
@@ -107,6 +108,7 @@ func TestUnits(t *testing.T) {
 // second metaetcd with the configuration file for systemd. metaetcd must accept
 // only user certificates, and the etcd clusters only metaetcd's.
 func TestDeployment(t *testing.T) {
+	tier.Set(t, tier.CI)
 	if _, err := exec.LookPath("openssl"); err != nil {
 		t.Log("without openssl there are no certificates, and nothing can be started")
 		return

@@ -135,6 +135,7 @@ func (s *repairSite) keepWriting(processes []*metaetcd.Client) (stop func() []in
 }
 
 func TestRepair(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, running := range map[string]bool{"under writing processes": true, "before processes start": false} {
 		t.Run(name, func(t *testing.T) {
 			s := newRepairSite(t)

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/member"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -45,6 +46,7 @@ func TestReplaceUsage(t *testing.T) {
 
 // Bad input is refused before anything is written to any cluster.
 func TestReplaceRefusesBadInput(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	d := newDrill(t, []int{1}, drillSize{keys: 5, leases: 1})
 	victim, used := d.victims[0], d.cluster.Spare()

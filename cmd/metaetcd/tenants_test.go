@@ -79,6 +79,7 @@ func (c *tenants) login(to *served, user string) *clientv3.Client {
 }
 
 func TestRolesAreRevokedOnFullMembers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	c, ctx := newTenants(t), t.Context()
 	root, ann := c.login(c.first, "root"), c.login(c.serve(), "ann")

@@ -37,6 +37,7 @@ var faults = map[string]func(*incident){
 }
 
 func TestTwoFaults(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	strikeTwice(t, "erase+wipe", false)
 }

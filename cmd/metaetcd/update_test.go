@@ -10,11 +10,13 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // A member that was added gets another address.
 func TestMemberUpdate(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 	cfg, added := cluster.Config(), cluster.Spare()

@@ -46,6 +46,7 @@ func TestProtocolHolds(t *testing.T) {
 
 // Processes acquire, release and revoke the clock.
 func TestProtocolHoldsWithAHeldClock(t *testing.T) {
+	tier.Set(t, tier.CI)
 	acquired, released, revoked := 0, 0, 0
 	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, heldClockSettings())
@@ -81,6 +82,7 @@ var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hPro
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
 func TestRulesAreNeeded(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for rule, violation := range map[string]string{
 		"sCount":     "",
 		"sLock":      "",

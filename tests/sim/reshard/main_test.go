@@ -80,6 +80,7 @@ var violationsWithSuccessions = map[string]string{
 }
 
 func TestRulesAreNeeded(t *testing.T) {
+	tier.Set(t, tier.CI)
 	testRules(t, violations, Settings{})
 	testRules(t, violationsWithLosses, Settings{losses: true})
 	testRules(t, violationsWithSuccessions, Settings{losses: true, successions: true})

@@ -17,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // histories leave authentication disabled, with the users of addUsers.
@@ -133,6 +134,7 @@ func TestKeepAlivesNeedNoMember(t *testing.T) {
 
 // The server hears nothing of the change until its requests have begun.
 func TestEnablingReachesAServerThatHasNotNoticed(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, history := range histories {
 		for _, earlierRelease := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", earlier release ", earlierRelease), func(t *testing.T) {

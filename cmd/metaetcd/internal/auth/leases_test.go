@@ -14,6 +14,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 var errDenied = rpctypes.ErrGRPCPermissionDenied
@@ -31,6 +33,7 @@ func (p *process) grantMany(ctx context.Context, n int64) (ids []int64) {
 }
 
 func TestHoldersWaitForNoMember(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for name, c := range map[string]struct {
 		begin    func(*cluster)
 		stranger codes.Code // for a lease whose only key is on that member

@@ -17,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -47,6 +48,7 @@ func TestTTLInALaterSegment(t *testing.T) {
 
 // The run is down while a member is removed, whose etcd is then lost.
 func TestCatchUpThatCannotFinish(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	s := &site{t: t, config: cluster.Config, target: newMemory()}

@@ -21,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // setUsers replaces the users, and returns the key of the tokens.
@@ -272,6 +273,7 @@ func TestUnavailableMember(t *testing.T) {
 // A run reads no more than one segment while its target fails, and then catches
 // up.
 func TestTargetThatIsFull(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	s := newSite(t)
 	cli := s.client()
@@ -358,6 +360,7 @@ func TestDeletedFilesAreReplaced(t *testing.T) {
 }
 
 func TestOnlyOneHistory(t *testing.T) {
+	tier.Set(t, tier.CI)
 	// rolledBack returns a site whose members have lost the end of its backup.
 	rolledBack := func(t *testing.T) (s *site, lost int64) {
 		s = newSite(t)

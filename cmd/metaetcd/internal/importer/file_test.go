@@ -26,6 +26,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/importer"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -139,6 +140,7 @@ func TestImportOfARawDatabase(t *testing.T) {
 // A pair that its member would reject fails the import before anything is
 // written. The error names the key, and a limit that is high enough.
 func TestPairsTooLargeForTheMembers(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity())
 	var file string

@@ -13,12 +13,14 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
 // An import is interrupted after more and more requests while the source
 // changes. Each run resumes until the meta cluster exists.
 func TestInterruptedImport(t *testing.T) {
+	tier.Set(t, tier.CI)
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
 	fillSource(t, source, 1_000)
 	var left atomic.Int64

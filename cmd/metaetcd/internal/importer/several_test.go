@@ -17,6 +17,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -102,6 +103,7 @@ func saved(t *testing.T, cli *clientv3.Client) string {
 }
 
 func TestImportFromSeveralSources(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	ctx, o := t.Context(), newOverrides(t)
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
@@ -172,6 +174,7 @@ func TestImportFromSeveralSources(t *testing.T) {
 // Both sources change while they are followed, and one does so during the cutover.
 // A run that resumes after the cutover notices a write to the lower one.
 func TestFollowingSeveralSources(t *testing.T) {
+	tier.Set(t, tier.CI)
 	t.Parallel()
 	o, cut := newOverrides(t), make(chan struct{})
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())

@@ -21,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -120,6 +121,7 @@ func (w *fixture) newKey(owned bool) string {
 // Each kind of corruption causes exactly one finding, which disappears when it
 // is undone.
 func TestEachCorruptionIsFound(t *testing.T) {
+	tier.Set(t, tier.CI)
 	w := newFixture(t)
 	require.Empty(t, w.check())
 	m, coordinator := w.members[1], w.cfg.Coordinator
@@ -222,6 +224,7 @@ func TestMissingLeaseAndWrongConfig(t *testing.T) {
 
 // Concurrent activity causes no findings.
 func TestInUse(t *testing.T) {
+	tier.Set(t, tier.CI)
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithUnsafeNoFsync())
 	cli := cluster.Client(t)
 	ctx, cancel := context.WithCancel(t.Context())
