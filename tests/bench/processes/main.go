@@ -76,7 +76,8 @@ func compare(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	out := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
+	// Each row is printed when it is known, so only a least width keeps the columns aligned.
+	out := tabwriter.NewWriter(os.Stdout, 11, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(out, "processes\tside\tputs/s\t× plain\tput p50\tp99\tevent p50\tp99\tget p50\tp99\traises\tfenced\treceived KiB/s\t")
 	for _, n := range o.processes {
 		plain := 0.0
