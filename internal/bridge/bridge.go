@@ -1,7 +1,7 @@
 // Package bridge calls etcd's gRPC services in process. It adapts the generated
 // server interfaces to the generated client interfaces, so that
-// clientv3.NewKVFromKVClient, NewWatchFromWatchClient and
-// NewLeaseFromLeaseClient work without a network.
+// clientv3.NewKVFromKVClient and NewLeaseFromLeaseClient work without a network.
+// For watches, use [NewWatcher].
 //
 // The bridge behaves like a connection, with these exceptions:
 //

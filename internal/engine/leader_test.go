@@ -205,3 +205,40 @@ func TestRequireLeaderWatches(t *testing.T) {
 		healthy.requireReconnect(rev)
 	})
 }
+
+// TestRejectionsDoNotEmptyAStream checks that a watcher is rejected only as the
+// first of its stream, or beside one that goes on. clientv3 could deadlock otherwise.
+func TestRejectionsDoNotEmptyAStream(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		a, b := w.Key(0, 0), w.Key(1, 0)
+		loseLeader(t, w, 1)
+
+		// The stream lasts while the client resumes, since the next watcher may be served.
+		lost := openLeaderStream(t, w.Engine)
+		require.True(t, lost.create(b).Canceled)
+		for range 30 {
+			require.False(t, lost.create(b).Canceled)
+			time.Sleep(100 * time.Millisecond)
+		}
+		_, err := lost.Recv()
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+
+		mixed := openLeaderStream(t, w.Engine, a)
+		require.True(t, mixed.create(b).Canceled)
+		require.True(t, mixed.create(b).Canceled)
+		require.NoError(t, mixed.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{}}}))
+		require.True(t, mixed.next().Canceled)
+		require.False(t, mixed.create(b).Canceled)
+		_, err = mixed.Recv()
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+	})
+}
+
+// loseLeader returns when a member counts as having no leader.
+func loseLeader(t *testing.T, w fakemeta.World, member int) {
+	t.Helper()
+	stream := openLeaderStream(t, w.Engine, w.Key(member, 0))
+	w.Cluster.Members[member].SetDown(true)
+	_, err := stream.Recv()
+	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+}

@@ -1,11 +1,16 @@
 package client
 
 import (
+	"strconv"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -63,6 +68,74 @@ func TestRequireLeader(t *testing.T) {
 	put(t, meta, lost, "accepted")
 	for _, w := range waiting {
 		require.Equal(t, "accepted", string(take(t, w, 1)[0].Kv.Value))
+	}
+}
+
+// TestEveryRejectedWatchReturns checks that clientv3 survives the rejection of new
+// watches, be it followed by another rejection or by the end of the stream. A
+// deadlock there would block all later watches of the client, so it is tried on
+// many streams.
+func TestEveryRejectedWatchReturns(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	const streams, mostWatches, attempts = 300, 3, 3
+	cluster := newCluster(t, 2)
+	cfg := cluster.Config()
+	meta := open(t, cfg)
+	cfg.AwayTimeout = time.Second
+	clients := map[string]clientv3.Watcher{"library": meta, "AwayTimeout": open(t, cfg), "gRPC": serve(t, meta)}
+	lost := keyOn(t, cluster, 1, "k")
+	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
+	waiting := meta.Watch(ctx, lost)
+	cluster.Members[1].Cut()
+	defer cluster.Members[1].Heal()
+	resp := takeResponse(t, waiting)
+	require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
+
+	var watching sync.WaitGroup
+	for name, client := range clients {
+		for i := range streams {
+			stream := metadata.AppendToOutgoingContext(ctx, "stream", strconv.Itoa(i)) // clientv3 has one for each set of metadata.
+			for range 1 + i%mostWatches {
+				watching.Go(func() {
+					for range attempts {
+						resp := <-client.Watch(stream, lost)
+						if !assert.ErrorIs(t, resp.Err(), rpctypes.ErrNoLeader, "%s, stream %d", name, i) {
+							return
+						}
+					}
+				})
+			}
+		}
+	}
+	watching.Wait()
+}
+
+// TestOneWatchOutlivesManyWithoutALeader has clientv3 resume them in any order.
+func TestOneWatchOutlivesManyWithoutALeader(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	cluster := newCluster(t, 2)
+	meta := cluster.Client(t)
+	healthy, lost := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
+	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
+	var ending, continuing []clientv3.WatchChan
+	for _, c := range []clientv3.Watcher{meta, serve(t, meta)} {
+		for range 1000 {
+			ending = append(ending, c.Watch(ctx, lost))
+		}
+		continuing = append(continuing, c.Watch(ctx, healthy))
+	}
+
+	cluster.Members[1].Cut()
+	defer cluster.Members[1].Heal()
+	for _, w := range ending {
+		resp := takeResponse(t, w)
+		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
+	}
+	put(t, meta, healthy, "v")
+	for _, w := range continuing {
+		require.Equal(t, "v", string(take(t, w, 1)[0].Kv.Value))
 	}
 }
 

@@ -27,6 +27,9 @@ const (
 	// minReconnectAge keeps a client that retries a rejected watcher from
 	// interrupting its other watchers more often than this.
 	minReconnectAge = 5 * time.Second
+	// maxResumePause is the longest round trip of a client that resumes its
+	// watchers, which it does one at a time.
+	maxResumePause = 250 * time.Millisecond
 )
 
 // errReconnect makes a client open a new stream and resume its watchers there.
@@ -40,6 +43,12 @@ type leaderCheck struct {
 	// watcher. The client would otherwise retry on the same stream for as long
 	// as other watchers keep it open, and never try another server.
 	rejected atomic.Bool
+	// admitted is when a watcher without a leader was last created, or nil.
+	admitted atomic.Pointer[time.Time]
+
+	// The receiver owns the remaining fields.
+	asked  bool     // the client has asked for a watcher
+	served *watcher // the last one that was created with its leaders, or nil
 }
 
 // newLeaderCheck returns nil if the stream does not require a leader.
@@ -50,15 +59,39 @@ func (h *Hub) newLeaderCheck(ctx context.Context) *leaderCheck {
 	return &leaderCheck{opened: time.Now()}
 }
 
-// rejectsForLeader reports whether a new watcher of the keys must be rejected.
-func (s *stream) rejectsForLeader(keys keyspace.Range) bool {
-	if s.leader == nil || !s.hub.opts.Leaders.Lost(keys) {
+// rejectsForLeader reports whether a new watcher must be rejected.
+//
+// clientv3 can deadlock if its stream ends just after a rejection, as it does when
+// the next watcher is rejected too; see bridge.NewWatcher. So only a stream's first
+// watcher is rejected, or one beside a watcher that goes on. Any other is created,
+// and left to checkLeaders.
+func (s *stream) rejectsForLeader(w *watcher) bool {
+	c, leaders := s.leader, s.hub.opts.Leaders
+	if c == nil {
 		return false
 	}
-	if time.Since(s.leader.opened) >= minReconnectAge {
-		s.leader.rejected.Store(true)
+	first := !c.asked
+	c.asked = true
+	if !leaders.Lost(w.keys()) {
+		c.served = w
+		return false
+	}
+	goesOn := c.served != nil && !c.served.canceled.Load() && !leaders.Lost(c.served.keys())
+	if !first && !goesOn {
+		c.admitted.Store(new(time.Now()))
+		return false
+	}
+	if time.Since(c.opened) >= minReconnectAge {
+		c.rejected.Store(true)
 	}
 	return true
+}
+
+// mayBeResuming reports whether the client may be about to resume more watchers,
+// which need not lack a leader as the last one did.
+func (c *leaderCheck) mayBeResuming() bool {
+	last := c.admitted.Load()
+	return last != nil && time.Since(*last) < maxResumePause
 }
 
 // checkLeaders returns the error that ends the stream if a watcher needs a
@@ -68,6 +101,7 @@ func (s *stream) rejectsForLeader(keys keyspace.Range) bool {
 // go on, but clientv3 hides the reason for canceling a single watcher. It does
 // show the reason for rejecting one. So the stream makes the client reconnect:
 // the next server resumes the watchers that it can serve, and rejects the rest.
+// That takes another round if several of those come first.
 func (s *stream) checkLeaders() error {
 	lost := s.leader.rejected.Load()
 	var others []*watcher
@@ -81,7 +115,7 @@ func (s *stream) checkLeaders() error {
 		}
 	}
 	switch {
-	case !lost:
+	case !lost, len(others) == 0 && s.leader.mayBeResuming():
 		return nil
 	case len(others) == 0:
 		return rpctypes.ErrGRPCNoLeader

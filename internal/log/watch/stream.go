@@ -139,23 +139,20 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 }
 
 func (s *stream) create(req *pb.WatchCreateRequest) bool {
-	switch {
+	switch w := newWatcher(s, req); {
 	case req.StartRevision < 0:
 		s.reject(rpctypes.ErrCompacted.Error())
-		return true
-	case emptyRange(req):
+	case w.keys().Empty():
 		s.reject(reasonEmptyRange)
-		return true
-	case s.rejectsForLeader(keyspace.RangeOf(watchKey(req), req.RangeEnd)):
+	case s.rejectsForLeader(w):
 		s.reject(rpctypes.ErrNoLeader.Error())
-		return true
-	}
-	w, ok := s.add(req)
-	if !ok {
+	case !s.add(w, req.WatchId):
+		w.canceled.Store(true) // so that rejectsForLeader does not count on it
 		s.reject(reasonDuplicateID)
-		return true
+	default:
+		return s.hub.create(w, req.StartRevision)
 	}
-	return s.hub.create(w, req.StartRevision)
+	return true
 }
 
 // reject responds to a create request that creates no watcher.
@@ -169,12 +166,11 @@ func (s *stream) reject(reason string) {
 	}})
 }
 
-// add creates a watcher and assigns its id. It returns false if the requested
-// id is in use.
-func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
+// add adds a watcher and assigns its id. It returns false if the requested id is
+// in use.
+func (s *stream) add(w *watcher, id int64) bool {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()
-	id := req.WatchId
 	if id == clientv3.AutoWatchID {
 		for s.watchers[s.nextID] != nil {
 			s.nextID++
@@ -182,11 +178,10 @@ func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
 		id = s.nextID
 		s.nextID++
 	} else if s.watchers[id] != nil {
-		return nil, false
+		return false
 	}
-	w := newWatcher(s, id, req)
-	s.watchers[id] = w
-	return w, true
+	w.id, s.watchers[id] = id, w
+	return true
 }
 
 // cancel ends a watcher. A request for an unknown id gets no response.

@@ -2,9 +2,11 @@ package controlplane_test
 
 import (
 	"context"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -127,7 +129,31 @@ func (w *world) stopMemberOfEvents(t *testing.T) {
 	require.NoError(t, w.plane.Servers[last].AwaitProbe(t.Context(), live))
 	w.serveOthers(t)
 	require.NoError(t, w.plane.Servers[last].AwaitProbe(t.Context(), "/readyz"))
+	resumeWatchesOfEvents(t, w.plane.Servers[last])
 	member.Start()
+}
+
+// resumeWatchesOfEvents does what informers do when their server is back, while
+// the member of events is not. Each watch must end, so that its informer tries again.
+func resumeWatchesOfEvents(t *testing.T, s *controlplane.Server) {
+	t.Helper()
+	const clients, attempts = 8, 3
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	var watching sync.WaitGroup
+	for range clients {
+		watching.Go(func() {
+			for range attempts {
+				watch, err := s.Client.CoreV1().Events("").Watch(ctx, metav1.ListOptions{ResourceVersion: "1"})
+				if assert.NoError(t, err) {
+					<-watch.ResultChan()
+					watch.Stop()
+				}
+			}
+		})
+	}
+	watching.Wait()
+	require.NoError(t, ctx.Err(), "a watch of events hangs")
 }
 
 // serveOthers checks, while a member is stopped, that every server passes the
