@@ -74,7 +74,10 @@ var parts = []part{
 		return isRaceable(t) && t.pkg.library && !isInRace(t)
 	}},
 	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
-		return isRaceable(t) && !isInRace(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/faults", "tests/ownership")
+		return isRaceable(t) && !isInRace(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/ownership")
+	}},
+	{name: "race-faults", nightly: true, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
+		return isRaceable(t) && t.below("tests/faults")
 	}},
 	{
 		name: "secure", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
