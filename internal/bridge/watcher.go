@@ -65,7 +65,7 @@ type graceStream struct {
 	pb.Watch_WatchClient
 	graces    *semaphore.Weighted
 	watchers  map[int64]struct{} // the ids of those that are created and not canceled
-	graceOver <-chan struct{}    // of the last rejection; nil before the first
+	graceOver <-chan struct{}    // of the latest grace period; nil before the first
 }
 
 // Recv returns the next response, late if it might end the stream too early.
@@ -79,10 +79,11 @@ func (s *graceStream) Recv() (*pb.WatchResponse, error) {
 		return nil, err
 	case resp.Canceled:
 		delete(s.watchers, resp.WatchId)
-		if len(s.watchers) == 0 {
+		last := len(s.watchers) == 0
+		if last {
 			s.awaitGrace()
 		}
-		if resp.Created {
+		if resp.Created || last { // The end of the last watcher must not overtake a later rejection either.
 			return resp, s.beginGrace()
 		}
 	case resp.Created:
@@ -91,8 +92,8 @@ func (s *graceStream) Recv() (*pb.WatchResponse, error) {
 	return resp, nil
 }
 
-// beginGrace starts the grace period of a rejection. It ends early with the
-// stream, which clientv3 closes as soon as it has ended its only watcher.
+// beginGrace starts a grace period. It ends early with the stream, which clientv3
+// closes as soon as it has ended its only watcher.
 func (s *graceStream) beginGrace() error {
 	if err := s.graces.Acquire(s.Context(), 1); err != nil {
 		return toStatus(err)

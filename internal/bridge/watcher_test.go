@@ -54,7 +54,8 @@ func TestWhatWaitsAfterARejection(t *testing.T) {
 		"the end of one watcher":       {responses{rejection(), created(0), created(1), compacted(0)}, unavailable, false},
 		"no leader":                    {responses{rejection(), created(0)}, rpctypes.ErrGRPCNoLeader, true},
 		"the end of the stream":        {responses{rejection()}, nil, true},
-		"nothing without a rejection":  {responses{created(0), compacted(0)}, rpctypes.ErrGRPCNoLeader, false},
+		"one after the last watcher":   {responses{created(0), compacted(0), rejection()}, unavailable, true},
+		"nothing without a rejection":  {responses{created(0)}, rpctypes.ErrGRPCNoLeader, false},
 		"no error that lets it resume": {responses{rejection(), created(0)}, unavailable, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -147,6 +147,13 @@ func (s leaderStream) create(key string) *pb.WatchResponse {
 	return s.next()
 }
 
+func (s leaderStream) cancel(id int64) {
+	s.t.Helper()
+	cancel := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}
+	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: cancel}))
+	require.True(s.t, s.next().Canceled)
+}
+
 func (s leaderStream) next() *pb.WatchResponse {
 	s.t.Helper()
 	resp, err := s.Recv()
@@ -213,24 +220,38 @@ func TestRejectionsDoNotEmptyAStream(t *testing.T) {
 		a, b := w.Key(0, 0), w.Key(1, 0)
 		loseLeader(t, w, 1)
 
-		// The stream lasts while the client resumes, since the next watcher may be served.
 		lost := openLeaderStream(t, w.Engine)
 		require.True(t, lost.create(b).Canceled)
-		for range 30 {
-			require.False(t, lost.create(b).Canceled)
-			time.Sleep(100 * time.Millisecond)
-		}
+		require.False(t, lost.create(b).Canceled)
 		_, err := lost.Recv()
 		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
 
-		mixed := openLeaderStream(t, w.Engine, a)
-		require.True(t, mixed.create(b).Canceled)
-		require.True(t, mixed.create(b).Canceled)
-		require.NoError(t, mixed.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{}}}))
-		require.True(t, mixed.next().Canceled)
+		mixed := openLeaderStream(t, w.Engine, a, a)
+		for _, id := range []int64{1, 0} {
+			require.True(t, mixed.create(b).Canceled)
+			mixed.cancel(id)
+		}
 		require.False(t, mixed.create(b).Canceled)
 		_, err = mixed.Recv()
 		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+	})
+}
+
+// TestAStreamWaitsForItsClientToResume sends only watchers without a leader. The
+// next one might have been served, but a busy stream must end too.
+func TestAStreamWaitsForItsClientToResume(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		loseLeader(t, w, 1)
+		stream, began := openLeaderStream(t, w.Engine), time.Now()
+		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(w.Key(1, 0))}}
+		var err error
+		for err == nil {
+			_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // If it fails, Recv returns the reason.
+			_, err = stream.Recv()
+			time.Sleep(700 * time.Millisecond)
+		}
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+		require.WithinRange(t, time.Now(), began.Add(5*time.Second), began.Add(7*time.Second))
 	})
 }
 

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -27,9 +28,9 @@ const (
 	// minReconnectAge keeps a client that retries a rejected watcher from
 	// interrupting its other watchers more often than this.
 	minReconnectAge = 5 * time.Second
-	// maxResumePause is the longest round trip of a client that resumes its
+	// maxResumeTime is how long a client gets on a new stream to resume its
 	// watchers, which it does one at a time.
-	maxResumePause = 250 * time.Millisecond
+	maxResumeTime = 5 * time.Second
 )
 
 // errReconnect makes a client open a new stream and resume its watchers there.
@@ -43,12 +44,12 @@ type leaderCheck struct {
 	// watcher. The client would otherwise retry on the same stream for as long
 	// as other watchers keep it open, and never try another server.
 	rejected atomic.Bool
-	// admitted is when a watcher without a leader was last created, or nil.
-	admitted atomic.Pointer[time.Time]
+	// admitted is set if a watcher without a leader was created since the last check.
+	admitted atomic.Bool
 
 	// The receiver owns the remaining fields.
 	asked  bool     // the client has asked for a watcher
-	served *watcher // the last one that was created with its leaders, or nil
+	served *watcher // one that had its leaders when last checked, or nil
 }
 
 // newLeaderCheck returns nil if the stream does not require a leader.
@@ -59,26 +60,25 @@ func (h *Hub) newLeaderCheck(ctx context.Context) *leaderCheck {
 	return &leaderCheck{opened: time.Now()}
 }
 
-// rejectsForLeader reports whether a new watcher must be rejected.
+// rejectsForLeader reports whether a new watcher is rejected for lack of a leader.
 //
 // clientv3 can deadlock if its stream ends just after a rejection, as it does when
 // the next watcher is rejected too; see bridge.NewWatcher. So only a stream's first
 // watcher is rejected, or one beside a watcher that goes on. Any other is created,
 // and left to checkLeaders.
 func (s *stream) rejectsForLeader(w *watcher) bool {
-	c, leaders := s.leader, s.hub.opts.Leaders
+	c := s.leader
 	if c == nil {
 		return false
 	}
 	first := !c.asked
 	c.asked = true
-	if !leaders.Lost(w.keys()) {
+	switch {
+	case s.goesOn(w):
 		c.served = w
 		return false
-	}
-	goesOn := c.served != nil && !c.served.canceled.Load() && !leaders.Lost(c.served.keys())
-	if !first && !goesOn {
-		c.admitted.Store(new(time.Now()))
+	case !first && !s.anyGoesOn():
+		c.admitted.Store(true)
 		return false
 	}
 	if time.Since(c.opened) >= minReconnectAge {
@@ -87,11 +87,22 @@ func (s *stream) rejectsForLeader(w *watcher) bool {
 	return true
 }
 
-// mayBeResuming reports whether the client may be about to resume more watchers,
-// which need not lack a leader as the last one did.
-func (c *leaderCheck) mayBeResuming() bool {
-	last := c.admitted.Load()
-	return last != nil && time.Since(*last) < maxResumePause
+func (s *stream) goesOn(w *watcher) bool {
+	return !w.canceled.Load() && !s.hub.opts.Leaders.Lost(w.keys())
+}
+
+// anyGoesOn reports whether the stream has a watcher that goes on. It remembers the
+// answer, because a client may resume very many that do not.
+func (s *stream) anyGoesOn() bool {
+	c := s.leader
+	if c.served != nil && !s.goesOn(c.served) {
+		c.served = nil
+		watchers := s.snapshot(nil)
+		if i := slices.IndexFunc(watchers, s.goesOn); i >= 0 {
+			c.served = watchers[i]
+		}
+	}
+	return c.served != nil
 }
 
 // checkLeaders returns the error that ends the stream if a watcher needs a
@@ -104,6 +115,7 @@ func (c *leaderCheck) mayBeResuming() bool {
 // That takes another round if several of those come first.
 func (s *stream) checkLeaders() error {
 	lost := s.leader.rejected.Load()
+	resuming := s.leader.admitted.Swap(false) && time.Since(s.leader.opened) < maxResumeTime
 	var others []*watcher
 	for _, w := range s.snapshot(nil) {
 		switch {
@@ -115,7 +127,9 @@ func (s *stream) checkLeaders() error {
 		}
 	}
 	switch {
-	case !lost, len(others) == 0 && s.leader.mayBeResuming():
+	case !lost:
+		return nil
+	case len(others) == 0 && resuming: // The client's next watcher may have its leaders.
 		return nil
 	case len(others) == 0:
 		return rpctypes.ErrGRPCNoLeader
