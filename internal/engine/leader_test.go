@@ -213,45 +213,27 @@ func TestRequireLeaderWatches(t *testing.T) {
 	})
 }
 
-// TestRejectionsDoNotEmptyAStream checks that a watcher is rejected only as the
-// first of its stream, or beside one that goes on. clientv3 could deadlock otherwise.
-func TestRejectionsDoNotEmptyAStream(t *testing.T) {
+// TestRejectionsDoNotEndAStream checks that neither the client's last watcher nor its
+// stream ends just after a rejection. clientv3 could deadlock otherwise.
+func TestRejectionsDoNotEndAStream(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		a, b := w.Key(0, 0), w.Key(1, 0)
+		lost := w.Key(1, 0)
 		loseLeader(t, w, 1)
-
-		lost := openLeaderStream(t, w.Engine)
-		require.True(t, lost.create(b).Canceled)
-		require.False(t, lost.create(b).Canceled)
-		_, err := lost.Recv()
-		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
-
-		mixed := openLeaderStream(t, w.Engine, a, a)
-		for _, id := range []int64{1, 0} {
-			require.True(t, mixed.create(b).Canceled)
-			mixed.cancel(id)
+		stream := openLeaderStream(t, w.Engine)
+		require.True(t, stream.create(lost).Canceled)
+		for range 2 {
+			kept := stream.create(lost)
+			require.False(t, kept.Canceled)
+			require.True(t, stream.create(lost).Canceled)
+			require.True(t, stream.create(lost).Canceled)
+			stream.cancel(kept.WatchId)
 		}
-		require.False(t, mixed.create(b).Canceled)
-		_, err = mixed.Recv()
-		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
-	})
-}
 
-// TestAStreamWaitsForItsClientToResume sends only watchers without a leader. The
-// next one might have been served, but a busy stream must end too.
-func TestAStreamWaitsForItsClientToResume(t *testing.T) {
-	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		loseLeader(t, w, 1)
-		stream, began := openLeaderStream(t, w.Engine), time.Now()
-		create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(w.Key(1, 0))}}
-		var err error
-		for err == nil {
-			_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // If it fails, Recv returns the reason.
-			_, err = stream.Recv()
-			time.Sleep(700 * time.Millisecond)
-		}
-		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
-		require.WithinRange(t, time.Now(), began.Add(5*time.Second), began.Add(7*time.Second))
+		// The client may have more to resume, so it must not be told to give all up.
+		require.False(t, stream.create(lost).Canceled)
+		_, err := stream.Recv()
+		require.Equal(t, codes.Unavailable, status.Code(err))
+		require.NotErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
 	})
 }
 

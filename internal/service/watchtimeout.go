@@ -37,7 +37,7 @@ func (s *timeoutWatchServer) Watch(stream pb.Watch_WatchServer) error {
 // the topology.
 func watchWithTimeout(p *engine.Process, stream pb.Watch_WatchServer, version int64, members []int) error {
 	ctx, cancel := context.WithCancelCause(stream.Context())
-	s := &observedStream{Watch_WatchServer: stream, ctx: ctx}
+	s := &observedStream{Watch_WatchServer: stream, ctx: ctx, uniform: p.Now().Record().Version() == version}
 	var checking sync.WaitGroup
 	defer checking.Wait()
 	defer cancel(nil)
@@ -79,6 +79,7 @@ func timedOut(e *engine.Engine, ranges func() []keyspace.Range) error {
 type observedStream struct {
 	pb.Watch_WatchServer
 	ctx      context.Context
+	uniform  bool
 	observed atomic.Pointer[func() []keyspace.Range]
 }
 
@@ -87,6 +88,9 @@ func (s *observedStream) Context() context.Context { return s.ctx }
 
 // Observe implements watch.Observer.
 func (s *observedStream) Observe(ranges func() []keyspace.Range) { s.observed.Store(&ranges) }
+
+// Uniform implements watch.Observer.
+func (s *observedStream) Uniform() bool { return s.uniform }
 
 func (s *observedStream) ranges() []keyspace.Range {
 	if ranges := s.observed.Load(); ranges != nil {

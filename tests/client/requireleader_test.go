@@ -16,6 +16,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
+// endOf returns why a watch without events ends. A progress notification comes first
+// if its member loses its leader in the middle of the stream's check.
+func endOf(w clientv3.WatchChan) error {
+	for resp := range w {
+		if !resp.IsProgressNotify() {
+			return resp.Err()
+		}
+	}
+	return nil
+}
+
 // TestRequireLeader cuts off a member, and checks what clientv3 makes of it
 // through the Client, Install and Register. The watches of each share a stream.
 func TestRequireLeader(t *testing.T) {
@@ -39,8 +50,7 @@ func TestRequireLeader(t *testing.T) {
 
 	cluster.Members[1].Cut()
 	for _, w := range ending {
-		resp := takeResponse(t, w)
-		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
+		require.Equal(t, rpctypes.ErrNoLeader, endOf(w))
 	}
 	for i, c := range clients {
 		resp := takeResponse(t, c.Watch(ctx, lost))
@@ -99,8 +109,7 @@ func TestEveryRejectedWatchReturns(t *testing.T) {
 			for range 1 + i%mostWatches {
 				watching.Go(func() {
 					for range attempts {
-						resp := <-client.Watch(stream, lost)
-						if !assert.ErrorIs(t, resp.Err(), rpctypes.ErrNoLeader, "%s, stream %d", name, i) {
+						if !assert.ErrorIs(t, endOf(client.Watch(stream, lost)), rpctypes.ErrNoLeader, "%s, stream %d", name, i) {
 							return
 						}
 					}
@@ -119,20 +128,19 @@ func TestOneWatchOutlivesManyWithoutALeader(t *testing.T) {
 	meta := cluster.Client(t)
 	healthy, lost := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
 	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
-	var ending, continuing []clientv3.WatchChan
+	var ending sync.WaitGroup
+	var continuing []clientv3.WatchChan
 	for _, c := range []clientv3.Watcher{meta, serve(t, meta)} {
 		for range 1000 {
-			ending = append(ending, c.Watch(ctx, lost))
+			w := c.Watch(ctx, lost)
+			ending.Go(func() { assert.Equal(t, rpctypes.ErrNoLeader, endOf(w)) })
 		}
 		continuing = append(continuing, c.Watch(ctx, healthy))
 	}
 
 	cluster.Members[1].Cut()
 	defer cluster.Members[1].Heal()
-	for _, w := range ending {
-		resp := takeResponse(t, w)
-		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
-	}
+	ending.Wait()
 	put(t, meta, healthy, "v")
 	for _, w := range continuing {
 		require.Equal(t, "v", string(take(t, w, 1)[0].Kv.Value))

@@ -2,10 +2,10 @@ package watch
 
 import (
 	"context"
-	"slices"
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -28,9 +28,6 @@ const (
 	// minReconnectAge keeps a client that retries a rejected watcher from
 	// interrupting its other watchers more often than this.
 	minReconnectAge = 5 * time.Second
-	// maxResumeTime is how long a client gets on a new stream to resume its
-	// watchers, which it does one at a time.
-	maxResumeTime = 5 * time.Second
 )
 
 // errReconnect makes a client open a new stream and resume its watchers there.
@@ -38,71 +35,45 @@ var errReconnect = status.Error(codes.Unavailable,
 	"metaetcd: some watchers of the stream need a member that has no leader")
 
 // leaderCheck is the state of a stream that requires a leader.
+//
+// clientv3 can deadlock if its stream ends just after a rejection, with an error or
+// with its last watcher; see bridge.NewWatcher. So the stream avoids both.
 type leaderCheck struct {
 	opened time.Time
-	// rejected is set once a stream of at least minReconnectAge has rejected a
-	// watcher. The client would otherwise retry on the same stream for as long
-	// as other watchers keep it open, and never try another server.
+	// uniform says that all watchers need the same members, so none is rejected to
+	// spare the others.
+	uniform bool
+	// rejected is set once the stream has rejected a watcher.
 	rejected atomic.Bool
-	// admitted is set if a watcher without a leader was created since the last check.
-	admitted atomic.Bool
-
-	// The receiver owns the remaining fields.
-	asked  bool     // the client has asked for a watcher
-	served *watcher // one that had its leaders when last checked, or nil
+	// rejectedLate is set once it has done so after minReconnectAge. The client
+	// would otherwise retry on the same stream for as long as other watchers keep
+	// it open, and never try another server.
+	rejectedLate atomic.Bool
 }
 
 // newLeaderCheck returns nil if the stream does not require a leader.
-func (h *Hub) newLeaderCheck(ctx context.Context) *leaderCheck {
+func (h *Hub) newLeaderCheck(ctx context.Context, g pb.Watch_WatchServer) *leaderCheck {
 	if h.opts.Leaders == nil || !h.opts.Leaders.Required(ctx) {
 		return nil
 	}
-	return &leaderCheck{opened: time.Now()}
+	o, observed := g.(Observer)
+	return &leaderCheck{opened: time.Now(), uniform: observed && o.Uniform()}
 }
 
-// rejectsForLeader reports whether a new watcher is rejected for lack of a leader.
-//
-// clientv3 can deadlock if its stream ends just after a rejection, as it does when
-// the next watcher is rejected too; see bridge.NewWatcher. So only a stream's first
-// watcher is rejected, or one beside a watcher that goes on. Any other is created,
-// and left to checkLeaders.
-func (s *stream) rejectsForLeader(w *watcher) bool {
+// rejectsForLeader reports whether a new watcher of the keys is rejected for lack of
+// a leader. One that is not, although it has none, is left to checkLeaders.
+func (s *stream) rejectsForLeader(keys keyspace.Range) bool {
 	c := s.leader
-	if c == nil {
+	if c == nil || c.uniform || !s.hub.opts.Leaders.Lost(keys) {
 		return false
 	}
-	first := !c.asked
-	c.asked = true
-	switch {
-	case s.goesOn(w):
-		c.served = w
-		return false
-	case !first && !s.anyGoesOn():
-		c.admitted.Store(true)
-		return false
+	if c.rejected.Swap(true) && s.isEmpty() {
+		return false // It keeps the client's stream open while further ones are rejected.
 	}
 	if time.Since(c.opened) >= minReconnectAge {
-		c.rejected.Store(true)
+		c.rejectedLate.Store(true)
 	}
 	return true
-}
-
-func (s *stream) goesOn(w *watcher) bool {
-	return !w.canceled.Load() && !s.hub.opts.Leaders.Lost(w.keys())
-}
-
-// anyGoesOn reports whether the stream has a watcher that goes on. It remembers the
-// answer, because a client may resume very many that do not.
-func (s *stream) anyGoesOn() bool {
-	c := s.leader
-	if c.served != nil && !s.goesOn(c.served) {
-		c.served = nil
-		watchers := s.snapshot(nil)
-		if i := slices.IndexFunc(watchers, s.goesOn); i >= 0 {
-			c.served = watchers[i]
-		}
-	}
-	return c.served != nil
 }
 
 // checkLeaders returns the error that ends the stream if a watcher needs a
@@ -112,10 +83,11 @@ func (s *stream) anyGoesOn() bool {
 // go on, but clientv3 hides the reason for canceling a single watcher. It does
 // show the reason for rejecting one. So the stream makes the client reconnect:
 // the next server resumes the watchers that it can serve, and rejects the rest.
-// That takes another round if several of those come first.
+//
+// A stream that has rejected a watcher always ends in that way. Its client may be
+// resuming, and have watchers left that can be served.
 func (s *stream) checkLeaders() error {
-	lost := s.leader.rejected.Load()
-	resuming := s.leader.admitted.Swap(false) && time.Since(s.leader.opened) < maxResumeTime
+	lost := s.leader.rejectedLate.Load()
 	var others []*watcher
 	for _, w := range s.snapshot(nil) {
 		switch {
@@ -129,9 +101,7 @@ func (s *stream) checkLeaders() error {
 	switch {
 	case !lost:
 		return nil
-	case len(others) == 0 && resuming: // The client's next watcher may have its leaders.
-		return nil
-	case len(others) == 0:
+	case len(others) == 0 && !s.leader.rejected.Load():
 		return rpctypes.ErrGRPCNoLeader
 	}
 	// Announce each watcher's position, or a quiet one would resume from its

@@ -67,7 +67,7 @@ func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
 		grpc:          g,
 		ctx:           ctx,
 		responseSlots: make(chan struct{}, maxPendingResponses),
-		leader:        h.newLeaderCheck(ctx),
+		leader:        h.newLeaderCheck(ctx, g),
 		queuedBehind:  behindItems{lowest: noRevision},
 		watchers:      map[int64]*watcher{},
 		behind:        laggards{index: newIndex(), reported: noRevision},
@@ -139,20 +139,23 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 }
 
 func (s *stream) create(req *pb.WatchCreateRequest) bool {
-	switch w := newWatcher(s, req); {
+	switch {
 	case req.StartRevision < 0:
 		s.reject(rpctypes.ErrCompacted.Error())
-	case w.keys().Empty():
+		return true
+	case emptyRange(req):
 		s.reject(reasonEmptyRange)
-	case s.rejectsForLeader(w):
+		return true
+	case s.rejectsForLeader(keyspace.RangeOf(watchKey(req), req.RangeEnd)):
 		s.reject(rpctypes.ErrNoLeader.Error())
-	case !s.add(w, req.WatchId):
-		w.canceled.Store(true) // so that rejectsForLeader does not count on it
-		s.reject(reasonDuplicateID)
-	default:
-		return s.hub.create(w, req.StartRevision)
+		return true
 	}
-	return true
+	w, ok := s.add(req)
+	if !ok {
+		s.reject(reasonDuplicateID)
+		return true
+	}
+	return s.hub.create(w, req.StartRevision)
 }
 
 // reject responds to a create request that creates no watcher.
@@ -166,11 +169,12 @@ func (s *stream) reject(reason string) {
 	}})
 }
 
-// add adds a watcher and assigns its id. It returns false if the requested id is
-// in use.
-func (s *stream) add(w *watcher, id int64) bool {
+// add creates a watcher and assigns its id. It returns false if the requested
+// id is in use.
+func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()
+	id := req.WatchId
 	if id == clientv3.AutoWatchID {
 		for s.watchers[s.nextID] != nil {
 			s.nextID++
@@ -178,10 +182,11 @@ func (s *stream) add(w *watcher, id int64) bool {
 		id = s.nextID
 		s.nextID++
 	} else if s.watchers[id] != nil {
-		return false
+		return nil, false
 	}
-	w.id, s.watchers[id] = id, w
-	return true
+	w := newWatcher(s, id, req)
+	s.watchers[id] = w
+	return w, true
 }
 
 // cancel ends a watcher. A request for an unknown id gets no response.
@@ -202,6 +207,12 @@ func (s *stream) cancel(id int64) bool {
 	return true
 }
 
+func (s *stream) isEmpty() bool {
+	s.watchersMu.Lock()
+	defer s.watchersMu.Unlock()
+	return len(s.watchers) == 0
+}
+
 // snapshot appends the watchers to ws.
 func (s *stream) snapshot(ws []*watcher) []*watcher {
 	s.watchersMu.Lock()
@@ -214,6 +225,9 @@ type Observer interface {
 	// Observe receives a function that returns the ranges of the stream's
 	// watchers. It is safe for concurrent use.
 	Observe(ranges func() []keyspace.Range)
+	// Uniform reports whether all watchers that the stream will get need the same
+	// members, as long as the topology stays as it is.
+	Uniform() bool
 }
 
 func (s *stream) ranges() (ranges []keyspace.Range) {

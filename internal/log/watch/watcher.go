@@ -68,9 +68,10 @@ type senderState struct {
 // notified records a progress notification at rev.
 func (st *senderState) notified(rev int64) { st.returned, st.resumeAfter, st.announced = rev, rev, rev }
 
-func newWatcher(s *stream, req *pb.WatchCreateRequest) *watcher {
+func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 	w := &watcher{
 		stream:   s,
+		id:       id,
 		key:      watchKey(req),
 		end:      slices.Clone(req.RangeEnd),
 		prevKV:   req.PrevKv,
@@ -93,6 +94,11 @@ func watchKey(req *pb.WatchCreateRequest) []byte {
 		return []byte{0}
 	}
 	return slices.Clone(req.Key)
+}
+
+// emptyRange reports whether a request's range can hold no key.
+func emptyRange(req *pb.WatchCreateRequest) bool {
+	return keyspace.RangeOf(watchKey(req), req.RangeEnd).Empty()
 }
 
 // filtered reports whether the watcher's filters exclude an event.
