@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"runtime"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -15,6 +14,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // rejectionGrace is how long clientv3 gets to end a rejected watcher. It needs
@@ -29,75 +30,28 @@ const rejectionGrace = time.Second
 // after a rejection, whatever would end the stream waits for rejectionGrace: an
 // error, the end of its last watcher, and Close.
 func NewWatcher(client pb.WatchClient, cli *clientv3.Client) clientv3.Watcher {
-	g := newGraces()
-	return graceWatcher{clientv3.NewWatchFromWatchClient(graceClient{client, g}, cli), g}
+	graces := semaphore.NewWeighted(allGraces)
+	return graceWatcher{clientv3.NewWatchFromWatchClient(graceClient{client, graces}, cli), graces}
 }
 
-// graces holds the running grace periods of one watcher.
-type graces struct {
-	// running has a weight of 1 for each period. Close takes all of it.
-	running *semaphore.Weighted
-
-	mu sync.Mutex
-	// latest has a context that ends with the period, by the context of the stream.
-	// clientv3 keeps that when it reconnects.
-	latest map[context.Context]context.Context
-}
-
+// allGraces is the weight of Close. Each running grace period has a weight of 1.
 const allGraces = math.MaxInt64
-
-func newGraces() *graces {
-	return &graces{running: semaphore.NewWeighted(allGraces), latest: map[context.Context]context.Context{}}
-}
-
-// begin starts a grace period. It ends early with the stream, which clientv3 closes
-// as soon as it has ended its only watcher.
-func (g *graces) begin(stream context.Context) error {
-	if err := g.running.Acquire(stream, 1); err != nil {
-		return toStatus(err)
-	}
-	period, cancel := context.WithTimeout(stream, rejectionGrace)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.latest[stream] = period
-	context.AfterFunc(period, func() {
-		cancel()
-		g.running.Release(1)
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if g.latest[stream] == period {
-			delete(g.latest, stream)
-		}
-	})
-	return nil
-}
-
-// await gives the goroutine of the stream's last rejected watcher its turn.
-func (g *graces) await(stream context.Context) {
-	g.mu.Lock()
-	period := g.latest[stream]
-	g.mu.Unlock()
-	if period != nil {
-		<-period.Done()
-	}
-	runtime.Gosched() // A timer jumps the scheduler's queue, in which that goroutine may still be.
-}
 
 type graceWatcher struct {
 	clientv3.Watcher
-	graces *graces
+	graces *semaphore.Weighted
 }
 
 // Close waits for the running grace periods, and holds back further rejections.
 func (w graceWatcher) Close() error {
-	_ = w.graces.running.Acquire(context.Background(), allGraces) // It fails only with its context.
-	defer w.graces.running.Release(allGraces)
+	_ = w.graces.Acquire(context.Background(), allGraces) // It fails only with its context.
+	defer w.graces.Release(allGraces)
 	return w.Watcher.Close()
 }
 
 type graceClient struct {
 	pb.WatchClient
-	graces *graces
+	graces *semaphore.Weighted
 }
 
 // Watch implements pb.WatchClient.
@@ -109,35 +63,63 @@ func (c graceClient) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Wat
 	return &graceStream{Watch_WatchClient: stream, graces: c.graces, watchers: map[int64]struct{}{}}, nil
 }
 
-// graceStream is a stream of clientv3.
+// graceStream is a stream of clientv3. Only Recv uses its fields.
 type graceStream struct {
 	pb.Watch_WatchClient
-	graces   *graces
-	watchers map[int64]struct{} // the ids of those that are created and not canceled; only Recv uses it
+	graces    *semaphore.Weighted
+	watchers  map[int64]struct{} // the ids of those that are created and not canceled
+	emptied   time.Time          // when the last of them was canceled
+	graceOver <-chan struct{}    // of the last rejection; nil before the first
 }
 
 // Recv returns the next response, late if it might end the stream too early.
 func (s *graceStream) Recv() (*pb.WatchResponse, error) {
 	resp, err := s.Watch_WatchClient.Recv()
 	switch {
-	case err != nil:
-		if !resumesAfter(err) {
-			s.graces.await(s.Context())
-		}
+	case err != nil && resumesAfter(err):
+		runtime.Gosched() // The rejected watcher gets its turn, but the others do not wait for a timer.
 		return nil, err
-	case resp.Canceled:
-		delete(s.watchers, resp.WatchId)
-		last := len(s.watchers) == 0
-		if last {
-			s.graces.await(s.Context())
+	case err != nil:
+		s.awaitGrace()
+		return nil, err
+	case resp.Created && resp.Canceled:
+		if len(s.watchers) == 0 { // The report of the last watcher would end the stream, too.
+			_ = syncutil.Pause(s.Context(), time.Until(s.emptied.Add(rejectionGrace)))
+			s.awaitGrace()
 		}
-		if resp.Created || last { // The end of the last watcher must not overtake a later rejection either.
-			return resp, s.graces.begin(s.Context())
-		}
+		return resp, s.beginGrace()
 	case resp.Created:
 		s.watchers[resp.WatchId] = struct{}{}
+	case resp.Canceled:
+		if delete(s.watchers, resp.WatchId); len(s.watchers) == 0 {
+			s.awaitGrace()
+			s.emptied = time.Now()
+		}
 	}
 	return resp, nil
+}
+
+// beginGrace starts the grace period of a rejection. It ends early with the
+// stream, which clientv3 closes as soon as it has ended its only watcher.
+func (s *graceStream) beginGrace() error {
+	if err := s.graces.Acquire(s.Context(), 1); err != nil {
+		return toStatus(err)
+	}
+	grace, cancel := context.WithTimeout(s.Context(), rejectionGrace)
+	s.graceOver = grace.Done()
+	context.AfterFunc(grace, func() {
+		cancel()
+		s.graces.Release(1)
+	})
+	return nil
+}
+
+// awaitGrace gives the goroutine of the last rejected watcher its turn.
+func (s *graceStream) awaitGrace() {
+	if s.graceOver != nil {
+		<-s.graceOver
+		runtime.Gosched() // A timer jumps the scheduler's queue, in which that goroutine may still be.
+	}
 }
 
 // resumesAfter reports whether clientv3 resumes its watchers after an error.

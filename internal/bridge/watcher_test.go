@@ -15,6 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -54,7 +55,7 @@ func TestWhatWaitsAfterARejection(t *testing.T) {
 		"no leader":                    {responses{rejection(), created(0)}, rpctypes.ErrGRPCNoLeader, true},
 		"the end of the stream":        {responses{rejection()}, nil, true},
 		"one after the last watcher":   {responses{created(0), compacted(0), rejection()}, unavailable, true},
-		"nothing without a rejection":  {responses{created(0)}, rpctypes.ErrGRPCNoLeader, false},
+		"nothing without a rejection":  {responses{created(0), compacted(0), created(1), compacted(1)}, rpctypes.ErrGRPCNoLeader, false},
 		"no error that lets it resume": {responses{rejection(), created(0)}, unavailable, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -65,7 +66,7 @@ func TestWhatWaitsAfterARejection(t *testing.T) {
 					}
 					return c.end
 				}}
-				stream, err := graceClient{WatchClient(server), newGraces()}.Watch(t.Context())
+				stream, err := graceClient{WatchClient(server), semaphore.NewWeighted(allGraces)}.Watch(t.Context())
 				require.NoError(t, err)
 				began := time.Now()
 				for _, want := range c.responses {
@@ -81,33 +82,6 @@ func TestWhatWaitsAfterARejection(t *testing.T) {
 	}
 }
 
-func TestGraceOutlastsAReconnect(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client, began := graceClient{WatchClient(&fakeWatch{serve: rejectAll}), newGraces()}, time.Now()
-		other, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		awaitRejection(t.Context(), t, client)
-		awaitRejection(other, t, client)
-		require.Zero(t, time.Since(began))
-		awaitRejection(t.Context(), t, client)
-		require.Equal(t, rejectionGrace, time.Since(began))
-
-		time.Sleep(2 * rejectionGrace)
-		synctest.Wait()
-		require.Empty(t, client.graces.latest)
-	})
-}
-
-// awaitRejection opens a stream, and has one watcher rejected.
-func awaitRejection(ctx context.Context, t *testing.T, client graceClient) {
-	t.Helper()
-	stream, err := client.Watch(ctx)
-	require.NoError(t, err)
-	require.NoError(t, stream.Send(&pb.WatchRequest{}))
-	_, err = stream.Recv()
-	require.NoError(t, err)
-}
-
 // closable stands in for clientv3's watcher, which cannot run in synctest.
 type closable struct{ clientv3.Watcher }
 
@@ -115,10 +89,14 @@ func (closable) Close() error { return nil }
 
 func TestCloseWaitsAfterARejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		graces := newGraces()
+		graces := semaphore.NewWeighted(allGraces)
 		for _, streamGoesOn := range []bool{false, true} {
 			ctx, cancel := context.WithCancel(t.Context())
-			awaitRejection(ctx, t, graceClient{WatchClient(&fakeWatch{serve: rejectAll}), graces})
+			stream, err := graceClient{WatchClient(&fakeWatch{serve: rejectAll}), graces}.Watch(ctx)
+			require.NoError(t, err)
+			require.NoError(t, stream.Send(&pb.WatchRequest{}))
+			_, err = stream.Recv()
+			require.NoError(t, err)
 			if !streamGoesOn {
 				cancel()
 			}

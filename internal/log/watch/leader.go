@@ -26,7 +26,7 @@ const (
 	// leaderPollInterval is the time between a stream's checks, as in etcd.
 	leaderPollInterval = time.Second
 	// minReconnectAge keeps a client that retries a rejected watcher from
-	// interrupting its other watchers more often than this.
+	// interrupting its other watchers more often than this, if it pauses in between.
 	minReconnectAge = 5 * time.Second
 )
 
