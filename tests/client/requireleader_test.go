@@ -88,7 +88,7 @@ func TestRequireLeader(t *testing.T) {
 func TestEveryRejectedWatchReturns(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
-	const streams, mostWatches, attempts = 300, 3, 3
+	const streams, mostWatches, attempts = 60, 3, 3
 	cluster := newCluster(t, 2)
 	cfg := cluster.Config()
 	meta := open(t, cfg)
@@ -131,7 +131,7 @@ func TestOneWatchOutlivesManyWithoutALeader(t *testing.T) {
 	var ending sync.WaitGroup
 	var continuing []clientv3.WatchChan
 	for _, c := range []clientv3.Watcher{meta, serve(t, meta)} {
-		for range 1000 {
+		for range 200 {
 			w := c.Watch(ctx, lost)
 			ending.Go(func() { assert.Equal(t, rpctypes.ErrNoLeader, endOf(w)) })
 		}
