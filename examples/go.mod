@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229203518-440d72ad33c8
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229144624-def44263d122
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229203524-fcc98dcc66be
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.3

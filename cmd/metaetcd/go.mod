@@ -7,7 +7,7 @@ require (
 	github.com/go-ini/ini v1.67.0
 	github.com/mattn/go-isatty v0.0.24
 	github.com/metaetcd/metaetcd v0.0.0-20261229203518-440d72ad33c8
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229144624-def44263d122
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229203524-fcc98dcc66be
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1
