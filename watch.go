@@ -19,7 +19,8 @@ import (
 // there.
 //
 // With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
-// once a member of its range has been unavailable for five seconds.
+// once a member of its range has been unavailable for five seconds. The error may
+// take a second or two more.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications.

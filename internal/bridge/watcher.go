@@ -24,11 +24,12 @@ const rejectionGrace = time.Second
 
 // NewWatcher is clientv3.NewWatchFromWatchClient for a bridged client.
 //
-// clientv3 deadlocks if it ends a stream before the goroutine of a rejected
-// watcher has reported back. Close and all later watches of that stream then
-// block. The latency of a connection mostly hides this, but a bridge has none. So
-// after a rejection, whatever would end the stream waits for rejectionGrace: an
-// error, the end of its last watcher, and Close.
+// A server rejects a watcher with a response that is both Created and Canceled.
+// clientv3 deadlocks if the stream ends before that watcher's goroutine has sent on
+// watchGRPCStream.closingc. Close and all later watches of the stream then block.
+// The latency of a connection mostly hides this, but a bridge has none. So after a
+// rejection, whatever would end the stream waits for rejectionGrace: an error, the
+// end of its last watcher, and Close.
 func NewWatcher(client pb.WatchClient, cli *clientv3.Client) clientv3.Watcher {
 	graces := semaphore.NewWeighted(allGraces)
 	return graceWatcher{clientv3.NewWatchFromWatchClient(graceClient{client, graces}, cli), graces}
@@ -77,13 +78,16 @@ func (s *graceStream) Recv() (*pb.WatchResponse, error) {
 	resp, err := s.Watch_WatchClient.Recv()
 	switch {
 	case err != nil && resumesAfter(err):
-		runtime.Gosched() // The rejected watcher gets its turn, but the others do not wait for a timer.
+		// Let a rejected watcher's goroutine run. A whole grace period would delay the
+		// watchers that resume.
+		runtime.Gosched()
 		return nil, err
 	case err != nil:
 		s.awaitGrace()
 		return nil, err
 	case resp.Created && resp.Canceled:
-		if len(s.watchers) == 0 { // The report of the last watcher would end the stream, too.
+		if len(s.watchers) == 0 {
+			// The goroutine of an earlier watcher may still exit, and so end the stream.
 			_ = syncutil.Pause(s.Context(), time.Until(s.emptied.Add(rejectionGrace)))
 			s.awaitGrace()
 		}
@@ -118,7 +122,7 @@ func (s *graceStream) beginGrace() error {
 func (s *graceStream) awaitGrace() {
 	if s.graceOver != nil {
 		<-s.graceOver
-		runtime.Gosched() // A timer jumps the scheduler's queue, in which that goroutine may still be.
+		runtime.Gosched() // A timer jumps the scheduler's queue, in which the goroutine may still be.
 	}
 }
 

@@ -61,7 +61,7 @@ func (h *Hub) newLeaderCheck(ctx context.Context, g pb.Watch_WatchServer) *leade
 }
 
 // rejectsForLeader reports whether a new watcher of the keys is rejected for lack of
-// a leader. One that is not, although it has none, is left to checkLeaders.
+// a leader. If such a watcher is created instead, checkLeaders ends it.
 func (s *stream) rejectsForLeader(keys keyspace.Range) bool {
 	c := s.leader
 	if c == nil || c.uniform || !s.hub.opts.Leaders.Lost(keys) {
