@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/cmd/kube-apiserver
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261229203518-440d72ad33c8
+	github.com/metaetcd/metaetcd v0.0.0-20261229205932-78227ddec188
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229203524-fcc98dcc66be
 	github.com/spf13/cobra v1.10.2
