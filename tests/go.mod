@@ -101,7 +101,7 @@ require (
 require (
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/compose-spec/compose-go/v2 v2.14.0
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229203524-fcc98dcc66be
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229210418-86ab183b9517
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.72.0

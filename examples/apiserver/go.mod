@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20261229205932-78227ddec188
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229203524-fcc98dcc66be
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229210418-86ab183b9517
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/v3 v3.7.3
