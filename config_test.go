@@ -43,6 +43,8 @@ func TestConfigIsChecked(t *testing.T) {
 		"Config.AutoCompaction has both":                   func(cfg *Config) { cfg.AutoCompaction = AutoCompaction{Period: 1, Revisions: 1} },
 		"Config.MemberTimeout is negative: -1s":            func(cfg *Config) { cfg.MemberTimeout = -time.Second },
 		"Config.CacheEntries is negative: -1":              func(cfg *Config) { cfg.CacheEntries = -1 },
+		"Config.SpaceReserve is -1, want a percentage":     func(cfg *Config) { cfg.SpaceReserve = -1 },
+		"Config.SpaceReserve is 51, want a percentage":     func(cfg *Config) { cfg.SpaceReserve = 51 },
 		"Config.LogBytes is negative: -1":                  func(cfg *Config) { cfg.LogBytes = -1 },
 		"Config.ProgressInterval is negative: -1ms":        func(cfg *Config) { cfg.ProgressInterval = -time.Millisecond },
 	} {

@@ -107,6 +107,7 @@ func (fileSteps) Config(c configfile.Config) Config {
 	cfg := Config{
 		Coordinator:      c.Coordinator,
 		AutoCompaction:   AutoCompaction(c.AutoCompaction),
+		SpaceReserve:     c.SpaceReserve,
 		MaxTxnOps:        c.MaxTxnOps,
 		MemberTxnOps:     c.MemberTxnOps,
 		MemberTimeout:    c.MemberTimeout,

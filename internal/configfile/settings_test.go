@@ -31,6 +31,7 @@ cache-entries: 9
 log-bytes: 10
 watch-progress-notify-interval: 11s
 canary: true
+space-reserve: 12
 `
 	connected, err := mustRead(t, text).Connect(t.Context(), nil)
 	require.NoError(t, err)
@@ -43,6 +44,7 @@ canary: true
 		Placement: []metaetcd.Rule{{Prefix: "/a/"}}, Sharding: metaetcd.Sharding{Segments: 1, Separator: ':', Slots: 3},
 		MemberTxnOps: 40, MaxTxnOps: 500, AutoCompaction: metaetcd.AutoCompaction{Period: 6 * time.Minute},
 		MemberTimeout: 7 * time.Second, AwayTimeout: 8 * time.Second, CacheEntries: 9, LogBytes: 10, ProgressInterval: 11 * time.Second, Canary: true,
+		SpaceReserve: 12,
 	}, cfg)
 
 	cfg.AutoCompaction.Revisions = 1 // it excludes Period; see TestAutoCompaction
@@ -61,6 +63,16 @@ canary: true
 		}
 	}
 	check(reflect.ValueOf(cfg))
+}
+
+func TestSpaceReserveIsAPercentage(t *testing.T) {
+	f := mustRead(t, clusters)
+	for _, text := range []string{"-1", "51", "10%", "0.1"} {
+		require.ErrorContains(t, f.Set("space-reserve", text), "from 0 to 50", text)
+	}
+	for _, text := range []string{"0", "50"} {
+		require.NoError(t, f.Set("space-reserve", text))
+	}
 }
 
 func TestAutoCompaction(t *testing.T) {

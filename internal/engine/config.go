@@ -33,6 +33,7 @@ type Config struct {
 	CacheEntries     int           // size of the state cache, in keys
 	LogBytes         int64         // approximate memory for recent events
 	ProgressInterval time.Duration // between a watch's progress notifications
+	SpaceReserve     int           // in percent of a member's quota; 0 means none
 	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
 	Metrics          prometheus.Registerer // may be nil
