@@ -108,7 +108,7 @@ func Follow(ctx context.Context, c *metaetcd.Client, prefix string, cache Cache)
 }
 
 // Claim makes owner the owner of a job unless it has one, and reports whether owner
-// has it now. Repeating its transaction is harmless, so it retries whatever may pass.
+// has it now. Repeating its transaction is harmless, so it retries transient errors.
 func Claim(ctx context.Context, c *metaetcd.Client, job, owner string) (bool, error) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -118,13 +118,13 @@ func Claim(ctx context.Context, c *metaetcd.Client, job, owner string) (bool, er
 			Else(clientv3.OpGet(job)).
 			Commit()
 		cancel()
-		mayPass := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, metaetcd.ErrUnknownOutcome)
+		retryable := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, metaetcd.ErrUnknownOutcome)
 		switch {
 		case err == nil && resp.Succeeded:
 			return true, nil
 		case err == nil: // an earlier attempt may have committed
 			return string(resp.Responses[0].GetResponseRange().Kvs[0].Value) == owner, nil
-		case !mayPass || ctx.Err() != nil:
+		case !retryable || ctx.Err() != nil:
 			return false, err
 		}
 	}

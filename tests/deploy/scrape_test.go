@@ -14,7 +14,7 @@ import (
 var (
 	// scrapeJob matches a job's name and the port of its first target.
 	scrapeJob  = regexp.MustCompile(`job_name: ([\w-]+)\n[^"\n]*"[\w-]+:(\d+)"`)
-	otherPort  = regexp.MustCompile(`have port (\d+)\.`)
+	otherPort  = regexp.MustCompile(`have\s+port\s+(\d+)\.`)
 	metricsURL = regexp.MustCompile(`(?i)listen.metrics.urls\W+http://([\d.:]+)`)
 )
 

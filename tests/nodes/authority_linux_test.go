@@ -14,7 +14,7 @@ func TestAuthoritiesAreReplaced(t *testing.T) {
 	tier.Set(t, tier.NodeChanges)
 	followPage(t, func(w *world) {
 		d, first := w.newDrill(""), w.hosts[0]
-		p := w.procedure("operations/secure.md", "Replace an authority")
+		p := w.procedure("operations/secure.md", "CA rotation")
 		first.shell("cp /etc/metaetcd/pki/user.pem /root/old-user.pem")
 		giveOut := func(restart bool) {
 			script(w.T, `cp --recursive "$1/pki" "$2"`, first.etc, w.dir) // to the clients

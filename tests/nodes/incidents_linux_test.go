@@ -28,7 +28,7 @@ var incidents = []incident{
 	},
 	{
 		name: "two-hosts-lost", page: "two-hosts-lost.md", cause: loseTwoHosts, then: loseTheSurvivor, losesWrites: true,
-		sections: []string{notice, "Go on from the survivor", "Check the survivor", "Bring the other hosts back", verification},
+		sections: []string{notice, "Recover from the survivor", "Check the survivor", "Bring the other hosts back", verification},
 	},
 	{
 		name: "wrong-survivor", page: "wrong-survivor.md", cause: forceTheWrongHost,
@@ -154,7 +154,7 @@ func loseTheSurvivor(d *drill) {
 
 func forceTheWrongHost(d *drill) adapter {
 	beforeForce := d.leaveALaggingSurvivor()
-	for _, heading := range []string{notice, "Go on from the survivor", "Bring the other hosts back"} {
+	for _, heading := range []string{notice, "Recover from the survivor", "Bring the other hosts back"} {
 		d.follow(sectionOf(d.T, runbook("two-hosts-lost.md"), heading))
 	}
 	d.awaitWhole()

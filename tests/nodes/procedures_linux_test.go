@@ -148,7 +148,7 @@ func TestHostsReturnAfterForce(t *testing.T) {
 				l, lost, survivor := w.running(), w.hosts[:2], w.hosts[2]
 				each(lost, (*host).unplug)
 				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), notice))
-				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), "Go on from the survivor"))
+				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), "Recover from the survivor"))
 				l.awaitWrites()
 				l.Log("force has lost", len(l.lost()), "writes")
 				coordinator, members := survivor.coordinatorID(), identities(survivor)

@@ -14,6 +14,7 @@ import (
 var (
 	link    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	alias   = regexp.MustCompile(`<a id="([^"]+)">`) // keeps links to a renamed heading working
 	dropped = regexp.MustCompile(`[^\p{L}\p{N}_ -]`) // characters that a heading's anchor omits
 )
 
@@ -71,12 +72,15 @@ func TestAddressesOfOwnPagesExist(t *testing.T) {
 	require.Greater(t, found, 30)
 }
 
-// anchors returns the anchors of a document's headings.
+// anchors returns the anchors of a document's headings, and their aliases.
 func anchors(t *testing.T, path string) (all []string) {
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
 	for _, m := range heading.FindAllStringSubmatch(string(text), -1) {
 		all = append(all, strings.ReplaceAll(dropped.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
+	}
+	for _, m := range alias.FindAllStringSubmatch(string(text), -1) {
+		all = append(all, m[1])
 	}
 	return all
 }
