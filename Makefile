@@ -1,4 +1,5 @@
-# Everything here needs only Go. The race detector also needs a C compiler.
+# The demo and the quick tests need only Go. CONTRIBUTING.md and docs/testing.md say
+# what the other tests need. The images need docker, and some benchmarks root.
 
 # The modules of go.work.
 PACKAGES = $(shell go list -m -f '{{.Dir}}/...')
@@ -34,7 +35,7 @@ test-all: ## the rest of CI's tests: the next two targets
 	@$(TIERS) ci sample
 
 .PHONY: test-integration
-test-integration: ## the tests that name CI as their tier (RUN='tests/faults TestBank')
+test-integration: ## the tests that name CI as their tier (RUN='integration TestBank')
 	@$(TIERS) ci
 
 .PHONY: test-sample

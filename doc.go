@@ -39,7 +39,8 @@
 //   - A transaction is atomic, even if its keys are on several members and its
 //     process crashes.
 //   - A write takes effect at most once, even if requests or responses are
-//     lost. The caller learns the outcome unless its context ends first.
+//     lost. The caller learns the outcome unless its context ends first, or
+//     the error is [ErrUnknownOutcome].
 //   - An acknowledged write lasts as long as its member's data. Losing the
 //     coordinator loses nothing.
 //   - Responses, validation and options match etcd's. Where etcd has an error
@@ -83,7 +84,8 @@
 //
 // [Client.AddMember], [Client.RemoveMember] and [Client.Reshard] change the
 // members and the placement while all processes run. Each follows the change, and
-// its file stays valid.
+// its configuration file stays valid while one of the members in it still runs at
+// the listed endpoints.
 //
 // Set Logger, Metrics and Tracing in [Config] to observe a Client.
 // docs/operations/monitor.md explains what to monitor.

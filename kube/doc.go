@@ -16,6 +16,11 @@
 // allocator. The clients dial nothing, so a server starts while a member is
 // unavailable.
 //
+// [Store.DeferPostStartHooks] keeps such a server alive until that member
+// returns. k8s.io/apiserver offers no way to replace a post-start hook, so it
+// overwrites an unexported field through an unsafe pointer, after checking the
+// field's name and type. It does so in a fork that sets Hook too.
+//
 // # Health
 //
 // A server is ready if it can serve. The check etcd-readiness, in /readyz,

@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A freeze stops all writes so that the topology can change; see package change. The
+// A freeze stops all writes so that the topology can change; see admin/freeze. The
 // freezer deletes the clock (suspend.go) and raises the members to an epoch that never
 // has one. This file is the side of the other processes. Any of them ends the freeze by
 // rebuilding the clock in the next epoch, after which the freezer's requests fail their

@@ -19,7 +19,7 @@
 //   - What outlives an engine: watch.go attaches the hub, auth.go the users, and
 //     host.go and update.go a mover.
 //
-// The engine itself dials nothing (package directory), commits no topology (change),
+// The engine itself dials nothing (package directory), commits no topology (admin/freeze),
 // compacts nothing (compact) and reports nothing (observe).
 //
 // # Invariants

@@ -3,7 +3,7 @@
 // run.
 //
 //	go run ./tests/run quick
-//	go run ./tests/run -run 'tests/faults TestBank' slow
+//	go run ./tests/run -run 'integration TestBank' slow
 //	go run ./tests/run -list nightly
 //
 // Beside the names in parts.go, it takes nightly for all nightly parts, and

@@ -10,7 +10,7 @@
 //     caller then loads keys.
 //  3. Commit gives the targets their records (furnish.go, clean.go).
 //  4. It records an intent on the coordinator, and commits a cut in a freeze of
-//     the survivors and the targets (cut.go, package change).
+//     the survivors and the targets (cut.go, package freeze).
 //  5. It creates the clock of the new version.
 //
 // From the intent on, Finish lets any process do steps 4 and 5.

@@ -11,7 +11,7 @@
 // to their targets with the help of equalize.go, and catchup.go keeps them and the
 // records of leases.go equal while follow.go reports changes. purge.go removes
 // strays. writer.go guards every write to a member, and compact.go frees the space
-// of joining ones. commit.go and next.go change the topology (package change), once rehearse.go has
+// of joining ones. commit.go and next.go change the topology (package freeze), once rehearse.go has
 // shown that the freeze is short enough.
 //
 // # Invariants

@@ -1,8 +1,8 @@
 // Package tier says when a test runs: before each commit, in CI, or at night.
 //
 // A test is in the quick tier unless its first statement is a call of [Set].
-// The runner in tests/run finds those calls in the source, so no list names a
-// test or a package. docs/testing.md describes the tiers.
+// The runner in tests/run finds those calls in the source, so a new test needs
+// no entry in a list. docs/testing.md describes the tiers.
 package tier
 
 import (
@@ -123,7 +123,7 @@ func Tool(tb testing.TB, name string) string {
 	tb.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
-		Missing(tb, name+" is not in PATH; scripts/tools.sh installs it")
+		Missing(tb, name+" is not in PATH; install it with scripts/tools.sh, or else from your distribution")
 	}
 	return path
 }
