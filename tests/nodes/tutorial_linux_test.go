@@ -58,7 +58,7 @@ func TestReadme(t *testing.T) {
 			return !failed
 		}
 		// The examples' tests, CI itself and tests/install run these.
-		elsewhere := regexp.MustCompile(`^(make (demo|test)|go (install|get)|export (GOPRIVATE|GIT_CONFIG))`)
+		elsewhere := regexp.MustCompile(`^(make (demo|test)|go install)`)
 		for line := range strings.Lines(strings.Join(blocksIn(readPage(t, "../README.md"), "sh"), "")) {
 			line, _, _ = strings.Cut(line, " #")
 			switch line = strings.TrimSpace(line); {
@@ -69,9 +69,13 @@ func TestReadme(t *testing.T) {
 			case strings.Contains(line, "snapshot.db"): // The reader brings that file.
 				require.True(t, succeeds("etcdctl snapshot save snapshot.db"))
 				require.True(t, succeeds(line), line)
-			case strings.HasPrefix(line, "metaetcd node "):
+			case strings.HasPrefix(line, "mkdir "):
 				for _, h := range w.hosts {
 					h.install(nodeUnit, dir)
+					h.shell(line)
+				}
+			case strings.HasPrefix(line, "metaetcd node "):
+				for _, h := range w.hosts {
 					h.shell("cd /etc/metaetcd; " + strings.ReplaceAll(line, "host-1", h.id) + " &>/var/cache/node.log &")
 				}
 			default:
