@@ -18,7 +18,6 @@ scripts:
   postremove: deploy/deb/postrm
 contents:
   - { expand: true, src: "${STAGE}/metaetcd", dst: /usr/bin/metaetcd }
-  - { expand: true, src: "${STAGE}/deploy/systemd/metaetcd.yaml", dst: /etc/metaetcd/metaetcd.yaml, type: config }
   - { expand: true, src: "${STAGE}/deploy/systemd/*.service", dst: /usr/lib/systemd/system/ }
   - { expand: true, src: "${STAGE}/deploy/systemd/*.mount", dst: /usr/lib/systemd/system/ }
   - { expand: true, src: "${STAGE}/completions/metaetcd.bash", dst: /usr/share/bash-completion/completions/metaetcd }

@@ -8,6 +8,9 @@ cacert: /etc/metaetcd/pki/clusters-ca.crt
 cert: /etc/metaetcd/pki/clusters.pem
 key: /etc/metaetcd/pki/clusters.pem
 
+# Puts stop at 90% of a member's quota, so that deletes keep working.
+space-reserve: 10
+
 placement:
   - {prefix: /registry/, members: [@FIRST@]}
   - {prefix: compact_rev_key, members: [@FIRST@]}

@@ -12,6 +12,12 @@ cacert: /etc/metaetcd/pki/metaetcd/clusters/ca.crt
 cert: /etc/metaetcd/pki/metaetcd/clusters/tls.crt
 key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
 
+# Puts stop at 90% of a member's quota, so that deletes keep working.
+space-reserve: 10
+# Keep an hour of history. That changes nothing for kube-apiserver, which compacts
+# sooner by itself. See docs/operations/compact.md.
+auto-compaction-retention: 1h
+
 serve:
   listen-client-urls: [https://0.0.0.0:2379]
   listen-metrics-urls: [http://0.0.0.0:2381]

@@ -13,6 +13,12 @@ cacert: pki/clusters-ca.crt
 cert: pki/clusters.pem
 key: pki/clusters.pem
 
+# Puts stop at 90% of a member's quota, so that deletes keep working.
+space-reserve: 10
+# Keep an hour of history. That changes nothing for kube-apiserver, which compacts
+# sooner by itself. See docs/operations/compact.md.
+auto-compaction-retention: 1h
+
 serve:
   listen-client-urls: [https://0.0.0.0:2379]
   advertise-client-urls: [https://host-1:2379, https://host-2:2379, https://host-3:2379]
