@@ -33,7 +33,7 @@ etcd:
   # A cluster's servers must be on different hosts, or with `preferred` need not.
   spread: required
   storage:
-    size: 20Gi # the quota of 8 GiB, and a copy while it is defragmented
+    size: 20Gi # the quota of 8 GiB, its reserve, and a copy for defragmentation
     className: "" # default: the cluster's
   flags: {}
   resources:
@@ -54,7 +54,8 @@ coordinator:
 
 serve:
   replicas: 2
-  # The members follow max-request-bytes and member-max-txn-ops.
+  # The members follow max-request-bytes, member-max-txn-ops and space-reserve.
+  # That is 10 by default, or 0 with external etcd: see docs/helm.md.
   flags: {}
   service:
     type: ClusterIP

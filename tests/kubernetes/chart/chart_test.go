@@ -222,7 +222,7 @@ func TestValuesReachTheObjects(t *testing.T) {
 	require.Len(t, file.Members[1].Endpoints, 5)
 	require.Len(t, file.Placement, 1)
 	configMaps := decode[corev1.ConfigMap](t, r["ConfigMap"])
-	require.Contains(t, configMaps["metaetcd"].Data["metaetcd.yaml"], "quota-backend-bytes: 4294967296")
+	require.Contains(t, configMaps["metaetcd"].Data["metaetcd.yaml"], "quota-backend-bytes: 4772185885", "4 GiB and the reserve")
 	serve := decode[appsv1.Deployment](t, r["Deployment"])["metaetcd-serve"]
 	require.Contains(t, serve.Spec.Template.Spec.Containers[0].Args, "--max-request-bytes=10000000")
 	claim := decode[corev1.PersistentVolumeClaim](t, r["PersistentVolumeClaim"])["metaetcd-backup"]

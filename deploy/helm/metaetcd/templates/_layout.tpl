@@ -1,3 +1,35 @@
+{{/*
+The percentage of each member's quota that `serve` keeps free. An external etcd
+has none by default, because the chart cannot add it to that etcd's quota.
+*/}}
+{{- define "metaetcd.spaceReserve" -}}
+{{- $percent := ternary 0 10 (hasKey .Values.coordinator "endpoints") }}
+{{- range list .Values.config .Values.serve.flags }}
+  {{- $percent = dig "space-reserve" $percent (. | default dict) }}
+{{- end }}
+{{- if not (regexMatch "^([1-4]?[0-9]|50)$" (toString $percent)) }}
+  {{- fail "space-reserve must be a whole number from 0 to 50" }}
+{{- end }}
+{{- $percent }}
+{{- end }}
+
+{{/*
+Takes the root and a member's values, and raises its quota so that the reserve
+comes on top: puts can use all of the quota that the values ask for.
+*/}}
+{{- define "metaetcd.addReserve" -}}
+{{- $member := last . }}
+{{- $percent := include "metaetcd.spaceReserve" (first .) | int }}
+{{- $flags := $member.flags | default dict }}
+{{- /* The nodes' default is 8 GiB. To etcd, 0 means 2 GiB, and a negative quota none. */}}
+{{- $quota := dig "quota-backend-bytes" 8589934592 $flags }}
+{{- $quota = ternary 2147483648 (int64 $quota) (eq (toString $quota) "0") }}
+{{- if and $percent (gt $quota 0) }}
+  {{- $raised := div (mul $quota 100) (sub 100 $percent) | add1 }}
+  {{- $_ := set $member "flags" (set $flags "quota-backend-bytes" $raised) }}
+{{- end }}
+{{- end }}
+
 {{/* The values of the coordinator and of each member, with their defaults and endpoints, as {"all": […]}. */}}
 {{- define "metaetcd.clusters" -}}
 {{- $all := list }}
@@ -14,6 +46,7 @@
       {{- $endpoints = append $endpoints (printf "https://%s-%s-%d.%s:2379" (include "metaetcd.name" $) $own.name . (include "metaetcd.etcdDomain" $)) }}
     {{- end }}
     {{- $_ = set $cluster "endpoints" $endpoints }}
+    {{- if ne $own.name "coordinator" }}{{ include "metaetcd.addReserve" (list $ $cluster) }}{{ end }}
   {{- end }}
   {{- $all = append $all $cluster }}
 {{- end }}
