@@ -109,6 +109,7 @@ const (
 	Disarm      Action = "disarm the alarm"
 	ReplaceDisk Action = "use a faster disk"
 	Override    Action = "override"
+	Reserve     Action = "reserve space"
 	Import      Action = "import"
 	Reshard     Action = "reshard"
 )
