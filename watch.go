@@ -9,8 +9,7 @@ import (
 // Watch watches a key or, with [clientv3.WithRange], WithPrefix or WithFromKey,
 // a range of keys across all members. It starts now, or at the past or future
 // revision given with [clientv3.WithRev]. Each event is delivered once, in
-// revision order. The events of one revision arrive in one response, unless
-// [clientv3.WithFragment] allows them to be split.
+// revision order. The events of one revision arrive in one response.
 //
 // The caller must drain the channel. It is closed when ctx ends, when the
 // client is closed, or when the watch is canceled, in which case Err of the
@@ -19,11 +18,11 @@ import (
 // there.
 //
 // With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
-// once a member of its range has been unavailable for five seconds. The error may
-// take a second or two more.
+// once a member of its range has been unavailable for five seconds. Other watches
+// continue.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
-// notifications.
+// notifications, and [clientv3.WithWatchBufLog] has no effect.
 func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	return c.watcher.Watch(ctx, key, opts...)
 }

@@ -1,7 +1,7 @@
 // Package bridge calls etcd's gRPC services in process. It adapts the generated
 // server interfaces to the generated client interfaces, so that
 // clientv3.NewKVFromKVClient and NewLeaseFromLeaseClient work without a network.
-// For watches, use [NewWatcher].
+// [NewWatcher] implements clientv3.Watcher itself.
 //
 // The bridge behaves like a connection, with these exceptions:
 //
@@ -36,7 +36,7 @@ import (
 func KVClient(s pb.KVServer) pb.KVClient { return kvClient{s, nil} }
 
 // WatchClient returns a client that calls s. It is safe for concurrent use if s is.
-func WatchClient(s pb.WatchServer) pb.WatchClient { return watchClient{s, nil} }
+func WatchClient(s pb.WatchServer) pb.WatchClient { return watchClient{s} }
 
 // LeaseClient returns a client that calls s. It is safe for concurrent use if s is.
 func LeaseClient(s pb.LeaseServer) pb.LeaseClient { return leaseClient{s, nil} }
@@ -81,13 +81,10 @@ func (c kvClient) RangeStream(
 	return cs, cs.CloseSend()
 }
 
-type watchClient struct {
-	s         pb.WatchServer
-	lifecycle *Lifecycle
-}
+type watchClient struct{ s pb.WatchServer }
 
 func (c watchClient) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	cs, err := open(ctx, c.lifecycle, pb.Watch_Watch_FullMethodName,
+	cs, err := open(ctx, nil, pb.Watch_Watch_FullMethodName,
 		func(ss serverEnd[pb.WatchRequest, pb.WatchResponse]) error { return c.s.Watch(ss) })
 	if err != nil {
 		return nil, err

@@ -56,9 +56,6 @@ func (l *Lifecycle) Follow(ctx context.Context) {
 // KVClient returns a client that calls s. It is safe for concurrent use if s is.
 func (l *Lifecycle) KVClient(s pb.KVServer) pb.KVClient { return kvClient{s, l} }
 
-// WatchClient returns a client that calls s. It is safe for concurrent use if s is.
-func (l *Lifecycle) WatchClient(s pb.WatchServer) pb.WatchClient { return watchClient{s, l} }
-
 // LeaseClient returns a client that calls s. It is safe for concurrent use if s is.
 func (l *Lifecycle) LeaseClient(s pb.LeaseServer) pb.LeaseClient { return leaseClient{s, l} }
 

@@ -3,130 +3,151 @@ package bridge
 import (
 	"context"
 	"errors"
-	"math"
-	"runtime"
-	"time"
+	"fmt"
+	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/semaphore"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
-	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"google.golang.org/grpc/metadata"
 )
 
-// rejectionGrace is how long clientv3 gets to end a rejected watcher. It needs
-// only one turn of a goroutine, but gives no sign of it.
-const rejectionGrace = time.Second
+// WatchService is a Watch service that can also say why it cannot serve one
+// watch. etcd's protocol has an error only for a whole stream.
+type WatchService interface {
+	pb.WatchServer
+	// CheckWatch returns the error with which a watch must end now, or nil. ctx
+	// is the caller's. CheckWatch must not block, and must fail for every request
+	// that the service would reject.
+	CheckWatch(ctx context.Context, req *pb.WatchCreateRequest) error
+}
 
-// NewWatcher is clientv3.NewWatchFromWatchClient for a bridged client.
+// errWatcherClosed has the text of clientv3's error.
+var errWatcherClosed = errors.New("no stream found for context")
+
+// watcher implements clientv3.Watcher on a service in the same process.
+// clientv3's own implementation cannot end one watch of a stream with an error,
+// and deadlocks if a stream ends just after the server has rejected a watch.
 //
-// A server rejects a watcher with a response that is both Created and Canceled.
-// clientv3 deadlocks if the stream ends before that watcher's goroutine has sent on
-// watchGRPCStream.closingc. Close and all later watches of the stream then block.
-// The latency of a connection mostly hides this, but a bridge has none. So after a
-// rejection, whatever would end the stream waits for rejectionGrace: an error, the
-// end of its last watcher, and Close.
-func NewWatcher(client pb.WatchClient, cli *clientv3.Client) clientv3.Watcher {
-	graces := semaphore.NewWeighted(allGraces)
-	return graceWatcher{clientv3.NewWatchFromWatchClient(graceClient{client, graces}, cli), graces}
+// As in clientv3, watches with the same outgoing metadata share a stream, which
+// is the scope of a progress request. A stream ends with its last watch.
+type watcher struct {
+	service   WatchService
+	lifecycle *Lifecycle
+	running   sync.WaitGroup // the goroutines of all streams and watches
+
+	mu      sync.Mutex              // acquire it before a stream's
+	streams map[string]*watchStream // by streamKey; nil after Close
 }
 
-// allGraces is the weight of Close. Each running grace period has a weight of 1.
-const allGraces = math.MaxInt64
-
-type graceWatcher struct {
-	clientv3.Watcher
-	graces *semaphore.Weighted
+// NewWatcher returns a Watcher of a service. Its watches fail when the lifecycle
+// ends, which may be nil.
+func NewWatcher(service WatchService, lifecycle *Lifecycle) clientv3.Watcher {
+	return &watcher{service: service, lifecycle: lifecycle, streams: map[string]*watchStream{}}
 }
 
-// Close waits for the running grace periods, and holds back further rejections.
-func (w graceWatcher) Close() error {
-	_ = w.graces.Acquire(context.Background(), allGraces) // It fails only with its context.
-	defer w.graces.Release(allGraces)
-	return w.Watcher.Close()
+func streamKey(ctx context.Context) string {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	return fmt.Sprintf("%q", map[string][]string(md))
 }
 
-type graceClient struct {
-	pb.WatchClient
-	graces *semaphore.Weighted
+// Watch implements clientv3.Watcher. It returns once the service has created the
+// watch, so that no later write is missed, or once the watch has ended.
+func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	sub := newSubscription(ctx, clientv3.OpWatch(key, opts...))
+	if err := w.start(ctx, sub); err != nil {
+		sub.close(err)
+	}
+	<-sub.ready
+	return sub.out
 }
 
-// Watch implements pb.WatchClient.
-func (c graceClient) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	stream, err := c.WatchClient.Watch(ctx, opts...)
+// start adds a watch to its stream, and starts its goroutine.
+func (w *watcher) start(ctx context.Context, sub *subscription) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.streams == nil {
+		return errWatcherClosed
+	}
+	if err := w.service.CheckWatch(ctx, sub.request); err != nil {
+		return err
+	}
+	stream, err := w.streamLocked(streamKey(ctx)) //nolint:contextcheck // the stream outlives its first watch
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return &graceStream{Watch_WatchClient: stream, graces: c.graces, watchers: map[int64]struct{}{}}, nil
-}
-
-// graceStream is a stream of clientv3. Only Recv uses its fields.
-type graceStream struct {
-	pb.Watch_WatchClient
-	graces    *semaphore.Weighted
-	watchers  map[int64]struct{} // the ids of those that are created and not canceled
-	emptied   time.Time          // when the last of them was canceled
-	graceOver <-chan struct{}    // of the last rejection; nil before the first
-}
-
-// Recv returns the next response, late if it might end the stream too early.
-func (s *graceStream) Recv() (*pb.WatchResponse, error) {
-	resp, err := s.Watch_WatchClient.Recv()
-	switch {
-	case err != nil && resumesAfter(err):
-		// Let a rejected watcher's goroutine run. A whole grace period would delay the
-		// watchers that resume.
-		runtime.Gosched()
-		return nil, err
-	case err != nil:
-		s.awaitGrace()
-		return nil, err
-	case resp.Created && resp.Canceled:
-		if len(s.watchers) == 0 {
-			// The goroutine of an earlier watcher may still exit, and so end the stream.
-			_ = syncutil.Pause(s.Context(), time.Until(s.emptied.Add(rejectionGrace)))
-			s.awaitGrace()
-		}
-		return resp, s.beginGrace()
-	case resp.Created:
-		s.watchers[resp.WatchId] = struct{}{}
-	case resp.Canceled:
-		if delete(s.watchers, resp.WatchId); len(s.watchers) == 0 {
-			s.awaitGrace()
-			s.emptied = time.Now()
-		}
-	}
-	return resp, nil
-}
-
-// beginGrace starts the grace period of a rejection. It ends early with the
-// stream, which clientv3 closes as soon as it has ended its only watcher.
-func (s *graceStream) beginGrace() error {
-	if err := s.graces.Acquire(s.Context(), 1); err != nil {
-		return toStatus(err)
-	}
-	grace, cancel := context.WithTimeout(s.Context(), rejectionGrace)
-	s.graceOver = grace.Done()
-	context.AfterFunc(grace, func() {
-		cancel()
-		s.graces.Release(1)
+	stream.add(sub)
+	w.running.Go(func() {
+		stream.create(sub)
+		sub.close(sub.deliver())
+		w.leave(stream, sub)
+		stream.cancel(sub)
 	})
 	return nil
 }
 
-// awaitGrace gives the goroutine of the last rejected watcher its turn.
-func (s *graceStream) awaitGrace() {
-	if s.graceOver != nil {
-		<-s.graceOver
-		runtime.Gosched() // A timer jumps the scheduler's queue, in which the goroutine may still be.
+// streamLocked returns the stream with a key, and opens it if there is none.
+func (w *watcher) streamLocked(key string) (*watchStream, error) {
+	if stream := w.streams[key]; stream != nil {
+		return stream, nil
+	}
+	stream, err := openWatchStream(w.service, w.lifecycle, key)
+	if err != nil {
+		return nil, err
+	}
+	w.streams[key] = stream
+	w.running.Go(stream.poll)
+	w.running.Go(func() {
+		err := stream.receive()
+		w.mu.Lock()
+		w.endLocked(stream, err)
+		w.mu.Unlock()
+		stream.waitForHandler()
+	})
+	return stream, nil
+}
+
+// leave removes a watch from its stream, and ends the stream if it was the last.
+func (w *watcher) leave(stream *watchStream, sub *subscription) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if remaining := stream.remove(sub); remaining == 0 {
+		w.endLocked(stream, errWatcherClosed)
 	}
 }
 
-// resumesAfter reports whether clientv3 resumes its watchers after an error.
-func resumesAfter(err error) bool {
-	return status.Code(err) == codes.Unavailable && !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader)
+// endLocked ends a stream and its watches. Later watches open another stream.
+func (w *watcher) endLocked(stream *watchStream, err error) {
+	if w.streams[stream.key] == stream {
+		delete(w.streams, stream.key)
+	}
+	stream.end(err)
+}
+
+// RequestProgress implements clientv3.Watcher.
+func (w *watcher) RequestProgress(ctx context.Context) error {
+	w.mu.Lock()
+	closed := w.streams == nil
+	stream := w.streams[streamKey(ctx)]
+	w.mu.Unlock()
+	switch {
+	case closed:
+		return errWatcherClosed
+	case w.lifecycle.ended():
+		return errClosing
+	case stream != nil:
+		stream.requestProgress(ctx)
+	}
+	return ctx.Err()
+}
+
+// Close implements clientv3.Watcher. When it returns, all channels are closed.
+func (w *watcher) Close() error {
+	w.mu.Lock()
+	for _, stream := range w.streams {
+		stream.end(errWatcherClosed)
+	}
+	w.streams = nil
+	w.mu.Unlock()
+	w.running.Wait()
+	return nil
 }

@@ -1,130 +1,196 @@
 package bridge
 
 import (
-	"cmp"
 	"context"
-	"io"
-	"strconv"
+	"errors"
 	"sync"
 	"testing"
 	"testing/synctest"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
-func rejection() *pb.WatchResponse {
-	return &pb.WatchResponse{WatchId: clientv3.InvalidWatchID, Created: true, Canceled: true, CancelReason: "rejected"}
+// scriptedService hands its streams to the test, which plays the server.
+type scriptedService struct {
+	pb.UnsafeWatchServer
+	t        *testing.T
+	watcher  clientv3.Watcher
+	requests chan scriptedRequest
+	exit     chan error // ends a stream
+	failures sync.Map   // the results of CheckWatch, by key
 }
 
-func rejectAll(s pb.Watch_WatchServer) error {
-	for {
-		if _, err := s.Recv(); err != nil {
-			return err
-		}
-		if err := s.Send(rejection()); err != nil {
-			return err
-		}
-	}
+type scriptedRequest struct {
+	*pb.WatchRequest
+	stream pb.Watch_WatchServer
 }
 
-func TestWhatWaitsAfterARejection(t *testing.T) {
-	created := func(id int64) *pb.WatchResponse { return &pb.WatchResponse{WatchId: id, Created: true} }
-	compacted := func(id int64) *pb.WatchResponse {
-		return &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: 2}
-	}
-	unavailable := status.Error(codes.Unavailable, "resume elsewhere")
-	type responses = []*pb.WatchResponse
-	for name, c := range map[string]struct {
-		responses responses
-		end       error
-		waits     bool
-	}{
-		"another rejection":            {responses{rejection(), rejection()}, unavailable, true},
-		"rejections beside a watcher":  {responses{created(0), rejection(), rejection()}, unavailable, false},
-		"the end of the last watcher":  {responses{rejection(), created(0), compacted(0)}, unavailable, true},
-		"the end of one watcher":       {responses{rejection(), created(0), created(1), compacted(0)}, unavailable, false},
-		"no leader":                    {responses{rejection(), created(0)}, rpctypes.ErrGRPCNoLeader, true},
-		"the end of the stream":        {responses{rejection()}, nil, true},
-		"one after the last watcher":   {responses{created(0), compacted(0), rejection()}, unavailable, true},
-		"nothing without a rejection":  {responses{created(0), compacted(0), created(1), compacted(1)}, rpctypes.ErrGRPCNoLeader, false},
-		"no error that lets it resume": {responses{rejection(), created(0)}, unavailable, false},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				server := &fakeWatch{serve: func(s pb.Watch_WatchServer) error {
-					for _, resp := range c.responses {
-						assert.NoError(t, s.Send(resp))
-					}
-					return c.end
-				}}
-				stream, err := graceClient{WatchClient(server), semaphore.NewWeighted(allGraces)}.Watch(t.Context())
-				require.NoError(t, err)
-				began := time.Now()
-				for _, want := range c.responses {
-					got, err := stream.Recv()
-					require.NoError(t, err)
-					require.Same(t, want, got)
-				}
-				_, err = stream.Recv()
-				require.ErrorIs(t, err, cmp.Or(c.end, io.EOF))
-				require.Equal(t, c.waits, time.Since(began) >= rejectionGrace)
-			})
-		})
-	}
-}
-
-// closable stands in for clientv3's watcher, which cannot run in synctest.
-type closable struct{ clientv3.Watcher }
-
-func (closable) Close() error { return nil }
-
-func TestCloseWaitsAfterARejection(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		graces := semaphore.NewWeighted(allGraces)
-		for _, streamGoesOn := range []bool{false, true} {
-			ctx, cancel := context.WithCancel(t.Context())
-			stream, err := graceClient{WatchClient(&fakeWatch{serve: rejectAll}), graces}.Watch(ctx)
-			require.NoError(t, err)
-			require.NoError(t, stream.Send(&pb.WatchRequest{}))
-			_, err = stream.Recv()
-			require.NoError(t, err)
-			if !streamGoesOn {
-				cancel()
+func (s *scriptedService) Watch(stream pb.Watch_WatchServer) error {
+	go func() {
+		for req, err := stream.Recv(); err == nil; req, err = stream.Recv() {
+			select {
+			case s.requests <- scriptedRequest{req, stream}:
+			case <-stream.Context().Done():
 			}
-			began := time.Now()
-			require.NoError(t, graceWatcher{closable{}, graces}.Close())
-			require.Equal(t, streamGoesOn, time.Since(began) >= rejectionGrace)
-			cancel()
 		}
+	}()
+	select {
+	case err := <-s.exit:
+		return err
+	case <-stream.Context().Done():
+		return nil
+	}
+}
+
+func (s *scriptedService) CheckWatch(_ context.Context, req *pb.WatchCreateRequest) error {
+	failure, _ := s.failures.Load(string(req.Key))
+	err, _ := failure.(error)
+	return err
+}
+
+// runScript runs a test in a bubble. It does not close the watcher, so the bubble
+// fails if a goroutine outlives the last watch.
+func runScript(t *testing.T, script func(t *testing.T, s *scriptedService)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &scriptedService{t: t, requests: make(chan scriptedRequest), exit: make(chan error)}
+		s.watcher = NewWatcher(s, nil)
+		script(t, s)
 	})
 }
 
-// TestRejectedWatchesReturn deadlocks with clientv3's own constructor.
-func TestRejectedWatchesReturn(t *testing.T) {
-	const streams, watches = 200, 2
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	w := NewWatcher(WatchClient(&fakeWatch{serve: rejectAll}), nil)
-	var watching sync.WaitGroup
-	for i := range streams {
-		stream := metadata.AppendToOutgoingContext(ctx, "stream", strconv.Itoa(i)) // clientv3 has one for each set of metadata.
-		for range watches {
-			watching.Go(func() {
-				resp := <-w.Watch(stream, "k")
-				assert.EqualError(t, resp.Err(), "rejected")
-			})
-		}
+// scriptedWatch has both ends of a watch.
+type scriptedWatch struct {
+	t      *testing.T
+	id     int64
+	stream pb.Watch_WatchServer
+	out    func() clientv3.WatchChan // waits until Watch has returned
+}
+
+// request starts a watch, and leaves its creation to the test.
+func (s *scriptedService) request(ctx context.Context, key string) scriptedWatch {
+	returned := make(chan clientv3.WatchChan, 1)
+	go func() { returned <- s.watcher.Watch(ctx, key) }()
+	req := <-s.requests
+	synctest.Wait()
+	require.Empty(s.t, returned, "Watch has returned before its creation, so it can miss the next write")
+	return scriptedWatch{s.t, req.GetCreateRequest().WatchId, req.stream, sync.OnceValue(func() clientv3.WatchChan { return <-returned })}
+}
+
+func (s *scriptedService) watch(ctx context.Context, key string) scriptedWatch {
+	w := s.request(ctx, key)
+	w.send(&pb.WatchResponse{WatchId: w.id, Created: true})
+	return w
+}
+
+func (w scriptedWatch) send(resp *pb.WatchResponse) {
+	require.NoError(w.t, w.stream.Send(resp))
+	synctest.Wait()
+}
+
+func at(id, rev int64) *pb.WatchResponse {
+	return &pb.WatchResponse{WatchId: id, Header: &pb.ResponseHeader{Revision: rev}}
+}
+
+func (w scriptedWatch) nextRevision() int64 { return (<-w.out()).Header.GetRevision() }
+
+// lastError drains a channel, and returns the error of its last response.
+func lastError(c clientv3.WatchChan) (err error) {
+	for resp := range c {
+		err = resp.Err()
 	}
-	watching.Wait()
-	require.NoError(t, ctx.Err())
-	require.NoError(t, w.Close())
+	return err
+}
+
+func TestAnUnreadWatchBlocksNoOther(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		const responses = int64(100)
+		unread, read := s.watch(t.Context(), "a"), s.watch(t.Context(), "b")
+		for rev := range responses {
+			unread.send(at(unread.id, rev))
+			read.send(at(read.id, rev))
+			require.Equal(t, rev, read.nextRevision())
+		}
+		unread.send(&pb.WatchResponse{WatchId: unread.id, Canceled: true, CompactRevision: 200})
+		for rev := range responses {
+			require.Equal(t, rev, unread.nextRevision())
+		}
+		require.Equal(t, rpctypes.ErrCompacted, lastError(unread.out()))
+		require.Equal(t, unread.id, (<-s.requests).GetCancelRequest().WatchId)
+	})
+}
+
+func TestProgressReachesOnlyTheCreatedWatchesOfItsStream(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		created := s.watch(t.Context(), "a")
+		other := s.watch(clientv3.WithRequireLeader(t.Context()), "b")
+		pending := s.request(t.Context(), "c")
+		require.NoError(t, s.watcher.RequestProgress(t.Context()))
+		require.True(t, created.stream == (<-s.requests).stream)
+		created.send(at(clientv3.InvalidWatchID, 7))
+		pending.send(&pb.WatchResponse{WatchId: pending.id, Created: true})
+		require.EqualValues(t, 7, created.nextRevision())
+		require.Empty(t, other.out())
+		require.Empty(t, pending.out())
+	})
+}
+
+func TestOneWatchFailsAlone(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		failing, healthy := s.watch(context.Background(), "a"), s.watch(t.Context(), "b")
+		failing.send(at(failing.id, 1))
+		failing.send(at(failing.id, 2))
+		s.failures.Store("a", rpctypes.ErrGRPCNoLeader)
+		require.Equal(t, rpctypes.ErrNoLeader, lastError(s.watcher.Watch(t.Context(), "a")))
+		require.Equal(t, failing.id, (<-s.requests).GetCancelRequest().WatchId, "it ends without a reader")
+		require.Equal(t, rpctypes.ErrNoLeader, lastError(failing.out()))
+		healthy.send(at(healthy.id, 3))
+		require.EqualValues(t, 3, healthy.nextRevision())
+	})
+}
+
+func TestWatchesFailWithTheirStream(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		created, pending := s.watch(t.Context(), "a"), s.request(t.Context(), "b")
+		cause := errors.New("stopped")
+		s.exit <- cause
+		require.ErrorIs(t, lastError(created.out()), cause)
+		require.ErrorIs(t, lastError(pending.out()), cause)
+
+		later := s.watch(t.Context(), "a")
+		later.send(at(later.id, 1))
+		require.EqualValues(t, 1, later.nextRevision())
+	})
+}
+
+func TestWatchesEndWhileTheServiceIsStuck(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		unread := s.watch(context.Background(), "a")
+		unread.send(at(unread.id, 1))
+		unread.send(at(unread.id, 2))
+		for range 2 * requestBuffer {
+			ctx, cancel := context.WithTimeout(t.Context(), checkInterval)
+			require.NoError(t, lastError(s.watcher.Watch(ctx, "b")))
+			require.ErrorIs(t, s.watcher.RequestProgress(ctx), context.DeadlineExceeded)
+			cancel()
+		}
+		require.NoError(t, s.watcher.Close())
+		require.NoError(t, lastError(unread.out()))
+		require.NoError(t, lastError(s.watcher.Watch(t.Context(), "a")))
+		require.Error(t, s.watcher.RequestProgress(t.Context()))
+	})
+}
+
+// This test notices if clientv3 changes what failureResponse relies on.
+func TestAFailureKeepsItsError(t *testing.T) {
+	for _, err := range []error{errors.New("plain"), status.Error(codes.Unavailable, "clientv3 would retry"), errClosing} {
+		resp := failureResponse(err)
+		require.True(t, resp.Canceled)
+		require.NotNil(t, resp.Header)
+		require.Same(t, err, resp.Err())
+	}
 }

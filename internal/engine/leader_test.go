@@ -23,9 +23,9 @@ import (
 )
 
 // requiringLeader returns the context of a handler whose caller requires a
-// leader. It ends after a minute.
+// leader. It ends after an hour.
 func requiringLeader(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
 	return metadata.NewIncomingContext(ctx, metadata.Pairs(rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 }
@@ -136,15 +136,18 @@ func openLeaderStream(t *testing.T, e *engine.Engine, keys ...string) leaderStre
 	require.NoError(t, err)
 	s := leaderStream{t, stream}
 	for _, key := range keys {
-		require.False(t, s.create(key).Canceled)
+		s.create(key, 0)
 	}
 	return s
 }
 
-func (s leaderStream) create(key string) *pb.WatchResponse {
+func (s leaderStream) create(key string, from int64) {
 	s.t.Helper()
-	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}}))
-	return s.next()
+	create := &pb.WatchCreateRequest{Key: []byte(key), StartRevision: from}
+	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+	resp := s.next()
+	require.True(s.t, resp.Created)
+	require.False(s.t, resp.Canceled, "etcd rejects no valid watcher")
 }
 
 func (s leaderStream) cancel(id int64) {
@@ -165,11 +168,14 @@ func (s leaderStream) next() *pb.WatchResponse {
 // clientv3 resumes.
 func (s leaderStream) requireReconnect(position int64) {
 	s.t.Helper()
-	progress := s.next()
-	require.Zero(s.t, progress.WatchId)
-	require.Empty(s.t, progress.Events)
-	require.GreaterOrEqual(s.t, progress.Header.Revision, position)
-	_, err := s.Recv()
+	announced := map[int64]int64{}
+	progress, err := s.Recv()
+	for ; err == nil; progress, err = s.Recv() {
+		require.Empty(s.t, progress.Events)
+		require.False(s.t, progress.Canceled)
+		announced[progress.WatchId] = progress.Header.Revision
+	}
+	require.GreaterOrEqual(s.t, announced[0], position)
 	require.Equal(s.t, codes.Unavailable, status.Code(err))
 	require.NotErrorIs(s.t, err, rpctypes.ErrGRPCNoLeader)
 }
@@ -199,41 +205,43 @@ func TestRequireLeaderWatches(t *testing.T) {
 		require.WithinRange(t, time.Now(), began.Add(wire.NoLeaderAfter), began.Add(wire.NoLeaderAfter+time.Second))
 		mixed.requireReconnect(rev)
 
-		resumed := openLeaderStream(t, w.Engine)
-		require.Equal(t, rpctypes.ErrNoLeader.Error(), resumed.create(b).CancelReason)
-		require.False(t, resumed.create(a).Canceled)
+		// The client tries another server now and then, and misses nothing in between.
+		began = time.Now()
+		resumed := openLeaderStream(t, w.Engine, a, b)
 		time.Sleep(10 * time.Second)
 		rev = w.Put(a, "v")
 		require.Len(t, resumed.next().Events, 1)
 		require.Len(t, healthy.next().Events, 1)
+		resumed.requireReconnect(rev)
+		require.Equal(t, 30*time.Second, time.Since(began))
 
-		// A client that tries again on an old stream is sent to another server.
-		require.True(t, healthy.create(b).Canceled)
-		healthy.requireReconnect(rev)
+		resumed = openLeaderStream(t, w.Engine, a, b)
+		m.SetDown(false)
+		w.Put(b, "v")
+		require.Len(t, resumed.next().Events, 1)
 	})
 }
 
-// TestRejectionsDoNotEndAStream checks that neither the client's last watcher nor its
-// stream ends just after a rejection. clientv3 could deadlock otherwise.
-func TestRejectionsDoNotEndAStream(t *testing.T) {
+// A distant client takes seconds to resume its watchers, and the only one that can be
+// served may be the last.
+func TestAStreamWaitsForItsClientToResume(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		lost := w.Key(1, 0)
+		const lostWatchers = 100
+		healthy, lost := w.Key(0, 0), w.Key(1, 0)
+		from := w.Put(lost, "v") + 1
 		loseLeader(t, w, 1)
+		w.Put(healthy, "v")
 		stream := openLeaderStream(t, w.Engine)
-		require.True(t, stream.create(lost).Canceled)
-		for range 2 {
-			kept := stream.create(lost)
-			require.False(t, kept.Canceled)
-			require.True(t, stream.create(lost).Canceled)
-			require.True(t, stream.create(lost).Canceled)
-			stream.cancel(kept.WatchId)
+		for range lostWatchers {
+			stream.create(lost, from)
+			time.Sleep(70 * time.Millisecond)
 		}
+		stream.create(healthy, from)
+		require.Len(t, stream.next().Events, 1)
 
-		// The client may have more to resume, so it must not be told to give all up.
-		require.False(t, stream.create(lost).Canceled)
+		stream.cancel(lostWatchers)
 		_, err := stream.Recv()
-		require.Equal(t, codes.Unavailable, status.Code(err))
-		require.NotErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader)
 	})
 }
 

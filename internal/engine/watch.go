@@ -6,6 +6,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -25,6 +26,26 @@ func (p *Process) Watch(stream pb.Watch_WatchServer) error {
 		return err
 	}
 	return p.hub.Watch(stream)
+}
+
+// WatchUnavailable returns the error that ends a watch of the library's own
+// watcher for lack of a cluster, or nil. It implements AwayTimeout, and
+// clientv3.WithRequireLeader on the caller's context.
+func (p *Process) WatchUnavailable(caller context.Context, keys keyspace.Range) error {
+	if p.stopper.Stopped() {
+		return nil // Watch reports why.
+	}
+	e := p.Now()
+	for i, m := range e.Members {
+		err := context.Cause(m.TimeoutContext()) //nolint:contextcheck // it does not wait
+		if err != nil && slices.Contains(e.Reads.MembersOf(keys.Key, keys.End), i) {
+			return err
+		}
+	}
+	if (watchLeaders{p}).Lost(keys) && wire.SendsRequireLeader(caller) {
+		return rpctypes.ErrGRPCNoLeader
+	}
+	return nil
 }
 
 // useFeed makes an open feed serve e's requests and the process's watches.

@@ -1,12 +1,9 @@
 package client
 
 import (
-	"strconv"
-	"sync"
+	"context"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -28,7 +25,8 @@ func endOf(w clientv3.WatchChan) error {
 }
 
 // TestRequireLeader cuts off a member, and checks what clientv3 makes of it
-// through the Client, Install and Register. The watches of each share a stream.
+// through the Client, Install and Register. Over gRPC, a watch cannot fail while its
+// stream has one that can be served.
 func TestRequireLeader(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
@@ -42,8 +40,11 @@ func TestRequireLeader(t *testing.T) {
 	}
 	clients := []client{meta, installed(t, cluster, meta), serve(t, meta)}
 	var ending, continuing, waiting []clientv3.WatchChan
-	for _, c := range clients {
-		ending = append(ending, c.Watch(ctx, lost), c.Watch(ctx, "", clientv3.WithPrefix()))
+	separate := metadata.AppendToOutgoingContext(ctx, "stream", "separate") // clientv3 has one for each set of metadata.
+	failing := []context.Context{ctx, ctx, separate}
+	waiting = append(waiting, clients[2].Watch(ctx, lost))
+	for i, c := range clients {
+		ending = append(ending, c.Watch(failing[i], lost), c.Watch(failing[i], "", clientv3.WithPrefix()))
 		continuing = append(continuing, c.Watch(ctx, healthy))
 		waiting = append(waiting, c.Watch(within(t, waitTimeout), lost))
 	}
@@ -53,7 +54,7 @@ func TestRequireLeader(t *testing.T) {
 		require.Equal(t, rpctypes.ErrNoLeader, endOf(w))
 	}
 	for i, c := range clients {
-		resp := takeResponse(t, c.Watch(ctx, lost))
+		resp := takeResponse(t, c.Watch(failing[i], lost))
 		require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
 		_, err := c.Put(ctx, lost, "rejected")
 		require.ErrorIs(t, err, rpctypes.ErrNoLeader)
@@ -78,72 +79,6 @@ func TestRequireLeader(t *testing.T) {
 	put(t, meta, lost, "accepted")
 	for _, w := range waiting {
 		require.Equal(t, "accepted", string(take(t, w, 1)[0].Kv.Value))
-	}
-}
-
-// TestEveryRejectedWatchReturns checks that clientv3 survives the rejection of new
-// watches, be it followed by another rejection or by the end of the stream. A
-// deadlock there would block all later watches of the client, so it is tried on
-// many streams.
-func TestEveryRejectedWatchReturns(t *testing.T) {
-	tier.Set(t, tier.CI)
-	t.Parallel()
-	const streams, mostWatches, attempts = 60, 3, 3
-	cluster := newCluster(t, 2)
-	cfg := cluster.Config()
-	meta := open(t, cfg)
-	cfg.AwayTimeout = time.Second
-	clients := map[string]clientv3.Watcher{"library": meta, "AwayTimeout": open(t, cfg), "gRPC": serve(t, meta)}
-	lost := keyOn(t, cluster, 1, "k")
-	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
-	waiting := meta.Watch(ctx, lost)
-	cluster.Members[1].Cut()
-	defer cluster.Members[1].Heal()
-	resp := takeResponse(t, waiting)
-	require.Equal(t, rpctypes.ErrNoLeader, resp.Err())
-
-	var watching sync.WaitGroup
-	for name, client := range clients {
-		for i := range streams {
-			stream := metadata.AppendToOutgoingContext(ctx, "stream", strconv.Itoa(i)) // clientv3 has one for each set of metadata.
-			for range 1 + i%mostWatches {
-				watching.Go(func() {
-					for range attempts {
-						if !assert.ErrorIs(t, endOf(client.Watch(stream, lost)), rpctypes.ErrNoLeader, "%s, stream %d", name, i) {
-							return
-						}
-					}
-				})
-			}
-		}
-	}
-	watching.Wait()
-}
-
-// TestOneWatchOutlivesManyWithoutALeader has clientv3 resume them in any order.
-func TestOneWatchOutlivesManyWithoutALeader(t *testing.T) {
-	tier.Set(t, tier.CI)
-	t.Parallel()
-	cluster := newCluster(t, 2)
-	meta := cluster.Client(t)
-	healthy, lost := keyOn(t, cluster, 0, "k"), keyOn(t, cluster, 1, "k")
-	ctx := clientv3.WithRequireLeader(within(t, waitTimeout))
-	var ending sync.WaitGroup
-	var continuing []clientv3.WatchChan
-	for _, c := range []clientv3.Watcher{meta, serve(t, meta)} {
-		for range 200 {
-			w := c.Watch(ctx, lost)
-			ending.Go(func() { assert.Equal(t, rpctypes.ErrNoLeader, endOf(w)) })
-		}
-		continuing = append(continuing, c.Watch(ctx, healthy))
-	}
-
-	cluster.Members[1].Cut()
-	defer cluster.Members[1].Heal()
-	ending.Wait()
-	put(t, meta, healthy, "v")
-	for _, w := range continuing {
-		require.Equal(t, "v", string(take(t, w, 1)[0].Kv.Value))
 	}
 }
 

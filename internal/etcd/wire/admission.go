@@ -191,7 +191,7 @@ type gatedKV struct {
 // Range returns "no leader" at once. clientv3 would repeat the read a hundred
 // times, whereas skipRejecting lets it wait for the election.
 func (k gatedKV) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	if sendsRequireLeader(ctx) {
+	if SendsRequireLeader(ctx) {
 		resp, err := k.KVClient.Range(ctx, in, opts...)
 		if isNoLeader(err) || status.Code(err) != codes.Unavailable {
 			return resp, err

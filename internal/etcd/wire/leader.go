@@ -21,8 +21,8 @@ func RequiresLeader(ctx context.Context) bool {
 	return len(values) > 0 && values[0] == rpctypes.MetadataHasLeader
 }
 
-// sendsRequireLeader reports whether a call with ctx asks its server for a leader.
-func sendsRequireLeader(ctx context.Context) bool {
+// SendsRequireLeader reports whether a call with ctx asks its server for a leader.
+func SendsRequireLeader(ctx context.Context) bool {
 	md, _ := metadata.FromOutgoingContext(ctx)
 	return len(md.Get(rpctypes.MetadataRequireLeaderKey)) > 0
 }

@@ -11,8 +11,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // These are etcd's reasons for rejecting the creation of a watcher.
@@ -67,7 +65,7 @@ func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
 		grpc:          g,
 		ctx:           ctx,
 		responseSlots: make(chan struct{}, maxPendingResponses),
-		leader:        h.newLeaderCheck(ctx, g),
+		leader:        h.newLeaderCheck(ctx),
 		queuedBehind:  behindItems{lowest: noRevision},
 		watchers:      map[int64]*watcher{},
 		behind:        laggards{index: newIndex(), reported: noRevision},
@@ -79,9 +77,6 @@ func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
 func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 	ctx, cancel := context.WithCancel(g.Context())
 	s := h.newStream(ctx, g)
-	if o, ok := g.(Observer); ok {
-		o.Observe(s.ranges)
-	}
 	defer s.replays.reading.Wait()
 	defer cancel()
 	defer s.discard()
@@ -138,16 +133,24 @@ func (s *stream) handle(req *pb.WatchRequest) bool {
 	}
 }
 
-func (s *stream) create(req *pb.WatchCreateRequest) bool {
+// Validate returns the reason for which a hub rejects a request on any stream, or
+// nil.
+func Validate(req *pb.WatchCreateRequest) error {
 	switch {
 	case req.StartRevision < 0:
-		s.reject(rpctypes.ErrCompacted.Error())
-		return true
-	case emptyRange(req):
-		s.reject(reasonEmptyRange)
-		return true
-	case s.rejectsForLeader(keyspace.RangeOf(watchKey(req), req.RangeEnd)):
-		s.reject(rpctypes.ErrNoLeader.Error())
+		return rpctypes.ErrCompacted
+	case KeysOf(req).Empty():
+		return errors.New(reasonEmptyRange)
+	}
+	return nil
+}
+
+func (s *stream) create(req *pb.WatchCreateRequest) bool {
+	if s.leader != nil && req.StartRevision > 0 {
+		s.leader.resuming.Store(true)
+	}
+	if err := Validate(req); err != nil {
+		s.reject(err.Error())
 		return true
 	}
 	w, ok := s.add(req)
@@ -207,32 +210,9 @@ func (s *stream) cancel(id int64) bool {
 	return true
 }
 
-func (s *stream) isEmpty() bool {
-	s.watchersMu.Lock()
-	defer s.watchersMu.Unlock()
-	return len(s.watchers) == 0
-}
-
 // snapshot appends the watchers to ws.
 func (s *stream) snapshot(ws []*watcher) []*watcher {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()
 	return slices.AppendSeq(ws, maps.Values(s.watchers))
-}
-
-// Observer is a gRPC stream whose owner needs to know what it watches.
-type Observer interface {
-	// Observe receives a function that returns the ranges of the stream's
-	// watchers. It is safe for concurrent use.
-	Observe(ranges func() []keyspace.Range)
-	// Uniform reports whether all watchers that the stream will get need the same
-	// members, as long as the topology stays as it is.
-	Uniform() bool
-}
-
-func (s *stream) ranges() (ranges []keyspace.Range) {
-	for _, w := range s.snapshot(nil) {
-		ranges = append(ranges, w.keys())
-	}
-	return ranges
 }

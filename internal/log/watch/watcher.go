@@ -96,9 +96,9 @@ func watchKey(req *pb.WatchCreateRequest) []byte {
 	return slices.Clone(req.Key)
 }
 
-// emptyRange reports whether a request's range can hold no key.
-func emptyRange(req *pb.WatchCreateRequest) bool {
-	return keyspace.RangeOf(watchKey(req), req.RangeEnd).Empty()
+// KeysOf returns the range that a request watches.
+func KeysOf(req *pb.WatchCreateRequest) keyspace.Range {
+	return keyspace.RangeOf(watchKey(req), req.RangeEnd)
 }
 
 // filtered reports whether the watcher's filters exclude an event.

@@ -75,7 +75,7 @@ var layers = []layer{
 		"lease log/feed log/history log/mergedlog log/watch observe"},
 	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
 		"etcd/wire log/history log/mergedlog"},
-	{name: "service", imports: "clock engine kv/read kv/translate lease"},
+	{name: "service", imports: "clock engine kv/read kv/translate lease log/watch"},
 	{name: "configfile", imports: "cluster/directory cluster/topology etcd/wire"},
 	{name: "", imports: "admin/replace admin/reshard authstore bridge clock cluster/directory cluster/member " +
 		"cluster/topology configfile engine etcd/wire kv/commit kv/translate observe service"},
