@@ -74,7 +74,7 @@ func TestEveryMethodOfTheEtcdClient(t *testing.T) {
 		reflect.TypeFor[clientv3.Maintenance](), reflect.TypeFor[clientv3.Cluster](), reflect.TypeFor[clientv3.Auth](),
 	} {
 		for method := range service.Methods() {
-			administration[method.Name] = method.Name != "Status" && method.Name != "MemberList"
+			administration[method.Name] = !slices.Contains([]string{"Status", "MemberList", "AlarmList", "AlarmDisarm"}, method.Name)
 		}
 	}
 	for name, of := range map[string]func(*clientv3.Client) any{

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
@@ -57,6 +58,7 @@ func (s *Server) NewClient(lg *zap.Logger, install func(*clientv3.Client)) *clie
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return s.listener.DialContext(ctx) }),
 			grpc.WithTransportCredentials(insecure.NewCredentials()), // also for endpoints with https://
 			grpc.WithChainStreamInterceptor(refuseSnapshots),
+			grpc.WithIdleTimeout(0), // see connect
 		},
 	})
 	if err != nil { // New contacts nothing, and its configuration is constant.
@@ -68,7 +70,20 @@ func (s *Server) NewClient(lg *zap.Logger, install func(*clientv3.Client)) *clie
 	if !s.add(cli) {
 		_ = cli.Close()
 	}
+	connect(cli)
 	return cli
+}
+
+// connect waits until the client's connection is ready or closed. Most requests
+// bypass the connection, so it would stay idle, which health checks take for a failure.
+func connect(cli *clientv3.Client) {
+	conn := cli.ActiveConnection()
+	conn.Connect()
+	for state := conn.GetState(); state == connectivity.Idle || state == connectivity.Connecting; state = conn.GetState() {
+		if !conn.WaitForStateChange(cli.Ctx(), state) {
+			return
+		}
+	}
 }
 
 // add makes Close close cli, and starts serving. It returns false after Close.

@@ -5,68 +5,62 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/version"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 )
 
-// Status implements the two methods with which etcd's clients discover a
-// server: Maintenance.Status and Cluster.MemberList. They present the meta
-// cluster as an etcd whose only server is this process, and contact no cluster.
+// Status offers the methods of package maintenance to the library's etcd clients.
 type Status struct {
-	pb.UnimplementedMaintenanceServer
-	pb.UnimplementedClusterServer
 	Process  *engine.Process
 	Errors   Errors
 	Endpoint string // at which the clients reach this process
+	Logger   *zap.Logger
 }
 
-// Register registers the two methods, and no others of their services.
+// Register registers those methods, and no others of their services.
 func (s *Status) Register(server grpc.ServiceRegistrar) {
-	server.RegisterService(only(pb.Maintenance_ServiceDesc, "Status"), s)
-	server.RegisterService(only(pb.Cluster_ServiceDesc, "MemberList"), s)
+	shared := &maintenance.Service{
+		Clusters: s.clusters,
+		Err:      func() error { return s.Errors.Status(s.Process.Err()) },
+		Header:   func(context.Context) *pb.ResponseHeader { return s.Process.Now().Feeds.KnownHeader() },
+		Name:     "metaetcd",
+		URLs:     []string{s.Endpoint},
+		Logger:   s.Logger,
+	}
+	server.RegisterService(only(pb.Maintenance_ServiceDesc, "Status", "Alarm"), partialServer{Service: shared})
+	server.RegisterService(only(pb.Cluster_ServiceDesc, "MemberList"), partialServer{Service: shared})
+	grpc_health_v1.RegisterHealthServer(server, maintenance.NewHealth(shared))
 }
 
-func only(service grpc.ServiceDesc, method string) *grpc.ServiceDesc {
+func (s *Status) clusters() []maintenance.Cluster {
+	e := s.Process.Now()
+	clusters := []maintenance.Cluster{{Servers: e.ServersOf("")}}
+	for _, m := range e.Members {
+		clusters = append(clusters, maintenance.Cluster{Member: m.Name, Servers: e.ServersOf(m.Name)})
+	}
+	return clusters
+}
+
+// partialServer completes the two services, as gRPC demands. The methods of Service
+// take precedence, because they are embedded less deeply.
+type partialServer struct {
+	*maintenance.Service
+	unimplemented
+}
+
+type unimplemented struct {
+	pb.UnimplementedMaintenanceServer
+	pb.UnimplementedClusterServer
+}
+
+func only(service grpc.ServiceDesc, methods ...string) *grpc.ServiceDesc {
 	service.Streams = nil
-	service.Methods = slices.DeleteFunc(slices.Clone(service.Methods), func(m grpc.MethodDesc) bool { return m.MethodName != method })
+	service.Methods = slices.DeleteFunc(slices.Clone(service.Methods), func(m grpc.MethodDesc) bool {
+		return !slices.Contains(methods, m.MethodName)
+	})
 	return &service
-}
-
-// Status implements pb.MaintenanceServer. Its version is that of the etcd that
-// the library behaves like, whatever the members run: clients choose features
-// by it, such as Kubernetes its consistent lists from the watch cache.
-func (s *Status) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
-	h, err := s.header()
-	if err != nil {
-		return nil, err
-	}
-	return &pb.StatusResponse{
-		Header:           h,
-		Version:          version.Version,
-		Leader:           h.MemberId,
-		RaftTerm:         h.RaftTerm,
-		RaftIndex:        uint64(h.Revision),
-		RaftAppliedIndex: uint64(h.Revision),
-		DowngradeInfo:    &pb.DowngradeInfo{},
-	}, nil
-}
-
-// MemberList implements pb.ClusterServer.
-func (s *Status) MemberList(context.Context, *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	h, err := s.header()
-	if err != nil {
-		return nil, err
-	}
-	own := &pb.Member{ID: h.MemberId, Name: "metaetcd", ClientURLs: []string{s.Endpoint}}
-	return &pb.MemberListResponse{Header: h, Members: []*pb.Member{own}}, nil
-}
-
-// header returns the header of a response, or why the process has stopped.
-func (s *Status) header() (*pb.ResponseHeader, error) {
-	if err := s.Process.Err(); err != nil {
-		return nil, s.Errors.Status(err)
-	}
-	return s.Process.Now().Feeds.KnownHeader(), nil
 }

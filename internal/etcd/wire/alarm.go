@@ -43,3 +43,13 @@ func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
 	}
 	return alarms, err
 }
+
+// RestrictedAlarms returns what Status would have among its errors, for a user
+// that may not call it.
+func (s *Servers) RestrictedAlarms(ctx context.Context) []string {
+	alarms, err := s.ListAlarms(ctx)
+	if err != nil {
+		return []string{"listing alarms: " + Plain(err).Error()}
+	}
+	return alarms
+}

@@ -49,6 +49,7 @@ var layers = []layer{
 	{name: "cluster/topology", imports: "clock etcd/wire"},
 	{name: "cluster/directory", imports: "clock cluster/topology etcd/wire"},
 	{name: "cluster/registry", imports: "clock etcd/wire"},
+	{name: "maintenance", imports: "etcd/wire"},
 	{name: "admin/bulk", imports: "etcd/wire"},
 	{name: "kv/commit", imports: "etcd/wire kv/translate log/mergedlog"},
 	{name: "log/history", imports: "etcd/wire log/mergedlog"},
@@ -75,7 +76,7 @@ var layers = []layer{
 		"lease log/feed log/history log/mergedlog log/watch observe"},
 	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
 		"etcd/wire log/history log/mergedlog"},
-	{name: "service", imports: "clock engine kv/read kv/translate lease log/watch"},
+	{name: "service", imports: "clock engine kv/read kv/translate lease log/watch maintenance"},
 	{name: "configfile", imports: "cluster/directory cluster/topology etcd/wire"},
 	{name: "", imports: "admin/replace admin/reshard authstore bridge clock cluster/directory cluster/member " +
 		"cluster/topology configfile engine etcd/wire kv/commit kv/translate observe service"},

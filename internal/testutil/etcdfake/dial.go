@@ -276,6 +276,17 @@ func (m *maintenanceServer) Status(context.Context, *pb.StatusRequest) (*pb.Stat
 	return resp, nil
 }
 
+// Alarm lists the alarms, whatever the action.
+func (m *maintenanceServer) Alarm(context.Context, *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+	m.s.mu.Lock()
+	defer m.s.mu.Unlock()
+	resp := &pb.AlarmResponse{Header: m.s.header()}
+	if m.s.full {
+		resp.Alarms = []*pb.AlarmMember{{Alarm: pb.AlarmType_NOSPACE}}
+	}
+	return resp, nil
+}
+
 // leaseServer implements the Lease service. Its leases never expire.
 type leaseServer struct {
 	pb.UnimplementedLeaseServer

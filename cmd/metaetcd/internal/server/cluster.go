@@ -7,6 +7,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 )
 
 // clusterServer implements etcd's Cluster service. It lists this server as the
@@ -14,18 +16,7 @@ import (
 // other servers of the meta cluster.
 type clusterServer struct {
 	pb.UnsafeClusterServer
-	headers *headers
-	name    string
-	urls    []string
-}
-
-// MemberList implements pb.ClusterServer.
-func (s *clusterServer) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	h := s.headers.now(ctx)
-	return &pb.MemberListResponse{
-		Header:  h,
-		Members: []*pb.Member{{ID: h.MemberId, Name: s.name, ClientURLs: s.urls}},
-	}, nil
+	*maintenance.Service
 }
 
 var errMembers = status.Error(codes.Unimplemented,

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -23,7 +24,7 @@ import (
 // earlier one has done for a caller who left, unless they have space to free
 // again. So a client whose timeout is shorter than the work succeeds by retrying.
 type defragmenter struct {
-	clusters func() []cluster
+	clusters func() []maintenance.Cluster
 	stopper  *syncutil.Stopper
 	logger   *zap.Logger
 
@@ -34,7 +35,7 @@ type defragmenter struct {
 	next *pass // it has not begun, so callers share it; may be nil
 }
 
-func newDefragmenter(clusters func() []cluster, stopper *syncutil.Stopper, lg *zap.Logger) *defragmenter {
+func newDefragmenter(clusters func() []maintenance.Cluster, stopper *syncutil.Stopper, lg *zap.Logger) *defragmenter {
 	return &defragmenter{clusters: clusters, stopper: stopper, logger: lg, running: make(chan struct{}, 1)}
 }
 
@@ -54,7 +55,7 @@ func (d *defragmenter) defragment(ctx context.Context) error {
 	}
 	d.unreported.Clear()
 	if len(p.skipped) > 0 {
-		return incomplete("defragmented all servers but these", p.skipped)
+		return maintenance.Incomplete("defragmented all servers but these", p.skipped)
 	}
 	return nil
 }
@@ -79,18 +80,18 @@ func (d *defragmenter) run(ctx context.Context, p *pass) {
 	d.next = nil
 	d.mu.Unlock()
 	for _, c := range d.clusters() {
-		for _, r := range c.survey(ctx, wire.Patiently) {
+		for _, r := range c.Survey(ctx, wire.Patiently) {
 			if err := d.one(ctx, c, r); err != nil {
 				d.logger.Warn("skipped a server in defragmenting",
 					zap.Stringer("cluster", c), zap.String("endpoint", r.Endpoint), zap.Error(err))
-				p.skipped = append(p.skipped, c.problem(r.Endpoint, err))
+				p.skipped = append(p.skipped, c.Problem(r.Endpoint, err))
 			}
 		}
 	}
 }
 
 // one defragments the server that has sent a report, if that is due.
-func (d *defragmenter) one(ctx context.Context, c cluster, r wire.Reply[wire.Report]) error {
+func (d *defragmenter) one(ctx context.Context, c maintenance.Cluster, r wire.Reply[wire.Report]) error {
 	if r.Err != nil {
 		return r.Err
 	}

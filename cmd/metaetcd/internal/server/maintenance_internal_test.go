@@ -20,6 +20,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -123,8 +124,8 @@ func TestDefragmentOutlastsItsCaller(t *testing.T) {
 }
 
 func TestQuotaShowsTheFullestMember(t *testing.T) {
-	full, roomy := space{size: 768, inUse: 100, quota: 1024}, space{size: 132, inUse: 100, quota: 1024}
-	require.Equal(t, space{size: 900, inUse: 200, quota: 1200}, combine([]space{full, roomy}))
-	require.Equal(t, space{size: 769, inUse: 101}, combine([]space{full, {size: 1, inUse: 1}}))
-	require.Zero(t, combine([]space{full, {}}), "a member does not respond")
+	full, roomy := maintenance.Space{Size: 768, InUse: 100, Quota: 1024}, maintenance.Space{Size: 132, InUse: 100, Quota: 1024}
+	require.Equal(t, maintenance.Space{Size: 900, InUse: 200, Quota: 1200}, combine([]maintenance.Space{full, roomy}))
+	require.Equal(t, maintenance.Space{Size: 769, InUse: 101}, combine([]maintenance.Space{full, {Size: 1, InUse: 1}}))
+	require.Zero(t, combine([]maintenance.Space{full, {}}), "a member does not respond")
 }

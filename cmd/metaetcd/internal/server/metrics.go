@@ -9,13 +9,14 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 )
 
 // etcdMetrics exports those of etcd's metrics that mean the same for a meta
 // cluster, so that etcd's dashboards and alerts work.
 type etcdMetrics struct {
 	ctx      context.Context // ends when the server stops
-	clusters func() []cluster
+	clusters func() []maintenance.Cluster
 	revision func() int64
 }
 
@@ -54,18 +55,18 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 	}
 	gauge(revisionDesc, m.revision())
 	clusters, led := m.clusters(), int64(1)
-	var members []space
-	for i, replies := range onEach(clusters, func(c cluster) []wire.Reply[wire.Report] { return c.servers.Recent(m.ctx) }) {
-		if !hasLeader(replies) {
+	var members []maintenance.Space
+	for i, replies := range maintenance.OnEach(clusters, func(c maintenance.Cluster) []wire.Reply[wire.Report] { return c.Servers.Recent(m.ctx) }) {
+		if !maintenance.HasLeader(replies) {
 			led = 0
 		}
 		if clusters[i].Member != "" {
-			members = append(members, spaceOf(replies))
+			members = append(members, maintenance.SpaceOf(replies))
 		}
 	}
 	gauge(hasLeaderDesc, led)
 	total := combine(members)
-	for d, bytes := range map[*prometheus.Desc]int64{sizeDesc: total.size, inUseDesc: total.inUse, quotaDesc: total.quota} {
+	for d, bytes := range map[*prometheus.Desc]int64{sizeDesc: total.Size, inUseDesc: total.InUse, quotaDesc: total.Quota} {
 		if bytes > 0 {
 			gauge(d, bytes)
 		}
@@ -74,22 +75,22 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 
 // combine returns the space of a meta cluster. Its size relates to its quota as
 // that of the fullest member does, which a sum of the quotas would hide.
-func combine(members []space) (total space) {
+func combine(members []maintenance.Space) (total maintenance.Space) {
 	fullest, quotasKnown := 0.0, true
 	for _, m := range members {
-		if m.size == 0 {
-			return space{}
+		if m.Size == 0 {
+			return maintenance.Space{}
 		}
-		total.size += m.size
-		total.inUse += m.inUse
-		if m.quota == 0 {
+		total.Size += m.Size
+		total.InUse += m.InUse
+		if m.Quota == 0 {
 			quotasKnown = false
 		} else {
-			fullest = max(fullest, float64(m.size)/float64(m.quota))
+			fullest = max(fullest, float64(m.Size)/float64(m.Quota))
 		}
 	}
 	if quotasKnown && fullest > 0 {
-		total.quota = int64(float64(total.size) / fullest)
+		total.Quota = int64(float64(total.Size) / fullest)
 	}
 	return total
 }

@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -29,6 +28,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -46,7 +46,7 @@ type Config struct {
 // Server serves gRPC and HTTP. Call Stop exactly once.
 type Server struct {
 	frontend   *frontend
-	health     *health.Server
+	health     *maintenance.Health
 	auth       *auth.Service
 	own        *clientv3.Client // the meta cluster, for the lock and election services
 	clusters   *connections
@@ -57,7 +57,6 @@ type Server struct {
 // New starts a server. It takes ownership of the ports, even if it fails.
 func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server, err error) {
 	s := &Server{
-		health: health.NewServer(),
 		own: clientv3.NewCtxClient(context.WithoutCancel(ctx),
 			clientv3.WithZapLogger(cfg.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)))),
 		clusters:   &connections{clusters: cfg.Clusters},
@@ -85,8 +84,17 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	if err != nil {
 		return nil, err
 	}
+	shared := &maintenance.Service{
+		Clusters: s.clusters.current,
+		Err:      func() error { return nil }, // The server stops with its client; see Failed.
+		Header:   headers.now,
+		Name:     o.name,
+		URLs:     ports.URLs(),
+		Logger:   cfg.Logger,
+	}
+	s.health = maintenance.NewHealth(shared)
 	s.frontend, err = o.serve(ctx, ports, cfg, services{
-		register:   s.registrar(cfg, headers, o.name, ports.URLs()),
+		register:   s.registrar(cfg, shared),
 		unary:      s.auth.Unary,
 		stream:     s.auth.Stream,
 		anonymous:  s.auth.Anonymous,
@@ -127,19 +135,17 @@ func monitor(ctx context.Context, meta *metaetcd.Client) error {
 
 // registrar returns a function that registers the services. All gRPC servers
 // that it is called with share their state.
-func (s *Server) registrar(cfg Config, headers *headers, name string, urls []string) func(grpc.ServiceRegistrar) {
-	maintenance := &maintenanceServer{
+func (s *Server) registrar(cfg Config, shared *maintenance.Service) func(grpc.ServiceRegistrar) {
+	maintainer := &maintenanceServer{
+		Service:      shared,
 		meta:         cfg.Meta,
 		own:          s.own,
-		clusters:     s.clusters,
-		headers:      headers,
-		logger:       cfg.Logger,
 		defragmenter: newDefragmenter(s.clusters.current, s.background, cfg.Logger),
 	}
 	return func(r grpc.ServiceRegistrar) {
 		cfg.Meta.Register(r)
-		pb.RegisterClusterServer(r, &clusterServer{headers: headers, name: name, urls: urls})
-		pb.RegisterMaintenanceServer(r, maintenance)
+		pb.RegisterClusterServer(r, &clusterServer{Service: shared})
+		pb.RegisterMaintenanceServer(r, maintainer)
 		pb.RegisterAuthServer(r, s.auth)
 		v3lockpb.RegisterLockServer(r, v3lock.NewLockServer(s.own))
 		v3electionpb.RegisterElectionServer(r, v3election.NewElectionServer(s.own))
@@ -155,7 +161,7 @@ func (s *Server) checks(cfg Config) *checks {
 			return err
 		},
 		coordinator: func(ctx context.Context) error {
-			if _, err := s.clusters.current()[0].servers.Ping(ctx); err != nil {
+			if _, err := s.clusters.current()[0].Servers.Ping(ctx); err != nil {
 				return fmt.Errorf("coordinator: %w", err)
 			}
 			return nil

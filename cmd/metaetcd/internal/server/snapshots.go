@@ -35,7 +35,7 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 		return nil, err
 	}
 	return &pb.HashKVResponse{
-		Header:          s.headers.now(ctx),
+		Header:          s.Header(ctx),
 		Hash:            hash,
 		HashRevision:    revision,
 		CompactRevision: revision,

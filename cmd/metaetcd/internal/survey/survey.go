@@ -14,7 +14,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
@@ -111,7 +110,7 @@ func (c Cluster) ask(ctx context.Context) (all []Server) {
 	servers, replies := denial.Survey(ctx, c.Client)
 	defer servers.Close()
 	peers := peersOf(ctx, replies)
-	alarms := sync.OnceValue(func() []string { return RestrictedAlarms(ctx, servers) })
+	alarms := sync.OnceValue(func() []string { return servers.RestrictedAlarms(ctx) })
 	for _, r := range replies {
 		s := Server{
 			Cluster: c, Endpoint: r.Endpoint, Status: (*clientv3.StatusResponse)(r.Value.Status), Expires: r.Value.Expires, Peers: peers,
@@ -133,30 +132,7 @@ func (c Cluster) ask(ctx context.Context) (all []Server) {
 // fail records why the server has not responded.
 func (s *Server) fail(ctx context.Context, err error) {
 	s.Denied, err = denial.Diagnose(ctx, s.Endpoint, err, flagPrefix)
-	s.Err = Plain(err)
-}
-
-// Plain returns the error of a request without gRPC's preamble.
-func Plain(err error) error {
-	if st, ok := status.FromError(err); ok && err != nil {
-		return plainError{st}
-	}
-	return err
-}
-
-type plainError struct{ status *status.Status }
-
-func (e plainError) Error() string              { return e.status.Message() }
-func (e plainError) GRPCStatus() *status.Status { return e.status }
-
-// RestrictedAlarms returns what Status would have among its errors, for a user
-// that may not call it.
-func RestrictedAlarms(ctx context.Context, servers *wire.Servers) []string {
-	alarms, err := servers.ListAlarms(ctx)
-	if err != nil {
-		return []string{"listing alarms: " + Plain(err).Error()}
-	}
-	return alarms
+	s.Err = wire.Plain(err)
 }
 
 // peersOf returns the members of an etcd cluster, as a voter with a leader has them.

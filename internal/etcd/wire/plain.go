@@ -1,0 +1,16 @@
+package wire
+
+import "google.golang.org/grpc/status"
+
+// Plain returns the error of a request without gRPC's preamble.
+func Plain(err error) error {
+	if st, ok := status.FromError(err); ok && err != nil {
+		return plainError{st}
+	}
+	return err
+}
+
+type plainError struct{ status *status.Status }
+
+func (e plainError) Error() string              { return e.status.Message() }
+func (e plainError) GRPCStatus() *status.Status { return e.status }

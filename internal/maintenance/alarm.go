@@ -1,0 +1,80 @@
+package maintenance
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+)
+
+// Alarm implements pb.MaintenanceServer. It covers the alarms of all clusters,
+// which carry the IDs of the etcd servers that raised them.
+//
+// A response cannot name a cluster that was skipped, and an error cannot carry
+// the alarms of the others, which clientv3 must list before it can disarm them.
+// So the call fails only if its response would claim that no alarm is left.
+func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
+	if r.Action == pb.AlarmRequest_ACTIVATE {
+		return nil, status.Error(codes.Unimplemented, "metaetcd: alarms are raised by the members themselves")
+	}
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	h := s.Header(ctx)
+	resp := &pb.AlarmResponse{Header: h}
+	var problems []string
+	for _, found := range OnEach(s.Clusters(), func(c Cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
+		resp.Alarms, problems = append(resp.Alarms, found.alarms...), append(problems, found.problems...)
+	}
+	if len(problems) > 0 {
+		s.Logger.Warn("skipped the alarms of a cluster", zap.Strings("problems", problems))
+		if disarmsAll := r.Action == pb.AlarmRequest_DEACTIVATE && r.MemberID == 0; disarmsAll || len(resp.Alarms) == 0 {
+			return nil, Incomplete("the other clusters have no such alarm now, but these were skipped", problems)
+		}
+	}
+	return resp, nil
+}
+
+type clusterAlarms struct {
+	alarms   []*pb.AlarmMember // listed or disarmed
+	problems []string
+}
+
+// alarmTimeout limits the requests to a cluster that has just had a leader.
+const alarmTimeout = 5 * time.Second
+
+func (s *Service) alarmsOf(ctx context.Context, c Cluster, r *pb.AlarmRequest) (found clusterAlarms) {
+	if replies := c.Survey(ctx, wire.Briefly); !HasLeader(replies) { // alarms go through raft
+		for _, reply := range replies {
+			found.problems = append(found.problems, c.Problem(reply.Endpoint, cmp.Or(reply.Err, rpctypes.ErrNoLeader)))
+		}
+		return found
+	}
+	ctx, cancel := context.WithTimeout(ctx, alarmTimeout)
+	defer cancel()
+	listed, err := c.Servers.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
+	for _, a := range listed.GetAlarms() {
+		if r.Action == pb.AlarmRequest_DEACTIVATE {
+			if r.MemberID != 0 && r.MemberID != a.MemberID || r.Alarm != pb.AlarmType_NONE && r.Alarm != a.Alarm {
+				continue
+			}
+			s.Logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
+			if _, err = c.Servers.Alarm(ctx, &pb.AlarmRequest{Action: r.Action, MemberID: a.MemberID, Alarm: a.Alarm}); err != nil {
+				break
+			}
+		}
+		found.alarms = append(found.alarms, a)
+	}
+	if err != nil {
+		found.problems = []string{fmt.Sprintf("%s: %v", c, wire.Plain(err))}
+	}
+	return found
+}
