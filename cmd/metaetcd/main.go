@@ -24,6 +24,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 )
 
 func main() {
@@ -47,7 +48,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if !running {
 		err = connect.Redact(err, args)
 	}
-	fmt.Fprintln(stderr, "metaetcd: "+oneLine(err))
+	fmt.Fprintln(stderr, "metaetcd: "+oneLine(space.Advise(err)))
 	if !running || cli.IsUsage(err) {
 		return 2
 	}

@@ -124,7 +124,7 @@ func Run(ctx context.Context, cfg Config) (Report, error) {
 	err := r.rounds(ctx)
 	if wire.IsFull(err) {
 		err = fmt.Errorf("%w; a repair needs space, and compacting a damaged member erases what it would restore: "+
-			"defragment the etcd or raise its --quota-backend-bytes, disarm the alarm, and repair again", err)
+			"run `metaetcd member reclaim`, which keeps its history, raise its --quota-backend-bytes if need be, and repair again", err)
 	}
 	r.report.Members = slices.Sorted(maps.Keys(r.members))
 	r.report.Changes = slices.SortedFunc(maps.Values(r.changes), func(a, b Change) int {

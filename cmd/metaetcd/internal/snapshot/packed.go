@@ -16,6 +16,8 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 )
 
 // unpacked is the database in a file, with its checksum if it has one.
@@ -187,7 +189,7 @@ func (c unpacked) bounded(temp *os.File) (io.Writer, error) {
 		return temp, nil
 	}
 	head, _ := c.Peek(headBytes) // a later read repeats an error
-	size, room := announcedSize(head), freeBytes(temp)/10*9
+	size, room := announcedSize(head), space.OnDisk(temp)/10*9
 	full := fmt.Errorf("it unpacks to more than the %s that %s can spare: choose another temporary directory",
 		humanize.Bytes(room), filepath.Dir(temp.Name()))
 	switch {

@@ -19,10 +19,10 @@ import (
 // Command returns `metaetcd member` and its subcommands. Those that commit through a
 // mover are passed in.
 func Command(moves ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove the members of a meta cluster"}
+	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove members, and free their space"}
 	cmd.AddCommand(listCommand())
 	cmd.AddCommand(moves...)
-	cmd.AddCommand(replaceCommand())
+	cmd.AddCommand(replaceCommand(), reclaimCommand())
 	return cmd
 }
 

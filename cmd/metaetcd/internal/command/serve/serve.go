@@ -104,7 +104,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	registry := server.Registry()
 	registry.MustRegister(certexpiry.Files(append(c.clusters.CertificateFiles(), c.server.CertificateFiles()...)...))
 	c.server.AnswerProbes(ctx, ports, registry, lg)
-	meta, err := c.clusters.OpenOrCreate(ctx, lg, func(cfg *metaetcd.Config) {
+	meta, err := c.open(ctx, lg, func(cfg *metaetcd.Config) {
 		cfg.Metrics = registry
 		if spans != nil {
 			cfg.Tracing = spans

@@ -22,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/denial"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -125,6 +126,9 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	for _, warning := range s.Warnings {
 		fmt.Fprintln(side, "warning:", warning)
 	}
+	if slices.ContainsFunc(s.Servers, Server.isFull) {
+		return errors.Join(problems, errors.New("a cluster is full: first "+space.Remedy))
+	}
 	// The message about a damaged member names its own page.
 	if len(s.Damaged) == 0 && slices.ContainsFunc(s.Servers, Server.hasErrors) {
 		return errors.Join(problems, errors.New("not all servers are well"+runbook.Index.See()))
@@ -133,6 +137,8 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 }
 
 func (s Server) hasErrors() bool { return len(s.Errors) > 0 }
+
+func (s Server) isFull() bool { return slices.ContainsFunc(s.Errors, space.IsAlarm) }
 
 // collect fills in as much of s as it can, and returns the problems it finds.
 func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certificates []string) error {

@@ -26,7 +26,7 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 		if n < 0 {
 			n = len(rest)
 		}
-		for _, warning := range slices.Concat(membership(rest[:n]), space(rest[:n])) {
+		for _, warning := range slices.Concat(membership(rest[:n]), fullness(rest[:n])) {
 			all = append(all, fmt.Sprintf("%s: %s", rest[0].Cluster, warning))
 		}
 		rest = rest[n:]
@@ -55,8 +55,8 @@ const nearlyFull = 0.8
 // quotaOf returns the quota of a server, as wire.Quota does.
 func quotaOf(s survey.Server) int64 { return wire.Quota((*pb.StatusResponse)(s.Status)) }
 
-// space warns of the first server of one etcd cluster whose database is nearly full.
-func space(servers []survey.Server) []string {
+// fullness warns of the first server of one etcd cluster whose database is nearly full.
+func fullness(servers []survey.Server) []string {
 	for _, s := range servers {
 		quota := float64(quotaOf(s))
 		if quota <= 0 || float64(s.Status.DbSize) <= nearlyFull*quota {
@@ -65,11 +65,11 @@ func space(servers []survey.Server) []string {
 		var remedy string
 		switch {
 		case float64(s.Status.DbSizeInUse) <= nearlyFull*quota:
-			remedy = "defragment it"
+			remedy = "defragment it, or run `metaetcd member reclaim`"
 		case s.Member == "":
 			remedy = "check that the etcd user of the processes has the role root, which compaction needs"
 		default:
-			remedy = "compact and defragment it, or ask `metaetcd placement` whether to move keys"
+			remedy = "run `metaetcd member reclaim`, or ask `metaetcd placement` whether to move keys"
 		}
 		return []string{fmt.Sprintf("the database of %s takes %.0f%% of its quota: %s", s.Endpoint, 100*float64(s.Status.DbSize)/quota, remedy)}
 	}

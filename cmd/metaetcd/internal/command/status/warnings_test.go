@@ -43,12 +43,13 @@ func TestWarnings(t *testing.T) {
 			s[0].Peers[2].IsLearner = true
 			return s[:2]
 		},
-		"the database of http://2 takes 81% of its quota: defragment it": func(s []survey.Server) []survey.Server {
+		"the database of http://2 takes 81% of its quota: defragment it, " +
+			"or run `metaetcd member reclaim`": func(s []survey.Server) []survey.Server {
 			s[0].Status.DbSize, s[0].Status.DbSizeQuota = 80, 100
 			s[1].Status.DbSize, s[1].Status.DbSizeQuota = 81, 100
 			return s
 		},
-		"the database of http://1 takes 90% of its quota: compact and defragment it, " +
+		"the database of http://1 takes 90% of its quota: run `metaetcd member reclaim`, " +
 			"or ask `metaetcd placement` whether to move keys": func(s []survey.Server) []survey.Server {
 			s[0].Status.DbSize, s[0].Status.DbSizeInUse, s[0].Status.DbSizeQuota = 90, 85, 100
 			return s

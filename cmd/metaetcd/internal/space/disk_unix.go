@@ -1,6 +1,6 @@
 //go:build linux || darwin || freebsd
 
-package snapshot
+package space
 
 import (
 	"math"
@@ -8,9 +8,9 @@ import (
 	"syscall"
 )
 
-// freeBytes returns the space that is left on the file system of f, or the
+// OnDisk returns the space that is left on the file system of f, or the
 // highest number if that is unknown.
-func freeBytes(f *os.File) uint64 {
+func OnDisk(f *os.File) uint64 {
 	var stat syscall.Statfs_t
 	if syscall.Fstatfs(int(f.Fd()), &stat) != nil || stat.Blocks == 0 {
 		return math.MaxUint64

@@ -1,0 +1,204 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/compact"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
+)
+
+// rewriteTimeout limits a compaction, and the defragmentation of one server.
+const rewriteTimeout = 30 * time.Minute
+
+func reclaimCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "reclaim",
+		Short: "Free space: compact, defragment, and disarm the alarm NOSPACE",
+		Long: `Free space on all members, and on the coordinator if that is full. The command
+compacts up to the latest revision, defragments one server at a time, and
+disarms the alarm NOSPACE. It needs neither serve nor a coordinator, and is safe
+to repeat. If the clusters have users, it needs the role root.
+
+No key is lost, but watchers that lag must list again. A server answers nothing
+while it is defragmented, and its disk needs room for a copy of its live keys.
+A damaged member keeps its history, which a repair needs.
+
+The exit code is 1 if a member is unavailable or damaged, or if live keys fill
+its quota. The error then says what to change.`,
+		Example: "  metaetcd member reclaim --config metaetcd.yaml",
+		Args:    cobra.NoArgs,
+	}
+	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask, even on a terminal")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		ctx := cmd.Context()
+		clusters, err := flags.Dial(ctx, zap.NewNop())
+		if err != nil {
+			return err
+		}
+		defer func() { _ = clusters.Close() }()
+		if !*yes {
+			if err := cli.Confirm(ctx, cmd.InOrStdin(), cmd.ErrOrStderr(), "Discard all revisions but the latest?"); err != nil {
+				return err
+			}
+		}
+		r := reclaimer{clusters: clusters, side: cmd.ErrOrStderr()}
+		result, err := r.run(ctx)
+		if len(result.Clusters) > 0 {
+			err = errors.Join(err, output.Print(cmd.OutOrStdout(), result, result.table()))
+		}
+		return err
+	}
+	return cmd
+}
+
+// Reclaimed is the output of `metaetcd member reclaim`.
+type Reclaimed struct {
+	Revision int64      `json:"compacted_revision"`
+	Clusters []Database `json:"clusters"`
+}
+
+// Database has the sizes of a cluster's largest file, and its smallest quota.
+type Database struct {
+	Cluster string `json:"cluster"`
+	Before  int64  `json:"db_size_before"`
+	After   int64  `json:"db_size"`
+	Quota   int64  `json:"quota,omitempty"` // 0 if it has none, or does not report it
+	Full    bool   `json:"full"`            // it still refuses writes
+}
+
+func (r Reclaimed) table() cli.Table {
+	t := cli.Table{Header: []string{"CLUSTER", "BEFORE", "AFTER", "QUOTA", "WRITES"}}
+	for _, db := range r.Clusters {
+		quota := "?"
+		if db.Quota > 0 {
+			quota = size(db.Quota)
+		}
+		writes := "accepted"
+		if db.Full {
+			writes = "refused"
+		}
+		t.Rows = append(t.Rows, []string{db.Cluster, size(db.Before), size(db.After), quota, writes})
+	}
+	return t
+}
+
+func size(bytes int64) string { return humanize.Bytes(uint64(bytes)) }
+
+// reclaimer is one run of `metaetcd member reclaim`.
+type reclaimer struct {
+	clusters *connect.Clusters
+	side     io.Writer // for progress and warnings
+}
+
+// run frees what it can. One cluster's failure does not keep it from the others.
+func (r reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
+	t, err := survey.Topology(ctx, r.clusters)
+	if err != nil {
+		return result, err
+	}
+	members, err := r.connections(ctx, t, t.Layout().Names())
+	if err != nil {
+		return result, err
+	}
+	joining, err := r.connections(ctx, t, t.Joining()) // Their mover compacts them.
+	if err != nil {
+		return result, err
+	}
+	plan, err := compact.PlanDirect(ctx, t, members, r.clusters.Timeout())
+	if err != nil {
+		return result, err
+	}
+	defer plan.Close()
+
+	coordinator, _ := r.clusters.Directory().Coordinator(ctx, t) // nil unless the recorded one responds
+	if err := r.compact(ctx, plan, coordinator != nil); err != nil {
+		return result, fmt.Errorf("cannot compact: %w", explainDenial(err))
+	}
+	result.Revision = plan.Revision
+
+	var problems []error
+	for _, conn := range slices.Concat(r.ifFull(ctx, coordinator), members, joining) {
+		cluster := survey.Cluster{Member: conn.Name}
+		db, err := r.shrink(ctx, conn)
+		if db != nil {
+			result.Clusters = append(result.Clusters, *db)
+		}
+		if leftOut := plan.LeftOut[conn.Name]; leftOut != nil {
+			problems = append(problems, fmt.Errorf("%s was not compacted: %w", cluster, leftOut))
+		}
+		if err != nil {
+			problems = append(problems, fmt.Errorf("%s: %w", cluster, explainDenial(err)))
+		} else if db.isCrowded() {
+			problems = append(problems, fmt.Errorf("%s: %s", cluster, db.advice(plan.LeftOut[conn.Name] == nil)))
+		}
+	}
+	if err := cmp.Or(ctx.Err(), errors.Join(append(problems, plan.Record(ctx))...)); err != nil {
+		return result, fmt.Errorf("%w%s", err, runbook.MemberFull.See())
+	}
+	return result, nil
+}
+
+func (r reclaimer) connections(ctx context.Context, t format.TopologyRecord, names []string) (conns []*directory.Conn, err error) {
+	for _, name := range names {
+		conn, err := r.clusters.Directory().Member(ctx, t, name)
+		if err != nil {
+			return nil, err
+		}
+		conns = append(conns, conn)
+	}
+	return conns, nil
+}
+
+// compact carries the plan out, as a process of the meta cluster if it can; see
+// compact.Direct. A process would wait for a member that is unavailable.
+func (r reclaimer) compact(ctx context.Context, plan *compact.Direct, hasCoordinator bool) error {
+	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
+	defer cancel()
+	fmt.Fprintf(r.side, "Compacting up to revision %d.\n", plan.Revision)
+	if hasCoordinator && len(plan.LeftOut) == 0 {
+		if meta, err := r.clusters.Open(ctx, nil); err == nil {
+			defer meta.Close()
+			_, err := meta.Compact(ctx, plan.Revision, clientv3.WithCompactPhysical())
+			if !errors.Is(err, rpctypes.ErrCompacted) { // or else an earlier compaction may be unfinished
+				return err
+			}
+		}
+	}
+	return plan.Run(ctx)
+}
+
+// ifFull returns the coordinator, which may be nil, if it has the alarm NOSPACE.
+// Otherwise defragmenting it would hold up all writes for nothing.
+func (r reclaimer) ifFull(ctx context.Context, coordinator *directory.Conn) []*directory.Conn {
+	ctx, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
+	defer cancel()
+	if coordinator == nil || !errors.Is(coordinator.Alarms(ctx), rpctypes.ErrGRPCNoSpace) {
+		return nil
+	}
+	return []*directory.Conn{coordinator}
+}
+
+func explainDenial(err error) error {
+	if errors.Is(err, rpctypes.ErrGRPCPermissionDenied) || errors.Is(err, rpctypes.ErrPermissionDenied) {
+		return fmt.Errorf("%w; give the --user or the --cert of an etcd user with the role root", err)
+	}
+	return err
+}

@@ -1,0 +1,51 @@
+package serve
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// fullPause is the time between two attempts to open while a member is full.
+const fullPause = 5 * time.Second
+
+// open opens the meta cluster. A coordinator that has lost its data cannot take over while
+// a member is full. No restart cures that, so open names the remedy, and waits for it.
+func (c *command) open(ctx context.Context, lg *zap.Logger, adjust func(*metaetcd.Config)) (*connect.Meta, error) {
+	for {
+		meta, err := c.clusters.OpenOrCreate(ctx, lg, adjust)
+		if !errors.Is(err, metaetcd.ErrWrongCoordinator) && !space.IsRefusal(err) {
+			return meta, err
+		}
+		full, isFull := errors.AsType[*space.FullError](c.checkMembers(ctx))
+		if !isFull {
+			return nil, err
+		}
+		lg.Warn("a new coordinator cannot take over while a member is full; "+space.Remedy,
+			zap.Strings("members", full.Members), zap.Error(err))
+		if err := syncutil.Pause(ctx, fullPause); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func (c *command) checkMembers(ctx context.Context) error {
+	clusters, err := c.clusters.Dial(ctx, zap.NewNop())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = clusters.Close() }()
+	if _, err := clusters.Follow(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
+	defer cancel()
+	return space.CheckMembers(ctx, clusters.Members)
+}
