@@ -25,15 +25,23 @@ const forceTimeout = 5 * time.Minute
 
 var errBackingOff = errors.New("etcd has just failed")
 
-func (s *server) act(ctx context.Context, d decision, now situation) (err error) {
-	has := now.data
-	if d.action == force {
-		return s.force(ctx, has)
-	}
+// changePace lets a change that etcd refuses for a few seconds be tried at each look.
+var changePace = pace{longest: maxDelay}
+
+func (s *server) act(ctx context.Context, d decision, now situation) error {
 	if d.action.runs() {
 		if err := s.startOnData(now); err != nil {
 			return err
 		}
+	}
+	return s.setback.try(d.action, changePace, func() error { return s.change(ctx, d, now) })
+}
+
+// change does what a decision asks beyond running etcd.
+func (s *server) change(ctx context.Context, d decision, now situation) (err error) {
+	has := now.data
+	if d.action == force {
+		return s.force(ctx, has)
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()

@@ -9,13 +9,17 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -43,11 +47,12 @@ func (s *site) askMembers(ctx context.Context) verdict {
 	if len(lost) > 0 {
 		return verdict{lost: lost}
 	}
-	recorded, lost := s.lostMembers(ctx)
-	if len(lost) == 0 {
-		lost = s.splitMembers(ctx)
+	v := s.readVerdict(ctx)
+	if len(v.lost) == 0 {
+		v.lost = s.splitMembers(ctx)
 	}
-	return verdict{known: len(lost) == 0, lost: lost, recorded: recorded}
+	v.known = len(v.lost) == 0
+	return v
 }
 
 // splitMembers returns the names of the members that have several quorums.
@@ -62,32 +67,67 @@ func (s *site) splitMembers(ctx context.Context) []string {
 	return slices.DeleteFunc(split, func(name string) bool { return name == "" })
 }
 
-// lostMembers returns the names of the members that have no quorum. It goes by the
-// topology, because the file may have a member that has left, and lack one that was added.
-func (s *site) lostMembers(ctx context.Context) (coordinatorID uint64, lost []string) {
+// readVerdict is askMembers without the search for copies. It goes by the topology,
+// because the file may have a member that has left, and lack one that was added.
+func (s *site) readVerdict(ctx context.Context) verdict {
 	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
 	meta, err := s.dialMeta(ctx)
 	if err != nil {
-		return 0, s.file.Names()
+		return verdict{lost: s.file.Names()}
 	}
 	defer func() { _ = meta.Close() }()
 	// meta.Topology would also wait for the coordinator, which is probably lost.
 	t, err := meta.Directory().Any(ctx, directory.Search{})
 	if errors.Is(err, connect.ErrNoMetaCluster) {
-		return 0, nil
+		return verdict{}
 	}
 	if err != nil {
-		return 0, s.file.Names()
+		return verdict{lost: s.file.Names()}
 	}
 	for {
 		lost, err := lostOf(ctx, meta, t)
-		later, outdated := errors.AsType[*topology.LaterVersionError](err)
-		if !outdated {
-			return t.CoordinatorID, lost
+		if later, outdated := errors.AsType[*topology.LaterVersionError](err); outdated {
+			t = later.Record
+			continue
 		}
-		t = later.Record
+		v := verdict{recorded: t.CoordinatorID, lost: lost}
+		if len(lost) == 0 {
+			v.obstacle, v.remedy = describeObstacle(checkAdoption(ctx, meta, t))
+		}
+		return v
 	}
+}
+
+// checkAdoption returns nil if the members of t could adopt a new coordinator: each
+// accepts writes, and none has lost data. It changes nothing.
+func checkAdoption(ctx context.Context, meta *connect.Clusters, t format.TopologyRecord) error {
+	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
+	defer cancel()
+	members, err := meta.MembersOf(ctx, t, t.Layout().Names())
+	if err != nil {
+		return err
+	}
+	if err := space.CheckMembers(ctx, members); err != nil {
+		return err
+	}
+	survivors := map[string]pb.KVClient{}
+	for _, m := range members {
+		survivors[m.Name] = wire.KV(m.Client)
+	}
+	_, err = damage.Check(ctx, t, nil, survivors)
+	return err
+}
+
+// describeObstacle turns the result of checkAdoption into the words of a verdict.
+func describeObstacle(err error) (obstacle, remedy string) {
+	if err == nil {
+		return "", ""
+	}
+	if full, ok := errors.AsType[*space.FullError](err); ok {
+		return full.Error(), space.Remedy
+	}
+	return err.Error(), "if they are gone for good, run `metaetcd node force coordinator`"
 }
 
 // lostOf returns the members of t that do not serve a linearizable read. It fails as soon
@@ -152,6 +192,10 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 		return false, fmt.Errorf("the members record a coordinator at %s: correct the file, or run `metaetcd coordinator replace %s`",
 			strings.Join(recorded, ","), s.list())
 	}
+	// An attempt would freeze the other members, and then fail.
+	if full, ok := errors.AsType[*space.FullError](checkAdoption(ctx, meta, t)); ok {
+		return false, fmt.Errorf("the members cannot adopt this coordinator: %w; %s", full, space.Remedy)
+	}
 	cfg, _, err := meta.Config(ctx)
 	if err != nil {
 		return false, err
@@ -160,6 +204,9 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 	if _, refused := errors.AsType[*metaetcd.TopologyError](err); refused {
 		return false, fmt.Errorf("the members refuse this coordinator: %w; if it is an earlier one, stop all nodes, "+
 			"and run `metaetcd node set-aside coordinator` on each host", err)
+	}
+	if space.IsRefusal(err) {
+		return false, fmt.Errorf("the members cannot adopt this coordinator: %w; %s", err, space.Remedy)
 	}
 	if err != nil {
 		return false, fmt.Errorf("cannot replace the coordinator: %w; to replace a member too, give `--new-coordinator %s`", err, s.list())

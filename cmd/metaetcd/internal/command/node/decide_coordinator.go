@@ -56,6 +56,9 @@ func (s situation) coordinatorWithoutQuorum() decision {
 	// Our own data is there even while its etcd does not answer.
 	present := voters.where(func(m raftMember) bool { return m.ID == s.data.memberID || ours.includes(m) })
 	hopeless := len(voters) > 0 && len(present) <= len(voters)/2
+	// A silent host may return with its data.
+	possible := voters.where(func(m raftMember) bool { return present.has(m.ID) || s.others().in(silent).at(m) })
+	mayRecover := len(voters) == 0 || len(possible) > len(voters)/2
 	switch {
 	case electing && len(s.others().in(empty)) == 0 && len(s.rivals()) == 0:
 		return because(run, "no quorum; waiting for an election")
@@ -63,6 +66,9 @@ func (s situation) coordinatorWithoutQuorum() decision {
 		return because(run, "no quorum; about to ask the members")
 	case !s.verdict.known: // its witnesses may be all that shows how far those members had come
 		return because(run, "no quorum; the coordinator starts again once these members have one: %s", strings.Join(s.verdict.lost, ", "))
+	case s.verdict.obstacle != "" && s.verdict.recorded == s.data.clusterID && mayRecover:
+		return because(run, "no quorum; the data stays, because a new coordinator could not take over: %s", s.verdict.obstacle).
+			stuckUntil("start the other hosts, or %s", s.verdict.remedy)
 	case hopeless:
 		return s.startAgain(shortPatience)
 	}

@@ -62,6 +62,10 @@ func (s situation) mayJoin(q answer) decision {
 	// A cluster keeps calling its members. If it calls elsewhere, the identity is in use there.
 	called := slices.ContainsFunc(s.callers, func(c caller) bool { return c.clusterID == q.clusterID })
 	switch {
+	case s.room == room{}:
+		return because(wait, "waiting for the cluster to tell the size of its database")
+	case !s.room.suffices():
+		return because(wait, "no room to join: %s", s.room).stuckUntil("free or enlarge the disk; data that lies aside takes space too")
 	case hasFormer && !s.servers.canSpare(q, former):
 		return because(wait, "waiting for more voters: removing this server's former identity would cost the quorum")
 	case hasFormer && !called:

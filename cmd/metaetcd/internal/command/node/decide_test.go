@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 )
 
 // The tests write a situation as text. Hosts are a, b, c…, and a cluster is x or y.
@@ -51,7 +53,7 @@ func answerOf(host, text string) answer {
 
 // seen returns the situation of the server whose answer begins with a *.
 func seen(has data, text string) situation {
-	s := situation{name: "ash", data: has, listened: true, leaderless: time.Hour, doomed: time.Hour}
+	s := situation{name: "ash", data: has, room: plenty, listened: true, leaderless: time.Hour, doomed: time.Hour}
 	for i, one := range strings.Split(text, ", ") {
 		if strings.HasPrefix(one, "*") {
 			s.self = i
@@ -94,6 +96,15 @@ func recording(clusterID uint64) adjustment {
 
 func memberIsLost(s *situation) { s.coordinator, s.verdict = true, verdict{lost: []string{"birch"}} }
 
+func memberIsFull(s *situation) {
+	s.verdict.obstacle, s.verdict.remedy = describeObstacle(&space.FullError{Members: []string{"birch"}})
+}
+
+var plenty = room{needed: 1, free: 1 << 40}
+
+func diskIsFull(s *situation)  { s.room = roomToJoin(37_000_000, 25_000_000) }
+func sizeUnknown(s *situation) { s.room = room{} }
+
 func doomedFor(d time.Duration) adjustment {
 	return both(recording('x'), func(s *situation) { s.doomed = d })
 }
@@ -120,6 +131,7 @@ var (
 	none, x1    = data{}, data{kind: hasLog, clusterID: 'x', memberID: 1}
 	coordinator = recording('x')
 	justLost    = doomedFor(shortPatience)
+	besideFull  = both(coordinator, memberIsFull)
 	sought      = calledBy("b", 'x')
 )
 
@@ -164,6 +176,9 @@ var decideRows = []decideRow{
 
 	// Joining.
 	{"joining the founder", none, "x! 1a, *empty, empty", member, "join", ""},
+	{"it needs room", none, "x! 1a, *empty, empty", diskIsFull, "wait!", "has 25 MB free, and needs 165 MB"},
+	{"before it removes anything", none, "*empty, " + others, both(sought, diskIsFull), "wait!", "no room to join"},
+	{"and must know how much", none, "x! 1a, *empty, empty", sizeUnknown, "wait", "size of its database"},
 	{"its former identity goes first", none, "*empty, " + others, sought, "remove 1", ""},
 	{"so does an interrupted join", none, "*empty, x! 2b 3c 4a?, silent", sought, "remove 4", ""},
 	{"but not at the cost of the quorum", none, "*empty, x! 1a 2b 3c, silent", sought, "wait", "cost the quorum"},
@@ -252,6 +267,10 @@ var decideRows = []decideRow{
 	{"so does our own that stalls", x1, "*silent, x 1a 2b 3c, silent", both(justLost, stalls), "run", "soon"},
 	{"two survivors get time", x1, "*x 1a 2b 3c, x 1a 2b 3c, empty", justLost, "run", "soon"},
 	{"but not forever", x1, "*x 1a 2b 3c, x 1a 2b 3c, empty", coordinator, "discard", ""},
+	{"it stays beside a full member", x1, "*x 1a 2b 3c, empty, silent", besideFull, "run!", "birch is full; start the other hosts"},
+	{"so do two survivors", x1, "*x 1a 2b 3c, x- 1a 2b 3c, empty", besideFull, "run!", "metaetcd member reclaim"},
+	{"unless it is beyond recovery", x1, "*x 1a 2b 3c, empty, empty", besideFull, "discard", ""},
+	{"or was never adopted", x1, "*x 1a 2b 3c, empty, silent", both(recording('y'), memberIsFull), "discard", ""},
 	{"three different clusters", x1, "*x 1a 2b 3c, y 4a 5b 6c, z 7a 8b 9c", coordinator, "discard", ""},
 	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "found", ""},
 	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to found"},
@@ -306,7 +325,7 @@ func anySituation(t *rapid.T) situation {
 	s := seen(disks.Draw(t, "data"), strings.Join(rapid.SliceOfN(answers, 1, 3).Draw(t, "servers"), ", "))
 	adjustments := []adjustment{
 		ordered, justStarted, taken, ranAlone, allowed, wasForced, corrupt, exiting, hung, late, sought, calledBy("z", 'x'),
-		coordinator, recording('y'), memberIsLost,
+		coordinator, recording('y'), memberIsLost, memberIsFull, diskIsFull,
 	}
 	for _, i := range rapid.SliceOfN(rapid.IntRange(0, len(adjustments)-1), 0, 3).Draw(t, "adjustments") {
 		adjustments[i](&s)
@@ -336,7 +355,7 @@ func checkInvariants(t *rapid.T, s situation, d decision) {
 		allEmpty := s.self == 0 && len(s.others().in(empty)) == len(s.others())
 		require.True(t, s.ordered || allEmpty || s.coordinator && s.verdict.known && s.mostAnswer())
 	case join:
-		require.True(t, s.data.kind == noData && d.via.quorum)
+		require.True(t, s.data.kind == noData && d.via.quorum && s.room.suffices())
 		for _, m := range d.via.members {
 			require.False(t, m.IsLearner || m.isAt(s.me()))
 		}

@@ -21,6 +21,11 @@
 //   - Data never starts at the address of another listed server, unless the operator forces it.
 //   - The coordinator that the members record never yields while it has a quorum. The
 //     members are believed only if each has exactly one quorum.
+//   - Nor does it yield while it may regain one, unless the members could adopt another.
+//   - A server joins or is defragmented only if its disk has the room.
+//   - The servers of a cluster, and those of a host, are defragmented one at a time.
+//   - NOSPACE is disarmed only if every server is below its quota. A node never compacts.
+//   - An action that fails is tried less and less often, and is reported.
 //   - Only the operator forces a member, which is then damaged until it is cut.
 //   - A server that stays out of service is reported as stuck, with a remedy.
 package node

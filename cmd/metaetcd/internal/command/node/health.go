@@ -68,6 +68,7 @@ func (s *server) health() *health {
 type metrics struct {
 	registry       *prometheus.Registry
 	actions, exits *prometheus.CounterVec
+	failing        *prometheus.GaugeVec
 }
 
 func newMetrics() metrics {
@@ -81,7 +82,17 @@ func newMetrics() metrics {
 		exits: promauto.With(r).NewCounterVec(prometheus.CounterOpts{
 			Name: "metaetcd_node_child_exits_total", Help: "Times that a child has exited without being told to.",
 		}, []string{"child"}),
+		failing: promauto.With(r).NewGaugeVec(prometheus.GaugeOpts{
+			Name: "metaetcd_node_action_failing", Help: "1 while an action is due, but fails or lacks room on the disk.",
+		}, []string{"etcd", "action"}),
 	}
+}
+
+// newSetback returns a setback for one loop of a cluster's server.
+func (m metrics) newSetback(cluster string) setback {
+	failing := m.failing.MustCurryWith(prometheus.Labels{"etcd": cluster})
+	failing.WithLabelValues(string(defragment)) // so that the metric exists before the first failure
+	return setback{failing: failing}
 }
 
 // watch adds the gauges of a server.

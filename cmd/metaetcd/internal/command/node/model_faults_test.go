@@ -31,6 +31,7 @@ var (
 		{"clone", (*model).clone},
 	}
 	forceFault = fault{"force", (*model).orderForce}
+	quotaFault = fault{"quota", (*model).fillMember}
 )
 
 // chooseFaults returns the faults of one run.
@@ -41,6 +42,9 @@ func (w *model) chooseFaults() []fault {
 		if w.IntN(3) == 0 && !inNoImage {
 			faults = append(faults, f, f)
 		}
+	}
+	if w.coordinator && w.IntN(2) == 0 {
+		faults = append(faults, quotaFault, quotaFault)
 	}
 	if !w.within {
 		faults = append(faults, forceFault, forceFault)
@@ -97,11 +101,18 @@ func (w *model) corrupt(h *machine) bool {
 	return h.log != nil && w.replaceDisk(h, d)
 }
 
-// fillDisk makes etcd exit until the faults end.
+// fillDisk makes etcd exit, and leaves no room to join, until the faults end.
 func (w *model) fillDisk(h *machine) bool {
 	h.full, h.started = true, false
 	h.pending = nil
 	return true
+}
+
+// fillMember lets a member reach its quota, until the operator frees it.
+func (w *model) fillMember(*machine) bool {
+	was := w.memberFull
+	w.memberFull = true
+	return !was
 }
 
 func (w *model) addTwin(h *machine) bool {

@@ -20,7 +20,7 @@ type modelNode struct {
 	stuck                         bool
 }
 
-// membersUp assumes that the members run on the same hosts, and are intact.
+// membersUp assumes that the members run on the same hosts, and have lost no data.
 func (w *model) membersUp(from *machine) bool {
 	return w.most(w.count(func(h *machine) bool { return reaches(from, h) }))
 }
@@ -59,7 +59,10 @@ func calls(o, h *machine) bool {
 }
 
 func (w *model) observe(h *machine) situation {
-	s := situation{name: "ash", coordinator: w.coordinator, self: h.at}
+	s := situation{name: "ash", coordinator: w.coordinator, self: h.at, room: plenty}
+	if h.full {
+		diskIsFull(&s)
+	}
 	for i, o := range w.hosts {
 		if i == h.at {
 			o = h
@@ -116,6 +119,9 @@ func (w *model) step(h *machine, slow bool) {
 	s := w.observe(h)
 	if s.asksMembers() && w.membersUp(h) {
 		s.verdict = verdict{known: true, recorded: w.recorded}
+		if w.memberFull {
+			memberIsFull(&s)
+		}
 	}
 	told := s
 	if w.mislead != nil {
@@ -146,9 +152,9 @@ func (w *model) step(h *machine, slow bool) {
 	}
 }
 
-// adopt makes h's cluster the coordinator, unless it is an earlier one.
+// adopt makes h's cluster the coordinator, unless it is an earlier one, or a member is full.
 func (w *model) adopt(h *machine) {
-	if slices.Contains(w.former, h.cluster) {
+	if slices.Contains(w.former, h.cluster) || w.memberFull {
 		h.stuck = true
 		return
 	}
@@ -233,6 +239,9 @@ func (w *model) join(h, via *machine) {
 	voters := via.log.voters()
 	if unhealthy := voters > 1 && len(via.group) <= (voters+1)/2; inTheWay || unhealthy { // etcd 3.7 refuses both
 		return
+	}
+	if h.full {
+		w.fail(filledDisk)
 	}
 	id := w.newID()
 	log := w.commit(via, func(e *entry) {

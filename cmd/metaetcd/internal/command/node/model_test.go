@@ -26,6 +26,9 @@ const (
 	evicted         = "a healthy server is evicted"
 	lostCoordinator = "the coordinator in use is deleted"
 	noElection      = "a coordinator is deleted before its voters can elect a leader"
+	noSuccessor     = "a coordinator that could recover is deleted, and the members can adopt no other"
+	filledDisk      = "a server joins on a full disk"
+	silentFull      = "a full member keeps the coordinator from serving, and nobody is stuck"
 	deletedData     = "a member's data is deleted"
 	noRemedy        = "a node is stuck, and names no remedy"
 	restless        = "the nodes act forever"
@@ -69,6 +72,8 @@ type model struct {
 	forced   *entry   // the log after the last force
 	recorded uint64   // the coordinator that the members record
 	former   []uint64 // those that they did
+
+	memberFull bool // so the members can adopt no coordinator
 
 	lastID                   uint64
 	forces, actions, commits int
@@ -178,6 +183,9 @@ func (w *model) checkGivingUp(h *machine, d decision, outdated bool) {
 		if w.within && w.fair && h.cluster == w.recorded && w.couldElect(h) {
 			w.fail(noElection)
 		}
+		if w.within && w.memberFull && h.cluster == w.recorded && w.couldRecover(h) && w.count(dismisses) == 0 {
+			w.fail(noSuccessor)
+		}
 	case h.corrupt:
 	case h.log.voters() > 1 && h.isInPlace(h.log) && !w.isMisplaced(h) && w.count(dismisses) == 0:
 		w.fail(neededData)
@@ -193,6 +201,12 @@ func (w *model) checkGivingUp(h *machine, d decision, outdated bool) {
 func (w *model) couldElect(h *machine) bool {
 	ready := w.count(func(o *machine) bool { return o.up && !o.corrupt && o.log == h.log && h.log.isVoter(o.id) })
 	return h.started && h.log.isVoter(h.id) && w.most(ready)
+}
+
+// couldRecover reports whether h's cluster would have a quorum with h if all hosts ran.
+func (w *model) couldRecover(h *machine) bool {
+	hasVote := func(o *machine) bool { return !o.corrupt && o.log == h.log && h.log.isVoter(o.id) }
+	return hasVote(h) && w.count(hasVote) > h.log.voters()/2
 }
 
 // isMisplaced reports whether any host's log has h's identity at another address.
@@ -251,9 +265,22 @@ func (w *model) endFaults() (dead []*machine) {
 	return dead
 }
 
+// reclaim is the operator who frees a full member, once the nodes have done what they can.
+func (w *model) reclaim() {
+	w.rest()
+	if w.within && w.count(func(h *machine) bool { return h.stuck || (h.votes() && h.cluster == w.recorded) }) == 0 {
+		w.fail(silentFull)
+	}
+	w.say("RECLAIM")
+	w.memberFull = false
+}
+
 // settle ends the faults, and judges what the nodes make of the rest.
 func (w *model) settle() {
 	allRun := len(w.endFaults()) == 0
+	if w.memberFull {
+		w.reclaim()
+	}
 	rests := w.rest()
 	w.late = true
 	for _, h := range w.all {
@@ -341,7 +368,7 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 			s.stored.removed = nil
 			s.data.ranAlone = false
 		}},
-		{"data that has grown on its own stays", anyMember, lostWrites, 20900, func(_ *model, s *situation) {
+		{"data that has grown on its own stays", anyMember, lostWrites, 22400, func(_ *model, s *situation) {
 			s.presumeRemoved(s.members().where(func(m raftMember) bool { return m.ID != s.data.memberID }))
 		}},
 		{"data that has run alone stays", anyMember, lostWrites, 19900, func(_ *model, s *situation) { s.data.ranAlone = false }},
@@ -387,6 +414,10 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 				s.verdict = verdict{}
 			}
 		}},
+		{"a coordinator stays beside a full member", intactCoordinator, noSuccessor, 0, func(_ *model, s *situation) {
+			s.verdict.obstacle = ""
+		}},
+		{"a server joins only with room", intactMember, filledDisk, 0, func(_ *model, s *situation) { s.room = plenty }},
 		{"nothing waits in silence", anyMember, silentGap, 0, func(_ *model, s *situation) { s.unready = 0 }},
 	} {
 		t.Run(rule.name, func(t *testing.T) {

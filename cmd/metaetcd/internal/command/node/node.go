@@ -29,6 +29,8 @@ type node struct {
 	output  io.Writer // of the children
 
 	serveSocket string // where serve answers probes; set by run
+
+	defragmenting sync.Mutex // held for one server at a time, since they may share a disk
 }
 
 // addServer checks the node's server of c, and adds it.
@@ -53,7 +55,7 @@ func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error 
 	}
 	s := &server{
 		cluster: c, node: n, self: c.indexOf(n.host), disk: n.diskOf(c), looked: make(chan struct{}, 1),
-		settings: settings, lg: lg.With(zap.String("etcd", c.name)), etcd: n.newChild(c.name, lg),
+		settings: settings, lg: lg.With(zap.String("etcd", c.name)), etcd: n.newChild(c.name, lg), setback: n.metrics.newSetback(c.name),
 	}
 	s.published.Store(&health{why: "the node is starting", expires: time.Now().Add(stallTime)})
 	n.metrics.watch(s)
@@ -159,6 +161,7 @@ func (n *node) run(ctx context.Context, lg *zap.Logger) error {
 	for _, s := range n.local {
 		wg.Go(func() { s.supervise(servers) })
 		wg.Go(func() { s.lead(ctx) })
+		wg.Go(func() { s.keepUp(ctx) })
 	}
 	if n.serve != nil {
 		n.superviseServe(ctx, lg)

@@ -152,10 +152,23 @@ func (s *server) askServers(ctx context.Context, now *situation) {
 	}
 	now.servers = s.probe(ctx, s.self)
 	s.askRemovals(ctx, now)
+	if now.data.kind == noData {
+		now.room = s.askRoom(ctx, now.servers.quorums())
+	}
 	wg.Wait()
 	if p != nil {
 		now.listened, now.callers = p.calls()
 	}
+}
+
+// askRoom returns the room to join, or zero if none of the servers tells the size of its database.
+func (s *server) askRoom(ctx context.Context, quorums answers) room {
+	for _, q := range quorums {
+		if status, err := s.askStatus(ctx, q.address); err == nil {
+			return roomToJoin(status.DbSize, s.disk.free())
+		}
+	}
+	return room{}
 }
 
 // askRemovals asks each quorum of our cluster that lacks us whom of our side it has

@@ -2,8 +2,6 @@ package node
 
 import (
 	"context"
-	"fmt"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -39,6 +37,7 @@ type server struct {
 	etcd        *child
 	placeholder *placeholder // nil unless it listens
 	memory
+	setback setback
 	journal journal
 }
 
@@ -76,7 +75,7 @@ func (s *server) step(ctx context.Context) decision {
 	s.publish(now, d)
 	switch err := s.act(ctx, d, now); {
 	case err != nil:
-		d.why = fmt.Sprintf("cannot %s: %v", strings.ReplaceAll(string(d.action), "_", " "), err)
+		d = d.failed(err)
 		s.publish(now, d)
 	case d.action != wait && d.action != run:
 		s.metrics.actions.WithLabelValues(s.name, string(d.action)).Inc()

@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -18,6 +19,7 @@ type situation struct {
 	aside   int    // how many directories lie aside
 	ordered bool   // the operator has run `node force` or `node init` for this data
 	etcd    condition
+	room    room // to join; zero unless there is no data, and a quorum has told its size
 
 	servers answers
 	self    int     // in servers
@@ -52,6 +54,9 @@ type verdict struct {
 	known    bool     // every member has exactly one quorum
 	lost     []string // otherwise, those that do not
 	recorded uint64   // the coordinator's cluster ID, or 0 if there is no meta cluster
+	// obstacle says why the members could not adopt a new coordinator, although they
+	// respond, and remedy what ends that. Both are empty if they could.
+	obstacle, remedy string
 }
 
 func (s situation) me() address { return s.own().address }
@@ -106,6 +111,11 @@ const (
 	moveAside action = "move_aside" // the data
 	discard   action = "discard"    // the data, which only the coordinator may
 	force     action = "force"      // a new cluster from the data
+
+	// Only decideSpace returns these.
+	defragment action = "defragment" // this server
+	handOver   action = "hand_over"  // the leadership
+	disarm     action = "disarm"     // the alarm NOSPACE
 )
 
 // runs reports whether the action includes running etcd on the data.
@@ -136,6 +146,12 @@ func (d decision) advise(format string, args ...any) decision {
 func (d decision) stuckUntil(format string, args ...any) decision {
 	d.stuck = true
 	return d.advise(format, args...)
+}
+
+// failed replaces the reason of a decision with the error of its action.
+func (d decision) failed(err error) decision {
+	d.why = fmt.Sprintf("cannot %s: %v", strings.ReplaceAll(string(d.action), "_", " "), err)
+	return d
 }
 
 func (d decision) through(q answer, target uint64) decision {

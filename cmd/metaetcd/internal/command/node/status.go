@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -133,6 +134,9 @@ func (s situation) note() string {
 	s.leaderless = electionTime
 	message := decide(s).message()
 	if message == "" && s.verdict.recorded != 0 && s.verdict.recorded != own.clusterID {
+		if s.verdict.remedy == space.Remedy {
+			return "the members cannot adopt this coordinator: " + s.verdict.obstacle + "; " + space.Remedy
+		}
 		return "the members have not adopted this coordinator; if that lasts, the log of its leader's node says why"
 	}
 	return message

@@ -1,0 +1,58 @@
+package node
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// setback is an action that keeps failing. It spaces the attempts, and reports the action
+// for the alert MetaetcdNodeActionFails. It is not safe for concurrent use.
+type setback struct {
+	failing *prometheus.GaugeVec // by action
+
+	action           action // empty unless one fails
+	err              error
+	since, notBefore time.Time
+}
+
+// pace bounds the pause after a failure. In between, the pause is a tenth of the time for
+// which the action has been failing, so it adds little to an outage that ends by itself.
+type pace struct{ shortest, longest time.Duration }
+
+// try runs do, unless the action has failed too recently. It then returns that error again.
+func (b *setback) try(a action, p pace, do func() error) error {
+	if a == b.action && time.Now().Before(b.notBefore) {
+		return b.err
+	}
+	err := do()
+	b.note(a, err)
+	if err != nil {
+		b.notBefore = time.Now().Add(min(max(time.Since(b.since)/10, p.shortest), p.longest))
+	}
+	return err
+}
+
+// note records the outcome of an action, or the reason why it cannot be tried.
+func (b *setback) note(a action, err error) {
+	if err == nil || a != b.action {
+		b.end()
+	}
+	if err == nil {
+		return
+	}
+	if b.action == "" {
+		b.action = a
+		b.since = time.Now()
+		b.failing.WithLabelValues(string(a)).Set(1)
+	}
+	b.err = err
+}
+
+// end forgets the failures, because the action has succeeded or is no longer needed.
+func (b *setback) end() {
+	if b.action != "" {
+		b.failing.WithLabelValues(string(b.action)).Set(0)
+	}
+	*b = setback{failing: b.failing}
+}

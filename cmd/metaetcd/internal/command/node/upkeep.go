@@ -1,0 +1,133 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file carries out the rules of decide_space.go. That is slow, so it runs beside supervise.
+
+const (
+	// upkeepInterval is the pause between two looks at the databases. A node acts only on
+	// what two looks in a row have found. The pause is longer than a look can take, so a
+	// node that had the turn before the first has begun by the second, and its server is silent.
+	upkeepInterval    = probeTimeout + time.Second
+	defragmentTimeout = 30 * time.Minute
+)
+
+var upkeepPaces = map[action]pace{
+	defragment: {5 * time.Minute, time.Hour}, // each attempt stalls the server
+	handOver:   {30 * time.Second, 10 * time.Minute},
+	disarm:     {upkeepInterval, time.Minute},
+}
+
+// upkeep keeps the database of one server small.
+type upkeep struct {
+	server  *server
+	last    action // of the previous look
+	setback setback
+	journal journal
+}
+
+// keepUp looks and acts until ctx ends.
+func (s *server) keepUp(ctx context.Context) {
+	u := &upkeep{server: s, setback: s.metrics.newSetback(s.name)}
+	for syncutil.Pause(ctx, upkeepInterval) == nil {
+		u.step(ctx)
+	}
+}
+
+func (u *upkeep) step(ctx context.Context) {
+	s := u.server
+	if u.last == defragment { // The room that this look finds must not be promised to another server too.
+		if !s.defragmenting.TryLock() {
+			u.last = run
+			return
+		}
+		defer s.defragmenting.Unlock()
+	}
+	now, answers := s.lookAtDatabases(ctx)
+	if !answers {
+		u.last = run
+		return
+	}
+	d := decideSpace(now)
+	confirmed := d.action == u.last
+	u.last = d.action
+	switch own := now.statuses[now.self]; {
+	case !confirmed:
+		return
+	case d.action == wait:
+		u.setback.note(defragment, errors.New(d.why))
+	case d.action != run:
+		u.last = run
+		err := u.setback.try(d.action, upkeepPaces[d.action], func() error { return s.actOnSpace(ctx, d, own) })
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		d = d.failed(err).advise("if that lasts, check the disk, and %s", space.Remedy)
+	case !now.isDue(own):
+		u.setback.end()
+		if space.HasAlarm(own) {
+			s.refreshSize(ctx)
+		}
+	}
+	if d.why != "" {
+		u.journal.note(s.lg, d)
+	}
+}
+
+// lookAtDatabases asks all servers at once. answers reports whether our own has.
+func (s *server) lookAtDatabases(ctx context.Context) (now databases, answers bool) {
+	h := s.health()
+	if !h.ready {
+		return now, false
+	}
+	now = databases{statuses: make([]*pb.StatusResponse, len(s.servers)), self: s.self, whole: h.voters == len(s.servers)}
+	_ = syncutil.FanOutAll(len(s.servers), func(i int) (err error) {
+		now.statuses[i], err = s.askStatus(ctx, s.servers[i])
+		return err
+	})
+	own := now.statuses[s.self]
+	now.room = roomToDefragment(own.GetDbSizeInUse(), len(s.local), s.disk.free())
+	return now, own != nil
+}
+
+// refreshSize makes our server commit. It counts the pages that a compaction has freed as
+// used until a few more commits, and a full etcd makes none by itself. A physical
+// compaction ends with one, even if it discards nothing, and fails with ErrCompacted.
+func (s *server) refreshSize(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.probeTimeout)
+	defer cancel()
+	nothing := &pb.CompactionRequest{Revision: -1, Physical: true}
+	_, _ = pb.NewKVClient(s.clients[s.address()].ActiveConnection()).Compact(ctx, nothing)
+}
+
+func (s *server) actOnSpace(ctx context.Context, d decision, own *pb.StatusResponse) (err error) {
+	s.lg.Info(d.why, zap.String("action", string(d.action)), zap.Int64("free_bytes", own.DbSize-own.DbSizeInUse))
+	timeout := changeTimeout
+	if d.action == defragment {
+		timeout = defragmentTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	switch etcd := pb.NewMaintenanceClient(s.clients[s.address()].ActiveConnection()); d.action {
+	case defragment:
+		_, err = etcd.Defragment(ctx, &pb.DefragmentRequest{})
+	case handOver:
+		_, err = etcd.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: d.target})
+	case disarm:
+		err = space.Disarm(ctx, etcd)
+	}
+	if err == nil {
+		s.metrics.actions.WithLabelValues(s.name, string(d.action)).Inc()
+	}
+	return err
+}
