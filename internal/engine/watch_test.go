@@ -83,3 +83,20 @@ func TestAWatchResumesAfterMembersWereCompactedDirectly(t *testing.T) {
 		}
 	})
 }
+
+// Both watchers need the same revisions, but one replay for both would wait for the
+// member that is down.
+func TestAReplayWaitsOnlyForItsOwnMembers(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		healthy, lost := w.Key(0, 0), w.Key(1, 0)
+		from := w.Put(lost, "v")
+		rev := w.Put(healthy, "v")
+		late := w.Open()
+		w.Cluster.Members[1].SetDown(true)
+		s := watchFrom(t, late, lost, lost+"z", from)
+		create := &pb.WatchCreateRequest{Key: []byte(healthy), RangeEnd: []byte(healthy + "z"), StartRevision: from}
+		require.NoError(t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+		require.True(t, s.next().Created)
+		require.Equal(t, rev, s.next().Events[0].Kv.ModRevision)
+	})
+}

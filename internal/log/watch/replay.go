@@ -205,6 +205,9 @@ func (rs *replays) replayTo(w *watcher) int64 {
 
 // nextRange creates a replay for the waiting watcher with the lowest cursor
 // and all others near it. It returns nil if none is waiting.
+//
+// They must need the same members. One would otherwise wait for another's unavailable
+// member, and revisions above Closed are closed only for one group.
 func (rs *replays) nextRange() *replay {
 	var first *watcher
 	for _, w := range rs.rangeWaiters {
@@ -218,7 +221,6 @@ func (rs *replays) nextRange() *replay {
 	}
 	from := first.sender.cursor
 	r := &replay{from: from, to: rs.replayTo(first), index: newIndex()}
-	aboveClosed := r.to > rs.hub.source().Closed() // revisions above Closed are closed only for first's group
 	near := from + max((r.to-from)/nearDivisor, chunkEvents)
 	if present := rs.hub.source().First; from < present { // Only the past needs retired members.
 		near = min(near, present-1)
@@ -227,7 +229,7 @@ func (rs *replays) nextRange() *replay {
 	for _, w := range rs.rangeWaiters {
 		switch {
 		case w.canceled.Load():
-		case w.sender.cursor <= near && (!aboveClosed || w.groupKey == first.groupKey):
+		case w.sender.cursor <= near && w.groupKey == first.groupKey:
 			r.add(w)
 		default:
 			left = append(left, w)
