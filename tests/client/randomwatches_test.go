@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -67,11 +68,9 @@ func TestRandomWatches(t *testing.T) {
 		if random.IntN(3) == 0 {
 			cluster.Coordinator.Refuse()
 		}
-		// Each of these lasts until a check for a leader has failed.
-		overGRPC := serve(t, meta)
-		for range 2 + random.IntN(tier.Size(1, 8)) {
-			require.Equal(t, rpctypes.ErrNoLeader, lastError(overGRPC.Watch(clientv3.WithRequireLeader(within(t, waitTimeout)), keys[i])))
-		}
+		// The outage lasts until gRPC clients have noticed it, and programs have retried.
+		require.Equal(t, rpctypes.ErrNoLeader, lastError(serve(t, meta).Watch(clientv3.WithRequireLeader(within(t, waitTimeout)), keys[i])))
+		awaitRetries(t, programs, 20+random.Int64N(tier.Size[int64](1, 150)))
 		heal()
 		cluster.Coordinator.Heal()
 		awaitLeaders(t, meta, impatient)
@@ -93,6 +92,18 @@ func TestRandomWatches(t *testing.T) {
 		_ = p.client.Close() // Closing meta has closed some.
 	}
 	requireNoGoroutines(t)
+}
+
+// awaitRetries waits until each program has had n more errors in retryTogether. Over
+// gRPC there are none, because its stream also has a watch of the healthy member.
+func awaitRetries(t *testing.T, programs []*watchProgram, n int64) {
+	t.Helper()
+	for _, p := range programs {
+		p.retries.Store(0)
+	}
+	for i, p := range programs {
+		require.Eventually(t, func() bool { return p.overGRPC || p.retries.Load() >= n }, waitTimeout, tick, "program %d hangs", i)
+	}
 }
 
 func awaitLeaders(t *testing.T, clients ...*metaetcd.Client) {
@@ -124,6 +135,7 @@ type watchProgram struct {
 	overGRPC bool
 	keys     []string // one on each member; the first member never fails
 	lease    clientv3.LeaseID
+	retries  atomic.Int64
 }
 
 // actAtRandom starts actions, and cancels each after a random time, until ctx ends.
@@ -186,6 +198,7 @@ func (p *watchProgram) retryTogether(ctx context.Context) {
 			})
 		}
 		watching.Wait()
+		p.retries.Add(1)
 		cancel()
 	}
 }
