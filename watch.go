@@ -18,8 +18,8 @@ import (
 // there.
 //
 // With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
-// once a member of its range has been unavailable for five seconds. Other watches
-// continue.
+// once a member of its range has been unavailable for five to six seconds. Other
+// watches continue.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications, and [clientv3.WithWatchBufLog] has no effect.

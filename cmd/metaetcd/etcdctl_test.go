@@ -111,7 +111,7 @@ func maintenance(t *testing.T, ctl etcdctl, url string) {
 	require.Equal(t, hash, ctl.run("endpoint", "hashkv", "--rev", at))
 	ctl.run("put", "/changed", "since")
 	require.NotEqual(t, strings.Split(hash, ",")[1], strings.Split(ctl.run("endpoint", "hashkv"), ",")[1])
-	require.Regexp(t, `^[0-9a-f]+, started, proxy, , `+url+`, false\n$`, ctl.run("member", "list"))
+	require.Regexp(t, `^[0-9a-f]+, started, proxy, `+url+`, `+url+`, false\n$`, ctl.run("member", "list"))
 	require.Contains(t, ctl.run("defrag"), "Finished defragmenting")
 	file := filepath.Join(t.TempDir(), "snapshot.db")
 	require.Contains(t, ctl.run("snapshot", "save", file), "Snapshot saved")

@@ -75,10 +75,18 @@ func anyHasLeader(ctx context.Context, clusters []Cluster) bool {
 }
 
 // isUp reports whether any server responds. Its callers need no login, so they share
-// one survey each second, which none of them may cancel. It asks the members only
-// if the coordinator is silent, so that a hung member delays no probe.
+// one survey each second, which none of them may cancel. It returns at the first
+// response, so that a hung cluster delays no probe. That survey ends within a second.
 func (s *Service) isUp(ctx context.Context) bool {
-	isUp := func(c Cluster) bool { return responds(c.Servers.Recent(context.WithoutCancel(ctx))) }
 	clusters := s.Clusters()
-	return isUp(clusters[0]) || slices.Contains(OnEach(clusters[1:], isUp), true)
+	responded := make(chan bool, len(clusters))
+	for _, c := range clusters {
+		go func() { responded <- responds(c.Servers.Recent(context.WithoutCancel(ctx))) }()
+	}
+	for range clusters {
+		if <-responded {
+			return true
+		}
+	}
+	return false
 }
