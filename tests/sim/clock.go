@@ -6,7 +6,8 @@ type Coord struct {
 	has          bool // the clock exists
 	epoch, clock int64
 	nonce, claim int64
-	closed       int64 // recorded by the last compaction
+	closed       int64   // recorded by the last compaction
+	abandoned    []int64 // stamps of this epoch whose marks a full member has refused
 
 	owner  int64 // token of the last change of ownership
 	held   bool  // a process allocates stamps in memory
@@ -26,6 +27,8 @@ func (t *Task) add(k int64) (T, epoch int64, ok bool) {
 		t.wait(false, func() bool { return !p.hold.releasing })
 	}
 	switch {
+	case k == 0 && w.readsMembers():
+		return t.readMembers()
 	case p.holdsClock() && k > 0:
 		return p.hold.allocate(k)
 	case p.holdsClock():

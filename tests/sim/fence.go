@@ -41,7 +41,11 @@ func (t *Task) fence(keys Keys, T, epoch int64) {
 			continue
 		}
 		r, ok := t.callMember(m, "fence", func() any { return w.raiseFence(m, epoch, T) })
-		if !ok || r.(FenceResponse).refused {
+		if !ok {
+			continue
+		}
+		if r.(FenceResponse).refused {
+			t.learnAbandoned()
 			continue
 		}
 		if r.(FenceResponse).epoch != epoch {

@@ -1,9 +1,9 @@
 package main
 
 // A full member refuses fences, so a starting process needs other evidence that
-// no stamp up to its reading of the clock can still commit there. Here a full
-// member refuses nothing else. That is the worst case: it may have space again
-// whenever a delayed write arrives.
+// no stamp up to its reading of the clock can still commit there. Except in
+// allfull.go, a full member refuses nothing else. That is the worst case: it may
+// have space again whenever a delayed write arrives.
 
 var (
 	refusalProvesNothing = newRule("fRefused", "a refused fence closes nothing: a delayed write can commit after the disarm")
@@ -20,6 +20,7 @@ const maxProcesses = 8
 // requests that are on their way to the member arrive only after the disarm.
 func (w *World) fill(m *Member, until int) {
 	m.fullUntil = until
+	m.strictlyFull = false
 	w.log("M%d is FULL until %d", m.id, until)
 	for _, message := range w.messages {
 		if message.to == m && w.coin(0.5) {
@@ -81,6 +82,9 @@ func (t *Task) settledUpTo(s *Stream) int64 {
 		upTo = max(upTo, r.(int64))
 	}
 	marked := map[int64]bool{}
+	for _, T := range t.learnAbandoned() {
+		marked[T] = true
+	}
 	for _, m := range w.members {
 		r, ok := t.callMember(m, "read evidence", func() any { return m.evidence() })
 		if !ok {
@@ -131,6 +135,10 @@ func (w *World) checkFull() {
 		return
 	}
 	w.drain() // A stamp of a dead process needs a fence, so none may be allocated later.
+	if w.coin(0.5) {
+		w.checkAllFull()
+		return
+	}
 	w.runAlone("a process cannot write and compact", func(t *Task) {
 		writing := w.keys
 		for key := range w.keys {

@@ -34,6 +34,9 @@ func (t *Task) closed(keys Keys, T int64, thisEpoch bool) bool {
 		}
 		if thisEpoch {
 			t.fence(keys, T, e)
+			if t.w.readsMembers() { // A new reading may be lower.
+				return p.closedFor(keys) >= T
+			}
 		} else {
 			t.fence(keys, T, p.epoch)
 		}

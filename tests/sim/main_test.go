@@ -62,7 +62,8 @@ func TestProtocolHoldsWithAHeldClock(t *testing.T) {
 
 // Processes start while members are full.
 func TestProtocolHoldsWithFullMembers(t *testing.T) {
-	s, settlements := settings(), 0
+	s := settings()
+	var settlements, learned int
 	s.full, s.hold = 100, 25
 	for seed := int64(1); seed <= 60; seed++ {
 		w := run(seed, s)
@@ -70,14 +71,15 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
 		settlements += w.settlements
+		learned += w.learnedAbandoned
 	}
-	if settlements < 30 {
-		t.Fatalf("evidence has replaced %d fences: the runs cover too little", settlements)
+	if settlements < 30 || learned < 30 {
+		t.Fatalf("evidence has replaced %d fences, and the coordinator %d marks: the runs cover too little", settlements, learned)
 	}
 }
 
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach"}
+var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover"}
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
@@ -164,6 +166,9 @@ func TestRulesAreNeeded(t *testing.T) {
 		"fOwn":     "W=",
 		"fReach":   "",
 		"fCompact": "full members keep a new process from reading",
+		"fMembers": "all members",
+		"fKeep":    "all members",
+		"fCover":   "W=",
 
 		// Snapshots.
 		"mTail":        "replay",

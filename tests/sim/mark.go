@@ -53,7 +53,10 @@ func (t *Task) mark(es []Entry, epoch int64) {
 	for p.fenced() < highestStamp {
 		m := w.members[w.rng.Intn(len(w.members))]
 		W := p.closedForManifest(m)
-		_, ok := t.callMember(m, "mark", func() any {
+		r, ok := t.callMember(m, "mark", func() any {
+			if w.refusesWrites(m) {
+				return refusal{}
+			}
 			if m.epoch == epoch || !w.enabled(epochGuardsMarks) {
 				rv := m.revision()
 				w.putManifest(m, &rv, Manifest{epoch: epoch, W: W, entries: es}, true)
@@ -61,8 +64,12 @@ func (t *Task) mark(es []Entry, epoch int64) {
 			}
 			return nil
 		})
-		if ok {
-			return
+		if !ok {
+			continue
 		}
+		if _, refused := r.(refusal); refused {
+			t.recordAbandoned(es, epoch)
+		}
+		return
 	}
 }

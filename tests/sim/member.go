@@ -18,10 +18,11 @@ type Member struct {
 	decisions        map[int64]*Decision // by transaction, where this member is the primary
 	abortedTxns      map[int64]bool      // abort records, by transaction
 	log              []Revision
-	lastManifest     int // the last revision that put the outer manifest
-	compacted        int // the first readable revision
-	unavailableUntil int // a step
-	fullUntil        int // a step
+	lastManifest     int  // the last revision that put the outer manifest
+	compacted        int  // the first readable revision
+	unavailableUntil int  // a step
+	fullUntil        int  // a step
+	strictlyFull     bool // see World.refusesWrites
 }
 
 // Revision is a member revision. Locks, clock and keys are the state after it.

@@ -134,7 +134,9 @@ func (t *Task) readMembers() (C, epoch int64, ok bool) {
 		}
 		r, ok := t.callMember(m, "read highest", func() any { return FenceResponse{epoch: m.epoch, F: m.F, clk: m.clock.max} })
 		if !ok { // the member may be unavailable
-			t.requestRelease()
+			if !w.readsMembers() {
+				t.requestRelease()
+			}
 			return 0, 0, false
 		}
 		resp := r.(FenceResponse)

@@ -111,12 +111,24 @@ func (t *Task) sendBatch(member int, batch []*Queued) {
 	if len(b.ops) == 0 {
 		return
 	}
-	r, ok := t.callMember(w.members[member], w.describe(t.p, member, b.ops), func() any { return w.batch(w.members[member], epoch, b) })
+	r, ok := t.callMember(w.members[member], w.describe(t.p, member, b.ops), func() any {
+		if w.refusesWrites(w.members[member]) {
+			return refusal{}
+		}
+		return w.batch(w.members[member], epoch, b)
+	})
 	if !ok {
 		t.p.singleWriters[member] = SingleWriter{}
 		if !w.enabled(inDoubtIsNotMarked) {
 			t.markRejected(b, epoch)
 		}
+		return
+	}
+	if _, refused := r.(refusal); refused {
+		for _, q := range sent {
+			q.out = Outcome{status: unsent}
+		}
+		t.markRejected(b, epoch)
 		return
 	}
 	resp := r.(BatchResponse)

@@ -145,6 +145,9 @@ func (w *World) stepFaults() {
 	if w.fills > 0 && w.coin(w.fills) {
 		w.fill(w.members[w.rng.Intn(len(w.members))], w.step+w.rng.Intn(4000))
 	}
+	if w.fills > 0 && w.coin(w.fills/4) {
+		w.fillAll()
+	}
 	if w.pauses > 0 && w.coin(w.pauses) {
 		w.pauseProcess()
 	}

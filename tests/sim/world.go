@@ -68,8 +68,9 @@ type World struct {
 
 	acquired, released, revoked int // changes of clock ownership
 
-	fastGets    int
-	settlements int // fences that evidence has replaced
+	fastGets         int
+	settlements      int // fences that evidence has replaced
+	learnedAbandoned int // stamps that the coordinator has closed
 }
 
 // fail records a violation, unless the run already has one.
