@@ -107,7 +107,8 @@ func (c *Compactor) planAndCompact(
 type plan struct {
 	rev int64
 	// memberRevs has each member's last revision before any stamp at or above
-	// rev. A watch may start at rev, so later member revisions must stay.
+	// rev. A watch may start at rev, so later member revisions must stay; but
+	// see deleted.go.
 	memberRevs []int64
 	epoch      int64 // the highest that was read from a member directly
 	// damaged has the errors of the members that are left out, by index. A repair
@@ -133,6 +134,9 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 		p.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
 			return f.Lo(ctx, i, rev-1)
 		})
+		if errors.Is(err, rpctypes.ErrGRPCCompacted) && rev == c.Feeds.Compacted.Load() {
+			continue // An earlier call has freed a large delete here, and may have missed other members.
+		}
 		if err != nil {
 			return p, err
 		}
@@ -173,7 +177,7 @@ func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, r *pb.Com
 		if err := p.damaged[i]; err != nil {
 			return err
 		}
-		return c.Members[i].Compact(ctx, p.memberRevs[i], r.Physical)
+		return c.compactMember(ctx, c.Members[i], p, r.Physical)
 	})
 }
 
@@ -218,7 +222,7 @@ func (c *Compactor) repeatCompaction(ctx context.Context, p plan, compacted int6
 					err = nil
 				}
 			}
-			return errors.Join(err, m.Compact(ctx, p.memberRevs[i], physical))
+			return errors.Join(err, c.compactMember(ctx, m, p, physical))
 		})
 		if err != nil && !c.Stopper.Stopped() {
 			c.Logger.Warn("failed to repeat a compaction", zap.Int64("revision", compacted), zap.Error(err))

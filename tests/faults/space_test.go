@@ -166,11 +166,9 @@ func TestOutOfSpace(t *testing.T) {
 	resize(2 * small)
 	fill(math.MaxInt)
 	resize(8 * small)
-	_, err = running.Delete(requestContext(t), group, clientv3.WithPrefix())
+	deleted, err := running.Delete(requestContext(t), group, clientv3.WithPrefix())
 	require.NoError(t, err)
-	next, err := running.Put(requestContext(t), key(0), "v")
-	require.NoError(t, err)
-	runbook(running, next.Header.Revision)
+	runbook(running, deleted.Header.Revision)
 	resize(small)
 	fill(4)
 }

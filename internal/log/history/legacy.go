@@ -158,7 +158,7 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 	s.next, s.ended = to+1, to-s.first >= legacyBound
 	s.parts = slices.Clip(s.parts) // concurrent callers share the array
 	for _, r := range revs {
-		entries, err := entriesOf(r)
+		entries, err := MarksOf(r)
 		if err != nil {
 			return err
 		}
@@ -234,7 +234,7 @@ func (p *memberHistory) firstNaming(
 			return 0, 0, err
 		}
 		for _, r := range revs {
-			entries, err := entriesOf(r)
+			entries, err := MarksOf(r)
 			if err != nil {
 				return 0, 0, err
 			}
@@ -248,8 +248,8 @@ func (p *memberHistory) firstNaming(
 	return 0, 0, nil
 }
 
-// entriesOf decodes a revision that Member.Manifests has returned.
-func entriesOf(r mergedlog.MemberRevision) (all []format.Mark, err error) {
+// MarksOf decodes a revision that Member.Manifests has returned.
+func MarksOf(r mergedlog.MemberRevision) (all []format.Mark, err error) {
 	for _, ev := range r.Events {
 		entries, err := format.DecodeManifest(ev.Kv.Value)
 		if err != nil {

@@ -1,0 +1,87 @@
+package compact
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// A plan keeps the state before the compacted revision R, because a watch from R needs
+// it for R's events. That state has the values that R has deleted. etcd frees those, and
+// whoever deletes keys and compacts at once relies on it: in a full store, no later
+// write may ever come. So after a large delete, a member is compacted as for R+1. Reads
+// at R still work, and a watch from R may find that it is overtaken.
+
+const (
+	// largeDelete is the size, in bytes on one member, from which that is done.
+	largeDelete = 256 << 10
+	// maxSizeReads limits the concurrent reads of deleted keys, and maxSizeKeys the
+	// keys of each.
+	maxSizeReads = 32
+	maxSizeKeys  = 1024
+)
+
+// compactMember compacts a member as planned, or further if that frees a large delete.
+func (c *Compactor) compactMember(ctx context.Context, m *member.Member, p plan, physical bool) error {
+	at := p.memberRevs[m.Index]
+	deleted, last, err := m.DeletesAfter(ctx, at, p.rev)
+	var large bool
+	if err == nil {
+		large, err = isLarge(ctx, m, deleted, at)
+	}
+	if err != nil { // Usually the member is compacted further already.
+		c.Logger.Debug("failed to read what the compacted revision has deleted", zap.String("member", m.Name), zap.Error(err))
+	}
+	if large {
+		at = last
+	}
+	return m.Compact(ctx, at, physical)
+}
+
+// errLarge ends the reads of isLarge.
+var errLarge = errors.New("the delete is large")
+
+// isLarge reports whether the named keys took largeDelete bytes at a member revision. A
+// name that the manifest has shortened counts for all keys that begin with it.
+func isLarge(ctx context.Context, m *member.Member, names []format.Name, at int64) (bool, error) {
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(maxSizeReads)
+	read := func(req *pb.RangeRequest) (*pb.RangeResponse, error) {
+		return member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) { return m.RangeAt(ctx, req) })
+	}
+	var size atomic.Int64
+	for _, name := range names {
+		if ctx.Err() != nil {
+			break
+		}
+		keys := name.Keys()
+		if len(keys.Key) == 0 { // Nothing is left of the name, and etcd rejects an empty key.
+			keys.Key = []byte{1}
+		}
+		reads.Go(func() error {
+			for page, err := range request.Pages(&pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, Revision: at, Limit: maxSizeKeys}, read) {
+				if err != nil {
+					return err
+				}
+				if size.Add(int64(proto.Size(page))) >= largeDelete {
+					return errLarge
+				}
+			}
+			return nil
+		})
+	}
+	err := reads.Wait()
+	if errors.Is(err, errLarge) {
+		return true, nil
+	}
+	return false, err
+}

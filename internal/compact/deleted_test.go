@@ -1,0 +1,122 @@
+package compact_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+// replayed returns the number of events that a watch gets for a revision.
+func replayed(t *testing.T, e *engine.Engine, rev int64) (n int, err error) {
+	err = e.Feeds.Now().Replay(t.Context(), keyspace.SetOf(keyspace.Prefix([]byte("k"))), rev, rev, func(evs []*mergedlog.Event) error {
+		n += len(evs)
+		return nil
+	})
+	return n, err
+}
+
+func TestCompactionAtADelete(t *testing.T) {
+	deletes := map[string]func(keys []string) *pb.TxnRequest{
+		"range": func([]string) *pb.TxnRequest { return kvtest.DeleteTxn("k", "l") },
+		"keys": func(keys []string) *pb.TxnRequest {
+			txn := kvtest.Txn()
+			for _, key := range keys {
+				txn.Success = append(txn.Success, kvtest.Delete(key, ""))
+			}
+			return txn
+		},
+	}
+	for name, deleteAll := range deletes {
+		for size, freed := range map[int]bool{10 << 10: false, 100 << 10: true} {
+			t.Run(fmt.Sprint(name, "/", size), func(t *testing.T) {
+				fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+					var keys []string
+					for i := range 6 {
+						keys = append(keys, w.Key(i%2, i/2))
+						w.Put(keys[i], strings.Repeat("v", size))
+					}
+					deleted := fakemeta.Do(t, w.Engine, deleteAll(keys))
+					w.Put(keys[0], "later")
+					deletedAgain := fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(keys[0], ""))
+					_, err := w.Compact(t.Context(), &pb.CompactionRequest{Revision: deleted})
+					require.NoError(t, err)
+
+					for i := range 2 {
+						require.Equal(t, !freed, keepsValueOf(t, w, i, keys[2+i]), "member %d", i)
+					}
+					e := w.Open()
+					list, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: deleted})
+					require.NoError(t, err)
+					require.Empty(t, list.Kvs)
+					events, err := replayed(t, e, deleted)
+					if freed {
+						require.Equal(t, &history.CompactedError{Rev: deleted + 1}, err)
+					} else {
+						require.NoError(t, err)
+						require.Len(t, keys, events)
+					}
+					events, err = replayed(t, e, deletedAgain)
+					require.NoError(t, err)
+					require.Equal(t, 1, events)
+				})
+			})
+		}
+	}
+}
+
+// keepsValueOf reports whether any revision that a member still has contains a key.
+func keepsValueOf(t *testing.T, w fakemeta.World, member int, key string) bool {
+	m := w.Engine.Members[member]
+	rev, err := m.Revision(t.Context())
+	require.NoError(t, err)
+	for ; ; rev-- {
+		resp, err := m.RangeAt(t.Context(), &pb.RangeRequest{Key: []byte(key), Revision: rev})
+		if err != nil {
+			require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
+			return false
+		}
+		if resp.Count > 0 {
+			return true
+		}
+	}
+}
+
+// A new process cannot find the revision before the delete on the first member any more.
+func TestRepeatFreesALargeDeleteOnTheOtherMembers(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		for i := range 2 {
+			w.Put(w.Key(i, 0), strings.Repeat("v", 300<<10))
+		}
+		compaction := &pb.CompactionRequest{Revision: fakemeta.Do(t, w.Engine, kvtest.DeleteTxn("k", "l"))}
+		thaw := w.Gates[1].Freeze(func(req proto.Message) bool {
+			_, compacts := req.(*pb.CompactionRequest)
+			return compacts
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := w.Compact(ctx, compaction)
+		require.Error(t, err)
+		synctest.Wait()
+		thaw()
+		require.True(t, keepsValueOf(t, w, 1, w.Key(1, 0)))
+
+		_, err = w.Open().Compact(t.Context(), compaction)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
+		require.False(t, keepsValueOf(t, w, 1, w.Key(1, 0)))
+	})
+}
