@@ -82,7 +82,7 @@ func (s *fullSite) raiseAlarm(n *metaetcdtest.Node) {
 	require.NoError(s.t, err)
 }
 
-// write puts a new key on the member that never fills up.
+// write puts a new key on the member that fills up last.
 func (s *fullSite) write(name string) {
 	_, err := s.cli.Put(bounded(s.t), prefixOf(s.Members[2])+name, "v")
 	require.NoError(s.t, err)
@@ -124,6 +124,12 @@ func (s *fullSite) backUpWhileFull() {
 	_, err = s.cli.Compact(bounded(s.t), rev)
 	require.NoError(s.t, err)
 	s.requireBackups(func() { s.write("compacted") })
+	s.raiseAlarm(s.Members[2])
+	s.requireBackups(func() {
+		_, err := s.cli.Put(bounded(s.t), prefixOf(s.Members[2])+"refused", "v")
+		require.ErrorIs(s.t, err, rpctypes.ErrNoSpace)
+		s.loseStamp()
+	})
 	s.raiseAlarm(s.Coordinator)
 	s.backup = s.t.TempDir() // a first run, which needs a snapshot
 	s.requireBackups(func() {})

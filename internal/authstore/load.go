@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -102,8 +103,8 @@ func (v View) awaitCopy(ctx, copied context.Context, i int) error {
 	}
 	if wire.IsFull(err) {
 		<-ctx.Done()
-		err = fmt.Errorf("metaetcd: member %s is full, and the coordinator does not respond: %w",
-			v.Members[i].Name, ctx.Err())
+		err = fmt.Errorf("metaetcd: member %s is full, and the coordinator does not respond; %s: %w",
+			v.Members[i].Name, runbook.Reclaim, ctx.Err())
 	}
 	select {
 	case <-copied.Done():

@@ -28,6 +28,11 @@ func (c *Clock) allocate(ctx context.Context, k int64) (clock, epoch int64, err 
 		if in == nil {
 			return 0, 0, errNotOpen
 		}
+		if k == 0 && c.ReadsMembers() {
+			if clock, ok := c.readFull(ctx, in); ok {
+				return clock, in.rec.Epoch, nil
+			}
+		}
 		var done bool
 		switch clock, epoch, held := c.hold.count(k); {
 		case held && k > 0:

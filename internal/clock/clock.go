@@ -90,6 +90,10 @@ type Config struct {
 	// below that stamp has gone backwards.
 	Highest func() int64
 
+	// AllFull reports whether all members refuse writes; see full.go. A wrong
+	// answer never gives a wrong reading. It may be nil.
+	AllFull func() bool
+
 	// SingleServer disables hedging, because the coordinator has no other
 	// server that could respond sooner.
 	SingleServer bool
@@ -252,7 +256,8 @@ func (c *Clock) Take(ctx context.Context, k int64) (first, epoch int64, err erro
 }
 
 // Read returns the highest allocated stamp and its epoch, as read after the
-// call began. It retries like Take.
+// call began. It retries like Take. While another process holds the clock, or all
+// members are full, it leaves out stamps that are above all records on the members.
 func (c *Clock) Read(ctx context.Context) (now, epoch int64, err error) {
 	return c.StartRead(ctx).Wait(ctx)
 }

@@ -159,10 +159,8 @@ func TestCompactWhileFullStopsAtRecordedRevisions(t *testing.T) {
 			_, err := s.put(s.writer, i, "rejected")
 			require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace)
 		}
-		now, _, err := s.writer.Clock.Read(s.ctx)
-		require.NoError(t, err)
-		require.Greater(t, now, s.last)
-		require.NoError(t, s.compact(s.other, now))
+		require.ErrorIs(t, s.compact(s.other, s.last+1), rpctypes.ErrGRPCFutureRev)
+		require.NoError(t, s.compact(s.other, s.last))
 		require.Equal(t, s.last, s.other.Feeds.Compacted.Load())
 	})
 }

@@ -33,14 +33,17 @@ func (e *Engine) commitConfig() commit.Config {
 		OnBatch:     func(member, ops int) { e.Process.Metrics.Batch(e.id.Names[member], ops) },
 		OnRejection: func(member int, fenced bool) { e.Process.Metrics.Rejection(e.id.Names[member], fenced) },
 		Canary:      e.canary(),
+
+		RecordAbandoned: e.recordAbandoned,
 	}
 	for _, m := range e.Members {
 		cfg.Members = append(cfg.Members, commit.Member{
-			Name:     m.Name,
-			Txn:      m.Send,
-			States:   m.States,
-			Revision: m.Revision,
-			Damage:   func() error { return e.writtenOff(m.Index) },
+			Name:      m.Name,
+			Txn:       m.Send,
+			States:    m.States,
+			Revision:  m.Revision,
+			StillFull: m.StillFull,
+			Damage:    func() error { return e.writtenOff(m.Index) },
 			RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
 				r, err := m.Raise(ctx, epoch, stamp)
 				if err == nil {
@@ -60,6 +63,7 @@ func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 		SingleServer: len(e.coordinator().Endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.coordinator().Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
+		AllFull:      e.allFull,
 		Check:        e.Process.monitor.Check,
 		Tuning:       e.Process.cfg.Tuning.Clock,
 		Restore: func(ctx context.Context, lifecycle []*pb.Compare) error {

@@ -22,6 +22,9 @@ const (
 	ProcessFails      Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md"
 )
 
+// Reclaim names the remedy in a message about a member that may be full.
+const Reclaim = "`metaetcd member reclaim` frees space"
+
 // See returns the words that follow a message. The parentheses keep the address apart
 // from whatever a caller appends.
 func (p Page) See() string { return " (see " + string(p) + ")" }

@@ -67,3 +67,36 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 	succeeds(t, s.command(released, "check"))
 	succeeds(t, s.command(today, "check"))
 }
+
+// All members refuse the writes of both releases. Today's command saves them, and the
+// released one is not disturbed by the stamps that today's has left on the coordinator.
+func TestAllMembersFullBesideTheRelease(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	today, released := buildCommand(t), release.Export(t, release.Fifth).Command(t)
+	s := newSite(t, 0)
+	current := s.Client(t)
+	old := s.serve(s.command(released, "serve"))
+	_, err := old.Put(s.ctx, "/k", "v")
+	require.NoError(t, err)
+	setAlarms := func(action pb.AlarmRequest_AlarmAction) {
+		for _, m := range s.Members {
+			alarm := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
+			_, err := pb.NewMaintenanceClient(m.DirectClient(t).ActiveConnection()).Alarm(s.ctx, alarm)
+			require.NoError(t, err)
+		}
+	}
+	setAlarms(pb.AlarmRequest_ACTIVATE)
+	for _, writer := range []clientv3.KV{old, current} {
+		_, err := writer.Put(s.ctx, "/k", "refused")
+		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	}
+	require.Contains(t, succeeds(t, s.command(today, "snapshot", "save", filepath.Join(t.TempDir(), "saved.db"))), ": 1 key")
+
+	setAlarms(pb.AlarmRequest_DEACTIVATE)
+	for _, writer := range []clientv3.KV{old, current, s.serve(s.command(released, "serve"))} {
+		_, err := writer.Put(s.ctx, "/k", "disarmed")
+		require.NoError(t, err)
+		require.Len(t, get(s.ctx, t, old, "/k"), 1)
+	}
+	succeeds(t, s.command(released, "check"))
+}

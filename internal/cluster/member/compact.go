@@ -113,17 +113,6 @@ func CompactedBound(ctx context.Context, home *Member, members []*Member) (int64
 	return max(r.Compacted, highest.Load()), cmp.Or(err, ctx.Err())
 }
 
-// Full reports whether the member rejects puts because of an alarm or its
-// quota. It writes nothing and needs no permission beyond that for the keys.
-func (m *Member) Full(ctx context.Context) bool {
-	key := []byte(format.KeyFence)
-	_, err := m.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Pair(0, 0)})},
-	})
-	return wire.IsFull(err)
-}
-
 // LastRevisionUpTo returns the last member revision, at most newest, by which
 // no stamp above the given one had been committed. It bisects the history of
 // the clock record, so the stamp need not be closed. If that revision is

@@ -1,12 +1,16 @@
 package member
 
 import (
+	"context"
 	"fmt"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
@@ -29,11 +33,41 @@ func (m *Member) RefusesWrites() bool {
 	return at != nil && time.Since(*at) < refusalLasts
 }
 
+// Full reports whether the member rejects puts because of an alarm or its
+// quota. It writes nothing and needs no permission beyond that for the keys.
+func (m *Member) Full(ctx context.Context) bool { return wire.IsFull(m.tryPut(ctx)) }
+
+// StillFull returns the member's refusal if it has refused a write, and still rejects
+// puts. Only after a refusal does it send a request.
+func (m *Member) StillFull(ctx context.Context) error {
+	refused := m.refused.Load()
+	if refused == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
+	defer cancel()
+	if err := m.tryPut(ctx); wire.IsFull(err) {
+		return err
+	}
+	m.refused.CompareAndSwap(refused, nil)
+	return nil
+}
+
+// tryPut sends a put on a branch that is never taken.
+func (m *Member) tryPut(ctx context.Context) error {
+	key := []byte(format.KeyFence)
+	_, err := m.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
+		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Pair(0, 0)})},
+	})
+	return err
+}
+
 // HeldUp returns the error for a wait that has ended with err while the member was
 // full, and rev was not closed there. It does not match etcd's ErrNoSpace, which
 // would tell a writer that nothing was written.
 func (m *Member) HeldUp(rev int64, err error) error {
-	err = fmt.Errorf("it has an alarm or is out of space, and revision %d cannot be closed until it accepts writes%s: %w",
-		rev, runbook.MemberFull.See(), err)
+	err = fmt.Errorf("it has an alarm or is out of space, and revision %d cannot be closed until it accepts writes; %s%s: %w",
+		rev, runbook.Reclaim, runbook.MemberFull.See(), err)
 	return wire.WithMember(m.Name, wire.FinalError{Err: err, Code: codes.Unavailable})
 }

@@ -3,6 +3,7 @@ package commit
 import (
 	"slices"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
@@ -21,8 +22,12 @@ func (p *Pipeline) markLeftovers() {
 			if p.stopped() || p.ctx.Err() != nil {
 				return
 			}
-			if _, err := q.member.Txn(p.ctx, marks.Request()); err == nil {
+			_, err := q.member.Txn(p.ctx, marks.Request())
+			if err == nil {
 				break
+			}
+			if wire.IsFull(err) {
+				p.recordAbandoned(epoch, marks.Abandoned)
 			}
 		}
 	}

@@ -47,6 +47,9 @@ type Member struct {
 	// Damage returns an error while the member is damaged, so that its log will
 	// show no outcomes. It may be nil.
 	Damage func() error
+	// StillFull returns the member's refusal if it has refused a write for lack of
+	// space, and still does. It may be nil.
+	StillFull func(ctx context.Context) error
 }
 
 // Config configures a Pipeline. The hooks may be nil.
@@ -69,6 +72,9 @@ type Config struct {
 	// called with the key of each failed guard that would otherwise have been
 	// omitted.
 	Canary func(member int, key []byte)
+	// RecordAbandoned stores abandoned stamps where readers find them although no
+	// member has space for their marks.
+	RecordAbandoned func(ctx context.Context, epoch int64, stamps []int64) error
 }
 
 // Pipeline is the group commit of one process. It is safe for concurrent use.
@@ -88,6 +94,7 @@ type Pipeline struct {
 	mu       sync.Mutex
 	held     map[int64]heldStamp // stamps without an outcome yet
 	unmarked []Stamp             // abandoned stamps that no queue could accept
+	recorded map[Stamp]bool      // see recordAbandoned
 }
 
 // New returns a Pipeline and starts a write queue for each member.
@@ -107,7 +114,13 @@ func New(cfg Config) *Pipeline {
 	if cfg.Closed == nil {
 		cfg.Closed = func() int64 { return 0 }
 	}
-	p := &Pipeline{cfg: cfg, closing: make(chan struct{}), wakeStamp: make(chan struct{}, 1), held: map[int64]heldStamp{}}
+	p := &Pipeline{
+		cfg:       cfg,
+		closing:   make(chan struct{}),
+		wakeStamp: make(chan struct{}, 1),
+		held:      map[int64]heldStamp{},
+		recorded:  map[Stamp]bool{},
+	}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	for i, m := range cfg.Members {
 		p.queues = append(p.queues, newWriteQueue(p, i, m))
@@ -178,6 +191,10 @@ func (p *Pipeline) stopped() bool {
 // If ctx ends first, Do returns ctx.Err(), and an operation that was already in
 // flight may still commit.
 func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
+	q := p.queues[member]
+	if err := q.checkSpace(ctx); err != nil {
+		return Result{Err: err}, err
+	}
 	op.ctx, op.done = ctx, make(chan struct{})
 	if len(op.Missing) > 0 {
 		op.statesLoaded = make(chan struct{})
@@ -187,7 +204,6 @@ func (p *Pipeline) Do(ctx context.Context, member int, op *Op) (Result, error) {
 		op.hashes = append(op.hashes, hashOf(k))
 	}
 	p.traffic.add(op, 1)
-	q := p.queues[member]
 	if err := q.enqueue(op); err != nil {
 		op.finish(Result{Err: err})
 	}

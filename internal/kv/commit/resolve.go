@@ -61,15 +61,19 @@ func (b *batch) resolveNoSpace(ops []builtOp, cause error) {
 		_ = syncutil.Pause(b.q.p.ctx, resendAfter)
 		return
 	}
-	for i := range ops {
-		out, err := b.currentOutcome(ops[i].stamp)
-		r := b.resolvedResult(out, err)
+	results := make([]Result, len(ops))
+	var refused []int64
+	for i, op := range ops {
+		out, err := b.currentOutcome(op.stamp)
+		results[i] = b.resolvedResult(out, err)
 		if err == nil && out.Kind == 0 {
-			r = Result{Err: cause}
-			b.abandon(b.q.index+1, ops[i].stamp)
+			results[i] = Result{Err: cause}
+			refused = append(refused, op.stamp)
 		}
-		b.deliver(ops[i:i+1], func(int) Result { return r })
 	}
+	b.q.p.recordAbandoned(b.epoch, refused) // before the callers learn of it, because they may exit
+	b.abandon(b.q.index+1, refused...)
+	b.deliver(ops, func(i int) Result { return results[i] })
 }
 
 // currentOutcome retries readOutcome until it succeeds or cannot succeed. Kind

@@ -13,6 +13,9 @@ type Stamp struct{ Rev, Epoch int64 }
 // Take allocates n consecutive stamps for a request to a member that bypasses
 // the write queues. The caller must pass each of them to Release or Abandon.
 func (p *Pipeline) Take(ctx context.Context, member, n int) ([]Stamp, error) {
+	if err := p.queues[member].checkSpace(ctx); err != nil {
+		return nil, err
+	}
 	p.traffic.any.Add(int64(n))
 	first, epoch, err := p.cfg.Clock.Take(ctx, int64(n))
 	if err != nil {

@@ -126,8 +126,8 @@ func (r *Runner) sendWithRetry(
 		m.MarkSuspect()
 		if rejected := commit.Definite(err) || wire.IsFull(err); rejected && !warned {
 			warned = true
-			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied",
-				zap.String("member", m.Name), zap.Error(err), runbook.MemberFull.Field())
+			r.cfg.Logger.Warn("member rejected a part of a decided transaction; the closed revision cannot advance until it is applied; "+
+				runbook.Reclaim, zap.String("member", m.Name), zap.Error(err), runbook.MemberFull.Field())
 		}
 		r.cfg.Logger.Debug("could not apply a part of a decided transaction; retrying",
 			zap.String("member", m.Name), zap.Error(err))

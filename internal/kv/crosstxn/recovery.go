@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -169,8 +170,10 @@ func (r *Runner) tryBreakLocks(ctx context.Context, m *member.Member, h format.H
 		return false, err
 	}
 	// Only a definite rejection allows abandoning the stamp. Otherwise, if the
-	// request did not commit, it leaves a gap to be fenced off.
-	if commit.Definite(err) {
+	// request did not commit, it leaves a gap to be fenced off. A full member takes
+	// no fence, but has finished with the request: at worst the stamp, which has no
+	// events, gets a second mark.
+	if commit.Definite(err) || wire.IsFull(err) {
 		r.cfg.Commit.Abandon(s)
 	} else {
 		r.cfg.Commit.Release(s)

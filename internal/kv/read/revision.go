@@ -115,15 +115,16 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, targe
 		if r.cfg.Stopper.Stopped() { // see waitKnown
 			return 0, r.cfg.Stopper.Cause()
 		}
-		// A rebuilt clock may never reach a value from the previous epoch.
+		// A rebuilt clock may never reach a value from the previous epoch, and
+		// full members cannot close one that is above their records.
 		within := minClockRecheck
-		if r.cfg.Clock.Epoch() != epoch {
+		if r.cfg.Clock.Epoch() != epoch || r.cfg.Clock.ReadsMembers() {
 			// A new reading is probably required, so allow for a slow
 			// coordinator.
 			within = wait
 		}
 		again, cancel := context.WithTimeout(ctx, within)
-		if now, e, err := r.cfg.Clock.Read(again); err == nil && e != epoch {
+		if now, e, err := r.cfg.Clock.Read(again); err == nil && (e != epoch || now < target) {
 			target, epoch = now, e
 		}
 		cancel()

@@ -5,7 +5,7 @@
 //
 // open.go opens a feed, and full.go lets it do so beside a full member.
 // stream.go runs one member's stream, the scope files choose the watchers on
-// that stream, and the fencer files close gaps.
+// that stream, and the fencer files close gaps, with abandoned.go if a member is full.
 // view.go serves snapshots, and watched.go and replay.go serve the watch hub.
 //
 // # Invariants
@@ -20,7 +20,7 @@
 //     log there. So the first closed revision covers every write that was
 //     acknowledged before Open began.
 //   - A full member counts as fenced only up to where every stamp is known to be
-//     settled.
+//     settled. No stamp closes above the highest stamp or fence of the members.
 //   - A feed serves one version of the topology. Each stream stops before the
 //     revision that records the next, and the next engine opens its own feed.
 //   - A stream ends before a foreign revision, and the feed goes on without that

@@ -11,7 +11,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -23,8 +22,9 @@ import (
 // member if
 //
 //   - it is at or below the member's own fence,
-//   - some process has closed it, as a clock record or the coordinator shows, or
-//   - it has a mark on any member.
+//   - some process has closed it, as a clock record or the coordinator shows,
+//   - it has a mark on any member, or
+//   - its writer has abandoned it on the coordinator; see learnAbandoned.
 //
 // A settled stamp has committed by the time its evidence is read, or never will.
 // The exception is a part, which no fence stops either. So if all stamps up to a
@@ -46,7 +46,8 @@ const (
 
 // fenceOrSettle is like fence, but does not fail while the member is full. It
 // waits until the member has space, or the stamps up to now are settled there. It
-// does fail after a CORRUPT alarm, because that member's data cannot be trusted.
+// does fail after a CORRUPT alarm, because that member's data cannot be trusted. It
+// returns false if the caller must read the clock again.
 func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
 	s := &settlement{f: f, full: m, marked: map[int64]bool{}, scans: make([]scan, len(f.cfg.Members))}
 	for retry := (syncutil.Backoff{}); ; {
@@ -56,7 +57,8 @@ func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now i
 		if s.reach(ctx, now) {
 			break
 		}
-		if f.cfg.Clock.Epoch() != epoch { // The new clock may never get to now.
+		f.fenceElsewhere(epoch, now)
+		if f.outOfReach(ctx, epoch, now) {
 			return false, nil
 		}
 		if !retry.Wait(ctx) {
@@ -72,6 +74,20 @@ func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now i
 	}
 	f.Log.Settle(m.Index, now)
 	return true, nil
+}
+
+// outOfReach reports whether a reading of the clock may never close, because the clock
+// was rebuilt, or because all members have filled up below it.
+func (f *Feed) outOfReach(ctx context.Context, epoch, now int64) bool {
+	clock := f.cfg.Clock
+	if clock.Epoch() != epoch {
+		return true
+	}
+	if !clock.ReadsMembers() {
+		return false
+	}
+	recorded, _, err := clock.Read(ctx)
+	return err == nil && recorded < now
 }
 
 // settlement collects the evidence that stamps are settled on a full member.
@@ -104,6 +120,7 @@ func (s *settlement) reach(ctx context.Context, goal int64) bool {
 		return true
 	}
 	s.readCoordinator(ctx)
+	s.add(0, s.f.learnAbandoned(ctx, s.settled()+1)...)
 	s.eachMember(ctx, func(ctx context.Context, m *member.Member) error { return s.readMarks(ctx, m, records[m.Index], goal) })
 	return s.settled() >= goal
 }
@@ -186,14 +203,12 @@ func markedStamps(ctx context.Context, past history.Member, from, to int64) (sta
 		return nil, err
 	}
 	for _, rev := range revs {
-		for _, manifest := range rev.Events {
-			marks, err := format.DecodeManifest(manifest.Kv.Value)
-			if err != nil {
-				return nil, err
-			}
-			for _, mark := range marks {
-				stamps = append(stamps, mark.Stamp)
-			}
+		marks, err := history.MarksOf(rev)
+		if err != nil {
+			return nil, err
+		}
+		for _, mark := range marks {
+			stamps = append(stamps, mark.Stamp)
 		}
 	}
 	return stamps, nil
@@ -226,7 +241,7 @@ func (s *settlement) settled() int64 {
 
 // FullMessage is logged when a member begins to refuse fences.
 const FullMessage = "a member has an alarm or is out of space, and refuses fences; " +
-	"if a write was lost, reads and watches of its keys wait until it accepts writes"
+	"if a write was lost, reads and watches of its keys wait until it accepts writes; " + runbook.Reclaim
 
 // noteFence logs the first of a series of fences that a full member refuses.
 func (f *Feed) noteFence(m *member.Member, err error) {

@@ -6,6 +6,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
@@ -46,6 +47,9 @@ func (f *Feed) readFence(ctx context.Context, i int) (member.Fence, error) {
 func (f *Feed) raiseFence(ctx context.Context, i int, epoch, rev int64) (member.Fence, error) {
 	fence, err := f.RaiseFence(ctx, f.cfg.Members[i], epoch, rev)
 	switch {
+	case wire.IsFull(err):
+		f.fenceElsewhere(epoch, rev)
+		f.learnAbandoned(f.stopper.Context(), f.Log.MissingOn(i)) //nolint:contextcheck // the timeout of ctx is for the member
 	case err != nil:
 		f.cfg.Logger.Debug("failed to raise a member's fence", zap.String("member", f.cfg.Members[i].Name), zap.Error(err))
 	case fence.Raised:

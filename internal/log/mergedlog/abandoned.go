@@ -1,0 +1,39 @@
+package mergedlog
+
+// MarkAbandoned closes stamps whose marks no member had space for. The caller
+// guarantees that they never commit, in any epoch.
+func (l *Log) MarkAbandoned(stamps []int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, stamp := range stamps {
+		if stamp > l.closed.Load() && l.window.seen.endOf(stamp) < stamp {
+			l.window.push(stamp, nil)
+		}
+	}
+	l.advanceLocked()
+}
+
+// RecordedIn returns the highest stamp or fence of the members whose streams are in an
+// epoch. Every later epoch allocates only higher stamps.
+func (l *Log) RecordedIn(epoch int64) (highest int64) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for _, m := range l.members {
+		if m.Epoch == epoch {
+			highest = max(highest, m.Clock, m.Fence)
+		}
+	}
+	return highest
+}
+
+// LowestFence returns the lowest fence that the members have recorded. Any process can
+// close the stamps up to there without their marks.
+func (l *Log) LowestFence() int64 {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	lowest := int64(forever)
+	for _, m := range l.members {
+		lowest = min(lowest, m.Fence)
+	}
+	return lowest
+}
