@@ -12,7 +12,7 @@ import (
 // It accepts the options of [clientv3.OpPut]. It fails with [ErrReservedKey] or
 // with etcd's errors, including rpctypes.ErrEmptyKey, ErrKeyNotFound (with
 // WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge, and ErrNoSpace if the
-// key's member is full.
+// key's member is full or down to Config.SpaceReserve.
 //
 // If ctx ends or the client is closed before Put returns, the write may still
 // commit. See [ErrUnknownOutcome].
@@ -75,7 +75,8 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // watches at older revisions fail with rpctypes.ErrCompacted in every process.
 // Compact itself fails with ErrCompacted if rev is already compacted, and with
 // ErrFutureRev if rev is in the future. Some process must call Compact
-// regularly, or set Config.AutoCompaction.
+// regularly, or set Config.AutoCompaction. If rev itself has deleted 256 KiB or
+// more on a member, a watch from rev may fail too.
 //
 // Compact waits for all members. If ctx ends before a member responds, the next
 // compaction discards that member's history. With

@@ -18,7 +18,7 @@ const firstKeepAliveTimeout = time.Second
 // etcd's minimum.
 //
 // Grant needs the coordinator and one member. Errors are as in etcd, including
-// rpctypes.ErrLeaseTTLTooLarge.
+// rpctypes.ErrLeaseTTLTooLarge, and ErrNoSpace if no member has space.
 func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	return c.lessor.Grant(ctx, ttl)
 }

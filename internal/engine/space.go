@@ -1,6 +1,28 @@
 package engine
 
-import "context"
+import (
+	"context"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+)
+
+// newReserve starts to measure a member's space. It returns nil if no reserve is set.
+func (e *Engine) newReserve(conn *directory.Conn) *member.Reserve {
+	if e.Process.cfg.SpaceReserve == 0 {
+		return nil
+	}
+	return member.NewReserve(member.ReserveConfig{
+		Percent: e.Process.cfg.SpaceReserve,
+		Survey:  conn.Survey,
+		Leases:  conn.Lease(),
+		Stopper: e.Stopper,
+		Timeout: e.Process.timeout,
+		Logger:  e.Process.logger.With(zap.String("member", conn.Name)),
+	})
+}
 
 // allFull reports whether every member has just refused a write.
 func (e *Engine) allFull() bool {

@@ -44,12 +44,16 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 	defer cancel()
 	for {
 		if c.grant == 0 {
+			if err := l.checkAnyReserve(); err != nil {
+				return 0, 0, err
+			}
 			*c = Call{id: cmp.Or(id, 1+rand.Int64N(1<<62)), grant: newGrant(), began: time.Now()}
 		}
 		var need required
 		if id != 0 {
 			need = required{members: l.cache.mayHave(id), late: true}
 		}
+		need.newGrant = true
 		actual, err := l.grant(ctx, *c, ttl, need)
 		switch {
 		case errors.Is(err, errGone), errors.Is(err, errExists) && id == 0:

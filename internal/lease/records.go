@@ -22,6 +22,8 @@ type required struct {
 	// late requires late members too. A caller that chose the lease's id needs
 	// that, because one of them may have an older grant that the cache lacks.
 	late bool
+	// newGrant also skips the members whose space reserves refuse leases.
+	newGrant bool
 }
 
 // putRecords puts a grant's record on every member that has none for the lease.
@@ -33,6 +35,11 @@ func (l *Lessor) putRecords(
 ) ([]*entry, error) {
 	found, stragglers := make([]*entry, len(l.cfg.Members)), syncutil.NewStragglers()
 	err := l.forAvailable(ctx, need.members, func(ctx context.Context, i int) error {
+		if need.newGrant && !slices.Contains(need.members, i) {
+			if err := checkReserve(l.cfg.Members[i]); err != nil {
+				return err
+			}
+		}
 		late := stragglers.Late()
 		if need.late || slices.Contains(need.members, i) {
 			late = nil

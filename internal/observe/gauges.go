@@ -13,7 +13,7 @@ type Gauges struct {
 	now     func() *Subject
 	servers serverGauges
 
-	up, coordinatorUp, memberUp, damaged, closed, highest, lag, watchers, lagging                        *prometheus.Desc
+	up, coordinatorUp, memberUp, damaged, spaceLevel, closed, highest, lag, watchers, lagging            *prometheus.Desc
 	events, logBytes, waiting, pending, grace, epoch, held, counted, fencedMarks, leases, version, stage *prometheus.Desc
 }
 
@@ -32,6 +32,8 @@ func NewGauges(now func() *Subject) *Gauges {
 		memberUp: desc("member_up", "1 while this process's watch stream to the member is up, otherwise 0.",
 			"member"),
 		damaged: desc("member_damaged", "1 for the cause of the member's damage, otherwise 0.", "member", "cause"),
+		spaceLevel: desc("member_space_level",
+			"Use of the member's space reserve: 0 none, 1 new keys are refused, 2 also large updates and leases, 3 all puts.", "member"),
 		closed:  desc("closed_revision", "Revision up to which this process knows the outcome of every write."),
 		highest: desc("highest_stamp", "Highest stamp seen on any member."),
 		lag: desc("member_behind_stamps",
@@ -61,7 +63,7 @@ func NewGauges(now func() *Subject) *Gauges {
 // Describe implements prometheus.Collector.
 func (g *Gauges) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
-		g.up, g.coordinatorUp, g.memberUp, g.damaged, g.closed, g.highest, g.lag, g.watchers, g.lagging,
+		g.up, g.coordinatorUp, g.memberUp, g.damaged, g.spaceLevel, g.closed, g.highest, g.lag, g.watchers, g.lagging,
 		g.events, g.logBytes, g.waiting, g.pending, g.grace, g.epoch, g.held, g.counted, g.fencedMarks, g.leases, g.version, g.stage,
 	} {
 		ch <- d
@@ -99,6 +101,9 @@ func (g *Gauges) Collect(ch chan<- prometheus.Metric) {
 	boolGauge(g.coordinatorUp, s.Clock.Available())
 	for _, m := range s.Members {
 		boolGauge(g.memberUp, m.Up(), m.Name)
+		if level, known := m.Reserve.Level(); known {
+			gauge(g.spaceLevel, float64(level), m.Name)
+		}
 		d := s.Guards[m.Index].Reported()
 		for _, kind := range damage.Kinds {
 			boolGauge(g.damaged, d != nil && d.Kind == kind, m.Name, string(kind))

@@ -58,6 +58,8 @@ type Config struct {
 
 	AwayTimeout time.Duration // see TimeoutContext; 0 means none
 
+	// Reserve is nil unless the process keeps some of the quota free.
+	Reserve *Reserve
 	// Strays is set while keys are moving.
 	Strays *Strays
 	// Cut is the member's latest cut, if any. Its history begins there.

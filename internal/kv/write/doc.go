@@ -20,6 +20,8 @@
 //   - A transaction that is known to change nothing takes no stamp, and is
 //     served from a snapshot that confirms this. etcd's revision would not move
 //     either, and watchers would see a revision without an event.
+//   - A member's space reserve refuses puts before they take a stamp or a lock
+//     (reserve.go). It never refuses or delays a delete.
 //   - The pinned state is the evaluated state: an attempt looks up each key's
 //     state once.
 //   - States read for an attempt are used until it ends, unless the cache has

@@ -99,6 +99,11 @@ func (t *transaction) do(ctx context.Context, respond respondFunc) (*pb.TxnRespo
 	if !plan.Writes || len(plan.Members) == 0 {
 		return w.cfg.Reads.ReadTxn(ctx, plan)
 	}
+	charged, err := w.admit(ctx, plan)
+	if err != nil {
+		return nil, err
+	}
+	defer charged.end()
 	if len(plan.Members) > 1 {
 		return w.cfg.Cross.Run(ctx, plan)
 	}

@@ -1,0 +1,192 @@
+package write_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+const testQuota = 10_000_000
+
+// sizes is what a member's three servers report: one is empty, one is off, and one has
+// the bytes in use.
+type sizes struct {
+	inUse  atomic.Int64
+	silent atomic.Bool // no server responds
+	hidden atomic.Bool // the user may not call Status
+}
+
+func (s *sizes) survey(context.Context, time.Duration) []wire.Reply[wire.Report] {
+	off := wire.Reply[wire.Report]{Err: etcdfake.ErrLost}
+	using := func(bytes int64) wire.Reply[wire.Report] {
+		return wire.Reply[wire.Report]{Value: wire.Report{Status: &pb.StatusResponse{DbSizeQuota: testQuota, DbSizeInUse: bytes}}}
+	}
+	switch {
+	case s.silent.Load():
+		return []wire.Reply[wire.Report]{off, off, off}
+	case s.hidden.Load():
+		return []wire.Reply[wire.Report]{{}, off, {}}
+	}
+	return []wire.Reply[wire.Report]{using(s.inUse.Load()), off, using(0)}
+}
+
+// fill sets the space in use, and lets the process measure it.
+func (s *sizes) fill(percent int64) {
+	s.inUse.Store(testQuota / 100 * percent)
+	time.Sleep(2 * time.Second)
+}
+
+// reserveOn gives a member a reserve of 10%.
+func reserveOn(w fakemeta.World, i int) *sizes {
+	synctest.Wait()
+	s := &sizes{}
+	w.Engine.Members[i].Reserve = member.NewReserve(member.ReserveConfig{
+		Percent: 10,
+		Survey:  s.survey,
+		Leases:  pb.NewLeaseClient(w.MemberClients()[i].Client.ActiveConnection()),
+		Stopper: w.Stopper,
+		Timeout: time.Second,
+		Logger:  zap.NewNop(),
+	})
+	return s
+}
+
+func TestReserveRefusesPutsByLevel(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		space := reserveOn(w, 0)
+		prefix, elsewhere := w.Key(0, 0), w.Key(1, 0)
+		old, created := prefix+"old", kvtest.Put(prefix+"new", "v")
+		const length, never = 2000, 100
+		update := func(n int) *pb.TxnRequest { return kvtest.PutTxn(old, strings.Repeat("v", n)) }
+		for name, c := range map[string]struct {
+			txn         *pb.TxnRequest
+			refusedFrom int64 // percent
+		}{
+			"new key":             {kvtest.Txn(created), 91},
+			"nested new key":      {&pb.TxnRequest{Failure: []*pb.RequestOp{request.Txn(kvtest.Txn(created))}}, 91},
+			"new key and another": {kvtest.Txn(kvtest.Put(elsewhere, "v"), created), 91},
+			"growing update":      {update(length + 1025), 91},
+			"update":              {update(length + 1024), 96},
+			"kept value":          {kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(old), IgnoreValue: true})), 96},
+			"small update":        {update(64), 98},
+			"first compaction":    {kvtest.PutTxn(prefix+"compact_rev_key", "0"), never},
+			"delete":              {kvtest.DeleteTxn(old, ""), never},
+			"move elsewhere":      {kvtest.Txn(kvtest.Delete(old, ""), kvtest.Put(elsewhere, "v")), never},
+		} {
+			for _, percent := range []int64{90, 91, 96, 98} {
+				space.fill(0)
+				fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(prefix, prefix+"z"))
+				before := fakemeta.Do(t, w.Engine, update(length))
+				space.fill(percent)
+				_, err := w.Writes.Do(t.Context(), c.txn)
+				if percent < c.refusedFrom {
+					require.NoError(t, err, "%s at %d%%", name, percent)
+					continue
+				}
+				require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace, "%s at %d%%", name, percent)
+				require.Equal(t, before, fakemeta.Get(t, w.Engine, old).Header.Revision, "%s has taken a stamp", name)
+			}
+		}
+	})
+}
+
+// Callers put twice the reserve at once, and the member is so slow that several readings
+// show none of it.
+func TestReserveStopsABurst(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		space := reserveOn(w, 0)
+		w.Put("junk", "v")
+		space.fill(89)
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if etcdfake.Writes(req) {
+				time.Sleep(900 * time.Millisecond)
+				defer space.inUse.Add(int64(proto.Size(req)))
+			}
+			return do()
+		})
+		var callers sync.WaitGroup
+		var refused atomic.Int64
+		for i := range 100 {
+			callers.Go(func() {
+				if _, err := w.Writes.Do(t.Context(), kvtest.PutTxn(fmt.Sprint(i), strings.Repeat("v", 20_000))); wire.IsFull(err) {
+					refused.Add(1)
+				}
+			})
+		}
+		synctest.Wait()
+		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn("junk", ""))
+		require.Zero(t, refused.Load(), "the delete has waited for the puts")
+		callers.Wait()
+		require.InDelta(t, 0.905*testQuota, space.inUse.Load(), 0.005*testQuota)
+		require.Greater(t, refused.Load(), int64(90))
+		w.Gates[0].Set(nil)
+		time.Sleep(time.Second)
+	})
+}
+
+func TestReserveWithoutAReading(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		space := reserveOn(w, 0)
+		large := strings.Repeat("v", 100_000) // more than the credit
+		w.Put("old", large)
+		space.fill(91)
+		space.silent.Store(true)
+		space.fill(0)
+		_, err := w.Writes.Do(t.Context(), kvtest.PutTxn("new", "v"))
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace, "the last reading stays")
+		for range 3 {
+			w.Put("old", large)
+		}
+
+		space.hidden.Store(true)
+		space.silent.Store(false)
+		space.fill(99)
+		w.Put("new", "v")
+	})
+}
+
+func TestReserveAndLeases(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		first, second := reserveOn(w, 0), reserveOn(w, 1)
+		key := w.Key(0, 0)
+		w.Put(key, "v")
+		first.fill(96)
+		second.fill(91)
+		id, _, err := new(lease.Call).Grant(t.Context(), w.Leases, 0, 600)
+		require.NoError(t, err)
+		synctest.Wait()
+		require.Nil(t, w.Cluster.Members[0].Get(string(format.LeaseKey(id))))
+
+		second.fill(96)
+		before := w.Coordinator.Keys()
+		_, _, err = new(lease.Call).Grant(t.Context(), w.Leases, 0, 600)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace)
+		require.Equal(t, before, w.Coordinator.Keys())
+
+		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", id))
+		first.fill(99)
+		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, id)
+		require.NoError(t, err)
+		require.Empty(t, fakemeta.Get(t, w.Engine, key).Kvs)
+	})
+}
