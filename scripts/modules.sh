@@ -2,7 +2,7 @@
 # Maintains the requirements between the modules of this repository.
 #
 #   modules.sh tidy [-diff]  run go mod tidy in every module of go.work
-#   modules.sh pin           move the pins to HEAD, in new commits
+#   modules.sh pin           move the pins to HEAD, in a new commit
 #   modules.sh check         fail unless the pins of HEAD are current
 #
 # Other modules ignore a module's replace directives, and go install rejects
@@ -110,20 +110,30 @@ code() {
 	GOWORK='' go list -e -f "{{range .EmbedFiles}}{{\$.ImportPath}}/{{.}} {{end}}" "./$1/..." | sed "s|$repository/||g"
 }
 
-# stale DIR VERSION prints why that version cannot stand for DIR at HEAD, or
-# nothing if it can.
-stale() {
-	local dir=$1 version=$2 commit specs
-	if [[ $version =~ [0-9]{14}-([0-9a-f]{12})$ ]]; then
-		commit=${BASH_REMATCH[1]}
+# commit_of DIR VERSION prints git's name for a version of a module.
+commit_of() {
+	local tag=$1/$2
+	if [[ $2 =~ [0-9]{14}-([0-9a-f]{12})$ ]]; then
+		echo "${BASH_REMATCH[1]}"
 	else
-		commit=$dir/$version
-		commit=refs/tags/${commit#./}
+		echo "refs/tags/${tag#./}"
 	fi
+}
+
+# differs ARGS... reports whether git diff finds more than changed pins.
+differs() {
+	[[ -n $(git diff --no-ext-diff -I"^(require)?[[:space:]]+${repository}[^ ]* v" "$@") ]]
+}
+
+# stale DIR VERSION prints why that version cannot stand for DIR at HEAD, or
+# nothing if it can. DIR's own pins may differ; see pin.
+stale() {
+	local dir=$1 commit specs
+	commit=$(commit_of "$dir" "$2")
 	read -ra specs <<<"$(code "$dir" | tr '\n' ' ')"
 	if ! git merge-base --is-ancestor "$commit" HEAD 2>/dev/null; then
 		echo "which is not an ancestor of HEAD"
-	elif ! git diff --quiet "$commit" HEAD -- "${specs[@]}"; then
+	elif differs "$commit" HEAD -- "${specs[@]}"; then
 		echo "whose code differs from HEAD's"
 	fi
 }
@@ -198,8 +208,24 @@ commit() {
 		--message "go install and go get build a published module against the commits that it requires."
 }
 
-# A module's commit must contain its own new pins before another module can
-# require it, so each level of the dependency order takes a commit.
+# requirable DIR reports whether other modules can require DIR at HEAD: only the
+# pins of its go.mod are about to change, and the old ones name earlier commits of
+# this history. Users can then fetch those, and their versions are the lower ones.
+requirable() {
+	local dep version commit
+	! differs HEAD -- "$1/go.mod" || return 1
+	git show "HEAD:./$1/go.mod" >"$temp/go.mod"
+	while read -r dep version; do
+		commit=$(commit_of "$dep" "$version")
+		git merge-base --is-ancestor "$commit" HEAD 2>/dev/null || return 1
+		(($(git log -1 --format=%ct "$commit") < $(git log -1 --format=%ct HEAD))) || return 1
+	done < <(pins "$temp")
+}
+
+# pin makes one commit, in which the stale pins name its parent. There, a module
+# such as metaetcdtest still has its previous pin of the library. That is harmless:
+# whoever requires it also requires the library, and Go selects the higher version.
+# A module that is not requirable, as after rewritten history, takes a commit first.
 pin() {
 	local dir before
 	[[ -z $(git status --porcelain) ]] || die "commit your changes first: a pin names a commit"
@@ -207,7 +233,7 @@ pin() {
 	for dir in $published; do tidy "$dir"; done
 	for dir in $published; do
 		if [[ -n $(for user in $published; do pins "$user"; done | awk -v dep="$dir" '$1 == dep') ]]; then
-			git diff --quiet HEAD -- "$dir/go.mod" || commit
+			requirable "$dir" || commit
 			[[ -z $(faults "$dir") ]] || move "$dir"
 		fi
 	done

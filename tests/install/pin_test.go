@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -13,11 +14,14 @@ import (
 
 // model is a repository with this one's scripts and arrangement of modules, but
 // without dependencies. Its modules begin with replace directives.
-type model struct{ shell }
+type model struct {
+	shell
+	now time.Time // of the last commit
+}
 
-func newModel(t *testing.T) model {
+func newModel(t *testing.T) *model {
 	scripts := os.DirFS(filepath.Join(checkout(t).dir, "scripts"))
-	m := model{shell{t: t, dir: t.TempDir()}.with(
+	m := &model{now: time.Now().Add(-time.Hour), shell: shell{t: t, dir: t.TempDir()}.with(
 		"GOPROXY=off", "GOFLAGS=-modcacherw", "GOMODCACHE="+t.TempDir(), "GOWORK=").with(committer...)}
 	require.NoError(t, os.CopyFS(filepath.Join(m.dir, "scripts"), scripts))
 	m.write("go.work", "go 1.26.0\n\nuse (\n\t.\n\t./cmd/metaetcd\n\t./metaetcdtest\n)\n")
@@ -34,7 +38,7 @@ func newModel(t *testing.T) model {
 
 // module writes a module that imports and replaces others, which are named by
 // the suffixes of their paths.
-func (m model) module(dir string, suffixes ...string) {
+func (m *model) module(dir string, suffixes ...string) {
 	mod, code := "module "+repository+"/"+dir+"\n\ngo 1.26.0\n", "package "+filepath.Base(dir)+"\n"
 	for _, suffix := range suffixes {
 		path := repository + suffix
@@ -46,19 +50,22 @@ func (m model) module(dir string, suffixes ...string) {
 	m.write(dir+"/code.go", code)
 }
 
-func (m model) commit() {
+// commit commits everything, a minute after the last time. Versions sort by time.
+func (m *model) commit() {
+	m.now = m.now.Add(time.Minute)
+	m.shell = m.with("GIT_COMMITTER_DATE=" + m.now.Format(time.RFC3339))
 	m.run("git", "add", "--all")
 	m.run("git", "commit", "--quiet", "--message=change")
 }
 
-func (m model) requireStale(why string) {
+func (m *model) requireStale(why string) {
 	m.t.Helper()
 	m.fails("(?s)"+why+".*run make pin", "scripts/modules.sh", "check")
 }
 
 // pin runs `make pin`, which ends with the check, and verifies the number of
 // its commits.
-func (m model) pin(commits string) {
+func (m *model) pin(commits string) {
 	m.t.Helper()
 	before := m.run("git", "rev-parse", "HEAD")
 	m.run("scripts/modules.sh", "pin")
@@ -95,7 +102,7 @@ func TestPin(t *testing.T) {
 	m.write("text", "second")
 	m.commit()
 	m.requireStale("whose code differs")
-	m.run("git", "reset", "--quiet", "--hard", "HEAD~")
+	m.pin("1")
 
 	m.write("metaetcdtest/more.go", "package metaetcdtest\n")
 	m.commit()
@@ -105,15 +112,21 @@ func TestPin(t *testing.T) {
 	// Tidying sees a package that the pinned library lacks.
 	m.write("added/added.go", "package added\n")
 	m.write("cmd/metaetcd/more.go", "package metaetcd\nimport _ \""+repository+"/added\"\n")
+	m.write("metaetcdtest/more.go", "package metaetcdtest\nimport _ \""+repository+"/added\"\n")
 	m.commit()
 	m.run("scripts/modules.sh", "tidy")
 	require.Empty(t, m.run("git", "status", "--porcelain"))
 	m.run("git", "tag", "v0.1.0")
-	m.pin("2")
+	m.pin("1")
 	require.Contains(t, m.read("cmd/metaetcd/go.mod"), repository+" v0.1.0\n")
 
+	// The pinned metaetcdtest needs that package, which its own pin lacks.
+	user := m.from(m.dir).with("GOWORK=off", "GOMODCACHE="+t.TempDir())
+	user.run("go", "-C", "cmd/metaetcd", "build", ".")
+	user.run("go", "-C", "cmd/metaetcd", "mod", "tidy", "-diff")
+
 	// Squashing keeps the code, but users cannot fetch the pinned commits.
-	m.run("git", "reset", "--quiet", "--soft", "HEAD~3")
+	m.run("git", "reset", "--quiet", "--soft", "HEAD~2")
 	m.commit()
 	m.requireStale("not an ancestor")
 	m.pin("2")
