@@ -63,6 +63,7 @@ func TestAPI(t *testing.T) {
 		release.Third:  public,
 		release.Fourth: public,
 		release.Fifth:  public,
+		release.Sixth:  public,
 	} {
 		released := exportData(t, release.Export(t, commit).Go(t, "list", slices.Concat(list, packages)...))
 		for _, pkg := range packages {

@@ -20,9 +20,10 @@ func TestCommand(t *testing.T) {
 	today := buildCommand(t)
 	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
 	fourth, fifth := release.Export(t, release.Fourth).Command(t), release.Export(t, release.Fifth).Command(t)
+	sixth := release.Export(t, release.Sixth).Command(t)
 	t.Run("Flags", func(t *testing.T) {
 		got := commandLines(t, today)
-		for _, released := range []string{second, third, fourth, fifth} {
+		for _, released := range []string{second, third, fourth, fifth, sixth} {
 			want := commandLines(t, released)
 			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
 			requireAll(t, want, got)
@@ -32,7 +33,7 @@ func TestCommand(t *testing.T) {
 	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
 	t.Run("Metrics", func(t *testing.T) {
 		got := newSite(t, 0).servedMetrics(today)
-		for _, released := range []string{second, third, fourth, fifth} {
+		for _, released := range []string{second, third, fourth, fifth, sixth} {
 			want := newSite(t, 0).servedMetrics(released)
 			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
 			// These have a sample only if a write happened to be retried, or a mark to be late.
@@ -48,14 +49,21 @@ func TestCommand(t *testing.T) {
 		t.Run("UsersSideBySide", both.testUsersSideBySide)
 		t.Run("Cut", both.testCutExcludesTheRelease)
 	})
-	for name, released := range map[string]string{"0.4": fourth, "0.5": fifth} {
-		t.Run(name, func(t *testing.T) {
-			both := commands{today: today, released: released}
-			t.Run("ReadBackACut", both.testReadBackACut)
-			t.Run("SideBySide", both.testSideBySide)
-			t.Run("UsersSideBySide", both.testUsersSideBySide)
-		})
-	}
+	t.Run("0.5", commands{today: today, released: fifth}.testSharedData)
+	t.Run("0.6", commands{today: today, released: sixth}.testSharedData)
+}
+
+// TestEarlierCommand covers the releases for which TestCommand has no time.
+func TestEarlierCommand(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	t.Run("0.4", commands{today: buildCommand(t), released: release.Export(t, release.Fourth).Command(t)}.testSharedData)
+}
+
+// testSharedData is for releases that read all of today's formats.
+func (c commands) testSharedData(t *testing.T) {
+	t.Run("ReadBackACut", c.testReadBackACut)
+	t.Run("SideBySide", c.testSideBySide)
+	t.Run("UsersSideBySide", c.testUsersSideBySide)
 }
 
 func requireAll(t *testing.T, released, today []string) {

@@ -26,7 +26,7 @@ type binaries struct {
 func TestData(t *testing.T) {
 	tier.Set(t, tier.CI)
 	b := binaries{today: buildCommand(t), proxies: map[release.Commit]string{}}
-	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth, release.Fifth} {
+	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth, release.Fifth, release.Sixth} {
 		b.proxies[commit] = release.Export(t, commit).Program(t, "testdata/proxy")
 	}
 	t.Run("ReadBack", b.testReadBack)

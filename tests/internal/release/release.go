@@ -38,6 +38,8 @@ const (
 	// Fifth is release 0.5. It also stores gap marks in backups, witnesses on
 	// members, and a node's own files.
 	Fifth Commit = "721148b3b13780075cdb162eacbb3731433fa5d4"
+	// Sixth is release 0.6. It also stores a closed revision on the coordinator.
+	Sixth Commit = "6f55d3d4f8124fc525ceee95c7826d2fc6be0d9f"
 )
 
 // String returns the short hash.
