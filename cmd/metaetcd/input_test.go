@@ -12,7 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/serve"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // configFlag writes a configuration file, and returns the flag that names it.

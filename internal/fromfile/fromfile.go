@@ -9,7 +9,7 @@ import (
 	"context"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 var library = configfile.Library.(interface {

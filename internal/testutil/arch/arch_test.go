@@ -77,10 +77,10 @@ var layers = []layer{
 	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
 		"etcd/wire log/history log/mergedlog"},
 	{name: "service", imports: "clock engine kv/read kv/translate lease log/watch maintenance"},
-	{name: "configfile", imports: "cluster/directory cluster/topology etcd/wire"},
+	{name: "cluster/configfile", imports: "cluster/directory cluster/topology etcd/wire"},
 	{name: "", imports: "admin/replace admin/reshard authstore bridge clock cluster/directory cluster/member " +
-		"cluster/topology configfile engine etcd/wire kv/commit kv/translate observe service"},
-	{name: "fromfile", imports: "configfile"},
+		"cluster/topology cluster/configfile engine etcd/wire kv/commit kv/translate observe service"},
+	{name: "fromfile", imports: "cluster/configfile"},
 
 	{name: "testutil/arch"},
 	{name: "testutil/tier", pure: true},

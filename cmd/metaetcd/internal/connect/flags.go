@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // Flags name the clusters of a meta cluster and how to reach them.

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 var (

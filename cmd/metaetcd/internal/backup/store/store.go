@@ -14,7 +14,7 @@ import (
 	"syscall"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // Store holds files. It is safe for concurrent use, also by several processes.

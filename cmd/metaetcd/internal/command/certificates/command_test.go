@@ -14,7 +14,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 const (

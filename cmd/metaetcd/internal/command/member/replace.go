@@ -21,8 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/admin/replace"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
-	"github.com/metaetcd/metaetcd/internal/configfile"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 )
 

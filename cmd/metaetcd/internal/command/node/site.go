@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // site is a host, its directory, and the clusters in its file.

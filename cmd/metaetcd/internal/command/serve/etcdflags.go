@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/flags"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // sharedFlags are etcd's flags that serve has too.

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/configfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
@@ -183,10 +183,10 @@ func TestShardsBecomeMembersAndRules(t *testing.T) {
 }
 
 func TestShippedFilesAreValid(t *testing.T) {
-	paths, err := filepath.Glob("../../deploy/kubernetes/*-members.yaml")
+	paths, err := filepath.Glob("../../../deploy/kubernetes/*-members.yaml")
 	require.NoError(t, err)
 	require.NotEmpty(t, paths)
-	for _, path := range append(paths, "../../deploy/systemd/metaetcd.yaml") {
+	for _, path := range append(paths, "../../../deploy/systemd/metaetcd.yaml") {
 		f, err := configfile.Read(path)
 		require.NoError(t, err)
 		require.NoError(t, f.CheckPlacement(f.Names()))
