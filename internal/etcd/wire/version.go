@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 )
 
@@ -108,7 +109,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 	if endpoints := Endpoints(s.cli); len(endpoints) < 2 {
 		resp, err := Status(s.cli)(ctx)
 		if err != nil && !withheld(err) {
-			return nil, err
+			return nil, cmp.Or(connectionError(ctx, s.cli), err)
 		}
 		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
 	}
@@ -121,6 +122,22 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 		}
 	}
 	return reported, err
+}
+
+// connectionError returns why cli cannot connect, or nil. clientv3 retries a read
+// for seconds, and drops that cause if ctx ends meanwhile. gRPC tells it only to a
+// call, which fails without being sent.
+func connectionError(ctx context.Context, cli *clientv3.Client) error {
+	conn := cli.ActiveConnection()
+	if conn.GetState() != connectivity.TransientFailure {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Briefly)
+	defer cancel()
+	if _, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); status.Code(err) == codes.Unavailable {
+		return err
+	}
+	return nil
 }
 
 // knownVersions holds the versions that a cluster's servers have reported.
