@@ -3,6 +3,7 @@ package metaetcd
 import (
 	"context"
 	"errors"
+	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -24,56 +25,66 @@ import (
 //
 // Each function in adjust may change the settings before anything is dialed,
 // for example to set Logger and Metrics. It sees the file's settings and Dial.
-// Coordinator and Members are empty, and must stay so.
+// Coordinator and Members are empty, and must stay so. To change endpoints or
+// credentials, call [ReadConfig] and [ConnectConfig] instead.
 //
 // Connect waits and fails as [New] does, and ctx applies only to the call. For
 // a file that is unreadable or invalid, the error wraps [ErrConfig] and the
 // cause. After an error there is nothing to close.
 func Connect(ctx context.Context, path string, adjust ...func(*Config)) (*Client, error) {
-	file, err := configfile.Read(path)
+	cfg, err := ReadConfig(path)
 	if err != nil {
-		return nil, fileError{err}
+		return nil, err
 	}
-	return fileSteps{}.Connect(ctx, file, adjust...)
+	return cfg.connect(ctx, adjust...)
 }
 
-// fileError is a TopologyError of kind ErrConfig that also wraps its cause.
-type fileError struct{ cause error }
-
-func (e fileError) Error() string   { return "metaetcd: configuration file: " + e.cause.Error() }
-func (e fileError) Unwrap() []error { return []error{invalid("%v", e.cause), e.cause} }
-
-// fileSteps has the steps of Connect that the command and package kube share;
-// see package fromfile.
-type fileSteps struct{}
-
-func init() { configfile.Library = fileSteps{} }
-
-// Connect is the function Connect for a file that has been read.
-func (s fileSteps) Connect(ctx context.Context, file *configfile.File, adjust ...func(*Config)) (*Client, error) {
-	settings, err := file.Config()
-	if err != nil {
-		return nil, fileError{err}
+// ConnectConfig is [Connect] for a configuration that the program has parsed and
+// changed, or built itself. It does not change cfg, which may be used again.
+func ConnectConfig(ctx context.Context, cfg *ConnConfig) (*Client, error) {
+	if cfg == nil {
+		return nil, invalid("the ConnConfig is nil")
 	}
-	var dialer configfile.Dialer
-	settings.Dial = dialer.Recorded(file)
-	cfg := s.Config(settings)
+	return cfg.connect(ctx)
+}
+
+// configError is a TopologyError of kind ErrConfig that also wraps its cause.
+type configError struct{ cause error }
+
+func (e configError) Error() string   { return "metaetcd: configuration: " + e.cause.Error() }
+func (e configError) Unwrap() []error { return []error{invalid("%v", e.cause), e.cause} }
+
+func (cc *ConnConfig) connect(ctx context.Context, adjust ...func(*Config)) (*Client, error) {
+	file, err := cc.clusters()
+	if err != nil {
+		return nil, configError{err}
+	}
+	dialer := configfile.Dialer{Options: slices.Clone(cc.DialOptions)}
+	cfg := cc.Config
+	if cfg.Dial == nil {
+		dial := dialer.Recorded(file)
+		cfg.Dial = func(ctx context.Context, m MemberInfo) (*clientv3.Client, error) {
+			return dial(ctx, m.Name, m.Endpoints)
+		}
+	}
 	for _, change := range adjust {
 		if change != nil {
 			change(&cfg)
 		}
 	}
 	if cfg.Coordinator != nil || len(cfg.Members) > 0 {
-		return nil, invalid("Connect takes Coordinator and Members from the file: call New to use clients of your own")
+		return nil, invalid("Connect creates the clients in Config.Coordinator and Config.Members: call New to use your own")
 	}
 
 	dialer.Logger = cfg.Logger
 	clusters, err := dialer.Connect(ctx, file)
 	if err != nil {
-		return nil, fileError{err}
+		return nil, configError{err}
 	}
-	dialed := s.Config(clusters.Config)
-	cfg.Coordinator, cfg.Members = dialed.Coordinator, dialed.Members
+	cfg.Coordinator = clusters.Config.Coordinator
+	for _, m := range clusters.Config.Members {
+		cfg.Members = append(cfg.Members, Member(m))
+	}
 	c, err := newCompleted(ctx, cfg, file)
 	if err != nil {
 		_ = clusters.Close() // err says more
@@ -100,33 +111,6 @@ func newCompleted(ctx context.Context, cfg Config, file *configfile.File) (*Clie
 	given := specOf(cfg.Sharding, cfg.Placement)
 	cfg.Sharding, cfg.Placement = placementOf(file.CompletePlacement(given, file.Names(), recorded))
 	return New(ctx, cfg)
-}
-
-// Config converts what a file sets.
-func (fileSteps) Config(c configfile.Config) Config {
-	cfg := Config{
-		Coordinator:      c.Coordinator,
-		AutoCompaction:   AutoCompaction(c.AutoCompaction),
-		SpaceReserve:     c.SpaceReserve,
-		MaxTxnOps:        c.MaxTxnOps,
-		MemberTxnOps:     c.MemberTxnOps,
-		MemberTimeout:    c.MemberTimeout,
-		AwayTimeout:      c.AwayTimeout,
-		CacheEntries:     c.CacheEntries,
-		LogBytes:         c.LogBytes,
-		ProgressInterval: c.ProgressInterval,
-		Canary:           c.Canary,
-	}
-	cfg.Sharding, cfg.Placement = placementOf(c.Placement)
-	for _, m := range c.Members {
-		cfg.Members = append(cfg.Members, Member(m))
-	}
-	if c.Dial != nil {
-		cfg.Dial = func(ctx context.Context, m MemberInfo) (*clientv3.Client, error) {
-			return c.Dial(ctx, m.Name, m.Endpoints)
-		}
-	}
-	return cfg
 }
 
 func specOf(s Sharding, placement []Rule) topology.Spec {

@@ -13,8 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/engine"
-	"github.com/metaetcd/metaetcd/internal/testutil/mode"
+	"github.com/metaetcd/metaetcd/internal/stable"
 )
 
 // openTimeout limits metaetcd.New in Client. Creation takes a few hundred
@@ -65,7 +64,7 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 	t.Cleanup(func() { c.logs.report(t) })
 	t.Cleanup(func() { closeNodes(c.Nodes()) })
 	startNodes(t, c.Nodes())
-	if mode.Slow() {
+	if stable.SlowTestMode() {
 		c.Members[0].Delay(slowMember)
 	}
 	return c
@@ -153,7 +152,7 @@ func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaet
 			return nil, fmt.Errorf("metaetcdtest: no node has the endpoints %q", m.Endpoints)
 		},
 	}
-	engine.Tune(&cfg, mode.Tuning())
+	stable.ApplyTestMode(&cfg)
 	for _, m := range c.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, processUser, via(m)...)})
 	}

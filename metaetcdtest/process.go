@@ -18,7 +18,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/metaetcd/metaetcd/internal/testutil/port"
+	"github.com/metaetcd/metaetcd/internal/stable"
 )
 
 const (
@@ -42,11 +42,11 @@ type process struct {
 }
 
 func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (instance, error) {
-	client, err := port.FreeAddress()
+	client, err := stable.FreeAddress()
 	if err != nil {
 		return nil, err
 	}
-	peer, err := port.FreeAddress()
+	peer, err := stable.FreeAddress()
 	if err != nil {
 		return nil, err
 	}

@@ -15,9 +15,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -167,15 +166,15 @@ func TestConnectLogsInLater(t *testing.T) {
 		_, err = etcd.AuthEnable(ctx)
 		require.NoError(t, err)
 	}
-	put := func(user string) error {
-		file := configfile.File{
-			Credentials: configfile.Credentials{User: user},
-			Coordinator: configfile.Cluster{Endpoints: cluster.Coordinator.Endpoints()},
-			Members:     []configfile.Member{{Name: "ash", Cluster: configfile.Cluster{Endpoints: cluster.Members[0].Endpoints()}}},
+	put := func(password string) error {
+		cfg := metaetcd.ConnConfig{
+			Credentials: metaetcd.Credentials{Username: "root", Password: password},
+			Coordinator: metaetcd.ClusterConfig{Endpoints: cluster.Coordinator.Endpoints()},
+			Members:     []metaetcd.ClusterConfig{{Name: "ash", Endpoints: cluster.Members[0].Endpoints()}},
 		}
 		ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 		defer cancel()
-		meta, err := fromfile.Connect(ctx, &file)
+		meta, err := metaetcd.ConnectConfig(ctx, &cfg)
 		if err != nil {
 			return err
 		}
@@ -183,8 +182,8 @@ func TestConnectLogsInLater(t *testing.T) {
 		_, err = meta.Put(ctx, "k", "")
 		return err
 	}
-	require.NoError(t, put("root:xyzzy"))
-	err := put("root:wrong")
+	require.NoError(t, put("xyzzy"))
+	err := put("wrong")
 	require.ErrorContains(t, err, "authentication failed")
 	require.NotErrorIs(t, err, context.DeadlineExceeded)
 }

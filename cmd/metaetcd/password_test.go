@@ -9,8 +9,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -35,12 +35,15 @@ func TestPasswordBesideACertificate(t *testing.T) {
 	}
 
 	// The linked kube-apiserver defers every login.
-	file := configfile.File{
-		Credentials: credentials("stranger", "metaetcd:secret"),
-		Coordinator: configfile.Cluster{Endpoints: cluster.Coordinator.Endpoints()},
-		Members:     []configfile.Member{{Name: "ash", Cluster: configfile.Cluster{Endpoints: member.Endpoints()}}},
+	files := member.Certificate("stranger")
+	cfg := metaetcd.ConnConfig{
+		Credentials: metaetcd.Credentials{
+			CAFile: files.TrustedCAFile, CertFile: files.CertFile, KeyFile: files.KeyFile, Username: "metaetcd", Password: "secret",
+		},
+		Coordinator: metaetcd.ClusterConfig{Endpoints: cluster.Coordinator.Endpoints()},
+		Members:     []metaetcd.ClusterConfig{{Name: "ash", Endpoints: member.Endpoints()}},
 	}
-	meta, err := fromfile.Connect(ctx, &file)
+	meta, err := metaetcd.ConnectConfig(ctx, &cfg)
 	require.NoError(t, err)
 	_, err = meta.Put(ctx, "k", "v")
 	require.NoError(t, err)

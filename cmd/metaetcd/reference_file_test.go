@@ -43,7 +43,8 @@ var credentialKeys = []fileKey{
 	{"cacert", "path", "The CA certificates that verify a cluster's servers. The default is the system's"},
 	{"cert", "path", "The client certificate. Nodes also give it to their etcd servers"},
 	{"key", "path", "The key of ~cert~. Both may be in one file"},
-	{"user", "~NAME:PASSWORD~", "The user to log in as, if a cluster has etcd's authentication enabled"},
+	{"user", "~NAME:PASSWORD~ or ~NAME~", "The user to log in as, if a cluster has etcd's authentication enabled"},
+	{"password-file", "path", "Holds the password of a ~user~ that is only a name. It is read again for each login"},
 }
 
 var clusterKeys = []fileKey{
@@ -52,13 +53,15 @@ var clusterKeys = []fileKey{
 	{"cacert", "path", "Overrides the top level's for this cluster"},
 	{"cert", "path", "Overrides the top level's, together with ~key~"},
 	{"key", "path", "The key of this ~cert~"},
-	{"user", "~NAME:PASSWORD~", "Overrides the top level's for this cluster"},
+	{"user", "~NAME:PASSWORD~ or ~NAME~", "Overrides the top level's user and password for this cluster"},
+	{"password-file", "path", "Overrides the top level's password for this cluster"},
 }
 
 func fileSections() []fileSection {
 	return []fileSection{{
-		title:  "The top level",
-		intro:  "~cacert~, ~cert~, ~key~ and ~user~ apply to every cluster that has none of its own. The keys after those are flags too.",
+		title: "The top level",
+		intro: "~cacert~, ~cert~, ~key~, ~user~ and ~password-file~ apply to every cluster that has none of its own. " +
+			"The keys after those are flags too.",
 		places: []string{"x: 1"},
 		keys: slices.Concat([]fileKey{
 			{"coordinator", "[a cluster](#the-coordinator)", "The etcd cluster that allocates revisions. Required"},

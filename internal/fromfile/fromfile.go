@@ -1,33 +1,55 @@
-// Package fromfile offers the steps of metaetcd.Connect to the command and to
-// package kube, which read the configuration file themselves.
-//
-// The steps are in the root package, because they need its types, but they are
-// not API. It hands them over in configfile.Library.
+// Package fromfile turns a configuration file into a metaetcd.Config for the
+// command, which overrides the file with flags and dials the clusters itself.
 package fromfile
 
 import (
 	"context"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
-var library = configfile.Library.(interface {
-	Config(configfile.Config) metaetcd.Config
-	Connect(context.Context, *configfile.File, ...func(*metaetcd.Config)) (*metaetcd.Client, error)
-})
-
-// Config converts c to the library's type.
-func Config(c configfile.Config) metaetcd.Config { return library.Config(c) }
-
 // Settings returns the settings and the rules of f, without any clients.
 func Settings(f *configfile.File) (metaetcd.Config, error) {
 	c, err := f.Config()
-	return Config(c), err
+	if err != nil {
+		return metaetcd.Config{}, err
+	}
+	return Config(f, c)
 }
 
-// Connect is metaetcd.Connect for a file that has been read. Reading it again
-// would find nothing if it is a pipe.
-func Connect(ctx context.Context, f *configfile.File, adjust ...func(*metaetcd.Config)) (*metaetcd.Client, error) {
-	return library.Connect(ctx, f, adjust...)
+// Config returns the settings of f, with the placement and the clients of c.
+func Config(f *configfile.File, c configfile.Config) (metaetcd.Config, error) {
+	// ParseConfig is the one place that maps each setting to its field.
+	text, err := f.OnlySettings().Marshal()
+	if err != nil {
+		return metaetcd.Config{}, err
+	}
+	parsed, err := metaetcd.ParseConfig(text)
+	if err != nil {
+		return metaetcd.Config{}, err
+	}
+	cfg := parsed.Config
+	policy := c.Placement.Policy
+	cfg.Sharding = metaetcd.Sharding{Segments: policy.Segments, Separator: policy.Separator, Slots: c.Placement.Slots}
+	for _, r := range c.Placement.Rules {
+		cfg.Placement = append(cfg.Placement, metaetcd.Rule(r))
+	}
+	cfg.Coordinator, cfg.Members = c.Coordinator, Members(c)
+	if c.Dial != nil {
+		cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
+			return c.Dial(ctx, m.Name, m.Endpoints)
+		}
+	}
+	return cfg, nil
+}
+
+// Members returns the members of c.
+func Members(c configfile.Config) (members []metaetcd.Member) {
+	for _, m := range c.Members {
+		members = append(members, metaetcd.Member(m))
+	}
+	return members
 }

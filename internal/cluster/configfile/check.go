@@ -5,7 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
+
+	"go.uber.org/zap"
 )
 
 // Check reports whether f is complete and consistent, and whether its
@@ -51,15 +52,18 @@ func (f *File) clusters() ([]target, error) {
 	if f.HasFiles() && !encrypted {
 		return nil, errors.New("cacert, cert and key need URLs that begin with https://")
 	}
+	if f.TLS != nil && !encrypted {
+		return nil, errors.New("a TLS configuration needs URLs that begin with https://")
+	}
 	return all, nil
 }
 
 // Resolve fills in the default credentials, turns the endpoints into URLs, and
 // checks the result.
 func (c *Cluster) Resolve(defaults Credentials) (err error) {
-	own := c.HasFiles()
+	own := c.hasTLS()
 	c.Credentials = c.Or(defaults)
-	if c.Endpoints, err = parseEndpoints(SplitList(c.Endpoints...), c.HasFiles()); err != nil {
+	if c.Endpoints, err = parseEndpoints(SplitList(c.Endpoints...), c.hasTLS()); err != nil {
 		return err
 	}
 	secure := c.Secure()
@@ -71,32 +75,13 @@ func (c *Cluster) Resolve(defaults Credentials) (err error) {
 	case (c.Cert == "") != (c.Key == ""):
 		return errors.New("a certificate requires its key: give both cert and key")
 	case secure:
-		if _, err := c.tlsConfig(); err != nil {
+		if _, err := c.loadTLS(zap.NewNop()); err != nil {
 			return err
 		}
 	}
-	return checkUser(c.User)
+	_, err = c.loadPassword()
+	return err
 }
 
 // Secure reports whether one of the resolved endpoints uses TLS.
 func (c *Cluster) Secure() bool { return slices.ContainsFunc(c.Endpoints, isSecure) }
-
-func checkUser(user string) error {
-	if name, password, _ := strings.Cut(user, ":"); user != "" && (name == "" || password == "") {
-		return errors.New("the user is not given as NAME:PASSWORD")
-	}
-	return nil
-}
-
-// Or fills the empty fields of c from defaults. It treats the certificate and
-// its key as a pair.
-func (c Credentials) Or(defaults Credentials) Credentials {
-	c.CACert, c.User = cmp.Or(c.CACert, defaults.CACert), cmp.Or(c.User, defaults.User)
-	if c.Cert == "" && c.Key == "" {
-		c.Cert, c.Key = defaults.Cert, defaults.Key
-	}
-	return c
-}
-
-// HasFiles reports whether c names a certificate or a key.
-func (c Credentials) HasFiles() bool { return c.CACert != "" || c.Cert != "" || c.Key != "" }

@@ -13,7 +13,7 @@ import (
 )
 
 // Config has the fields of metaetcd.Config that a file sets. The root package
-// imports this one, so it does the conversion; see package fromfile.
+// imports this one, so it does the conversion.
 type Config struct {
 	// File.Config leaves these three empty. Dialer.Connect sets them.
 	Coordinator *clientv3.Client
@@ -45,9 +45,17 @@ type AutoCompaction struct {
 	Revisions int64
 }
 
-// Library is set by the root package. Only package fromfile, which knows its
-// type, reads it.
-var Library any
+// Handle is embedded in metaetcd.ConnConfig. It keeps what a file says beyond the
+// public API, such as its serve section.
+type Handle struct{ file *File }
+
+// NewHandle returns the handle of a file.
+func NewHandle(f *File) Handle { return Handle{f} }
+
+func (h Handle) parsed() *File { return h.file }
+
+// Of returns the file that a *metaetcd.ConnConfig was parsed from, or an empty one.
+func Of(cfg interface{ parsed() *File }) *File { return cmp.Or(cfg.parsed(), &File{}) }
 
 // CompletePlacement fills in what f and given omit from the recorded topology.
 // given is f's placement, which a program may have changed. members are the

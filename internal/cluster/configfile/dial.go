@@ -1,7 +1,9 @@
 package configfile
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math"
@@ -114,7 +116,12 @@ const window = 16 << 20
 
 // Dial creates a client for a cluster that has passed [Cluster.Resolve].
 func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) {
-	tls, err := to.tlsConfig()
+	reloads := cmp.Or(d.Logger, zap.NewNop()).With(zap.Strings("endpoints", to.Endpoints))
+	tlsConfig, err := to.loadTLS(reloads)
+	if err != nil {
+		return nil, err
+	}
+	currentPassword, err := reloading(reloads, "password-file", to.loadPassword)
 	if err != nil {
 		return nil, err
 	}
@@ -127,26 +134,36 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 	if !d.Outside {
 		options = append(options, grpc.WithNoProxy())
 	}
-	plain := func(endpoint string) bool { return strings.HasPrefix(endpoint, "http://") }
-	if to.CACert != "" && !slices.ContainsFunc(to.Endpoints, plain) {
-		// the option applies to all endpoints
-		options = append(options, grpc.WithTransportCredentials(newReloadingTLS(tls, to.CACert)))
+	var fixedTLS *tls.Config
+	if to.hasTLS() {
+		fixedTLS = tlsConfig()
+	}
+	if !slices.ContainsFunc(to.Endpoints, to.isPlain) { // the option applies to all endpoints
+		options = append(options, grpc.WithTransportCredentials(newReloadingTLS(tlsConfig)))
 	}
 	lg := zap.NewNop()
 	if d.Logger != nil && d.Logger.Core().Enabled(zap.ErrorLevel) {
 		// clientv3 warns of every failed attempt
 		lg = d.Logger.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel))
 	}
-	user, password, _ := strings.Cut(to.User, ":")
-	if password != "" && to.Cert != "" {
+	user, password := to.userName(), currentPassword()
+	if to.PasswordFile != "" {
+		options = append(options, grpc.WithChainUnaryInterceptor(withCurrentPassword(user, password, currentPassword)))
+	}
+	if user != "" && (to.Cert != "" || to.TLS != nil) {
 		options = append(options, grpc.WithChainUnaryInterceptor(new(preferPassword).unary))
 	}
 	return clientv3.New(clientv3.Config{
-		Endpoints: to.Endpoints, TLS: tls, Username: user, Password: password,
+		Endpoints: to.Endpoints, TLS: fixedTLS, Username: user, Password: password,
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
 		DialOptions:        options,
 		Logger:             lg,
 		Context:            context.WithoutCancel(ctx), // the client must outlive its users
 	})
+}
+
+// isPlain reports whether clientv3 would reach an endpoint of c without TLS.
+func (c *Cluster) isPlain(endpoint string) bool {
+	return strings.HasPrefix(endpoint, "http://") || (!isSecure(endpoint) && !c.hasTLS())
 }

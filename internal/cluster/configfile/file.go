@@ -36,12 +36,6 @@ type File struct {
 	path     string
 }
 
-// Credentials authenticate a client and a cluster to each other.
-type Credentials struct {
-	CACert, Cert, Key string // paths
-	User              string // NAME:PASSWORD
-}
-
 // Cluster says how to connect to an etcd cluster.
 type Cluster struct {
 	Endpoints   []string
@@ -83,9 +77,27 @@ func Read(path string) (*File, error) {
 	}
 	f := &File{path: path}
 	if err := f.parse(text); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
+		return nil, f.named(err)
 	}
 	return f, nil
+}
+
+// Parse is Read for the content of a file. Its relative paths start at the
+// working directory.
+func Parse(text []byte) (*File, error) {
+	f := &File{}
+	if err := f.parse(text); err != nil {
+		return nil, err
+	}
+	return f, nil
+}
+
+// named adds the file's path, if it has one, to an error.
+func (f *File) named(err error) error {
+	if f.path == "" {
+		return err
+	}
+	return fmt.Errorf("%s: %w", f.path, err)
 }
 
 // Clone returns a copy whose fields and settings can be set without affecting f.

@@ -70,7 +70,8 @@ func TestMistakesAreRejectedWithTheirLine(t *testing.T) {
 
 		"{user: root:xyzzy1,xyzzy2}":             "line 1, column 20: top level: unknown key",
 		"{user: root:x,xyzzy,xyzzy}":             "has this key already",
-		"user: xyzzy\n":                          "line 1, column 1: user: the user is not given as NAME:PASSWORD",
+		"user: a:xyzzy\npassword-file: p\n":      "line 2, column 1: password-file: the user has a password and a password-file",
+		"user: ':xyzzy'\n":                       "line 1, column 1: user: the user is not given as NAME:PASSWORD",
 		"user: {root: xyzzy}\n":                  "user: want a single value",
 		"user: root: xyzzy\n":                    "not valid YAML",
 		"\nuser: *xyzzy\n":                       "line 2: an alias has no anchor",

@@ -49,6 +49,20 @@ func (l *login) unary(
 	return err
 }
 
+// withCurrentPassword gives each of clientv3's own logins the current password,
+// instead of the initial one that it repeats. A caller of Authenticate who checks
+// another user or password is not affected.
+func withCurrentPassword(user, initial string, current func() string) grpc.UnaryClientInterceptor {
+	return func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if login, ok := req.(*pb.AuthenticateRequest); ok && login.Name == user && login.Password == initial {
+			req = &pb.AuthenticateRequest{Name: user, Password: current()}
+		}
+		return invoker(ctx, method, req, reply, cc, opts...)
+	}
+}
+
 // preferPassword keeps a client with a password from acting as the common name
 // of its certificate. etcd takes a request without a token for that name's, and
 // so never asks for the login that was deferred, or that came before auth was

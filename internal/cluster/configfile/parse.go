@@ -49,17 +49,20 @@ func (f *File) credentialFields(c *Credentials) fields {
 			return err
 		})
 	}
-	return fields{
-		"cacert": path(&c.CACert), "cert": path(&c.Cert), "key": path(&c.Key),
-		"user": optional(func(e entry) (err error) {
-			if c.User, err = e.text(); err != nil {
+	checked := func(decode func(entry) error) func(entry) error {
+		return optional(func(e entry) error {
+			if err := decode(e); err != nil {
 				return err
 			}
-			if err := checkUser(c.User); err != nil {
+			if err := c.checkUser(); err != nil {
 				return e.errorf("%w", err)
 			}
 			return nil
-		}),
+		})
+	}
+	return fields{
+		"cacert": path(&c.CACert), "cert": path(&c.Cert), "key": path(&c.Key),
+		"user": checked(textTo(&c.User)), "password-file": checked(path(&c.PasswordFile)),
 	}
 }
 

@@ -63,7 +63,7 @@ func (f *File) CheckPlacement(members []string) error {
 		return err
 	}
 	if i := sort.Search(len(rules), func(i int) bool { return checkUpTo(i) != nil }); i < len(rules) {
-		return fmt.Errorf("%s: %w", f.path, f.Placement[i].Errorf("%w", withoutPrefix(checkUpTo(i))))
+		return f.named(f.Placement[i].Errorf("%w", withoutPrefix(checkUpTo(i))))
 	}
 	return nil
 }

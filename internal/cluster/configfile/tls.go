@@ -7,63 +7,125 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
-	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/credentials"
 )
 
-// tlsConfig loads the certificates, or returns nil if none are configured. The
-// client certificate is reread for each connection; reloadingTLS does the same
-// for the CA certificates.
-func (c Credentials) tlsConfig() (*tls.Config, error) {
-	if !c.HasFiles() {
-		return nil, nil
+// loadTLS loads the certificates, and returns a function that gives the TLS
+// configuration for a new connection. That reloads the CA certificates, and the
+// handshake reloads the client certificate.
+func (c Credentials) loadTLS(lg *zap.Logger) (func() *tls.Config, error) {
+	if c.TLS != nil {
+		return c.TLS.Clone, nil
 	}
-	paths := strings.Join(slices.DeleteFunc([]string{c.CACert, c.Cert, c.Key}, func(path string) bool {
-		return path == ""
-	}), ", ")
-	if strings.Contains(paths, "-----BEGIN") {
+	if strings.Contains(c.CACert+c.Cert+c.Key, "-----BEGIN") {
 		return nil, errors.New("cacert, cert and key are paths of files, not their content")
 	}
-	info := transport.TLSInfo{CertFile: c.Cert, KeyFile: c.Key, TrustedCAFile: c.CACert}
-	cfg, err := info.ClientConfig()
+	roots, err := reloading(lg, "cacert", c.loadRoots)
 	if err != nil {
-		return nil, fmt.Errorf("the certificates in %s: %w", paths, err)
+		return nil, err
 	}
-	if cfg.RootCAs != nil && cfg.RootCAs.Equal(x509.NewCertPool()) {
+	certificate, err := reloading(lg, "cert", c.loadCertificate)
+	if err != nil {
+		return nil, err
+	}
+	return func() *tls.Config {
+		return &tls.Config{
+			MinVersion:           tls.VersionTLS12,
+			RootCAs:              roots(),
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(), nil },
+		}
+	}, nil
+}
+
+// loadRoots returns the CA certificates, or nil for the system's.
+func (c Credentials) loadRoots() (*x509.CertPool, error) {
+	if c.CACert == "" {
+		return nil, nil
+	}
+	roots, err := tlsutil.NewCertPool([]string{c.CACert})
+	if err != nil {
+		return nil, fmt.Errorf("the certificates in %s: %w", c.CACert, err)
+	}
+	if roots.Equal(x509.NewCertPool()) {
 		return nil, fmt.Errorf("%s holds no certificates", c.CACert)
 	}
-	return cfg, nil
+	return roots, nil
 }
 
-// reloadingTLS rereads the CA certificates for each connection.
+// loadCertificate returns the client certificate, which is empty if there is none.
+func (c Credentials) loadCertificate() (*tls.Certificate, error) {
+	if c.Cert == "" {
+		return &tls.Certificate{}, nil
+	}
+	certificate, err := tls.LoadX509KeyPair(c.Cert, c.Key)
+	if err != nil {
+		return nil, fmt.Errorf("the certificates in %s, %s: %w", c.Cert, c.Key, err)
+	}
+	return &certificate, nil
+}
+
+// reloadingTLS takes a new TLS configuration for each connection.
 type reloadingTLS struct {
 	credentials.TransportCredentials
-	config *tls.Config
-	caCert string
+	config func() *tls.Config
 }
 
-func newReloadingTLS(config *tls.Config, caCert string) credentials.TransportCredentials {
-	return reloadingTLS{credentials.NewTLS(config), config, caCert}
+func newReloadingTLS(config func() *tls.Config) credentials.TransportCredentials {
+	return reloadingTLS{credentials.NewTLS(config()), config}
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
 func (r reloadingTLS) ClientHandshake(
-	ctx context.Context, authority string, conn net.Conn,
+	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	roots, err := tlsutil.NewCertPool([]string{r.caCert})
+	conn, info, err := credentials.NewTLS(r.config()).ClientHandshake(ctx, authority, raw)
 	if err != nil {
 		return nil, nil, err
 	}
-	config := r.config.Clone()
-	config.RootCAs = roots
-	return credentials.NewTLS(config).ClientHandshake(ctx, authority, conn)
+	return &alertConn{Conn: conn}, info, nil
 }
 
 // Clone implements credentials.TransportCredentials.
-func (r reloadingTLS) Clone() credentials.TransportCredentials {
-	return newReloadingTLS(r.config, r.caCert)
+func (r reloadingTLS) Clone() credentials.TransportCredentials { return newReloadingTLS(r.config) }
+
+// alertConn is a TLS connection whose writes report why the server rejected it.
+//
+// In TLS 1.3 the client finishes the handshake before the server checks its
+// certificate. A server that rejects it sends an alert and closes the connection.
+// The client's first writes may then fail with "broken pipe", while the alert that
+// names the cause is still unread.
+type alertConn struct {
+	net.Conn
+	accepted atomic.Bool // the server has sent data
+}
+
+// alertTimeout limits the read of an alert, which has arrived if there is one.
+const alertTimeout = time.Second
+
+func (c *alertConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if n > 0 {
+		c.accepted.Store(true)
+	}
+	return n, err
+}
+
+func (c *alertConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if err == nil || c.accepted.Load() {
+		return n, err
+	}
+	// crypto/tls returns an alert to every reader, so a concurrent one hides nothing.
+	_ = c.SetReadDeadline(time.Now().Add(alertTimeout))
+	_, cause := c.Read(make([]byte, 1))
+	if alert, ok := errors.AsType[*net.OpError](cause); ok && alert.Op == "remote error" {
+		return n, alert
+	}
+	return n, err
 }

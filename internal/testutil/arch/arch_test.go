@@ -90,6 +90,13 @@ var layers = []layer{
 	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest testutil/seed"},
 	{name: "testutil/mode", imports: "clock engine"},
 	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest testutil/mode"},
+
+	{name: "stable", imports: "clock cluster/configfile engine etcd/wire testutil/mode testutil/port"},
+
+	// These are forwarders for the modules of earlier releases.
+	{name: "configfile", imports: "cluster/configfile fromfile"},
+	{name: "cluster/wire", imports: "etcd/wire"},
+	{name: "expiry"},
 }
 
 func (l layer) path() string {

@@ -8,7 +8,6 @@ package mode
 import (
 	"os"
 	"sync/atomic"
-	"testing"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/engine"
@@ -39,8 +38,9 @@ func Tuning() engine.Tuning {
 func HoldBesideOthers() { holdBesideOthers.Store(true) }
 
 // EndOtherHolds makes all processes of the suite end each other's holds as the
-// product does, from now until the test ends.
-func EndOtherHolds(t testing.TB) {
+// product does, from now until the test ends. t is no testing.TB, because
+// package stable would link package testing into API servers.
+func EndOtherHolds(t interface{ Cleanup(func()) }) {
 	endOtherHolds.Store(true)
 	t.Cleanup(func() { endOtherHolds.Store(false) })
 }

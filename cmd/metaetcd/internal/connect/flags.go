@@ -40,6 +40,7 @@ func AddFlags(fs *pflag.FlagSet) *Flags {
 	fs.StringVar(&f.credentials.Key, "key", "", "`file` with the key of --cert")
 	fs.StringVar(&f.credentials.User, "user", "",
 		"`NAME:PASSWORD` for the clusters; prefer the environment or the configuration file")
+	fs.StringVar(&f.credentials.PasswordFile, "password-file", "", "`file` with the password, for a user that is given as NAME alone")
 	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second,
 		"timeout for the clusters at startup, and for each request of check and snapshot save")
 	// the names that Azure/metaetcd uses

@@ -1,0 +1,52 @@
+package metaetcd_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+func ExampleReadConfig() {
+	cfg, err := metaetcd.ReadConfig(configFile("member-timeout: 5s"))
+	check(err)
+	fmt.Println(cfg.Members[0].Name, cfg.Members[1].Name, cfg.MemberTimeout)
+	// Output: ash birch 5s
+}
+
+// A configuration may lack what the program has in memory.
+func ExampleParseConfig() {
+	cfg, err := metaetcd.ParseConfig([]byte(`
+coordinator: {endpoints: ["https://clock.example.com:2379"]}
+members:
+  - {name: ash, endpoints: ["https://ash.example.com:2379"]}
+user: scheduler
+`))
+	check(err)
+	cfg.Credentials.Password = "from a secret store"
+	fmt.Println(cfg.Credentials.Username, cfg.Members[0].Endpoints)
+	// Output: scheduler [https://ash.example.com:2379]
+}
+
+// This adds a gRPC interceptor to the connections to all clusters.
+func ExampleConnectConfig() {
+	var requests atomic.Int64
+	count := func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		requests.Add(1)
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+
+	cfg, err := metaetcd.ReadConfig(configFile())
+	check(err)
+	cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(count))
+	c, err := metaetcd.ConnectConfig(ctx, cfg)
+	check(err)
+	defer c.Close()
+	fmt.Println("intercepted:", requests.Load() > 0)
+	// Output: intercepted: true
+}

@@ -1,0 +1,58 @@
+// Package configfile is a forwarder for package kube of releases 0.3 to 0.6. It is
+// above the root package, because most of them expect a metaetcd.Config from it.
+//
+// Deprecated: Use internal/cluster/configfile.
+package configfile
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
+)
+
+// File is a configuration file. The releases use Serve and CertificateFiles of the
+// embedded one.
+type File struct {
+	*configfile.File
+	cfg *metaetcd.ConnConfig
+}
+
+// Read parses a configuration file.
+func Read(path string) (*File, error) {
+	cfg, err := metaetcd.ReadConfig(path)
+	if err != nil {
+		return nil, err
+	}
+	return &File{configfile.Of(cfg), cfg}, nil
+}
+
+// ConnConfig is for fromfile.Connect.
+func (f *File) ConnConfig() metaetcd.ConnConfig { return *f.cfg }
+
+// Clusters has the configuration for metaetcd.New, and closes its clients.
+type Clusters struct {
+	Config metaetcd.Config
+	io.Closer
+}
+
+// Connect creates the etcd clients.
+func (f *File) Connect(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
+	dialed, err := f.File.Connect(ctx, lg)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := fromfile.Config(f.File, dialed.Config)
+	if err != nil {
+		return nil, errors.Join(err, dialed.Close())
+	}
+	return &Clusters{cfg, dialed}, nil
+}
+
+// SplitList splits texts at commas.
+func SplitList(texts ...string) []string { return configfile.SplitList(texts...) }
