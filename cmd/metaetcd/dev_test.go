@@ -2,11 +2,13 @@ package main
 
 import (
 	"encoding/json"
+	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -35,6 +37,35 @@ func TestDev(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "yes", string(got.Kvs[0].Value))
 	require.Equal(t, put.Header.Revision, got.Kvs[0].ModRevision)
+}
+
+func TestDevWritesItsConfig(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	own, written := filepath.Join(dir, "own.yaml"), filepath.Join(dir, "metaetcd.yaml")
+	const text = "slots: 16\nmax-txn-ops: 500\nplacement: [{prefix: /greeting, members: [oak]}]\n"
+	require.NoError(t, os.WriteFile(own, []byte(text), 0o600))
+	dev := func(output string) []string {
+		return []string{"dev", anyPort, "--members=1", "--config=" + own, "--write-config=" + output}
+	}
+	for output, want := range map[string]string{own: "was not written by", dir: "not a regular file", dir + "/no/f": "no such file"} {
+		o := call(t, dev(output)...)
+		require.Equal(t, 2, o.code)
+		require.Contains(t, o.stderr, want)
+	}
+	for range 2 { // The second run replaces the file.
+		running := startServing(t, dev(written)...)
+		c, err := metaetcd.Connect(bounded(t), written, func(cfg *metaetcd.Config) { require.Equal(t, 500, cfg.MaxTxnOps) })
+		require.NoError(t, err)
+		_, err = c.Put(t.Context(), "/greeting", "hello")
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		got, err := dial(t, running.url).Get(t.Context(), "/greeting")
+		require.NoError(t, err)
+		require.Len(t, got.Kvs, 1)
+		require.Contains(t, succeed(t, "status", "--config="+written), "oak")
+		require.Zero(t, running.stop())
+	}
 }
 
 func TestStatus(t *testing.T) {

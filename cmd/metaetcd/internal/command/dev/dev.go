@@ -29,6 +29,7 @@ type command struct {
 	members    int
 	settings   *connect.Settings
 	dir        string
+	output     string // see writeConfig
 	server     *server.Options
 	log        *cli.Log
 }
@@ -44,15 +45,23 @@ func Command(serveFlags *pflag.FlagSet) *cobra.Command {
 This is for development and tests. All clusters stop with the process.
 
 With --config, it takes the file's placement rules, member names, settings and serve section. It ignores the clusters' endpoints and
-credentials.`,
+credentials.
+
+With --write-config, it writes a file with which programs and the other commands
+connect to the clusters. Their ports change with each run, so each run replaces
+the file. It never overwrites a file that it did not write.`,
 		Example: `  metaetcd dev
-  etcdctl put /greeting hello`,
+  etcdctl put /greeting hello
+
+  metaetcd dev --write-config metaetcd.yaml
+  metaetcd status --config metaetcd.yaml`,
 		Args: cobra.NoArgs,
 	}
 	c := &command{serveFlags: serveFlags}
 	cmd.Flags().IntVar(&c.members, "members", 3, "number of members")
 	cmd.Flags().StringVar(&c.dir, "data-dir", "",
 		"`directory` to keep the data in between runs (default: a temporary one)")
+	cmd.Flags().StringVar(&c.output, "write-config", "", "`file` to write the configuration to, for metaetcd.Connect and --config")
 	c.settings = connect.AddSettings(cmd.Flags())
 	c.settings.AddServingFlags()
 	c.server, c.log = server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.WarnLevel, "console")
@@ -60,6 +69,9 @@ credentials.`,
 		cfg, names, err := c.config(cmd.Flags().Changed("members"))
 		if err != nil {
 			return err
+		}
+		if err := c.checkOutput(); err != nil {
+			return cli.Usagef("--write-config: %w", err)
 		}
 		return c.run(cmd.Context(), cfg, names, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
@@ -121,6 +133,9 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		return c.explain(err)
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
+	if err := c.writeConfig(etcds); err != nil {
+		return fmt.Errorf("--write-config: %w", err)
+	}
 	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
 		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
