@@ -145,7 +145,7 @@ groups:
         annotations:
           summary: Member {{ $labels.member }} of {{ $labels.job }} rejects requests for space or size
           description: >-
-            If the member has a NOSPACE alarm, compact, defragment and disarm. Otherwise its
+            If the member has a NOSPACE alarm, run `metaetcd member reclaim`. Otherwise its
             --max-request-bytes or --max-txn-ops is smaller than what users write.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdWritesFenced
@@ -277,6 +277,17 @@ groups:
           description: >-
             It waits for other hosts, keeps exiting, or is a learner that does not catch up. The node's
             /readyz and its log say which.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md
+      - alert: MetaetcdNodeActionFails
+        expr: metaetcd_node_action_failing == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The action {{ $labels.action }} keeps failing for {{ $labels.etcd }} on {{ $labels.instance }}
+          description: >-
+            The node tries it less and less often, and its log has the cause. Most often, the disk has
+            no room for the copy that a defragmentation makes.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md
       - alert: MetaetcdNodeDataAside
         expr: metaetcd_node_data_aside > 0

@@ -99,7 +99,7 @@ func exported(t *testing.T) (all series, ours []string) {
 	source, err = os.ReadFile("../../cmd/metaetcd/internal/command/node/health.go")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`metaetcd_node_\w+`).FindAllString(string(source), -1) {
-		all[name] = map[string]bool{"job": true, "instance": true, "etcd": true}
+		all[name] = map[string]bool{"job": true, "instance": true, "etcd": true, "action": strings.Contains(name, "action")}
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+cluster.Members[0].Endpoints()[0]+"/metrics", nil)
 	require.NoError(t, err)

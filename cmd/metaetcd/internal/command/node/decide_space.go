@@ -37,7 +37,7 @@ func decideSpace(d databases) decision {
 	settled := d.whole && !slices.ContainsFunc(d.statuses, d.isUnsettled)
 	switch {
 	case !settled && full:
-		return because(run, "the cluster is full, and not all of its servers are ready").advise("if that lasts, %s", space.Remedy)
+		return because(run, "the cluster is full, and a server is away or being defragmented").advise("if that lasts, %s", space.Remedy)
 	case !settled:
 		return decision{action: run}
 	case full && !slices.ContainsFunc(d.statuses, func(st *pb.StatusResponse) bool { return !space.Fits(st) }):
