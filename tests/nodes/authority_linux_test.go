@@ -13,7 +13,7 @@ import (
 func TestAuthoritiesAreReplaced(t *testing.T) {
 	tier.Set(t, tier.NodeChanges)
 	followPage(t, func(w *world) {
-		d, first := w.newDrill(""), w.hosts[0]
+		d, first := w.newDrill(nil), w.hosts[0]
 		p := w.procedure("operations/secure.md", "CA rotation")
 		first.shell("cp /etc/metaetcd/pki/user.pem /root/old-user.pem")
 		giveOut := func(restart bool) {

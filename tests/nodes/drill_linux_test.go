@@ -38,11 +38,20 @@ func (w *world) shippedFile() string {
 }
 
 // newDrill installs the shipped file without its third member, which would only cost time.
-// birch is more lines for that member.
-func (w *world) newDrill(birch string) *drill {
+// edit changes it further, and may be nil.
+func (w *world) newDrill(edit func(file string) string) *drill {
 	cedar := regexp.MustCompile(`  - name: cedar\n.*\n`)
 	require.Regexp(w, cedar, w.shippedFile())
-	w.write(w.config(), cedar.ReplaceAllString(w.shippedFile(), birch)+"\nplacement:\n  - {prefix: /jobs/, members: [birch]}\n")
+	file := cedar.ReplaceAllString(w.shippedFile(), "") + "\nplacement:\n  - {prefix: /jobs/, members: [birch]}\n"
+	if edit != nil {
+		file = edit(file)
+	}
+	return w.installFile(file)
+}
+
+// installFile starts the hosts on a file, and writes the jobs.
+func (w *world) installFile(file string) *drill {
+	w.write(w.config(), file)
 	require.NoError(w, os.RemoveAll(w.path("pki")))
 	w.issueCertificates()
 	w.installed = true

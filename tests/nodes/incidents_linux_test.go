@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -55,8 +54,12 @@ var incidents = []incident{
 		sections: []string{notice, "Accept it as it is", verification},
 	},
 	{
-		name: "member-full", page: "member-full.md", cause: fillAMember, birch: "    etcd-flags: {quota-backend-bytes: 8000000}\n",
+		name: "member-full", page: fullPage, cause: fillAMember, edit: unprotected("birch"),
 		sections: []string{notice, "Free space", verification},
+	},
+	{
+		name: "member-full-of-live-keys", page: fullPage, cause: outgrowTheQuota, edit: unprotected("birch"),
+		sections: []string{"If the coordinator is lost too", "If live keys fill it", verification},
 	},
 	{
 		name: "member-slow", page: "member-slow.md", cause: slowAServer,
@@ -222,17 +225,6 @@ func rollAMemberBack(d *drill) adapter {
 	d.awaitWrites()
 	d.whileOff(func(h *host) { h.putIn("birch", filepath.Join(string(images[h]), "birch")) })
 	return nil
-}
-
-// fillAMember overwrites one key until the history has filled birch.
-func fillAMember(d *drill) adapter {
-	ctx, client := d.request()
-	for {
-		if _, err := client.Put(ctx, "/jobs/report", strings.Repeat("x", 200_000)); err != nil {
-			require.ErrorIs(d, err, rpctypes.ErrNoSpace)
-			return nil
-		}
-	}
 }
 
 // slowAServer lets the second host's server of birch lead, and then run only now and then.

@@ -21,8 +21,8 @@ type incident struct {
 	// sections are the headings whose commands the reader runs, in this order.
 	sections []string
 
-	birch       string // more lines for that member in the file
-	backup      bool   // the continuous backup runs
+	edit        func(file string) string // may be nil
+	backup      bool                     // the continuous backup runs
 	losesWrites bool
 
 	// cause makes it happen. If the reader must adapt the page's commands to what is
@@ -48,7 +48,7 @@ func TestRunbooks(t *testing.T) {
 }
 
 func (in incident) play(w *world) {
-	d := w.newDrill(in.birch)
+	d := w.newDrill(in.edit)
 	if in.backup {
 		d.startBackup()
 	}

@@ -103,6 +103,7 @@ var parts = []part{
 	{name: "nodechanges", nightly: true, tier: tier.NodeChanges, alone: true},
 	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
 	{name: "runbooks", nightly: true, tier: tier.Runbooks, alone: true},
+	{name: "space", nightly: true, tier: tier.Space, alone: true},
 	{name: "releases", nightly: true, tier: tier.Releases},
 	{name: "install", nightly: true, tier: tier.Install},
 	{name: "robustness", nightly: true, tier: tier.Robustness},

@@ -43,6 +43,8 @@ const (
 	Soak Tier = "soak"
 	// Runbooks holds the pages of the manual whose commands run as they stand.
 	Runbooks Tier = "runbooks"
+	// Space holds the nodes beside full members and full disks.
+	Space Tier = "space"
 	// Releases holds the long comparisons with earlier releases.
 	Releases Tier = "releases"
 	// Install holds what a user does outside the checkout.
