@@ -34,6 +34,7 @@ type Config struct {
 	LogBytes         int64         // approximate memory for recent events
 	ProgressInterval time.Duration // between a watch's progress notifications
 	SpaceReserve     int           // in percent of a member's quota; 0 means none
+	AutoCompacts     bool          // for the registry: the caller starts Process.AutoCompact
 	Canary           bool          // see Engine.canary
 	Logger           *zap.Logger
 	Metrics          prometheus.Registerer // may be nil

@@ -113,7 +113,7 @@ func (p *Process) newRegistration() *registry.Registration {
 		e := p.Now()
 		_, guard := e.Clock.EpochGuard()
 		return registry.Coordinator{KV: e.coordinator().KV(), Lease: e.coordinator().Lease(), Guard: guard}
-	})
+	}, registry.Space{Reserve: p.cfg.SpaceReserve, AutoCompacts: p.cfg.AutoCompacts})
 }
 
 // announce registers the engine's version in the background, once the watchers

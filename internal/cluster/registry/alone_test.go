@@ -19,7 +19,7 @@ func TestAlone(t *testing.T) {
 		}
 		first, _ := c.register(1)
 		require.True(t, alone(first))
-		require.False(t, alone(New(nil)), "the only record is that of another process")
+		require.False(t, alone(New(nil, Space{})), "the only record is that of another process")
 
 		second, stop := c.register(1)
 		require.False(t, alone(first))

@@ -53,6 +53,14 @@ type Process struct {
 	ReadsAuthCopy bool `json:"reads_auth_copy,omitempty"`
 	// FollowsCuts is set unless its release stops at topology format 6.
 	FollowsCuts bool `json:"follows_cuts,omitempty"`
+	// Space is nil if its release does not report that.
+	Space *Space `json:"space,omitempty"`
+}
+
+// Space says what a process does to keep the members from filling up.
+type Space struct {
+	Reserve      int  `json:"reserve"` // in percent of each member's quota
+	AutoCompacts bool `json:"auto_compacts"`
 }
 
 func (p Process) String() string { return fmt.Sprintf("process %d on %q", p.PID, p.Host) }
@@ -98,11 +106,11 @@ type Registration struct {
 
 // New returns a Registration that has not been stored yet. It calls coordinator for
 // each request, because that can be replaced.
-func New(coordinator func() Coordinator) *Registration {
+func New(coordinator func() Coordinator, space Space) *Registration {
 	host, _ := os.Hostname() // empty if unknown
 	return &Registration{
 		coordinator: coordinator, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
-		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true, FollowsCuts: true},
+		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true, FollowsCuts: true, Space: &space},
 	}
 }
 

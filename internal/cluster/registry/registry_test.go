@@ -83,7 +83,7 @@ func (c *coordinator) guard() []*pb.Compare {
 
 // register runs a Registration at a version. stop returns once Run has.
 func (c *coordinator) register(version int64) (r *Registration, stop func()) {
-	r = New(func() Coordinator { return Coordinator{KV: c.Client(c.intercept), Lease: c, Guard: c.guard()} })
+	r = New(func() Coordinator { return Coordinator{KV: c.Client(c.intercept), Lease: c, Guard: c.guard()} }, Space{Reserve: 10})
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { r.Run(ctx) })
@@ -124,6 +124,7 @@ func TestProcessesAreListedWhileTheyRun(t *testing.T) {
 		host, err := os.Hostname()
 		require.NoError(t, err)
 		first := Process{Host: host, PID: os.Getpid(), Release: release(), Version: 1, ReadsAuthCopy: true, FollowsCuts: true}
+		first.Space = &Space{Reserve: 10}
 		second := first
 		second.Version = 2
 

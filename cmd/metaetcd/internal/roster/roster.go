@@ -52,6 +52,8 @@ type Process struct {
 	Release   string   `json:"release"`
 	Version   int64    `json:"version"`             // of the topology that it uses
 	Unreached []string `json:"unreached,omitempty"` // joining members
+
+	Space *registry.Space `json:"space,omitempty"` // nil if its release does not report that
 }
 
 // Processes lists the running processes by host and PID. Call it before opening
@@ -65,7 +67,7 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	})
 	for _, p := range records {
 		all = append(all, Process{
-			Host: p.Host, PID: p.PID, Release: p.Release, Version: p.Version, Unreached: p.Unreached,
+			Host: p.Host, PID: p.PID, Release: p.Release, Version: p.Version, Unreached: p.Unreached, Space: p.Space,
 		})
 	}
 	slices.SortFunc(all, func(a, b Process) int {

@@ -25,6 +25,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
@@ -36,7 +37,8 @@ type Status struct {
 
 	Topology *roster.Topology `json:"topology,omitempty"` // nil like Meta
 	Damaged  []Damage         `json:"damaged,omitempty"`
-	// Warnings tell of missing voters, learners, nearly full databases, and certificates that expire soon.
+	// Warnings tell of missing voters, learners, nearly full databases, a missing
+	// space reserve or compaction, and certificates that expire soon.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
@@ -81,6 +83,12 @@ type Server struct {
 	// Denied is set if the server is up, but the credentials or the TLS
 	// settings are wrong. It has then reported nothing about itself.
 	Denied denial.Kind `json:"denied,omitempty"`
+
+	// SpaceLevel is as in the metric metaetcd_member_space_level. It is nil for the
+	// coordinator, without a space reserve, and if the quota is unknown.
+	SpaceLevel *member.SpaceLevel `json:"space_level,omitempty"`
+
+	ofMember bool // false for the coordinator
 }
 
 // Command returns `metaetcd status`.
@@ -98,8 +106,13 @@ Then come the running processes and, if the layout has ever changed, the members
 A server's state is up, down, damaged (the error says why, and what to run), unauthenticated (it needs another --user)
 or tls-error (check the certificates and the URL's scheme).
 
-Warnings name the voters that a cluster is missing, its learners, the databases above 80% of their quota, and the certificates
-that expire within 30 days. They do not change the exit code.
+SPACE is ok until a member reaches the space reserve of the running processes.
+At levels 1 to 3, it refuses more and more puts.
+
+Warnings name missing voters, learners, databases above 80% of their quota, and
+certificates that expire within 30 days. They also say if no running process
+keeps a space reserve, if a member has reached it or reports no quota, and if
+nothing compacts. They do not change the exit code.
 
 The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
 or if the meta cluster cannot be opened.`,
@@ -158,6 +171,7 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certif
 			Endpoint: server.Endpoint,
 			Up:       server.Err == nil || server.Denied != "",
 			Denied:   server.Denied,
+			ofMember: server.Member != "",
 		}
 		if server.Err == nil {
 			coordinatorUp = coordinatorUp || server.Member == ""
@@ -256,6 +270,7 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 	if err != nil {
 		return err
 	}
+	s.checkReserve(processes)
 	slots, err := connect.Slots(topology)
 	if err != nil {
 		return err
@@ -301,6 +316,7 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 	t, err := meta.Topology(ctx)
 	if err == nil {
 		s.Topology = roster.Describe(t, processes)
+		s.checkCompaction(ctx, meta, processes)
 	}
 	return err
 }
@@ -338,8 +354,8 @@ func (s Server) ofQuota() string {
 	return ""
 }
 
-// tables leaves out the quota unless withQuota is set, so that the columns of the
-// simple format keep their places.
+// tables leaves out the quota and the space level unless withQuota is set, so that
+// the columns of the simple format keep their places.
 func (s *Status) tables(withQuota bool) []cli.Table {
 	var all []cli.Table
 	if m := s.Meta; m != nil {
@@ -352,7 +368,7 @@ func (s *Status) tables(withQuota bool) []cli.Table {
 	}
 	servers := cli.Table{Header: []string{"CLUSTER", "ENDPOINT", "STATE", "VERSION", "LEADER", "DB SIZE", "IN USE"}}
 	if withQuota {
-		servers.Header = append(servers.Header, "QUOTA")
+		servers.Header = append(servers.Header, "QUOTA", "SPACE")
 	}
 	servers.Header = append(servers.Header, "SLOTS", "BEHIND", "ERRORS")
 	for _, server := range s.Servers {
@@ -375,7 +391,7 @@ func (s *Status) tables(withQuota bool) []cli.Table {
 			reported = slices.Repeat([]string{"?"}, len(reported))
 		}
 		if withQuota {
-			reported = append(reported, server.ofQuota())
+			reported = append(reported, server.ofQuota(), server.spaceCell())
 		}
 		servers.Rows = append(servers.Rows, slices.Concat(
 			[]string{server.Cluster, server.Endpoint, state}, reported,
