@@ -10,6 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -64,6 +65,23 @@ func TestDevWritesItsConfig(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, got.Kvs, 1)
 		require.Contains(t, succeed(t, "status", "--config="+written), "oak")
+		require.Zero(t, running.stop())
+	}
+}
+
+func TestDevKeepsAReserveOnTopOfTheQuota(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	for percent, flags := range map[int][]string{10: nil, 0: {"--space-reserve=0"}} {
+		file := filepath.Join(t.TempDir(), "metaetcd.yaml")
+		running := startServing(t, append([]string{"dev", anyPort, "--members=1", "--write-config=" + file}, flags...)...)
+		c, err := metaetcd.Connect(bounded(t), file, func(cfg *metaetcd.Config) { require.Equal(t, percent, cfg.SpaceReserve) })
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+		var s status.Status
+		require.NoError(t, json.Unmarshal([]byte(succeed(t, "status", "--config="+file, "-w=json")), &s))
+		require.Len(t, s.Servers, 2)
+		require.InDelta(t, int64(2<<30), s.Servers[1].Quota*int64(100-percent)/100, 1)
 		require.Zero(t, running.stop())
 	}
 }

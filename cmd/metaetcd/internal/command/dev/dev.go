@@ -44,6 +44,9 @@ func Command(serveFlags *pflag.FlagSet) *cobra.Command {
 
 This is for development and tests. All clusters stop with the process.
 
+Unlike in serve, --space-reserve is 10 unless you set it. The reserve comes on
+top of each member's quota of 2 GiB.
+
 With --config, it takes the file's placement rules, member names, settings and serve section. It ignores the clusters' endpoints and
 credentials.
 
@@ -90,6 +93,11 @@ func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, 
 	if err != nil {
 		return cfg, nil, err
 	}
+	if !file.Has("space-reserve") {
+		if err := file.Set("space-reserve", "10"); err != nil {
+			return cfg, nil, err
+		}
+	}
 	if names, err = memberNames(file, c.members, exactCount); err != nil {
 		return cfg, nil, err
 	}
@@ -121,7 +129,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		return err
 	}
 	defer func() { err = errors.Join(err, release()) }()
-	etcds, err := startAll(ctx, dir, names, cfg.MemberTxnOps, c.dir == "", lg)
+	etcds, err := startAll(ctx, dir, names, memberLimits(cfg), c.dir == "", lg)
 	defer func() { etcds.stop() }()
 	if err != nil {
 		return err
@@ -180,11 +188,11 @@ type etcds struct {
 }
 
 func startAll(
-	ctx context.Context, dir string, members []string, maxTxnOps int, temporary bool, lg *zap.Logger,
+	ctx context.Context, dir string, members []string, ofMembers limits, temporary bool, lg *zap.Logger,
 ) (*etcds, error) {
 	all := &etcds{}
-	start := func(name string, maxTxnOps int) (*clientv3.Client, error) {
-		e, err := startEtcd(ctx, name, filepath.Join(dir, name), maxTxnOps, temporary, lg)
+	start := func(name string, l limits) (*clientv3.Client, error) {
+		e, err := startEtcd(ctx, name, filepath.Join(dir, name), l, temporary, lg)
 		if err != nil {
 			return nil, fmt.Errorf("the etcd of %s: %w", name, err)
 		}
@@ -192,11 +200,11 @@ func startAll(
 		return e.client, nil
 	}
 	var err error
-	if all.coordinator, err = start("coordinator", 0); err != nil {
+	if all.coordinator, err = start("coordinator", limits{}); err != nil {
 		return all, err
 	}
 	for _, name := range members {
-		cli, err := start(serverName(name), maxTxnOps)
+		cli, err := start(serverName(name), ofMembers)
 		if err != nil {
 			return all, err
 		}

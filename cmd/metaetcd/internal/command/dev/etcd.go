@@ -11,7 +11,9 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/storage"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 )
 
@@ -21,9 +23,21 @@ type etcd struct {
 	client *clientv3.Client
 }
 
+// limits are those of an etcd. Zero means etcd's default.
+type limits struct {
+	txnOps int
+	quota  int64
+}
+
+// memberLimits adds the space reserve on top of etcd's default quota, so that puts
+// can use all of that.
+func memberLimits(cfg metaetcd.Config) limits {
+	return limits{txnOps: cfg.MemberTxnOps, quota: storage.DefaultQuotaBytes * 100 / int64(100-cfg.SpaceReserve)}
+}
+
 // startEtcd starts a server and waits until it is ready.
 func startEtcd(
-	ctx context.Context, name, dir string, maxTxnOps int, temporary bool, lg *zap.Logger,
+	ctx context.Context, name, dir string, l limits, temporary bool, lg *zap.Logger,
 ) (_ *etcd, err error) {
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, for clients and peers
 	cfg := embed.NewConfig()
@@ -32,7 +46,8 @@ func startEtcd(
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{loopback}, []url.URL{loopback}
 	cfg.InitialCluster = name + "=" + loopback.String()
 	cfg.InitialClusterToken = name // gives each cluster its own ID
-	cfg.MaxTxnOps = max(cfg.MaxTxnOps, uint(maxTxnOps))
+	cfg.MaxTxnOps = max(cfg.MaxTxnOps, uint(l.txnOps))
+	cfg.QuotaBackendBytes = l.quota
 	cfg.UnsafeNoFsync = temporary
 	cfg.EnableGRPCGateway = false
 	// etcd logs errors during a normal shutdown
