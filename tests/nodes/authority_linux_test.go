@@ -38,7 +38,7 @@ func TestAuthoritiesAreReplaced(t *testing.T) {
 		output, failed := first.console().enter(
 			"metaetcd certificates replace-authority switch --config /etc/metaetcd/metaetcd.yaml --authorities /root/authorities")
 		require.True(t, failed, output)
-		require.Contains(t, output, "do not trust the new authority yet")
+		require.Contains(t, output, "do not trust the new CA yet")
 		giveOut(true)
 		p.run(3)
 		giveOut(false)

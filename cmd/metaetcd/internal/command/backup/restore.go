@@ -102,7 +102,7 @@ func (f *restoreFlags) findContinuous(ctx context.Context, location string, p ba
 	open := func(ctx context.Context, out io.Writer) (*snapshot.Restored, error) {
 		return c.RestoreKeys(ctx, p, f.opts.Keys, f.opts.TempDir, out)
 	}
-	return &source{name: p.String(), hint: "find a moment before their deletion with `metaetcd backup log`", open: open}, nil
+	return &source{name: p.String(), hint: "find a revision before their deletion with `metaetcd backup log`", open: open}, nil
 }
 
 func (f *restoreFlags) findSnapshot(path string, p backup.Point) (*source, error) {

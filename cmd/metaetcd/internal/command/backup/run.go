@@ -61,7 +61,7 @@ AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side
 	fs.StringVar(&f.to, "to", "", "`directory` of the backup, or s3://BUCKET/PREFIX")
 	fs.DurationVar(&f.cfg.Interval, "interval", 2*time.Second, "how often new writes are saved")
 	fs.DurationVar(&f.cfg.SnapshotInterval, "snapshot-interval", time.Hour, "how often a snapshot is saved")
-	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "how far back every moment can be restored")
+	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "retention: how far back a point-in-time restore can reach")
 	fs.StringVar(&f.cfg.TempDir, "temp-dir", "",
 		"`directory` for temporary files, which take up to twice the size of the data (default: the system's)")
 	fs.StringSliceVar(&f.listen, "listen-metrics-urls", nil, "http:// `URLs` that serve /metrics")

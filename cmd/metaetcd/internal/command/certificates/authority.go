@@ -85,7 +85,7 @@ func (a *authority) want(files configfile.Credentials, name string, hosts []stri
 func (a *authority) check() error {
 	if a.current == nil {
 		if slices.ContainsFunc(a.trust, fileutil.Exist) || slices.ContainsFunc(a.leaves, (*leaf).exists) {
-			return cli.Usagef("there are certificates, but their authority %[1]s.crt is missing: name its directory with --authorities. "+
+			return cli.Usagef("there are certificates, but their CA %[1]s.crt is missing: name its directory with --authorities. "+
 				"If it is lost, copy %[2]s to %[1]s.crt, and use `metaetcd certificates replace-authority`", a.path, a.trust[0])
 		}
 		return nil
@@ -109,12 +109,12 @@ func (a *authority) prepareToSign(out *changes) (err error) {
 		return err
 	}
 	if a.current.hasEnded() {
-		return fmt.Errorf("the authority %s.crt ended on %s: run `metaetcd certificates replace-authority now` with the same flags. "+
+		return fmt.Errorf("the CA %s.crt expired on %s: run `metaetcd certificates replace-authority now` with the same flags. "+
 			"To replace only this one, add the word %s",
 			a.path, a.current.end().Format(time.DateOnly), a.name)
 	}
 	if err := a.current.loadKey(); err != nil {
-		return fmt.Errorf("the authority %s.crt: %w; if its key is lost, use `metaetcd certificates replace-authority`", a.path, err)
+		return fmt.Errorf("the CA %s.crt: %w; if its key is lost, use `metaetcd certificates replace-authority`", a.path, err)
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (o *options) addPlaces(fs *pflag.FlagSet) {
 	fs.StringVar(&o.dir, "dir", "",
 		"`directory` of the certificates that the file does not name (default: pki, beside the configuration file)")
 	fs.StringVar(&o.authorities, "authorities", "",
-		"`directory` of the two authorities (default: DIR-authorities beside --dir, or DIR/authorities if that exists)")
+		"`directory` of the two CAs (default: DIR-authorities beside --dir, or DIR/authorities if that exists)")
 }
 
 // Command returns `metaetcd certificates`.
@@ -56,9 +56,9 @@ func Command() *cobra.Command {
 
 A certificate and its key may have the same path. If those of serve do, each user gets one file too, NAME.pem.
 
-The first run creates two authorities, in pki-authorities. Keep that offline, and copy pki to every host.
+The first run creates two certificate authorities (CAs), in pki-authorities. Keep that offline, and copy pki to every host.
 
-Each later run renews all of these, and all in --dir that the authorities have signed. Each certificate keeps its
+Each later run renews all of these, and all in --dir that the CAs have signed. Each certificate keeps its
 key, its names and its number of days. --hosts and --users add to them. Delete a key to get a new one.`,
 		Example: "  metaetcd certificates --config metaetcd.yaml --hosts etcd.example.com",
 		Args:    cobra.NoArgs,
@@ -70,7 +70,7 @@ key, its names and its number of days. --hosts and --users add to them. Delete a
 	fs.StringSliceVar(&o.users, "users", nil,
 		"`names` of more clients of metaetcd serve that get a certificate (default: "+firstUser+", in the first run)")
 	fs.IntVar(&o.days, "days", 0,
-		"`number` of days that the certificates last, or 0 for as long as their authority (default: as before, at first ten years)")
+		"`number` of days that the certificates last, or 0 for as long as their CA (default: as before, at first ten years)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.days < 0 {
 			return cli.Usagef("--days must not be negative")
@@ -101,7 +101,7 @@ func (o *options) run(out, side io.Writer) error {
 	}
 	for _, a := range p.both() {
 		if a.isBeingReplaced() {
-			fmt.Fprintf(side, "warning: the replacement of %s.crt is not finished; its next step is `replace-authority %s`\n",
+			fmt.Fprintf(side, "warning: the rotation of %s.crt is not finished; its next step is `replace-authority %s`\n",
 				a.path, a.nextStep())
 		}
 	}
@@ -115,12 +115,12 @@ func (o *options) run(out, side io.Writer) error {
 // warnOfExposure says if the files give away more than they should.
 func (p *plan) warnOfExposure(side io.Writer) {
 	if p.exposesKeys() {
-		fmt.Fprintf(side, "warning: %s holds the keys of the authorities. Before you copy %s to a host, move it to %s, or offline\n",
+		fmt.Fprintf(side, "warning: %s holds the keys of the CAs. Before you copy %s to a host, move it to %s, or offline\n",
 			p.authorities, p.dir, besideDir(p.dir))
 	}
 	for _, path := range p.clusters.trust {
 		if trusted, _ := readCertificates(path); p.users.current.isTrustedBy(trusted) {
-			fmt.Fprintf(side, "warning: %s trusts the authority of the users too, so they can write to the members directly\n", path)
+			fmt.Fprintf(side, "warning: %s trusts the CA of the users too, so they can write to the members directly\n", path)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func (w *work) renew(a *authority, days int) error {
 		w.reportf("%s is valid until %s  %s", l.Cert, end.Format(time.DateOnly), strings.Join(l.hostsFor(a.current), " "))
 	}
 	if warn {
-		fmt.Fprintf(w.side, "warning: the authority %s.crt ends on %s, and no certificate outlasts it; "+
+		fmt.Fprintf(w.side, "warning: the CA %s.crt expires on %s, and no certificate outlasts it; "+
 			"before then, use `metaetcd certificates replace-authority`\n", a.path, last.Format(time.DateOnly))
 	}
 	return nil

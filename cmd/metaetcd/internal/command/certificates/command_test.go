@@ -107,7 +107,7 @@ func TestIssueAndRenew(t *testing.T) {
 	require.Equal(t, first.PublicKey, leafIn(t, etcd).PublicKey)
 	require.NoError(t, verify(t, serve, "user", "balancer", x509.ExtKeyUsageServerAuth), "serve keeps its earlier names")
 	require.NoError(t, issue("--authorities=offline", "--days=999999999999"))
-	require.Equal(t, first.NotAfter, leafIn(t, etcd).NotAfter, "no certificate outlasts its authority")
+	require.Equal(t, first.NotAfter, leafIn(t, etcd).NotAfter, "no certificate outlasts its CA")
 }
 
 func TestWritesWhereTheFileSays(t *testing.T) {
@@ -167,7 +167,7 @@ func TestKeysOfAuthoritiesAreNotInTheCopiedDirectory(t *testing.T) {
 	}
 
 	require.NoError(t, os.Rename("pki-authorities", "pki/authorities")) // as release 0.5 had it
-	require.Contains(t, succeed(t), "warning: pki/authorities holds the keys of the authorities")
+	require.Contains(t, succeed(t), "warning: pki/authorities holds the keys of the CAs")
 	require.NoDirExists(t, "pki-authorities")
 	require.NoError(t, verify(t, "user", serve, "", x509.ExtKeyUsageClientAuth))
 
@@ -255,7 +255,7 @@ func TestIntermediateAuthorities(t *testing.T) {
 		require.NotContains(t, succeed(t), "warning")
 		require.NoError(t, os.WriteFile(path, encode(root.certificate()), 0o600))
 	}
-	require.Contains(t, succeed(t), "warning: pki/clusters-ca.crt trusts the authority of the users too")
+	require.Contains(t, succeed(t), "warning: pki/clusters-ca.crt trusts the CA of the users too")
 }
 
 func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {

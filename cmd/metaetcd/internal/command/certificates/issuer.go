@@ -39,7 +39,7 @@ func readIssuer(path string) (*issuer, error) {
 		return nil, err
 	}
 	if len(all) == 0 || !all[0].IsCA {
-		return nil, fmt.Errorf("%s.crt is not the certificate of an authority", path)
+		return nil, fmt.Errorf("%s.crt is not the certificate of a CA", path)
 	}
 	chain := []*x509.Certificate{all[0]}
 	for {
@@ -159,7 +159,7 @@ func (i *issuer) sign(template *x509.Certificate, key crypto.PublicKey) (*x509.C
 	for _, usage := range template.ExtKeyUsage {
 		options.KeyUsages = []x509.ExtKeyUsage{usage}
 		if _, err := signed.Verify(options); err != nil {
-			return nil, fmt.Errorf("the authority %s.crt may not sign it: %w", i.path, err)
+			return nil, fmt.Errorf("the CA %s.crt may not sign it: %w", i.path, err)
 		}
 	}
 	return signed, nil

@@ -46,19 +46,19 @@ type replacement struct {
 func replaceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace-authority begin|switch|finish|now [clusters|users]",
-		Short: "Replace the authorities, without an outage",
-		Long: `Replace both authorities, or the one that you name, in three steps. After each, give its files to all hosts and clients.
+		Short: "Rotate the certificate authorities (CAs), without an outage",
+		Long: `Rotate both CAs, or the one that you name, in three steps. After each, give its files to all hosts and clients.
 
-  begin   Create a new authority, and trust it beside the old one. Then restart the nodes, one at a time.
+  begin   Create a new CA, and trust it beside the old one. Then restart the nodes, one at a time.
   switch  Issue all certificates from the new one, with new keys.
   finish  Stop trusting the old one. Then restart the nodes, one at a time.
 
 switch and finish ask the servers in the file, and refuse if one has missed the step before.
 
-now takes all steps at once, for an authority that has ended or was stolen. Old and new files do not work together, so stop
+now takes all steps at once, for a CA that has expired or was stolen. Old and new files do not work together, so stop
 all nodes, copy the files, and start them again.
 
-No step needs the old key. To bring your own authority, put it beside the old one first, as NAME.next.crt and NAME.next.key.`,
+No step needs the old key. To bring your own CA, put it beside the old one first, as NAME.next.crt and NAME.next.key.`,
 		Example: "  metaetcd certificates replace-authority begin --config metaetcd.yaml",
 		Args:    cobra.RangeArgs(1, 2),
 	}
@@ -81,7 +81,7 @@ func (r *replacement) run(ctx context.Context, s step, in io.Reader) error {
 		return cli.Usagef("the step must be begin, switch, finish or now")
 	}
 	if !slices.Contains([]string{"", "clusters", "users"}, r.only) {
-		return cli.Usagef("the authority must be clusters or users")
+		return cli.Usagef("the CA must be clusters or users")
 	}
 	steps := []step{s}
 	if s == stepNow {
@@ -115,7 +115,7 @@ func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
 	var chosen []*authority
 	for _, a := range p.both() {
 		if a.current == nil {
-			return nil, cli.Usagef("there is no authority %s.crt to replace: run `metaetcd certificates` first", a.path)
+			return nil, cli.Usagef("there is no CA %s.crt to rotate: run `metaetcd certificates` first", a.path)
 		}
 		if (r.only == "" || r.only == a.name) && (s == stepBegin || a.isBeingReplaced()) {
 			chosen = append(chosen, a)
@@ -185,7 +185,7 @@ func (w *work) trustNext(a *authority) (err error) {
 		return cli.Usagef("a replacement of %s.crt is under way: its next step is %s", a.path, a.nextStep())
 	}
 	if slices.ContainsFunc(a.trust, func(path string) bool { return absolute(path) == absolute(a.path+".crt") }) {
-		return cli.Usagef("--config: the file trusts %s.crt itself: copy that out of the authorities' directory, and name the copy", a.path)
+		return cli.Usagef("--config: the file trusts %s.crt itself: copy that out of the CAs' directory, and name the copy", a.path)
 	}
 	if a.next == nil {
 		if a.next, err = newIssuer(a.path+nextEnding, a.name, &w.changes); err != nil {
@@ -193,10 +193,10 @@ func (w *work) trustNext(a *authority) (err error) {
 		}
 	}
 	if a.next.hasEnded() || a.next.certificate().Equal(a.current.certificate()) {
-		return cli.Usagef("%s.crt has ended, or is the old authority: delete it to get a new one", a.next.path)
+		return cli.Usagef("%s.crt has expired, or is the old CA: delete it to get a new one", a.next.path)
 	}
 	if err := a.next.loadKey(); err != nil {
-		return fmt.Errorf("the authority %s.crt: %w", a.next.path, err)
+		return fmt.Errorf("the CA %s.crt: %w", a.next.path, err)
 	}
 	for _, path := range a.trust {
 		trusted, err := readCertificates(path)
@@ -242,7 +242,7 @@ func (w *work) switchToNext(a *authority) error {
 // retireOld is the step finish. It keeps the old authority's files, because they may be the only copy.
 func (w *work) retireOld(a *authority) error {
 	if a.nextStep() != stepFinish {
-		return cli.Usagef("not all certificates are from the new authority yet: the next step for %s.crt is switch", a.path)
+		return cli.Usagef("not all certificates are from the new CA yet: the next step for %s.crt is switch", a.path)
 	}
 	for _, path := range a.trust {
 		trusted, err := readCertificates(path)

@@ -81,7 +81,7 @@ func TestEachStepWorksWithTheOneBefore(t *testing.T) {
 				before = after
 			}
 			for leaf, trust := range map[string]string{"clusters.pem": "clusters-ca.crt", "acme.pem": "users-ca.crt"} {
-				require.Error(t, verifyFile(t, filepath.Join(first, leaf), "pki/"+trust, forClients), "the old authority is still trusted")
+				require.Error(t, verifyFile(t, filepath.Join(first, leaf), "pki/"+trust, forClients), "the old CA is still trusted")
 			}
 			require.Len(t, leavesOf(t), len(leaves))
 			for path, c := range leavesOf(t) {
@@ -126,7 +126,7 @@ func TestStepsOutOfOrderChangeNothing(t *testing.T) {
 	after := filesIn(t, "pki")
 	require.Equal(t, before["pki/clusters-ca.crt"], after["pki/clusters-ca.crt"])
 	require.Equal(t, before["pki/clusters.pem"], after["pki/clusters.pem"])
-	require.Contains(t, after["pki/users-ca.crt"], string(encode(other.certificate())), "a third authority stays")
+	require.Contains(t, after["pki/users-ca.crt"], string(encode(other.certificate())), "a third CA stays")
 	require.NoError(t, verifyFile(t, "pki/late.pem", "pki/users-ca.crt", forClients))
 }
 
@@ -226,13 +226,13 @@ func TestServersMustHaveTakenTheStepBefore(t *testing.T) {
 	succeed(t, replace, "begin")
 	before := filesIn(t, ".")
 	restartServe()
-	require.ErrorContains(t, issue(replace, "switch"), "do not trust the new authority yet: "+etcd.Addr().String()+".")
+	require.ErrorContains(t, issue(replace, "switch"), "do not trust the new CA yet: "+etcd.Addr().String()+".")
 	require.Equal(t, before, filesIn(t, "."))
 	restartEtcd()
 	require.NotContains(t, succeed(t, replace, "switch"), "warning")
 
 	restartEtcd()
-	require.ErrorContains(t, issue(replace, "finish"), "still depend on the old authority: "+serve.Addr().String()+".")
+	require.ErrorContains(t, issue(replace, "finish"), "still depend on the old CA: "+serve.Addr().String()+".")
 	serve.config.Store(nil)
 	require.Contains(t, succeed(t, replace, "finish"), "have taken the last step: "+serve.Addr().String()+"\n")
 }

@@ -92,9 +92,9 @@ func checkServers(ctx context.Context, s step, authorities []*authority, side io
 	}
 	names := strings.Join(distinct(behind), ", ")
 	if s == stepSwitch {
-		return fmt.Errorf("these servers do not trust the new authority yet: %s. Copy the files there, and restart their nodes", names)
+		return fmt.Errorf("these servers do not trust the new CA yet: %s. Copy the files there, and restart their nodes", names)
 	}
-	return fmt.Errorf("these servers still depend on the old authority: %s. Copy the files there, and restart their nodes", names)
+	return fmt.Errorf("these servers still depend on the old CA: %s. Copy the files there, and restart their nodes", names)
 }
 
 // tlsAddresses returns the hosts and ports of the endpoints that may use TLS.

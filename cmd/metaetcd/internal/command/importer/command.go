@@ -49,7 +49,7 @@ From the directory of "metaetcd backup run", or its s3:// URL, it copies the new
 cluster then continues after the highest revision in the whole backup, plus --bump-revision.
 
 With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
-cluster continues after the highest revision. A snapshot may be packed with zip or gzip.
+cluster continues after the highest revision. A snapshot may be compressed with zip or gzip.
 
 Users and roles are copied, and authentication stays enabled. Only a snapshot has their password hashes: a running etcd with users needs
 --skip-passwords or --skip-auth.

@@ -64,6 +64,6 @@ func (p *progress) waiting(processes []string) {
 	if len(processes) > 0 && !p.advised && time.Since(p.since) >= stuckAfter {
 		p.advised = true
 		fmt.Fprintln(p.out, "A process connects to a new member at the URL given here, with its default credentials. If that cannot work, "+
-			"list the member in its configuration and restart it, or stop it. The move then goes on.")
+			"list the member in its configuration and restart it, or stop it. The move then continues.")
 	}
 }
