@@ -51,7 +51,6 @@ func TestReadme(t *testing.T) {
 	buildEtcdctl(t)
 	followPage(t, func(w *world) {
 		dir := w.spareDir()
-		w.write(filepath.Join(dir, "metaetcd.yaml"), w.shippedFile())
 		shell := w.openTerminal(dir)
 		succeeds := func(line string) bool {
 			_, failed := shell.enter(line)
@@ -63,9 +62,13 @@ func TestReadme(t *testing.T) {
 			line, _, _ = strings.Cut(line, " #")
 			switch line = strings.TrimSpace(line); {
 			case elsewhere.MatchString(line):
-			case line == "metaetcd dev":
+			case strings.HasPrefix(line, "metaetcd dev "):
 				shell.expect(exchange{line: line + " &>dev.log &"})
 				w.await("dev", func() bool { return succeeds("etcdctl endpoint health") })
+				require.True(t, succeeds("metaetcd status --config metaetcd.yaml"), "the Go code reads that file")
+			case strings.HasPrefix(line, "metaetcd certificates "):
+				w.write(filepath.Join(dir, "metaetcd.yaml"), w.shippedFile())
+				require.True(t, succeeds(line), line)
 			case strings.Contains(line, "snapshot.db"): // The reader brings that file.
 				require.True(t, succeeds("etcdctl snapshot save snapshot.db"))
 				require.True(t, succeeds(line), line)
