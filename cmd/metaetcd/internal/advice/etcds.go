@@ -43,7 +43,7 @@ func ForEtcds(etcds []Etcd, quota int64) *Advice {
 // enough gives the verdict that the etcds suffice.
 func (m model) enough(a *Advice) {
 	a.Kind = Enough
-	a.Steps = m.upkeep()
+	a.Steps = m.upkeep("Run `etcdctl alarm disarm`.")
 	subject := "one etcd is"
 	if len(m.etcds) > 1 {
 		subject = fmt.Sprintf("your %d etcds are", len(m.etcds))
@@ -176,8 +176,9 @@ func (m model) quotaStep(each string) Step {
 // it is worth shrinking.
 const wasteFactor = 1.5
 
-// upkeep returns what each etcd must do to hold its keys.
-func (m model) upkeep() (steps []Step) {
+// upkeep returns what each etcd must do to hold its keys. disarm says how to clear
+// its alarm.
+func (m model) upkeep(disarm string) (steps []Step) {
 	for _, e := range m.etcds {
 		quota := float64(e.quotaWithin(m.quota))
 		isSmall := e.Needs > headroom*quota
@@ -196,7 +197,7 @@ func (m model) upkeep() (steps []Step) {
 			add(RaiseQuota, fmt.Sprintf("Run the servers with --quota-backend-bytes=%d, and with as much memory.", m.quota))
 		}
 		if e.Full {
-			add(Disarm, "Run `etcdctl alarm disarm`.")
+			add(Disarm, disarm)
 		}
 		if e.waitsForDisk() {
 			add(ReplaceDisk, "Give the servers faster disks, or disks of their own.")

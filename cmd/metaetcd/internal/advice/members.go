@@ -39,7 +39,7 @@ func ForMembers(members []Etcd, c Cluster, quota int64) *Advice {
 	a := m.evidence()
 	now := today.predict(c.Ring)
 	a.Current = m.shares(now)
-	a.Steps = m.upkeep()
+	a.Steps = m.upkeep("Run `metaetcd member reclaim`, which compacts, defragments and disarms.")
 	names := c.Ring.Names()
 	best := now
 	if found := today.plansFor(c, len(names)); len(found) > 0 {

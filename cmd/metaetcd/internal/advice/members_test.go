@@ -88,3 +88,12 @@ func TestVerdictsOnMembers(t *testing.T) {
 		})
 	}
 }
+
+func TestAFullMemberIsSentToReclaim(t *testing.T) {
+	ring, err := keyspace.NewRing([]string{"ash"}, topology.DefaultSlots, keyspace.Policy{})
+	require.NoError(t, err)
+	full := []Etcd{measured(Etcd{Name: "ash", Full: true}, keys("/app/%d", 10, mb, 0))}
+	a := ForMembers(full, Cluster{Ring: ring, Slots: topology.DefaultSlots, Separator: '/'}, MaxQuota)
+	require.Contains(t, a.Text(), "`metaetcd member reclaim`")
+	require.Contains(t, ForEtcds(full, MaxQuota).Text(), "`etcdctl alarm disarm`")
+}
