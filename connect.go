@@ -19,9 +19,9 @@ import (
 // `metaetcd serve` and `metaetcd node`, and the command's environment variables.
 //
 // The client owns its connections, and [Client.Close] closes them. It follows
-// members that are added or replaced, and a new coordinator, so the file stays
-// valid after such changes. Sharding and rules that the file omits are taken
-// from the meta cluster.
+// members that are added or replaced, and a new coordinator. The file stays
+// valid while one of the members in it still runs at the listed endpoints.
+// Sharding and rules that the file omits are taken from the meta cluster.
 //
 // Each function in adjust may change the settings before anything is dialed,
 // for example to set Logger and Metrics. It sees the file's settings and Dial.
