@@ -110,7 +110,7 @@ groups:
         annotations:
           summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ humanizeDuration $value }}"
           description: >-
-            From then on, every new connection that needs it fails. Renew it, or the authority that
+            From then on, every new connection that needs it fails. Renew it, or the CA that
             has signed it.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-ended.md
       - alert: MetaetcdClockRebuilt
@@ -147,6 +147,18 @@ groups:
           description: >-
             If the member has a NOSPACE alarm, run `metaetcd member reclaim`. Otherwise its
             --max-request-bytes or --max-txn-ops is smaller than what users write.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
+      - alert: MetaetcdMemberInReserve
+        # These puts never reach the member, so MetaetcdMemberRefuses misses them. A
+        # compaction can lower the level for a moment, which must not reset the alert.
+        expr: max by (job, member) (max_over_time(metaetcd_member_space_level[2m])) >= 1
+        labels:
+          severity: critical
+        annotations:
+          summary: Member {{ $labels.member }} of {{ $labels.job }} refuses puts to keep its space reserve
+          description: >-
+            Deletes still work. Stop the client that fills the member, and delete its keys. Puts resume
+            after the next compaction.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdWritesFenced
         expr: sum by (job, member) (rate(metaetcd_conflicts_total{reason="fenced"}[5m])) > 1
@@ -298,7 +310,7 @@ groups:
           summary: The node {{ $labels.instance }} has moved old data of {{ $labels.etcd }} aside
           description: >-
             The data belongs to a server that was removed from its cluster, and takes up space. Delete
-            the directory aside-TIME once the cluster is whole.
+            the directory aside-TIME once the cluster is healthy.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md
 
   - name: metaetcd-servers
@@ -339,7 +351,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader"
           description: >-
-            If most servers of its cluster report this, the cluster is unavailable. Restore its
+            If a majority of its cluster reports this, the cluster is unavailable. Restore its
             other servers, or the network between them.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/two-hosts-lost.md
       - alert: MetaetcdServerDiskSlow
