@@ -154,6 +154,14 @@ func TestReserveOutlastsARunawayAsDeployed(t *testing.T) {
 	newRunaway(t, 2, 64<<20, 10, deployed()...).degrade().cleanUpWithinTheReserve()
 }
 
+// The junk is in the last batch of the compaction, and by then the processes have stopped
+// writing their own records. etcd would count its pages as used for good.
+func TestPutsResumeAfterASlowCompaction(t *testing.T) {
+	tier.Set(t, tier.Long)
+	slow := metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.CompactionSleepInterval = 5 * time.Second })
+	newRunaway(t, 2, 8<<20, 40, slow).cleanUpWithinTheReserve()
+}
+
 // readWhileAllAreFull checks that running and new processes list and watch every
 // acknowledged key.
 func (r *runaway) readWhileAllAreFull() {

@@ -135,7 +135,9 @@ func (r *Reserve) run(ctx context.Context) {
 		select {
 		case <-r.wanted:
 		case <-time.After(measureInterval - sizeLag):
-			r.refreshSizes(ctx)
+			if level, _ := r.Level(); level != SpaceAvailable {
+				r.cfg.Stopper.Spawn(func() { r.refreshSizes(ctx) })
+			}
 		case <-ctx.Done():
 		}
 		r.mu.Lock()
@@ -148,7 +150,7 @@ func (r *Reserve) run(ctx context.Context) {
 }
 
 // measure takes a reading that includes so many of the charged bytes. If no server
-// responds, the last reading stays in force, with new credit.
+// with a leader responds, the last reading stays in force, with new credit.
 func (r *Reserve) measure(ctx context.Context, included int64) {
 	now, responded := r.read(ctx)
 	r.mu.Lock()
@@ -171,7 +173,10 @@ func (r *Reserve) read(ctx context.Context) (fullest spaceReading, responded boo
 	defer cancel()
 	fullest.credit = math.MaxInt64
 	for _, reply := range r.cfg.Survey(ctx, wire.Briefly) {
-		responded = responded || reply.Err == nil
+		if !reply.Value.HasLeader { // A server that is cut off from its peers applies no compaction.
+			continue
+		}
+		responded = true
 		st := reply.Value.Status
 		if quota := wire.Quota(st); quota > 0 {
 			fullest.known = true
@@ -187,9 +192,6 @@ func (r *Reserve) read(ctx context.Context) (fullest spaceReading, responded boo
 // would never come. An etcd lease that expires at once causes two, and takes neither a
 // revision nor space.
 func (r *Reserve) refreshSizes(ctx context.Context) {
-	if level, _ := r.Level(); level == SpaceAvailable {
-		return
-	}
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 	defer cancel()
 	if _, err := r.cfg.Leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 1}); err != nil {

@@ -18,7 +18,8 @@ const (
 	// SpaceForUpdates refuses puts that add data. Kubernetes updates objects in order
 	// to delete them, so the first half of the reserve is for updates.
 	SpaceForUpdates
-	// SpaceForSmallUpdates begins at half of the reserve. It refuses leases too.
+	// SpaceForSmallUpdates begins at half of the reserve. It refuses leases, and
+	// updates that neither are small nor shorten the value.
 	SpaceForSmallUpdates
 	// SpaceForDeletes begins at three quarters. Without it, a busy counter would use up
 	// the rest.

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -28,17 +30,13 @@ const (
 	compactionKey = "compact_rev_key"
 )
 
-// charge is credit that a transaction has taken from a member's reserve.
-type charge struct {
-	reserve *member.Reserve
-	size    int64
-}
-
-type charges []charge
+// charges has a function for each member whose credit a transaction has taken. They
+// end those charges.
+type charges []func()
 
 func (cs charges) end() {
-	for _, c := range cs {
-		c.reserve.End(c.size)
+	for _, end := range cs {
+		end()
 	}
 }
 
@@ -61,9 +59,25 @@ func (w *Writer) admit(ctx context.Context, plan *translate.Plan) (charges, erro
 			taken.end()
 			return nil, err
 		}
-		taken = append(taken, charge{m.Reserve, size})
+		taken = append(taken, w.holdCharge(plan, m, size))
 	}
 	return taken, nil
+}
+
+// holdCharge returns the function that ends a charge. If the transaction needs other
+// members too, the charge also ends after a timeout. One of those may be unavailable,
+// which must not stop all puts on this one.
+func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) (end func()) {
+	endOnce := sync.OnceFunc(func() { m.Reserve.End(size) })
+	isOther := func(i int) bool { return i != m.Index }
+	if !slices.ContainsFunc(w.cfg.Reads.MembersOfPlan(plan), isOther) {
+		return endOnce
+	}
+	overdue := time.AfterFunc(w.cfg.Timeout, endOnce)
+	return func() {
+		overdue.Stop()
+		endOnce()
+	}
 }
 
 // appendPuts appends the puts of a transaction that are subject to a member's reserve.
@@ -100,7 +114,12 @@ func (w *Writer) admitOn(ctx context.Context, m *member.Member, puts []*pb.PutRe
 
 // checkPuts returns the space that puts take, or ErrNoSpace if the level refuses one.
 // It reads their keys only if the result depends on them.
-func (w *Writer) checkPuts(ctx context.Context, m *member.Member, puts []*pb.PutRequest, level member.SpaceLevel) (size int64, err error) {
+func (w *Writer) checkPuts(
+	ctx context.Context, m *member.Member, puts []*pb.PutRequest, level member.SpaceLevel,
+) (size int64, err error) {
+	if level == member.SpaceForDeletes {
+		return 0, wire.WithMember(m.Name, rpctypes.ErrGRPCNoSpace)
+	}
 	old := make([]*mvccpb.KeyValue, len(puts))
 	if level != member.SpaceAvailable || slices.ContainsFunc(puts, (*pb.PutRequest).GetIgnoreValue) {
 		if old, err = w.readOverwritten(ctx, m, puts); err != nil {
@@ -129,7 +148,7 @@ func allowedAt(level member.SpaceLevel, old *mvccpb.KeyValue, length int) bool {
 	case member.SpaceForUpdates:
 		return old != nil && length <= len(old.Value)+maxGrowth
 	case member.SpaceForSmallUpdates:
-		return old != nil && length <= smallValue
+		return old != nil && (length <= smallValue || length < len(old.Value)) // Removing a finalizer shortens it.
 	}
 	return false
 }

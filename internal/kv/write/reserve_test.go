@@ -28,8 +28,8 @@ import (
 
 const testQuota = 10_000_000
 
-// sizes is what a member's three servers report: one is empty, one is off, and one has
-// the bytes in use.
+// sizes is what a member's servers report: one has the bytes in use, one is off, one
+// is empty, and one is full but cut off from its peers.
 type sizes struct {
 	inUse  atomic.Int64
 	silent atomic.Bool // no server responds
@@ -39,15 +39,18 @@ type sizes struct {
 func (s *sizes) survey(context.Context, time.Duration) []wire.Reply[wire.Report] {
 	off := wire.Reply[wire.Report]{Err: etcdfake.ErrLost}
 	using := func(bytes int64) wire.Reply[wire.Report] {
-		return wire.Reply[wire.Report]{Value: wire.Report{Status: &pb.StatusResponse{DbSizeQuota: testQuota, DbSizeInUse: bytes}}}
+		status := &pb.StatusResponse{DbSizeQuota: testQuota, DbSizeInUse: bytes}
+		return wire.Reply[wire.Report]{Value: wire.Report{Status: status, HasLeader: true}}
 	}
+	cutOff := using(testQuota)
+	cutOff.Value.HasLeader = false
 	switch {
 	case s.silent.Load():
 		return []wire.Reply[wire.Report]{off, off, off}
 	case s.hidden.Load():
-		return []wire.Reply[wire.Report]{{}, off, {}}
+		return []wire.Reply[wire.Report]{{Value: wire.Report{HasLeader: true}}, off}
 	}
-	return []wire.Reply[wire.Report]{using(s.inUse.Load()), off, using(0)}
+	return []wire.Reply[wire.Report]{using(s.inUse.Load()), off, using(0), cutOff}
 }
 
 // fill sets the space in use, and lets the process measure it.
@@ -76,6 +79,7 @@ func TestReserveRefusesPutsByLevel(t *testing.T) {
 		space := reserveOn(w, 0)
 		prefix, elsewhere := w.Key(0, 0), w.Key(1, 0)
 		old, created := prefix+"old", kvtest.Put(prefix+"new", "v")
+		counter := prefix + "counter"
 		const length, never = 2000, 100
 		update := func(n int) *pb.TxnRequest { return kvtest.PutTxn(old, strings.Repeat("v", n)) }
 		for name, c := range map[string]struct {
@@ -88,7 +92,8 @@ func TestReserveRefusesPutsByLevel(t *testing.T) {
 			"growing update":      {update(length + 1025), 91},
 			"update":              {update(length + 1024), 96},
 			"kept value":          {kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(old), IgnoreValue: true})), 96},
-			"small update":        {update(64), 98},
+			"shortening update":   {update(length - 1), 98},
+			"small update":        {kvtest.PutTxn(counter, strings.Repeat("v", 64)), 98},
 			"first compaction":    {kvtest.PutTxn(prefix+"compact_rev_key", "0"), never},
 			"delete":              {kvtest.DeleteTxn(old, ""), never},
 			"move elsewhere":      {kvtest.Txn(kvtest.Delete(old, ""), kvtest.Put(elsewhere, "v")), never},
@@ -96,6 +101,7 @@ func TestReserveRefusesPutsByLevel(t *testing.T) {
 			for _, percent := range []int64{90, 91, 96, 98} {
 				space.fill(0)
 				fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(prefix, prefix+"z"))
+				w.Put(counter, "0")
 				before := fakemeta.Do(t, w.Engine, update(length))
 				space.fill(percent)
 				_, err := w.Writes.Do(t.Context(), c.txn)
@@ -141,6 +147,28 @@ func TestReserveStopsABurst(t *testing.T) {
 		require.Greater(t, refused.Load(), int64(90))
 		w.Gates[0].Set(nil)
 		time.Sleep(time.Second)
+	})
+}
+
+func TestHungMemberDoesNotKeepAnothersCredit(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		reserveOn(w, 0).fill(85)
+		thaw := w.Gates[1].Freeze(nil)
+		defer thaw()
+		both := kvtest.Txn(kvtest.Put(w.Key(0, 0), strings.Repeat("v", 100_000)), kvtest.Put(w.Key(1, 0), "v"))
+		stuck := make(chan error, 1)
+		go func() {
+			_, err := w.Writes.Do(t.Context(), both)
+			stuck <- err
+		}()
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		_, err := w.Writes.Do(ctx, kvtest.PutTxn(w.Key(0, 1), "v"))
+		require.NoError(t, err)
+		require.Empty(t, stuck)
+		thaw()
+		require.NoError(t, <-stuck)
 	})
 }
 
