@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -12,7 +13,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
-	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // A plan keeps the state before the compacted revision R, because a watch from R needs
@@ -24,6 +26,9 @@ import (
 const (
 	// largeDelete is the size, in bytes on one member, from which that is done.
 	largeDelete = 256 << 10
+	// streamGrace is the time that the streams of other processes get for the deleted
+	// values. One that takes longer is overtaken, as by any compaction.
+	streamGrace = 500 * time.Millisecond
 	// maxSizeReads limits the concurrent reads of deleted keys, and maxSizeKeys the
 	// keys of each.
 	maxSizeReads = 32
@@ -42,6 +47,9 @@ func (c *Compactor) compactMember(ctx context.Context, m *member.Member, p plan,
 		c.Logger.Debug("failed to read what the compacted revision has deleted", zap.String("member", m.Name), zap.Error(err))
 	}
 	if large {
+		if err := syncutil.Pause(ctx, streamGrace); err != nil {
+			return err
+		}
 		at = last
 	}
 	return m.Compact(ctx, at, physical)
@@ -50,22 +58,17 @@ func (c *Compactor) compactMember(ctx context.Context, m *member.Member, p plan,
 // errLarge ends the reads of isLarge.
 var errLarge = errors.New("the delete is large")
 
-// isLarge reports whether the named keys took largeDelete bytes at a member revision. A
-// name that the manifest has shortened counts for all keys that begin with it.
-func isLarge(ctx context.Context, m *member.Member, names []format.Name, at int64) (bool, error) {
+// isLarge reports whether the deleted keys took largeDelete bytes at a member revision.
+func isLarge(ctx context.Context, m *member.Member, deleted []keyspace.Range, at int64) (bool, error) {
 	reads, ctx := errgroup.WithContext(ctx)
 	reads.SetLimit(maxSizeReads)
 	read := func(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 		return member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) { return m.RangeAt(ctx, req) })
 	}
 	var size atomic.Int64
-	for _, name := range names {
+	for _, keys := range deleted {
 		if ctx.Err() != nil {
 			break
-		}
-		keys := name.Keys()
-		if len(keys.Key) == 0 { // Nothing is left of the name, and etcd rejects an empty key.
-			keys.Key = []byte{1}
 		}
 		reads.Go(func() error {
 			for page, err := range request.Pages(&pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, Revision: at, Limit: maxSizeKeys}, read) {

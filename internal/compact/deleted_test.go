@@ -120,3 +120,18 @@ func TestRepeatFreesALargeDeleteOnTheOtherMembers(t *testing.T) {
 		require.False(t, keepsValueOf(t, w, 1, w.Key(1, 0)))
 	})
 }
+
+// A manifest has only the beginning of a long key, which its siblings share.
+func TestCompactionAtTheDeleteOfALongKey(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		long := strings.Repeat("k", 300)
+		w.Put(long+"small", "v")
+		w.Put(long+"large", strings.Repeat("v", 300<<10))
+		for _, name := range []string{"small", "large"} {
+			deleted := fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(long+name, ""))
+			_, err := w.Compact(t.Context(), &pb.CompactionRequest{Revision: deleted})
+			require.NoError(t, err)
+			require.Equal(t, name == "small", keepsValueOf(t, w, 0, long+name))
+		}
+	})
+}
