@@ -73,6 +73,19 @@ var allFullHistories = map[string]func(c *fullCluster){
 		c.overtake()
 		require.ErrorIs(c.t, arrive(), rpctypes.ErrGRPCNoSpace)
 	},
+	"decision refused below the last write": func(c *fullCluster) {
+		thaw := c.gate.Freeze(func(req proto.Message) bool { return mentions(req, "decision") })
+		result := make(chan error, 1)
+		go func() {
+			_, err := c.writer.Writes.Do(c.t.Context(), kvtest.Txn(kvtest.Put(c.keys[0], "decision"), kvtest.Put(c.keys[2], "decision")))
+			result <- err
+		}()
+		time.Sleep(time.Millisecond)
+		c.overtake()
+		thaw()
+		require.ErrorIs(c.t, <-result, rpctypes.ErrGRPCNoSpace)
+		time.Sleep(time.Second) // Each queue tries to mark the stamp first.
+	},
 	"lost above the last write": func(c *fullCluster) {
 		c.setAllFull(true)
 		_, _, err := c.writer.Clock.Take(c.t.Context(), 3)
@@ -190,6 +203,9 @@ func TestPersistentWriterLeavesLittleOnTheCoordinator(t *testing.T) {
 			c.setAllFull(true)
 			for range 20 {
 				require.ErrorIs(t, c.put(0, "refused"), rpctypes.ErrGRPCNoSpace)
+				canceled, cancel := context.WithCancel(t.Context())
+				cancel()
+				require.Error(t, c.writer.Members[0].StillFull(canceled)) // It is no sign of space.
 				time.Sleep(100 * time.Millisecond)
 			}
 			require.Equal(t, 1, c.abandonedRecords())

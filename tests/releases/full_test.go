@@ -72,7 +72,7 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 // released one is not disturbed by the stamps that today's has left on the coordinator.
 func TestAllMembersFullBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	today, released := buildCommand(t), release.Export(t, release.Fifth).Command(t)
+	today, released := buildCommand(t), release.Export(t, release.Sixth).Command(t)
 	s := newSite(t, 0)
 	current := s.Client(t)
 	old := s.serve(s.command(released, "serve"))

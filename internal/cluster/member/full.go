@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // refusalLasts is how long a member counts as full after it has refused a write.
@@ -44,13 +45,16 @@ func (m *Member) StillFull(ctx context.Context) error {
 	if refused == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, m.Timeout)
+	trying, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
-	if err := m.tryPut(ctx); wire.IsFull(err) {
+	err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(trying, m.tryPut)
+	switch {
+	case err == nil:
+		m.refused.CompareAndSwap(refused, nil)
+	case wire.IsFull(err):
 		return err
 	}
-	m.refused.CompareAndSwap(refused, nil)
-	return nil
+	return ctx.Err() // If the member is unavailable, the write waits for it like any other.
 }
 
 // tryPut sends a put on a branch that is never taken.

@@ -21,10 +21,17 @@ func (q *writeQueue) checkSpace(ctx context.Context) error {
 	return q.member.StillFull(ctx)
 }
 
+// canMark reports whether the queue's member can be expected to take a mark.
+func (q *writeQueue) canMark() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.healthyLocked() && !q.full
+}
+
 // recordAbandoned stores abandoned stamps on the coordinator after a member has
 // refused them, because the other members may be full too. The queues still try to
-// mark them, since earlier releases know only marks. So the same stamps come here
-// again and again, which also retries a failure.
+// mark them, since earlier releases know only marks. While none can, the same stamps
+// come here again and again, which also retries a failure.
 func (p *Pipeline) recordAbandoned(epoch int64, stamps []int64) {
 	if p.cfg.RecordAbandoned == nil || p.stopped() {
 		return

@@ -188,7 +188,9 @@ func (b *batch) handleReply(r reply) {
 		b.syncEpoch()
 		b.deliver(ops, wrongEpochResult)
 	case wire.IsFull(err):
-		b.q.p.recordAbandoned(b.epoch, abandoned)
+		if p := b.q.p; !slices.ContainsFunc(p.queues, (*writeQueue).canMark) {
+			p.recordAbandoned(b.epoch, abandoned)
+		}
 		b.resolveNoSpace(ops, err)
 		b.abandon(b.q.index+1, abandoned...)
 	case !definite(err):
