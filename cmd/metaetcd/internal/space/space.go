@@ -58,9 +58,26 @@ func Disarm(ctx context.Context, cluster pb.MaintenanceClient) error {
 	return nil
 }
 
-// TryPut returns the error with which a cluster refuses puts, or nil. It writes nothing.
-// Unlike the list of alarms, it also finds a file that has outgrown its quota since the
-// last write.
+// settleCommits is how many commits etcd needs before it counts freed pages as free.
+const settleCommits = 3
+
+// Settle waits until one server has finished its compactions, and makes its status show
+// what they have freed. That takes commits, of which a full etcd makes none by itself.
+//
+// A physical compaction waits for the earlier ones and then commits, even if it discards
+// nothing and fails with ErrCompacted.
+func Settle(ctx context.Context, server pb.KVClient) error {
+	for range settleCommits {
+		_, err := server.Compact(ctx, &pb.CompactionRequest{Revision: -1, Physical: true})
+		if err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			return err
+		}
+	}
+	return nil
+}
+
+// TryPut returns the error with which a cluster refuses puts, or nil. It writes no key.
+// If a file has outgrown its quota, it raises the alarm, as the next write would.
 func TryPut(ctx context.Context, cluster *clientv3.Client) error {
 	key := []byte(format.KeyFence)
 	_, err := wire.KV(cluster).Txn(clientv3.WithRequireLeader(ctx), &pb.TxnRequest{

@@ -70,15 +70,15 @@ func (s *site) splitMembers(ctx context.Context) []string {
 // readVerdict is askMembers without the search for copies. It goes by the topology,
 // because the file may have a member that has left, and lack one that was added.
 func (s *site) readVerdict(ctx context.Context) verdict {
-	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
+	reading, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
-	meta, err := s.dialMeta(ctx)
+	meta, err := s.dialMeta(reading)
 	if err != nil {
 		return verdict{lost: s.file.Names()}
 	}
 	defer func() { _ = meta.Close() }()
 	// meta.Topology would also wait for the coordinator, which is probably lost.
-	t, err := meta.Directory().Any(ctx, directory.Search{})
+	t, err := meta.Directory().Any(reading, directory.Search{})
 	if errors.Is(err, connect.ErrNoMetaCluster) {
 		return verdict{}
 	}
@@ -86,7 +86,7 @@ func (s *site) readVerdict(ctx context.Context) verdict {
 		return verdict{lost: s.file.Names()}
 	}
 	for {
-		lost, err := lostOf(ctx, meta, t)
+		lost, err := lostOf(reading, meta, t)
 		if later, outdated := errors.AsType[*topology.LaterVersionError](err); outdated {
 			t = later.Record
 			continue
@@ -100,7 +100,7 @@ func (s *site) readVerdict(ctx context.Context) verdict {
 }
 
 // checkAdoption returns nil if the members of t could adopt a new coordinator: each
-// accepts writes, and none has lost data. It changes nothing.
+// accepts writes, and none has lost data. It writes no key.
 func checkAdoption(ctx context.Context, meta *connect.Clusters, t format.TopologyRecord) error {
 	ctx, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
@@ -127,7 +127,10 @@ func describeObstacle(err error) (obstacle, remedy string) {
 	if full, ok := errors.AsType[*space.FullError](err); ok {
 		return full.Error(), space.Remedy
 	}
-	return err.Error(), "if they are gone for good, run `metaetcd node force coordinator`"
+	if damaged, ok := errors.AsType[*damage.Error](err); ok {
+		return "member " + damaged.Member + " has lost data", "if they are gone for good, run `metaetcd node force coordinator`"
+	}
+	return err.Error(), "see `metaetcd status` for what the members need"
 }
 
 // lostOf returns the members of t that do not serve a linearizable read. It fails as soon

@@ -62,6 +62,8 @@ func (s situation) mayJoin(q answer) decision {
 	// A cluster keeps calling its members. If it calls elsewhere, the identity is in use there.
 	called := slices.ContainsFunc(s.callers, func(c caller) bool { return c.clusterID == q.clusterID })
 	switch {
+	case hasFormer && former.IsLearner && called: // It would keep others from joining while this one lacks room.
+		return because(remove, "this server has lost its data").through(q, former.ID)
 	case s.room == room{}:
 		return because(wait, "waiting for the cluster to tell the size of its database")
 	case !s.room.suffices():

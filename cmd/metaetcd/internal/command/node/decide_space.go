@@ -26,6 +26,7 @@ type databases struct {
 	self     int                  // in statuses, which has that one
 	whole    bool                 // all listed servers are voters that have caught up
 	room     room                 // to defragment our own
+	resting  bool                 // our own has been defragmented within restTime
 }
 
 // decideSpace returns the next step. It is run if there is nothing to do, and wait if our
@@ -44,7 +45,9 @@ func decideSpace(d databases) decision {
 		return because(disarm, "all servers have space again")
 	case full && d.next() < 0:
 		return because(run, "the cluster is full, and a node never compacts").advise("%s", space.Remedy)
-	case d.next() != d.self:
+	case full && d.next() != d.self:
+		return because(run, "the cluster is full; waiting for another node to defragment its server").advise("if that lasts, %s", space.Remedy)
+	case d.next() != d.self, d.resting && !space.HasAlarm(own) && !isMostlyFree(own):
 		return decision{action: run}
 	case !d.room.suffices():
 		return because(wait, "no room to defragment: %s", d.room).advise("free or enlarge the disk")
@@ -82,5 +85,10 @@ func (d databases) isDue(st *pb.StatusResponse) bool {
 	if len(d.statuses) < 3 {
 		return crowded && space.HasAlarm(st)
 	}
-	return crowded || (free > minFree && free > st.DbSize/2)
+	return crowded || isMostlyFree(st)
+}
+
+func isMostlyFree(st *pb.StatusResponse) bool {
+	free := st.DbSize - st.DbSizeInUse
+	return free > minFree && free > st.DbSize/2
 }

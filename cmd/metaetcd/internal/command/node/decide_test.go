@@ -178,6 +178,7 @@ var decideRows = []decideRow{
 	{"joining the founder", none, "x! 1a, *empty, empty", member, "join", ""},
 	{"it needs room", none, "x! 1a, *empty, empty", diskIsFull, "wait!", "has 25 MB free, and needs 165 MB"},
 	{"before it removes anything", none, "*empty, " + others, both(sought, diskIsFull), "wait!", "no room to join"},
+	{"except a learner", none, "*empty, x! 2b 3c 4a?, silent", both(sought, diskIsFull), "remove 4", ""},
 	{"and must know how much", none, "x! 1a, *empty, empty", sizeUnknown, "wait", "size of its database"},
 	{"its former identity goes first", none, "*empty, " + others, sought, "remove 1", ""},
 	{"so does an interrupted join", none, "*empty, x! 2b 3c 4a?, silent", sought, "remove 4", ""},

@@ -22,7 +22,7 @@
 //   - The coordinator that the members record never yields while it has a quorum. The
 //     members are believed only if each has exactly one quorum.
 //   - Nor does it yield while it may regain one, unless the members could adopt another.
-//   - A server joins or is defragmented only if its disk has the room.
+//   - A node joins or defragments only if its disk has the room.
 //   - The servers of a cluster, and those of a host, are defragmented one at a time.
 //   - NOSPACE is disarmed only if every server is below its quota. A node never compacts.
 //   - An action that fails is tried less and less often, and is reported.

@@ -31,6 +31,7 @@ func statusOf(i int, inUse, size int64) *pb.StatusResponse {
 func TestDecideSpace(t *testing.T) {
 	var (
 		usual   = func(*databases) {}
+		resting = func(d *databases) { d.resting = true }
 		lagging = func(d *databases) { d.whole = false }
 		cramped = func(d *databases) { d.room = roomToDefragment(37*megabyte, 4, 25*megabyte) }
 		away    = func(d *databases) { d.statuses[2] = nil }
@@ -51,6 +52,9 @@ func TestDecideSpace(t *testing.T) {
 		{"so does the leader", "*50/160 50/50 50/160", false, usual, run, ""},
 		{"which then hands over", "*50/160 50/50 50/50", false, usual, handOver, ""},
 		{"near the quota, a little is enough", "900/900 *930/960 900/900", false, usual, defragment, ""},
+		{"once an hour", "900/900 *930/960 900/900", false, resting, run, ""},
+		{"unless it is full", "900/900 *930/990 900/900", true, resting, defragment, ""},
+		{"or mostly free", "900/900 *100/960 900/900", false, resting, defragment, ""},
 		{"but not too little", "900/900 *940/960 900/900", false, usual, run, ""},
 		{"nor further from it", "900/900 *800/940 900/900", false, usual, run, ""},
 		{"the disk is full", "50/160 *50/160 50/160", false, cramped, wait, "has 25 MB free, and needs 297 MB"},
@@ -63,7 +67,7 @@ func TestDecideSpace(t *testing.T) {
 		{"until it is full", "*50/1000", true, usual, defragment, ""},
 		{"all have space again", "*960/960 960/960 960/960", true, usual, disarm, ""},
 		{"only the leader's node disarms", "960/960 *960/960 960/960", true, usual, run, ""},
-		{"one is still large", "*900/900 900/900 900/1000", true, usual, run, ""},
+		{"one is still large", "*900/900 900/900 900/1000", true, usual, run, "another node"},
 		{"or may be", "*900/900 900/900 900/900", true, away, run, "member reclaim"},
 		{"nothing is free", "*980/980 980/980 980/980", true, usual, run, "member reclaim"},
 	} {

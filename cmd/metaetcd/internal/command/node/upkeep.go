@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -20,6 +22,10 @@ const (
 	// node that had the turn before the first has begun by the second, and its server is silent.
 	upkeepInterval    = probeTimeout + time.Second
 	defragmentTimeout = 30 * time.Minute
+	// restTime keeps a cluster that lives near its quota from being rewritten after every compaction.
+	restTime = time.Hour
+	// overdueTime is how long a server may be due before that counts as a failure.
+	overdueTime = 2 * restTime
 )
 
 var upkeepPaces = map[action]pace{
@@ -30,10 +36,12 @@ var upkeepPaces = map[action]pace{
 
 // upkeep keeps the database of one server small.
 type upkeep struct {
-	server  *server
-	last    action // of the previous look
-	setback setback
-	journal journal
+	server       *server
+	last         action // of the previous look
+	due          streak
+	defragmented time.Time
+	setback      setback
+	journal      journal
 }
 
 // keepUp looks and acts until ctx ends.
@@ -58,30 +66,51 @@ func (u *upkeep) step(ctx context.Context) {
 		u.last = run
 		return
 	}
+	now.resting = time.Since(u.defragmented) < restTime
 	d := decideSpace(now)
 	confirmed := d.action == u.last
 	u.last = d.action
-	switch own := now.statuses[now.self]; {
+	own := now.statuses[now.self]
+	overdue := u.due.update(now.isDue(own)) > overdueTime
+	switch {
 	case !confirmed:
+		// A copy that is made early in a compaction would keep most of the history.
+		if now.isDue(own) && d.action != run && status.Code(s.settle(ctx)) == codes.DeadlineExceeded {
+			u.last = run
+		}
 		return
 	case d.action == wait:
 		u.setback.note(defragment, errors.New(d.why))
 	case d.action != run:
 		u.last = run
-		err := u.setback.try(d.action, upkeepPaces[d.action], func() error { return s.actOnSpace(ctx, d, own) })
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		d = d.failed(err).advise("if that lasts, check the disk, and %s", space.Remedy)
+		d = u.act(ctx, d, own)
+	case overdue:
+		d = because(run, "cannot defragment: this server has been waiting for its turn for hours").
+			advise("check that the other hosts are up, have room, and run this release")
+		u.setback.note(defragment, errors.New(d.why))
 	case !now.isDue(own):
 		u.setback.end()
 		if space.HasAlarm(own) {
-			s.refreshSize(ctx)
+			_ = s.settle(ctx) // The next look tries again.
 		}
 	}
-	if d.why != "" {
+	if d.why != "" && ctx.Err() == nil {
 		u.journal.note(s.lg, d)
 	}
+}
+
+// act carries out a decision, and returns what is to be said if that fails.
+func (u *upkeep) act(ctx context.Context, d decision, own *pb.StatusResponse) decision {
+	err := u.setback.try(d.action, upkeepPaces[d.action], func() error { return u.server.actOnSpace(ctx, d, own) })
+	switch {
+	case status.Code(err) == codes.PermissionDenied:
+		return d.failed(err).advise("give the node's etcd user the role root")
+	case err != nil:
+		return d.failed(err).advise("check the disk, and etcd's lines in the log")
+	case d.action == defragment:
+		u.defragmented = time.Now()
+	}
+	return decision{action: run}
 }
 
 // lookAtDatabases asks all servers at once. answers reports whether our own has.
@@ -100,14 +129,10 @@ func (s *server) lookAtDatabases(ctx context.Context) (now databases, answers bo
 	return now, own != nil
 }
 
-// refreshSize makes our server commit. It counts the pages that a compaction has freed as
-// used until a few more commits, and a full etcd makes none by itself. A physical
-// compaction ends with one, even if it discards nothing, and fails with ErrCompacted.
-func (s *server) refreshSize(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, s.probeTimeout)
+func (s *server) settle(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, defragmentTimeout)
 	defer cancel()
-	nothing := &pb.CompactionRequest{Revision: -1, Physical: true}
-	_, _ = pb.NewKVClient(s.clients[s.address()].ActiveConnection()).Compact(ctx, nothing)
+	return space.Settle(ctx, pb.NewKVClient(s.clients[s.address()].ActiveConnection()))
 }
 
 func (s *server) actOnSpace(ctx context.Context, d decision, own *pb.StatusResponse) (err error) {
