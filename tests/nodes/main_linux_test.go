@@ -149,7 +149,8 @@ func runAgainInNamespaces(t *testing.T) {
 		defer stop()
 	}
 	cmd := exec.CommandContext(ctx, tier.Tool(t, "unshare"), "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child",
-		self, "-test.v", "-test.run="+only, "-logs="+*logs, "-hold="+*hold, "-patience="+patience.String())
+		self, "-test.v", "-test.run="+only, "-logs="+*logs, "-hold="+*hold, "-patience="+patience.String(),
+		fmt.Sprint("-quota=", *runawayQuota))
 	// The temporary directory is the parent's, so that it goes even if the child is killed.
 	temporary, err := os.MkdirTemp("", "world")
 	require.NoError(t, err)
