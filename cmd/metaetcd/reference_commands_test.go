@@ -27,6 +27,7 @@ var guides = map[string]string{
 	"coordinator":     "runbooks/coordinator-lost.md",
 	"import":          "operations/import.md",
 	"member":          "operations/reshard.md",
+	"member reclaim":  "runbooks/member-full.md",
 	"member replace":  "runbooks/member-lost.md",
 	"node":            "operations/node.md",
 	"node bring-back": "runbooks/wrong-survivor.md",

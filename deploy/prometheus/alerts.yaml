@@ -323,8 +323,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ humanizePercentage $value }} of its space"
           description: >-
-            On a member: check that a process compacts the meta cluster, defragment the servers one
-            by one, or raise --quota-backend-bytes. On the coordinator: check that the etcd user of
+            On a member: check that a process compacts the meta cluster, run `metaetcd member
+            reclaim`, or raise --quota-backend-bytes. On the coordinator: check that the etcd user of
             the processes has the role root, which compaction needs.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdMemberFillsUp

@@ -144,16 +144,22 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 	return p, nil
 }
 
-// keepPast lowers the member revisions of a plan to the ends of the periods that
-// remain readable. Later member revisions may lack their keys.
+// keepPast applies withinPast to a plan.
 func (c *Compactor) keepPast(p plan) {
-	for _, period := range c.Record.State().Past {
-		for i, m := range c.Members {
-			if end, ok := period.End[c.Record.Layout().Number(m.Name)]; ok && period.Last >= p.rev {
-				p.memberRevs[i] = min(p.memberRevs[i], end)
-			}
+	for i, m := range c.Members {
+		p.memberRevs[i] = withinPast(c.Record, m.Name, p.rev, p.memberRevs[i])
+	}
+}
+
+// withinPast lowers a member revision to the ends of the periods that remain readable
+// after a compaction at rev. Later member revisions may lack their keys.
+func withinPast(t format.TopologyRecord, name string, rev, memberRev int64) int64 {
+	for _, period := range t.State().Past {
+		if end, ok := period.End[t.Layout().Number(name)]; ok && period.Last >= rev {
+			memberRev = min(memberRev, end)
 		}
 	}
+	return memberRev
 }
 
 func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, r *pb.CompactionRequest) error {

@@ -41,8 +41,9 @@ type Direct struct {
 	// Its history stays, because a repair may need it.
 	LeftOut map[string]error
 
-	stopper *syncutil.Stopper
-	members []*directMember
+	stopper     *syncutil.Stopper
+	coordinator pb.KVClient // may be nil
+	members     []*directMember
 }
 
 type directMember struct {
@@ -53,9 +54,15 @@ type directMember struct {
 }
 
 // PlanDirect plans a compaction of the members of t's layout, and writes nothing. Each
-// has timeout to respond. Call Close unless it fails.
-func PlanDirect(ctx context.Context, t format.TopologyRecord, members []*directory.Conn, timeout time.Duration) (*Direct, error) {
+// has timeout to respond. The coordinator is nil unless it responds. Call Close unless
+// PlanDirect fails.
+func PlanDirect(
+	ctx context.Context, t format.TopologyRecord, coordinator *directory.Conn, members []*directory.Conn, timeout time.Duration,
+) (*Direct, error) {
 	d := &Direct{LeftOut: map[string]error{}, stopper: syncutil.NewStopper(ctx)}
+	if coordinator != nil {
+		d.coordinator = coordinator.PlainKV()
+	}
 	for i, conn := range members {
 		d.members = append(d.members, &directMember{conn: conn, Member: member.New(member.Config{
 			Index:      i,
@@ -87,7 +94,9 @@ func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time
 		return err
 	})
 
-	// 2. Check that those revisions belong to t, which says what past periods need.
+	// 2. Check that those revisions belong to t, which says what past periods need. A
+	// freeze is no obstacle, because a full member can keep it from ending. If it commits
+	// unseen, a read at the last revision of its period may get ErrCompacted.
 	d.keep(ctx, timeout, func(ctx context.Context, m *directMember) error {
 		has, err := m.conn.Topology(ctx)
 		if err == nil && has.Version() > t.Version() {
@@ -102,7 +111,7 @@ func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time
 	}
 
 	// 3. Look for damage, which no process may have been there to notice.
-	if err := d.keepIntact(ctx, t); err != nil {
+	if err := d.keepIntact(ctx, t, timeout); err != nil {
 		return err
 	}
 
@@ -134,13 +143,15 @@ func (d *Direct) keep(ctx context.Context, timeout time.Duration, step func(cont
 	d.members = slices.DeleteFunc(d.members, func(m *directMember) bool { return d.LeftOut[m.Name] != nil })
 }
 
-// keepIntact judges the members by their own copies of the witnesses.
-func (d *Direct) keepIntact(ctx context.Context, t format.TopologyRecord) error {
+// keepIntact judges the members by all witnesses that are left.
+func (d *Direct) keepIntact(ctx context.Context, t format.TopologyRecord, timeout time.Duration) error {
 	keepers := map[string]pb.KVClient{}
 	for _, m := range d.members {
 		keepers[m.Name] = m.KV
 	}
-	witnesses, err := damage.Gather(ctx, t, nil, keepers)
+	gathering, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	witnesses, err := damage.Gather(gathering, t, d.coordinator, keepers)
 	if err != nil {
 		return err
 	}
@@ -157,10 +168,9 @@ func (d *Direct) keepIntact(ctx context.Context, t format.TopologyRecord) error 
 // Run compacts the members, and returns once their space is free. A member that fails
 // does not keep the others from that.
 func (d *Direct) Run(ctx context.Context) error {
-	if err := d.Record(ctx); err != nil {
-		return err
-	}
-	return syncutil.FanOutAll(len(d.members), func(i int) error { return d.members[i].Compact(ctx, d.members[i].at, true) })
+	unrecorded := d.Record(ctx)
+	err := syncutil.FanOutAll(len(d.members), func(i int) error { return d.members[i].Compact(ctx, d.members[i].at, true) })
+	return errors.Join(unrecorded, err)
 }
 
 // Record raises the compacted revision on every member that has space, because a move
@@ -183,15 +193,4 @@ func (d *Direct) Record(ctx context.Context) error {
 func (d *Direct) Close() {
 	d.stopper.Stop(syncutil.ErrClosed)
 	d.stopper.Wait()
-}
-
-// withinPast lowers a member revision to the ends of the periods that remain readable
-// after a compaction at rev. Later member revisions may lack their keys.
-func withinPast(t format.TopologyRecord, name string, rev, memberRev int64) int64 {
-	for _, period := range t.State().Past {
-		if end, ok := period.End[t.Layout().Number(name)]; ok && period.Last >= rev {
-			memberRev = min(memberRev, end)
-		}
-	}
-	return memberRev
 }

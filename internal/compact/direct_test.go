@@ -1,6 +1,7 @@
 package compact_test
 
 import (
+	"bytes"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
@@ -42,7 +44,7 @@ func runDirect(t *testing.T, test func(*testing.T, *directTest)) {
 }
 
 func (s *directTest) compactDirectly() *compact.Direct {
-	d, err := compact.PlanDirect(s.ctx, s.topology, s.conns, time.Second)
+	d, err := compact.PlanDirect(s.ctx, s.topology, nil, s.conns, time.Second)
 	require.NoError(s.t, err)
 	s.t.Cleanup(d.Close)
 	require.NoError(s.t, d.Run(s.ctx))
@@ -75,6 +77,8 @@ func TestDirectNeedsNoSpace(t *testing.T) {
 				require.Equal(t, s.last, d.Revision)
 				require.ErrorIs(t, s.readAt(0, s.lastWrite(0)-1), rpctypes.ErrCompacted)
 				require.ErrorIs(t, s.readAt(2, s.lastWrite(2)-1), rpctypes.ErrCompacted, "what the last write has replaced is freed")
+				_, err := s.values(s.other, s.first)
+				require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted, "even if nothing has recorded the compaction")
 
 				for _, i := range full {
 					s.Members[i].SetFull(false)
@@ -86,6 +90,35 @@ func TestDirectNeedsNoSpace(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A write is held up on its way to a member, and arrives after a compaction above its stamp.
+func TestDirectLosesNoLateWrite(t *testing.T) {
+	runDirect(t, func(t *testing.T, s *directTest) {
+		gate := &fakemeta.Gate{}
+		slow := s.OpenWithGate(gate)
+		thaw := gate.Freeze(func(req proto.Message) bool {
+			encoded, _ := proto.Marshal(req)
+			return bytes.Contains(encoded, []byte("belated"))
+		})
+		var late int64
+		done := make(chan error)
+		go func() {
+			var err error
+			late, err = s.put(slow, 0, "belated")
+			done <- err
+		}()
+		synctest.Wait()
+		_, err := s.put(s.writer, 1, "prompt")
+		require.NoError(t, err)
+
+		d := s.compactDirectly()
+		thaw()
+		require.NoError(t, <-done)
+		require.Less(t, late, d.Revision)
+		s.requireCompactedAt(s.other, d.Revision, "belated", "prompt", "v3")
+		s.requireCompactedAt(s.Open(), d.Revision, "belated", "prompt", "v3")
+	})
 }
 
 func TestDirectLeavesOutDamageThatNoProcessHasSeen(t *testing.T) {
@@ -121,7 +154,7 @@ func TestDirectKeepsTheEndOfAPeriod(t *testing.T) {
 			_, err := conn.Client.Put(s.ctx, format.KeyTopology, string(next.Encode()))
 			require.NoError(t, err)
 		}
-		_, err := compact.PlanDirect(s.ctx, s.topology, s.conns, time.Second)
+		_, err := compact.PlanDirect(s.ctx, s.topology, nil, s.conns, time.Second)
 		require.ErrorIs(t, err, compact.ErrTopologyChanged)
 
 		s.topology = next

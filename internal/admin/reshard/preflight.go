@@ -239,7 +239,8 @@ func checkMember(ctx context.Context, v *View, m *Member) error {
 	}
 	err := m.Alarms(ctx)
 	if wire.IsFull(err) {
-		return fmt.Errorf("%w: a move writes to every member, so raise its --quota-backend-bytes or free space, and disarm the alarm", err)
+		return fmt.Errorf("%w: a move writes to every member, "+
+			"so run `metaetcd member reclaim`, or raise its --quota-backend-bytes and disarm the alarm", err)
 	}
 	return err
 }

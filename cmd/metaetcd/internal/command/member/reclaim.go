@@ -17,6 +17,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/compact"
@@ -41,7 +43,7 @@ while it is defragmented, and its disk needs room for a copy of its live keys.
 A damaged member keeps its history, which a repair needs.
 
 The exit code is 1 if a member is unavailable or damaged, or if live keys fill
-its quota. The error then says what to change.`,
+its quota or reach its space reserve. The error then says what to change.`,
 		Example: "  metaetcd member reclaim --config metaetcd.yaml",
 		Args:    cobra.NoArgs,
 	}
@@ -59,7 +61,7 @@ its quota. The error then says what to change.`,
 				return err
 			}
 		}
-		r := reclaimer{clusters: clusters, side: cmd.ErrOrStderr()}
+		r := &reclaimer{clusters: clusters, side: cmd.ErrOrStderr()}
 		result, err := r.run(ctx)
 		if len(result.Clusters) > 0 {
 			err = errors.Join(err, output.Print(cmd.OutOrStdout(), result, result.table()))
@@ -81,21 +83,24 @@ type Database struct {
 	Before  int64  `json:"db_size_before"`
 	After   int64  `json:"db_size"`
 	Quota   int64  `json:"quota,omitempty"` // 0 if it has none, or does not report it
-	Full    bool   `json:"full"`            // it still refuses writes
+	Full    bool   `json:"full"`            // it still has the alarm NOSPACE
+
+	crowded   bool // the alarm would soon return
+	inReserve bool
 }
 
 func (r Reclaimed) table() cli.Table {
-	t := cli.Table{Header: []string{"CLUSTER", "BEFORE", "AFTER", "QUOTA", "WRITES"}}
+	t := cli.Table{Header: []string{"CLUSTER", "BEFORE", "AFTER", "QUOTA", "ALARM"}}
 	for _, db := range r.Clusters {
 		quota := "?"
 		if db.Quota > 0 {
 			quota = size(db.Quota)
 		}
-		writes := "accepted"
+		alarm := "none"
 		if db.Full {
-			writes = "refused"
+			alarm = "NOSPACE"
 		}
-		t.Rows = append(t.Rows, []string{db.Cluster, size(db.Before), size(db.After), quota, writes})
+		t.Rows = append(t.Rows, []string{db.Cluster, size(db.Before), size(db.After), quota, alarm})
 	}
 	return t
 }
@@ -106,10 +111,14 @@ func size(bytes int64) string { return humanize.Bytes(uint64(bytes)) }
 type reclaimer struct {
 	clusters *connect.Clusters
 	side     io.Writer // for progress and warnings
+
+	// run sets these.
+	targets []*directory.Conn
+	reserve int // in percent; 0 if there is none, or it is unknown
 }
 
 // run frees what it can. One cluster's failure does not keep it from the others.
-func (r reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
+func (r *reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
 	t, err := survey.Topology(ctx, r.clusters)
 	if err != nil {
 		return result, err
@@ -122,41 +131,60 @@ func (r reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
 	if err != nil {
 		return result, err
 	}
-	plan, err := compact.PlanDirect(ctx, t, members, r.clusters.Timeout())
+	coordinator, _ := r.clusters.Directory().Coordinator(ctx, t) // nil unless the recorded one responds
+	plan, err := compact.PlanDirect(ctx, t, coordinator, members, r.clusters.Timeout())
 	if err != nil {
 		return result, err
 	}
 	defer plan.Close()
 
-	coordinator, _ := r.clusters.Directory().Coordinator(ctx, t) // nil unless the recorded one responds
-	if err := r.compact(ctx, plan, coordinator != nil); err != nil {
-		return result, fmt.Errorf("cannot compact: %w", explainDenial(err))
-	}
-	result.Revision = plan.Revision
-
 	var problems []error
-	for _, conn := range slices.Concat(r.ifFull(ctx, coordinator), members, joining) {
-		cluster := survey.Cluster{Member: conn.Name}
-		db, err := r.shrink(ctx, conn)
-		if db != nil {
-			result.Clusters = append(result.Clusters, *db)
-		}
-		if leftOut := plan.LeftOut[conn.Name]; leftOut != nil {
+	if err := r.compact(ctx, plan, coordinator != nil); err != nil {
+		problems = append(problems, fmt.Errorf("cannot compact: %w", explainDenial(err)))
+	} else {
+		result.Revision = plan.Revision
+	}
+	if coordinator != nil {
+		r.reserve = r.readReserve(ctx)
+	}
+	r.targets = r.fullFirst(ctx, coordinator, slices.Concat(members, joining))
+	for _, conn := range r.targets {
+		cluster, leftOut := survey.Cluster{Member: conn.Name}, plan.LeftOut[conn.Name]
+		if leftOut != nil {
 			problems = append(problems, fmt.Errorf("%s was not compacted: %w", cluster, leftOut))
+		}
+		db, err := r.shrink(ctx, conn)
+		if err == nil {
+			result.Clusters = append(result.Clusters, *db)
+			compacted := result.Revision > 0 && leftOut == nil && !slices.Contains(joining, conn)
+			err = db.shortage(compacted)
 		}
 		if err != nil {
 			problems = append(problems, fmt.Errorf("%s: %w", cluster, explainDenial(err)))
-		} else if db.isCrowded() {
-			problems = append(problems, fmt.Errorf("%s: %s", cluster, db.advice(plan.LeftOut[conn.Name] == nil)))
 		}
 	}
-	if err := cmp.Or(ctx.Err(), errors.Join(append(problems, plan.Record(ctx))...)); err != nil {
+	slices.SortFunc(result.Clusters, func(a, b Database) int { return cmp.Compare(a.Cluster, b.Cluster) })
+	if result.Revision > 0 {
+		problems = append(problems, plan.Record(ctx))
+	}
+	if err := cmp.Or(ctx.Err(), errors.Join(problems...)); err != nil {
 		return result, fmt.Errorf("%w%s", err, runbook.MemberFull.See())
 	}
 	return result, nil
 }
 
-func (r reclaimer) connections(ctx context.Context, t format.TopologyRecord, names []string) (conns []*directory.Conn, err error) {
+// readReserve returns the largest space reserve of the running processes.
+func (r *reclaimer) readReserve(ctx context.Context) (percent int) {
+	processes, _ := roster.Processes(ctx, r.clusters) // Without them, only a piece of advice is lost.
+	for _, p := range processes {
+		if p.Space != nil {
+			percent = max(percent, p.Space.Reserve)
+		}
+	}
+	return percent
+}
+
+func (r *reclaimer) connections(ctx context.Context, t format.TopologyRecord, names []string) (conns []*directory.Conn, err error) {
 	for _, name := range names {
 		conn, err := r.clusters.Directory().Member(ctx, t, name)
 		if err != nil {
@@ -169,31 +197,46 @@ func (r reclaimer) connections(ctx context.Context, t format.TopologyRecord, nam
 
 // compact carries the plan out, as a process of the meta cluster if it can; see
 // compact.Direct. A process would wait for a member that is unavailable.
-func (r reclaimer) compact(ctx context.Context, plan *compact.Direct, hasCoordinator bool) error {
+func (r *reclaimer) compact(ctx context.Context, plan *compact.Direct, hasCoordinator bool) error {
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
 	fmt.Fprintf(r.side, "Compacting up to revision %d.\n", plan.Revision)
-	if hasCoordinator && len(plan.LeftOut) == 0 {
-		if meta, err := r.clusters.Open(ctx, nil); err == nil {
-			defer meta.Close()
-			_, err := meta.Compact(ctx, plan.Revision, clientv3.WithCompactPhysical())
-			if !errors.Is(err, rpctypes.ErrCompacted) { // or else an earlier compaction may be unfinished
-				return err
-			}
-		}
+	if !hasCoordinator || len(plan.LeftOut) > 0 {
+		return plan.Run(ctx)
 	}
-	return plan.Run(ctx)
+	meta, err := r.clusters.Open(ctx, nil)
+	if err != nil {
+		fmt.Fprintln(r.side, "warning: going on without the coordinator:", err)
+		return plan.Run(ctx)
+	}
+	defer meta.Close()
+	_, err = meta.Compact(ctx, plan.Revision, clientv3.WithCompactPhysical())
+	if errors.Is(err, rpctypes.ErrCompacted) { // That earlier compaction may be unfinished.
+		return plan.Run(ctx)
+	}
+	return err
 }
 
-// ifFull returns the coordinator, which may be nil, if it has the alarm NOSPACE.
-// Otherwise defragmenting it would hold up all writes for nothing.
-func (r reclaimer) ifFull(ctx context.Context, coordinator *directory.Conn) []*directory.Conn {
-	ctx, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
-	defer cancel()
-	if coordinator == nil || !errors.Is(coordinator.Alarms(ctx), rpctypes.ErrGRPCNoSpace) {
-		return nil
+// fullFirst returns the clusters that have the alarm NOSPACE, and then the other members.
+// The coordinator may be nil.
+func (r *reclaimer) fullFirst(ctx context.Context, coordinator *directory.Conn, members []*directory.Conn) []*directory.Conn {
+	isFull := func(conn *directory.Conn) bool {
+		ctx, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
+		defer cancel()
+		return space.IsRefusal(conn.Alarms(ctx))
 	}
-	return []*directory.Conn{coordinator}
+	var full, others []*directory.Conn
+	if coordinator != nil && isFull(coordinator) {
+		full = append(full, coordinator)
+	}
+	for _, conn := range members {
+		if isFull(conn) {
+			full = append(full, conn)
+		} else {
+			others = append(others, conn)
+		}
+	}
+	return append(full, others...)
 }
 
 func explainDenial(err error) error {

@@ -5,15 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math"
+	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file has what `metaetcd member reclaim` does with one cluster after the compaction.
@@ -21,7 +29,7 @@ import (
 // shrink defragments a cluster's servers in turn, and disarms its alarm unless a file is
 // still over its quota. It stops at a server that fails, since the next would probably
 // fail alike, and two failed servers can cost the quorum.
-func (r reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database, error) {
+func (r *reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database, error) {
 	cluster := survey.Cluster{Member: conn.Name}
 	voters, err := r.voters(ctx, conn)
 	if err != nil {
@@ -32,10 +40,9 @@ func (r reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database,
 			return nil, err
 		}
 	}
-	fmt.Fprintf(r.side, "Defragmenting %s.\n", cluster)
 	db := &Database{Cluster: cluster.Name()}
 	for _, server := range voters {
-		after, err := defragment(ctx, server)
+		after, err := r.defragment(ctx, server)
 		if err != nil {
 			return nil, err
 		}
@@ -45,6 +52,8 @@ func (r reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database,
 			db.Quota = min(cmp.Or(db.Quota, math.MaxInt64), quota)
 			db.Full = db.Full || after.DbSize >= quota
 		}
+		db.crowded = db.crowded || !space.Fits(after)
+		db.inReserve = db.inReserve || (conn.Name != "" && member.SpaceLevelOf(after, r.reserve) > member.SpaceAvailable)
 	}
 	if db.Full {
 		return db, nil
@@ -62,16 +71,16 @@ func (r reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database,
 	return db, nil
 }
 
-// voters returns the servers that can be defragmented, and warns of the others.
-func (r reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []wire.Reply[wire.Report], err error) {
+// voters returns the servers that can be defragmented, the leader last, and warns of the others.
+func (r *reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []wire.Reply[wire.Report], err error) {
+	servers := r.awaitIdle(ctx, conn, r.side)
 	ctx, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
 	defer cancel()
 	header, err := conn.Probe(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("cannot defragment it: %w", err)
 	}
-	// A server that its node is defragmenting just now is worth the wait.
-	for _, server := range conn.Survey(ctx, r.clusters.Timeout()) {
+	for _, server := range servers {
 		var why string
 		switch st := server.Value.Status; {
 		case server.Err != nil:
@@ -82,8 +91,11 @@ func (r reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []w
 			why = "it belongs to another etcd cluster"
 		case !server.Value.Votes():
 			why = "it is a learner, or has no leader"
-		default:
+		case st.Leader == st.Header.GetMemberId():
 			voters = append(voters, server)
+			continue
+		default:
+			voters = slices.Insert(voters, 0, server)
 			continue
 		}
 		fmt.Fprintf(r.side, "warning: %s: skipped %s (%s); if the alarm returns with that server, run this command again\n",
@@ -93,6 +105,28 @@ func (r reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []w
 		return nil, errors.New("none of its servers can be defragmented")
 	}
 	return voters, nil
+}
+
+// awaitIdle surveys a cluster once none of its servers is connected but silent, as one is
+// while its node defragments it. The compaction makes the nodes do that.
+func (r *reclaimer) awaitIdle(ctx context.Context, conn *directory.Conn, progress io.Writer) []wire.Reply[wire.Report] {
+	isBusy := func(s wire.Reply[wire.Report]) bool {
+		return status.Code(s.Err) == codes.DeadlineExceeded && s.Conn != nil && s.Conn.GetState() == connectivity.Ready
+	}
+	announced := ""
+	for deadline := time.Now().Add(rewriteTimeout); ; {
+		asking, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
+		servers := conn.Survey(asking, wire.Patiently)
+		cancel()
+		i := slices.IndexFunc(servers, isBusy)
+		if i < 0 || ctx.Err() != nil || time.Now().After(deadline) {
+			return servers
+		}
+		if announced != servers[i].Endpoint {
+			announced = servers[i].Endpoint
+			fmt.Fprintf(progress, "Waiting for %s, which is busy.\n", announced)
+		}
+	}
 }
 
 // compactCoordinator discards the coordinator's history, which nothing needs.
@@ -106,35 +140,56 @@ func compactCoordinator(ctx context.Context, conn *directory.Conn, rev int64) er
 	return err
 }
 
-// defragment returns the server's status afterwards.
-func defragment(ctx context.Context, server wire.Reply[wire.Report]) (*pb.StatusResponse, error) {
+// defragment defragments a server if that is worth its stall, and returns its status afterwards.
+func (r *reclaimer) defragment(ctx context.Context, server wire.Reply[wire.Report]) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
+	// The compaction has waited only for the server that took the call.
+	if err := space.Settle(ctx, pb.NewKVClient(server.Conn)); err != nil {
+		return nil, fmt.Errorf("cannot defragment %s: %w", server.Endpoint, rpctypes.Error(err))
+	}
+	_ = syncutil.FanOutAll(len(r.targets), func(i int) error { // The servers of other clusters may share its disk.
+		r.awaitIdle(ctx, r.targets[i], io.Discard)
+		return nil
+	})
 	maintenance := pb.NewMaintenanceClient(server.Conn)
-	_, err := maintenance.Defragment(ctx, &pb.DefragmentRequest{})
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCPermissionDenied):
-		return nil, rpctypes.ErrPermissionDenied
-	case err != nil:
-		return nil, fmt.Errorf("cannot defragment %s: %w; check that its disk has room for a copy of up to %s",
-			server.Endpoint, wire.Plain(err), size(server.Value.Status.DbSizeInUse))
+	st, err := maintenance.Status(ctx, &pb.StatusRequest{})
+	if err != nil || !r.isWorthIt(st) {
+		return st, err
+	}
+	fmt.Fprintf(r.side, "Defragmenting %s.\n", server.Endpoint)
+	if _, err := maintenance.Defragment(ctx, &pb.DefragmentRequest{}); err != nil {
+		return nil, fmt.Errorf("cannot defragment %s: %w; check that its disk has room for a copy of %s",
+			server.Endpoint, rpctypes.Error(err), size(st.DbSizeInUse))
 	}
 	return maintenance.Status(ctx, &pb.StatusRequest{})
 }
 
-// isCrowded reports whether the cluster is full, or soon will be again.
-func (db *Database) isCrowded() bool {
-	return db.Full || !space.Fits(&pb.StatusResponse{DbSize: db.After, DbSizeQuota: db.Quota})
+// isWorthIt reports whether a tenth of a server's file is free, or it is short of space.
+// Pages that are half empty count as in use, so it may shrink even if none are free.
+func (r *reclaimer) isWorthIt(st *pb.StatusResponse) bool {
+	if wire.Quota(st) == 0 && space.HasAlarm(st) {
+		return true
+	}
+	return st.DbSize-st.DbSizeInUse >= st.DbSize/10 || !space.Fits(st) || member.SpaceLevelOf(st, r.reserve) > member.SpaceAvailable
 }
 
-// advice says how to give a crowded cluster half as much again as it holds.
-func (db *Database) advice(compacted bool) string {
+// shortage says what to change if the cluster still refuses writes, or soon will again. The
+// quota that it advises is half as much again as the cluster holds.
+func (db *Database) shortage(compacted bool) error {
 	const mebibyte = 1 << 20
-	quota := (db.After*3/2/mebibyte + 1) * mebibyte
+	raise := fmt.Sprintf("give it `etcd-flags: {quota-backend-bytes: %d}` in the file on every host "+
+		"(without nodes, give etcd that flag), restart its servers one at a time, and run `metaetcd member reclaim` again",
+		(db.After*3/2/mebibyte+1)*mebibyte)
 	contents := "live keys"
 	if !compacted {
 		contents = "keys and their history"
 	}
-	return fmt.Sprintf("%s fill its quota: give it `etcd-flags: {quota-backend-bytes: %d}` in the file on every host "+
-		"(without nodes, give etcd that flag), restart its servers one at a time, and run `metaetcd member reclaim` again", contents, quota)
+	switch {
+	case db.Full || db.crowded:
+		return fmt.Errorf("%s fill its quota: %s", contents, raise)
+	case db.inReserve:
+		return fmt.Errorf("%s reach its space reserve, so it refuses new keys: delete some, or %s", contents, raise)
+	}
+	return nil
 }
