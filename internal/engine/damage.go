@@ -40,6 +40,9 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 		if err != nil {
 			return err
 		}
+		for _, name := range id.Names { // not earlier: the checks must know all witnesses
+			e.clusters[name].CheckAhead() //nolint:contextcheck // it may outlast the call
+		}
 	}
 	for i, number := range id.Numbers {
 		e.guards = append(e.guards, monitor.Guard(number))

@@ -18,6 +18,9 @@ import (
 // The first engine learns them only by opening the topology.
 func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 	e.clusters[coordinatorName] = e.coordinator().Only(topology.CoordinatorOf(id.Record))
+	if e.Process.Now() == nil {
+		e.coordinator().CheckAhead() //nolint:contextcheck // it may outlast the call
+	}
 	return e.guard(ctx, id)
 }
 

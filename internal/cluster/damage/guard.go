@@ -249,8 +249,7 @@ func (g *Guard) memory() Witness {
 
 // passed returns positions that the member had passed before the call. The exact ones
 // come first, because they are the better evidence to keep.
-func (g *Guard) passed(ctx context.Context) []Position {
-	g.monitor.refresh(ctx)
+func (g *Guard) passed() []Position {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	least := Position{Revision: max(g.seen.Revision, g.reached.Load()), Epoch: g.seen.Epoch, Highest: g.seen.Highest}

@@ -41,9 +41,12 @@ func (id identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 // records are those that every member has, apart from its topology and its slots.
 var records = []string{format.KeyFence, format.KeyClock, format.KeyCompacted, format.KeyLock}
 
+// Prepare implements wire.Examiner.
+func (id identity) Prepare(ctx context.Context) { id.guard.monitor.refresh(ctx) }
+
 // Examine implements wire.Examiner.
 func (id identity) Examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
-	return id.guard.examine(ctx, read)
+	return id.guard.compare(ctx, read)
 }
 
 // Examine fails unless the member has its records and has not gone back. If it has,
@@ -61,8 +64,14 @@ func (g *Guard) Examine(ctx context.Context) error {
 
 // examine refuses a server whose records are missing, malformed or behind.
 func (g *Guard) examine(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
+	g.monitor.refresh(ctx)
+	return g.compare(ctx, read)
+}
+
+// compare is examine for a caller that has just refreshed the witnesses.
+func (g *Guard) compare(ctx context.Context, read wire.ReadKey) (*wire.RefusedError, error) {
 	// Take the positions before the reads. The member moves on meanwhile.
-	passed := g.passed(ctx)
+	passed := g.passed()
 	found, err := readRecords(ctx, read, 0, records...)
 	if err != nil {
 		return nil, err

@@ -51,6 +51,7 @@ func (c *Conn) Member() topology.Member {
 		Name:        c.Name,
 		KV:          c.PlainKV(),
 		Only:        func(id wire.Identity) pb.KVClient { return c.Only(id).PlainKV() },
+		CheckAhead:  func(id wire.Identity) { c.Only(id).CheckAhead() },
 		Version:     c.Version,
 		CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, c.Client) },
 	}

@@ -52,6 +52,8 @@ const memberWait = 3 * time.Second
 // has all of those records.
 func (o *opener) inspect(ctx context.Context) (*view, error) {
 	v := &view{members: make([]memberView, len(o.members))}
+	supported, stop := o.checkSupportAhead(ctx)
+	defer stop()
 	var err error
 	if v.coordinator, err = o.inspectCoordinator(ctx); err != nil {
 		return nil, err
@@ -59,12 +61,12 @@ func (o *opener) inspect(ctx context.Context) (*view, error) {
 	if err := o.checkCoordinatorCopy(ctx, v); err != nil {
 		return nil, err
 	}
-	return v, o.inspectMembers(ctx, v)
+	return v, o.inspectMembers(ctx, v, supported)
 }
 
 // inspectMembers adds the members to a view. Those that do not respond are
 // marked as missing, if that is allowed.
-func (o *opener) inspectMembers(ctx context.Context, v *view) error {
+func (o *opener) inspectMembers(ctx context.Context, v *view, supported supportCheck) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var asked sync.WaitGroup
 	defer asked.Wait()
@@ -78,6 +80,10 @@ func (o *opener) inspectMembers(ctx context.Context, v *view) error {
 	for i, m := range o.members {
 		v.members[i].missing = fmt.Errorf("metaetcd: member %s: %w", m.Name, context.DeadlineExceeded)
 		asked.Go(func() {
+			if err := supported(ctx, i); err != nil {
+				results <- result{member: i, err: err}
+				return
+			}
 			view, err := o.identifyMember(ctx, m, v.coordinator.Cluster)
 			results <- result{i, view, err}
 		})
@@ -130,11 +136,6 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 	id := Identity{ClusterID: cmp.Or(o.serving, served), Name: m.Name}
 	if o.record != nil {
 		id = IdentityByName(*o.record, m.Name)
-	}
-	if o.serving == 0 {
-		if err := requireSupported(ctx, m); err != nil {
-			return view, err
-		}
 	}
 	switch {
 	case o.importing: // examine has restricted m.KV, or will

@@ -89,6 +89,8 @@ type Member struct {
 	// Only returns a KV that reaches only the servers with an identity, or any
 	// server for nil. If Only is nil, KV takes its place.
 	Only func(wire.Identity) pb.KVClient
+	// CheckAhead is wire.Servers.CheckAhead for an identity. It may be nil.
+	CheckAhead func(wire.Identity)
 
 	Version     Version                     // nil skips the check
 	CheckDirect func(context.Context) error // see wire.CheckDirect; nil skips it
@@ -266,6 +268,9 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 	err := syncutil.FanOut(ctx, len(v.members), func(ctx context.Context, i int) error {
 		if v.members[i].topo == nil || o.skipScan {
 			return nil
+		}
+		if m := o.members[i]; m.CheckAhead != nil {
+			m.CheckAhead(IdentityByName(o.want, m.Name))
 		}
 		inOther := -1
 		if other != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -50,6 +51,39 @@ func requireSupported(ctx context.Context, m Member) error {
 		return &Error{Kind: ErrConfig, Member: m.Name, Got: err.Error()}
 	}
 	return nil
+}
+
+// supportCheck is requireSupported for a member of an opener.
+type supportCheck func(ctx context.Context, member int) error
+
+// checkSupportAhead starts requireSupported for all members, so that they connect
+// and respond while the coordinator is inspected. That may take long, so the
+// result repeats a check that has failed meanwhile. A serving process checks a
+// member's version only after its identity; see identifyMember.
+func (o *opener) checkSupportAhead(ctx context.Context) (_ supportCheck, stop func()) {
+	if o.serving != 0 {
+		return func(context.Context, int) error { return nil }, func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var checking sync.WaitGroup
+	results := make([]chan error, len(o.members))
+	for i, m := range o.members {
+		results[i] = make(chan error, 1)
+		checking.Go(func() { results[i] <- requireSupported(ctx, m) })
+	}
+	check := func(ctx context.Context, i int) error {
+		defer context.AfterFunc(ctx, cancel)()
+		finished := len(results[i]) > 0
+		err := <-results[i]
+		if err != nil && finished {
+			return requireSupported(ctx, o.members[i])
+		}
+		return err
+	}
+	return check, func() {
+		cancel()
+		checking.Wait()
+	}
 }
 
 // requireVersion rejects an etcd cluster that is too old. member is empty for

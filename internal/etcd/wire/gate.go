@@ -140,7 +140,7 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	// gRPC picks the connection of a probe too, and may pick a hung server.
+	// A probe may have to log in first, for which gRPC may pick a hung server.
 	v, err := HedgedRequest[*verdict]{
 		Timer:       &g.latency,
 		IsTransient: IsTransient,
@@ -164,48 +164,49 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 // have closed, or its server may not accept the client's token.
 var errUnchecked = errors.New("metaetcd: a server could not be identified")
 
-// check probes until gRPC has picked the connection. The first probe there is
+// check probes a connection until it has a verdict. The first probe is
 // serializable, because the right server may have no leader.
 func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdict, error) {
-	serializable := true
-	for range maxServerTries {
+	for try := range maxServerTries {
 		if v := l.verdict.Load(); v != nil {
 			return v, nil
 		}
-		switch asked, err := g.probe(ctx, via, serializable); {
-		case err != nil && (asked == l || asked == nil || ctx.Err() != nil):
+		if err := g.probe(ctx, via, l, try == 0); err != nil {
 			return nil, err
-		case asked == l:
-			serializable = false
 		}
-	}
-	if v := l.verdict.Load(); v != nil {
-		return v, nil
 	}
 	return nil, errUnchecked
 }
 
-// probe asks a server for its identity, and records the verdict on the
-// connection, which it returns. A serializable probe refuses no server, because
-// the right one may lag.
-func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable bool) (*link, error) {
+// probe asks the server of a connection for its identity, and records the verdict.
+// If only is nil, gRPC picks the connection. A serializable probe refuses no
+// server, because the right one may lag.
+func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, only *link, serializable bool) error {
 	switch {
 	case serializable: // It needs no leader, even if the call that waits for it does.
 		ctx = withoutRequireLeader(ctx)
 	case len(g.cli.Endpoints()) > 1: // A server that is cut off would keep the probe waiting.
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
-	req, a := g.id.Probe(), &admission{gate: g}
+	var preparing sync.WaitGroup
+	defer preparing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	examiner, examines := g.id.(Examiner)
+	if examines {
+		preparing.Go(func() { examiner.Prepare(ctx) })
+	}
+	req := g.id.Probe()
 	req.Serializable = serializable
-	resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
-	l := a.link.Load()
+	resp, l, err := g.readOn(ctx, via, only, req)
 	if err != nil || l == nil {
-		return l, err
+		return err
 	}
 	wrong := g.id.Check(resp)
-	if examiner, ok := g.id.(Examiner); ok && wrong == nil {
+	if examines && wrong == nil {
+		preparing.Wait()
 		if wrong, err = examiner.Examine(ctx, g.readerOn(via, l, serializable)); err != nil {
-			return l, err
+			return err
 		}
 	}
 	switch {
@@ -215,23 +216,49 @@ func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, serializable boo
 		wrong.Endpoint = endpointAt(g.cli, l.authority)
 		g.refuse(l, wrong)
 	}
-	return l, nil
+	return nil
 }
 
 // readerOn returns a ReadKey that uses only one of via's connections. A read-only
 // transaction would do instead, but some old servers panic if that is canceled.
 func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKey {
 	return func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error) {
-		req := &pb.RangeRequest{Key: key, Revision: rev, Serializable: serializable}
-		for range maxPicks {
-			a := &admission{gate: g, only: l}
-			resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
-			if picked := a.link.Load(); picked == nil || picked == l {
-				return resp, err
-			}
+		resp, _, err := g.readOn(ctx, via, l, &pb.RangeRequest{Key: key, Revision: rev, Serializable: serializable})
+		if errors.Is(err, errUnchecked) {
+			err = status.Error(codes.Unavailable, err.Error())
 		}
-		return nil, status.Error(codes.Unavailable, errUnchecked.Error())
+		return resp, err
 	}
+}
+
+// readOn sends an unchecked read over one of via's connections, or over any if only
+// is nil, and returns that connection. A wrong pick by gRPC costs no round trip.
+func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req *pb.RangeRequest) (*pb.RangeResponse, *link, error) {
+	for range maxPicks * len(g.cli.Endpoints()) {
+		a := &admission{gate: g, only: only}
+		resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
+		if picked := a.link.Load(); picked == nil || picked == only || only == nil {
+			return resp, picked, err
+		}
+	}
+	return nil, nil, errUnchecked
+}
+
+// readyLinks returns the connections that gRPC picks from. It sends nothing.
+func (g *gate) readyLinks(ctx context.Context, via *grpc.ClientConn) map[*link]struct{} {
+	ready := map[*link]struct{}{}
+	servers := len(g.cli.Endpoints())
+	const turns = 4 // of the round robin, in which other calls take picks too
+	for pick := 0; pick < turns*servers && len(ready) < servers; pick++ {
+		a := &admission{gate: g, only: &link{}} // matches no connection
+		_, _ = pb.NewKVClient(via).Range(ctx, g.id.Probe(), grpc.PerRPCCredentials(a))
+		l := a.link.Load()
+		if l == nil {
+			break
+		}
+		ready[l] = struct{}{}
+	}
+	return ready
 }
 
 func (g *gate) accept(l *link, clusterID uint64) {

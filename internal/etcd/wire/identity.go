@@ -30,6 +30,8 @@ type Identity interface {
 // Examiner is an Identity that one read cannot establish.
 type Examiner interface {
 	Identity
+	// Prepare fetches what Examine needs from elsewhere, while the probe is in flight.
+	Prepare(ctx context.Context)
 	// Examine continues Check for a server that has passed it. It fails only with
 	// an error of read.
 	Examine(ctx context.Context, read ReadKey) (*RefusedError, error)
@@ -96,9 +98,29 @@ func (s *Servers) Recheck(ctx context.Context) {
 	defer cancel()
 	var asking sync.WaitGroup
 	for range s.cli.Endpoints() {
-		asking.Go(func() { _, _ = s.gate.probe(ctx, s.cli.ActiveConnection(), false) })
+		asking.Go(func() { _ = s.gate.probe(ctx, s.cli.ActiveConnection(), nil, false) })
 	}
 	asking.Wait()
+}
+
+// CheckAhead begins to check all established connections at once. Otherwise each of
+// a series of requests would wait for the check of the next server. It only saves
+// time: no request uses a connection before its verdict. s must come from NewServers
+// and Only.
+func (s *Servers) CheckAhead() {
+	if !s.several() {
+		return
+	}
+	s.stopper.Spawn(func() {
+		ctx, cancel := context.WithTimeout(s.stopper.Context(), searchTimeout)
+		defer cancel()
+		via := s.cli.ActiveConnection()
+		var checking sync.WaitGroup
+		for l := range s.gate.readyLinks(ctx, via) {
+			checking.Go(func() { _, _ = s.gate.verdictOn(ctx, via, l) })
+		}
+		checking.Wait()
+	})
 }
 
 // Forget has every admitted connection checked again before its next call. s must

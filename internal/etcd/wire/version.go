@@ -113,6 +113,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 		}
 		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
 	}
+	s.cli.ActiveConnection().Connect() // for the requests that follow; Survey has its own
 	reported = map[string]string{}
 	for _, r := range s.Survey(ctx, Briefly) {
 		if r.Err != nil {
