@@ -12,9 +12,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -55,6 +57,8 @@ type Tree struct {
 	// sees the files, through an overlay, below virtual: a path that does not
 	// exist and is the same in every run. A warm build then only links.
 	virtual string
+
+	checkout string // the root of today's files
 }
 
 // Export writes the files of a commit into a temporary directory. The git
@@ -67,7 +71,8 @@ func Export(tb testing.TB, c Commit) *Tree {
 	}
 	root := strings.TrimSpace(string(output(tb, exec.CommandContext(tb.Context(), "git", "rev-parse", "--show-toplevel"))))
 	archive := output(tb, exec.CommandContext(tb.Context(), "git", "-C", root, "archive", "--format=tar", string(c)))
-	tree := &Tree{Dir: tb.TempDir(), virtual: filepath.Join(filepath.VolumeName(root)+string(filepath.Separator), "metaetcd-release-"+c.String())}
+	virtual := filepath.Join(filepath.VolumeName(root)+string(filepath.Separator), "metaetcd-release-"+c.String())
+	tree := &Tree{Dir: tb.TempDir(), virtual: virtual, checkout: root}
 	extract(tb, tar.NewReader(bytes.NewReader(archive)), tree.Dir)
 	return tree
 }
@@ -100,23 +105,60 @@ func (t *Tree) build(tb testing.TB, pkg string) string {
 // workspace. Name packages by their import paths.
 func (t *Tree) Go(tb testing.TB, verb string, args ...string) *exec.Cmd {
 	tb.Helper()
-	overlay := struct{ Replace map[string]string }{map[string]string{}}
-	require.NoError(tb, fs.WalkDir(os.DirFS(t.Dir), ".", func(name string, entry fs.DirEntry, err error) error {
+	files := overlay{}
+	for _, name := range filesBelow(tb, t.Dir, ".") {
+		files[filepath.Join(t.virtual, name)] = filepath.Join(t.Dir, name)
+	}
+	cmd := files.command(tb, verb, args)
+	cmd.Dir = tb.TempDir()
+	cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(t.virtual, "go.work"))
+	return cmd
+}
+
+// GoOnToday returns a go command for the top packages of some of the tree's modules,
+// such as "kube". They get today's library and dependencies, as in a program that
+// has upgraded only the library.
+func (t *Tree) GoOnToday(tb testing.TB, modules []string, verb string, flags ...string) *exec.Cmd {
+	tb.Helper()
+	files, args := overlay{}, slices.Clone(flags)
+	for _, module := range modules {
+		for _, name := range filesBelow(tb, t.checkout, module) {
+			files[filepath.Join(t.checkout, name)] = ""
+		}
+		for _, name := range filesBelow(tb, t.Dir, module) {
+			files[filepath.Join(t.checkout, name)] = filepath.Join(t.Dir, name)
+		}
+		args = append(args, "./"+module)
+	}
+	maps.DeleteFunc(files, func(path, _ string) bool { return filepath.Ext(path) != ".go" })
+	cmd := files.command(tb, verb, args)
+	cmd.Dir = t.checkout
+	return cmd
+}
+
+// overlay maps the paths that the go command sees to the files that it reads
+// instead. An empty value hides a file.
+type overlay map[string]string
+
+func (o overlay) command(tb testing.TB, verb string, args []string) *exec.Cmd {
+	tb.Helper()
+	encoded, err := json.Marshal(struct{ Replace overlay }{o})
+	require.NoError(tb, err)
+	file := filepath.Join(tb.TempDir(), "overlay.json")
+	require.NoError(tb, os.WriteFile(file, encoded, 0o600))
+	return exec.CommandContext(tb.Context(), "go", append([]string{verb, "-overlay", file}, args...)...)
+}
+
+// filesBelow returns the files in a directory of root, as paths from root.
+func filesBelow(tb testing.TB, root, dir string) (names []string) {
+	tb.Helper()
+	require.NoError(tb, fs.WalkDir(os.DirFS(root), dir, func(name string, entry fs.DirEntry, err error) error {
 		if err == nil && !entry.IsDir() {
-			overlay.Replace[filepath.Join(t.virtual, name)] = filepath.Join(t.Dir, name)
+			names = append(names, name)
 		}
 		return err
 	}))
-	encoded, err := json.Marshal(overlay)
-	require.NoError(tb, err)
-	dir := tb.TempDir()
-	file := filepath.Join(dir, "overlay.json")
-	require.NoError(tb, os.WriteFile(file, encoded, 0o600))
-
-	cmd := exec.CommandContext(tb.Context(), "go", append([]string{verb, "-overlay", file}, args...)...)
-	cmd.Dir = dir
-	cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(t.virtual, "go.work"))
-	return cmd
+	return names
 }
 
 // extract writes the regular files of an archive below dir.

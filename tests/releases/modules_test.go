@@ -1,0 +1,42 @@
+package releases_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// A program may upgrade the library and keep its other modules. These are the ones
+// that each release has.
+var releasedModules = map[release.Commit][]string{
+	release.First:  {"metaetcdtest"},
+	release.Second: {"metaetcdtest"},
+	release.Third:  {"metaetcdtest", "kube"},
+	release.Fourth: {"metaetcdtest", "kube"},
+	release.Fifth:  {"metaetcdtest", "kube"},
+	release.Sixth:  {"metaetcdtest", "kube"},
+}
+
+func TestReleasedModulesCompile(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for commit, modules := range releasedModules {
+		t.Run(commit.String(), func(t *testing.T) {
+			succeeds(t, release.Export(t, commit).GoOnToday(t, modules, "build"))
+		})
+	}
+}
+
+// The released modules pass their own tests on today's library.
+func TestReleasedModulesRun(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	for commit, modules := range releasedModules {
+		t.Run(commit.String(), func(t *testing.T) {
+			cmd := release.Export(t, commit).GoOnToday(t, modules, "test", "-v", "-vet=off", "-count=1")
+			cmd.Env = append(cmd.Environ(), "METAETCD_TIER=")
+			require.Contains(t, succeeds(t, cmd), "--- PASS")
+		})
+	}
+}
