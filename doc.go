@@ -61,7 +61,10 @@
 //	}
 //	defer c.Close()
 //
-// Then use it like any etcd client:
+// To add a password, a tls.Config or gRPC options from memory, call [ReadConfig]
+// or [ParseConfig], change the result, and pass it to [ConnectConfig].
+//
+// Then use the client like any etcd client:
 //
 //	put, err := c.Put(ctx, "/jobs/1", "new")
 //	list, err := c.Get(ctx, "/jobs/", clientv3.WithPrefix())

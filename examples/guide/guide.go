@@ -4,6 +4,7 @@ package guide
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -38,6 +39,16 @@ func Open(ctx context.Context, path string, log *zap.Logger, metrics prometheus.
 		cfg.Logger = log
 		cfg.Metrics = metrics
 	})
+}
+
+// OpenWithSecrets connects with credentials that are in no file.
+func OpenWithSecrets(ctx context.Context, path string, certificates *tls.Config, password string) (*metaetcd.Client, error) {
+	cfg, err := metaetcd.ReadConfig(path)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Credentials = metaetcd.Credentials{TLS: certificates, Username: "metaetcd", Password: password}
+	return metaetcd.ConnectConfig(ctx, cfg)
 }
 
 // Publish writes a report while it holds a lock.

@@ -60,6 +60,15 @@ func TestGreetAndOpen(t *testing.T) {
 	require.NotEmpty(t, families)
 }
 
+func TestOpenWithSecrets(t *testing.T) {
+	tier.Set(t, tier.CI)
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithSecurity(), metaetcdtest.WithUnsafeNoFsync())
+	c, err := OpenWithSecrets(t.Context(), cluster.ConfigFile(t), cluster.Coordinator.TLS(), "secret")
+	require.NoError(t, err)
+	defer c.Close()
+	require.Equal(t, "metaetcd", c.CoordinatorClient().Username)
+}
+
 func TestPublishNoticesALostLock(t *testing.T) {
 	c := connect(t, newCluster(t), KeepAnHour)
 	require.ErrorContains(t, Publish(t.Context(), c, func() string {

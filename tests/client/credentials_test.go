@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc"
@@ -71,9 +72,11 @@ password-file: password`)
 	failures := func() *observer.ObservedLogs { return logs.FilterMessageSnippet("cannot reload") }
 
 	t.Chdir(t.TempDir())
-	write("password", "xyzzy")
 	_, err = member.DirectClient(t).UserChangePassword(t.Context(), "metaetcd", "xyzzy")
 	require.NoError(t, err)
+	_, err = c.Get(within(t, waitTimeout), "/", clientv3.WithPrefix())
+	require.ErrorIs(t, err, rpctypes.ErrAuthFailed)
+	write("password", "xyzzy")
 	reconnect()
 	require.Zero(t, failures().Len())
 
