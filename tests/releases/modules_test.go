@@ -20,11 +20,12 @@ var releasedModules = map[release.Commit][]string{
 	release.Sixth:  {"metaetcdtest", "kube"},
 }
 
+// Earlier releases use no internal name that 0.5 does not.
 func TestReleasedModulesCompile(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for commit, modules := range releasedModules {
+	for _, commit := range []release.Commit{release.Fifth, release.Sixth} {
 		t.Run(commit.String(), func(t *testing.T) {
-			succeeds(t, release.Export(t, commit).GoOnToday(t, modules, "build"))
+			succeeds(t, release.Export(t, commit).GoOnToday(t, releasedModules[commit], "build"))
 		})
 	}
 }
@@ -34,7 +35,7 @@ func TestReleasedModulesRun(t *testing.T) {
 	tier.Set(t, tier.Releases)
 	for commit, modules := range releasedModules {
 		t.Run(commit.String(), func(t *testing.T) {
-			cmd := release.Export(t, commit).GoOnToday(t, modules, "test", "-v", "-vet=off", "-count=1")
+			cmd := release.Export(t, commit).GoOnToday(t, modules, "test", "-v", "-vet=off", "-count=1", "-ldflags=-s -w")
 			cmd.Env = append(cmd.Environ(), "METAETCD_TIER=")
 			require.Contains(t, succeeds(t, cmd), "--- PASS")
 		})
