@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -173,6 +174,36 @@ func TestReclaimGoesOnBesideALostAndADamagedMember(t *testing.T) {
 	resp, err := s.Client(t).Get(bounded(t), deleted)
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
+}
+
+// A move has stopped before its switch, or after it. A watch runs throughout.
+func TestReclaimDuringAMove(t *testing.T) {
+	tier.Set(t, tier.Long)
+	t.Parallel()
+	for stage, stopsAt := range map[string]func([]*pb.RequestOp) bool{"copying": commits, "purging": purges} {
+		t.Run(stage, func(t *testing.T) {
+			w := newMoving(t)
+			cli := w.cluster.Client(t)
+			w.hold(t, cli, installs, w.reshard(t, cli))() // which begins the move
+			w.hold(t, cli, stopsAt, w.reshard(t, cli))()
+			before, err := cli.Get(bounded(t), "/k/", clientv3.WithPrefix())
+			require.NoError(t, err)
+			events := cli.Watch(bounded(t), "/", clientv3.WithPrefix(), clientv3.WithRev(before.Header.Revision+1))
+
+			w.cluster.Coordinator.Stop()
+			succeed(t, w.with("member", "reclaim")...)
+			w.cluster.Coordinator.Start()
+			succeed(t, w.with("reshard", "continue")...)
+
+			after, err := w.cluster.Client(t).Get(bounded(t), "/k/", clientv3.WithPrefix())
+			require.NoError(t, err)
+			require.Equal(t, fmt.Sprint(before.Kvs), fmt.Sprint(after.Kvs))
+			_, err = cli.Put(bounded(t), "/later", "v")
+			require.NoError(t, err)
+			require.Len(t, (<-events).Events, 1)
+			succeed(t, w.with("check")...)
+		})
+	}
 }
 
 // With TLS, users, a distant home, and one server of three off in each cluster.

@@ -160,24 +160,37 @@ func TestRunbookFreesFullMembers(t *testing.T) {
 	}
 }
 
-// One node is down for a while, and another host reboots. The coordinator's two intact
-// copies must stay, because the members could adopt no other.
+// interruptCoordinator stops one node for a while, and reboots another host. The two intact
+// copies of the coordinator must stay, because the members could adopt no other.
+func (d *drill) interruptCoordinator(why string) {
+	away, rebooted, survivor := d.hosts[0], d.hosts[1], d.hosts[2]
+	id := survivor.status("coordinator").Header.ClusterId
+	away.stop()
+	rebooted.powerOff()
+	rebooted.start()
+	survivor.awaitLogOf("coordinator", "the data stays", why)
+	away.start()
+	d.awaitVoters()
+	require.Equal(d, id, survivor.status("coordinator").Header.ClusterId)
+}
+
 func TestCoordinatorStaysBesideAFullMember(t *testing.T) {
 	tier.Set(t, tier.Space)
 	followPage(t, func(w *world) {
 		d := w.newDrill(unprotected("birch"))
 		d.fill("birch")
-		away, rebooted, survivor := d.hosts[0], d.hosts[1], d.hosts[2]
-		id := survivor.status("coordinator").Header.ClusterId
-		away.stop()
-		rebooted.powerOff()
-		rebooted.start()
-		survivor.awaitLogOf("coordinator", "the data stays", "member birch is full", "metaetcd member reclaim")
-		away.start()
-		d.awaitVoters()
-		require.Equal(t, id, survivor.status("coordinator").Header.ClusterId)
+		d.interruptCoordinator("member birch is full.*metaetcd member reclaim")
 		d.awaitWrites() // to ash
 		d.freeSpace()
+	})
+}
+
+func TestCoordinatorStaysBesideAnEmptyMember(t *testing.T) {
+	tier.Set(t, tier.Space)
+	followPage(t, func(w *world) {
+		d := w.newDrill(nil)
+		loseAMember(d)
+		d.interruptCoordinator("member birch has lost data")
 	})
 }
 
