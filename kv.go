@@ -76,7 +76,8 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // Compact itself fails with ErrCompacted if rev is already compacted, and with
 // ErrFutureRev if rev is in the future. Some process must call Compact
 // regularly, or set Config.AutoCompaction. If rev itself has deleted 256 KiB or
-// more on a member, a watch from rev may fail too.
+// more on a member that is half full, a watch that has yet to receive rev may fail
+// too.
 //
 // Compact waits for all members. If ctx ends before a member responds, the next
 // compaction discards that member's history. With

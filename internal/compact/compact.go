@@ -28,6 +28,7 @@ type Config struct {
 	Members     []*member.Member // sorted by name
 	Guards      []*damage.Guard  // parallel to Members
 	Home        *member.Member   // keeps the record of the compacted revision
+	ServersOf   func(member string) *wire.Servers
 	Coordinator *directory.Conn
 	Clock       *clock.Clock
 	Feeds       *feed.Current

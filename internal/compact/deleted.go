@@ -3,8 +3,8 @@ package compact
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -13,22 +13,20 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // A plan keeps the state before the compacted revision R, because a watch from R needs
 // it for R's events. That state has the values that R has deleted. etcd frees those, and
 // whoever deletes keys and compacts at once relies on it: in a full store, no later
-// write may ever come. So after a large delete, a member is compacted as for R+1. Reads
-// at R still work, and a watch from R may find that it is overtaken.
+// write may ever come. So after a large delete, a member that is short of space is
+// compacted as for R+1. Reads at R still work, but a watch that has yet to receive R may
+// be overtaken. A member with space keeps the values until the next compaction.
 
 const (
 	// largeDelete is the size, in bytes on one member, from which that is done.
 	largeDelete = 256 << 10
-	// streamGrace is the time that the streams of other processes get for the deleted
-	// values. One that takes longer is overtaken, as by any compaction.
-	streamGrace = 500 * time.Millisecond
 	// maxSizeReads limits the concurrent reads of deleted keys, and maxSizeKeys the
 	// keys of each.
 	maxSizeReads = 32
@@ -46,13 +44,22 @@ func (c *Compactor) compactMember(ctx context.Context, m *member.Member, p plan,
 	if err != nil { // Usually the member is compacted further already.
 		c.Logger.Debug("failed to read what the compacted revision has deleted", zap.String("member", m.Name), zap.Error(err))
 	}
-	if large {
-		if err := syncutil.Pause(ctx, streamGrace); err != nil {
-			return err
-		}
+	if large && c.isShortOfSpace(ctx, m) {
 		at = last
 	}
 	return m.Compact(ctx, at, physical)
+}
+
+// isShortOfSpace reports whether a member is full, or one of its servers has used half
+// of its quota.
+func (c *Compactor) isShortOfSpace(ctx context.Context, m *member.Member) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	halfFull := func(r wire.Reply[wire.Report]) bool {
+		quota := wire.Quota(r.Value.Status)
+		return quota > 0 && r.Value.Status.GetDbSize() >= quota/2
+	}
+	return slices.ContainsFunc(c.ServersOf(m.Name).Survey(ctx, wire.Briefly), halfFull) || m.Full(ctx)
 }
 
 // errLarge ends the reads of isLarge.

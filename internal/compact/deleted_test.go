@@ -30,6 +30,14 @@ func replayed(t *testing.T, e *engine.Engine, rev int64) (n int, err error) {
 	return n, err
 }
 
+// useSpace makes all members report that a part of their quota is used.
+func useSpace(w fakemeta.World, percent int64) {
+	for _, m := range w.Cluster.Members {
+		m.Quota.Store(100)
+		m.DbSize.Store(percent)
+	}
+}
+
 func TestCompactionAtADelete(t *testing.T) {
 	deletes := map[string]func(keys []string) *pb.TxnRequest{
 		"range": func([]string) *pb.TxnRequest { return kvtest.DeleteTxn("k", "l") },
@@ -42,13 +50,18 @@ func TestCompactionAtADelete(t *testing.T) {
 		},
 	}
 	for name, deleteAll := range deletes {
-		for size, freed := range map[int]bool{10 << 10: false, 100 << 10: true} {
-			t.Run(fmt.Sprint(name, "/", size), func(t *testing.T) {
+		for _, c := range []struct {
+			size    int
+			percent int64
+			freed   bool
+		}{{10 << 10, 90, false}, {100 << 10, 90, true}, {100 << 10, 40, false}} {
+			t.Run(fmt.Sprint(name, "/", c.size, "/", c.percent), func(t *testing.T) {
 				fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+					useSpace(w, c.percent)
 					var keys []string
 					for i := range 6 {
 						keys = append(keys, w.Key(i%2, i/2))
-						w.Put(keys[i], strings.Repeat("v", size))
+						w.Put(keys[i], strings.Repeat("v", c.size))
 					}
 					deleted := fakemeta.Do(t, w.Engine, deleteAll(keys))
 					w.Put(keys[0], "later")
@@ -57,14 +70,14 @@ func TestCompactionAtADelete(t *testing.T) {
 					require.NoError(t, err)
 
 					for i := range 2 {
-						require.Equal(t, !freed, keepsValueOf(t, w, i, keys[2+i]), "member %d", i)
+						require.Equal(t, !c.freed, keepsValueOf(t, w, i, keys[2+i]), "member %d", i)
 					}
 					e := w.Open()
 					list, err := e.Reads.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: deleted})
 					require.NoError(t, err)
 					require.Empty(t, list.Kvs)
 					events, err := replayed(t, e, deleted)
-					if freed {
+					if c.freed {
 						require.Equal(t, &history.CompactedError{Rev: deleted + 1}, err)
 					} else {
 						require.NoError(t, err)
@@ -99,6 +112,7 @@ func keepsValueOf(t *testing.T, w fakemeta.World, member int, key string) bool {
 // A new process cannot find the revision before the delete on the first member any more.
 func TestRepeatFreesALargeDeleteOnTheOtherMembers(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		useSpace(w, 90)
 		for i := range 2 {
 			w.Put(w.Key(i, 0), strings.Repeat("v", 300<<10))
 		}
@@ -124,6 +138,7 @@ func TestRepeatFreesALargeDeleteOnTheOtherMembers(t *testing.T) {
 // A manifest has only the beginning of a long key, which its siblings share.
 func TestCompactionAtTheDeleteOfALongKey(t *testing.T) {
 	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		useSpace(w, 90)
 		long := strings.Repeat("k", 300)
 		w.Put(long+"small", "v")
 		w.Put(long+"large", strings.Repeat("v", 300<<10))

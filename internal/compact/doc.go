@@ -7,7 +7,8 @@
 //
 //   - A member keeps every revision that a read or a watch at the compacted revision
 //     needs, also in the periods before a move. Only after a large delete at that
-//     revision, or after a Direct, must a watch begin at the next.
+//     revision on a member that is short of space, or after a Direct, must a watch
+//     begin at the next.
 //   - Repeating a compaction finishes one that was interrupted.
 //   - A member that is full or damaged does not keep the others from freeing space.
 package compact

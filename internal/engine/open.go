@@ -177,6 +177,7 @@ func (e *Engine) wire() {
 	})
 	e.compactor = compact.New(compact.Config{
 		Stopper:     e.Stopper,
+		ServersOf:   e.ServersOf,
 		Record:      e.record,
 		Members:     e.Members,
 		Guards:      e.guards,

@@ -165,7 +165,7 @@ func TestOutOfSpace(t *testing.T) {
 	}
 	resize(2 * small)
 	fill(math.MaxInt)
-	resize(8 * small)
+	resize(3 * small)
 	deleted, err := running.Delete(requestContext(t), group, clientv3.WithPrefix())
 	require.NoError(t, err)
 	runbook(running, deleted.Header.Revision)
