@@ -32,8 +32,8 @@ const searchTimeout = 5 * time.Minute
 // has deleted, so a watch must begin after it.
 //
 // It cannot record the closed revision in place of the marks that it discards, so a process
-// that starts later may have to wait for a member that stays full. Prefer a process's
-// Compact if there is one.
+// that starts later may have to wait for a member that stays full. Call a process's
+// Compact first if there is one.
 type Direct struct {
 	// Revision is 0 if all members are left out.
 	Revision int64

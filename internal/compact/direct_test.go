@@ -30,7 +30,7 @@ func runDirect(t *testing.T, test func(*testing.T, *directTest)) {
 		s := &directTest{spaceTest: newSpaceTest(t)}
 		var cfg directory.Config
 		for _, m := range s.writer.MemberClients() {
-			cfg.Members = append(cfg.Members, directory.Member{Name: m.Name, Client: m.Client})
+			cfg.Members = append(cfg.Members, directory.Member(m))
 		}
 		cfg.Coordinator = cfg.Members[0].Client // it gets no request
 		dir := directory.New(cfg)

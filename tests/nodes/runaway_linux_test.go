@@ -163,7 +163,8 @@ func TestKubectlCleansUpAfterARunaway(t *testing.T) {
 		d.verify(false)
 		for _, h := range w.hosts {
 			for _, name := range w.members() {
-				t.Logf("%s has defragmented %s %d times, and disarmed it %d times", h.id, name, h.actions("defragment", name), h.actions("disarm", name))
+				t.Logf("%s has defragmented %s %d times, and disarmed it %d times",
+					h.id, name, h.actions("defragment", name), h.actions("disarm", name))
 			}
 		}
 	})

@@ -195,8 +195,8 @@ func (r *reclaimer) connections(ctx context.Context, t format.TopologyRecord, na
 	return conns, nil
 }
 
-// compact carries the plan out, as a process of the meta cluster if it can; see
-// compact.Direct. A process would wait for a member that is unavailable.
+// compact carries the plan out, after compacting as a process of the meta cluster if it
+// can; see compact.Direct. A process would wait for a member that is unavailable.
 func (r *reclaimer) compact(ctx context.Context, plan *compact.Direct, hasCoordinator bool) error {
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
@@ -211,10 +211,10 @@ func (r *reclaimer) compact(ctx context.Context, plan *compact.Direct, hasCoordi
 	}
 	defer meta.Close()
 	_, err = meta.Compact(ctx, plan.Revision, clientv3.WithCompactPhysical())
-	if errors.Is(err, rpctypes.ErrCompacted) { // That earlier compaction may be unfinished.
-		return plan.Run(ctx)
+	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+		return err
 	}
-	return err
+	return plan.Run(ctx) // A process may keep what the last revision has deleted.
 }
 
 // fullFirst returns the clusters that have the alarm NOSPACE, and then the other members.
