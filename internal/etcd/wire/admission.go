@@ -21,6 +21,8 @@ type admission struct {
 	via  *grpc.ClientConn // nil admits the call unchecked, as for a probe
 	only *link            // if set, an unchecked call is sent over no other connection
 
+	reached atomic.Bool // some attempt has got a connection that only allows
+
 	// These describe the call's latest attempt.
 	link      atomic.Pointer[link]
 	clusterID atomic.Uint64
@@ -41,6 +43,7 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 	if err == nil && a.only != nil && l != a.only {
 		return nil, errNotSent
 	}
+	a.reached.Store(true)
 	if err != nil || a.via == nil {
 		return nil, err
 	}

@@ -234,11 +234,18 @@ func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKe
 // readOn sends an unchecked read over one of via's connections, or over any if only
 // is nil, and returns that connection. A wrong pick by gRPC costs no round trip.
 func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req *pb.RangeRequest) (*pb.RangeResponse, *link, error) {
+	rejections := 0
 	for range maxPicks * len(g.cli.Endpoints()) {
 		a := &admission{gate: g, only: only}
 		resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
 		if picked := a.link.Load(); picked == nil || picked == only || only == nil {
 			return resp, picked, err
+		}
+		if a.reached.Load() { // The server has rejected it, and clientv3 has retried elsewhere, perhaps after a login.
+			rejections++
+		}
+		if rejections == maxServerTries {
+			break
 		}
 	}
 	return nil, nil, errUnchecked
