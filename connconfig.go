@@ -29,6 +29,8 @@ type ConnConfig struct {
 	// DialOptions apply to the connections to every cluster. Add interceptors with
 	// grpc.WithChainUnaryInterceptor and grpc.WithChainStreamInterceptor: the options
 	// without "Chain" would replace clientv3's own, which log in and retry.
+	// Interceptors also see calls fail with the code Internal and "not sent". Those are
+	// harmless: they are how the client picks one server to check its identity.
 	DialOptions []grpc.DialOption
 
 	fileHandle
@@ -71,6 +73,15 @@ type Credentials struct {
 	// same Credentials.
 	Password string
 }
+
+// String describes c without its password and keys, so that it can be logged.
+func (c Credentials) String() string {
+	return fmt.Sprintf("{CAFile:%q CertFile:%q KeyFile:%q TLS:%t Username:%q PasswordFile:%q Password:%t}",
+		c.CAFile, c.CertFile, c.KeyFile, c.TLS != nil, c.Username, c.PasswordFile, c.Password != "")
+}
+
+// GoString is String for the verb %#v.
+func (c Credentials) GoString() string { return "metaetcd.Credentials" + c.String() }
 
 // ReadConfig reads the configuration file of [Connect], and makes the paths in it
 // absolute. It opens no other file and contacts no cluster. The file may lack what

@@ -2,6 +2,7 @@ package metaetcd_test
 
 import (
 	"crypto/tls"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -10,6 +11,14 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 )
+
+func TestPrintingAConnConfigShowsNoPassword(t *testing.T) {
+	cfg, err := metaetcd.ParseConfig([]byte("user: alice:secret\nmembers: [{name: ash, user: 'bob:secret'}]"))
+	require.NoError(t, err)
+	text := fmt.Sprintf("%v %+[1]v %#[1]v", cfg)
+	require.Contains(t, text, "bob")
+	require.NotContains(t, text, "secret")
+}
 
 func mustReadConfig(t *testing.T, file string) *metaetcd.ConnConfig {
 	t.Helper()

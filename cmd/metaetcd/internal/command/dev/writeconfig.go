@@ -37,7 +37,7 @@ func (c *command) checkOutput() error {
 }
 
 // writeConfig writes the file of --write-config, if there is one. It appears whole,
-// so that a script can wait for it.
+// so that no reader sees a part of it.
 func (c *command) writeConfig(running *etcds) error {
 	if c.output == "" {
 		return nil
