@@ -56,7 +56,8 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 	gauge(revisionDesc, m.revision())
 	clusters, led := m.clusters(), int64(1)
 	var members []maintenance.Space
-	for i, replies := range maintenance.OnEach(clusters, func(c maintenance.Cluster) []wire.Reply[wire.Report] { return c.Servers.Recent(m.ctx) }) {
+	recent := func(c maintenance.Cluster) []wire.Reply[wire.Report] { return c.Servers.Recent(m.ctx) }
+	for i, replies := range maintenance.OnEach(clusters, recent) {
 		if !maintenance.HasLeader(replies) {
 			led = 0
 		}
