@@ -76,7 +76,7 @@ func (w *watcher) start(ctx context.Context, sub *subscription) error {
 		return err
 	}
 	stream.add(sub)
-	w.running.Go(func() {
+	w.running.Go(func() { //nolint:contextcheck // it cancels the watch after ctx has ended
 		stream.create(sub)
 		sub.close(sub.deliver())
 		w.leave(stream, sub)

@@ -78,7 +78,8 @@ func isLarge(ctx context.Context, m *member.Member, deleted []keyspace.Range, at
 			break
 		}
 		reads.Go(func() error {
-			for page, err := range request.Pages(&pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, Revision: at, Limit: maxSizeKeys}, read) {
+			req := &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, Revision: at, Limit: maxSizeKeys}
+			for page, err := range request.Pages(req, read) {
 				if err != nil {
 					return err
 				}

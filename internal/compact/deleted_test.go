@@ -34,7 +34,7 @@ func replayed(t *testing.T, e *engine.Engine, rev int64) (n int, err error) {
 func useSpace(w fakemeta.World, percent int64) {
 	for _, m := range w.Cluster.Members {
 		m.Quota.Store(100)
-		m.DbSize.Store(percent)
+		m.DBSize.Store(percent)
 	}
 }
 

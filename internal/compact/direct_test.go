@@ -28,10 +28,7 @@ type directTest struct {
 func runDirect(t *testing.T, test func(*testing.T, *directTest)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &directTest{spaceTest: newSpaceTest(t)}
-		var cfg directory.Config
-		for _, m := range s.writer.MemberClients() {
-			cfg.Members = append(cfg.Members, directory.Member(m))
-		}
+		cfg := directory.Config{Members: s.writer.MemberClients()}
 		cfg.Coordinator = cfg.Members[0].Client // it gets no request
 		dir := directory.New(cfg)
 		t.Cleanup(dir.Close)

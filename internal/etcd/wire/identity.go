@@ -107,6 +107,8 @@ func (s *Servers) Recheck(ctx context.Context) {
 // a series of requests would wait for the check of the next server. It only saves
 // time: no request uses a connection before its verdict. s must come from NewServers
 // and Only.
+//
+//nolint:contextcheck,nolintlint // the checks outlive the call; this hides them from its callers' checks
 func (s *Servers) CheckAhead() {
 	if !s.several() {
 		return

@@ -269,7 +269,7 @@ func (m *maintenanceServer) Status(context.Context, *pb.StatusRequest) (*pb.Stat
 	version, _ := m.s.version.Load().(string)
 	m.s.mu.Lock()
 	defer m.s.mu.Unlock()
-	resp := &pb.StatusResponse{Header: m.s.header(), Version: version, DbSize: m.s.DbSize.Load(), DbSizeQuota: m.s.Quota.Load()}
+	resp := &pb.StatusResponse{Header: m.s.header(), Version: version, DbSize: m.s.DBSize.Load(), DbSizeQuota: m.s.Quota.Load()}
 	if m.s.full {
 		resp.Errors = []string{(&pb.AlarmMember{Alarm: pb.AlarmType_NOSPACE}).String()}
 	}

@@ -29,8 +29,8 @@ const (
 
 // Server is one etcd cluster. It is safe for concurrent use; every request is atomic.
 type Server struct {
-	// DbSize and Quota are what Status reports. They limit nothing.
-	DbSize, Quota atomic.Int64
+	// DBSize and Quota are what Status reports. They limit nothing.
+	DBSize, Quota atomic.Int64
 
 	id      uint64
 	version atomic.Value // string
