@@ -41,7 +41,7 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 			return err
 		}
 		for _, name := range id.Names { // not earlier: the checks must know all witnesses
-			e.clusters[name].CheckAhead() //nolint:contextcheck // it may outlast the call
+			e.clusters[name].CheckAhead()
 		}
 	}
 	for i, number := range id.Numbers {

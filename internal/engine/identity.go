@@ -19,7 +19,7 @@ import (
 func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 	e.clusters[coordinatorName] = e.coordinator().Only(topology.CoordinatorOf(id.Record))
 	if e.Process.Now() == nil {
-		e.coordinator().CheckAhead() //nolint:contextcheck // it may outlast the call
+		e.coordinator().CheckAhead()
 	}
 	return e.guard(ctx, id)
 }
