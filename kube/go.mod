@@ -3,8 +3,8 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261229205932-78227ddec188
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229210418-86ab183b9517
+	github.com/metaetcd/metaetcd v0.0.0-20261230082009-214083ab8951
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261230082009-214083ab8951
 	github.com/prometheus/client_golang v1.25.0
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.12.1

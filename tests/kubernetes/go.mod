@@ -4,8 +4,8 @@ go 1.26.0
 
 require (
 	github.com/go-logr/logr v1.4.4
-	github.com/metaetcd/metaetcd v0.0.0-20261229205932-78227ddec188
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261229210418-86ab183b9517
+	github.com/metaetcd/metaetcd v0.0.0-20261230082009-214083ab8951
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261230082009-214083ab8951
 	github.com/metaetcd/metaetcd/tests v0.0.0-00010101000000-000000000000
 	github.com/prometheus/client_model v0.6.3
 	github.com/prometheus/common v0.72.0
