@@ -85,7 +85,7 @@ func TestMembersOfAnEarlierVersionCountAsAll(t *testing.T) {
 
 // A replay that began before a cut continues on the next source, which leaves out
 // the events of the member that was cut.
-func TestACutOvertakesASharedReplay(t *testing.T) {
+func TestACutOvertakesAReplay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := setup(t, Options{})
 		first := f.src.commit(put("a", "1"))
@@ -94,15 +94,23 @@ func TestACutOvertakesASharedReplay(t *testing.T) {
 		c := f.open()
 		cut := c.watch(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b"), StartRevision: first}).WatchId
 		c.watch(&pb.WatchCreateRequest{Key: []byte("d"), RangeEnd: []byte("e"), StartRevision: first})
-		time.Sleep(100 * time.Millisecond) // The replay is retrying.
+		time.Sleep(100 * time.Millisecond) // Both replays are retrying.
 
 		next := f.src.successor()
 		next.cut = next.commit(put("d", "2"))
 		f.hub.Attach(t.Context(), next.source())
-		canceled := c.recv()
-		require.Equal(t, cut, canceled.WatchId)
+		var canceled *pb.WatchResponse
+		var events []string
+		for canceled == nil || len(events) < 2 { // The replays end in any order.
+			resp := c.recv()
+			if resp.Canceled {
+				require.Equal(t, cut, resp.WatchId)
+				canceled = resp
+			}
+			events = append(events, show(resp)...)
+		}
 		require.Equal(t, next.cut, canceled.CompactRevision)
-		require.Equal(t, []string{"PUT d=1", "PUT d=2"}, c.events(2))
+		require.Equal(t, []string{"PUT d=1", "PUT d=2"}, events)
 		require.Equal(t, next.cut, c.progress())
 	})
 }
