@@ -22,14 +22,15 @@ type Pin struct {
 
 // Guarded is an operation in a batch, with its stamp and its guard.
 type Guarded struct {
-	op    *Op
-	T     int64
-	slots []int
-	pins  []Pin
-	evs   []Event
-	exact Keys  // keys whose versions the guard makes certain
-	mark  []int // slots whose clocks the operation sets
-	excl  bool
+	op      *Op
+	T       int64
+	slots   []int
+	pins    []Pin
+	evs     []Event
+	exact   Keys  // keys whose versions the guard makes certain
+	mark    []int // slots whose clocks the operation sets
+	excl    bool
+	premise KV // the assumed state of op.premise
 }
 
 // entry returns the manifest entry of an operation that commits.
@@ -189,7 +190,7 @@ func (w *World) applyFencedRead(m, before *Member, o *Guarded) []int64 {
 }
 
 func (w *World) applyWrite(m, before *Member, o *Guarded, rv *Revision) []int64 {
-	evs, result := o.op.try(before.keys, o.T)
+	evs, result := o.op.try(o.op.assuming(before.keys, o.premise), o.T)
 	if o.excl {
 		m.F = o.T
 		rv.F, rv.fence, rv.record = o.T, true, true

@@ -53,6 +53,10 @@ func (w *World) genReads() (keys Keys) {
 func (w *World) genWrite(p *Process, op *Op) {
 	r := w.rng
 	ks := w.keyListOf(r.Intn(len(w.members)))
+	if w.guarded > 0 && w.cross > 0 && r.Intn(100) < w.guarded {
+		w.genPremise(p, op, ks)
+		return
+	}
 	if w.cross > 0 && r.Intn(100) < w.cross {
 		op.cross = true
 		ks = ks[:0]
@@ -130,7 +134,7 @@ func (w *World) genCross(p *Process, op *Op, ks []int) {
 }
 
 // genCompanion sometimes returns a transaction to batch with op. The two share
-// no key, and neither deletes a range.
+// no key but op's premise, and neither deletes a range.
 func (w *World) genCompanion(p *Process, op *Op) *Op {
 	acquired := op.keys()
 	var ks []int
@@ -146,6 +150,9 @@ func (w *World) genCompanion(p *Process, op *Op) *Op {
 	other := &Op{id: len(w.ops), reads: w.genReads(), cross: true, start: w.step, then: []Action{w.genAction(ks[0]), w.genAction(ks[1])}}
 	if w.coin(0.3) {
 		other.cmps = []Compare{w.genCompare(p, ks[0])}
+	}
+	for k := range op.premise.each {
+		other.cmps = append(other.cmps, w.genCompare(p, k))
 	}
 	w.ops = append(w.ops, other)
 	return other

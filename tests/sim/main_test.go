@@ -13,7 +13,7 @@ import (
 const maxLosses = 2
 
 func settings() Settings {
-	return Settings{cross: 30, loss: 1, maxLoss: maxLosses, size: 1, speculate: true}
+	return Settings{cross: 30, guarded: 20, loss: 1, maxLoss: maxLosses, size: 1, speculate: true}
 }
 
 // heldClockSettings makes processes acquire the clock in every run.
@@ -24,12 +24,13 @@ func heldClockSettings() Settings {
 }
 
 func TestProtocolHolds(t *testing.T) {
-	cross, rebuilt, watched := 0, 0, 0
+	var cross, proved, rebuilt, watched int
 	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, settings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
+		proved += w.proved
 		rebuilt += w.rebuilds
 		watched += w.watched
 		for _, o := range w.committed {
@@ -38,9 +39,9 @@ func TestProtocolHolds(t *testing.T) {
 			}
 		}
 	}
-	if cross == 0 || rebuilt == 0 || watched == 0 {
-		t.Fatalf("%d transactions across members, %d rebuilt clocks, %d events for watchers: the runs cover too little",
-			cross, rebuilt, watched)
+	if cross == 0 || proved == 0 || rebuilt == 0 || watched == 0 {
+		t.Fatalf("%d transactions across members, %d proved, %d rebuilt clocks, %d events for watchers: the runs cover too little",
+			cross, proved, rebuilt, watched)
 	}
 }
 
@@ -79,7 +80,7 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 }
 
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover"}
+var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot"}
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
@@ -97,6 +98,15 @@ func TestRulesAreNeeded(t *testing.T) {
 		"xNote":      "",
 		"xPins":      "",
 		"xLowest":    "W=",
+
+		// Proofs.
+		"pPin":       "replay",
+		"pSlot":      "replay",
+		"pClock":     "replay",
+		"pAwait":     "replay",
+		"pWave":      "replay",
+		"pOvertaken": "replay",
+		"pWritten":   "replay",
 
 		// Clock ownership.
 		"hCompare": "",

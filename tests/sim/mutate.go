@@ -15,9 +15,14 @@ type detection struct {
 }
 
 // mutate disables a rule and runs up to n seeds, until one has a violation.
-// Processes hold the clock or speculate, and members fill up, only if the rule is about that.
+// Processes hold the clock, speculate or prove premises, and members fill up, only if
+// the rule is about that.
 func mutate(r *Rule, s Settings, from, n int64) detection {
 	s.hold, s.full, s.speculate = 0, 0, r.flag[0] == 'g'
+	s.guarded = 0
+	if r.flag[0] == 'p' {
+		s.guarded = 50
+	}
 	if r.flag[0] == 'f' {
 		s.full = 100
 	}

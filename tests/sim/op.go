@@ -39,6 +39,7 @@ type Op struct {
 	pre, post  bool // it also reads before, or after, its writes
 	excl       bool // exclusive: it needs the whole member at its stamp
 	cross      bool // its keys may be on several members
+	premise    Keys // a key of another member that it only compares; see proof.go
 	reads      Keys // the keys that a read, pre or post returns
 	read       readKind
 	rkey       int

@@ -50,6 +50,7 @@ type Process struct {
 	queue         [][]*Queued       // by member
 	busy          map[int]bool      // slots with a write in flight
 	inDoubtSlots  map[int]int       // by slot: the number of in-doubt writes
+	slotClocks    [maxKeys]int64    // by slot: the highest stamp that a batch has tried to set
 	singleWriters []SingleWriter    // by member
 	slotChecks    map[int]SlotCheck // by slot
 	// lastRejected is true for a member whose last batch was rejected as a
@@ -150,6 +151,8 @@ func (t *Task) runClient(n int) {
 		switch {
 		case op.read != noRead:
 			t.readOp(op)
+		case op.premise != 0:
+			t.guardedOp(op)
 		case op.cross:
 			t.crossOp(op)
 		default:

@@ -5,9 +5,13 @@ type Queued struct {
 	op    *Op
 	slots []int
 	build func(T int64, sw SingleWriter) *Guarded // returns nil if T is too low
+	given Stamp                                   // from a wave with a proof; zero if the queue allocates it
 	done  bool
 	out   Outcome
 }
+
+// alone reports whether the operation needs a batch of its own.
+func (q *Queued) alone() bool { return q.op.excl || q.given.T != 0 }
 
 // submit queues an operation and waits for its outcome.
 func (t *Task) submit(member int, q *Queued) Outcome {
@@ -59,7 +63,7 @@ func (p *Process) pickBatch(member int) (batch []*Queued) {
 	used := map[int]bool{}
 	var rest []*Queued
 	for _, q := range p.queue[member] {
-		conflict := len(batch) >= 3 || len(batch) > 0 && (q.op.excl || batch[0].op.excl)
+		conflict := len(batch) >= 3 || len(batch) > 0 && (q.alone() || batch[0].alone())
 		for _, s := range q.slots {
 			conflict = conflict || used[s] || p.busy[s]
 		}
@@ -100,9 +104,12 @@ func (t *Task) sendBatch(member int, batch []*Queued) {
 	var sent []*Queued
 	for i, q := range batch {
 		o := q.build(stamps[i], sw)
-		if o == nil {
+		if o == nil || t.p.overtaken(q) {
 			b.abandonedStamps = append(b.abandonedStamps, stamps[i])
 			continue
+		}
+		for _, s := range o.mark {
+			t.p.slotClocks[s] = max(t.p.slotClocks[s], o.T)
 		}
 		b.ops = append(b.ops, o)
 		sent = append(sent, q)
@@ -151,6 +158,9 @@ func (t *Task) sendBatch(member int, batch []*Queued) {
 // stampsFor allocates a stamp for each operation. Sometimes it leaves gaps
 // between them, and surrenders the unused stamps.
 func (t *Task) stampsFor(batch []*Queued) (stamps []int64, epoch int64, ok bool) {
+	if s := batch[0].given; s.T != 0 {
+		return []int64{s.T}, s.epoch, true
+	}
 	step := int64(1)
 	if len(batch) > 1 && t.w.coin(0.5) {
 		step = 2

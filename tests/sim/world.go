@@ -9,6 +9,7 @@ import (
 type Settings struct {
 	RuleSet
 	cross     int     // percent of writes that may span members
+	guarded   int     // percent of writes that compare a key of another member
 	loss      float64 // scales how often the coordinator is lost
 	maxLoss   int     // limit on those losses
 	size      int     // scales the length of a run
@@ -68,6 +69,7 @@ type World struct {
 
 	acquired, released, revoked int // changes of clock ownership
 
+	proved           int // writes that were sent after their proofs
 	fastGets         int
 	settlements      int // fences that evidence has replaced
 	learnedAbandoned int // stamps that the coordinator has closed

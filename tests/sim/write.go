@@ -1,5 +1,7 @@
 package main
 
+import "slices"
+
 var (
 	deletesMark    = newRule("noDelMark", "a delete sets its slot's clock")
 	comparesMark   = newRule("noCmpMark", "a failed compare sets its slot's clock")
@@ -17,16 +19,23 @@ type write struct {
 	own     Keys  // the keys that this process wrote last
 	fresh   bool  // read the member before the next attempt
 	refresh bool  // take st from the cache again once the stamp is known
+
+	premise KV    // the assumed state of op.premise
+	given   Stamp // for the next attempt; see Queued.given
 }
 
 // writeOp commits an operation on a single member, retrying as needed.
 func (t *Task) writeOp(op *Op) {
-	ks := op.keys()
+	for x := t.newWrite(op); !x.attempt(); {
+	}
+}
+
+func (t *Task) newWrite(op *Op) *write {
+	ks := slices.DeleteFunc(op.keys(), op.premise.has)
 	x := &write{t: t, op: op, keys: ks, slots: t.w.slotsOf(ks), member: t.w.memberOf(ks[0])}
 	x.fresh = t.w.coin(0.4)
 	x.refresh = t.w.coin(0.3)
-	for !x.attempt() {
-	}
+	return x
 }
 
 // attempt makes one try, and reports whether the client has its response.
@@ -35,13 +44,18 @@ func (x *write) attempt() bool {
 	if !x.learn() {
 		return false
 	}
+	x.st = op.assuming(x.st, x.premise)
 	if !op.blind() {
 		if evs, _ := op.try(x.st, 1); len(evs) == 0 {
 			x.fresh = !t.respondIfNoop(op)
 			return !x.fresh
 		}
 	}
-	out := t.submit(x.member, &Queued{op: op, slots: x.slots, build: x.guard})
+	if op.premise != 0 && !x.prove() {
+		return false
+	}
+	out := t.submit(x.member, &Queued{op: op, slots: x.slots, build: x.guard, given: x.given})
+	x.dropStamp()
 	switch out.status {
 	case rejected:
 		x.fresh, x.refresh = true, false
@@ -100,13 +114,13 @@ func (x *write) resolveBlockers() {
 // if a key that was read is newer than T.
 func (x *write) guard(T int64, sw SingleWriter) *Guarded {
 	w, op := x.t.w, x.op
-	o := &Guarded{op: op, T: T, slots: x.slots, excl: op.excl}
+	o := &Guarded{op: op, T: T, slots: x.slots, excl: op.excl, premise: x.premise}
 	if op.excl {
 		return o
 	}
 	if x.refresh || sw.last > 0 && w.enabled(singleWriterReevaluates) {
 		if st, ok := x.t.p.states(op); ok {
-			x.st, x.own = st, x.t.p.ownOf(op)
+			x.st, x.own = op.assuming(st, x.premise), x.t.p.ownOf(op)
 		} else {
 			x.own = 0
 		}
@@ -127,6 +141,9 @@ func (x *write) guard(T int64, sw SingleWriter) *Guarded {
 		}
 	}
 	for _, c := range op.cmps {
+		if op.premise.has(c.key) {
+			continue
+		}
 		touched[c.key] = true
 		if !written[c.key] && (ok || w.enabled(comparesMark)) {
 			o.mark = append(o.mark, w.slotOf(c.key))
