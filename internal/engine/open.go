@@ -173,6 +173,7 @@ func (e *Engine) wire() {
 		MaxTxnOps:    e.maxTxnOps,
 		Timeout:      e.Process.timeout,
 		Logger:       e.Process.logger,
+		OnUnproved:   e.Process.Metrics.Unproved.Inc,
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.compactor = compact.New(compact.Config{

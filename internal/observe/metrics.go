@@ -23,6 +23,7 @@ type Metrics struct {
 	// meaning.
 	Fences, Reaps, ReapedKeys                        prometheus.Counter
 	CrossMemberTxns, LockWaits, RollForwards, Aborts prometheus.Counter
+	Unproved                                         prometheus.Counter
 	Canary                                           prometheus.Counter
 
 	reg        prometheus.Registerer
@@ -100,6 +101,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 	}
 	m.CrossMemberTxns = counter("cross_member_transactions_total", "Transactions that this process decided across members, or under locks because they were contended or too large for one request.")
 	m.Canary = counter("canary_refusals_total", "With Config.Canary: keys that differed from their cached state while this process was the single writer. It must stay 0.")
+	m.Unproved = counter("unproved_writes_total", "Attempts of guarded writes whose compared key on another member was not proved.")
 	m.LockWaits = counter("lock_waits_total", "Times that a transaction waited for another's locks.")
 	m.RollForwards = counter("roll_forwards_total",
 		"Decided transactions that this process finished for a writer that was gone.")
@@ -123,7 +125,7 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 		counter("occupations_total",
 			"Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
 		counter("fenced_reads_total", "Deprecated: always 0."),
-		m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
+		m.Unproved, m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
 	}
 	if reg == nil {
 		return m, nil

@@ -20,7 +20,7 @@ const (
 
 // writeQueue holds this process's writes to one member.
 //
-// Each operation is in exactly one place: pending, stamped, parked, with
+// Each operation is in exactly one place: pending, unproved, stamped, parked, with
 // stampLoop or sendLoop, or in a batch. All queues share the pipeline's stampLoop.
 // Each has its own sendLoop, which is woken through wakeSend. mu guards the fields
 // below it.
@@ -40,14 +40,16 @@ type writeQueue struct {
 
 	pending   []*Op   // waiting for a stamp
 	nextPrune int     // len(pending) at which enqueue prunes next
+	unproved  []*Op   // stamped, and waiting for proofs; see premise.go
 	stamped   []*Op   // in stamp order
 	parked    []*Op   // waiting for a slow lookup
 	abandoned []Stamp // stamps for the next batch to mark
 
-	batches      int  // in flight or being built
-	writeBatches int  // batches that carry more than abandoned stamps
-	stalled      int  // batches that are overdue or in doubt
-	hasExclusive bool // an exclusive operation is stamped or in flight
+	batches        int  // in flight or being built
+	writeBatches   int  // batches that carry more than abandoned stamps and proofs
+	stalled        int  // batches that are overdue or in doubt
+	hasExclusive   bool // an exclusive operation is stamped or in flight
+	exclusiveWaits bool // an exclusive operation waits until the queue is idle
 
 	order        order             // keeps conflicting writes in stamp order
 	singleWriter singleWriterState // decides which guards a batch may omit
@@ -108,9 +110,11 @@ func (q *writeQueue) unstampLocked(ops []*Op) []Stamp {
 
 // requeueLocked returns operations to the head of the queue to get new stamps,
 // or fails them if the queue is closed. It returns their old stamps, which the
-// caller must abandon.
+// caller must abandon. A proof never gets another stamp.
 func (q *writeQueue) requeueLocked(ops []*Op) []Stamp {
 	abandoned := q.unstampLocked(ops)
+	ops, proofs := partition(ops, func(op *Op) bool { return op.isProof })
+	finish(proofs, errWithdrawn)
 	if q.closed {
 		finish(ops, q.p.closeReason())
 	} else {
@@ -175,14 +179,15 @@ func (q *writeQueue) stallLocked() []Stamp {
 // the pipeline was stopped.
 func (q *writeQueue) close() {
 	q.mu.Lock()
-	stamped := q.stamped
+	stamped := slices.Concat(q.stamped, q.unproved)
 	ops := slices.Concat(q.pending, stamped, q.parked)
 	abandoned := q.unstampLocked(stamped)
 	q.abandoned = append(q.abandoned, abandoned...)
 	if q.p.stopped() {
 		q.abandoned = nil
 	}
-	q.pending, q.stamped, q.parked, q.closed = nil, nil, nil, true
+	q.pending, q.unproved, q.stamped, q.parked = nil, nil, nil, nil
+	q.closed = true
 	q.mu.Unlock()
 	q.p.release(abandoned...)
 	finish(ops, q.p.closeReason())

@@ -45,15 +45,19 @@ const (
 // slot with each other, and their batches lock whole members, so one that ran
 // alone would gain nothing. They therefore run one batch at a time, and a batch
 // waits for latches and locks instead of breaking up.
+//
+// So do transactions that compare a contended key, such as a leader's. They would
+// wait for each other's lock on it, so they share a batcher whatever their members.
 type txnBatcher struct {
 	r        *Runner
 	large    bool
+	serial   bool // it runs one batch at a time
 	cooldown *syncutil.Cooldown
 
 	mu         sync.Mutex
 	inFlight   int // number of running batches
 	waiting    []*queuedTxn
-	flushTimer *time.Timer // set while small transactions are waiting
+	flushTimer *time.Timer // set while transactions are waiting, unless it is serial
 }
 
 // queuedTxn is a transaction that waits for a batch.
@@ -75,6 +79,9 @@ const maxSkips = 4
 type batchKey struct {
 	members string // the member indexes, formatted
 	large   bool   // see translate.Plan.Large
+
+	guarded   bool // instead of the above, they compare keys of guardSlot
+	guardSlot int
 }
 
 // batcherFor returns the batcher for a key.
@@ -84,6 +91,7 @@ func (r *Runner) batcherFor(key batchKey) *txnBatcher {
 		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{
 			r:        r,
 			large:    key.large,
+			serial:   key.large || key.guarded,
 			cooldown: syncutil.NewCooldown(minCooldown, maxCooldown),
 		})
 	}
@@ -122,10 +130,10 @@ func (b *txnBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnRes
 		return a, sync.OnceFunc(b.batchDone)
 	}
 	b.waiting = append(b.waiting, t)
-	if b.flushTimer == nil && !b.large {
+	if b.flushTimer == nil && !b.serial {
 		b.flushTimer = time.AfterFunc(maxBatchWait, b.flush)
 	}
-	enough := !b.large && b.inFlight < maxBatchesInFlight && len(b.waiting) >= minConcurrentBatch
+	enough := !b.serial && b.inFlight < maxBatchesInFlight && len(b.waiting) >= minConcurrentBatch
 	b.mu.Unlock()
 	if enough {
 		b.flush() //nolint:contextcheck // each transaction has its own context
@@ -149,6 +157,13 @@ func (b *txnBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnRes
 	return txnResult{err: ctx.Err()}, nil
 }
 
+// active reports whether a batch is running.
+func (b *txnBatcher) active() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.inFlight > 0
+}
+
 // batchDone records the end of a batch and starts the next one.
 func (b *txnBatcher) batchDone() {
 	b.mu.Lock()
@@ -167,7 +182,10 @@ func (b *txnBatcher) flush() {
 		switch {
 		case t.ctx.Err() != nil:
 			return true
-		case !b.large && t.busy(b.r):
+		case !b.r.allAvailable(t.plan.Members):
+			t.runAlone <- func() {}
+			return true
+		case !b.serial && t.busy(b.r):
 			if t.skips++; t.skips < maxSkips && b.inFlight > 0 {
 				return false
 			}
@@ -183,7 +201,7 @@ func (b *txnBatcher) flush() {
 		b.flushTimer.Stop()
 		b.flushTimer = nil
 	}
-	if len(b.waiting) > 0 && !b.large {
+	if len(b.waiting) > 0 && !b.serial {
 		b.flushTimer = time.AfterFunc(maxBatchWait, b.flush)
 	}
 	if len(txns) == 0 {
@@ -205,7 +223,7 @@ func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, not
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}
-	rest, err := x.commitBatch(b.r.cfg.Stopper.Context(), txns, b.large)
+	rest, err := x.commitBatch(b.r.cfg.Stopper.Context(), txns, b.serial)
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()
@@ -224,9 +242,9 @@ func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, not
 // commitBatch locks the keys of all transactions, and commits those that write
 // in one decision. It returns the others. If it cannot decide, it returns all
 // transactions and the error.
-func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, large bool) (rest []*queuedTxn, err error) {
+func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait bool) (rest []*queuedTxn, err error) {
 	latchWait := maxLatchWait
-	if large {
+	if wait {
 		latchWait = feed.MaxLockTTL
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, latchWait)
@@ -236,7 +254,7 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, large 
 		return txns, err
 	}
 	defer x.unlatch()
-	if err := x.lockBatch(ctx, large); err != nil {
+	if err := x.lockBatch(ctx, wait); err != nil {
 		return txns, err
 	}
 	decided := false

@@ -28,6 +28,9 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
 	x := r.newTwoPhaseTxn(plan, simple)
 	if simple && r.mayBatch(plan, batch.large) {
+		if guard, found := r.contendedGuard(plan); found && !batch.large {
+			batch = guard
+		}
 		var a txnResult
 		if a, x.notifyBatcher = r.batcherFor(batch).submit(ctx, plan); x.notifyBatcher == nil {
 			return a.resp, a.err
@@ -153,6 +156,9 @@ func (x *twoPhaseTxn) unblockBatcher() {
 func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	if x.latches != nil {
 		return ctx.Err()
+	}
+	if !x.runner.allAvailable(x.plan.Members) {
+		x.unblockBatcher()
 	}
 	for _, s := range x.participants {
 		if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {

@@ -15,17 +15,17 @@ func (p *Plan) Simple() bool {
 	return !p.Exclusive() && len(p.Leases) == 0 && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
-// PlanGroup collects simple plans that can share one decision. No two of them
-// have a key in common, and one request per member can lock all their slots.
-// For large plans, see NewLargePlanGroup.
+// PlanGroup collects simple plans that can share one decision. None of them
+// writes a key that another touches, and one request per member can lock all their
+// slots. For large plans, see NewLargePlanGroup.
 type PlanGroup struct {
 	Plans []*Plan
 
 	ring      *keyspace.Ring
-	perMember int // maximum number of keys on one member
-	bytes     int // remaining byte budget
-	keys      map[string]struct{}
-	members   map[int]int // number of keys, by member
+	perMember int             // maximum number of keys on one member
+	bytes     int             // remaining byte budget
+	keys      map[string]bool // whether a plan may write the key
+	members   map[int]int     // number of keys, by member
 }
 
 // maxGroupBytes limits the size of a group. The parts for other members are
@@ -62,11 +62,17 @@ func NewLargePlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
 
 // Fits reports whether Add would accept p.
 func (c *PlanGroup) Fits(p *Plan) bool {
-	on := map[int]int{}
+	on, compared := map[int]int{}, p.OnlyCompared()
 	for _, k := range p.Keys {
+		if written, taken := c.keys[string(k)]; taken {
+			if written || !containsKey(compared, k) {
+				return false
+			}
+			continue
+		}
 		m := c.ring.MemberOf(k)
 		on[m]++
-		if _, taken := c.keys[string(k)]; taken || c.members[m]+on[m] > c.perMember {
+		if c.members[m]+on[m] > c.perMember {
 			return false
 		}
 	}
@@ -79,12 +85,15 @@ func (c *PlanGroup) Add(p *Plan) bool {
 		return false
 	}
 	if c.keys == nil {
-		c.keys, c.members = map[string]struct{}{}, map[int]int{}
+		c.keys, c.members = map[string]bool{}, map[int]int{}
 	}
 	c.bytes -= p.Size()
+	compared := p.OnlyCompared()
 	for _, k := range p.Keys {
-		c.keys[string(k)] = struct{}{}
-		c.members[c.ring.MemberOf(k)]++
+		if _, shared := c.keys[string(k)]; !shared {
+			c.keys[string(k)] = !containsKey(compared, k)
+			c.members[c.ring.MemberOf(k)]++
+		}
 	}
 	c.Plans = append(c.Plans, p)
 	return true
@@ -98,6 +107,7 @@ func (c *PlanGroup) Plan() *Plan {
 		all.Keys, all.Members = append(all.Keys, p.Keys...), append(all.Members, p.Members...)
 	}
 	slices.SortFunc(all.Keys, bytes.Compare)
+	all.Keys = slices.CompactFunc(all.Keys, bytes.Equal)
 	slices.Sort(all.Members)
 	all.Members = slices.Compact(all.Members)
 	return all

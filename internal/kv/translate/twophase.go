@@ -144,8 +144,8 @@ type Decided struct {
 }
 
 // Decide builds the requests that commit runs at consecutive stamps from first
-// on. The runs must have no key in common. closed is a revision that the sender
-// knows to be closed. Decide fails with etcd's ErrTooManyOps if any part
+// on. No run may write a key that another touches. closed is a revision that the
+// sender knows to be closed. Decide fails with etcd's ErrTooManyOps if any part
 // exceeds max-txn-ops, because a member must not reject a part after the
 // decision.
 func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {

@@ -1,0 +1,133 @@
+package write_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+// leader creates a key on a member, and returns a function that puts keys while that
+// key is unchanged.
+func leader(t *testing.T, w fakemeta.World, member int) (put func(keys ...string)) {
+	key := w.Key(member, 0) + "leader"
+	guard := request.ModIs([]byte(key), w.Put(key, ""))
+	return func(keys ...string) {
+		req := &pb.TxnRequest{Compare: []*pb.Compare{guard}}
+		for _, k := range keys {
+			req.Success = append(req.Success, kvtest.Put(k, "guarded"))
+		}
+		resp, err := w.Writes.Do(t.Context(), req)
+		assert.NoError(t, err)
+		assert.True(t, resp.GetSucceeded())
+	}
+}
+
+// slowDisk delays each write to a member, and counts the requests for locks.
+func slowDisk(g *fakemeta.Gate, commit time.Duration, locked *atomic.Int32) {
+	g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if locks(req) {
+			locked.Add(1)
+		}
+		if etcdfake.Writes(req) {
+			time.Sleep(commit)
+		}
+		return do()
+	})
+}
+
+func TestWritesThatWaitForAProofBlockNoOthers(t *testing.T) {
+	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
+		hung, healthy := leader(t, w, 1), leader(t, w, 2)
+		key := func(n int) string { return fmt.Sprint(w.Key(0, 0), n) }
+		thaw := w.Gates[1].Freeze(nil)
+		var wg sync.WaitGroup
+		for n := range 500 {
+			wg.Go(func() { hung(key(n)) })
+			synctest.Wait()
+		}
+		for range 2 { // before and after the hung member's queue has stalled
+			began := time.Now()
+			w.Put(key(0), "plain")
+			healthy(key(1))
+			fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key(0), key(1)))
+			assert.Len(t, fakemeta.Get(t, w.Engine, key(1)).Kvs, 1)
+			assert.Less(t, time.Since(began), 250*time.Millisecond)
+			time.Sleep(2 * time.Second)
+		}
+		thaw()
+		wg.Wait()
+		require.Equal(t, "guarded", string(fakemeta.Get(t, w.Engine, key(0)).Kvs[0].Value))
+	})
+}
+
+// Commits take so long that the write queues stall on each.
+func TestGuardedWritesTakeNoLocksOnSlowDisks(t *testing.T) {
+	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
+		put := leader(t, w, 1)
+		var locked atomic.Int32
+		for _, g := range w.Gates {
+			slowDisk(g, 1200*time.Millisecond, &locked)
+			defer g.Set(nil)
+		}
+		var wg sync.WaitGroup
+		for worker := range 30 {
+			wg.Go(func() {
+				for n := range 6 {
+					put(fmt.Sprint(w.Key((worker+n)%3, 1), worker))
+				}
+			})
+		}
+		wg.Wait()
+		require.Zero(t, locked.Load())
+	})
+}
+
+func TestProofsStarveNoWriteToTheirMember(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		const commit = 10 * time.Millisecond
+		put := leader(t, w, 1)
+		slowDisk(w.Gates[1], commit, new(atomic.Int32))
+		var wg sync.WaitGroup
+		for n := range 300 {
+			wg.Go(func() {
+				time.Sleep(time.Duration(n) * time.Millisecond)
+				put(fmt.Sprint(w.Key(0, 0), n))
+			})
+		}
+		time.Sleep(2 * commit)
+		began, key := time.Now(), w.Key(1, 1)
+		w.Put(key, "")
+		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"z"))
+		assert.Less(t, time.Since(began), 10*commit)
+		wg.Wait()
+	})
+}
+
+func TestGuardedWritesToSeveralMembersShareTheirLocks(t *testing.T) {
+	fakemeta.Run(t, 4, func(t *testing.T, w fakemeta.World) {
+		put := leader(t, w, 3)
+		var locked atomic.Int32
+		slowDisk(w.Gates[3], time.Millisecond, &locked)
+		var wg sync.WaitGroup
+		for n := range 30 {
+			wg.Go(func() { put(fmt.Sprint(w.Key(n%3, 0), n), fmt.Sprint(w.Key((n+1)%3, 0), n)) })
+			synctest.Wait()
+		}
+		wg.Wait()
+		require.InDelta(t, 3, locked.Load(), 1, "requests for the lock of the leader's key")
+	})
+}
