@@ -17,6 +17,9 @@ var groups = []group{
 		{"put, 128 writers", by(128, put), ofRate, floor.AtLeast(1.2)},
 		{"put, 512 writers", by(512, put), ofRate, floor.AtLeast(1.4)},
 	}},
+	{load: loadKeys, tests: []test{
+		{"guarded put, 64 writers", by(64, guardedPut), ofRate, floor.AtLeast(0.7)},
+	}},
 	{tests: []test{
 		{"put of new keys, 128 writers", by(128, putNew), ofRate, floor.AtLeast(1.2)},
 	}},

@@ -49,6 +49,24 @@ func put(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 	}, nil
 }
 
+// guardedPut overwrites one of the existing keys on the condition that the process
+// still leads, as the workers of a controller do.
+func guardedPut(ctx context.Context, s *rig.Side, _ int) (load.Op, error) {
+	leader := fmt.Sprintf("/bench/leaders/%08x", random.Uint32())
+	elected, err := s.Put(ctx, leader, "")
+	if err != nil {
+		return nil, err
+	}
+	leads := clientv3.Compare(clientv3.CreateRevision(leader), "=", elected.Header.Revision)
+	return func(ctx context.Context, _ int) error {
+		resp, err := s.Txn(ctx).If(leads).Then(clientv3.OpPut(randomKey(), value)).Commit()
+		if err == nil && !resp.Succeeded {
+			err = errors.New("the leader's key has changed")
+		}
+		return err
+	}, nil
+}
+
 // putNew writes keys that never existed.
 func putNew(_ context.Context, s *rig.Side, _ int) (load.Op, error) {
 	var next atomic.Int64

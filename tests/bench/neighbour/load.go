@@ -42,6 +42,7 @@ const (
 	nodes       = 20 // keys that are renewed, read and listed
 	nodePrefix  = leasesPrefix + "nodes/"
 	eventRate   = 200 // events per second, unless there is a flood
+	guardedRate = 300 // guarded writes per second; more than a batch during each hang
 	eventSize   = 2 << 10
 	leaseTTL    = 600 // seconds; no lease ends during a run
 	drainWithin = 10 * time.Second
@@ -119,6 +120,9 @@ func (o *options) measure(ctx context.Context, t trouble, meta bool) (_ *result,
 	r.writeEvents(running, t, eventWriters)
 	var requests sync.WaitGroup
 	r.request(running, &requests, o.rate)
+	if t.guarded {
+		r.writeGuarded(running, &requests, s.processes[0])
+	}
 
 	sleep(running, time.Until(r.from))
 	before, errBefore := s.counters()
@@ -290,6 +294,16 @@ func (r *run) writeEvents(ctx context.Context, t trouble, processes []*process) 
 			return err
 		})
 	}
+}
+
+// writeGuarded starts writes to the leases member that compare a key of the events
+// member. They wait for the trouble, so they are not timed, but must delay nothing else.
+func (r *run) writeGuarded(ctx context.Context, wg *sync.WaitGroup, p *process) {
+	guard := clientv3.Compare(clientv3.CreateRevision(eventsPrefix+"paused"), "=", 0)
+	r.schedule(ctx, wg, guardedRate, func(n int, _ time.Time) error {
+		_, err := p.leases.Txn(ctx).If(guard).Then(clientv3.OpPut(leasesPrefix+"guarded/"+strconv.Itoa(n), "")).Commit()
+		return err
+	})
 }
 
 // request starts the requests for leases.

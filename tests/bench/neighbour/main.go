@@ -35,11 +35,12 @@ import (
 
 // trouble is what happens to the events member.
 type trouble struct {
-	name   string
-	flood  bool // floodWriters write to it, and its disk is throttled
-	hang   bool // it hangs for hangFor each second
-	single bool // only the first process writes
-	late   bool // the last process hears from it lateBy late, and only that one is measured
+	name    string
+	flood   bool // floodWriters write to it, and its disk is throttled
+	hang    bool // it hangs for hangFor each second
+	single  bool // only the first process writes
+	guarded bool // the first process also writes leases under a guard on it
+	late    bool // the last process hears from it lateBy late, and only that one is measured
 }
 
 var troubles = []trouble{
@@ -48,6 +49,7 @@ var troubles = []trouble{
 	{name: "hangs", hang: true},
 	{name: "flood, one writer", flood: true, single: true},
 	{name: "hangs, one writer", hang: true, single: true},
+	{name: "hangs, guarded writes", hang: true, guarded: true},
 	{name: "late stream", late: true},
 }
 

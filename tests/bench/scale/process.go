@@ -19,6 +19,7 @@ type assignment struct {
 	Process int
 	Writers int
 	Mixed   bool
+	Guarded bool
 	Profile string // the file for a CPU profile; empty: none
 }
 

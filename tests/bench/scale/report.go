@@ -34,6 +34,9 @@ func (o *options) printTitle(l limit) {
 	if o.mixed {
 		fmt.Printf("Of 100 requests, %d are gets, and %d are lists of %d keys\n", getPercent, listPercent, listedWriters*keysPerWriter)
 	}
+	if o.guarded {
+		fmt.Println("Each process is a leader, and each of its updates also compares the leader's key")
+	}
 	unit := "cores"
 	if o.cores > 0 {
 		unit = "of quota"

@@ -124,7 +124,7 @@ func (r *run) connect(o *options) error {
 	r.children = make([]*rig.Child, o.processes)
 	var g errgroup.Group
 	for i := range r.children {
-		a := assignment{Target: r.cluster.Target, Process: i, Writers: o.writersOn(r.members), Mixed: o.mixed}
+		a := assignment{Target: r.cluster.Target, Process: i, Writers: o.writersOn(r.members), Mixed: o.mixed, Guarded: o.guarded}
 		if i == 0 && o.profiles != "" {
 			a.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s, %s.prof", o.name, sizeName(r.members)))
 		}

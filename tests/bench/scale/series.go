@@ -23,6 +23,7 @@ type series struct {
 	writers int  // in each process, for each member
 	fixed   bool // the writers do not grow with the members
 	mixed   bool // the writers also get and list
+	guarded bool // each update also compares its process's leader key
 
 	warmup, duration time.Duration
 
@@ -34,6 +35,10 @@ var allSeries = []series{
 	{
 		name: "disks", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128,
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.9),
+	},
+	{
+		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, guarded: true,
+		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
 	},
 	{
 		// This series and the next have slower disks, so that two cores can serve more etcds.

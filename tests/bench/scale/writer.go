@@ -54,9 +54,19 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Re
 		}
 	}()
 
+	var guard []clientv3.Cmp
+	if a.Guarded {
+		key := fmt.Sprint("/leaders/", a.Process)
+		elected, err := side.Put(ctx, key, "")
+		if err != nil {
+			return Report{}, err
+		}
+		guard = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", elected.Header.Revision)}
+	}
+
 	// One run covers the warm-up too. A pause between the two would drain the
 	// queues and let the throttled disks catch up.
-	writers := a.newWriters(side)
+	writers := a.newWriters(side, guard)
 	_, err = load.Run(ctx, len(writers), time.Until(w.until()), func(ctx context.Context, i int) error { return writers[i].step(ctx, w) })
 	if err := errors.Join(context.Cause(ctx), err); err != nil {
 		return Report{}, err
@@ -75,6 +85,7 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Re
 // writer sends one request after the other.
 type writer struct {
 	kv     clientv3.KV
+	guard  []clientv3.Cmp // further compares of each update
 	mixed  bool
 	random *rand.Rand
 	value  string
@@ -89,13 +100,13 @@ type writer struct {
 	updates   int64
 }
 
-func (a assignment) newWriters(kv clientv3.KV) []*writer {
+func (a assignment) newWriters(kv clientv3.KV, guard []clientv3.Cmp) []*writer {
 	value := load.Value(valueSize)
 	writers := make([]*writer, a.Writers)
 	for i := range writers {
 		listed := fmt.Sprintf("%s%d/%03d/", prefix, a.Process, i/listedWriters)
 		writers[i] = &writer{
-			kv: kv, mixed: a.Mixed, random: seed.New(uint64(a.Process*a.Writers + i)), value: value,
+			kv: kv, guard: guard, mixed: a.Mixed, random: seed.New(uint64(a.Process*a.Writers + i)), value: value,
 			listed: listed, own: fmt.Sprintf("%s%d/", listed, i%listedWriters),
 		}
 	}
@@ -129,8 +140,9 @@ func (wr *writer) lastKey() string { return wr.own + strconv.Itoa(wr.last) }
 func (wr *writer) update(ctx context.Context) error {
 	wr.last = (wr.last + 1) % keysPerWriter
 	key := wr.lastKey()
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", wr.revisions[wr.last])
 	resp, err := wr.kv.Txn(ctx).
-		If(clientv3.Compare(clientv3.ModRevision(key), "=", wr.revisions[wr.last])).
+		If(append([]clientv3.Cmp{unchanged}, wr.guard...)...).
 		Then(clientv3.OpPut(key, wr.value)).
 		Commit()
 	if err != nil {

@@ -203,6 +203,37 @@ func (c *Client) Increment(ctx context.Context, key string) error {
 	return err
 }
 
+// PutGuarded reads guard, and then writes keys if guard has not changed. It records
+// that guard had that state just before the write's revision.
+func (c *Client) PutGuarded(ctx context.Context, guard string, keys ...string) error {
+	kv, err := c.Get(ctx, guard)
+	if err != nil {
+		return err
+	}
+	var effects []Effect
+	var puts []clientv3.Op
+	for _, key := range keys {
+		value := c.run.Value(c.Name)
+		effects = append(effects, Effect{Key: key, Value: value})
+		puts = append(puts, clientv3.OpPut(key, value))
+	}
+	_, err = c.call(ctx, "guarded put", effects, func(ctx context.Context) (a result, err error) {
+		resp, err := c.store.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(guard), "=", kv.GetModRevision())).
+			Then(puts...).Else(clientv3.OpGet(guard)).Commit()
+		if err != nil {
+			return a, err
+		}
+		a.rev, a.wrote = resp.Header.Revision, resp.Succeeded
+		if resp.Succeeded {
+			a.addRead(a.rev-1, guard, "", list(kv)...)
+		} else {
+			a.addRead(a.rev, guard, "", resp.Responses[0].GetResponseRange().Kvs...)
+		}
+		return a, nil
+	})
+	return err
+}
+
 // Get reads a key. It returns nil if the key is absent.
 func (c *Client) Get(ctx context.Context, key string) (kv *mvccpb.KeyValue, err error) {
 	_, err = c.call(ctx, "get", nil, func(ctx context.Context) (a result, err error) {

@@ -13,7 +13,7 @@ import (
 
 // Load describes the work of a client's workers.
 type Load struct {
-	Groups        []string      // one worker each; its requests stay in the group, except for Pairs
+	Groups        []string      // one worker each; its requests stay in the group, except for Pairs and guardFor
 	Pace          time.Duration // a worker's mean pause between requests
 	ShortTimeouts int           // one in this many requests gets a very short timeout; 0: none
 	Lists         bool          // adds a worker that lists all keys at current and past revisions
@@ -94,6 +94,10 @@ func (c *Client) one(ctx context.Context, l Load, group string) {
 		pair = [2]string{group + "left", group + "right"}
 	}
 	switch n := c.run.random.IntN(100); {
+	case n < 8:
+		_ = c.PutGuarded(ctx, c.guardFor(l, group, pair), key)
+	case n < 10:
+		_ = c.PutGuarded(ctx, c.guardFor(l, group, pair), pair[0], pair[1])
 	case n < 30:
 		_, _ = c.Put(ctx, key)
 	case n < 45:
@@ -109,6 +113,18 @@ func (c *Client) one(ctx context.Context, l Load, group string) {
 	default:
 		_, _ = c.Get(ctx, key)
 	}
+}
+
+// guardFor returns a key for a guarded write to compare. A load with tellers needs
+// all members anyway, so its guards are in any group.
+func (c *Client) guardFor(l Load, group string, pair [2]string) string {
+	if c.run.random.IntN(2) == 0 {
+		return pair[c.run.random.IntN(2)]
+	}
+	if l.Tellers > 0 {
+		group = l.Groups[c.run.random.IntN(len(l.Groups))]
+	}
+	return group + "k0"
 }
 
 func (c *Client) list(ctx context.Context) {

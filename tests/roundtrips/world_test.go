@@ -1,0 +1,138 @@
+package roundtrips
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+)
+
+// world is three processes on a meta cluster, or three clients of a plain etcd.
+type world struct {
+	t       *testing.T
+	ctx     context.Context
+	p       [3]*clientv3.Client
+	meta    *metaetcd.Client // nil for a plain etcd
+	members []*etcd
+	random  *rand.Rand
+	serial  atomic.Int64
+}
+
+func newWorld(t *testing.T, members int) *world {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	t.Cleanup(cancel)
+	w := &world{t: t, ctx: ctx, random: seed.Rand(t)}
+	for i := range max(members, 1) {
+		w.members = append(w.members, startEtcd(t, fmt.Sprint("m", i)))
+	}
+	if members == 0 {
+		for i := range w.p {
+			w.p[i] = w.members[0].dial(t, w.random)
+			w.get(i, "/connect")
+		}
+		return w
+	}
+	coordinator := startEtcd(t, "coordinator")
+	for i := range w.p {
+		cfg := metaetcd.Config{Coordinator: coordinator.dial(t, w.random)}
+		for _, m := range w.members {
+			cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(t, w.random)})
+		}
+		c, err := metaetcd.New(ctx, cfg)
+		require.NoError(t, err)
+		w.meta, w.p[i] = c, c.NewEtcdClient()
+		t.Cleanup(func() {
+			w.p[i].Close()
+			c.Close()
+		})
+	}
+	time.Sleep(time.Second)
+	return w
+}
+
+func (w *world) must(err error) {
+	w.t.Helper()
+	require.NoError(w.t, err)
+}
+
+func (w *world) key() string { return fmt.Sprintf("/k/%06d", w.serial.Add(1)) }
+
+// keyOn returns a new key on a member, whose index wraps around.
+func (w *world) keyOn(member int) string {
+	for {
+		if k := w.key(); w.meta == nil || w.meta.MembersOf(k)[0] == fmt.Sprint("m", member%len(w.members)) {
+			return k
+		}
+	}
+}
+
+func (w *world) put(p int, key string, opts ...clientv3.OpOption) int64 {
+	r, err := w.p[p].Put(w.ctx, key, "v", opts...)
+	w.must(err)
+	return r.Header.Revision
+}
+
+func (w *world) get(p int, key string, opts ...clientv3.OpOption) *clientv3.GetResponse {
+	r, err := w.p[p].Get(w.ctx, key, opts...)
+	w.must(err)
+	return r
+}
+
+// commits counts the Raft entries of all members.
+func (w *world) commits() (n float64) {
+	for _, m := range w.members {
+		n += float64(m.Server.AppliedIndex())
+	}
+	return n
+}
+
+// cost is the cost of one operation.
+type cost struct{ trips, commits float64 }
+
+// alone returns the median cost of operations that have the store to themselves.
+func (w *world) alone(prepare func() (op func())) cost {
+	var trips, commits []float64
+	for range 5 {
+		op := prepare()
+		time.Sleep(10 * roundTrip)
+		began, before := time.Now(), w.commits()
+		op()
+		trips = append(trips, float64(time.Since(began))/float64(roundTrip))
+		time.Sleep(120 * time.Millisecond) // includes the work that it leaves behind
+		commits = append(commits, w.commits()-before)
+	}
+	slices.Sort(trips)
+	slices.Sort(commits)
+	return cost{trips[2], commits[1]} // periodic work can only add commits
+}
+
+// together returns the mean cost of the operations of concurrent workers. A random
+// pause of up to one round trip, which does not count, keeps them out of step.
+func (w *world) together(workers, ops int, op func(worker int)) cost {
+	var started, spent atomic.Int64
+	var wg sync.WaitGroup
+	before := w.commits()
+	for i := range workers {
+		wg.Go(func() {
+			for started.Add(1) <= int64(ops) {
+				time.Sleep(time.Duration(w.random.Int64N(int64(roundTrip))))
+				began := time.Now()
+				op(i)
+				spent.Add(int64(time.Since(began)))
+			}
+		})
+	}
+	wg.Wait()
+	return cost{float64(spent.Load()) / float64(roundTrip) / float64(ops), (w.commits() - before) / float64(ops)}
+}
