@@ -20,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/watch"
@@ -42,6 +43,7 @@ type Process struct {
 	stopper      *syncutil.Stopper
 	dir          *directory.Directory
 	monitor      *damage.Monitor
+	limits       *fair.Monitor
 	hub          *watch.Hub
 	shared       feed.Shared
 	closed       syncutil.Watermark     // see Closed
@@ -94,11 +96,12 @@ func newProcess(cfg Config) (_ *Process, err error) {
 		replaced: notify.NewNotifier(),
 		dir:      directory.New(cfg.Clusters()),
 		monitor:  damage.NewMonitor(cfg.Logger),
+		limits:   fair.NewMonitor(cfg.Logger),
 	}
 	if cfg.Register {
 		p.registration = p.newRegistration()
 	}
-	if p.Metrics, err = observe.NewMetrics(cfg.Metrics, observe.NewGauges(p.observed)); err != nil {
+	if p.Metrics, err = observe.NewMetrics(cfg.Metrics, observe.NewGauges(p.observed), p.limits); err != nil {
 		return nil, err
 	}
 	p.hub = watch.New(p.stopper, watch.Options{

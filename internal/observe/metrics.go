@@ -48,9 +48,9 @@ type Metrics struct {
 const MetricsNamespace = "metaetcd"
 
 // NewMetrics creates the collectors and registers them with reg, unless it is
-// nil. It also registers state, which collects the process's gauges. If any
-// registration fails, it undoes the others.
-func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics, error) {
+// nil. It also registers the others, such as the process's gauges. If any
+// registration fails, it undoes the rest.
+func NewMetrics(reg prometheus.Registerer, others ...prometheus.Collector) (*Metrics, error) {
 	m := &Metrics{reg: reg}
 	m.requests = prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Namespace: MetricsNamespace,
@@ -125,12 +125,12 @@ func NewMetrics(reg prometheus.Registerer, state prometheus.Collector) (*Metrics
 		counter("occupations_total",
 			"Deprecated: always 0."), counter("unlocked_transactions_total", "Deprecated: always 0."),
 		counter("fenced_reads_total", "Deprecated: always 0."),
-		m.Unproved, m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys, state,
+		m.Unproved, m.LockWaits, m.RollForwards, m.Aborts, m.Reaps, m.ReapedKeys,
 	}
 	if reg == nil {
 		return m, nil
 	}
-	for _, col := range all {
+	for _, col := range append(all, others...) {
 		if err := reg.Register(col); err != nil {
 			m.Unregister()
 			return nil, errors.Join(errors.New("metaetcd: cannot register metrics"), err)

@@ -28,13 +28,14 @@ type layer struct {
 
 // foundation lists the packages that any package further down the table may
 // import without naming them.
-var foundation = []string{"observe/tracing", "observe/certexpiry", "syncutil", "keyspace", "format", "etcd/request", "runbook"}
+var foundation = []string{"observe/tracing", "observe/certexpiry", "syncutil", "fair", "keyspace", "format", "etcd/request", "runbook"}
 
 // layers is the import table. A package imports only those listed before it.
 var layers = []layer{
 	{name: "observe/tracing", pure: true},
 	{name: "observe/certexpiry", pure: true},
 	{name: "syncutil", pure: true},
+	{name: "fair", pure: true},
 	{name: "keyspace", pure: true},
 	{name: "format", pure: true},
 	{name: "etcd/request", pure: true},

@@ -1,0 +1,73 @@
+package engine
+
+import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
+)
+
+// Meter implements fair.Process.
+func (p *Process) Meter(limit string) *fair.Meter { return p.limits.Meter(limit) }
+
+// AnyDown implements fair.Process.
+func (p *Process) AnyDown(members fair.Members) bool {
+	for i, m := range p.Now().Members {
+		if members&fair.MembersOf(i) != 0 && !m.Up() {
+			return true
+		}
+	}
+	return false
+}
+
+// MembersOf implements fair.Process.
+func (p *Process) MembersOf(req proto.Message) fair.Members {
+	e := p.Now()
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		return e.membersOfRange(r.Key, nil)
+	case keyRange:
+		return e.membersOfRange(r.GetKey(), r.GetRangeEnd())
+	case *pb.TxnRequest:
+		return e.membersOfTxn(r)
+	case *pb.CompactionRequest, *pb.LeaseRevokeRequest:
+		return fair.AnyMembers
+	case *pb.LeaseTimeToLiveRequest:
+		if r.Keys {
+			return fair.AnyMembers
+		}
+	}
+	return 0
+}
+
+// keyRange is a request to read or delete a range.
+type keyRange interface {
+	GetKey() []byte
+	GetRangeEnd() []byte
+}
+
+func (e *Engine) membersOfRange(key, end []byte) fair.Members {
+	switch {
+	case len(key) == 0:
+		return 0
+	case len(end) == 0:
+		return fair.MembersOf(e.ring.MemberOf(key))
+	}
+	return fair.MembersOf(e.Reads.MembersOf(key, end)...)
+}
+
+func (e *Engine) membersOfTxn(txn *pb.TxnRequest) (members fair.Members) {
+	for _, c := range txn.GetCompare() {
+		members |= e.membersOfRange(c.GetKey(), c.GetRangeEnd())
+	}
+	for _, branch := range [][]*pb.RequestOp{txn.GetSuccess(), txn.GetFailure()} {
+		for _, op := range branch {
+			read, del := op.GetRequestRange(), op.GetRequestDeleteRange()
+			members |= e.membersOfRange(read.GetKey(), read.GetRangeEnd())
+			members |= e.membersOfRange(del.GetKey(), del.GetRangeEnd())
+			members |= e.membersOfRange(op.GetRequestPut().GetKey(), nil)
+			members |= e.membersOfTxn(op.GetRequestTxn())
+		}
+	}
+	return members
+}

@@ -1,0 +1,179 @@
+package fair
+
+import (
+	"container/heap"
+	"container/list"
+	"context"
+	"sync"
+	"time"
+)
+
+// This file has the bookkeeping of a Shares, whose mutex guards all of it.
+
+// group is the flows that need the same members.
+type group struct {
+	members  Members
+	held     int64
+	accounts map[Client]*account
+	line     line
+}
+
+// account is a flow that holds something or waits.
+type account struct {
+	group  *group
+	client Client
+	held   int64
+
+	timely, late list.List // of *waiter, oldest first
+	position     int       // in the group's line, or notInLine
+	turn         uint64    // when it joined the line, or was last served from it
+}
+
+const notInLine = -1
+
+// Most requests find their flow idle. The pools save them all allocations.
+var (
+	idleGroups   = sync.Pool{New: func() any { return &group{accounts: map[Client]*account{}} }}
+	idleAccounts = sync.Pool{New: func() any { return &account{position: notInLine} }}
+)
+
+// accountOf returns the account of a flow. The caller must pass it to update.
+func (s *Shares) accountOf(f Flow) *account {
+	g := s.groups[f.Members]
+	if g == nil {
+		g = idleGroups.Get().(*group)
+		g.members = f.Members
+		s.groups[f.Members] = g
+	}
+	a := g.accounts[f.Client]
+	if a == nil {
+		a = idleAccounts.Get().(*account)
+		a.group, a.client = g, f.Client
+		g.accounts[f.Client] = a
+	}
+	return a
+}
+
+// update moves an account that has changed to its place in the line, and forgets
+// it if it is idle.
+func (s *Shares) update(a *account) {
+	g, waits := a.group, a.next() != nil
+	switch {
+	case waits && a.position == notInLine:
+		a.turn = s.nextTurn()
+		heap.Push(&g.line, a)
+	case waits:
+		heap.Fix(&g.line, a.position)
+	case a.position != notInLine:
+		heap.Remove(&g.line, a.position)
+	}
+	if waits || a.held > 0 {
+		return
+	}
+	delete(g.accounts, a.client)
+	idleAccounts.Put(a)
+	if len(g.accounts) == 0 {
+		delete(s.groups, g.members)
+		idleGroups.Put(g)
+	}
+}
+
+func (s *Shares) nextTurn() uint64 {
+	s.turns++
+	return s.turns
+}
+
+// waiter is a request that waits for a share.
+type waiter struct {
+	n       int64
+	lateAt  time.Time // zero without a deadline
+	queue   *list.List
+	element *list.Element
+	granted chan struct{} // closed when share is set
+	share   Share
+}
+
+func (a *account) enqueue(ctx context.Context, n int64) *waiter {
+	w := &waiter{n: n, granted: make(chan struct{})}
+	if deadline, ok := ctx.Deadline(); ok {
+		w.lateAt = deadline.Add(-time.Until(deadline) / 2)
+	}
+	w.join(&a.timely)
+	return w
+}
+
+func (w *waiter) join(queue *list.List) { w.queue, w.element = queue, queue.PushBack(w) }
+
+func (w *waiter) dequeue() { w.queue.Remove(w.element) }
+
+// next returns the waiter that the account serves next, or nil.
+func (a *account) next() *waiter {
+	first := a.timely.Front()
+	if first == nil {
+		first = a.late.Front()
+	}
+	if first == nil {
+		return nil
+	}
+	return first.Value.(*waiter)
+}
+
+func (a *account) allLate() bool { return a.timely.Len() == 0 }
+
+// before reports whether a is served before b.
+func (a *account) before(b *account) bool {
+	switch {
+	case a.allLate() != b.allLate():
+		return b.allLate()
+	case a.held != b.held:
+		return a.held < b.held
+	}
+	return a.turn < b.turn
+}
+
+// line is a heap of the accounts that wait.
+type line []*account
+
+// deferLate moves late waiters back, until the first is timely or all are late.
+func (l *line) deferLate(now time.Time) {
+	for len(*l) > 0 {
+		a := (*l)[0]
+		w := a.next()
+		if a.allLate() || w.lateAt.IsZero() || now.Before(w.lateAt) {
+			return
+		}
+		w.dequeue()
+		w.join(&a.late)
+		heap.Fix(l, 0)
+	}
+}
+
+// Len implements heap.Interface.
+func (l *line) Len() int { return len(*l) }
+
+// Less implements heap.Interface.
+func (l *line) Less(i, j int) bool { return (*l)[i].before((*l)[j]) }
+
+// Swap implements heap.Interface.
+func (l *line) Swap(i, j int) {
+	all := *l
+	all[i], all[j] = all[j], all[i]
+	all[i].position, all[j].position = i, j
+}
+
+// Push implements heap.Interface.
+func (l *line) Push(x any) {
+	a := x.(*account)
+	a.position = len(*l)
+	*l = append(*l, a)
+}
+
+// Pop implements heap.Interface.
+func (l *line) Pop() any {
+	last := len(*l) - 1
+	a := (*l)[last]
+	(*l)[last] = nil
+	*l = (*l)[:last]
+	a.position = notInLine
+	return a
+}

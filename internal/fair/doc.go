@@ -1,0 +1,19 @@
+// Package fair divides limited resources among flows, so that neither a noisy
+// client nor a hung member takes all of one.
+//
+// A [Flow] is the requests of one client that need the same members. [Shares] is
+// a semaphore that knows flows, [Keyed] has one for each key, and a [Monitor]
+// reports who waits. They decide only when a request runs, never its result.
+//
+// # Invariants
+//
+//   - Flows never hold more than the total.
+//   - One flow leaves a quarter to the others. All flows that need the same
+//     members leave an eighth.
+//   - Of the flows that wait, the one that holds least goes first. Equal ones
+//     take turns.
+//   - Smaller requests do not starve a large one.
+//   - A request that has waited for half of its time goes after those that have
+//     not. Otherwise an overloaded queue would serve only requests that are about
+//     to expire.
+package fair

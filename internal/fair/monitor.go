@@ -1,0 +1,143 @@
+package fair
+
+import (
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+)
+
+const (
+	// longWait is the wait from which a limit is logged, once in logInterval.
+	longWait    = 500 * time.Millisecond
+	logInterval = 10 * time.Second
+	// maxLabels is how many clients have a label of their own. A client gets one
+	// with its first long wait or refusal, so that quiet ones do not use them up.
+	maxLabels  = 64
+	otherLabel = "other"
+)
+
+// Monitor reports the requests that wait at the limits of a process, or that they
+// refuse. It is a prometheus.Collector, and safe for concurrent use.
+type Monitor struct {
+	logger          *zap.Logger
+	waiting         *prometheus.GaugeVec
+	waited, refused *prometheus.CounterVec
+
+	mu     sync.Mutex
+	labels map[string]bool
+	logged map[string]time.Time // by limit
+}
+
+// NewMonitor returns a Monitor without limits.
+func NewMonitor(lg *zap.Logger) *Monitor {
+	return &Monitor{
+		logger: lg,
+		waiting: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "metaetcd_limit_waiting_requests",
+			Help: "Requests that wait for their share of a limit.",
+		}, []string{"limit"}),
+		waited: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "metaetcd_limit_wait_seconds_total",
+			Help: "Time that requests have waited for their share of a limit, by client.",
+		}, []string{"limit", "client"}),
+		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "metaetcd_limit_refused_total",
+			Help: "Requests that a limit has refused, by client.",
+		}, []string{"limit", "client"}),
+		labels: map[string]bool{},
+		logged: map[string]time.Time{},
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (m *Monitor) Describe(ch chan<- *prometheus.Desc) {
+	m.waiting.Describe(ch)
+	m.waited.Describe(ch)
+	m.refused.Describe(ch)
+}
+
+// Collect implements prometheus.Collector.
+func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
+	m.waiting.Collect(ch)
+	m.waited.Collect(ch)
+	m.refused.Collect(ch)
+}
+
+// labelOf returns the label of a client, which may get its own if it is notable.
+func (m *Monitor) labelOf(c Client, notable bool) string {
+	label := c.label()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if notable && len(m.labels) < maxLabels {
+		m.labels[label] = true
+	}
+	if m.labels[label] {
+		return label
+	}
+	return otherLabel
+}
+
+// mayLog reports whether a limit's next line is due, and counts it as written.
+func (m *Monitor) mayLog(limit string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.logged[limit]) < logInterval {
+		return false
+	}
+	m.logged[limit] = time.Now()
+	return true
+}
+
+// Meter reports one limit. A nil Meter reports nothing.
+type Meter struct {
+	monitor *Monitor
+	limit   string
+	waiting prometheus.Gauge
+}
+
+// Meter returns the Meter of the limit with that name, or nil if m is nil.
+func (m *Monitor) Meter(limit string) *Meter {
+	if m == nil {
+		return nil
+	}
+	m.waited.WithLabelValues(limit, otherLabel)
+	m.refused.WithLabelValues(limit, otherLabel)
+	return &Meter{monitor: m, limit: limit, waiting: m.waiting.WithLabelValues(limit)}
+}
+
+// wait records that a client waits, until the caller calls done.
+func (m *Meter) wait(c Client, at *Shares) (done func()) {
+	if m == nil {
+		return func() {}
+	}
+	began := time.Now()
+	m.waiting.Inc()
+	return func() {
+		took := time.Since(began)
+		m.waiting.Dec()
+		m.monitor.waited.WithLabelValues(m.limit, m.monitor.labelOf(c, took >= longWait)).Add(took.Seconds())
+		if took >= longWait {
+			m.log("requests wait at a limit", c, at)
+		}
+	}
+}
+
+func (m *Meter) refuse(c Client, at *Shares) {
+	if m != nil {
+		m.monitor.refused.WithLabelValues(m.limit, m.monitor.labelOf(c, true)).Inc()
+		m.log("requests are refused at a limit", c, at)
+	}
+}
+
+func (m *Meter) log(message string, c Client, at *Shares) {
+	if !m.monitor.mayLog(m.limit) {
+		return
+	}
+	fields := []zap.Field{zap.String("limit", m.limit), zap.Stringer("client", c), zap.Int("waiting", at.Waiting())}
+	if busiest, ok := at.busiest(); ok {
+		fields = append(fields, zap.Stringer("busiest", busiest))
+	}
+	m.monitor.logger.Warn(message, fields...)
+}
