@@ -42,6 +42,8 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 		if before == nil {
 			before = e.Reads.StartHeader(ctx)(ctx)
 		}
+		search := e.Feeds.Revokes.Begin(r.ID, before.Revision)
+		defer e.Feeds.Revokes.End(search)
 		known := e.Feeds.Known() // It covers what earlier engines have deleted.
 		revoked, err := call.Revoke(ctx, e.Leases, r.ID)
 		if err != nil {
@@ -51,7 +53,7 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 		if len(revoked.Unsettled) == 0 {
 			since = max(since, known)
 		}
-		rev, err := e.Reads.LeaseEnd(ctx, r.ID, since, revoked)
+		rev, err := e.Reads.LeaseEnd(ctx, search, since, revoked)
 		if err == nil {
 			resp = &pb.LeaseRevokeResponse{Header: e.Feeds.HeaderAt(rev)}
 		}

@@ -118,13 +118,13 @@ func TestRevokeCoversAKeyAttachedDuringTheCall(t *testing.T) {
 
 // Twenty calls of Revoke mark their leases dead one after another, and stall before they
 // delete the keys, which are on member 1. Another process deletes those, and goes on
-// writing to both members.
+// writing to both members. The calls resume one after another, the youngest first.
 func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 	tier.Set(t, tier.CI)
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		const leases, putsPerLease = 20, 30
 		value := strings.Repeat("v", 4<<10)
-		keyOf := func(id int64) string { return fmt.Sprint(w.Key(1, 0), "/", id) }
+		keyOf := func(id int64) string { return fmt.Sprint(w.Key(1, 0), "/", id, "/") }
 		for id := int64(1); id <= leases; id++ {
 			_, err := leasesOf(w).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: 3600})
 			require.NoError(t, err)
@@ -132,9 +132,18 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 		}
 		var g fakemeta.Gate
 		revoker := &Lease{Process: w.OpenWithGate(&g).Process, Errors: unchanged{}}
-		resume := g.Freeze(func(r proto.Message) bool {
+		resume := map[int64]chan struct{}{}
+		for id := int64(1); id <= leases; id++ {
+			resume[id] = make(chan struct{})
+		}
+		g.Set(func(_ context.Context, r proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			req := fmt.Sprint(r)
-			return strings.Contains(req, w.Key(1, 0)) && !etcdfake.Writes(r)
+			for id, resumed := range resume {
+				if strings.Contains(req, keyOf(id)) && !etcdfake.Writes(r) {
+					<-resumed
+				}
+			}
+			return do()
 		})
 		var revokes sync.WaitGroup
 		revs := make([]int64, leases+1)
@@ -152,10 +161,10 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 		time.Sleep(time.Second)
 		settled := w.Cluster.Members[0].WatchedBytes()
 		unsettled := w.Cluster.Members[1].WatchedBytes()
-		w.Cluster.Members[1].ShowUntil(2) // A replay takes a while.
-		resume()
-		time.Sleep(time.Second)
-		w.Cluster.Members[1].ShowUntil(0)
+		for id := int64(leases); id > 0; id-- {
+			close(resume[id])
+			time.Sleep(time.Second)
+		}
 		revokes.Wait()
 
 		history := int64(leases * putsPerLease * len(value)) // of each member
@@ -164,7 +173,7 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 		sent = w.Cluster.Members[1].WatchedBytes()
 		t.Logf("member 1 sent its history %.1f times", float64(sent-unsettled)/float64(history))
 		require.Greater(t, sent-unsettled, history/2)
-		require.Less(t, sent-unsettled, 3*history)
+		require.Less(t, sent-unsettled, history*5/4)
 		for id := int64(1); id <= leases; id++ {
 			requireDeletedAt(t, w, keyOf(id), revs[id])
 		}

@@ -17,7 +17,7 @@ import (
 // If a compaction has removed the answer, LeaseEnd fails as etcd does when it has
 // lost track of a request that may have been applied. Any other revision would
 // claim that the keys outlived writes that came after them.
-func (r *Reader) LeaseEnd(ctx context.Context, id, before int64, revoked lease.Revocation) (int64, error) {
+func (r *Reader) LeaseEnd(ctx context.Context, call *feed.Revoke, before int64, revoked lease.Revocation) (int64, error) {
 	rev, whole := revoked.Rev, true
 	// search raises rev to the last detachment on some members.
 	search := func(upTo map[int]int64) error {
@@ -25,7 +25,7 @@ func (r *Reader) LeaseEnd(ctx context.Context, id, before int64, revoked lease.R
 			if _, err := r.linearize(ctx, f, r.allKeys()); err != nil {
 				return err
 			}
-			found, all, err := f.LastDetached(ctx, feed.Grant{ID: id, Number: revoked.Grant}, max(before, rev)+1, upTo)
+			found, all, err := f.LastDetached(ctx, call, revoked.Grant, max(before, rev)+1, upTo)
 			if err == nil {
 				rev, whole = max(rev, found), all
 			}

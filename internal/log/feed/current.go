@@ -40,6 +40,7 @@ type Current struct {
 // zero value is ready to use.
 type Shared struct {
 	Compacted    Compacted
+	Revokes      Revokes
 	returned     syncutil.Watermark // see RecordReturned
 	closedBefore syncutil.Watermark // closed revision of earlier feeds
 }

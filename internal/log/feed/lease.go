@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -19,9 +18,6 @@ import (
 // This file finds the revision at which a revoked lease lost its last key, if
 // another process may have deleted that.
 
-// Grant is one grant of a lease's ID.
-type Grant struct{ ID, Number int64 }
-
 // LastDetached returns the last closed revision, from a given one on, that deleted
 // or overwrote a key of a grant, or 0. If whole is false, it has searched only the
 // later revisions, because the first ones are compacted. No later grant of the ID may
@@ -30,10 +26,12 @@ type Grant struct{ ID, Number int64 }
 //
 // In the present period it searches only the members in upTo, each up to the
 // revision given there. Earlier periods had other members, so it searches all.
-func (f *Feed) LastDetached(ctx context.Context, g Grant, from int64, upTo map[int]int64) (rev int64, whole bool, err error) {
+func (f *Feed) LastDetached(
+	ctx context.Context, r *Revoke, grant, from int64, upTo map[int]int64,
+) (rev int64, whole bool, err error) {
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	s := &detachSearch{grant: g, from: from}
+	s := &detachSearch{revoke: r, grant: grant, from: from}
 	for from < f.cfg.Period.First {
 		err := f.At(ctx, from, func(ctx context.Context, past *View) error {
 			last, all := past.Log.Closed(), map[int]int64{}
@@ -64,7 +62,8 @@ func (f *Feed) LastDetached(ctx context.Context, g Grant, from int64, upTo map[i
 
 // detachSearch is one call of LastDetached.
 type detachSearch struct {
-	grant     Grant
+	revoke    *Revoke
+	grant     int64
 	from      int64
 	last      syncutil.Watermark // the highest revision that took a key of the grant
 	doubtful  syncutil.Watermark // the highest that may have
@@ -74,7 +73,7 @@ type detachSearch struct {
 func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, upTo map[int]int64) error {
 	members, closed := slices.Collect(maps.Keys(upTo)), v.Log.Closed()
 	return syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
-		q := detachQuery{lease: s.grant.ID, from: from, to: min(upTo[members[i]], closed)}
+		q := detachQuery{revoke: s.revoke, from: from, to: min(upTo[members[i]], closed)}
 		if q.from > q.to {
 			return nil
 		}
@@ -99,7 +98,7 @@ func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found 
 			s.last.Raise(d.rev)
 			return nil
 		}
-		kv, err := m.Point(ctx, d.memberRev, format.LeaseKey(s.grant.ID))
+		kv, err := m.Point(ctx, d.memberRev, format.LeaseKey(s.revoke.lease))
 		if errors.As(err, new(*history.MemberCompactedError)) {
 			s.doubtful.Raise(d.rev)
 			return nil
@@ -107,7 +106,7 @@ func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found 
 		if err != nil {
 			return err
 		}
-		if rec, err := format.ParseLease(kv.GetValue()); err == nil && rec.Grant == s.grant.Number {
+		if rec, err := format.ParseLease(kv.GetValue()); err == nil && rec.Grant == s.grant {
 			s.last.Raise(d.rev)
 			return nil
 		}
@@ -117,12 +116,17 @@ func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found 
 
 // detachQuery asks where a lease has lost keys on one member, in the revisions
 // [from, to].
-type detachQuery struct{ lease, from, to int64 }
+type detachQuery struct {
+	revoke   *Revoke
+	from, to int64
+}
+
+func (q detachQuery) covers(rev int64) bool { return q.from <= rev && rev <= q.to }
 
 // detachAnswer is the answer to a detachQuery.
 type detachAnswer struct {
-	found     []detachment // in order
-	compacted bool         // some of the revisions could not be searched
+	found     detachments
+	compacted bool // some of the revisions could not be searched
 }
 
 // detachment is a write that took one or more keys from a lease.
@@ -131,12 +135,16 @@ type detachment struct {
 	attached       int64 // the revision that put one of those keys
 }
 
-// collect adds an event to the answer if the query asks for it.
-func (a *detachAnswer) collect(q detachQuery, e *mergedlog.Event) {
-	known := len(a.found) > 0 && a.found[len(a.found)-1].rev >= e.Rev
-	if !known && e.PrevKv.GetLease() == q.lease && q.from <= e.Rev && e.Rev <= q.to {
-		a.found = append(a.found, detachment{rev: e.Rev, memberRev: e.MemberRev, attached: e.PrevKv.ModRevision})
+// detachments are in the order of their revisions.
+type detachments []detachment
+
+// collect appends an event if the query asks for it.
+func (ds detachments) collect(q detachQuery, e *mergedlog.Event) detachments {
+	known := len(ds) > 0 && ds[len(ds)-1].rev >= e.Rev
+	if known || e.PrevKv.GetLease() != q.revoke.lease || !q.covers(e.Rev) {
+		return ds
 	}
+	return append(ds, detachment{rev: e.Rev, memberRev: e.MemberRev, attached: e.PrevKv.ModRevision})
 }
 
 // detached answers a query from the log if that lacks few values, and otherwise
@@ -145,69 +153,14 @@ func (v *View) detached(ctx context.Context, member int, q detachQuery) (answer 
 	evs, _, err := v.Log.Since(q.from, 0)
 	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Member != member || e.Rev > q.to })
 	if err != nil || countUnread(evs, everything) > maxUnread {
-		return v.detachReplays[member].Do(ctx, q)
+		return v.detachReplays[member].answer(ctx, q)
 	}
 	evs, err = v.history.Fill(ctx, evs, everything)
 	if errors.As(err, new(*history.CompactedError)) { // A replay searches what is left.
-		return v.detachReplays[member].Do(ctx, q)
+		return v.detachReplays[member].answer(ctx, q)
 	}
 	for _, e := range evs {
-		answer.collect(q, e)
+		answer.found = answer.found.collect(q, e)
 	}
 	return answer, err
-}
-
-// detachReplays replays one member's history for one set of queries at a time. The
-// calls of Revoke that have waited for a member all search when it returns.
-type detachReplays = syncutil.Batcher[detachQuery, detachAnswer]
-
-const (
-	maxDetachQueries = 1 << 12
-	// detachReplayTimeout ends a shared replay, whose callers may all have left.
-	detachReplayTimeout = 10 * time.Minute
-)
-
-func (v *View) newDetachReplays(member int) *detachReplays {
-	return syncutil.NewBatcher(syncutil.BatcherConfig[detachQuery, detachAnswer]{
-		Stopper:     v.stopper,
-		Timeout:     detachReplayTimeout,
-		MaxInFlight: 1,
-		MaxCalls:    maxDetachQueries,
-		SendBatch: func(ctx context.Context, qs []detachQuery) ([]detachAnswer, error) {
-			return v.replayDetached(ctx, member, qs)
-		},
-		SendOne: func(ctx context.Context, q detachQuery) (detachAnswer, error) {
-			answers, err := v.replayDetached(ctx, member, []detachQuery{q})
-			return answers[0], err
-		},
-	})
-}
-
-// replayDetached answers queries with one replay of a member. It skips what is compacted.
-func (v *View) replayDetached(ctx context.Context, member int, qs []detachQuery) ([]detachAnswer, error) {
-	from, to := qs[0].from, qs[0].to
-	byLease := map[int64][]int{}
-	for i, q := range qs {
-		from, to = min(from, q.from), max(to, q.to)
-		byLease[q.lease] = append(byLease[q.lease], i)
-	}
-	answers := make([]detachAnswer, len(qs))
-	for {
-		err := v.history.ReplayMember(ctx, member, from, to, func(evs []*mergedlog.Event) error {
-			for _, e := range evs {
-				for _, i := range byLease[e.PrevKv.GetLease()] {
-					answers[i].collect(qs[i], e)
-				}
-			}
-			return nil
-		})
-		compacted, ok := errors.AsType[*history.CompactedError](err)
-		if !ok {
-			return answers, err
-		}
-		from = max(from+1, compacted.Rev)
-		for i, q := range qs {
-			answers[i].compacted = q.from < from
-		}
-	}
 }

@@ -67,7 +67,7 @@ func (c *Config) newView(period format.Period, l Layout, log *mergedlog.Log) *Vi
 	}
 	v := &View{Layout: l, Log: log, history: history.New(h), stopper: c.Stopper}
 	for i := range l.Members {
-		v.detachReplays = append(v.detachReplays, v.newDetachReplays(i))
+		v.detachReplays = append(v.detachReplays, c.newDetachReplays(v.history, i, period.First))
 	}
 	return v
 }

@@ -1,0 +1,160 @@
+package feed
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file lets calls of Revoke share the replay of a member's history. The calls
+// that have waited for a member search it one after another when it returns. So a
+// replay collects the detachments of every call in progress, whether or not that
+// call has asked yet.
+
+// Revokes holds a process's calls of Revoke that are in progress. The zero value is
+// ready to use. It is safe for concurrent use.
+type Revokes struct {
+	mu    sync.Mutex // also guards each call's replayed
+	calls map[*Revoke]struct{}
+}
+
+// Revoke is a call of Revoke that may have to search for its lease's last delete.
+type Revoke struct {
+	lease    int64
+	before   int64 // it searches only later revisions
+	replayed map[*detachReplays]replayed
+}
+
+// replayed is what the replays of one member, in one view, have found for a Revoke.
+type replayed struct {
+	found     detachments
+	to        int64 // the last revision that they have covered
+	compacted int64 // they could not search the revisions below it
+}
+
+// Begin registers a call that will search no revision up to before. The caller must
+// call End.
+func (rs *Revokes) Begin(lease, before int64) *Revoke {
+	r := &Revoke{lease: lease, before: before, replayed: map[*detachReplays]replayed{}}
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if rs.calls == nil {
+		rs.calls = map[*Revoke]struct{}{}
+	}
+	rs.calls[r] = struct{}{}
+	return r
+}
+
+// End forgets a call.
+func (rs *Revokes) End(r *Revoke) {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	delete(rs.calls, r)
+}
+
+// detachReplays replays one member's history in one view, one replay at a time.
+type detachReplays struct {
+	revokes *Revokes
+	history *history.History
+	member  int
+	first   int64 // the period's first revision, which has no event
+	// upTo brings all calls up to a revision.
+	upTo *syncutil.Batcher[int64, struct{}]
+}
+
+const (
+	maxDetachQueries = 1 << 12
+	// detachReplayTimeout ends a shared replay, whose callers may all have left.
+	detachReplayTimeout = 10 * time.Minute
+)
+
+func (c *Config) newDetachReplays(h *history.History, member int, first int64) *detachReplays {
+	d := &detachReplays{revokes: &c.Feeds.Revokes, history: h, member: member, first: first}
+	d.upTo = syncutil.NewBatcher(syncutil.BatcherConfig[int64, struct{}]{
+		Stopper:     c.Stopper,
+		Timeout:     detachReplayTimeout,
+		MaxInFlight: 1,
+		MaxCalls:    maxDetachQueries,
+		SendBatch: func(ctx context.Context, revs []int64) ([]struct{}, error) {
+			return make([]struct{}, len(revs)), d.replay(ctx, slices.Max(revs))
+		},
+		SendOne: func(ctx context.Context, rev int64) (struct{}, error) { return struct{}{}, d.replay(ctx, rev) },
+	})
+	return d
+}
+
+// answer answers a query from the member's history.
+func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer, error) {
+	if _, err := d.upTo.Do(ctx, q.to); err != nil {
+		return detachAnswer{}, err
+	}
+	d.revokes.mu.Lock()
+	defer d.revokes.mu.Unlock()
+	has := q.revoke.replayed[d]
+	outside := func(found detachment) bool { return !q.covers(found.rev) }
+	return detachAnswer{found: slices.DeleteFunc(slices.Clone(has.found), outside), compacted: q.from < has.compacted}, nil
+}
+
+// replay reads what the calls in progress lack up to a revision. It skips what is compacted.
+func (d *detachReplays) replay(ctx context.Context, to int64) error {
+	lacking := d.lacking(to)
+	from := to + 1
+	byLease := map[int64][]detachQuery{}
+	for _, q := range lacking {
+		byLease[q.revoke.lease] = append(byLease[q.revoke.lease], q)
+		from = min(from, q.from)
+	}
+	found := map[*Revoke]detachments{}
+	for {
+		err := d.history.ReplayMember(ctx, d.member, from, to, func(evs []*mergedlog.Event) error {
+			for _, e := range evs {
+				for _, q := range byLease[e.PrevKv.GetLease()] {
+					found[q.revoke] = found[q.revoke].collect(q, e)
+				}
+			}
+			return nil
+		})
+		if err == nil {
+			d.record(lacking, found, from)
+			return nil
+		}
+		compacted, ok := errors.AsType[*history.CompactedError](err)
+		if !ok {
+			return err
+		}
+		from = max(from+1, compacted.Rev)
+	}
+}
+
+// lacking returns a query for each call that has not been brought up to a revision.
+func (d *detachReplays) lacking(to int64) (queries []detachQuery) {
+	d.revokes.mu.Lock()
+	defer d.revokes.mu.Unlock()
+	for r := range d.revokes.calls {
+		if has := max(r.before, d.first, r.replayed[d].to); has < to {
+			queries = append(queries, detachQuery{revoke: r, from: has + 1, to: to})
+		}
+	}
+	return queries
+}
+
+// record gives the calls the results of a replay that was complete from a revision on.
+func (d *detachReplays) record(queries []detachQuery, found map[*Revoke]detachments, from int64) {
+	d.revokes.mu.Lock()
+	defer d.revokes.mu.Unlock()
+	for _, q := range queries {
+		has := q.revoke.replayed[d]
+		has.found = append(has.found, found[q.revoke]...)
+		has.to = q.to
+		if q.from < from {
+			has.compacted = from
+		}
+		q.revoke.replayed[d] = has
+	}
+}
