@@ -5,6 +5,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -16,16 +17,22 @@ import (
 // rejects the batch, as it does for two grants of one id, each is sent alone.
 type txnBatcher = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
 
+type txnCall = syncutil.Call[*pb.TxnRequest, *pb.TxnResponse]
+
 const (
 	// maxTxnsInFlight is the number of concurrent requests to one cluster. It
 	// is above 1 so that a request that hangs does not block all others.
 	maxTxnsInFlight = 2
 	// maxBatchTxns limits the transactions in one request. The coordinator's
 	// max-txn-ops is at least etcd's default.
-	maxBatchTxns = 64
+	maxBatchTxns = 128 - nestedTxnOps
 	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its
 	// compares and those of its failure branch.
 	nestedTxnOps = 6
+	// readCompares is the most compares of a batched read.
+	readCompares = 2
+	// maxReadsInFlight is above maxTxnsInFlight, because fewer reads fit into a request.
+	maxReadsInFlight = 4
 )
 
 func (l *Lessor) newTxnBatcher(
@@ -60,6 +67,40 @@ func (l *Lessor) newTxnBatcher(
 			}
 			return resps, nil
 		},
+		ConcurrentRetries: true, // A full member rejects every batch.
+	})
+}
+
+// newReadBatcher returns a batcher for transactions that read one range if their
+// compares hold. It merges them instead of nesting them, because etcd commits a nested
+// transaction through Raft even if it only reads. If a compare fails, each is sent alone.
+func (l *Lessor) newReadBatcher(m *member.Member) *txnBatcher {
+	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.TxnRequest, *pb.TxnResponse]{
+		Stopper:     l.stopper,
+		Timeout:     requestTimeout,
+		MaxInFlight: maxReadsInFlight,
+		MaxCalls:    min(maxBatchTxns, l.cfg.MaxTxnOps/readCompares),
+		SendOne:     m.Txn,
+		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
+			all := &pb.TxnRequest{}
+			for _, r := range reqs {
+				all.Compare = append(all.Compare, r.Compare...)
+				all.Success = append(all.Success, r.Success[0])
+			}
+			resp, err := m.Txn(ctx, all)
+			if err != nil {
+				return nil, err
+			}
+			if !resp.Succeeded {
+				return nil, errMoved
+			}
+			resps := make([]*pb.TxnResponse, len(reqs))
+			for i := range resps {
+				resps[i] = &pb.TxnResponse{Header: resp.Header, Succeeded: true, Responses: resp.Responses[i : i+1]}
+			}
+			return resps, nil
+		},
+		ConcurrentRetries: true,
 	})
 }
 

@@ -15,7 +15,8 @@
 // A member has no etcd leases, so it never deletes a key by itself. When the
 // sentinel expires or is revoked, a process reaps the lease: it marks every
 // record dead, deletes the attached keys with stamped transactions, and removes
-// the records (reap.go, reaper.go).
+// the records (reap.go, reaper.go, slots.go). Concurrent calls share their writes
+// of records (group.go).
 //
 // Invariants:
 //

@@ -71,6 +71,8 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 // records on unavailable members and the dead records that prove its end.
 func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (int64, error) {
 	id, g, began := c.id, c.grant, c.began
+	l.puts.announce(id)
+	defer l.puts.withdraw(id)
 	ttl, err := l.startTimer(ctx, g, ttl)
 	if err != nil {
 		return 0, err
@@ -84,6 +86,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 	case errors.Is(err, errExists):
 		l.stopper.Spawn(func() { _, _ = l.stopTimer(l.stopper.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
 	case errors.Is(err, errGone):
+		l.puts.withdraw(id) // Other grants must not wait for the reap.
 		_, err := l.reap(ctx, grant{id, g})
 		if err != nil && !errors.Is(err, errAlive) && !errors.Is(err, errHeld) && !errors.Is(err, wire.ErrUnavailable) {
 			return 0, err
@@ -251,6 +254,10 @@ func (l *Lessor) revocation(g grant, r reapResult) Revocation {
 func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (Revocation, error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
+	l.marks.announce(id)
+	defer l.marks.withdraw(id)
+	l.removals.announce(id)
+	defer l.removals.withdraw(id)
 	if c.grant != 0 { // Its timer may have been stopped.
 		return l.finishRevoke(ctx, grant{id, c.grant})
 	}

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sync/singleflight"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -79,11 +80,14 @@ type Lessor struct {
 	// memberReads are batched separately from writes, because a read must show
 	// the state at its response's revision.
 	memberReads []*txnBatcher
-	allMembers  []int // indices of all members
+	valueReads  []*semaphore.Weighted // by member; see maxValueReads
+	allMembers  []int                 // indices of all members
 
-	reaps     singleflight.Group // reaps in progress, by grant
-	reapSlots chan struct{}      // semaphore for background reaps
-	ended     *endedGrants       // shared with the predecessor
+	puts, marks, removals *groupCommit // of records
+
+	reaps singleflight.Group // reaps in progress, by grant
+	slots reapSlots          // for background reaps
+	ended *endedGrants       // shared with the predecessor
 
 	// succeeds is set if there was a predecessor. Requests then wait for this
 	// Lessor, so it loads its cache in the background.
@@ -120,7 +124,7 @@ func New(cfg Config) *Lessor {
 	cfg.Predecessor = nil // Any copy of it would keep all earlier engines in memory.
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
 	l := &Lessor{
-		cfg: cfg, cache: NewCache(len(cfg.Members)), reapSlots: make(chan struct{}, maxConcurrentReaps),
+		cfg: cfg, cache: NewCache(len(cfg.Members)), slots: newReapSlots(len(cfg.Members)),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
 	}
 	l.ended, l.timerless = &endedGrants{}, make(chan struct{}, 1)
@@ -135,8 +139,12 @@ func New(cfg Config) *Lessor {
 	for i, m := range cfg.Members {
 		l.allMembers = append(l.allMembers, i)
 		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Txn))
-		l.memberReads = append(l.memberReads, l.newTxnBatcher(m.Name, m.Txn))
+		l.memberReads = append(l.memberReads, l.newReadBatcher(m))
+		l.valueReads = append(l.valueReads, semaphore.NewWeighted(maxValueReads))
 	}
+	l.puts = newGroupCommit(l.memberWrites)
+	l.marks = newGroupCommit(l.memberWrites)
+	l.removals = newGroupCommit(l.memberWrites)
 	return l
 }
 
@@ -213,3 +221,12 @@ func newGrant() int64 { return 1 + rand.Int64N(1<<62) }
 
 // liveRecord returns the record of a grant that has not ended.
 func liveRecord(g, ttl int64) format.LeaseRecord { return format.LeaseRecord{Grant: g, TTL: ttl} }
+
+// deadRecord returns a record as it is once it has been marked dead.
+func deadRecord(rec format.LeaseRecord) format.LeaseRecord {
+	rec.Dead = true
+	return rec
+}
+
+// isLive reports whether a record exists and is not marked dead.
+func isLive(rec *format.LeaseRecord) bool { return rec != nil && !rec.Dead }

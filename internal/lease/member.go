@@ -121,21 +121,27 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) (keylessSince map[int]int64, err error) {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	held, heldEnd := format.HeldRange(id)
-	entries, entriesEnd := format.AttachedRange(id)
-	count := request.Range(&pb.RangeRequest{Key: entries, RangeEnd: entriesEnd, CountOnly: true})
+	write, err := l.startWrite(ctx, l.marks, id, func(i int) *pb.TxnRequest {
+		if !isLive(recs[i]) {
+			return nil
+		}
+		return &pb.TxnRequest{
+			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
+			Success: []*pb.RequestOp{putOp(key, deadRecord(*recs[i]).Encode(), 0), countEntries(id), getOp([]byte(format.KeyClock), nil)},
+			Failure: ifHolds(guard, getOp(key, nil)),
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
 	var mu sync.Mutex
 	keylessSince = map[int]int64{}
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		if recs[i] == nil || recs[i].Dead {
+		if !isLive(recs[i]) {
 			return nil
 		}
-		dead := *recs[i]
-		dead.Dead = true
-		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
-			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
-			Success: []*pb.RequestOp{putOp(key, dead.Encode(), 0), count, getOp([]byte(format.KeyClock), nil)},
-			Failure: ifHolds(guard, getOp(key, nil)),
-		})
+		dead := deadRecord(*recs[i])
+		resp, err := l.finishWrite(ctx, write, i)
 		if wire.IsFull(err) {
 			recs[i] = nil
 		}
@@ -200,12 +206,14 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 	} else {
 		guard = append(guard, request.Absent(entries, entriesEnd))
 	}
+	write, err := l.startWrite(ctx, l.removals, id, func(int) *pb.TxnRequest {
+		return &pb.TxnRequest{Compare: guard, Success: remove, Failure: []*pb.RequestOp{getOp(key, nil)}}
+	})
+	if err != nil {
+		return false, err
+	}
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		resp, err := l.sendBatched(ctx, l.memberWrites[i], &pb.TxnRequest{
-			Compare: guard,
-			Success: remove,
-			Failure: []*pb.RequestOp{getOp(key, nil)},
-		})
+		resp, err := l.finishWrite(ctx, write, i)
 		if err != nil {
 			return err
 		}
@@ -263,6 +271,10 @@ func (l *Lessor) attached(
 	return keys, stale, nil
 }
 
+// maxValueReads limits the concurrent requests for values to one member. Values may
+// be large, and many more leases than this may be reaped at once.
+const maxValueReads = 64
+
 // classify appends to keys or stale, depending on whether each entry's key is
 // still attached to the lease. The lease id is in the value's header, so
 // classify reads the values of keys that Config.Known does not know.
@@ -296,6 +308,10 @@ func (l *Lessor) classify(
 	if len(entries) == 0 {
 		return keys, stale, nil
 	}
+	if err := l.valueReads[member].Acquire(ctx, 1); err != nil {
+		return nil, nil, err
+	}
+	defer l.valueReads[member].Release(1)
 	found, err := l.keysOf(ctx, member, guard, entries, false)
 	if err != nil {
 		return nil, nil, err

@@ -132,8 +132,7 @@ func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error
 	if err = deferUnavailable(err); err != nil {
 		return r, err
 	}
-	dead := *known[0]
-	dead.Dead = true
+	dead := deadRecord(*known[0])
 	deleted, err := l.deleteKeys(ctx, g.id, recs, dead, unavailable)
 	r.add(deleted)
 	if err = deferUnavailable(err); err != nil || unavailable != nil {

@@ -93,6 +93,7 @@ func TestHeldLeasesDoNotBlockReaping(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 1)
 		l := w.open(nil)
+		l.slots.small = l.slots.anySize // so that the held leases could fill all slots
 		l.Run()
 		for id := int64(1); id <= maxConcurrentReaps+1; id++ {
 			_, _, err := l.Grant(t.Context(), id, 3600)

@@ -20,8 +20,6 @@ import (
 )
 
 const (
-	// maxConcurrentReaps limits a process's background reaps.
-	maxConcurrentReaps = 32
 	// reapDelay is how long a process waits before it reaps a lease whose
 	// sentinel is gone; jitter adds up to as much again. By then the revoking
 	// process, or the quickest one, has marked the lease dead. Marking takes
@@ -224,14 +222,15 @@ func (l *Lessor) ensureReaped(g grant) {
 			yielded, wait = true, time.Until(end.takeOverAt)
 			continue
 		}
-		select {
-		case l.reapSlots <- struct{}{}:
-		case <-l.stopper.Context().Done():
+		slot, err := l.acquireSlot(l.stopper.Context(), g.id)
+		if err != nil {
 			return
 		}
-		end.reaping.Store(true)
-		_, err := l.reap(l.stopper.Context(), g)
-		<-l.reapSlots
+		if present, _ := l.cache.state(g); present { // Another process may have finished meanwhile.
+			end.reaping.Store(true)
+			_, err = l.reap(l.stopper.Context(), g)
+		}
+		slot.Release(1)
 		if err == nil || errors.Is(err, errAlive) {
 			l.ended.forget(g)
 			if l.reapOutage.End() {

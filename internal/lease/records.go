@@ -33,12 +33,27 @@ type required struct {
 func (l *Lessor) putRecords(
 	ctx context.Context, epoch, id int64, rec format.LeaseRecord, need required,
 ) ([]*entry, error) {
-	found, stragglers := make([]*entry, len(l.cfg.Members)), syncutil.NewStragglers()
-	err := l.forAvailable(ctx, need.members, func(ctx context.Context, i int) error {
+	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
+	refusals := make([]error, len(l.cfg.Members))
+	write, err := l.startWrite(ctx, l.puts, id, func(i int) *pb.TxnRequest {
 		if need.newGrant && !slices.Contains(need.members, i) {
-			if err := checkReserve(l.cfg.Members[i]); err != nil {
-				return err
+			if refusals[i] = checkReserve(l.cfg.Members[i]); refusals[i] != nil {
+				return nil
 			}
+		}
+		return &pb.TxnRequest{
+			Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
+			Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
+			Failure: ifHolds(guard, getOp(key, nil)),
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	found, stragglers := make([]*entry, len(l.cfg.Members)), syncutil.NewStragglers()
+	err = l.forAvailable(ctx, need.members, func(ctx context.Context, i int) error {
+		if refusals[i] != nil {
+			return refusals[i]
 		}
 		late := stragglers.Late()
 		if need.late || slices.Contains(need.members, i) {
@@ -50,7 +65,7 @@ func (l *Lessor) putRecords(
 		l.stopper.Spawn(func() {
 			defer cancel()
 			var err error
-			has, err = l.putRecord(putting, i, epoch, id, rec)
+			has, err = l.finishPut(putting, write, i, id, rec)
 			select {
 			case done <- err:
 			case <-putting.Done():
@@ -81,15 +96,10 @@ func (l *Lessor) putRecords(
 	return found, err
 }
 
-// putRecord puts a grant's record on a member, unless it has one for the lease.
-// It returns the member's record.
-func (l *Lessor) putRecord(ctx context.Context, member int, epoch, id int64, rec format.LeaseRecord) (entry, error) {
-	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
-	resp, err := l.sendBatched(ctx, l.memberWrites[member], &pb.TxnRequest{
-		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
-		Success: []*pb.RequestOp{putOp(key, rec.Encode(), 0)},
-		Failure: ifHolds(guard, getOp(key, nil)),
-	})
+// finishPut waits for the write of putRecords on a member, and returns the record
+// that the member has then.
+func (l *Lessor) finishPut(ctx context.Context, write *recordWrite, member int, id int64, rec format.LeaseRecord) (entry, error) {
+	resp, err := l.finishWrite(ctx, write, member)
 	if err != nil {
 		return entry{}, err
 	}

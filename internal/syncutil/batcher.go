@@ -31,6 +31,9 @@ type BatcherConfig[Q, A any] struct {
 	// is dropped and each call is retried with SendOne.
 	SendOne   func(ctx context.Context, q Q) (A, error)
 	SendBatch func(ctx context.Context, qs []Q) ([]A, error)
+	// ConcurrentRetries makes those retries all at once, instead of in turn. They
+	// count as one request in flight.
+	ConcurrentRetries bool
 }
 
 // Batcher combines concurrent calls into shared requests, because a request
@@ -47,7 +50,7 @@ type Batcher[Q, A any] struct {
 	capacity      int           // most calls in the next request
 	inFlight      int           // requests in flight
 	limit         int           // current limit of inFlight
-	queue         []*call[Q, A] // calls waiting for a request
+	queue         []*Call[Q, A] // calls waiting for a request
 	meanCalls     float64       // calls per request, a moving average
 	completed     int           // requests that have returned
 	stallTimerSet bool          // checkStalled is scheduled
@@ -67,7 +70,8 @@ const (
 	stallAfter = 50 * time.Millisecond
 )
 
-type call[Q, A any] struct {
+// Call is one call of a Batcher.
+type Call[Q, A any] struct {
 	ctx  context.Context // the caller's
 	q    Q
 	a    A
@@ -88,13 +92,33 @@ func (b *Batcher[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	if free && b.meanCalls < gatherThreshold {
 		return b.sendInline(ctx, q)
 	}
-	x := &call[Q, A]{ctx: ctx, q: q, done: make(chan struct{})}
+	x := b.NewCall(ctx, q)
 	b.queue = append(b.queue, x)
 	if free && !b.gatherLocked(x) {
 		return b.sendInline(ctx, q)
 	}
 	b.startStallTimerLocked()
 	b.mu.Unlock()
+	return b.Wait(ctx, x)
+}
+
+// NewCall returns a call for Start. ctx only links it to its caller's trace.
+func (b *Batcher[Q, A]) NewCall(ctx context.Context, q Q) *Call[Q, A] {
+	return &Call[Q, A]{ctx: ctx, q: q, done: make(chan struct{})}
+}
+
+// Start queues several calls at once, so that they share a request if they fit
+// into one. It does not block.
+func (b *Batcher[Q, A]) Start(calls []*Call[Q, A]) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.queue = append(b.queue, calls...)
+	b.sendQueuedLocked()
+	b.startStallTimerLocked()
+}
+
+// Wait waits, as Do does, for the response to a call that has been started.
+func (b *Batcher[Q, A]) Wait(ctx context.Context, x *Call[Q, A]) (A, error) {
 	if err := Await(ctx, x.done); err != nil {
 		b.drop(x)
 		var none A
@@ -116,7 +140,7 @@ func (b *Batcher[Q, A]) sendInline(ctx context.Context, q Q) (A, error) {
 // queue. Calls arrive in bursts, as responses wake their callers. It unlocks mu
 // while it yields. If no other call arrives, it dequeues first and returns
 // false.
-func (b *Batcher[Q, A]) gatherLocked(first *call[Q, A]) bool {
+func (b *Batcher[Q, A]) gatherLocked(first *Call[Q, A]) bool {
 	b.mu.Unlock()
 	Gather()
 	b.mu.Lock()
@@ -124,12 +148,17 @@ func (b *Batcher[Q, A]) gatherLocked(first *call[Q, A]) bool {
 		b.queue = slices.Delete(b.queue, 0, 1)
 		return false
 	}
+	b.sendQueuedLocked()
+	return true
+}
+
+// sendQueuedLocked sends as many requests as the limit allows. It unlocks mu for each.
+func (b *Batcher[Q, A]) sendQueuedLocked() {
 	for len(b.queue) > 0 && b.inFlight < b.limit {
 		b.inFlight++
 		b.dispatch()
 		b.mu.Lock()
 	}
-	return true
 }
 
 // recordCallsLocked adds a request to the moving average.
@@ -138,10 +167,10 @@ func (b *Batcher[Q, A]) recordCallsLocked(calls int) {
 }
 
 // drop removes a canceled call from the queue, if it is still there.
-func (b *Batcher[Q, A]) drop(x *call[Q, A]) {
+func (b *Batcher[Q, A]) drop(x *Call[Q, A]) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.queue = slices.DeleteFunc(b.queue, func(y *call[Q, A]) bool { return x == y })
+	b.queue = slices.DeleteFunc(b.queue, func(y *Call[Q, A]) bool { return x == y })
 }
 
 // requestDone records that a request of the given generation has returned, and
@@ -170,7 +199,7 @@ func (b *Batcher[Q, A]) requestDone(generation int) {
 func (b *Batcher[Q, A]) dispatch() {
 	n, generation := min(len(b.queue), b.capacity), b.generation
 	b.recordCallsLocked(n)
-	batch := append([]*call[Q, A](nil), b.queue[:n]...)
+	batch := append([]*Call[Q, A](nil), b.queue[:n]...)
 	// Delete clears the tail, so the queue does not retain large responses.
 	b.queue = slices.Delete(b.queue, 0, n)
 	b.mu.Unlock()
@@ -211,7 +240,7 @@ func (b *Batcher[Q, A]) checkStalled(completed int) {
 	b.dispatch()
 }
 
-func (b *Batcher[Q, A]) send(batch []*call[Q, A]) {
+func (b *Batcher[Q, A]) send(batch []*Call[Q, A]) {
 	var callers tracing.Callers
 	for _, x := range batch {
 		callers.Add(x.ctx)
@@ -221,13 +250,22 @@ func (b *Batcher[Q, A]) send(batch []*call[Q, A]) {
 	if len(batch) > 1 && b.sendBatch(ctx, batch) {
 		return
 	}
+	var retries sync.WaitGroup
+	defer retries.Wait()
 	for _, x := range batch {
-		x.a, x.err = b.cfg.SendOne(ctx, x.q)
-		close(x.done)
+		sendOne := func() {
+			x.a, x.err = b.cfg.SendOne(ctx, x.q)
+			close(x.done)
+		}
+		if b.cfg.ConcurrentRetries {
+			retries.Go(sendOne)
+		} else {
+			sendOne()
+		}
 	}
 }
 
-func (b *Batcher[Q, A]) sendBatch(ctx context.Context, batch []*call[Q, A]) bool {
+func (b *Batcher[Q, A]) sendBatch(ctx context.Context, batch []*Call[Q, A]) bool {
 	qs := make([]Q, len(batch))
 	for i, x := range batch {
 		qs[i] = x.q

@@ -62,7 +62,7 @@ func startEtcd(t *testing.T, name string) *etcd {
 }
 
 // carry copies bytes in order, each after half a round trip, give or take 2 %.
-func carry(to, from net.Conn, random *rand.Rand) {
+func carry(to, from net.Conn, roundTrip time.Duration, random *rand.Rand) {
 	type packet struct {
 		due  time.Time
 		data []byte
@@ -97,15 +97,15 @@ type addressedConn struct {
 
 func (c addressedConn) LocalAddr() net.Addr { return c.local }
 
-func (e *etcd) dial(t *testing.T, random *rand.Rand) *clientv3.Client {
+func (e *etcd) dial(t *testing.T, roundTrip time.Duration, random *rand.Rand) *clientv3.Client {
 	dial := func(ctx context.Context, _ string) (net.Conn, error) {
 		server, err := e.pipe.DialContext(ctx)
 		if err != nil {
 			return nil, err
 		}
 		near, far := net.Pipe()
-		go carry(server, far, random)
-		go carry(far, server, random)
+		go carry(server, far, roundTrip, random)
+		go carry(far, server, roundTrip, random)
 		return addressedConn{near, &net.TCPAddr{}}, nil
 	}
 	cli, err := clientv3.New(clientv3.Config{

@@ -28,7 +28,10 @@ type world struct {
 	serial  atomic.Int64
 }
 
-func newWorld(t *testing.T, members int) *world {
+func newWorld(t *testing.T, members int) *world { return newDistantWorld(t, members, roundTrip) }
+
+// newDistantWorld has another round trip than the one in which costs are counted.
+func newDistantWorld(t *testing.T, members int, roundTrip time.Duration) *world {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
@@ -38,16 +41,16 @@ func newWorld(t *testing.T, members int) *world {
 	}
 	if members == 0 {
 		for i := range w.p {
-			w.p[i] = w.members[0].dial(t, w.random)
+			w.p[i] = w.members[0].dial(t, roundTrip, w.random)
 			w.get(i, "/connect")
 		}
 		return w
 	}
 	coordinator := startEtcd(t, "coordinator")
 	for i := range w.p {
-		cfg := metaetcd.Config{Coordinator: coordinator.dial(t, w.random)}
+		cfg := metaetcd.Config{Coordinator: coordinator.dial(t, roundTrip, w.random)}
 		for _, m := range w.members {
-			cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(t, w.random)})
+			cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(t, roundTrip, w.random)})
 		}
 		c, err := metaetcd.New(ctx, cfg)
 		require.NoError(t, err)

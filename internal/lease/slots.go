@@ -1,0 +1,75 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+)
+
+// This file limits a process's background reaps. Each takes about ten round trips,
+// and etcd ends up to 1,000 leases a second, so only hundreds of concurrent reaps keep
+// up with a burst. But a reap holds all its lease's keys in memory. So most slots are
+// only for leases with few keys, such as those of locks.
+
+const (
+	// maxConcurrentReaps is the number of slots for leases of any size.
+	maxConcurrentReaps = 32
+	// maxSmallReaps is the number of further slots for small leases.
+	maxSmallReaps = 1024
+	// maxSmallReapCalls lowers that number in a large meta cluster, because each
+	// reap calls all members at once.
+	maxSmallReapCalls = 8192
+	// smallLeaseKeys is the most keys of a small lease.
+	smallLeaseKeys = 8
+)
+
+type reapSlots struct{ anySize, small *semaphore.Weighted }
+
+func newReapSlots(members int) reapSlots {
+	return reapSlots{
+		anySize: semaphore.NewWeighted(maxConcurrentReaps),
+		small:   semaphore.NewWeighted(int64(min(maxSmallReaps, maxSmallReapCalls/max(members, 1)))),
+	}
+}
+
+// acquireSlot waits for a slot to reap a lease, and returns the semaphore that the
+// caller must release. It fails only if ctx ends.
+func (l *Lessor) acquireSlot(ctx context.Context, id int64) (*semaphore.Weighted, error) {
+	if l.slots.anySize.TryAcquire(1) {
+		return l.slots.anySize, nil
+	}
+	if err := l.slots.small.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	if l.isSmall(ctx, id) {
+		return l.slots.small, nil
+	}
+	l.slots.small.Release(1)
+	return l.slots.anySize, l.slots.anySize.Acquire(ctx, 1)
+}
+
+// isSmall reports whether a lease is known to have few keys on the available members.
+func (l *Lessor) isSmall(ctx context.Context, id int64) bool {
+	var keys atomic.Int64
+	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+		resp, err := l.sendBatched(ctx, l.memberReads[i], request.Only(countEntries(id)))
+		if err == nil {
+			keys.Add(resp.Responses[0].GetResponseRange().GetCount())
+		}
+		return err
+	})
+	return (err == nil || errors.Is(err, wire.ErrUnavailable)) && keys.Load() <= smallLeaseKeys
+}
+
+// countEntries returns an operation that counts a member's entries of a lease.
+func countEntries(id int64) *pb.RequestOp {
+	key, end := format.AttachedRange(id)
+	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
+}
