@@ -19,6 +19,8 @@ x-etcd: &etcd
 x-environment: &environment
   ETCD_DATA_DIR: /data
   ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
+  # Moves HTTP off the client port, where it slows gRPC. Probes and scrapes use 2381.
+  ETCD_LISTEN_CLIENT_HTTP_URLS: https://127.0.0.1:0
   ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
   ETCD_LISTEN_PEER_URLS: http://127.0.0.1:2380 # unused: each cluster is a single server
   ETCD_INITIAL_ADVERTISE_PEER_URLS: http://127.0.0.1:2380

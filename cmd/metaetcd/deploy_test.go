@@ -19,10 +19,13 @@ import (
 	"go.uber.org/zap"
 	"go.yaml.in/yaml/v3"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	etcdflags "go.etcd.io/etcd/pkg/v3/flags"
 	"go.etcd.io/etcd/server/v3/embed"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/port"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -57,6 +60,7 @@ func etcdConfig(t *testing.T, environment map[string]string) *embed.Config {
 	for name, urls := range map[string]*[]url.URL{
 		"listen-client-urls": &cfg.ListenClientUrls, "listen-peer-urls": &cfg.ListenPeerUrls, "listen-metrics-urls": &cfg.ListenMetricsUrls,
 		"advertise-client-urls": &cfg.AdvertiseClientUrls, "initial-advertise-peer-urls": &cfg.AdvertisePeerUrls,
+		"listen-client-http-urls": &cfg.ListenClientHttpUrls,
 	} {
 		*urls = etcdflags.UniqueURLsFromFlag(fs, name)
 	}
@@ -93,7 +97,7 @@ func TestUnits(t *testing.T) {
 			}
 			continue
 		}
-		etcdConfig(t, environment)
+		require.NotEmpty(t, etcdConfig(t, environment).ListenClientHttpUrls, "gRPC would go through net/http")
 		others := func(_, value string) bool {
 			return strings.HasPrefix(value, "/")
 		}
@@ -222,12 +226,19 @@ func TestDeployment(t *testing.T) {
 	} {
 		tls, err := secrets(c.of, c.as).ClientConfig()
 		require.NoError(t, err)
-		client := http.Client{Transport: &http.Transport{TLSClientConfig: tls, DisableKeepAlives: true}, Timeout: waitTimeout}
-		resp, err := client.Get(c.url + "/health")
-		if !c.accepted {
-			require.ErrorContains(t, err, "tls", "%s as %s", c.url, c.as)
-			continue
+		conn, err := grpc.NewClient(strings.TrimPrefix(c.url, "https://"), grpc.WithTransportCredentials(credentials.NewTLS(tls)))
+		require.NoError(t, err)
+		_, err = pb.NewKVClient(conn).Range(t.Context(), &pb.RangeRequest{Key: []byte("/greeting")})
+		require.NoError(t, conn.Close())
+		if c.accepted {
+			require.NoError(t, err, "%s as %s", c.url, c.as)
+		} else { // The reset can overtake the TLS alert.
+			require.Regexp(t, "tls|broken pipe|reset by peer", err, "%s as %s", c.url, c.as)
 		}
+	}
+	for _, etcd := range etcds {
+		client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: waitTimeout}
+		resp, err := client.Get(etcd.Config().ListenMetricsUrls[0].String() + "/health")
 		require.NoError(t, err)
 		require.NoError(t, resp.Body.Close())
 		require.Equal(t, http.StatusOK, resp.StatusCode)

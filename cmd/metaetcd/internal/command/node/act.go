@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -87,6 +89,10 @@ func (s *server) startOnData(now situation) error {
 
 func (s *server) startEtcd(has data, flags ...string) {
 	s.closePlaceholder()
+	if s.httpSocket != "" {
+		_ = os.MkdirAll(filepath.Dir(s.httpSocket), 0o700) // A temporary directory may have been cleaned up.
+		flags = append(flags, "--listen-client-http-urls="+socketURL("unixs", s.httpSocket))
+	}
 	s.etcd.start(s.etcdCommand(has, flags...))
 }
 

@@ -92,12 +92,17 @@ func etcdSettings(file *configfile.File, c *cluster) ([]string, error) {
 
 // metricsURLs returns the URLs of etcd's --listen-metrics-urls, which only etcd-flags set.
 func (s *server) metricsURLs() []string {
+	return configfile.SplitList(s.setting("listen-metrics-urls"))
+}
+
+// setting returns the value of one of the server's settings, or "".
+func (s *server) setting(name string) string {
 	for _, flag := range slices.Backward(s.settings) {
-		if urls, ok := strings.CutPrefix(flag, "--listen-metrics-urls="); ok {
-			return configfile.SplitList(urls)
+		if value, ok := strings.CutPrefix(flag, "--"+name+"="); ok {
+			return value
 		}
 	}
-	return nil
+	return ""
 }
 
 var etcdVersion = regexp.MustCompile(`etcd Version: (\d+)\.(\d+)`)

@@ -154,12 +154,12 @@ func (n *node) readyz(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprint(w, report)
 }
 
-// etcdMetrics passes on the metrics of the server, whose own port needs a
+// etcdMetrics passes on the metrics of the server, whose own endpoint needs a
 // certificate that gives full access.
 func (s *server) etcdMetrics(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), changeTimeout)
 	defer cancel()
-	resp, err := get(ctx, s.http, s.address().client+"/metrics")
+	resp, err := s.getMetrics(ctx)
 	if err != nil {
 		http.Error(w, rootCause(err).Error(), http.StatusBadGateway)
 		return

@@ -146,6 +146,10 @@ func (n *node) run(ctx context.Context, lg *zap.Logger) error {
 		}
 		defer cleanUp()
 	}
+	for _, s := range n.local {
+		cleanUp := s.placeHTTPSocket()
+		defer cleanUp()
+	}
 	for _, address := range n.probes {
 		listener, err := net.Listen("tcp", address)
 		if err != nil {

@@ -6,11 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"net/url"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -41,29 +38,16 @@ func (n *node) serveURLs() (clients, probes []string, probesGiven bool) {
 }
 
 // placeServeSocket chooses a socket for serve's probes, because its other ports may need
-// a user's certificate. If the node's own directory cannot hold one, it takes a temporary one.
+// a user's certificate.
 func (n *node) placeServeSocket() (cleanUp func(), err error) {
-	const name = ".serve.sock" // no cluster's name begins with a dot
-	n.serveSocket = filepath.Join(n.dir, ownDir, name)
-	_ = os.Remove(n.serveSocket) // that of a node that was killed
-	listener, err := net.Listen("unix", n.serveSocket)
-	if err == nil {
-		return func() {}, listener.Close()
-	}
-	dir, errTemporary := os.MkdirTemp("", "metaetcd-node-")
-	if errTemporary != nil {
-		return nil, fmt.Errorf("no place for the socket of serve; use a shorter --data-dir, or set TMPDIR: %w",
-			errors.Join(err, errTemporary))
-	}
-	n.serveSocket = filepath.Join(dir, name)
-	return func() { _ = os.RemoveAll(dir) }, nil
+	n.serveSocket, cleanUp, err = n.placeSocket(".serve.sock") // no cluster's name begins with a dot
+	return cleanUp, err
 }
 
 // serveCommand returns the command line of serve. Each use of the flag adds to the
 // earlier ones, but hides the file's.
 func (n *node) serveCommand() []string {
-	socket := url.URL{Scheme: "unix", Path: n.serveSocket}
-	urls := []string{strings.ReplaceAll(socket.String(), ",", "%2C")}
+	urls := []string{socketURL("unix", n.serveSocket)}
 	if _, probes, given := n.serveURLs(); !given {
 		urls = append(probes, urls...)
 	}
@@ -84,12 +68,7 @@ func (n *node) superviseServe(ctx context.Context, lg *zap.Logger) {
 
 // askServe returns nil if serve is ready.
 func (n *node) askServe(ctx context.Context) error {
-	client := &http.Client{Timeout: probeTimeout, Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", n.serveSocket)
-		},
-	}}
+	client := &http.Client{Timeout: probeTimeout, Transport: socketTransport(n.serveSocket)}
 	resp, err := get(ctx, client, "http://localhost/readyz")
 	if err != nil {
 		return errors.New("it does not answer; if that lasts, remove the cause that its lines in the log name")

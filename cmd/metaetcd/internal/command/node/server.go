@@ -27,6 +27,8 @@ type server struct {
 	disk     disk
 	settings []string // for etcd
 	lg       *zap.Logger
+	// httpSocket is where etcd serves HTTP, or "" for its client port. run sets it.
+	httpSocket string
 
 	published  atomic.Pointer[health]
 	looked     chan struct{} // wakes lead when there is new health
