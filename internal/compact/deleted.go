@@ -30,7 +30,7 @@ const (
 	// maxSizeReads limits the concurrent reads of deleted keys, and maxSizeKeys the
 	// keys of each.
 	maxSizeReads = 32
-	maxSizeKeys  = 1024
+	maxSizeKeys  = wire.MaxScanValues
 )
 
 // compactMember compacts a member as planned, or further if that frees a large delete.

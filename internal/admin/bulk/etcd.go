@@ -16,15 +16,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
 	// RequestTimeout limits one attempt of a request.
 	RequestTimeout = 10 * time.Second
-	// ScanPage is the most keys that Scan reads at once. etcd counts the rest of the range
-	// for each request, so it must not be small.
+	// ScanPage is the number of keys that a caller should work on at once.
 	ScanPage = 10_000
 	// maxReads limits the concurrent requests of Get.
 	maxReads = 64
@@ -98,11 +99,11 @@ func (e Etcd) Get(ctx context.Context, reads []*pb.RangeRequest, perTxn int) ([]
 	return kvs, g.Wait()
 }
 
-// Scan passes the pairs of a range to visit, a page at a time. Each page is read at the
-// current revision, so a compaction does not disturb it.
+// Scan passes the pairs of a range to visit, a page at a time. Each page is as it was at
+// some time since the call began, so a compaction does not disturb it.
 func (e Etcd) Scan(ctx context.Context, key, end []byte, keysOnly bool, visit func(page *pb.RangeResponse) error) error {
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return e.Range(ctx, r) }
-	for page, err := range request.Pages(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: keysOnly, Limit: ScanPage}, read) {
+	all := scan.Scan{Keys: keyspace.RangeOf(key, end), KeysOnly: keysOnly, Read: e.Range}
+	for page, err := range all.Pages(ctx) {
 		if err == nil {
 			err = visit(page)
 		}

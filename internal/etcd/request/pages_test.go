@@ -33,9 +33,9 @@ func TestPages(t *testing.T) {
 	}{
 		"empty":            {},
 		"keys only":        {keys: 100, keysOnly: true, want: []int{50, 50}},
-		"small values":     {keys: 100, valueBytes: 10, want: []int{16, 32, 50, 2}},
-		"large values":     {keys: 22, valueBytes: request.PageBytes / 4, want: []int{16, 3, 3}},
-		"a low size limit": {keys: 10, valueBytes: 1000, messageBytes: 5000, want: []int{4, 4, 2}},
+		"small values":     {keys: 100, valueBytes: 10, want: []int{8, 16, 32, 44}},
+		"large values":     {keys: 14, valueBytes: request.PageBytes / 4, want: []int{8, 3, 3}},
+		"a low size limit": {keys: 10, valueBytes: 1000, messageBytes: 5000, want: []int{1, 2, 4, 3}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			etcd := etcdfake.New(1)
@@ -140,10 +140,10 @@ func TestPagesOfALargeRangeHaveEachKeyOnce(t *testing.T) {
 	}
 }
 
-// Without narrowing, etcd would count each key 250 times.
+// Without narrowing, etcd would count each key 780 times.
 func TestPagesOfALargeRangeAreCheap(t *testing.T) {
 	tier.Set(t, tier.CI)
-	const keys, limit = 100_000, 200
+	const keys, limit = 100_000, 64
 	hash := func(i int) [sha256.Size]byte { return sha256.Sum256(fmt.Append(nil, i)) }
 	for name, key := range map[string]func(i int) string{
 		"numbers":       func(i int) string { return fmt.Sprintf("/jobs/%08d", i) },
@@ -152,13 +152,13 @@ func TestPagesOfALargeRangeAreCheap(t *testing.T) {
 		"long prefixes": func(i int) string { return fmt.Sprint(i%10, strings.Repeat("x", 200), i) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := &index{weight: 10}
+			x := &index{weight: 1}
 			for i := range keys {
 				x.keys = append(x.keys, []byte(key(i)))
 			}
 			x.requireScan(t, keyspace.From([]byte{1}), limit)
 			t.Logf("%d requests, and each key was counted %d times", x.requests, x.counted/keys)
-			require.Less(t, x.counted, int64(50*keys))
+			require.Less(t, x.counted, int64(80*keys))
 			require.Less(t, x.requests, int64(2*keys/limit))
 		})
 	}

@@ -7,7 +7,7 @@
 // (hedge.go), splits reads whose responses are too large (chunked.go), avoids
 // servers that hang (servers.go), lack a leader (learner.go) or are wrong
 // (gate.go), receives watch streams (stream.go), and asks each server on its
-// own (askall.go).
+// own (askall.go). It limits the pages of scans (scan.go).
 //
 // # Invariants
 //

@@ -49,14 +49,14 @@ func callOptions() []grpc.CallOption {
 
 func (k *kv) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	resp, err := k.rangeWhole(ctx, in, opts...)
-	if messageTooLarge(err) && len(in.RangeEnd) > 0 && !in.CountOnly {
+	if messageTooLarge(err) && len(in.RangeEnd) > 0 && !in.CountOnly && scanPageOf(ctx) == nil {
 		return retryIfCompacted(in.Revision > 0, func() (*pb.RangeResponse, error) { return k.rangeInChunks(ctx, in) })
 	}
 	return resp, err
 }
 
 func (k *kv) rangeWhole(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	opts = append(slices.Clip(opts), k.opts...)
+	opts = withPageLimit(ctx, slices.Concat(k.opts, opts))
 	latency := &k.points
 	if len(in.RangeEnd) > 0 {
 		latency = &k.lists
@@ -122,7 +122,7 @@ func read[Req proto.Message, Resp any](
 			switch attempt := attempts.Add(1); {
 			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
-			case attempt > maxBlindAttempts && scans(in) && allRespond(ctx, cli):
+			case attempt > 1 && scans(in) && !mayHedge(ctx, cli, attempt):
 				return none, errNoHungServer
 			}
 			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
@@ -138,6 +138,21 @@ func read[Req proto.Message, Resp any](
 // server. A scan may be late because it is large, and each copy then slows the
 // servers down further.
 const maxBlindAttempts = 2
+
+// mayHedge reports whether to send a further attempt of a read of a range.
+func mayHedge(ctx context.Context, cli *clientv3.Client, attempt int32) bool {
+	page := scanPageOf(ctx)
+	if attempt <= maxBlindAttempts && (page == nil || page.sawHungServer.Load()) {
+		return true
+	}
+	if allRespond(ctx, cli) || ctx.Err() != nil {
+		return false
+	}
+	if page != nil {
+		page.sawHungServer.Store(true)
+	}
+	return true
+}
 
 // errNoHungServer ends an attempt that was not sent. The caller sees it only if
 // all other attempts have failed as well.

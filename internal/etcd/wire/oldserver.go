@@ -58,14 +58,9 @@ func (g oldServerGuard) recheck(ctx context.Context) {
 	_, _ = g.ask(ctx) // after an error, the known versions stay
 }
 
-// neverWritten is a reserved key that no record has.
-const neverWritten = "\x00\x00"
-
-// Txn implements pb.KVClient.
-func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if writes(in) {
-		return g.KVClient.Txn(ctx, in, opts...)
-	}
+// leastVersion returns the least capable version among the servers, or nil if none has
+// told it. It fails only if ctx ends.
+func (g oldServerGuard) leastVersion(ctx context.Context) (*string, error) {
 	g.recheck(ctx)
 	version := g.known.least.Load()
 	if version == nil {
@@ -76,6 +71,21 @@ func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc
 		} else if ctx.Err() != nil {
 			return nil, err
 		}
+	}
+	return version, nil
+}
+
+// neverWritten is a reserved key that no record has.
+const neverWritten = "\x00\x00"
+
+// Txn implements pb.KVClient.
+func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if writes(in) {
+		return g.KVClient.Txn(ctx, in, opts...)
+	}
+	version, err := g.leastVersion(ctx)
+	if err != nil {
+		return nil, err
 	}
 	if version != nil && !panicsOnCancel(*version) {
 		return g.KVClient.Txn(ctx, in, opts...)

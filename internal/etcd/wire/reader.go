@@ -46,6 +46,7 @@ type readingConn struct {
 }
 
 func (c *readingConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	opts = withPageLimit(ctx, opts)
 	out := reply.(proto.Message)
 	kind := out.ProtoReflect().Type()
 	send := func(ctx context.Context, in proto.Message) (proto.Message, error) {

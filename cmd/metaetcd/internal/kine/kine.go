@@ -100,6 +100,7 @@ func readRange(req *pb.RangeRequest, read func(*pb.RangeRequest) (*pb.RangeRespo
 		return read(req)
 	}
 	ask := proto.CloneOf(req)
+	ask.Serializable = false // kine has one server
 	if ask.Key, ask.RangeEnd = bounded(req.Key, req.RangeEnd); bytes.Compare(ask.Key, ask.RangeEnd) >= 0 {
 		resp, err := read(&pb.RangeRequest{Key: []byte(format.FirstUserKey), Revision: req.Revision})
 		return &pb.RangeResponse{Header: resp.GetHeader()}, err
