@@ -21,6 +21,7 @@ import (
 type Strays struct {
 	ring, other    *keyspace.Ring
 	index, inOther int
+	within         []keyspace.Range // hold all strays
 }
 
 // NewStrays returns the Strays of a member of ring. It returns nil if the member
@@ -33,7 +34,7 @@ func NewStrays(ring, other *keyspace.Ring, index int) *Strays {
 	if inOther < 0 {
 		return nil
 	}
-	return &Strays{ring: ring, other: other, index: index, inOther: inOther}
+	return &Strays{ring: ring, other: other, index: index, inOther: inOther, within: ring.Gains(other, ring.Names()[index])}
 }
 
 // Is reports whether a stored key is a stray. A nil Strays has none.
@@ -48,7 +49,7 @@ func (s *Strays) mayBeIn(key, end []byte) bool {
 		return false
 	}
 	r := keyspace.RangeOf(key, end).Above([]byte(format.FirstUserKey))
-	return slices.Contains(s.other.MembersOf(r.Key, r.End), s.inOther) &&
+	return slices.ContainsFunc(s.within, r.Overlaps) && slices.Contains(s.other.MembersOf(r.Key, r.End), s.inOther) &&
 		!slices.Equal(s.ring.MembersOf(r.Key, r.End), []int{s.index})
 }
 

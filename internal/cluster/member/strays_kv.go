@@ -4,26 +4,23 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"math/bits"
 	"slices"
 
 	lru "github.com/hashicorp/golang-lru/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
-	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-const (
-	// maxScanKeys limits the keys in one request that reads no values.
-	maxScanKeys = 20_000
-	// minRefill is the most keys that a request may add to a small page.
-	minRefill = 1000
-	// maxCensuses limits the paged lists whose census is remembered.
-	maxCensuses = 32
-)
+// minRefill is the most keys that a request may add to a small page.
+const minRefill = wire.MaxScanValues
 
 // ownKV is a member's KV service without its strays. Kvs, More and Count are as
 // if they did not exist. It supports neither sorting nor revision filters, which
@@ -47,16 +44,46 @@ func WithStrays(ctx context.Context) context.Context {
 	return context.WithValue(ctx, withStraysKey{}, true)
 }
 
-// Txn implements pb.KVClient. It reads each range that may hold strays in full.
+// Txn implements pb.KVClient. It reads each range that may hold strays in full, unless
+// the ranges can be read one by one.
 func (k *ownKV) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	if !k.readsStrays(req) {
 		return k.KVClient.Txn(ctx, req, opts...)
+	}
+	if isDivisible(req) && slices.ContainsFunc(req.Success, isPartial) {
+		return k.rangeEach(ctx, req.Success, opts)
 	}
 	resp, err := k.KVClient.Txn(ctx, k.widenTxn(req), opts...)
 	if err == nil {
 		k.narrowTxn(req, resp)
 	}
 	return resp, err
+}
+
+// isDivisible reports whether a transaction only reads ranges that name their revisions.
+func isDivisible(t *pb.TxnRequest) bool {
+	return len(t.Compare) == 0 && !slices.ContainsFunc(t.Success, func(op *pb.RequestOp) bool {
+		return op.GetRequestRange().GetRevision() <= 0
+	})
+}
+
+// isPartial reports whether an operation may return only a part of its range.
+func isPartial(op *pb.RequestOp) bool {
+	return op.GetRequestRange().GetLimit() > 0 || op.GetRequestRange().GetCountOnly()
+}
+
+// rangeEach serves the operations of a divisible transaction, all at once.
+func (k *ownKV) rangeEach(ctx context.Context, ops []*pb.RequestOp, opts []grpc.CallOption) (*pb.TxnResponse, error) {
+	all := make([]*pb.ResponseOp, len(ops))
+	err := syncutil.FanOut(ctx, len(ops), func(ctx context.Context, i int) error {
+		resp, err := k.Range(ctx, ops[i].GetRequestRange(), opts...)
+		all[i] = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: resp}}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.TxnResponse{Header: all[0].GetResponseRange().Header, Succeeded: true, Responses: all}, nil
 }
 
 func (k *ownKV) affected(r *pb.RangeRequest) bool {
@@ -130,135 +157,90 @@ func (k *ownKV) Range(ctx context.Context, r *pb.RangeRequest, opts ...grpc.Call
 	if !k.affected(r) || ctx.Value(withStraysKey{}) != nil {
 		return k.KVClient.Range(ctx, r, opts...)
 	}
-	if r.Limit <= 0 && !r.CountOnly {
-		resp, err := k.KVClient.Range(ctx, r, opts...)
-		if err == nil {
-			k.narrow(r, resp)
-		}
-		return resp, err
-	}
-	// Every write of the member's own keys puts the manifest, and no copy or
-	// purge does. So all revisions with one manifest can share a census.
-	manifest, err := k.KVClient.Range(ctx, &pb.RangeRequest{
-		Key:          []byte(format.KeyManifest),
-		Revision:     r.Revision,
-		KeysOnly:     true,
-		Serializable: r.Serializable,
-	}, opts...)
+	resp, err := k.KVClient.Range(ctx, r, opts...)
 	if err != nil {
 		return nil, err
 	}
-	id := censusID{end: string(r.RangeEnd)}
-	for _, kv := range manifest.Kvs {
-		id.written = kv.ModRevision
+	if int64(len(resp.Kvs)) == resp.Count {
+		k.narrow(r, resp)
+		return resp, nil
 	}
-	if c, ok := k.censuses.Get(id); ok && bytes.Compare(c.key, r.Key) <= 0 {
-		if resp, err := k.page(ctx, r, c, opts); !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			return resp, err
-		}
+	pinned := rangeFrom(r, r.Key, r.Revision, r.Limit, r.KeysOnly)
+	if pinned.Revision <= 0 {
+		pinned.Revision = resp.Header.GetRevision()
 	}
-	c := &census{key: bytes.Clone(r.Key), rev: r.Revision}
-	if c.rev <= 0 {
-		c.rev = manifest.Header.GetRevision()
-	}
-	if err := k.takeCensus(ctx, r, c, opts); err != nil {
+	stored := resp.Count
+	if resp.Count, err = k.count(ctx, pinned, stored); err != nil {
 		return nil, err
 	}
-	k.censuses.Add(id, c)
-	return k.page(ctx, r, c, opts)
-}
-
-// censusID identifies a list: all its pages have the same end.
-type censusID struct {
-	written int64 // the last member revision that wrote an own key
-	end     string
-}
-
-// census has one bit for each stored key of a range at one member revision,
-// which is set for the member's own. It lets a page count the rest of the range
-// without reading it again. It is immutable once taken.
-type census struct {
-	key  []byte // where the range begins
-	rev  int64
-	own  []uint64
-	keys int64
-}
-
-func (k *ownKV) takeCensus(ctx context.Context, r *pb.RangeRequest, c *census, opts []grpc.CallOption) error {
-	read := func(page *pb.RangeRequest) (*pb.RangeResponse, error) { return k.KVClient.Range(ctx, page, opts...) }
-	for page, err := range request.Pages(rangeFrom(r, r.Key, c.rev, maxScanKeys, true), read) {
-		if err != nil {
-			return err
-		}
-		for _, kv := range page.Kvs {
-			if c.keys%64 == 0 {
-				c.own = append(c.own, 0)
-			}
-			if !k.strays.Is(kv.Key) {
-				c.own[c.keys/64] |= 1 << (c.keys % 64)
-			}
-			c.keys++
-		}
-	}
-	return nil
-}
-
-func keyAfter(resp *pb.RangeResponse) []byte {
-	return append(bytes.Clone(resp.Kvs[len(resp.Kvs)-1].Key), 0)
-}
-
-// ownFrom counts the own keys from a position on.
-func (c *census) ownFrom(at int64) (n int64) {
-	for i, word := range c.own[at/64:] {
-		if i == 0 {
-			word >>= at % 64
-		}
-		n += int64(bits.OnesCount64(word))
-	}
-	return n
-}
-
-// span returns how many stored keys from a position on hold n own keys.
-func (c *census) span(at, n int64) int64 {
-	end := at
-	for ; n > 0; end++ {
-		n -= int64(c.own[end/64] >> (end % 64) & 1)
-	}
-	return end - at
-}
-
-// page serves a request with a limit, or for a count, from a census.
-func (k *ownKV) page(
-	ctx context.Context, r *pb.RangeRequest, c *census, opts []grpc.CallOption,
-) (*pb.RangeResponse, error) {
-	first := rangeFrom(r, r.Key, c.rev, r.Limit, r.KeysOnly)
-	first.CountOnly = r.CountOnly
-	resp, err := k.KVClient.Range(ctx, first, opts...)
-	if err != nil {
-		return nil, err
-	}
-	at := c.keys - resp.Count // the member counts from r.Key to the end
-	resp.Count = c.ownFrom(at)
 	if r.CountOnly {
 		return resp, nil
 	}
-	want := min(r.Limit, resp.Count)
-	next, kvs := resp, resp.Kvs[:0:0]
-	for len(next.Kvs) > 0 {
-		from := keyAfter(next)
-		at += int64(len(next.Kvs))
-		if kvs = append(kvs, k.strays.dropPairs(next.Kvs)...); int64(len(kvs)) >= want {
-			break
+	resp.More = r.Limit < resp.Count
+	if resp.Kvs, err = k.refill(ctx, pinned, resp.Kvs, resp.Count, stored); err != nil {
+		return nil, err
+	}
+	return resp, nil
+}
+
+// readAt reads with the strays, at a revision that some server has reached; see
+// Member.RangeAt.
+func (k *ownKV) readAt(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	r.Serializable = true
+	resp, err := k.KVClient.Range(ctx, r)
+	if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
+		r.Serializable = false
+		return k.KVClient.Range(ctx, r)
+	}
+	return resp, err
+}
+
+// refill replaces the strays in a page of r with the own pairs that follow. own and
+// stored count the keys of r's range without the strays, and with them.
+func (k *ownKV) refill(
+	ctx context.Context, r *pb.RangeRequest, page []*mvccpb.KeyValue, own, stored int64,
+) (kvs []*mvccpb.KeyValue, err error) {
+	want := min(r.Limit, own)
+	for len(page) > 0 {
+		from := append(bytes.Clone(page[len(page)-1].Key), 0)
+		found := k.strays.dropPairs(page)
+		kvs = append(kvs, found...)
+		missing := want - int64(len(kvs))
+		if missing <= 0 {
+			return kvs[:want], nil
 		}
-		refill := max(r.Limit, minRefill)
-		more := rangeFrom(r, from, c.rev, min(c.span(at, want-int64(len(kvs))), refill), r.KeysOnly)
-		if run := c.span(at, 1) - 1; run >= refill { // skip these strays without their values
-			more.Limit, more.KeysOnly = min(run, maxScanKeys), true
+		if len(found) == 0 {
+			if from, err = k.firstOwn(ctx, r, from); err != nil {
+				return nil, err
+			}
 		}
-		if next, err = k.KVClient.Range(ctx, more, opts...); err != nil {
+		limit := min(missing*stored/own, max(r.Limit, minRefill))
+		next, err := k.readAt(ctx, rangeFrom(r, from, r.Revision, limit, r.KeysOnly))
+		if err != nil {
 			return nil, err
 		}
+		page = next.Kvs
 	}
-	resp.Kvs, resp.More = kvs, want < resp.Count
-	return resp, nil
+	return nil, errMiscounted
+}
+
+// errMiscounted means that keys have been deleted without a manifest.
+var errMiscounted = errors.New("metaetcd: a member has fewer keys than were counted: run `metaetcd check`")
+
+// firstOwn returns the first own key of r's range from a key on. It skips a run of strays
+// without their values.
+func (k *ownKV) firstOwn(ctx context.Context, r *pb.RangeRequest, from []byte) ([]byte, error) {
+	limit := int64(1)
+	growing := func(ctx context.Context, page *pb.RangeRequest) (*pb.RangeResponse, error) { // most runs are short
+		limit = min(4*limit, page.Limit)
+		page.Limit = limit
+		return k.readAt(ctx, page)
+	}
+	rest := scan.Scan{Keys: keyspace.RangeOf(from, r.RangeEnd), Revision: r.Revision, KeysOnly: true, Read: growing}
+	for kv, err := range rest.Pairs(ctx) {
+		if err != nil || !k.strays.Is(kv.Key) {
+			return kv.GetKey(), err
+		}
+	}
+	return nil, errMiscounted
 }

@@ -1,12 +1,16 @@
 package member
 
 import (
+	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -27,7 +31,7 @@ func TestStraysAreInvisible(t *testing.T) {
 
 	// One directory is large, so that a page has to skip a long run of strays.
 	large := kvtest.KeyOn(ring, 1, "d%d/")
-	for i := range 2*minRefill + 100 {
+	for i := range 500 {
 		etcdfake.Seed(t, mixed, fmt.Sprint(large, i), nil)
 	}
 	randomKey := func() []byte { return fmt.Appendf(nil, "d%d/%d", seed.N(t, 10), seed.N(t, 20)) }
@@ -37,16 +41,38 @@ func TestStraysAreInvisible(t *testing.T) {
 		}
 		return fmt.Sprint(text, r.Count, r.More)
 	}
+	pure.KeepHistory()
+	var revs [][2]int64 // of mixed and of pure, after each write
 	for i := range 300 {
-		key, value := randomKey(), fmt.Append(nil, i)
-		if etcdfake.Seed(t, mixed, key, value); !strays.Is(key) {
-			etcdfake.Seed(t, mixed, format.KeyManifest, nil)
-			etcdfake.Seed(t, pure, key, value)
+		name := format.Name{Touch: format.TouchPut, Key: randomKey()}
+		op := kvtest.Put(name.Key, fmt.Sprint(i))
+		if seed.N(t, 3) == 0 {
+			name.Touch = format.TouchDelete
+			if seed.N(t, 5) == 0 {
+				name.End = keyspace.PrefixEnd(name.Key)
+			}
+			op = kvtest.Delete(string(name.Key), string(name.End))
 		}
+		write := kvtest.Txn(op)
+		if !strays.Is(name.Key) {
+			mark := format.Mark{Stamp: int64(i + 1), Kind: format.MarkCommitted, Names: []format.Name{name}}
+			write = kvtest.Txn(op, kvtest.Put(format.KeyManifest, format.EncodeManifest(mark)))
+			_, err = pure.Client(nil).Txn(t.Context(), write)
+			require.NoError(t, err)
+		}
+		_, err = mixed.Client(nil).Txn(t.Context(), write)
+		require.NoError(t, err)
+		revs = append(revs, [2]int64{mixed.Revision(), pure.Revision()})
 		for range 2 { // the second may reuse the census of the first
 			req := &pb.RangeRequest{Key: randomKey(), RangeEnd: []byte{'d', byte('8' + seed.N(t, 3))}, Limit: seed.Rand(t).Int64N(30), KeysOnly: seed.N(t, 4) == 0, CountOnly: seed.N(t, 8) == 0}
+			at := revs[max(i-seed.N(t, 3), 0)]
+			if seed.N(t, 2) == 0 {
+				at = [2]int64{}
+			}
+			req.Revision = at[1]
 			want, err := pure.Client(nil).Range(t.Context(), req)
 			require.NoError(t, err)
+			req.Revision = at[0]
 			got, err := own.Range(t.Context(), req)
 			require.NoError(t, err)
 			require.Equal(t, summary(want), summary(got), "%v", req)
@@ -55,4 +81,28 @@ func TestStraysAreInvisible(t *testing.T) {
 			require.Equal(t, summary(want), summary(inTxn.Responses[0].GetResponseRange()), "%v", req)
 		}
 	}
+}
+
+func TestALimitInATransactionSparesTheOtherValues(t *testing.T) {
+	const keys, valueBytes = 200, 10_000
+	ring, err := keyspace.NewRing([]string{"a", "b"}, 16, keyspace.Policy{})
+	require.NoError(t, err)
+	other, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
+	require.NoError(t, err)
+	etcd := etcdfake.New(1)
+	etcd.KeepHistory()
+	for i := range keys {
+		etcdfake.Seed(t, etcd, fmt.Sprint("k", i), make([]byte, valueBytes))
+	}
+	var read atomic.Int64
+	counting := etcd.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		resp, err := do()
+		read.Add(int64(proto.Size(resp)))
+		return resp, err
+	})
+	first := request.Range(&pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: etcd.Revision(), Limit: 2})
+	resp, err := newOwnKV(counting, NewStrays(ring, other, 0)).Txn(t.Context(), kvtest.Txn(first))
+	require.NoError(t, err)
+	require.Len(t, resp.Responses[0].GetResponseRange().Kvs, 2)
+	require.Less(t, read.Load(), int64(20*valueBytes))
 }
