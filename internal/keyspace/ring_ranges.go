@@ -99,3 +99,19 @@ func insert(members []int, m int) []int {
 	}
 	return slices.Insert(members, i, m)
 }
+
+// FirstKeyOf returns a key below which a member has no keys of a range, if rules give
+// the range's beginning to other members. Otherwise it returns nil.
+func (r *Ring) FirstKeyOf(member int, keys Range) []byte {
+	if r.regions == nil {
+		return nil
+	}
+	var from []byte
+	for _, next := range r.regions[r.regionAt(keys.Key)+1:] {
+		if !keys.Contains(next.from) || slices.Contains(r.MembersOf(keys.Key, next.from), member) {
+			break
+		}
+		from, keys.Key = next.from, next.from
+	}
+	return from
+}

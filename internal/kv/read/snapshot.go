@@ -47,12 +47,21 @@ import (
 // restOfRange asks it for the w-k+d base keys after L. At least w-k of them
 // survive the tail, so w keys again precede every unread key. Further keys from
 // other members only increase k.
+//
+// If placement rules give the beginning of the range to other members, a member's
+// first keys are probably on a later page, and each page would read them in vain.
+// Such a member is only counted at first: its base is cut before its first possible
+// key, and the same argument holds.
+
+// fewKeys is the limit up to which that is not worth a second round trip.
+const fewKeys = 4
 
 // snapshotPart is one member's base and tail.
 type snapshotPart struct {
 	Kvs   []*mvccpb.KeyValue // the base, in key order and in the user's view
 	Count int64              // the member's count of keys in the range
 	More  bool               // the member cut the base at the limit
+	From  []byte             // if the base was only counted, it has no key below this one
 	Tail  []*mergedlog.Event // events in the range, in member order; read-only
 }
 
@@ -102,13 +111,13 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 		if !p.More {
 			continue
 		}
-		last := p.Kvs[len(p.Kvs)-1].Key
-		k, found := slices.BinarySearchFunc(first, last, func(kv *mvccpb.KeyValue, key []byte) int {
+		next := p.From
+		if len(p.Kvs) > 0 {
+			next = append(slices.Clip(p.Kvs[len(p.Kvs)-1].Key), 0)
+		}
+		k, _ := slices.BinarySearchFunc(first, next, func(kv *mvccpb.KeyValue, key []byte) int {
 			return bytes.Compare(kv.Key, key)
 		})
-		if found {
-			k++
-		}
 		if int64(k) >= w {
 			continue
 		}
@@ -116,7 +125,7 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 			rest = make([]*pb.RangeRequest, len(parts))
 		}
 		rest[i] = &pb.RangeRequest{
-			Key:      append(slices.Clip(last), 0),
+			Key:      next,
 			RangeEnd: req.RangeEnd,
 			Limit:    saturatingAdd(w-int64(k), removed(p.Tail)),
 		}

@@ -1,0 +1,154 @@
+package read
+
+import (
+	"bytes"
+	"context"
+	"math"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Visitor gets some pairs of a scan, possibly none, and an estimate of how many are
+// left. It must not change their bytes. Its calls do not overlap.
+type Visitor func(kvs []*mvccpb.KeyValue, left int64) error
+
+// NewScan returns a function that passes all user keys to visit, in no order. It reads
+// each member by itself, all at once, so it reads no value in vain and counts no strays.
+// After a failure the function may be called with another Reader, and continues.
+//
+// With a revision, visit gets each key of that revision once. With 0, the scan moves on
+// to the current revision whenever a compaction or a move overtakes it. Each key is then
+// as it was at some time during the scan, and after a move it may come again.
+func NewScan(revision int64, visit Visitor) func(context.Context, *Reader) error {
+	s := &fullScan{revision: revision, visit: visit}
+	return func(ctx context.Context, r *Reader) error {
+		return r.Serve(ctx, func(f *feed.Feed) error { return WrapIfRequested(s.run(ctx, r, f), revision > 0) })
+	}
+}
+
+// fullScan is a scan of all members.
+type fullScan struct {
+	revision int64
+	ring     *keyspace.Ring // that next and left refer to
+	next     [][]byte       // by member: where it continues, or nil if it is done
+
+	mu    sync.Mutex
+	visit Visitor
+	left  []int64 // by member
+}
+
+// run reads the rest of all members at one revision.
+func (s *fullScan) run(ctx context.Context, r *Reader, f *feed.Feed) error {
+	all := scan.UserKeys()
+	when, _, err := r.readRevision(ctx, f, &pb.RangeRequest{Key: all.Key, RangeEnd: all.End, Revision: s.revision})
+	if err != nil {
+		return err
+	}
+	return f.OrEnd(f.At(ctx, when.at, func(ctx context.Context, v *feed.View) error {
+		s.adopt(v.Layout)
+		members := v.Ring.MembersOf(all.Key, all.End)
+		for try := 1; ; try++ {
+			err := syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
+				return s.readMember(ctx, v, when.at, members[i])
+			})
+			if again, err := r.retryAfterCompaction(ctx, v, members, when.at, try, err); !again {
+				return err
+			}
+		}
+	}))
+}
+
+// adopt prepares to read a layout. If keys may have moved, all members continue from
+// the lowest key that any of them had yet to read.
+func (s *fullScan) adopt(l feed.Layout) {
+	from := scan.UserKeys().Key
+	switch {
+	case s.ring == nil:
+	case s.ring == l.Ring, s.revision > 0: // A revision never changes its layout.
+		return
+	default:
+		from = nil
+		for _, next := range s.next {
+			if from == nil || (next != nil && bytes.Compare(next, from) < 0) {
+				from = next
+			}
+		}
+	}
+	s.ring = l.Ring
+	s.next = make([][]byte, len(l.Members))
+	s.left = make([]int64, len(l.Members))
+	all := scan.UserKeys()
+	for _, i := range l.Ring.MembersOf(all.Key, all.End) {
+		s.next[i] = from
+	}
+}
+
+// readMember reads the rest of a member's base, and applies its tail.
+func (s *fullScan) readMember(ctx context.Context, v *feed.View, at int64, index int) error {
+	if s.next[index] == nil {
+		return nil
+	}
+	rest := keyspace.From(s.next[index])
+	snaps, err := v.Snapshot(ctx, at, []int{index}, rest.Key, rest.End)
+	if err != nil {
+		return err
+	}
+	m := v.Members[index]
+	read := func(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+		return member.RetryRead(ctx, m.Stopper, func() (*pb.RangeResponse, error) { return m.RangeAt(ctx, req) })
+	}
+	base := scan.Scan{Keys: rest, Revision: snaps[0].Lo, Among: len(v.Members), Read: read}
+	p := newPager(rest.Key, rest.End, [][]*mergedlog.Event{snaps[0].Tail})
+	for page, err := range base.Pages(member.WithStrays(ctx)) {
+		if err != nil {
+			return err
+		}
+		own := slices.DeleteFunc(page.Kvs, func(kv *mvccpb.KeyValue) bool { return m.Strays.Is(kv.Key) })
+		for _, kv := range own {
+			if format.ToUser(kv) != nil {
+				return m.ReportForeign(kv.Key)
+			}
+		}
+		p.Add(0, &pb.RangeResponse{Kvs: own, Count: page.Count, More: true})
+		p.total -= int64(len(page.Kvs) - len(own)) // The member has counted its strays.
+		if err := s.deliver(p, index); err != nil {
+			return err
+		}
+	}
+	p.Add(0, &pb.RangeResponse{}) // The tail may have keys beyond the base.
+	if err := s.deliver(p, index); err != nil {
+		return err
+	}
+	s.next[index] = nil
+	return nil
+}
+
+// deliver passes on the keys that a member's pager has.
+func (s *fullScan) deliver(p *pager, index int) error {
+	kvs, err := p.Take(math.MaxInt64)
+	if err != nil {
+		return err
+	}
+	if len(kvs) > 0 {
+		s.next[index] = append(bytes.Clone(kvs[len(kvs)-1].Key), 0)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.left[index] = p.total - p.listed
+	var left int64
+	for _, n := range s.left {
+		left += n
+	}
+	return s.visit(kvs, left)
+}
