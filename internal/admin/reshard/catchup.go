@@ -23,6 +23,8 @@ const (
 	// one transaction for each target: to read the sources' revisions, to read both
 	// sides, to copy the keys, and to write the records.
 	catchUpTrips = 4
+	// maxSmallBytes is the size up to which changed values may be read all at once.
+	maxSmallBytes = 32 << 20
 )
 
 // keepUp copies what is known to have changed, if the sources are followed. It
@@ -104,9 +106,13 @@ func (mv *move) copy(ctx context.Context, c changes, seal bool) error {
 		return err
 	}
 	var leases, auth map[string][]*pb.RequestOp
+	t := small
+	if c.bytes > maxSmallBytes {
+		t = unpaced
+	}
 	g, reading := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		return mv.equalizeAll(reading, mv.routes.group(c.keys, func(route) bool { return true }), unpaced)
+		return mv.equalizeAll(reading, mv.routes.group(c.keys, func(route) bool { return true }), t)
 	})
 	g.Go(func() (err error) {
 		leases, err = mv.leaseEdits(reading, c.leases)

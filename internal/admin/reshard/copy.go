@@ -147,6 +147,13 @@ func (mv *move) pass(ctx context.Context, from format.MoveRecord) error {
 
 // equalizeAll copies keys along their routes, to all targets at once.
 func (mv *move) equalizeAll(ctx context.Context, groups map[route][][]byte, t tempo) error {
+	if t != small { // The targets share the sources, and this process's memory.
+		targets := map[string]bool{}
+		for way := range groups {
+			targets[way.to] = true
+		}
+		t.atOnce = max(t.atOnce/max(len(targets), 1), 1)
+	}
 	return mv.eachTarget(ctx, func(ctx context.Context, w *writer) error {
 		var strays []stray
 		for _, source := range mv.sources {

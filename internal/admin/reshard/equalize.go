@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -240,35 +241,47 @@ func (w *writer) applyLarge(ctx context.Context, e edit) (bool, error) {
 }
 
 // tempo is how equalize goes through keys.
-type tempo int
+type tempo struct {
+	// paced is for a pass over all keys. It counts as progress. A limit on the keys that
+	// callers have changed could keep a move from ever catching up.
+	paced bool
+	// atOnce limits the keys whose values are requested at once.
+	atOnce int
+}
 
-const (
-	// paced is for a pass over all keys. It counts as progress.
-	paced tempo = iota
-	// unpaced is for keys that callers have changed. A limit on those could keep a
-	// move from ever catching up.
-	unpaced
+// unknownAtOnce is tempo.atOnce for values of unknown size; see package scan. Each is
+// read on both sides.
+const unknownAtOnce = wire.MaxScanValues / 2
+
+var (
+	paced   = tempo{paced: true, atOnce: unknownAtOnce}
+	unpaced = tempo{atOnce: unknownAtOnce}
+	// small is for changes whose events have shown them to be small.
+	small = tempo{atOnce: maxChunk}
 )
 
 // equalize makes strays on w's member equal to the keys that their sources have
 // at some time during the call. It deletes those without a source.
 func (m *Mover) equalize(ctx context.Context, w *writer, strays []stray, t tempo) error {
 	bytes := changeBytes
-	if t == paced {
+	if t.paced {
 		bytes = m.pace.chunk()
 	}
 	for len(strays) > 0 {
 		chunk := strays[:min(w.chunks.next(bytes), len(strays))]
-		strays = strays[len(chunk):]
-		read, err := m.equalizeChunk(ctx, w, chunk)
+		edits, done, read, err := w.firstEdits(ctx, chunk, t.atOnce)
+		if err == nil {
+			err = m.applyAll(ctx, w, edits)
+		}
 		if err != nil {
 			return err
 		}
-		w.chunks.observe(len(chunk), read)
-		if t == unpaced {
+		strays = strays[done:]
+		w.chunks.observe(done, read)
+		if !t.paced {
 			continue
 		}
-		w.note(m.progress.add(int64(len(chunk))))
+		w.note(m.progress.add(int64(done)))
 		if err := m.pace.wait(ctx, read); err != nil {
 			return err
 		}
@@ -276,25 +289,37 @@ func (m *Mover) equalize(ctx context.Context, w *writer, strays []stray, t tempo
 	return nil
 }
 
-// equalizeChunk is equalize for one read. It returns the bytes that it has
-// compared.
-func (m *Mover) equalizeChunk(ctx context.Context, w *writer, strays []stray) (compared int, err error) {
-	for try, retry := 0, (syncutil.Backoff{}); len(strays) > 0; try++ {
-		if try > 1 && !retry.Wait(ctx) {
-			return 0, ctx.Err()
-		}
-		edits, read, err := w.edits(ctx, strays)
+// firstEdits is edits for the first done strays. It reads them in steps, and stops early
+// if they are larger than expected.
+func (w *writer) firstEdits(ctx context.Context, strays []stray, atOnce int) (edits []edit, done, read int, _ error) {
+	for step := range slices.Chunk(strays, atOnce) {
+		more, bytes, err := w.edits(ctx, step)
 		if err != nil {
-			return 0, err
+			return nil, 0, 0, err
 		}
-		compared = max(compared, read)
-		var written int
-		strays, written, err = w.apply(ctx, edits)
-		m.progress.wrote(written)
-		m.OnWritten(written)
-		if err != nil {
-			return 0, err
+		edits = append(edits, more...)
+		done += len(step)
+		if read += bytes; read >= changeBytes {
+			break
 		}
 	}
-	return compared, nil
+	return edits, done, read, nil
+}
+
+// applyAll commits edits, and repeats those whose keys must be read again.
+func (m *Mover) applyAll(ctx context.Context, w *writer, edits []edit) error {
+	for try, retry := 0, (syncutil.Backoff{}); ; try++ {
+		again, written, err := w.apply(ctx, edits)
+		m.progress.wrote(written)
+		m.OnWritten(written)
+		if err != nil || len(again) == 0 {
+			return err
+		}
+		if try > 0 && !retry.Wait(ctx) {
+			return ctx.Err()
+		}
+		if edits, _, err = w.edits(ctx, again); err != nil {
+			return err
+		}
+	}
 }

@@ -20,6 +20,7 @@ const maxChanged = 100_000
 // changes names what may differ between the sources and the targets.
 type changes struct {
 	keys   [][]byte
+	bytes  int // of the values that the keys' last events had
 	leases []int64
 }
 
@@ -32,7 +33,7 @@ type follower struct {
 	moved   *notify.Notifier  // fires when changed or reached does
 
 	mu      sync.Mutex
-	changed map[string]struct{}
+	changed map[string]int // the size of each key's value
 	leases  map[int64]struct{}
 	reached []int64 // by source
 }
@@ -48,7 +49,7 @@ func follow(ctx context.Context, sources []*Member, routes router) (*follower, e
 		sources: sources,
 		stopper: syncutil.NewStopper(ctx),
 		moved:   notify.NewNotifier(),
-		changed: map[string]struct{}{},
+		changed: map[string]int{},
 		leases:  map[int64]struct{}{},
 		reached: from,
 	}
@@ -97,7 +98,7 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 		switch key := ev.Kv.Key; format.KindOf(key) {
 		case format.KindUser:
 			if way := routes.of(key); way.from == f.sources[i].Name && way.to != way.from {
-				f.changed[string(key)] = struct{}{}
+				f.changed[string(key)] = len(ev.Kv.Value)
 			}
 		case format.KindLease:
 			f.leases[format.LeaseOf(key)] = struct{}{}
@@ -139,7 +140,8 @@ func (f *follower) tryTake(revs []int64) (c changes, complete, ok bool) {
 	if !complete && len(f.changed) < maxChanged {
 		return c, false, false
 	}
-	for key := range f.changed {
+	for key, bytes := range f.changed {
+		c.bytes += bytes
 		c.keys = append(c.keys, []byte(key))
 	}
 	c.leases = slices.Collect(maps.Keys(f.leases))
@@ -153,7 +155,7 @@ func (f *follower) putBack(c changes) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, key := range c.keys {
-		f.changed[string(key)] = struct{}{}
+		f.changed[string(key)] += c.bytes / len(c.keys)
 	}
 	for _, id := range c.leases {
 		f.leases[id] = struct{}{}

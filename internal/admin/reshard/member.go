@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -60,15 +61,27 @@ func (m *Member) get(ctx context.Context, keys [][]byte, keysOnly bool) ([]*mvcc
 	return m.etcd().Get(ctx, reads, m.MaxTxnOps)
 }
 
-// scan passes the member's user keys from a key on to fn, a page at a time.
+// scan passes the member's user keys from a key on to fn. It joins small pages, because
+// fn takes several round trips.
 func (m *Member) scan(ctx context.Context, from []byte, fn func(keys [][]byte) error) error {
-	return m.etcd().Scan(ctx, from, []byte{0}, true, func(page *pb.RangeResponse) error {
-		keys := make([][]byte, len(page.Kvs))
-		for i, kv := range page.Kvs {
-			keys[i] = kv.Key
+	var keys [][]byte
+	var bytes int
+	err := m.etcd().Scan(ctx, from, []byte{0}, true, func(page *pb.RangeResponse) error {
+		for _, kv := range page.Kvs {
+			keys = append(keys, kv.Key)
+			bytes += len(kv.Key)
 		}
-		return fn(keys)
+		if len(keys) < bulk.ScanPage && bytes < request.PageBytes {
+			return nil
+		}
+		joined := keys
+		keys, bytes = nil, 0
+		return fn(joined)
 	})
+	if err != nil || len(keys) == 0 {
+		return err
+	}
+	return fn(keys)
 }
 
 // firstKey is where a scan of all user keys begins.

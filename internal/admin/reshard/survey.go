@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -145,7 +146,7 @@ func (m *Mover) survey(
 // sizeOf reads keys and returns their total size.
 func sizeOf(ctx context.Context, m *Member, chunks *chunker, keys [][]byte) (total int64, err error) {
 	for len(keys) > 0 {
-		chunk := keys[:min(chunks.next(chunkBytes), len(keys))]
+		chunk := keys[:min(chunks.next(chunkBytes), wire.MaxScanValues, len(keys))]
 		keys = keys[len(chunk):]
 		kvs, err := m.get(ctx, chunk, false)
 		if err != nil {
