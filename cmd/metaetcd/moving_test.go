@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -25,6 +26,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -107,13 +110,13 @@ func (w *moving) purging(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup.db")
 	var want []string
 	w.process(t, func(cli *metaetcd.Client) {
-		source := &pausedSource{Client: cli, between: func() {
+		source := pausedAfterAPage(cli, func() {
 			_, err := cli.Delete(t.Context(), "/k/11")
 			require.NoError(t, err)
 			w.hold(t, cli, purges, w.reshard(t, cli))()
 			_, err = cli.Delete(t.Context(), "/k/2", clientv3.WithPrefix())
 			require.NoError(t, err)
-		}}
+		})
 		snap, err := snapshot.Take(t.Context(), source, authstore.Of(cli), t.TempDir())
 		require.NoError(t, err)
 		out, err := os.Create(file)
@@ -135,19 +138,19 @@ func (w *moving) purging(t *testing.T) {
 	w.requireDamageFound(t, w.cluster.Members[1], w.keyOf(t, "member-2", "member-0"), w.keyOf(t, "member-2", "member-1"))
 }
 
-// pausedSource calls between after the first page of keys.
-type pausedSource struct {
-	*metaetcd.Client
-	between func()
-	once    sync.Once
-}
-
-func (p *pausedSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	resp, err := p.Client.Get(ctx, key, opts...)
-	if err == nil && resp.More {
-		p.once.Do(p.between)
+// pausedAfterAPage returns a meta cluster whose scan calls between after its first page.
+func pausedAfterAPage(cli *metaetcd.Client, between func()) snapshot.Cluster {
+	between = sync.OnceFunc(between)
+	paused := func(ctx context.Context, revision int64, visit read.Visitor) error {
+		return service.ScannerOf(cli)(ctx, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
+			defer between()
+			return visit(kvs, left)
+		})
 	}
-	return resp, err
+	return struct {
+		*metaetcd.Client
+		service.Scanner
+	}{cli, paused}
 }
 
 // What was a leftover is damage once the move has finished.

@@ -82,9 +82,5 @@ func (s *Steps) print() {
 
 func (s *Steps) line() string {
 	line := fmt.Sprintf("%s: %d of %d %s", s.step, s.done, s.total, s.unit)
-	if progress := s.done - s.doneAtFirst; progress > 0 && s.done < s.total {
-		left := time.Duration(float64(time.Since(s.began)) * float64(s.total-s.done) / float64(progress))
-		line += fmt.Sprintf(", %s left", max(left.Round(time.Second), time.Second))
-	}
-	return line
+	return line + timeLeft(s.began, s.done-s.doneAtFirst, s.total-s.done)
 }

@@ -8,11 +8,9 @@ import (
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
-	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 // sortedPairs yields pairs in key order. An error is the last thing that it yields.
@@ -52,7 +50,7 @@ func (t *target) differences(ctx context.Context, wanted sortedPairs) iter.Seq2[
 		for i, m := range t.members {
 			theirs[i] = &cursor{}
 			if m != nil {
-				c, stop := newCursor(readAhead(ctx, func(ctx context.Context) sortedPairs { return t.pairs(ctx, i) }))
+				c, stop := newCursor(t.pairs(ctx, i))
 				defer stop()
 				theirs[i] = c
 			}
@@ -110,58 +108,6 @@ func (t *target) compare(ctx context.Context, wanted sortedPairs) error {
 		return fmt.Errorf("%w in the key %.200q", errDiffers, c.key)
 	}
 	return nil
-}
-
-// readAhead yields the pairs that read does, and reads about a page ahead of its
-// caller. So the caller of several members does not wait for each in turn.
-func readAhead(ctx context.Context, read func(context.Context) sortedPairs) sortedPairs {
-	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		ctx, cancel := context.WithCancel(ctx)
-		var reading errgroup.Group
-		defer func() {
-			cancel()
-			_ = reading.Wait()
-		}()
-		pages := make(chan []*mvccpb.KeyValue)
-		reading.Go(func() error {
-			defer close(pages)
-			return sendPages(ctx, read(ctx), pages)
-		})
-		for page := range pages {
-			for _, kv := range page {
-				if !yield(kv, nil) {
-					return
-				}
-			}
-		}
-		if err := reading.Wait(); err != nil {
-			yield(nil, err)
-		}
-	}
-}
-
-func sendPages(ctx context.Context, pairs sortedPairs, to chan<- []*mvccpb.KeyValue) error {
-	var page []*mvccpb.KeyValue
-	size := 0
-	send := func() error {
-		select {
-		case to <- page:
-			page, size = nil, 0
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	for kv, err := range pairs {
-		if err == nil && size >= request.PageBytes {
-			err = send()
-		}
-		if err != nil {
-			return err
-		}
-		page, size = append(page, kv), size+proto.Size(kv)
-	}
-	return send()
 }
 
 // cursor iterates over key-value pairs. kv is nil at the end.

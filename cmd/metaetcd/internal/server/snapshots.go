@@ -4,15 +4,24 @@ import (
 	"context"
 	"errors"
 
-	"google.golang.org/grpc"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/api/v3/version"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
+
+// cluster returns the meta cluster, as this server's own client sees it.
+func (s *maintenanceServer) cluster() snapshot.Cluster {
+	return struct {
+		*clientv3.Client
+		service.Scanner
+	}{s.own, service.ScannerOf(s.meta)}
+}
 
 // HashKV implements pb.MaintenanceServer. It hashes the merged state as an etcd
 // compacted at that revision would. The hash is the same on all servers, and on
@@ -21,10 +30,10 @@ func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*p
 	var hash uint32
 	var err error
 	revision := r.Revision
-	if revision == 0 {
-		hash, revision, err = snapshot.HashCurrent(ctx, s.own, "")
+	if revision <= 0 {
+		hash, revision, err = snapshot.HashCurrent(ctx, s.cluster(), "")
 	} else {
-		hash, err = snapshot.Hash(ctx, s.own, revision, "")
+		hash, err = snapshot.Hash(ctx, s.meta, revision, "")
 	}
 	switch {
 	case errors.Is(err, rpctypes.ErrCompacted):
@@ -55,7 +64,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 // Snapshot implements pb.MaintenanceServer. It streams the whole meta cluster
 // at one revision, as the snapshot of a single etcd.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	snap, err := snapshot.Take(out.Context(), s.own, authstore.Of(s.meta), "")
+	snap, err := snapshot.Take(out.Context(), s.cluster(), authstore.Of(s.meta), "")
 	if err != nil {
 		return err
 	}

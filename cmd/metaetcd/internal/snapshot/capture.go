@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"sync"
 	"time"
@@ -26,25 +27,27 @@ const progressInterval = 100 * time.Millisecond
 
 // capture holds all keys of a meta cluster at one revision, mostly on disk.
 //
-// It reads no past revision, because a compaction could remove that. Instead it
-// (1) starts a watch, (2) reads each page at whatever revision is current, and
+// It relies on no one revision, because a compaction could remove that. Instead it
+// (1) starts a watch, (2) reads each page at some revision since then, and
 // (3) waits until the watch has passed the last page's revision. A key's last
 // event then gives its state. A key without events has not changed since the
 // watch began, so its page is right.
 type capture struct {
 	revision    int64  // up to which all events are recorded
 	metaCluster uint64 // its ID
+	scanned     int64  // about the number of keys
 
 	mu      sync.Mutex // guards records
 	records sorter     // by key, then by sequence number
 }
 
 // newCapture reads all keys. Compaction does not cancel a watch that keeps up.
-// If it cancels one that has fallen behind, newCapture starts over.
-func newCapture(ctx context.Context, from Cluster, dir string) (*capture, error) {
+// If it cancels one that has fallen behind, newCapture starts over. It reports its
+// progress to out.
+func newCapture(ctx context.Context, from Cluster, dir string, out io.Writer) (*capture, error) {
 	for {
 		c := &capture{records: sorter{dir: dir, budget: sorterBudget}}
-		err := c.read(ctx, from)
+		err := c.read(ctx, from, out)
 		if err == nil {
 			return c, nil
 		}
@@ -57,7 +60,7 @@ func newCapture(ctx context.Context, from Cluster, dir string) (*capture, error)
 
 func (c *capture) close() { c.records.close() }
 
-func (c *capture) read(ctx context.Context, from Cluster) error {
+func (c *capture) read(ctx context.Context, from Cluster, out io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watch := from.Watch(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCreatedNotify())
@@ -70,13 +73,12 @@ func (c *capture) read(ctx context.Context, from Cluster) error {
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.follow(gctx, from, watch, scanned) })
 	g.Go(func() error {
-		for kv, err := range Pairs(gctx, from, 0) {
-			if err == nil {
-				err = c.add(kv.Key, 0, kv)
-			}
-			if err != nil {
-				return err
-			}
+		err := scanMembers(gctx, from, 0, out, func(kv *mvccpb.KeyValue) error {
+			c.scanned++
+			return c.add(kv.Key, 0, kv)
+		})
+		if err != nil {
+			return err
 		}
 		end, err := CurrentRevision(gctx, from)
 		if err == nil {
@@ -156,8 +158,8 @@ func (c *capture) add(key []byte, sequence uint64, kv *mvccpb.KeyValue) error {
 	return c.records.add(binary.BigEndian.AppendUint64(order, sequence), stored)
 }
 
-// pairs yields the keys at c.revision in order, and frees their disk space at
-// the end. It can be used once.
+// pairs yields the keys at c.revision in order, and frees their disk space as it
+// goes. It can be used once.
 func (c *capture) pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		defer c.close()

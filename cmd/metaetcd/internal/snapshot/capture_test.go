@@ -2,6 +2,7 @@ package snapshot_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -17,6 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -24,16 +27,18 @@ import (
 // disturbed is a meta cluster whose reads and watches a test interferes with.
 type disturbed struct {
 	*metaetcd.Client
-	beforeGet func(ctx context.Context) error
+	service.Scanner
 	relay     func(ctx context.Context, resp clientv3.WatchResponse) clientv3.WatchResponse
 	requested chan struct{} // gets a value for each RequestProgress, if there is capacity
 }
 
-func (d disturbed) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	if err := d.beforeGet(ctx); err != nil {
-		return nil, err
+// afterEachPage returns a scanner of cli that calls f after each page.
+func afterEachPage(cli *metaetcd.Client, f func(context.Context) error) service.Scanner {
+	return func(ctx context.Context, revision int64, visit read.Visitor) error {
+		return service.ScannerOf(cli)(ctx, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
+			return errors.Join(visit(kvs, left), f(ctx))
+		})
 	}
-	return d.Client.Get(ctx, key, opts...)
 }
 
 func (d disturbed) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
@@ -122,14 +127,15 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 	for range 4 {
 		require.NoError(t, w.write(ctx))
 	}
+	writing := afterEachPage(cli, w.write)
 	take := func(t *testing.T, from snapshot.Cluster) *snapshot.Snapshot {
 		snap, err := snapshot.Take(ctx, from, authstore.Of(cli), t.TempDir())
 		require.NoError(t, err)
 		return snap
 	}
 
-	t.Run("before every read", func(t *testing.T) {
-		w.requireState(t, take(t, disturbed{Client: cli, beforeGet: w.write}))
+	t.Run("after every page", func(t *testing.T) {
+		w.requireState(t, take(t, disturbed{Client: cli, Scanner: writing}))
 	})
 	t.Run("all the time", func(t *testing.T) {
 		written := make(chan struct{})
@@ -172,7 +178,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 			}
 			return resp
 		}
-		w.requireState(t, take(t, disturbed{Client: cli, beforeGet: w.write, relay: relay, requested: requested}))
+		w.requireState(t, take(t, disturbed{Client: cli, Scanner: writing, relay: relay, requested: requested}))
 	})
 	t.Run("compaction cancels the watch", func(t *testing.T) {
 		once := make(chan struct{}, 1)
@@ -188,11 +194,11 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 				return resp
 			}
 		}
-		w.requireState(t, take(t, disturbed{Client: cli, beforeGet: w.write, relay: relay}))
+		w.requireState(t, take(t, disturbed{Client: cli, Scanner: writing, relay: relay}))
 		require.Empty(t, once)
 	})
 	t.Run("hash", func(t *testing.T) {
-		got, revision, err := snapshot.HashCurrent(ctx, disturbed{Client: cli, beforeGet: w.write}, t.TempDir())
+		got, revision, err := snapshot.HashCurrent(ctx, disturbed{Client: cli, Scanner: writing}, t.TempDir())
 		require.NoError(t, err)
 		want, err := snapshot.Hash(ctx, cli, revision, t.TempDir())
 		require.NoError(t, err)

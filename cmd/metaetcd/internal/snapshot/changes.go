@@ -3,6 +3,7 @@ package snapshot
 import (
 	"context"
 	"encoding/binary"
+	"io"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -24,7 +25,7 @@ func NewChanges(dir string) *Changes {
 // Capture reads all keys at one revision, as Take does. The result is only for
 // reading.
 func Capture(ctx context.Context, from Cluster, dir string) (_ *Changes, revision int64, err error) {
-	keys, err := newCapture(ctx, from, dir)
+	keys, err := newCapture(ctx, from, dir, io.Discard)
 	if err != nil {
 		return nil, 0, err
 	}

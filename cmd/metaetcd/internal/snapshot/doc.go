@@ -12,7 +12,7 @@
 // compacted at that revision, such as one restored from its snapshot.
 //
 // Keys are read in pages and sorted by revision on disk, so memory use does not
-// grow with the store. The temporary files take about twice the size of the
-// store, plus the writes made meanwhile. They go in dir, or in the system's
-// temporary directory if dir is empty.
+// grow with the store. The temporary files shrink as the snapshot grows, so both
+// together take about its size, plus the writes made meanwhile. They go in dir, or in
+// the system's temporary directory if dir is empty.
 package snapshot

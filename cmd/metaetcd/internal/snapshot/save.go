@@ -1,15 +1,37 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/dustin/go-humanize"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
+
+// Save writes what Take would to path, and tells out. Temporary files go in the same
+// directory.
+func Save(ctx context.Context, from Cluster, users AuthStore, path string, out io.Writer) error {
+	snap, err := take(ctx, from, users, filepath.Dir(path), out)
+	if err != nil {
+		return err
+	}
+	return snap.finish(ctx, path, out)
+}
 
 // Save writes r to path as a snapshot, and tells out. Temporary files go in the
 // same directory.
@@ -18,22 +40,31 @@ func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err er
 	if r.Auth.Enabled || len(r.Auth.Users)+len(r.Auth.Roles) > 0 {
 		c.auth = &r.Auth
 	}
-	if c.revision, err = CurrentRevision(ctx, r); err != nil {
-		return err
-	}
-	if c.leases, err = Leases(ctx, r, nil); err != nil {
-		return err
-	}
-	snap, err := build(ctx, c, r, filepath.Dir(path))
+	count, err := r.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
 	if err != nil {
 		return err
 	}
-	return snap.Finish(path, out)
+	c.revision = count.Header.Revision
+	c.keys = count.Count
+	if c.leases, err = Leases(ctx, r, nil); err != nil {
+		return err
+	}
+	snap, err := build(ctx, c, r, filepath.Dir(path), out)
+	if err != nil {
+		return err
+	}
+	return snap.finish(ctx, path, out)
 }
 
-// Finish saves s at path, tells out, and closes s.
-func (s *Snapshot) Finish(path string, out io.Writer) error {
-	if err := errors.Join(s.saveAs(path), s.Close()); err != nil {
+// finish turns the file of s into the snapshot at path, tells out, and closes s. The
+// rename is atomic, even if another process saves to the same path.
+func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error {
+	err := errors.Join(s.appendChecksum(ctx, out), s.file.Close())
+	if err == nil {
+		err = os.Rename(s.file.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(s.file.Name())
 		return err
 	}
 	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",
@@ -41,19 +72,41 @@ func (s *Snapshot) Finish(path string, out io.Writer) error {
 	return nil
 }
 
-// saveAs writes the snapshot to path atomically, even if another process saves
-// to the same path.
-func (s *Snapshot) saveAs(path string) error {
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.part")
-	if err != nil {
+// appendChecksum completes the file, and syncs it.
+func (s *Snapshot) appendChecksum(ctx context.Context, out io.Writer) error {
+	progress := cli.NewProgress(out, "MB checksummed", (s.size+humanize.MByte-1)/humanize.MByte)
+	defer progress.Done()
+	sum := sha256.New()
+	for at := int64(0); at < s.size; at += humanize.MByte {
+		_, err := io.Copy(sum, io.NewSectionReader(s.file, at, humanize.MByte))
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		progress.Add(1)
+	}
+	if _, err := s.file.WriteAt(sum.Sum(nil), s.size); err != nil {
 		return err
 	}
-	_, err = s.WriteTo(f)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
+	return s.file.Sync()
+}
+
+// CheckSpace returns an error if dir may be too small for a snapshot of a meta cluster.
+// It goes by the space that the members use, which includes their history. So the
+// snapshot may still fit, and the caller should only warn.
+func CheckSpace(ctx context.Context, meta *metaetcd.Client, dir string) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	var inUse atomic.Int64
+	var asking sync.WaitGroup
+	for _, m := range meta.MemberClients() {
+		asking.Go(func() {
+			status, _ := wire.Status(m.Client)(ctx) // the etcd user may lack the permission
+			inUse.Add(status.GetDbSizeInUse())
+		})
 	}
-	if err != nil {
-		_ = os.Remove(f.Name())
+	asking.Wait()
+	if err := space.Require(dir, inUse.Load()); err != nil {
+		return fmt.Errorf("the snapshot will not fit, unless much of the members' data is history: %w", err)
 	}
-	return err
+	return nil
 }

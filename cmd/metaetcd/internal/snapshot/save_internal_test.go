@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -21,7 +22,7 @@ func TestConcurrentSaves(t *testing.T) {
 		_, err = f.WriteAt([]byte{byte(i)}, 0)
 		require.NoError(t, err)
 		require.NoError(t, f.Truncate(size))
-		saving.Go(func() error { return (&Snapshot{file: f, size: size}).saveAs(path) })
+		saving.Go(func() error { return (&Snapshot{file: f, size: size}).finish(t.Context(), path, io.Discard) })
 	}
 	require.NoError(t, saving.Wait())
 	_, err := Verify(t.Context(), path)

@@ -7,19 +7,19 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
-	"os"
 	"slices"
 )
 
 // sorter is an external merge sort. It spills sorted runs to files when it
-// exceeds its budget, and merges them at the end.
+// exceeds its budget, and merges them at the end. The merge frees the files as it
+// goes, and holds only the next key of each run, not its value.
 type sorter struct {
 	dir    string
 	budget int // bytes of records in memory
 
 	recs []rec
 	size int
-	runs []*os.File
+	runs []*spill
 }
 
 // rec is a record, sorted by key.
@@ -42,18 +42,20 @@ func (s *sorter) sort() {
 	slices.SortFunc(s.recs, func(a, b rec) int { return bytes.Compare(a.key, b.key) })
 }
 
-// spill writes the records in memory to a file, which it unlinks at once if the
-// system allows that.
+// spill writes the records in memory to a file.
 func (s *sorter) spill() error {
 	s.sort()
-	f, err := os.CreateTemp(s.dir, "metaetcd-sort-*")
+	var lengths [8]byte
+	var size int64
+	for _, r := range s.recs {
+		size += int64(len(lengths) + len(r.key) + len(r.value))
+	}
+	f, err := newSpill(s.dir, size)
 	if err != nil {
 		return err
 	}
 	s.runs = append(s.runs, f)
-	_ = os.Remove(f.Name())
 	w := bufio.NewWriterSize(f, 1<<20)
-	var lengths [8]byte
 	for _, r := range s.recs {
 		binary.BigEndian.PutUint32(lengths[:4], uint32(len(r.key)))
 		binary.BigEndian.PutUint32(lengths[4:], uint32(len(r.value)))
@@ -74,10 +76,7 @@ func (s *sorter) each(f func(key, value []byte) error) error {
 	s.sort()
 	all := runs{{memory: s.recs}}
 	for _, file := range s.runs {
-		if _, err := file.Seek(0, io.SeekStart); err != nil {
-			return err
-		}
-		all = append(all, &run{file: bufio.NewReaderSize(file, 64<<10)})
+		all = append(all, &run{file: bufio.NewReaderSize(file, 32<<10)})
 	}
 	var open runs
 	for _, r := range all {
@@ -90,6 +89,9 @@ func (s *sorter) each(f func(key, value []byte) error) error {
 	heap.Init(&open)
 	for len(open) > 0 {
 		first := open[0]
+		if err := first.readValue(); err != nil {
+			return err
+		}
 		if err := f(first.key, first.value); err != nil {
 			return err
 		}
@@ -108,8 +110,7 @@ func (s *sorter) each(f func(key, value []byte) error) error {
 
 func (s *sorter) close() {
 	for _, f := range s.runs {
-		_ = f.Close()
-		_ = os.Remove(f.Name())
+		f.close()
 	}
 	s.recs, s.runs = nil, nil
 }
@@ -117,11 +118,13 @@ func (s *sorter) close() {
 // run is a cursor over a sorted run in memory or in a file.
 type run struct {
 	rec
-	memory []rec
-	file   *bufio.Reader // nil if the run is in memory
+	memory     []rec
+	file       *bufio.Reader // nil if the run is in memory
+	valueBytes uint32        // that follow the key in file
 }
 
-// next advances to the next record and reports whether there is one.
+// next advances to the next record and reports whether there is one. The caller must
+// then call readValue.
 func (r *run) next() (bool, error) {
 	if r.file == nil {
 		if len(r.memory) == 0 {
@@ -130,6 +133,7 @@ func (r *run) next() (bool, error) {
 		r.rec, r.memory = r.memory[0], r.memory[1:]
 		return true, nil
 	}
+	r.rec = rec{}
 	var lengths [8]byte
 	if _, err := io.ReadFull(r.file, lengths[:]); err != nil {
 		if errors.Is(err, io.EOF) {
@@ -137,11 +141,20 @@ func (r *run) next() (bool, error) {
 		}
 		return false, err
 	}
-	n := binary.BigEndian.Uint32(lengths[:4])
-	both := make([]byte, n+binary.BigEndian.Uint32(lengths[4:]))
-	_, err := io.ReadFull(r.file, both)
-	r.rec = rec{both[:n], both[n:]}
+	r.key = make([]byte, binary.BigEndian.Uint32(lengths[:4]))
+	r.valueBytes = binary.BigEndian.Uint32(lengths[4:])
+	_, err := io.ReadFull(r.file, r.key)
 	return err == nil, err
+}
+
+// readValue completes the current record.
+func (r *run) readValue() error {
+	if r.file == nil {
+		return nil
+	}
+	r.value = make([]byte, r.valueBytes)
+	_, err := io.ReadFull(r.file, r.value)
+	return err
 }
 
 // runs is a min-heap ordered by each run's current record.

@@ -36,3 +36,36 @@ func TestSorter(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, left)
 }
+
+// The files of a sorter and its output together take little more than the data.
+func TestSorterFreesItsFilesAsItMerges(t *testing.T) {
+	const records, valueBytes = 200, 100_000
+	s := sorter{dir: t.TempDir(), budget: 8 * spillBlock}
+	defer s.close()
+	for i := range records {
+		key := []byte{byte(i * 7)}
+		require.NoError(t, s.add(key, bytes.Repeat(key, valueBytes)))
+	}
+	require.Len(t, s.runs, 2)
+	left := int64(records * valueBytes)
+	require.NoError(t, s.each(func(key, value []byte) error {
+		require.Equal(t, valueBytes, bytes.Count(value, key))
+		var onDisk int64
+		for _, run := range s.runs {
+			info, err := run.file.Stat()
+			require.NoError(t, err)
+			onDisk += info.Size()
+		}
+		require.LessOrEqual(t, onDisk, left+2*spillBlock)
+		left -= valueBytes
+		return nil
+	}))
+	require.Zero(t, left)
+}
+
+func TestSpillDoesNotFillTheDisk(t *testing.T) {
+	dir := t.TempDir()
+	_, err := newSpill(dir, 1<<60)
+	require.ErrorContains(t, err, dir+" has ")
+	require.ErrorContains(t, err, "needs room for 1.2 EB")
+}

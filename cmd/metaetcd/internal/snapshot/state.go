@@ -4,36 +4,39 @@ import (
 	"context"
 	"encoding/binary"
 	"hash/crc32"
+	"io"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
-// ordered calls f with each pair as etcd's key bucket stores it, in revision
-// order. Pairs of the same revision are sorted by key, because only the
-// original etcd knows their order.
-func ordered(
-	pairs iter.Seq2[*mvccpb.KeyValue, error], dir string, budget int, f func(revision, pair []byte) error,
-) error {
-	s := sorter{dir: dir, budget: budget}
-	defer s.close()
-	for kv, err := range pairs {
-		if err != nil {
-			return err
-		}
-		stored, err := proto.Marshal(kv)
-		if err != nil {
-			return err
-		}
-		if err := s.add(append(binary.BigEndian.AppendUint64(nil, uint64(kv.ModRevision)), kv.Key...), stored); err != nil {
-			return err
-		}
+// byRevision sorts pairs as etcd's key bucket does. Pairs of the same revision are
+// sorted by key, because only the original etcd knows their order.
+type byRevision struct{ records sorter }
+
+func newByRevision(dir string) *byRevision {
+	return &byRevision{sorter{dir: dir, budget: sorterBudget}}
+}
+
+func (s *byRevision) close() { s.records.close() }
+
+func (s *byRevision) add(kv *mvccpb.KeyValue) error {
+	stored, err := proto.Marshal(kv)
+	if err != nil {
+		return err
 	}
+	return s.records.add(append(binary.BigEndian.AppendUint64(nil, uint64(kv.ModRevision)), kv.Key...), stored)
+}
+
+// each calls f with each pair as the bucket stores it. Only close may be called afterwards.
+func (s *byRevision) each(f func(revision, pair []byte) error) error {
 	var at mvcc.Revision
-	return s.each(func(key, stored []byte) error {
+	return s.records.each(func(key, stored []byte) error {
 		if rev := int64(binary.BigEndian.Uint64(key)); rev == at.Main {
 			at.Sub++
 		} else {
@@ -43,16 +46,21 @@ func ordered(
 	})
 }
 
-// Hash returns the hash of the state at revision, as HashKV computes it on an
+// Hash returns the hash of the state at a positive revision, as HashKV computes it on an
 // etcd compacted at that revision. dir is for temporary files.
-func Hash(ctx context.Context, from Getter, revision int64, dir string) (uint32, error) {
-	return HashPairs(Pairs(ctx, from, revision), dir)
+func Hash(ctx context.Context, from service.Scannable, revision int64, dir string) (uint32, error) {
+	sorted := newByRevision(dir)
+	defer sorted.close()
+	if err := scanMembers(ctx, from, revision, io.Discard, sorted.add); err != nil {
+		return 0, err
+	}
+	return sorted.hash()
 }
 
 // HashCurrent is like Hash, but chooses the revision as Take does, so that
 // compaction cannot make it fail.
 func HashCurrent(ctx context.Context, from Cluster, dir string) (hash uint32, revision int64, err error) {
-	c, err := newCapture(ctx, from, dir)
+	c, err := newCapture(ctx, from, dir, io.Discard)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -63,9 +71,23 @@ func HashCurrent(ctx context.Context, from Cluster, dir string) (hash uint32, re
 
 // HashPairs is like Hash, but takes the pairs, in any order.
 func HashPairs(pairs iter.Seq2[*mvccpb.KeyValue, error], dir string) (uint32, error) {
+	sorted := newByRevision(dir)
+	defer sorted.close()
+	for kv, err := range pairs {
+		if err == nil {
+			err = sorted.add(kv)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return sorted.hash()
+}
+
+func (s *byRevision) hash() (uint32, error) {
 	h := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	h.Write(schema.Key.Name())
-	err := ordered(pairs, dir, sorterBudget, func(revision, pair []byte) error {
+	err := s.each(func(revision, pair []byte) error {
 		h.Write(revision)
 		h.Write(pair)
 		return nil

@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -9,6 +10,7 @@ import (
 	"iter"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 
 	bolt "go.etcd.io/bbolt"
@@ -19,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
 // Snapshot is a meta cluster at one revision, in a private temporary file.
@@ -34,12 +37,21 @@ type Snapshot struct {
 // the call, and the users and roles. Clients may write and compact meanwhile. dir
 // is for temporary files, including the snapshot itself, which Close removes.
 func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (*Snapshot, error) {
-	keys, err := newCapture(ctx, from, dir)
+	s, err := take(ctx, from, users, dir, io.Discard)
+	if err == nil {
+		_ = os.Remove(s.file.Name()) // so that a killed process leaves nothing
+	}
+	return s, err
+}
+
+// take is Take, but keeps the file's name, and reports its progress to out.
+func take(ctx context.Context, from Cluster, users AuthStore, dir string, out io.Writer) (*Snapshot, error) {
+	keys, err := newCapture(ctx, from, dir, out)
 	if err != nil {
 		return nil, err
 	}
 	defer keys.close()
-	c := contents{revision: keys.revision, metaCluster: keys.metaCluster, pairs: keys.pairs(ctx)}
+	c := contents{revision: keys.revision, metaCluster: keys.metaCluster, pairs: keys.pairs(ctx), keys: keys.scanned}
 	// Leases have no revisions, so they are read as soon after the keys as
 	// possible, before the sorting.
 	if c.leases, err = Leases(ctx, from, nil); err != nil {
@@ -50,7 +62,7 @@ func Take(ctx context.Context, from Cluster, users AuthStore, dir string) (*Snap
 	if c.auth, err = loadAuth(ctx, users); err != nil {
 		return nil, err
 	}
-	return build(ctx, c, from, dir)
+	return build(ctx, c, from, dir, out)
 }
 
 // contents is what a snapshot is to have.
@@ -58,25 +70,23 @@ type contents struct {
 	revision    int64
 	metaCluster uint64
 	pairs       iter.Seq2[*mvccpb.KeyValue, error] // in any order
+	keys        int64                              // about their number
 	leases      []Lease
 	auth        *authstate.State // may be nil
 }
 
 // build returns a snapshot of c. It asks from about the leases that c lacks.
-func build(ctx context.Context, c contents, from Source, dir string) (*Snapshot, error) {
+func build(ctx context.Context, c contents, from Source, dir string, out io.Writer) (_ *Snapshot, err error) {
 	s := &Snapshot{Revision: c.revision}
-	f, err := os.CreateTemp(dir, "metaetcd-snapshot-*")
-	if err != nil {
+	if s.file, err = os.CreateTemp(dir, "metaetcd-snapshot-*"); err != nil {
 		return nil, err
 	}
-	defer func() { _ = os.Remove(f.Name()) }()
-	if err := f.Close(); err != nil {
-		return nil, err
-	}
-	if err := s.fill(ctx, c, from, f.Name(), dir); err != nil {
-		return nil, err
-	}
-	if s.file, err = os.Open(f.Name()); err != nil {
+	defer func() {
+		if err != nil {
+			_ = s.Close()
+		}
+	}()
+	if err := s.fill(ctx, c, from, s.file.Name(), out); err != nil {
 		return nil, err
 	}
 	info, err := s.file.Stat()
@@ -104,12 +114,40 @@ func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 // Close removes the snapshot.
 func (s *Snapshot) Close() error {
 	err := s.file.Close()
-	_ = os.Remove(s.file.Name()) // for systems that cannot unlink an open file
+	_ = os.Remove(s.file.Name()) // unless Take has
 	return err
 }
 
+// sort adds the pairs of c to sorted, counts them, and returns their leases.
+func (s *Snapshot) sort(c contents, sorted *byRevision, out io.Writer) (attached map[int64]bool, _ error) {
+	progress := cli.NewProgress(out, "keys sorted", c.keys)
+	defer progress.Done()
+	attached = map[int64]bool{}
+	for kv, err := range c.pairs {
+		if err == nil {
+			err = sorted.add(kv)
+		}
+		if err != nil {
+			return nil, err
+		}
+		s.Keys++
+		progress.Add(1)
+		if kv.Lease != 0 {
+			attached[kv.Lease] = true
+		}
+	}
+	progress.SetTotal(s.Keys)
+	return attached, nil
+}
+
 // fill writes the database.
-func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path, dir string) error {
+func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path string, out io.Writer) error {
+	sorted := newByRevision(filepath.Dir(path))
+	defer sorted.close()
+	attached, err := s.sort(c, sorted, out)
+	if err != nil {
+		return err
+	}
 	// No sync is needed, because an incomplete file is never read or kept.
 	db, err := bolt.Open(path, 0o600, &bolt.Options{
 		NoSync:         true,
@@ -123,20 +161,6 @@ func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path, dir 
 	defer func() { _ = db.Close() }()
 	w := &writer{db: db}
 	defer w.rollback()
-	attached := map[int64]bool{}
-	pairs := func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range c.pairs {
-			if err == nil {
-				s.Keys++
-				if kv.Lease != 0 {
-					attached[kv.Lease] = true
-				}
-			}
-			if !yield(kv, err) {
-				return
-			}
-		}
-	}
 	if err := w.begin(); err != nil {
 		return err
 	}
@@ -145,7 +169,7 @@ func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path, dir 
 			return err
 		}
 	}
-	if err := ordered(pairs, dir, sorterBudget, w.pair); err != nil {
+	if err := w.pairs(ctx, sorted, s.Keys, out); err != nil {
 		return err
 	}
 	if err := w.revision(s.Revision); err != nil {
@@ -213,9 +237,15 @@ func (w *writer) put(bucket, key, value []byte) error {
 	return b.Put(key, value)
 }
 
-func (w *writer) pair(revision, pair []byte) error {
-	w.last = revision
-	return w.put(schema.Key.Name(), revision, pair)
+// pairs fills the key bucket with a number of keys.
+func (w *writer) pairs(ctx context.Context, sorted *byRevision, keys int64, out io.Writer) error {
+	progress := cli.NewProgress(out, "keys written", keys)
+	defer progress.Done()
+	return sorted.each(func(revision, pair []byte) error {
+		w.last = revision
+		progress.Add(1)
+		return cmp.Or(w.put(schema.Key.Name(), revision, pair), ctx.Err())
+	})
 }
 
 // revision makes the database look like that of an etcd at rev, compacted at

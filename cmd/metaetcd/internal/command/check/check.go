@@ -60,7 +60,10 @@ type Config struct {
 	Timeout      time.Duration // for each request
 	RecheckDelay time.Duration // between the two reads of transient state
 	History      int64         // number of recent revisions to audit on each member
-	Read         func(keys int)
+
+	// Counted gets the number of each member's keys, and Read that of each page's. They may be nil.
+	Counted func(keys int64)
+	Read    func(keys int)
 }
 
 // timeoutKV applies a timeout to each request.
@@ -119,7 +122,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 			// the history below a cut has foreign writes.
 			rev, since := seen.members[i].rev, max(seen.members[i].created, c.Topology.State().Cuts[m.name].Start)
 			if audits[i], err = m.auditClock(gctx, max(1, since, rev-c.History+1), rev); err == nil {
-				pages[i], err = m.readKeys(gctx, c.Read)
+				pages[i], err = c.readKeys(gctx, m)
 			}
 			return wire.WithMember(m.name, err)
 		})

@@ -77,6 +77,7 @@ func run(
 	report, err := RunCurrent(ctx, clusters, Config{
 		RecheckDelay: recheckDelay,
 		History:      history,
+		Counted:      progress.AddTotal,
 		Read:         func(keys int) { progress.Add(int64(keys)) },
 	})
 	progress.Done()

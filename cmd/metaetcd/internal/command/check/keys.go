@@ -11,7 +11,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // keyScan is the result of scanning a member's keys.
@@ -48,83 +50,91 @@ func (l *sample) String() string {
 	return s
 }
 
-const (
-	pageSize      = 500
-	lookupsPerTxn = 20 // the lowest --max-txn-ops that a member may have
-)
+// lookupsPerTxn is the lowest --max-txn-ops that a member may have.
+const lookupsPerTxn = 20
 
-// readKeys checks all user keys, and then all lease attachment entries.
-func (m *member) readKeys(ctx context.Context, read func(int)) (keyScan, error) {
+// readKeys checks all user keys of a member, and then all lease attachment entries.
+func (c *checker) readKeys(ctx context.Context, m *member) (keyScan, error) {
 	p := keyScan{name: m.name}
-	from, end := []byte(format.FirstUserKey), []byte{0}
-	err := m.eachPage(ctx, from, end, false, func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error {
-		if read != nil {
-			read(len(kvs))
-		}
+	read := func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.kv.Range(ctx, r) }
+	keys := scan.Scan{Keys: scan.UserKeys(), Among: len(c.members) + len(c.joining), Read: read}
+	err := eachPage(ctx, keys, func(page *pb.RangeResponse) error {
 		before := p
-		err := m.keys(ctx, &p, kvs, clock, rev)
-		if err != nil {
+		if err := m.keys(ctx, &p, page.Kvs, page.Header.Revision); err != nil {
 			p = before // the page may be read again
+			return err
 		}
-		return err
+		if before.keys+before.strays == 0 && c.Counted != nil {
+			c.Counted(page.Count)
+		}
+		if c.Read != nil {
+			c.Read(len(page.Kvs))
+		}
+		return nil
 	})
 	if err != nil {
 		return p, err
 	}
-	from, end = format.AllAttachedRange()
+	entries := scan.Scan{Keys: keyspace.RangeOf(format.AllAttachedRange()), KeysOnly: true, Among: keys.Among, Read: read}
 	var last int64
-	return p, m.eachPage(ctx, from, end, true, func(kvs []*mvccpb.KeyValue, _ format.ClockRecord, rev int64) error {
+	err = eachPage(ctx, entries, func(page *pb.RangeResponse) error {
 		var ids []int64
 		var records [][]byte
-		for _, kv := range kvs { // sorted by lease
+		for _, kv := range page.Kvs { // sorted by lease
 			if id := format.LeaseOf(kv.Key); id != last && !m.isStray(format.AttachedTo(kv.Key)) {
 				last, ids, records = id, append(ids, id), append(records, format.LeaseKey(id))
 			}
 		}
-		return m.absent(ctx, records, rev, func(i int) { p.dangling.add("%x", ids[i]) })
+		return m.absent(ctx, records, page.Header.Revision, func(i int) { p.dangling.add("%x", ids[i]) })
 	})
+	return p, err
 }
 
-// eachPage calls f with each page of a range and the member's clock at the same
-// revision.
-func (m *member) eachPage(
-	ctx context.Context, from, end []byte, keysOnly bool, f func(kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64) error,
-) error {
-	var clock format.ClockRecord
-	var rev int64
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
-		resp, err := m.kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
-			request.Range(r), request.Range(&pb.RangeRequest{Key: []byte(format.KeyClock)}),
-		}})
-		if err != nil {
-			return nil, err
+// eachPage calls f with each page of a scan. If f finds the page's revision compacted,
+// it gets those keys again at a later one.
+func eachPage(ctx context.Context, s scan.Scan, f func(*pb.RangeResponse) error) (err error) {
+	for {
+		for page, readErr := range s.Pages(ctx) {
+			if readErr != nil {
+				return readErr
+			}
+			if err = f(page); err != nil {
+				s.Keys.Key = page.Kvs[0].Key
+				break
+			}
 		}
-		clock, rev = format.ClockRecord{}, resp.Header.Revision
-		for _, kv := range resp.Responses[1].GetResponseRange().Kvs {
-			clock, _ = format.ParseClock(kv.Value) // readRecords reports a malformed clock
-		}
-		return resp.Responses[0].GetResponseRange(), nil
-	}
-	for page, err := range request.Pages(&pb.RangeRequest{Key: from, RangeEnd: end, Limit: pageSize, KeysOnly: keysOnly}, read) {
-		if err != nil {
+		if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return err
 		}
-		switch err := f(page.Kvs, clock, rev); {
-		case errors.Is(err, rpctypes.ErrGRPCCompacted): // continue at a later revision
-			return m.eachPage(ctx, page.Kvs[0].Key, end, keysOnly, f)
-		case err != nil:
-			return err
-		}
+		err = nil
 	}
-	return nil
+}
+
+// raiseFloor reads the member's clock at rev, unless no pair is above the floor. Only
+// keys that were written during the check should be.
+func (m *member) raiseFloor(ctx context.Context, kvs []*mvccpb.KeyValue, rev int64) error {
+	isAbove := func(kv *mvccpb.KeyValue) bool {
+		h, _, err := format.ParseHeader(kv.Value)
+		return err == nil && h.Stamp > max(m.floor, m.first)
+	}
+	if !slices.ContainsFunc(kvs, isAbove) {
+		return nil
+	}
+	resp, err := m.kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyClock), Revision: rev})
+	for _, kv := range resp.GetKvs() {
+		clock, _ := format.ParseClock(kv.Value) // readRecords reports a malformed clock
+		m.floor = max(m.floor, clock.Highest)
+	}
+	return err
 }
 
 // keys checks a page of user keys. A leased key must have its attachment entry
 // and the lease record at the same revision. A stray need not: it may be outdated,
 // and its lease may have ended.
-func (m *member) keys(
-	ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, clock format.ClockRecord, rev int64,
-) error {
+func (m *member) keys(ctx context.Context, p *keyScan, kvs []*mvccpb.KeyValue, rev int64) error {
+	if err := m.raiseFloor(ctx, kvs, rev); err != nil {
+		return err
+	}
 	var leased, entries, records [][]byte
 	for _, kv := range kvs {
 		h, _, err := format.ParseHeader(kv.Value)
@@ -139,7 +149,7 @@ func (m *member) keys(
 			continue
 		case owner != m.name:
 			p.misplaced.add("%q", kv.Key)
-		case h.Stamp > max(clock.Highest, m.floor, m.first):
+		case h.Stamp > max(m.floor, m.first):
 			p.high.add("%q", kv.Key)
 		}
 		if h.Lease != 0 {

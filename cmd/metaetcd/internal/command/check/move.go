@@ -43,7 +43,7 @@ func (c *checker) checkJoining(ctx context.Context, m *member) (p keyScan, found
 			},
 		}, nil
 	}
-	p, err = m.readKeys(ctx, c.Read)
+	p, err = c.readKeys(ctx, m)
 	return p, r.damage(m.name, abortMove), err
 }
 

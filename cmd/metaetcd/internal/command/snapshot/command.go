@@ -13,6 +13,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -23,6 +24,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
 // Command returns `metaetcd snapshot`.
@@ -39,18 +42,18 @@ func saveCommand() *cobra.Command {
 		Long: `Save all data at one revision to a file, while clients write and compact.
 
 The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
-It includes the users and roles with their password hashes. Temporary files in the same directory take up to twice its size, plus the writes made meanwhile.`,
+It includes the users and roles with their password hashes. Its directory needs room for about 1.1 times its size, plus the writes made meanwhile.`,
 		Example: "  metaetcd snapshot save backup.db --config metaetcd.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
 	flags := connect.AddFlags(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return save(cmd.Context(), flags, args[0], cmd.OutOrStdout())
+		return save(cmd.Context(), flags, args[0], cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer) (err error) {
+func save(ctx context.Context, flags *connect.Flags, path string, out, side io.Writer) (err error) {
 	dir := filepath.Dir(path)
 	if info, err := os.Stat(dir); err != nil {
 		return err
@@ -65,19 +68,16 @@ func save(ctx context.Context, flags *connect.Flags, path string, out io.Writer)
 	if err := requireIntact(ctx, meta); err != nil {
 		return err
 	}
-	// longer, so that meta can first name an unavailable member
-	from := timeoutSource{meta, 2 * flags.Timeout()}
-	count, err := from.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly())
-	if err != nil {
+	timeout := 2 * flags.Timeout() // longer, so that meta can first name an unavailable member
+	from := timeoutSource{meta.Client, withPageTimeout(service.ScannerOf(meta), timeout), timeout}
+	// A watch has no timeout, so a read must first find out whether the clusters respond.
+	if _, err := from.Get(ctx, format.FirstUserKey, clientv3.WithPrefix(), clientv3.WithCountOnly()); err != nil {
 		return err
 	}
-	progress := cli.NewProgress(out, "keys read", count.Count)
-	snap, err := snapshot.Take(ctx, countingSource{from, progress}, timeoutAuth{authstore.Of(meta), from.timeout}, dir)
-	progress.Done()
-	if err != nil {
-		return err
+	if err := snapshot.CheckSpace(ctx, meta.Client, dir); err != nil {
+		fmt.Fprintln(side, "warning:", err)
 	}
-	return snap.Finish(path, out)
+	return snapshot.Save(ctx, from, timeoutAuth{authstore.Of(meta), timeout}, path, out)
 }
 
 // requireIntact fails at once if a member is damaged, where a read would wait. Opening
@@ -94,7 +94,8 @@ func requireIntact(ctx context.Context, meta *connect.Meta) error {
 
 // timeoutSource applies a timeout to each read.
 type timeoutSource struct {
-	snapshot.Cluster
+	*metaetcd.Client
+	service.Scanner
 	timeout time.Duration
 }
 
@@ -102,14 +103,14 @@ type timeoutSource struct {
 func (p timeoutSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Cluster.Get(ctx, key, opts...)
+	return p.Client.Get(ctx, key, opts...)
 }
 
 // Leases implements Source.
 func (p timeoutSource) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Cluster.Leases(ctx)
+	return p.Client.Leases(ctx)
 }
 
 // TimeToLive implements Source.
@@ -118,7 +119,7 @@ func (p timeoutSource) TimeToLive(
 ) (*clientv3.LeaseTimeToLiveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.Cluster.TimeToLive(ctx, id, opts...)
+	return p.Client.TimeToLive(ctx, id, opts...)
 }
 
 // timeoutAuth applies a timeout to each read.
@@ -134,19 +135,24 @@ func (p timeoutAuth) Load(ctx context.Context, known int64) (int64, []byte, erro
 	return p.AuthStore.Load(ctx, known)
 }
 
-// countingSource reports the number of keys read.
-type countingSource struct {
-	snapshot.Cluster
-	progress *cli.Progress
-}
-
-// Get implements Source.
-func (c countingSource) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	resp, err := c.Cluster.Get(ctx, key, opts...)
-	if err == nil {
-		c.progress.Add(int64(len(resp.Kvs)))
+// withPageTimeout returns a scanner that fails if it waits too long for one page. The
+// whole scan may take any time.
+func withPageTimeout(scanner service.Scanner, timeout time.Duration) service.Scanner {
+	return func(ctx context.Context, revision int64, visit read.Visitor) error {
+		waiting, cancel := context.WithCancel(ctx)
+		defer cancel()
+		stalled := time.AfterFunc(timeout, cancel)
+		defer stalled.Stop()
+		err := scanner(waiting, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
+			stalled.Stop()
+			defer stalled.Reset(timeout)
+			return visit(kvs, left)
+		})
+		if err != nil && waiting.Err() != nil && ctx.Err() == nil {
+			return fmt.Errorf("no keys have arrived for %s: see `metaetcd status`, or raise --dial-timeout", timeout)
+		}
+		return err
 	}
-	return resp, err
 }
 
 func statusCommand() *cobra.Command {
