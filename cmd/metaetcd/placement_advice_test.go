@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -135,6 +136,29 @@ func TestAdviceOnASnapshot(t *testing.T) {
 		succeed(t, "import", from, config, "--skip-reserved-keys")
 		requirePredicted(t, a.Layout, printed[placement.Report](t, 0, "placement", config))
 	})
+}
+
+// The API servers have stopped compacting, and the history of one key has filled the etcd.
+func TestAdviceOnAFullSnapshot(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	client := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
+	first, err := client.Put(t.Context(), "compact_rev_key", "0")
+	require.NoError(t, err)
+	require.NoError(t, errorOf(client.Put(t.Context(), "compact_rev_key", "2")))
+	require.NoError(t, errorOf(client.Compact(t.Context(), first.Header.Revision, clientv3.WithCompactPhysical())))
+	healthy := printed[placement.Plain](t, 0, "placement", "--from="+fileWith(t, snapshotOf(t, client))).Advice
+	require.Empty(t, healthy.Notes)
+
+	for range 30 {
+		require.NoError(t, errorOf(client.Put(t.Context(), "/registry/configmaps/a/hot", strings.Repeat("v", 100_000))))
+	}
+	full := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: first.Header.MemberId, Alarm: pb.AlarmType_NOSPACE}
+	require.NoError(t, errorOf(pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(t.Context(), full)))
+	a := printed[placement.Plain](t, 0, "placement", "--from="+fileWith(t, snapshotOf(t, client)), "--quota=3MB").Advice
+	require.Contains(t, a.Verdict, "one etcd is enough if you compact, defragment and disarm the alarm")
+	require.Contains(t, a.Text(), "seem to have stopped compacting")
+	require.Contains(t, a.Text(), `One key, "/registry/configmaps/a/hot"`)
 }
 
 func TestAdviceOnSeveralEtcds(t *testing.T) {

@@ -18,6 +18,8 @@ type Etcd struct {
 	Quota    int64  `json:"quota,omitempty"` // negative if it has none
 	Full     bool   `json:"full,omitempty"`  // it has the alarm NOSPACE
 	Disk     *Disk  `json:"disk,omitempty"`
+	// Uncompacted is set for a snapshot whose API servers have stopped compacting it.
+	Uncompacted bool `json:"uncompacted,omitempty"`
 	// Seconds is how long its writes were counted.
 	Seconds float64 `json:"watched_seconds,omitempty"`
 

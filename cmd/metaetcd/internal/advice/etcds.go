@@ -165,6 +165,9 @@ func (m model) noLayout(a *Advice) {
 	if m.limits.fullness(m.total) > maxMembers/2 {
 		why = "the keys need " + size(m.total.Needs)
 	}
+	if key, _ := m.hotKey(); key != nil {
+		why = fmt.Sprintf("the key %.200q is rewritten too often for one member", key)
+	}
 	a.Verdict = fmt.Sprintf("no layout of up to %d members with a quota of %s was found: %s", maxMembers, size(float64(m.quota)), why)
 }
 
@@ -187,7 +190,7 @@ func (m model) upkeep(disarm string) (steps []Step) {
 			return taken > quota/2 && taken > wasteFactor*e.Needs || taken > headroom*quota && !isSmall
 		}
 		add := func(action Action, how string) { steps = append(steps, Step{action, e.Name, how}) }
-		if wastes(e.InUse) {
+		if wastes(e.InUse) || (e.Uncompacted && e.History > e.Bytes) {
 			add(Compact, fmt.Sprintf("Compact regularly: %s are in use, and the keys need %s.", size(float64(e.InUse)), size(e.Needs)))
 		}
 		if wastes(e.Size) {

@@ -81,7 +81,7 @@ func TestVerdictsOnOneEtcd(t *testing.T) {
 			Etcd{Disk: busyDisk}, plane(uneven(widgets, mb, mb)), Members, "Use a faster disk, or else use metaetcd with 2 members", "",
 		},
 		"one key waits for the disk":   {Etcd{Disk: busyDisk}, keys("hot-%d", 1, 1, mb), Enough, "if you use a faster disk", ""},
-		"one key has too much history": {Etcd{}, keys("hot-%d", 1, 1, 10*mb), NoLayout, "a few keys", ""},
+		"one key has too much history": {Etcd{}, keys("hot-%d", 1, 1, 10*mb), NoLayout, `the key "hot-0"`, ""},
 		"too many leases":              {Etcd{}, plane(resource("leases", 0, 10*mb)), NoLayout, "or the leases", ""},
 		"too much":                     {Etcd{}, keys("%d", 100, 200*gb, 0), NoLayout, "need 400 GB", ""},
 		"a snapshot with the history of API servers": {
@@ -186,4 +186,36 @@ func TestKeysStayText(t *testing.T) {
 		require.Regexp(t, `^[ -~\n]*$`, a.Layout.YAML)
 		require.Regexp(t, `^[ -~\n█░é\x{1F600}]*$`, a.Text())
 	})
+}
+
+func TestCompactionsHaveStopped(t *testing.T) {
+	for name, tt := range map[string]struct {
+		puts               []int64 // of compactionKey
+		compacted, current int64
+		want               bool
+	}{
+		"no API server":        {nil, 0, 1000, false},
+		"steady":               {[]int64{1000, 2000}, 1000, 2999, false},
+		"busier than before":   {[]int64{1000, 2000}, 1000, 5000, false},
+		"no history":           {[]int64{10}, 1000, 1000, false},
+		"never":                {[]int64{10}, 0, 20, true},
+		"long ago":             {[]int64{1000, 2000}, 1000, 50_000, true},
+		"each attempt fails":   {[]int64{10, 20, 30, 40, 50, 60}, 10, 61, true},
+		"only by someone else": {[]int64{10}, 1000, 2000, true},
+	} {
+		var c Compactions
+		c.Add([]byte("/other"), tt.current)
+		for _, revision := range tt.puts {
+			c.Add([]byte(compactionKey), revision)
+		}
+		require.Equal(t, tt.want, c.HaveStopped(tt.compacted, tt.current), name)
+	}
+}
+
+func TestTheKeyThatFillsAnEtcdIsNamed(t *testing.T) {
+	hot := plane(keys("/registry/configmaps/a/hot-%d", 1, mb, 20*mb))
+	a := ForEtcds([]Etcd{measured(Etcd{}, hot)}, MaxQuota)
+	require.Equal(t, NoLayout, a.Kind)
+	require.Contains(t, a.Verdict, `"/registry/configmaps/a/hot-0"`)
+	require.NotContains(t, ForEtcds([]Etcd{measured(Etcd{}, plane())}, MaxQuota).Text(), "One key")
 }

@@ -44,7 +44,8 @@ func (m model) assumptions() []string {
 	assume("The disk was not measured, and is taken to keep up. Check that the 99th percentile of its syncs is below 10 ms.",
 		func(e Measured) bool { return e.Seconds > 0 && e.Disk == nil })
 	assume("An unknown quota is taken to be etcd's default of "+size(defaultQuota)+".",
-		func(e Measured) bool { return e.Quota == 0 && m.quota > defaultQuota })
+		func(e Measured) bool { return e.Quota == 0 && !e.Full && m.quota > defaultQuota })
+	assume("The unknown quota of a full etcd is taken to be its size.", func(e Measured) bool { return e.Quota == 0 && e.Full })
 	assume("The figures are estimates from a sample of the keys and writes. Shares are within about one point.",
 		func(e Measured) bool { return e.Census.keys.threshold > 0 || e.Census.writes.threshold > 0 })
 	if m.limits.written > 0 {
@@ -61,6 +62,14 @@ func (m model) notes(resources []Resource) (all []string) {
 		if e.Full {
 			all = append(all, fmt.Sprintf("%q is full and rejects writes, so it may need more than is shown.", e.Name))
 		}
+		if e.Uncompacted {
+			all = append(all, fmt.Sprintf("The API servers seem to have stopped compacting %q: check their --etcd-compaction-interval "+
+				"and their logs. If the snapshot was taken in a burst of writes, measure the running etcd with --watch.", e.Name))
+		}
+	}
+	if key, history := m.hotKey(); key != nil {
+		all = append(all, fmt.Sprintf("One key, %.200q, has %s of history, more than all other data. No layout divides a key: "+
+			"write it less often, or compact more often.", key, size(history)))
 	}
 	for _, r := range resources {
 		objects := float64(resourceObjects)

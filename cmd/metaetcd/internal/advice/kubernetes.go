@@ -60,6 +60,37 @@ var overrideOf = map[string]string{
 	"volumeattachments/":          "storage.k8s.io/volumeattachments",
 }
 
+// Compactions is what a snapshot shows of the API servers' compactions. Every five minutes
+// they put compactionKey, and compact up to the revision of the put before.
+type Compactions struct {
+	puts, last int64 // the revisions of compactionKey: their number, and the highest
+}
+
+// Add takes each revision of each key.
+func (c *Compactions) Add(key []byte, revision int64) {
+	if string(key) == compactionKey {
+		c.puts++
+		c.last = max(c.last, revision)
+	}
+}
+
+// maxRounds is how many rounds of compaction a snapshot's history may span. It is two
+// if the rate of writes is steady.
+const maxRounds = 5
+
+// HaveStopped reports whether API servers have compacted an etcd, or tried to, and no
+// longer do. It takes the snapshot's compacted revision and its current one. A snapshot
+// has no times, so the revisions of the last round stand for five minutes.
+func (c *Compactions) HaveStopped(compacted, current int64) bool {
+	switch {
+	case c.puts == 0, compacted >= current:
+		return false
+	case compacted <= 0, c.puts > maxRounds:
+		return true
+	}
+	return current-compacted > maxRounds*(c.last-compacted)
+}
+
 // signs is what all keys of an etcd show of Kubernetes. A sample could miss it.
 type signs struct {
 	roots    []string // at most two, of which neither lies within the other

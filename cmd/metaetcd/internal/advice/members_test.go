@@ -57,7 +57,7 @@ func TestVerdictsOnMembers(t *testing.T) {
 			three[:2], append(apart, rule("/c/", "ash", "birch")), MaxQuota, keys("/c/%d", 3000, 7*gb, 0), AddMembers, "3 members", 0.4,
 		},
 		"one full member": {three[:1], nil, MaxQuota, keys("/app/%d", 3000, 4*gb, 0), AddMembers, "^Grow to 2 members", 0.55},
-		"one hot key":     {three, nil, MaxQuota, keys("hot-%d", 1, 1, 10*mb), NoLayout, "a few keys", 0},
+		"one hot key":     {three, nil, MaxQuota, keys("hot-%d", 1, 1, 10*mb), NoLayout, `the key "hot-0"`, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			ring, err := keyspace.NewRing(c.names, topology.DefaultSlots, keyspace.Policy{})

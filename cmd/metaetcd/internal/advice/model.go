@@ -123,12 +123,18 @@ func (e Etcd) items() (items []item) {
 }
 
 // needsHistory is false for a snapshot whose old revisions may be of any age.
-func (e Etcd) needsHistory() bool { return !e.Snapshot || e.Census.kubernetes.compacts }
+func (e Etcd) needsHistory() bool {
+	return !e.Snapshot || (e.Census.kubernetes.compacts && !e.Uncompacted)
+}
 
-// quotaWithin returns the etcd's quota, or else the default. It is at most largest.
+// quotaWithin returns the etcd's quota, or else the size at which it became full, or else
+// the default. It is at most largest.
 func (e Etcd) quotaWithin(largest int64) int64 {
 	if e.Quota < 0 {
 		return largest
+	}
+	if e.Quota == 0 && e.Full && e.Size > 0 {
+		return min(e.Size, largest)
 	}
 	return min(cmp.Or(e.Quota, defaultQuota), largest)
 }
@@ -184,6 +190,28 @@ func (m model) resources() (all []Resource) {
 	}
 	slices.SortStableFunc(all, func(a, b Resource) int { return cmp.Compare(m.limits.fullness(b.Usage), m.limits.fullness(a.Usage)) })
 	return all
+}
+
+// minHotBytes is the history below which no key is worth naming.
+const minHotBytes = 1e6
+
+// hotKey returns the key whose history is more than half of all bytes, if there is one.
+func (m model) hotKey() (key []byte, history float64) {
+	for _, it := range m.items {
+		if bytes.Equal(it.key, key) {
+			history += it.History
+		} else if !m.isHot(history) {
+			key, history = it.key, it.History
+		}
+	}
+	if !m.isHot(history) {
+		return nil, 0
+	}
+	return key, history
+}
+
+func (m model) isHot(history float64) bool {
+	return history > max((m.total.Bytes+m.total.History)/2, minHotBytes)
 }
 
 // below returns the usage of the keys with a prefix.

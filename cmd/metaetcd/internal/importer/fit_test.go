@@ -34,8 +34,13 @@ func TestKeysMustFitTheQuota(t *testing.T) {
 		"member member-0: 0 keys, 0 B of its quota of 2.0 MB\nmember member-1: 1 keys, 700 kB of its quota of 2.0 MB\n")
 	require.NotContains(t, out.String(), "warning")
 	require.NoError(t, grow(2))
-	require.Contains(t, out.String(), "warning: member member-1 may become full")
-	const refusal = "member member-1 is to get 2.1 MB, and its quota is 2.0 MB"
+	require.NotContains(t, out.String(), "warning", "`metaetcd placement` advises 70% of the quota")
+	for i := range 110 { // Each takes a whole page.
+		apply(t, source, clientv3.OpPut(fmt.Sprint("/sparse/", i), strings.Repeat("v", 2100)))
+	}
+	require.NoError(t, grow(2))
+	require.Contains(t, out.String(), "warning: member member-1 may become full, because its database will take about 1.9 MB")
+	const refusal = "member member-1 is to get 2.3 MB, and its quota is 2.0 MB"
 	require.ErrorContains(t, grow(3), refusal)
 	cfg.DryRun = false
 	require.ErrorContains(t, importer.Run(t.Context(), cfg), refusal)

@@ -31,6 +31,7 @@ func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time
 			stored += len(kv.Key) // the lease's entry repeats the key
 		}
 		l.keys, l.bytes = l.keys+1, l.bytes+int64(stored)
+		l.space += spaceOf(stored)
 		if size := stored + len(kv.Key); size > l.largestSize { // and so does the guard
 			l.largest, l.largestSize = change{key: kv.Key, now: kv}, size
 		}

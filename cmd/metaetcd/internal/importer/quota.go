@@ -14,10 +14,25 @@ import (
 // its pages are not full.
 const pageFactor = 2
 
+// spaceOf estimates what a pair of some bytes takes in a database that is written in
+// order. bbolt fills nine tenths of a page, but puts at least two pairs into a leaf.
+func spaceOf(bytes int) int64 {
+	const page, filled, overhead = 4096, 4096 * 9 / 10, 80 // etcd's record, and the value's header
+	record := int64(bytes) + overhead
+	perLeaf := max(filled/record, 2)
+	pages := (perLeaf*record + page - 1) / page
+	return pages * page / perLeaf
+}
+
+// crowdedPercent is the part of a quota from which an import warns. `metaetcd placement`
+// plans for 70%, from a sample and from the pages of the source.
+const crowdedPercent = 90
+
 // load is what a member is to get.
 type load struct {
 	name        string
 	keys, bytes int64
+	space       int64  // see spaceOf
 	quota       int64  // as wire.Quota returns it
 	largest     change // by the size of its request
 	largestSize int
@@ -57,8 +72,8 @@ func (j *job) describeLoads(loads []load) {
 			quota = "(it has no quota)"
 		}
 		j.printf("member %s: %d keys, %s %s", l.name, l.keys, humanize.Bytes(uint64(l.bytes)), quota)
-		if l.bytes < l.quota && l.quota < pageFactor*l.bytes {
-			j.printf("warning: member %s may become full, because its database can take %s", l.name, humanize.Bytes(uint64(pageFactor*l.bytes)))
+		if l.bytes < l.quota && l.space > l.quota/100*crowdedPercent {
+			j.printf("warning: member %s may become full, because its database will take about %s", l.name, humanize.Bytes(uint64(l.space)))
 		}
 	}
 }

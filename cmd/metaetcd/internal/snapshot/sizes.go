@@ -5,12 +5,15 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"iter"
 
 	bolt "go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
+	"google.golang.org/protobuf/proto"
 )
 
 // Sizes has the size of every revision in a snapshot. Unlike Restore, it builds no
@@ -18,6 +21,10 @@ import (
 type Sizes struct {
 	Size  int64 // of the database
 	InUse int64 // the part of it that the keys and their history take
+	Full  bool  // it has the alarm NOSPACE
+
+	Revision  int64 // of its last write
+	Compacted int64 // 0 if it never was
 
 	sorter sorter
 }
@@ -30,12 +37,13 @@ type Revision struct {
 }
 
 // ReadSizes verifies and reads a snapshot, or with SkipHashCheck a server's snap/db.
-// It calls progress for each revision. The caller must close the result.
-func ReadSizes(ctx context.Context, path string, opts RestoreOptions, progress func()) (*Sizes, error) {
+// It calls visit for each revision. The caller must close the result.
+func ReadSizes(ctx context.Context, path string, opts RestoreOptions, visit func(key []byte, revision int64)) (*Sizes, error) {
 	s := &Sizes{sorter: sorter{dir: opts.TempDir, budget: sorterBudget}}
 	var read uint64
 	add := func(revision []byte, kv *mvccpb.KeyValue) error {
-		progress()
+		s.Revision = mvcc.BytesToRev(revision).Main
+		visit(kv.Key, s.Revision)
 		read++
 		r := sized{order: read, bytes: uint32(len(kv.Key) + len(kv.Value)), deleted: mvcc.IsTombstone(revision)}
 		return s.sorter.add(kv.Key, r.encode())
@@ -48,7 +56,10 @@ func ReadSizes(ctx context.Context, path string, opts RestoreOptions, progress f
 			pages := tx.Bucket(schema.Key.Name()).Stats()
 			s.Size = tx.Size()
 			s.InUse = int64(pages.BranchAlloc + pages.LeafAlloc + pages.InlineBucketInuse)
-			return nil
+			if at := tx.Bucket(schema.Meta.Name()).Get(schema.FinishedCompactKeyName); at != nil {
+				s.Compacted = mvcc.BytesToRev(at).Main
+			}
+			return s.readAlarms(tx, path)
 		})
 	})
 	if err != nil {
@@ -56,6 +67,22 @@ func ReadSizes(ctx context.Context, path string, opts RestoreOptions, progress f
 		return nil, err
 	}
 	return s, nil
+}
+
+// readAlarms sets s.Full. Errors call the file name.
+func (s *Sizes) readAlarms(tx *bolt.Tx, name string) error {
+	alarms := tx.Bucket(schema.Alarm.Name())
+	if alarms == nil {
+		return nil
+	}
+	return alarms.ForEach(func(record, _ []byte) error {
+		alarm := &pb.AlarmMember{}
+		if err := proto.Unmarshal(record, alarm); err != nil {
+			return fmt.Errorf("%s is damaged: reading its alarms: %w", name, err)
+		}
+		s.Full = s.Full || alarm.Alarm == pb.AlarmType_NOSPACE
+		return nil
+	})
 }
 
 // sized is what the sorter keeps of a revision, besides its key.

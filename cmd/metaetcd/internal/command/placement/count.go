@@ -136,7 +136,7 @@ func (c *command) countMember(ctx context.Context, from etcd, t *tally, progress
 			return err
 		}
 	}
-	for kv, err := range from.keys(ctx) {
+	for kv, err := range from.keys(ctx, len(t.owners.Ring.Names()), progress) {
 		if err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -15,11 +16,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -59,44 +60,41 @@ func TestRankingAgainstModel(t *testing.T) {
 	})
 }
 
-// pagedKV serves sorted keys, and enforces the client's limit as gRPC does.
+// pagedKV serves sorted keys.
 type pagedKV struct {
 	pb.KVClient
-	kvs               []*mvccpb.KeyValue
-	requests, largest int // largest is in bytes, of the pages with several keys
+	kvs     []*mvccpb.KeyValue
+	largest int // the bytes of the largest page
 }
 
-func (p *pagedKV) Range(_ context.Context, req *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
-	p.requests++
+func (p *pagedKV) Range(_ context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
 	at, _ := slices.BinarySearchFunc(p.kvs, req.Key, func(kv *mvccpb.KeyValue, key []byte) int { return slices.Compare(kv.Key, key) })
 	end := min(len(p.kvs), at+int(req.Limit))
 	page := &pb.RangeResponse{Kvs: p.kvs[at:end], More: end < len(p.kvs)}
-	for _, opt := range opts {
-		if limit, ok := opt.(grpc.MaxRecvMsgSizeCallOption); ok && proto.Size(page) > limit.MaxRecvMsgSize {
-			return nil, status.Error(codes.ResourceExhausted, "grpc: received message larger than max")
-		}
-	}
-	if len(page.Kvs) > 1 {
-		p.largest = max(p.largest, proto.Size(page))
-	}
+	p.largest = max(p.largest, proto.Size(page))
 	return page, nil
 }
 
+func silentProgress(t *testing.T) *cli.Progress {
+	progress := cli.NewProgress(io.Discard, "keys", 0)
+	t.Cleanup(progress.Done)
+	return progress
+}
+
 func TestPagesAreBoundedWhenValuesGrow(t *testing.T) {
-	kv, value := &pagedKV{}, make([]byte, maxPageBytes+1)
-	for _, run := range []struct{ keys, bytes int }{{20_000, 10}, {100, 1 << 20}, {1, len(value)}, {20_000, 10}} {
+	kv, value := &pagedKV{}, make([]byte, 1<<20)
+	for _, run := range []struct{ keys, bytes int }{{20_000, 10}, {100, 1 << 20}, {20_000, 10}} {
 		for range run.keys {
 			kv.kvs = append(kv.kvs, &mvccpb.KeyValue{Key: fmt.Appendf(nil, "%06d", len(kv.kvs)), Value: value[:run.bytes]})
 		}
 	}
 	var got []*mvccpb.KeyValue
-	for one, err := range (etcd{kv: kv, timeout: time.Minute}).keys(t.Context()) {
+	for one, err := range (etcd{kv: kv, timeout: time.Minute}).keys(t.Context(), 1, silentProgress(t)) {
 		require.NoError(t, err)
 		got = append(got, one)
 	}
 	require.True(t, slices.Equal(kv.kvs, got), "each key once, in order")
-	require.LessOrEqual(t, kv.largest, maxPageBytes)
-	require.Less(t, kv.requests, 200)
+	require.LessOrEqual(t, kv.largest, 65<<20)
 }
 
 func TestKeysAreReadAtTheRate(t *testing.T) {
@@ -107,10 +105,10 @@ func TestKeysAreReadAtTheRate(t *testing.T) {
 			kv.kvs = append(kv.kvs, &mvccpb.KeyValue{Key: fmt.Appendf(nil, "%06d", i), Value: value})
 		}
 		began, read := time.Now(), 0.0
-		for one, err := range (etcd{kv: kv, timeout: time.Minute, rate: rate}).keys(t.Context()) {
+		for one, err := range (etcd{kv: kv, timeout: time.Minute, rate: rate}).keys(t.Context(), 1, silentProgress(t)) {
 			require.NoError(t, err)
 			read += float64(len(one.Value))
-			require.LessOrEqual(t, read, rate*time.Since(began).Seconds()+maxPageBytes)
+			require.LessOrEqual(t, read, rate*time.Since(began).Seconds()+request.PageBytes)
 		}
 		require.InEpsilon(t, read/rate, time.Since(began).Seconds(), 0.05)
 	})

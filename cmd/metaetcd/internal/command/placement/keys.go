@@ -5,69 +5,50 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"math"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/etcd/request"
-	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-const (
-	maxPageKeys = 4096
-	// maxPageBytes bounds memory: a larger page is dropped unread, and requested
-	// again with fewer keys.
-	maxPageBytes = 4 * request.PageBytes
-)
-
-// keys yields the user keys in ascending order, and last an error if it has one. Each
-// page is read at the latest revision, so a compaction cannot end the scan.
-func (e etcd) keys(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
-	var pause time.Duration // that the last page has earned
-	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
-		if err := syncutil.Pause(ctx, pause); err != nil {
+// keys yields the user keys in ascending order, and last an error if it has one. among
+// is the number of etcds that are read at once. The keys count toward progress's total.
+func (e etcd) keys(ctx context.Context, among int, progress *cli.Progress) iter.Seq2[*mvccpb.KeyValue, error] {
+	var due time.Time // of the next page, by the rate
+	var first sync.Once
+	read := func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+		if err := syncutil.Pause(ctx, time.Until(due)); err != nil {
 			return nil, err
 		}
+		due = time.Now()
 		page, err := readPage(ctx, e.kv, e.timeout, r)
+		if err != nil {
+			return nil, rpctypes.Error(err)
+		}
+		first.Do(func() { progress.AddTotal(page.Count) })
 		if e.rate > 0 {
-			pause = time.Duration(proto.Size(page)) * time.Second / time.Duration(e.rate)
+			due = due.Add(time.Duration(proto.Size(page)) * time.Second / time.Duration(e.rate))
 		}
-		return page, err
+		return page, nil
 	}
-	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, Limit: maxPageKeys}
-		for page, err := range request.Pages(all, read) {
-			if err != nil {
-				yield(nil, rpctypes.Error(err))
-				return
-			}
-			for _, kv := range page.Kvs {
-				if !yield(kv, nil) {
-					return
-				}
-			}
-		}
-	}
+	return scan.Scan{Keys: scan.UserKeys(), Among: among, Read: read}.Pairs(ctx)
 }
 
 func readPage(
 	ctx context.Context, kv pb.KVClient, timeout time.Duration, req *pb.RangeRequest,
 ) (*pb.RangeResponse, error) {
-	maxBytes := maxPageBytes
-	if req.Limit == 1 {
-		maxBytes = math.MaxInt32
-	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	page, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
-		return kv.Range(ctx, req, grpc.MaxCallRecvMsgSize(maxBytes))
+		return kv.Range(ctx, req)
 	})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return nil, fmt.Errorf("no response within %s: %w", timeout, ctx.Err())

@@ -95,7 +95,7 @@ func (c *command) countWrites(ctx context.Context, all sources, prefixes *rankin
 func countKeys(ctx context.Context, all sources, prefixes *ranking, side io.Writer) (total Size, err error) {
 	progress := cli.NewProgress(side, "keys read", 0)
 	defer progress.Done()
-	err = all.eachRevision(ctx, func(s *source, r revision) {
+	err = all.eachRevision(ctx, progress, func(s *source, r revision) {
 		if r.Old {
 			s.Census.AddWrite(r.Key, r.Bytes)
 			return
@@ -106,6 +106,9 @@ func countKeys(ctx context.Context, all sources, prefixes *ranking, side io.Writ
 		s.Census.AddKey(r.Key, r.Bytes)
 		progress.Add(1)
 	})
+	if err == nil { // Snapshots have not been counted, and stale copies have.
+		progress.SetTotal(total.Keys)
+	}
 	return total, err
 }
 

@@ -94,11 +94,20 @@ func (c *command) readSnapshot(ctx context.Context, path string, s *source, side
 		return cli.Usagef("%w: want the URLs of an etcd, or a snapshot", s.failed(err))
 	}
 	progress := cli.NewProgress(side, "revisions read", 0)
-	s.file, err = snapshot.ReadSizes(ctx, path, snapshot.RestoreOptions{SkipHashCheck: c.skipHash}, func() { progress.Add(1) })
+	var compactions advice.Compactions
+	s.file, err = snapshot.ReadSizes(ctx, path, snapshot.RestoreOptions{SkipHashCheck: c.skipHash}, func(key []byte, revision int64) {
+		progress.Add(1)
+		compactions.Add(key, revision)
+	})
 	progress.Done()
+	if err != nil {
+		return err
+	}
 	s.Name = path
 	s.Snapshot = true
-	return err
+	s.Full = s.file.Full
+	s.Uncompacted = compactions.HaveStopped(s.file.Compacted, s.file.Revision)
+	return nil
 }
 
 // measureSpace sets the sizes and the quota of a source, as far as it tells them. The
@@ -148,12 +157,12 @@ func (all sources) owner(key []byte) *source {
 type revision = snapshot.Revision
 
 // revisions yields a source's keys in ascending order, and a snapshot's old revisions.
-func (s *source) revisions(ctx context.Context) iter.Seq2[revision, error] {
+func (s *source) revisions(ctx context.Context, among int, progress *cli.Progress) iter.Seq2[revision, error] {
 	if s.file != nil {
 		return s.file.Revisions(ctx)
 	}
 	return func(yield func(revision, error) bool) {
-		for kv, err := range s.reader.keys(ctx) {
+		for kv, err := range s.reader.keys(ctx, among, progress) {
 			if !yield(revision{Key: kv.GetKey(), Bytes: int64(len(kv.GetKey()) + len(kv.GetValue()))}, err) {
 				return
 			}
@@ -163,7 +172,7 @@ func (s *source) revisions(ctx context.Context) iter.Seq2[revision, error] {
 
 // eachRevision calls f with the revisions of the user keys that each source owns, all in
 // one ascending order.
-func (all sources) eachRevision(ctx context.Context, f func(*source, revision)) error {
+func (all sources) eachRevision(ctx context.Context, progress *cli.Progress, f func(*source, revision)) error {
 	type cursor struct {
 		source *source
 		next   func() (revision, error, bool)
@@ -171,7 +180,7 @@ func (all sources) eachRevision(ctx context.Context, f func(*source, revision)) 
 	}
 	var open []*cursor
 	for _, s := range all {
-		next, stop := iter.Pull2(s.revisions(ctx))
+		next, stop := iter.Pull2(s.revisions(ctx, len(all), progress))
 		defer stop()
 		open = append(open, &cursor{source: s, next: next})
 	}
