@@ -27,7 +27,7 @@ import (
 func TestLimits(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
-	const maxRequests = 4
+	const maxRequests = 3 // one flow's share of four
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{
 		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-queued-requests=0",
@@ -55,7 +55,7 @@ func TestLimits(t *testing.T) {
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		_, err := cli.Put(ctx, "/refused", "")
+		_, err := cli.Get(ctx, "/", clientv3.WithPrefix())
 		return err == rpctypes.ErrTooManyRequests //nolint:errorlint // as users compare it
 	}, waitTimeout, 10*time.Millisecond)
 	status, err := cli.Status(t.Context(), server.url) // Status still works

@@ -45,6 +45,7 @@ func (s *Service) identify(ctx context.Context, v *view) (*caller, error) {
 	if info == nil || info.Username == "" {
 		return nil, etcdauth.ErrUserEmpty
 	}
+	tellWitness(ctx, info.Username)
 	return &caller{view: v, info: info, holders: s.holders}, nil
 }
 

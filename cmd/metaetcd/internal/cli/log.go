@@ -52,7 +52,7 @@ func (l *Log) Logger(stderr io.Writer) (*zap.Logger, error) {
 	}
 	var outputs []zapcore.WriteSyncer
 	for _, target := range l.outputs {
-		w, err := l.open(strings.TrimSpace(target), stderr)
+		w, err := l.Open("log-outputs", strings.TrimSpace(target), stderr)
 		if err != nil {
 			l.Close()
 			return nil, err
@@ -68,7 +68,9 @@ func (l *Log) Logger(stderr io.Writer) (*zap.Logger, error) {
 	return zap.New(zapcore.NewCore(encoder, zap.CombineWriteSyncers(outputs...), l.level), zap.AddCaller()), nil
 }
 
-func (l *Log) open(target string, stderr io.Writer) (io.Writer, error) {
+// Open opens the target that a flag names, until Close. A file rotates like those
+// of --log-outputs.
+func (l *Log) Open(flag, target string, stderr io.Writer) (io.Writer, error) {
 	switch target {
 	case "default", "stderr", "systemd/journal": // systemd connects stderr to the journal
 		return stderr, nil
@@ -77,7 +79,7 @@ func (l *Log) open(target string, stderr io.Writer) (io.Writer, error) {
 	}
 	file, err := os.OpenFile(target, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o640)
 	if err != nil {
-		return nil, Usagef("--log-outputs: %w", err)
+		return nil, Usagef("--%s: %w", flag, err)
 	}
 	if !l.rotate {
 		l.files = append(l.files, file)

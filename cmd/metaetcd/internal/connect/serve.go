@@ -77,7 +77,7 @@ func (s *Settings) apply(file *configfile.File, entry configfile.Flag, flag *pfl
 	if _, ok := own.Value.(*setting); ok {
 		return file.Set(own.Name, value)
 	}
-	if isPath(own) {
+	if isPath(own) && value != "-" { // that is standard output
 		value = file.Path(value)
 	}
 	if err := s.fs.Set(own.Name, value); err != nil {

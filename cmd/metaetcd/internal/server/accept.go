@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -13,9 +14,10 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 const (
@@ -32,7 +34,6 @@ func (f *frontend) accept(p port, web *handover) {
 		raw, err := p.Accept()
 		if err == nil {
 			conn := newClientConn(f.open, raw)
-			conn.arriving = semaphore.NewWeighted(f.intake.connTurnBytes())
 			f.serving.Go(func() { f.dispatch(conn, p, web) })
 			continue
 		}
@@ -133,17 +134,29 @@ type clientConn struct {
 	open   context.Context      // ends when the connection is closed
 	closed context.CancelFunc
 
-	arriving       *semaphore.Weighted // its share of the turns of large requests
-	received, sent atomic.Int64        // bytes
+	client         fair.Client // for its calls without a login
+	login          atomic.Pointer[knownLogin]
+	received, sent atomic.Int64 // bytes
 }
 
 // newClientConn returns a connection that is closed at the latest when ctx
 // ends.
 func newClientConn(ctx context.Context, raw net.Conn) *clientConn {
-	c := &clientConn{Conn: raw}
+	c := &clientConn{Conn: raw, client: fair.Connection(addressOf(raw))}
 	c.open, c.closed = context.WithCancel(ctx)
 	context.AfterFunc(c.open, func() { _ = raw.Close() }) //nolint:contextcheck // it derives from ctx
 	return c
+}
+
+// unnamedConns counts the connections that have no address of their own.
+var unnamedConns atomic.Int64
+
+// addressOf returns an address that no other open connection has.
+func addressOf(conn net.Conn) string {
+	if addr, ok := conn.RemoteAddr().(*net.TCPAddr); ok {
+		return addr.String()
+	}
+	return fmt.Sprint("unix:", unnamedConns.Add(1))
 }
 
 // connOf returns the connection of a gRPC call, or nil for one of the gateway.

@@ -2,10 +2,11 @@ package server
 
 import (
 	"context"
-	"math"
+	"hash/maphash"
 	"slices"
-	"sync/atomic"
+	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
@@ -13,68 +14,177 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+const (
+	// smallList is the size up to which a list never waits for larger ones.
+	smallList = 256 << 10
+	// minSmallLists is the least room in the budget of small lists.
+	minSmallLists = 64
+	// maxEqualLists is how many large lists of the same range are read at once. A
+	// member builds each response in memory, even one that the server discards.
+	maxEqualLists = 4
+	// rememberedLists is the number of lists whose sizes the server remembers.
+	rememberedLists = 1 << 13
 )
 
 // listBudget limits the bytes of all lists that the server is reading or
 // sending. A list is a range request, or a transaction that only reads.
 //
-// The size of a list is unknown until the members respond. So a list (1) takes
-// an allowance from the free budget, without waiting, and gRPC discards any
-// member's response that exceeds it. In that case the list (2) waits for the
-// size that gRPC reported, and starts over. It (3) keeps the size of its
+// The size of a list is unknown until the members respond. So a list (1) takes an
+// allowance: what it needed last time, or else a part of the free budget. gRPC
+// discards any member's response that exceeds it. In that case the list (2) waits
+// for the size that gRPC reported, and starts over. It (3) keeps the size of its
 // response until the client has received it.
 //
-// A list takes at most three quarters of the budget, and may then have any
-// size. Two such lists take turns, and smaller ones can run beside either.
+// A list takes at most five eighths of the budget, and may then have any
+// size. Two such lists take turns, and smaller ones can run beside either. Small
+// lists have a budget of their own.
 type listBudget struct {
-	*sendBudget
-	total   int64
-	members func() int // a move changes their number
+	library      fair.Process
+	total        int64 // of large
+	large, small *sendBudget
+
+	seed    maphash.Seed
+	needs   *lru.Cache[listID, int64] // the allowance that each list needed last time
+	reading *fair.Keyed[listID]
 }
 
-// smallList is the size up to which a list never waits for the budget.
-// --max-concurrent-requests limits the number of such lists.
-const smallList = 256 << 10
+// listID is a hash of what a list reads. A collision costs only time.
+type listID uint64
 
-func newListBudget(total int64, members func() int, to *recipients, lg *zap.Logger) *listBudget {
-	return &listBudget{sendBudget: newSendBudget(total, 0, to, lg), total: total, members: members}
-}
-
-func (b *listBudget) maxShare() int64 { return b.total - b.total/4 }
-
-// takeFree takes an eighth of the free bytes, unless other lists are waiting.
-func (b *listBudget) takeFree() int64 {
-	n := (b.total - b.taken.Load()) / 8
-	if n < smallList || !b.bytes.TryAcquire(n) {
-		return 0
+func newListBudget(total int64, library fair.Process, to *recipients, lg *zap.Logger) *listBudget {
+	needs, _ := lru.New[listID, int64](rememberedLists) // the size is valid
+	small := max(total/2, minSmallLists*smallList)
+	return &listBudget{
+		library: library,
+		total:   total,
+		large:   newSendBudget(fair.NewShares(total, library.Meter("list-bytes")), 0, to, lg),
+		small:   newSendBudget(fair.NewShares(small, library.Meter("small-list-bytes")), 0, to, lg),
+		seed:    maphash.MakeSeed(),
+		needs:   needs,
+		reading: fair.NewKeyed[listID](maxEqualLists, library.Meter("equal-lists")),
 	}
-	b.taken.Add(n)
-	return n
 }
+
+func (b *listBudget) maxShare() int64 { return b.total/2 + b.total/8 }
 
 func (b *listBudget) unary(
 	ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (any, error) {
-	if !isList(req) {
+	list, ok := req.(proto.Message)
+	if !ok || !isList(list) {
 		return handler(ctx, req)
 	}
-	for share := b.takeFree(); ; {
-		a := &allowance{budget: b, bytes: max(share, smallList), unlimited: share == b.maxShare()}
-		resp, err := a.run(ctx, req, handler)
-		if m, ok := resp.(proto.Message); ok && err == nil {
-			return b.hold(ctx, m, share), nil
-		}
-		b.release(share)
-		needed := a.needed.Load()
-		if needed == 0 {
+	id, flow := b.idOf(list), fair.FlowOf(ctx, b.library.MembersOf(list))
+	needed, _ := b.needs.Get(id)
+	for {
+		a, err := b.allow(ctx, flow, needed)
+		if err != nil {
 			return nil, err
 		}
-		share = min(max(needed, 2*a.bytes), b.maxShare())
-		if err := b.take(ctx, share); err != nil {
+		resp, err := b.attempt(ctx, id, a, req, handler)
+		if m, ok := resp.(proto.Message); ok && err == nil {
+			return b.hold(ctx, m, a), nil
+		}
+		a.share.Release()
+		if needed = a.needed.Load(); needed == 0 {
 			return nil, err
 		}
 	}
+}
+
+// allow waits for an allowance of that size. If needed is 0, it takes an eighth of
+// the free budget, provided that needs no wait.
+func (b *listBudget) allow(ctx context.Context, flow fair.Flow, needed int64) (_ *allowance, err error) {
+	a := &allowance{budget: b, flow: flow, from: b.large}
+	if guess := (b.total - b.large.bytes.Used()) / 8; needed == 0 && guess > smallList && b.large.bytes.Waiting() == 0 {
+		if share, ok := b.large.bytes.TryAcquire(flow, guess); ok {
+			a.share, a.bytes = share, guess
+			return a, nil
+		}
+	}
+	if needed <= smallList {
+		a.from, a.bytes = b.small, smallList
+	} else {
+		a.bytes = min(needed, b.maxShare())
+		a.unlimited = a.bytes == b.maxShare()
+	}
+	a.share, err = a.from.take(ctx, flow, a.bytes)
+	return a, err
+}
+
+// attempt reads a list within an allowance. If the list must start over, it sets
+// a.needed.
+func (b *listBudget) attempt(ctx context.Context, id listID, a *allowance, req any, handler grpc.UnaryHandler) (any, error) {
+	ctx, abort := context.WithCancel(context.WithValue(ctx, allowanceKey{}, a))
+	defer abort()
+	a.ended, a.abort = ctx.Done(), abort
+	if a.from == b.large {
+		defer time.AfterFunc(yieldInterval, func() { b.yieldIfStuck(ctx, a) }).Stop()
+	}
+	if last, known := b.needs.Peek(id); !known || last > smallList {
+		turn, err := b.reading.Acquire(ctx, id, a.flow, 1)
+		if err != nil {
+			return nil, status.FromContextError(err).Err()
+		}
+		defer turn.Release()
+		if learned, ok := b.needs.Peek(id); ok && !known { // from an equal list
+			if learned <= smallList {
+				turn.Release()
+			} else if learned > a.bytes && !a.unlimited {
+				a.restart(learned)
+				return nil, context.Canceled
+			}
+		}
+	}
+	resp, err := handler(ctx, req)
+	if needed := a.needed.Load(); needed > smallList {
+		b.needs.Add(id, needed)
+	} else if err == nil {
+		b.needs.Add(id, a.enough())
+	}
+	return resp, err
+}
+
+// yieldInterval is how often a large list checks whether it is stuck.
+const yieldInterval = time.Second
+
+// yieldIfStuck makes a list start over as a small one if a member that it needs is
+// down while other lists wait for the budget.
+func (b *listBudget) yieldIfStuck(ctx context.Context, a *allowance) {
+	for b.large.bytes.Waiting() == 0 || !b.library.AnyDown(a.flow.Members) {
+		if syncutil.Pause(ctx, yieldInterval) != nil {
+			return
+		}
+	}
+	a.restart(smallList)
+}
+
+func (b *listBudget) idOf(list proto.Message) (id listID) {
+	switch r := list.(type) {
+	case *pb.RangeRequest:
+		type shape struct {
+			key, end            string
+			limit               int64
+			keysOnly, countOnly bool
+		}
+		return listID(maphash.Comparable(b.seed, shape{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly, r.CountOnly}))
+	case *pb.TxnRequest:
+		for _, c := range r.Compare {
+			id += b.idOf(&pb.RangeRequest{Key: c.GetKey(), RangeEnd: c.GetRangeEnd()})
+		}
+		for _, op := range slices.Concat(r.Success, r.Failure) {
+			if nested := op.GetRequestTxn(); nested != nil {
+				id += b.idOf(nested)
+			} else {
+				id += b.idOf(op.GetRequestRange())
+			}
+		}
+	}
+	return id
 }
 
 // isList reports whether a request may have a response of any size, and can be
@@ -94,71 +204,4 @@ func onlyReads(txn *pb.TxnRequest) bool {
 		return op.GetRequestRange() == nil && (op.GetRequestTxn() == nil || !onlyReads(op.GetRequestTxn()))
 	}
 	return !slices.ContainsFunc(txn.Success, mayWrite) && !slices.ContainsFunc(txn.Failure, mayWrite)
-}
-
-// allowance limits what one attempt of a list reads from the members.
-type allowance struct {
-	budget    *listBudget
-	bytes     int64
-	unlimited bool
-
-	attempt context.Context
-	abort   context.CancelFunc
-	read    atomic.Int64
-	needed  atomic.Int64 // an estimate, set if bytes was too little
-}
-
-type allowanceKey struct{}
-
-func (a *allowance) run(ctx context.Context, req any, handler grpc.UnaryHandler) (any, error) {
-	a.attempt, a.abort = context.WithCancel(context.WithValue(ctx, allowanceKey{}, a))
-	defer a.abort()
-	return handler(a.attempt, req) //nolint:contextcheck // it derives from ctx
-}
-
-// LimitedClient returns the dial option with which the clients of the members
-// enforce --max-inflight-response-bytes.
-func LimitedClient() grpc.DialOption { return grpc.WithChainUnaryInterceptor(limitRead) }
-
-func limitRead(
-	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-) error {
-	a, ok := ctx.Value(allowanceKey{}).(*allowance)
-	if !ok || a.attempt.Err() != nil || !isList(req) {
-		return invoke(ctx, method, req, reply, cc, opts...)
-	}
-	within := func(limit int64) error {
-		return invoke(ctx, method, req, reply, cc,
-			append(slices.Clip(opts), grpc.MaxCallRecvMsgSize(int(min(limit, math.MaxInt32))))...)
-	}
-	if a.unlimited {
-		// gRPC holds a response three times while it decodes it. If a range of
-		// values is too large, the library reads it in chunks instead.
-		if r, ok := req.(*pb.RangeRequest); ok && !r.KeysOnly {
-			return within(max(a.budget.total/8, smallList))
-		}
-		return invoke(ctx, method, req, reply, cc, opts...)
-	}
-	members := int64(max(a.budget.members(), 1))
-	err := within(a.bytes / members)
-	if m, ok := reply.(proto.Message); ok && err == nil {
-		if read := a.read.Add(int64(proto.Size(m))); read > a.bytes {
-			a.exceeded(read)
-		}
-		return nil
-	}
-	size, discarded := wire.DiscardedSize(err)
-	if !discarded {
-		return err
-	}
-	a.exceeded((size + size/8) * members) // the other members hold about as much
-	if ctx.Err() == nil {                 // the call belongs to work that outlives the list
-		return invoke(ctx, method, req, reply, cc, opts...)
-	}
-	return status.FromContextError(ctx.Err()).Err()
-}
-
-func (a *allowance) exceeded(needed int64) {
-	a.needed.CompareAndSwap(0, needed)
-	a.abort()
 }

@@ -22,6 +22,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // listOf requests a list from fakeMember that has a value of n bytes.
@@ -118,17 +120,18 @@ func TestOnlyReadsAreRepeated(t *testing.T) {
 
 func TestStalledClientIsDisconnectedOnlyIfOthersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newListBudget(100, func() int { return 1 }, nil, zap.NewNop())
+		b := newListBudget(100, fakeLibrary{}, nil, zap.NewNop()).large
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
-		require.NoError(t, b.take(t.Context(), 75))
+		share := occupy(t, b.bytes, 75)
 		go func() {
 			b.awaitDelivery(conn.open, nil, conn, 75)
-			b.release(75)
+			share.Release()
 		}()
 		time.Sleep(10 * deliveryTimeout)
 		require.NoError(t, conn.open.Err())
-		require.NoError(t, b.take(bounded(t), 75))
+		_, err := b.take(bounded(t), fair.Flow{}, 75)
+		require.NoError(t, err)
 		require.Error(t, conn.open.Err())
 	})
 }

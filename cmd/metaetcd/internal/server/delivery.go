@@ -6,18 +6,18 @@ import (
 	"net/http"
 	"runtime"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	gwruntime "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"go.uber.org/zap"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/encoding"
 	grpcproto "google.golang.org/grpc/encoding/proto"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // A client that others wait for has deliveryTimeout to receive a response, plus a
@@ -34,30 +34,16 @@ type sendBudget struct {
 	// stallTimeout, unless 0, replaces deliveryTimeout for a stalled connection.
 	stallTimeout time.Duration
 
-	bytes   *semaphore.Weighted
-	taken   atomic.Int64
-	waiting atomic.Int64 // responses that wait for bytes
+	bytes *fair.Shares
 }
 
-func newSendBudget(total int64, stallTimeout time.Duration, to *recipients, lg *zap.Logger) *sendBudget {
-	return &sendBudget{recipients: to, logger: lg, stallTimeout: stallTimeout, bytes: semaphore.NewWeighted(total)}
+func newSendBudget(bytes *fair.Shares, stallTimeout time.Duration, to *recipients, lg *zap.Logger) *sendBudget {
+	return &sendBudget{recipients: to, logger: lg, stallTimeout: stallTimeout, bytes: bytes}
 }
 
-func (b *sendBudget) take(ctx context.Context, n int64) error {
-	if !b.bytes.TryAcquire(n) {
-		b.waiting.Add(1)
-		defer b.waiting.Add(-1)
-		if err := b.bytes.Acquire(ctx, n); err != nil {
-			return status.FromContextError(err).Err()
-		}
-	}
-	b.taken.Add(n)
-	return nil
-}
-
-func (b *sendBudget) release(n int64) {
-	b.taken.Add(-n)
-	b.bytes.Release(n)
+func (b *sendBudget) take(ctx context.Context, flow fair.Flow, n int64) (fair.Share, error) {
+	share, err := b.bytes.Acquire(ctx, flow, n)
+	return share, status.FromContextError(err).Err()
 }
 
 // awaitDelivery returns when ctx ends or flushed is ready. It closes conn if that
@@ -79,7 +65,7 @@ func (b *sendBudget) awaitDelivery(ctx context.Context, flushed <-chan struct{},
 			idle, sent = 0, now
 		}
 		stalled := b.stallTimeout > 0 && idle >= b.stallTimeout
-		if b.waiting.Load() > 0 && (stalled || time.Now().After(deadline)) {
+		if b.bytes.Waiting() > 0 && (stalled || time.Now().After(deadline)) {
 			b.logger.Warn("disconnecting a client that does not read its response",
 				zap.Stringer("client", conn.RemoteAddr()))
 			_ = conn.Close()
@@ -134,27 +120,28 @@ func (all *recipients) of(ctx context.Context) (to recipient) {
 
 // hold takes over a list's share of the budget. It keeps as much as resp needs
 // until the client has received it, and returns the message for gRPC to send.
-func (b *listBudget) hold(ctx context.Context, resp proto.Message, share int64) proto.Message { //nolint:contextcheck // the delivery outlives the call
-	size, to := int64(proto.Size(resp)), b.recipients.of(ctx)
-	if size <= smallList || to.conn == nil {
-		b.release(share)
+//
+//nolint:contextcheck // the delivery outlives the call
+func (b *listBudget) hold(ctx context.Context, resp proto.Message, a *allowance) proto.Message {
+	size, to := int64(proto.Size(resp)), a.from.recipients.of(ctx)
+	if size <= smallMessage || to.conn == nil {
+		a.share.Release()
 		return resp
 	}
-	kept := min(size, share)
-	b.release(share - kept)
+	a.share.Shrink(size)
 	sending, sent := context.WithCancel(to.conn.open)
 	delivered := sending
 	if to.served != nil {
 		delivered = to.served
 	}
 	go func() {
-		b.awaitDelivery(delivered, nil, to.conn, size)
-		if kept == b.maxShare() {
+		a.from.awaitDelivery(delivered, nil, to.conn, size)
+		if a.unlimited && size >= b.maxShare() {
 			// The collector has paced itself by this list, and would let the
 			// next one pile up on its garbage.
 			runtime.GC()
 		}
-		b.release(kept)
+		a.share.Release()
 	}()
 	return &heldResponse{resp, sent}
 }

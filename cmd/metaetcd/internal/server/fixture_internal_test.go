@@ -20,12 +20,14 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -51,13 +53,39 @@ type stub struct {
 	auth  pb.AuthServer                                                      // optional
 }
 
+// hungKey is on a member of its own, which is down.
+const hungKey = "hung"
+
+// fakeLibrary has hungKey on member 1, and all other keys on member 0.
+type fakeLibrary struct{ *fair.Monitor }
+
+func (fakeLibrary) MembersOf(req proto.Message) fair.Members {
+	if r, ok := req.(interface{ GetKey() []byte }); ok && string(r.GetKey()) == hungKey {
+		return fair.MembersOf(1)
+	}
+	return fair.MembersOf(0)
+}
+
+func (fakeLibrary) AnyDown(members fair.Members) bool { return members&fair.MembersOf(1) != 0 }
+
+// occupy takes n of a limit for a flow of its own.
+func occupy(t *testing.T, limit *fair.Shares, n int64) *fair.Share {
+	t.Helper()
+	share, ok := limit.TryAcquire(fair.Flow{Client: fair.User("occupier")}, n)
+	require.True(t, ok)
+	return &share
+}
+
 func requiresLeader(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey)) > 0
 }
 
-func (s *stub) Put(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse, error) {
+func (s *stub) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	if requiresLeader(ctx) {
 		return nil, rpctypes.ErrGRPCNoLeader
+	}
+	if string(r.Key) == hungKey {
+		<-ctx.Done()
 	}
 	if s.put != nil {
 		s.put(ctx)
@@ -134,7 +162,11 @@ func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
 	t.Helper()
 	cfg := Config{Clusters: func() []survey.Cluster { return nil }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
-	f, err := o.serve(t.Context(), ports, cfg, services{s.register, uncheckedUnary, uncheckedStream, nil, monitoring(c, cfg.Metrics, cfg.Logger)})
+	f, err := o.serve(t.Context(), ports, cfg, services{
+		register: s.register, unary: uncheckedUnary, stream: uncheckedStream,
+		user:    func(ctx context.Context) string { return strings.Join(tokensOf(ctx), "") },
+		library: fakeLibrary{}, monitoring: monitoring(c, cfg.Metrics, cfg.Logger),
+	})
 	require.NoError(t, err)
 	var once sync.Once
 	r := running{ports, func(ctx context.Context) { once.Do(func() { f.stop(ctx) }) }}

@@ -15,6 +15,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/audit"
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // frontend accepts connections, enforces the limits, and routes requests to
@@ -23,7 +26,6 @@ type frontend struct {
 	logger     *zap.Logger
 	ports      *Ports
 	maxStreams uint32 // of one connection
-	intake     *intake
 	grpcConns  *handover
 	http       []*http.Server
 	serving    sync.WaitGroup
@@ -36,6 +38,8 @@ type frontend struct {
 	// started is closed when serve has set the remaining fields.
 	started  chan struct{}
 	handlers map[role]http.Handler
+	intake   *intake
+	audit    *audit.Log // may be nil
 	// direct has its own connections. behindHTTP gets its requests from the
 	// HTTP servers, and must outlive them: GracefulStop would abort those.
 	direct, behindHTTP *grpc.Server
@@ -48,7 +52,9 @@ type services struct {
 	unary      grpc.UnaryServerInterceptor  // checks permissions
 	stream     grpc.StreamServerInterceptor // checks permissions
 	anonymous  func(context.Context) bool   // reports a client that lacks a login
-	monitoring http.Handler                 // /metrics and the health endpoints
+	user       func(context.Context) string // names a client that has one
+	library    fair.Process
+	monitoring http.Handler // /metrics and the health endpoints
 }
 
 // newFrontend accepts connections, but has no services yet.
@@ -59,7 +65,6 @@ func (o *Options) newFrontend(
 		logger:     lg,
 		ports:      ports,
 		maxStreams: o.maxStreams,
-		intake:     newIntake(o),
 		grpcConns:  newHandover(),
 		started:    make(chan struct{}),
 	}
@@ -84,7 +89,8 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	if ports.frontend == nil {
 		o.AnswerProbes(ctx, ports, cfg.Metrics, cfg.Logger)
 	}
-	f, inside, clients := ports.frontend, bufconn.Listen(1<<20), &recipients{}
+	f, inside, clients := ports.frontend, bufconn.Listen(1<<20), senders{&recipients{}, what.user}
+	f.intake = newIntake(o, what.library)
 	gateway, err := grpc.NewClient("passthrough:///gateway", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			return inside.DialContext(ctx)
@@ -114,20 +120,33 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	return f, nil
 }
 
-func (f *frontend) newGRPCServers(o *Options, cfg Config, clients *recipients, what services) {
+func (f *frontend) newGRPCServers(o *Options, cfg Config, clients senders, what services) {
 	var detail []grpcprom.ServerMetricsOption
 	if o.metrics == "extensive" {
 		detail = append(detail, grpcprom.WithServerHandlingTimeHistogram())
 	}
-	metrics, limiter, endings := grpcprom.NewServerMetrics(detail...), newLimits(o, what.anonymous), drainer{f.running}
-	requests := &receiver{intake: f.intake, maxBytes: o.maxMessageBytes(), codec: newCodec()}
-	lists := newListBudget(o.responseBudget, func() int { return len(cfg.Clusters()) - 1 }, clients, cfg.Logger)
-	streams := newStreamBudget(max(o.responseBudget/4, 1), clients, cfg.Logger)
+	metrics := grpcprom.NewServerMetrics(detail...)
+	requests := &receiver{intake: f.intake, library: what.library, maxBytes: o.maxMessageBytes(), codec: newCodec()}
+	limiter := newLimits(o, what.library, what.anonymous)
+	endings := drainer{f.running}
+	lists := newListBudget(o.responseBudget, what.library, clients.recipients, cfg.Logger)
+	streams := newStreamBudget(max(o.responseBudget/4, 1), what.library, clients.recipients, cfg.Logger)
+	unary := []grpc.UnaryServerInterceptor{
+		metrics.UnaryServerInterceptor(), clients.unary, requests.unary, limiter.unary, endings.unary,
+	}
+	stream := []grpc.StreamServerInterceptor{
+		clients.stream, requests.stream, metrics.StreamServerInterceptor(), limiter.stream, endings.stream, streams.stream,
+	}
+	if cfg.Audit != nil {
+		f.audit = audit.New(cfg.Audit, cfg.Metrics, cfg.Logger)
+		audited := audit.Interceptors{Log: f.audit, Origin: clients.origin}
+		unary = append(unary, audited.Unary)
+		stream = append(stream, audited.Stream)
+	}
+	unary = append(unary, what.unary, lists.unary)
+	stream = append(stream, what.stream, newRangeStreams(o.responseBudget, what.library).stream)
 	opts := append(o.grpc(), grpc.ForceServerCodecV2(newCodec()),
-		grpc.ChainUnaryInterceptor(
-			metrics.UnaryServerInterceptor(), requests.unary, limiter.unary, endings.unary, what.unary, lists.unary),
-		grpc.ChainStreamInterceptor(
-			requests.stream, metrics.StreamServerInterceptor(), limiter.stream, endings.stream, streams.stream, what.stream))
+		grpc.ChainUnaryInterceptor(unary...), grpc.ChainStreamInterceptor(stream...))
 	if cfg.Tracing != nil {
 		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
 	}
@@ -159,4 +178,7 @@ func (f *frontend) stop(ctx context.Context) {
 		f.behindHTTP.Stop()
 	}
 	f.serving.Wait()
+	if f.audit != nil {
+		f.audit.Close()
+	}
 }

@@ -21,7 +21,7 @@ import (
 // newGateway returns etcd's JSON gateway for the gRPC server behind conn. It
 // limits each request, and each message of a stream, to maxBytes.
 func newGateway(
-	ctx context.Context, conn *grpc.ClientConn, maxBytes int64, in *intake, clients *recipients,
+	ctx context.Context, conn *grpc.ClientConn, maxBytes int64, in *intake, clients senders,
 ) (http.Handler, error) {
 	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{Marshaler: &runtime.JSONPb{
 		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
@@ -46,10 +46,10 @@ func newGateway(
 		ctx, cancel := context.WithCancelCause(r.Context())
 		defer cancel(nil)
 		r = r.Clone(ctx)
-		body := &jsonBody{request: r, body: r.Body, response: w, intake: in, maxBytes: maxBytes, abort: cancel}
+		body := &jsonBody{request: r, body: r.Body, response: w, intake: in, senders: clients, maxBytes: maxBytes, abort: cancel}
 		defer body.end()
 		r.Body = body
-		w, done := clients.announce(w, r)
+		w, done := clients.recipients.announce(w, r)
 		defer done()
 		mux.ServeHTTP(w, r)
 	}

@@ -3,13 +3,13 @@ package server
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/status"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 const (
@@ -33,8 +33,10 @@ const (
 // starving another:
 //
 //   - A small request never waits. Large ones start only while a quarter of the
-//     budget is free, and wait only while half is.
-//   - The requests arriving on one connection have a quarter of the turns.
+//     budget is free, and wait only while half is. Flows that hold little may
+//     go further, as package fair describes.
+//   - The requests arriving on one connection for the same members have a quarter
+//     of the turns.
 //   - A turn ends after turnTimeout, or once the connection is silent. The
 //     request goes on, and stays charged.
 //   - A request that has not arrived by then fails when half the budget is spent.
@@ -44,66 +46,75 @@ const (
 type intake struct {
 	total     int64
 	turnBytes int64
-	used      atomic.Int64
-	turns     *semaphore.Weighted
+	budget    *fair.Shares
+	turns     *fair.Shares
+	arriving  *fair.Keyed[lane] // a quarter of the turns each
 
 	anonymous func(context.Context) bool // may be nil
 	guests    *intake
 }
 
+// lane is the requests of one connection that need the same members.
+type lane struct {
+	conn    *clientConn
+	members fair.Members
+}
+
 // guestShare is how many times smaller the intake for guests is.
 const guestShare = 16
 
-func newIntake(o *Options) *intake {
-	in := intakeOf(max(o.requestBudget, int64(o.maxRequestBytes)))
-	in.guests = intakeOf(max(o.requestBudget/guestShare, int64(o.maxRequestBytes)))
+func newIntake(o *Options, library fair.Process) *intake {
+	in := intakeOf(max(o.requestBudget, int64(o.maxRequestBytes)), library.Meter("request-bytes"))
+	in.guests = intakeOf(max(o.requestBudget/guestShare, int64(o.maxRequestBytes)), library.Meter("anonymous-request-bytes"))
 	return in
 }
 
-func intakeOf(total int64) *intake {
+func intakeOf(total int64, meter *fair.Meter) *intake {
 	turnBytes := min(total/4, maxTurnBytes)
-	return &intake{total: total, turnBytes: turnBytes, turns: semaphore.NewWeighted(turnBytes)}
+	return &intake{
+		total:     total,
+		turnBytes: turnBytes,
+		budget:    fair.NewShares(total, meter),
+		turns:     fair.NewShares(turnBytes, meter),
+		arriving:  fair.NewKeyed[lane](turnBytes/4, meter),
+	}
 }
 
-// connTurnBytes is the size of clientConn.arriving.
-func (in *intake) connTurnBytes() int64 { return in.turnBytes / 4 }
-
-// charge takes n bytes of the budget, unless more than maxUsed are taken.
-func (in *intake) charge(n, maxUsed int64) error {
-	for {
-		used := in.used.Load()
-		if used > maxUsed || used+n > in.total {
-			return rpctypes.ErrGRPCRequestTooManyRequests
-		}
-		if in.used.CompareAndSwap(used, used+n) {
-			return nil
-		}
+// charge takes n bytes of the budget. Only a flow that holds little gets any of
+// the reserve.
+func (in *intake) charge(flow fair.Flow, n, reserve int64) (fair.Share, error) {
+	share, ok := in.budget.TryAcquireLeaving(flow, n, reserve)
+	if !ok {
+		in.budget.Refused(flow)
+		return share, rpctypes.ErrGRPCRequestTooManyRequests
 	}
+	return share, nil
 }
 
 // admit waits until a request of that size may be read from conn. If the request
 // then stalls, admit's ticket calls interrupt, which must make the read fail.
-func (in *intake) admit(ctx context.Context, conn *clientConn, size int64, interrupt func()) (*ticket, error) {
+func (in *intake) admit(ctx context.Context, conn *clientConn, members fair.Members, size int64, interrupt func()) (*ticket, error) {
 	// Telling a guest verifies its token, which most requests can do without.
-	if contended := size > window || in.used.Load() > in.total/4; contended && in.anonymous != nil && in.anonymous(ctx) {
+	if contended := size > window || in.budget.Used() > in.total/4; contended && in.anonymous != nil && in.anonymous(ctx) {
 		in = in.guests
 	}
-	t := &ticket{intake: in, conn: conn, interrupt: interrupt}
-	charge, maxUsed := min(size, in.total), in.total
+	t := &ticket{intake: in, flow: fair.FlowOf(ctx, members), conn: conn, interrupt: interrupt}
+	reserve := in.total / 8
 	if size > window {
 		if err := t.awaitTurn(ctx, size); err != nil {
 			t.release()
 			return nil, err
 		}
-		maxUsed -= in.total / 4
+		reserve = in.total / 4
 	}
-	if err := in.charge(charge, maxUsed); err != nil {
+	charged, err := in.charge(t.flow, min(size, in.total), reserve)
+	if err != nil {
 		t.release()
 		return nil, err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.charged, t.received = charge, conn.received.Load()
+	t.charged, t.received = charged, conn.received.Load()
 	t.timer = time.AfterFunc(turnInterval, t.check)
 	return t, nil
 }
@@ -112,13 +123,14 @@ func (in *intake) admit(ctx context.Context, conn *clientConn, size int64, inter
 // nothing.
 type ticket struct {
 	intake *intake
+	flow   fair.Flow
 	conn   *clientConn
 
 	mu          sync.Mutex
-	charged     int64
-	turn        int64  // of intake.turns
-	connTurn    int64  // of conn.arriving
-	interrupt   func() // nil unless the request is arriving
+	charged     fair.Share            // of intake.budget
+	turn        fair.Share            // of intake.turns
+	laneTurn    fair.KeyedShare[lane] // of intake.arriving
+	interrupt   func()                // nil unless the request is arriving
 	interrupted bool
 	timer       *time.Timer
 	age         time.Duration
@@ -126,25 +138,27 @@ type ticket struct {
 }
 
 func (t *ticket) awaitTurn(ctx context.Context, size int64) error {
-	acquire := func(turns *semaphore.Weighted, n int64) (int64, error) {
-		if turns.TryAcquire(n) {
-			return n, nil
-		}
-		if err := t.intake.charge(window, t.intake.total/2); err != nil {
-			return 0, err
-		}
-		defer t.intake.used.Add(-window)
-		if err := turns.Acquire(ctx, n); err != nil {
-			return 0, status.FromContextError(err).Err()
-		}
-		return n, nil
+	in, own := t.intake, lane{t.conn, t.flow.Members}
+	ofLane, ofAll := min(size, in.turnBytes/4), min(size, in.turnBytes)
+	var inLane, hasTurn bool
+	if t.laneTurn, inLane = in.arriving.TryAcquire(own, t.flow, ofLane); inLane {
+		t.turn, hasTurn = in.turns.TryAcquire(t.flow, ofAll)
 	}
-	var err error
-	if t.connTurn, err = acquire(t.conn.arriving, min(size, t.intake.connTurnBytes())); err != nil {
+	if hasTurn {
+		return nil
+	}
+	unread, err := in.charge(t.flow, window, in.total/2)
+	if err != nil {
 		return err
 	}
-	t.turn, err = acquire(t.intake.turns, min(size, t.intake.turnBytes))
-	return err
+	defer unread.Release()
+	if !inLane {
+		t.laneTurn, err = in.arriving.Acquire(ctx, own, t.flow, ofLane)
+	}
+	if err == nil {
+		t.turn, err = in.turns.Acquire(ctx, t.flow, ofAll)
+	}
+	return status.FromContextError(err).Err()
 }
 
 // check runs every turnInterval while the request is arriving or has a turn.
@@ -155,13 +169,14 @@ func (t *ticket) check() {
 	arriving, silent := t.interrupt != nil, received == t.received
 	t.age, t.received = t.age+turnInterval, received
 	if t.age >= turnTimeout || arriving && silent {
-		giveBack(t.intake.turns, &t.turn)
+		t.turn.Release()
 	}
 	switch {
-	case arriving && t.age >= turnTimeout && t.intake.used.Load() > t.intake.total/2:
+	case arriving && t.age >= turnTimeout && t.intake.budget.Used() > t.intake.total/2:
 		t.interrupted = true
 		t.interrupt()
-	case arriving || t.turn > 0:
+		t.intake.budget.Refused(t.flow)
+	case arriving || t.turn.Size() > 0:
 		t.timer.Reset(turnInterval)
 	}
 }
@@ -175,7 +190,7 @@ func (t *ticket) arrived() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.interrupt = nil
-	giveBack(t.conn.arriving, &t.connTurn)
+	t.laneTurn.Release()
 	if t.interrupted {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
@@ -192,15 +207,8 @@ func (t *ticket) release() {
 	if t.timer != nil {
 		t.timer.Stop()
 	}
-	t.intake.used.Add(-t.charged)
-	t.charged, t.interrupt = 0, nil
-	giveBack(t.conn.arriving, &t.connTurn)
-	giveBack(t.intake.turns, &t.turn)
-}
-
-func giveBack(turns *semaphore.Weighted, held *int64) {
-	if *held > 0 {
-		turns.Release(*held)
-		*held = 0
-	}
+	t.interrupt = nil
+	t.charged.Release()
+	t.laneTurn.Release()
+	t.turn.Release()
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/gorilla/websocket"
 	"github.com/stretchr/testify/require"
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/encoding/gzip"
@@ -23,20 +22,23 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 const mib = 1 << 20
 
 // intakeTest runs f with an intake of 64 MiB: 16 for turns, and 4 for those of
-// one connection. f must return all that it takes.
+// one connection. One flow gets three quarters of each. f must
+// return all that it takes.
 func intakeTest(t *testing.T, f func(t *testing.T, in *intake, connect func() *clientConn)) {
 	o := parse(t, fmt.Sprint("--max-inflight-request-bytes=", 64*mib))
 	synctest.Test(t, func(t *testing.T) {
-		in := newIntake(o)
-		f(t, in, func() *clientConn { return &clientConn{arriving: semaphore.NewWeighted(in.connTurnBytes())} })
+		in := newIntake(o, fakeLibrary{})
+		f(t, in, func() *clientConn { return &clientConn{} })
 		synctest.Wait()
-		require.Zero(t, in.used.Load())
-		require.True(t, in.turns.TryAcquire(in.turnBytes))
+		require.Zero(t, in.budget.Used())
+		require.Zero(t, in.turns.Used())
 	})
 }
 
@@ -53,7 +55,7 @@ func newFlood(t *testing.T, in *intake, n int, connect func() *clientConn, arriv
 		go func() {
 			ctx, interrupt := context.WithCancel(ctx)
 			defer interrupt()
-			ticket, err := in.admit(ctx, connect(), mib, interrupt)
+			ticket, err := in.admit(ctx, connect(), fair.AnyMembers, mib, interrupt)
 			if err != nil {
 				f.rejected.Add(1)
 				return
@@ -76,7 +78,7 @@ func newFlood(t *testing.T, in *intake, n int, connect func() *clientConn, arriv
 func delay(t *testing.T, in *intake, conn *clientConn, size int64) time.Duration {
 	t.Helper()
 	begin := time.Now()
-	ticket, err := in.admit(t.Context(), conn, size, func() {})
+	ticket, err := in.admit(t.Context(), conn, fair.AnyMembers, size, func() {})
 	require.NoError(t, err)
 	ticket.release()
 	return time.Since(begin)
@@ -86,11 +88,11 @@ func TestLargeRequestsLeaveRoomForSmallOnes(t *testing.T) {
 	intakeTest(t, func(t *testing.T, in *intake, connect func() *clientConn) {
 		f := newFlood(t, in, 1000, connect, true)
 		defer f.stop()
-		require.EqualValues(t, 16, f.admitted.Load())
-		require.EqualValues(t, 1000-16-16*mib/window-1, f.rejected.Load())
+		require.EqualValues(t, 12, f.admitted.Load())
+		require.EqualValues(t, 1000-12-20*mib/window, f.rejected.Load())
 		for range 10 { // their member is unavailable
 			require.Zero(t, delay(t, in, connect(), window))
-			require.LessOrEqual(t, in.used.Load(), int64(49*mib))
+			require.LessOrEqual(t, in.budget.Used(), int64(49*mib))
 			time.Sleep(turnTimeout)
 		}
 		require.Zero(t, f.interrupted.Load())
@@ -99,7 +101,7 @@ func TestLargeRequestsLeaveRoomForSmallOnes(t *testing.T) {
 
 func TestRequestsToASlowMemberGiveUpTheirTurns(t *testing.T) {
 	intakeTest(t, func(t *testing.T, in *intake, connect func() *clientConn) {
-		defer newFlood(t, in, 16, connect, true).stop()
+		defer newFlood(t, in, 12, connect, true).stop()
 		require.Equal(t, turnTimeout, delay(t, in, connect(), mib))
 	})
 }
@@ -108,7 +110,7 @@ func TestStalledRequestsDoNotStarveOthers(t *testing.T) {
 	intakeTest(t, func(t *testing.T, in *intake, connect func() *clientConn) {
 		frozen := connect()
 		one := newFlood(t, in, 100, func() *clientConn { return frozen }, false)
-		require.EqualValues(t, 4, one.admitted.Load())
+		require.EqualValues(t, 3, one.admitted.Load())
 		require.Zero(t, delay(t, in, connect(), mib))
 		time.Sleep(time.Hour)
 		require.Zero(t, one.interrupted.Load(), "they delay no other request")
@@ -117,10 +119,10 @@ func TestStalledRequestsDoNotStarveOthers(t *testing.T) {
 
 		many := newFlood(t, in, 40, connect, false)
 		defer many.stop()
-		require.Equal(t, 2*turnInterval, delay(t, in, connect(), mib))
+		require.Equal(t, 3*turnInterval, delay(t, in, connect(), mib))
 		time.Sleep(time.Hour)
 		require.GreaterOrEqual(t, many.interrupted.Load(), int64(8))
-		require.LessOrEqual(t, in.used.Load(), in.total/2)
+		require.LessOrEqual(t, in.budget.Used(), in.total/2)
 	})
 }
 
@@ -163,26 +165,26 @@ func TestLargeRequestsWaitUnread(t *testing.T) {
 			r := start(t, &stub{}, plainAndTLS(t)...)
 			in, put := r.frontend.intake, putters(t, r.URLs())[path]
 			require.NoError(t, put(nil))
-			require.True(t, in.turns.TryAcquire(in.turnBytes))
+			turns := occupy(t, in.turns, in.turnBytes)
 			results := make(chan error, puts)
 			for range puts {
 				go func() { results <- put(make([]byte, size)) }()
 			}
-			require.Eventually(t, func() bool { return in.used.Load() == puts*window }, waitTimeout, time.Millisecond)
+			require.Eventually(t, func() bool { return in.budget.Used() == puts*window }, waitTimeout, time.Millisecond)
 			require.NoError(t, put([]byte("small")))
 			require.Empty(t, results)
-			in.turns.Release(in.turnBytes)
+			turns.Release()
 			for range puts {
 				require.NoError(t, receive(t, results))
 			}
-			require.Eventually(t, func() bool { return in.used.Load() == 0 }, waitTimeout, time.Millisecond)
+			require.Eventually(t, func() bool { return in.budget.Used() == 0 }, waitTimeout, time.Millisecond)
 		})
 	}
 }
 
 func TestSpentBudgetRejectsAllButSmallMessagesOfStreams(t *testing.T) {
 	r := start(t, &stub{}, plainAndTLS(t)...)
-	require.NoError(t, r.frontend.intake.charge(r.frontend.intake.total, 0))
+	occupy(t, r.frontend.intake.budget, r.frontend.intake.total)
 	for path, put := range putters(t, r.URLs()) {
 		for _, size := range []int{1, 2 * window} {
 			require.ErrorContains(t, put(make([]byte, size)), "too many requests", path)
@@ -224,7 +226,7 @@ func TestStalledRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	r := start(t, &stub{put: func(context.Context) { t.Error("a rejected put was applied") }}, plainAndTLS(t)...)
 	in, urls := r.frontend.intake, r.URLs()
-	require.NoError(t, in.charge(in.total/2, 0))
+	occupy(t, in.budget, in.total/2)
 	stalling := func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 		return &stallingConn{conn, 2 * window}, err
@@ -255,7 +257,7 @@ func TestStalledRequestsAreRejected(t *testing.T) {
 	require.NoError(t, post.SetDeadline(time.Now().Add(waitTimeout)))
 	response, _ := io.ReadAll(post)
 	require.Contains(t, string(response), "too many requests")
-	require.Eventually(t, func() bool { return in.used.Load() == in.total/2 }, waitTimeout, time.Millisecond)
+	require.Eventually(t, func() bool { return in.budget.Used() == in.total/2 }, waitTimeout, time.Millisecond)
 }
 
 // authStub calls login during each login.
@@ -272,7 +274,7 @@ func (a authStub) Authenticate(context.Context, *pb.AuthenticateRequest) (*pb.Au
 func TestRunningRequestsAreChargedExceptLogins(t *testing.T) {
 	used := make(chan int64, 1)
 	var in atomic.Pointer[intake]
-	report := func() { used <- in.Load().used.Load() }
+	report := func() { used <- in.Load().budget.Used() }
 	r := start(t, &stub{put: func(context.Context) { report() }, auth: authStub{login: report}}, plainAndTLS(t)...)
 	in.Store(r.frontend.intake)
 	conn := dial(t, r.URLs()[0])

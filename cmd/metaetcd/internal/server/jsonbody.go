@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // jsonBody is the body of a request to the gateway. It limits the size of each
@@ -21,6 +23,7 @@ type jsonBody struct {
 	body     io.ReadCloser
 	response http.ResponseWriter
 	intake   *intake
+	senders  senders
 	maxBytes int64
 	// abort ends the request. The gateway would keep a stream open and silent
 	// after an error in its body.
@@ -86,7 +89,9 @@ func (b *jsonBody) admit() error {
 	login := metadata.MD{} // as the gateway will pass it on
 	login.Set(rpctypes.TokenFieldNameSwagger, b.request.Header.Values("Authorization")...)
 	login.Set(rpctypes.TokenFieldNameGRPC, b.request.Header.Values(runtime.MetadataHeaderPrefix+rpctypes.TokenFieldNameGRPC)...)
-	t, err := b.intake.admit(metadata.NewIncomingContext(b.request.Context(), login), connOfRequest(b.request), size, func() {
+	conn := connOfRequest(b.request)
+	ctx := b.senders.withClient(metadata.NewIncomingContext(b.request.Context(), login), conn)
+	t, err := b.intake.admit(ctx, conn, fair.AnyMembers, size, func() {
 		b.abort(rpctypes.ErrGRPCRequestTooManyRequests)
 		_ = http.NewResponseController(b.response).SetReadDeadline(time.Now())
 	})

@@ -4,49 +4,52 @@ import (
 	"context"
 	"strings"
 
-	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
-// limits queues the requests beyond --max-concurrent-requests in the order of
-// their arrival. It rejects requests beyond the other limits with etcd's errors.
+// limits queues the requests beyond --max-concurrent-requests and rejects those
+// beyond the other limits with etcd's errors. Flows share each limit fairly.
 type limits struct {
+	library  fair.Process
 	maxBytes int
-	running  *semaphore.Weighted // requests of the KV and Lease services
-	admitted *semaphore.Weighted // those, and the queued ones
-	streams  *semaphore.Weighted // long-running calls
-	others   *semaphore.Weighted // such as Status, which must work under overload
+	running  *fair.Shares // requests of the KV and Lease services
+	admitted *fair.Shares // those, and the queued ones
+	streams  *fair.Shares // long-running calls
+	others   *fair.Shares // such as Status, which must work under overload
 
 	// The streams of clients that are anonymous have a limit of their own, or
 	// anyone could use up that of the others.
 	anonymous        func(context.Context) bool // may be nil
-	anonymousStreams *semaphore.Weighted
+	anonymousStreams *fair.Shares
 }
 
 // maxAnonymousStreams limits the streams of clients without a login.
 const maxAnonymousStreams = 10_000
 
-func newLimits(o *Options, anonymous func(context.Context) bool) *limits {
+func newLimits(o *Options, library fair.Process, anonymous func(context.Context) bool) *limits {
 	admitted := int64(o.maxRequests) + int64(o.maxQueued)
 	return &limits{
+		library:  library,
 		maxBytes: o.maxRequestBytes,
-		running:  semaphore.NewWeighted(int64(o.maxRequests)),
-		admitted: semaphore.NewWeighted(admitted),
-		streams:  semaphore.NewWeighted(int64(o.maxOpenStreams)),
-		others:   semaphore.NewWeighted(admitted),
+		running:  fair.NewShares(int64(o.maxRequests), library.Meter("concurrent-requests")),
+		admitted: fair.NewShares(admitted, library.Meter("queued-requests")),
+		streams:  fair.NewShares(int64(o.maxOpenStreams), library.Meter("open-streams")),
+		others:   fair.NewShares(admitted, library.Meter("other-requests")),
 
 		anonymous:        anonymous,
-		anonymousStreams: semaphore.NewWeighted(int64(min(o.maxOpenStreams, maxAnonymousStreams))),
+		anonymousStreams: fair.NewShares(int64(min(o.maxOpenStreams, maxAnonymousStreams)), library.Meter("anonymous-streams")),
 	}
 }
 
 // admit waits until a call may run. If it succeeds, the caller must call done.
-func (l *limits) admit(ctx context.Context, method string) (done func(), err error) {
+func (l *limits) admit(ctx context.Context, method string, members fair.Members) (done func(), err error) {
 	class := l.others
 	switch {
 	case longRunning[method], method == pb.KV_RangeStream_FullMethodName: // its client sets the pace
@@ -57,19 +60,23 @@ func (l *limits) admit(ctx context.Context, method string) (done func(), err err
 	case strings.HasPrefix(method, "/etcdserverpb.KV/"), strings.HasPrefix(method, "/etcdserverpb.Lease/"):
 		class = l.admitted
 	}
-	if !class.TryAcquire(1) {
+	flow := fair.FlowOf(ctx, members)
+	place, ok := class.TryAcquire(flow, 1)
+	if !ok {
+		class.Refused(flow)
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	if class != l.admitted {
-		return func() { class.Release(1) }, nil
+		return place.Release, nil
 	}
-	if err := l.running.Acquire(ctx, 1); err != nil {
-		class.Release(1)
+	running, err := l.running.Acquire(ctx, flow, 1)
+	if err != nil {
+		place.Release()
 		return nil, status.FromContextError(err).Err()
 	}
 	return func() {
-		l.running.Release(1)
-		class.Release(1)
+		running.Release()
+		place.Release()
 	}, nil
 }
 
@@ -85,7 +92,7 @@ func (l *limits) unary(
 		// use up those of the other requests.
 		return handler(ctx, req)
 	}
-	done, err := l.admit(ctx, info.FullMethod)
+	done, err := l.admit(ctx, info.FullMethod, l.library.MembersOf(m))
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +101,7 @@ func (l *limits) unary(
 }
 
 func (l *limits) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	done, err := l.admit(ss.Context(), info.FullMethod)
+	done, err := l.admit(ss.Context(), info.FullMethod, 0)
 	if err != nil {
 		return err
 	}

@@ -28,12 +28,12 @@ func TestRequestQueue(t *testing.T) {
 		flags                   string
 		sent, running, rejected int
 	}{
-		{"", 6000, 5000, 0},
-		{"--max-concurrent-requests=2 --max-queued-requests=3", 9, 2, 4},
+		{"", 6000, 3750, 0},
+		{"--max-concurrent-requests=2 --max-queued-requests=3", 9, 2, 5},
 	} {
 		o := parse(t, strings.Fields(c.flags)...)
 		synctest.Test(t, func(t *testing.T) {
-			l := newLimits(o, nil)
+			l := newLimits(o, fakeLibrary{}, nil)
 			for range 2 { // the first round leaves nothing behind
 				var running atomic.Int64
 				proceed, results := make(chan struct{}), make(chan error, c.sent)
@@ -54,7 +54,7 @@ func TestRequestQueue(t *testing.T) {
 				for range c.rejected {
 					require.ErrorIs(t, <-results, rpctypes.ErrGRPCRequestTooManyRequests)
 				}
-				done, err := l.admit(t.Context(), pb.Maintenance_Status_FullMethodName)
+				done, err := l.admit(t.Context(), pb.Maintenance_Status_FullMethodName, 0)
 				require.NoError(t, err)
 				done()
 				close(proceed)
@@ -69,12 +69,12 @@ func TestRequestQueue(t *testing.T) {
 func TestQueuedRequestExpires(t *testing.T) {
 	o := parse(t, "--max-concurrent-requests=1", "--max-queued-requests=1")
 	synctest.Test(t, func(t *testing.T) {
-		l := newLimits(o, nil)
-		_, err := l.admit(t.Context(), pb.KV_Put_FullMethodName)
+		l := newLimits(o, fakeLibrary{}, nil)
+		_, err := l.admit(t.Context(), pb.KV_Put_FullMethodName, 0)
 		require.NoError(t, err)
 		for range 2 {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			_, err = l.admit(ctx, pb.KV_Put_FullMethodName)
+			_, err = l.admit(ctx, pb.KV_Put_FullMethodName, 0)
 			cancel()
 			require.Equal(t, codes.DeadlineExceeded, status.Code(err))
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 func TestLoginsLeaveTheLimitsToOtherRequests(t *testing.T) {
-	l := newLimits(parse(t, "--max-concurrent-requests=1", "--max-queued-requests=0", "--max-request-bytes=200"), nil)
+	l := newLimits(parse(t, "--max-concurrent-requests=1", "--max-queued-requests=0", "--max-request-bytes=200"), fakeLibrary{}, nil)
 	call := func(method string, req any, meanwhile func()) error {
 		_, err := l.unary(t.Context(), req, &grpc.UnaryServerInfo{FullMethod: method}, func(context.Context, any) (any, error) {
 			meanwhile()

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"io"
 	"math"
 	"os"
 	"time"
@@ -18,6 +19,8 @@ import (
 // Options holds the server's flags. Names and defaults follow etcd where it has
 // the same flag.
 type Options struct {
+	flags *pflag.FlagSet
+
 	name          string
 	listen        []string
 	listenHTTP    []string
@@ -50,11 +53,12 @@ type Options struct {
 	gateway bool
 	pprof   bool
 	metrics string
+	audit   string
 }
 
 // AddFlags adds the server's flags.
 func AddFlags(fs *pflag.FlagSet) *Options {
-	o := &Options{auth: auth.AddFlags(fs)}
+	o := &Options{flags: fs, auth: auth.AddFlags(fs)}
 	host, _ := os.Hostname()
 	fs.StringVar(&o.name, "name", host, "name of this server in the list of members")
 	fs.StringSliceVar(&o.listen, "listen-client-urls", []string{"http://127.0.0.1:2379"},
@@ -97,7 +101,7 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	fs.Int64Var(&o.requestBudget, "max-inflight-request-bytes", 1<<30,
 		"`bytes` of all arriving, queued and running requests; further ones are rejected")
 	fs.Int64Var(&o.responseBudget, "max-inflight-response-bytes", 512<<20,
-		"`bytes` of all lists being read or sent; further ones wait. Watch responses have another quarter of it")
+		"`bytes` of large lists being read or sent; further ones wait. Small lists have another half, and watches a quarter")
 
 	fs.DurationVar(&o.pingMinTime, "grpc-keepalive-min-time", 5*time.Second,
 		"minimum interval between a client's pings; faster clients are disconnected")
@@ -112,7 +116,20 @@ func AddFlags(fs *pflag.FlagSet) *Options {
 	fs.BoolVar(&o.gateway, "enable-grpc-gateway", true, "serve the API as JSON at /v3/")
 	fs.BoolVar(&o.pprof, "enable-pprof", false, "serve profiles at /debug/pprof/")
 	fs.StringVar(&o.metrics, "metrics", "basic", "basic, or extensive to add histograms of gRPC calls")
+	fs.StringVar(&o.audit, "audit-log-path", "",
+		"`file` for a line of JSON about each change and each denied request, or - for standard output")
 	return o
+}
+
+// OpenAuditLog returns Config.Audit, which stays open as long as the log.
+func (o *Options) OpenAuditLog(log *cli.Log, stderr io.Writer) (io.Writer, error) {
+	switch o.audit {
+	case "":
+		return nil, nil
+	case "-":
+		return os.Stdout, nil
+	}
+	return log.Open("audit-log-path", o.audit, stderr)
 }
 
 // check validates the flags that are not about listeners.

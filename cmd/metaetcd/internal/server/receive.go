@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -12,16 +13,20 @@ import (
 	"google.golang.org/grpc/encoding"
 	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // receiver reads the messages of gRPC calls, and has the intake admit each
-// between its length and its content. gRPC has no hook there: it reads a whole
+// between its first bytes and the rest. gRPC has no hook there: it reads a whole
 // message before any interceptor runs.
 type receiver struct {
 	intake   *intake
+	library  fair.Process
 	maxBytes int
 	codec    codec
 }
@@ -97,6 +102,7 @@ func (r *receiver) receive(ctx context.Context, m any, streaming bool) (*ticket,
 		return nil, status.Error(codes.Internal, "metaetcd: built with an unsupported version of gRPC")
 	}
 	msg := &incoming{receiver: r, from: from, streaming: streaming}
+	msg.into, _ = m.(proto.Message)
 	data, err := msg.read(ctx)
 	if err == nil {
 		defer data.Free()
@@ -127,6 +133,8 @@ type incoming struct {
 	*receiver
 	from      transportStream
 	streaming bool
+	into      proto.Message
+	members   fair.Members // as far as they are known
 	ticket    *ticket
 }
 
@@ -146,14 +154,20 @@ func (m *incoming) read(ctx context.Context) (mem.BufferSlice, error) {
 	if compressed && size > window {
 		charge = m.maxBytes
 	}
-	if err := m.admit(ctx, charge); err != nil {
+	data, err := m.readMore(nil, body, min(size, headBytes))
+	if err != nil {
 		return nil, err
 	}
-	body.allow(size)
-	data, err := m.from.Read(size)
-	if errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF
+	if !compressed && !m.streaming {
+		head := data.MaterializeToBuffer(mem.DefaultBufferPool())
+		m.members = membersOfHead(m.library, m.into.ProtoReflect().Descriptor(), head.ReadOnlyData())
+		head.Free()
 	}
+	if err := m.admit(ctx, charge); err != nil {
+		data.Free()
+		return nil, err
+	}
+	data, err = m.readMore(data, body, size-data.Len())
 	if rejected := m.ticket.arrived(); rejected != nil {
 		data.Free()
 		return nil, rejected
@@ -163,6 +177,24 @@ func (m *incoming) read(ctx context.Context) (mem.BufferSlice, error) {
 	}
 	defer data.Free()
 	return m.decompress(ctx, data)
+}
+
+// readMore appends the next n bytes of the message to data. After an error, it has
+// freed data.
+func (m *incoming) readMore(data mem.BufferSlice, body *pacedBody, n int) (mem.BufferSlice, error) {
+	if n == 0 {
+		return data, nil
+	}
+	body.allow(n)
+	more, err := m.from.Read(n)
+	if errors.Is(err, io.EOF) {
+		err = io.ErrUnexpectedEOF
+	}
+	if err != nil {
+		data.Free()
+		return nil, err
+	}
+	return append(data, more...), nil
 }
 
 // smallLogin is the size up to which a login is not charged. Its stream takes
@@ -184,7 +216,7 @@ func (m *incoming) admit(ctx context.Context, size int) (err error) {
 	case conn == nil:
 		conn = &clientConn{} // a small request takes nothing from it
 	}
-	m.ticket, err = m.intake.admit(ctx, conn, int64(size), func() {
+	m.ticket, err = m.intake.admit(ctx, conn, cmp.Or(m.members, fair.AnyMembers), int64(size), func() {
 		_ = m.from.WriteStatus(status.Convert(rpctypes.ErrGRPCRequestTooManyRequests))
 	})
 	return err

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,6 +29,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -41,6 +43,7 @@ type Config struct {
 	Metrics  *prometheus.Registry // for /metrics; the server adds its own
 	Logger   *zap.Logger
 	Tracing  *sdktrace.TracerProvider // nil disables tracing
+	Audit    io.Writer                // the output of the audit log, or nil
 }
 
 // Server serves gRPC and HTTP. Call Stop exactly once.
@@ -98,6 +101,8 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		unary:      s.auth.Unary,
 		stream:     s.auth.Stream,
 		anonymous:  s.auth.Anonymous,
+		user:       s.auth.User,
+		library:    fair.ProcessOf(cfg.Meta),
 		monitoring: monitoring(s.checks(cfg), cfg.Metrics, cfg.Logger),
 	})
 	if err != nil {

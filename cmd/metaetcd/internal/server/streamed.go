@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -35,8 +36,8 @@ type streamBudget struct {
 	total int64
 }
 
-func newStreamBudget(total int64, to *recipients, lg *zap.Logger) streamBudget {
-	return streamBudget{newSendBudget(total, stallTimeout, to, lg), total}
+func newStreamBudget(total int64, library fair.Process, to *recipients, lg *zap.Logger) streamBudget {
+	return streamBudget{newSendBudget(fair.NewShares(total, library.Meter("stream-bytes")), stallTimeout, to, lg), total}
 }
 
 func (b streamBudget) stream(
@@ -73,8 +74,8 @@ func (s *budgetedStream) SendMsg(m any) error {
 	if to.served != nil {
 		size *= jsonCopies
 	}
-	share := min(size, b.total-b.total/4)
-	if err := b.take(ctx, share); err != nil {
+	share, err := b.take(ctx, fair.FlowOf(ctx, 0), min(size, b.total-b.total/4))
+	if err != nil {
 		return err
 	}
 	select {
@@ -86,14 +87,14 @@ func (s *budgetedStream) SendMsg(m any) error {
 	s.delivered = delivered
 	go func() {
 		defer close(delivered)
-		defer b.release(share)
+		defer share.Release()
 		if to.served == nil {
 			b.awaitDelivery(sending, nil, to.conn, size)
 		} else {
 			b.awaitDelivery(to.served, to.flushed, to.conn, size) //nolint:contextcheck // the delivery outlives the call
 		}
 	}()
-	err := s.ServerStream.SendMsg(&heldResponse{resp, sent})
+	err = s.ServerStream.SendMsg(&heldResponse{resp, sent})
 	if err != nil {
 		sent()
 	}

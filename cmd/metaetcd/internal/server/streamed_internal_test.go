@@ -17,6 +17,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/fair"
 )
 
 // A stream that is not read keeps its response only until another needs the
@@ -83,13 +85,13 @@ func TestStalledStreamsMakeRoom(t *testing.T) {
 
 func TestSlowClientKeepsItsConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newStreamBudget(100, nil, zap.NewNop())
+		b := newStreamBudget(100, fakeLibrary{}, nil, zap.NewNop())
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
-		require.NoError(t, b.take(t.Context(), 100))
+		occupy(t, b.bytes, 100)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go func() { _ = b.take(ctx, 100) }()
+		go func() { _, _ = b.take(ctx, fair.Flow{}, 100) }()
 		go b.awaitDelivery(conn.open, nil, conn, 100)
 		for range 10 {
 			conn.sent.Add(window)

@@ -109,11 +109,15 @@ func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, 
 }
 
 func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, stdout, stderr io.Writer) (err error) {
+	defer c.log.Close()
+	audited, err := c.server.OpenAuditLog(c.log, stderr)
+	if err != nil {
+		return err
+	}
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
 		return err
 	}
-	defer c.log.Close()
 	ports, err := c.server.Listen()
 	if err != nil {
 		return err
@@ -148,7 +152,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		len(names), strings.Join(ports.URLs(), ", "))
 	served = true
 	return c.server.Serve(ctx, ports, server.Config{
-		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg,
+		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg, Audit: audited,
 	})
 }
 

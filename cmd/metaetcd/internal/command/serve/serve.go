@@ -3,6 +3,7 @@
 package serve
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -17,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/memlimit"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 )
@@ -77,13 +79,21 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	if err := c.clusters.TrustCACert(); err != nil {
 		return err
 	}
+	defer c.log.Close()
+	audited, err := c.server.OpenAuditLog(c.log, stderr)
+	if err != nil {
+		return err
+	}
 	lg, err := c.log.Logger(stderr)
 	if err != nil {
 		return err
 	}
-	defer c.log.Close()
 	for _, warning := range warnings {
 		lg.Warn(warning)
+	}
+	var logBytes int64
+	if memory, limited := memlimit.Apply(); limited {
+		logBytes = c.server.FitTo(memory, lg)
 	}
 	c.clusters.DialOptions = append(c.clusters.DialOptions, server.LimitedClient())
 	spans, err := c.tracing.Provider(ctx)
@@ -106,6 +116,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	c.server.AnswerProbes(ctx, ports, registry, lg)
 	meta, err := c.open(ctx, lg, func(cfg *metaetcd.Config) {
 		cfg.Metrics = registry
+		cfg.LogBytes = cmp.Or(cfg.LogBytes, logBytes)
 		if spans != nil {
 			cfg.Tracing = spans
 		}
@@ -123,6 +134,7 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 		Metrics:  registry,
 		Logger:   lg,
 		Tracing:  spans,
+		Audit:    audited,
 	})
 }
 

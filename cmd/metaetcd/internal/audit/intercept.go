@@ -1,0 +1,166 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
+)
+
+// Origin describes the connection of a call.
+type Origin struct {
+	Certificate string `json:"certificate,omitempty"` // the common name of a verified one
+	Client      string `json:"client,omitempty"`      // its address
+}
+
+// Interceptors logs calls. They must run around those of package auth.
+type Interceptors struct {
+	Log    *Log
+	Origin func(context.Context) Origin
+}
+
+// call is a call in progress.
+type call struct {
+	log    *Log
+	method string
+	origin Origin
+	user   func() string
+}
+
+func (i Interceptors) begin(ctx context.Context, method string) (context.Context, call) {
+	ctx, user := auth.WithWitness(ctx)
+	return ctx, call{log: i.Log, method: path.Base(method), origin: i.Origin(ctx), user: user}
+}
+
+// end logs a request if it belongs in the log. resp is nil after an error.
+func (c call) end(req, resp any, err error) {
+	r := &record{Origin: c.origin, Method: c.method}
+	if changes := r.describe(req, resp); !changes && !isDenial(err) {
+		return
+	}
+	r.Time = time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
+	r.User = c.user()
+	r.Outcome, r.Error = outcomeOf(req, err)
+	if withHeader, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+		r.Revision = withHeader.GetHeader().GetRevision()
+	}
+	c.log.add(r)
+}
+
+// denials are the errors of a client that lacks a login or a permission.
+var denials = []error{
+	rpctypes.ErrGRPCPermissionDenied, rpctypes.ErrGRPCUserEmpty, rpctypes.ErrGRPCInvalidAuthToken,
+	rpctypes.ErrGRPCAuthFailed, rpctypes.ErrGRPCAuthOldRevision,
+}
+
+func isDenial(err error) bool {
+	return slices.ContainsFunc(denials, func(denial error) bool { return errors.Is(err, denial) })
+}
+
+// outcomeOf returns "refused" only for an error that proves that nothing has changed.
+func outcomeOf(req any, err error) (outcome, reason string) {
+	if err == nil {
+		return "ok", ""
+	}
+	known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
+	if !ok {
+		return "unknown", status.Code(err).String()
+	}
+	switch known.Code() {
+	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated,
+		codes.FailedPrecondition, codes.ResourceExhausted:
+		return "refused", known.Error()
+	case codes.OutOfRange: // The reads of a write may be compacted after it has committed.
+		if _, ok := req.(*pb.CompactionRequest); ok {
+			return "refused", known.Error()
+		}
+	}
+	return "unknown", known.Error()
+}
+
+// Unary is the interceptor of unary calls.
+func (i Interceptors) Unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	ctx, c := i.begin(ctx, info.FullMethod)
+	resp, err := handler(ctx, req)
+	if err != nil {
+		resp = nil
+	}
+	c.end(req, resp, err)
+	return resp, err
+}
+
+// Stream is the interceptor of streams.
+func (i Interceptors) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	ctx, c := i.begin(ss.Context(), info.FullMethod)
+	s := &stream{ServerStream: ss, ctx: ctx, call: c, single: !info.IsClientStream}
+	err := handler(srv, s)
+	c.end(s.request, nil, err)
+	return err
+}
+
+// stream notes the requests of a stream, and logs the watchers that are denied.
+type stream struct {
+	grpc.ServerStream
+	ctx     context.Context
+	call    call
+	single  bool // it has only one request
+	request any  // that one
+
+	mu       sync.Mutex
+	watchers []*pb.RangeRequest // the ranges of those that have no response yet, in order
+}
+
+// Context implements grpc.ServerStream.
+func (s *stream) Context() context.Context { return s.ctx }
+
+// RecvMsg implements grpc.ServerStream.
+func (s *stream) RecvMsg(m any) error {
+	if err := s.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	if s.single {
+		s.request = m
+	}
+	req, _ := m.(*pb.WatchRequest)
+	if create := req.GetCreateRequest(); create != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.watchers = append(s.watchers, &pb.RangeRequest{Key: create.Key, RangeEnd: create.RangeEnd})
+	}
+	return nil
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *stream) SendMsg(m any) error {
+	if resp, ok := m.(*pb.WatchResponse); ok && resp.Created {
+		watched := s.nextWatcher()
+		for _, denial := range denials {
+			if resp.Canceled && resp.CancelReason == denial.Error() {
+				s.call.end(watched, nil, denial)
+			}
+		}
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func (s *stream) nextWatcher() *pb.RangeRequest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.watchers) == 0 {
+		return &pb.RangeRequest{}
+	}
+	first := s.watchers[0]
+	s.watchers = s.watchers[1:]
+	return first
+}
