@@ -60,8 +60,10 @@ serve:
   service:
     type: ClusterIP
     annotations: {}
+  # The budgets for requests, lists and streams follow the memory limit.
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 100m, memory: 1Gi}
+    limits: {memory: 1Gi}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
