@@ -174,6 +174,7 @@ func (e *Engine) wire() {
 		Timeout:      e.Process.timeout,
 		Logger:       e.Process.logger,
 		OnUnproved:   e.Process.Metrics.Unproved.Inc,
+		Limits:       e.Process.limits,
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
 	})
 	e.compactor = compact.New(compact.Config{

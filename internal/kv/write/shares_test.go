@@ -1,0 +1,163 @@
+package write_test
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+// commitTime is how long a write takes on the members of slowly.
+const commitTime = 5 * time.Millisecond
+
+// slowly runs a test on members whose writes take time.
+func slowly(t *testing.T, members int, test func(t *testing.T, w *world)) {
+	fakemeta.Run(t, members, func(t *testing.T, w fakemeta.World) {
+		for i := range members {
+			w.Gates[i].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				if etcdfake.Writes(req) && syncutil.Pause(ctx, commitTime) != nil {
+					return nil, ctx.Err()
+				}
+				return do()
+			})
+		}
+		test(t, &world{w, t})
+	})
+}
+
+// burst starts n transactions, which must succeed unless ctx ends.
+func (w *world) burst(ctx context.Context, n int, txn func(i int) *pb.TxnRequest) (wait func()) {
+	var callers sync.WaitGroup
+	for i := range n {
+		callers.Go(func() {
+			if _, err := w.Writes.Do(ctx, txn(i)); ctx.Err() == nil {
+				assert.NoError(w.t, err)
+			}
+		})
+	}
+	return callers.Wait
+}
+
+// commitsDuring returns for how many sequential commits f has had time.
+func commitsDuring(f func()) int {
+	began := time.Now()
+	f()
+	return int(time.Since(began) / commitTime)
+}
+
+func putIf(c *pb.Compare, key string) *pb.TxnRequest {
+	txn := kvtest.PutTxn(key, "v")
+	txn.Compare = []*pb.Compare{c}
+	return txn
+}
+
+func putOneKey(int) *pb.TxnRequest   { return kvtest.PutTxn("/hot", "v") }
+func putOwnKey(i int) *pb.TxnRequest { return kvtest.PutTxn(fmt.Sprint("/own/", i), "v") }
+
+func compareOwnRange(i int) *pb.TxnRequest {
+	return putIf(request.Absent(fmt.Append(nil, "/", i, "/"), fmt.Append(nil, "/", i, "0")), fmt.Sprint("/", i, "/key"))
+}
+
+func TestBacklogDelaysNoOtherWrite(t *testing.T) {
+	for name, c := range map[string]struct {
+		members, callers int
+		txn              func(int) *pb.TxnRequest
+		noisy            fair.Client // the quiet one is the process itself
+		quiet            *pb.TxnRequest
+		commits          int
+	}{
+		"one key":                  {1, 500, putOneKey, "", putOwnKey(-1), 3},
+		"the same key":             {1, 500, putOneKey, fair.User("bob"), putOneKey(0), 4},
+		"many keys":                {1, 3000, putOwnKey, fair.User("bob"), putOwnKey(-1), 8},
+		"range compares":           {1, 100, compareOwnRange, "", putOwnKey(-1), 3},
+		"another's range compares": {1, 100, compareOwnRange, fair.User("bob"), compareOwnRange(-1), 5},
+		"ranges across members":    {2, 100, compareOwnRange, fair.User("bob"), compareOwnRange(-1), 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			slowly(t, c.members, func(t *testing.T, w *world) {
+				ctx, cancel := context.WithCancel(fair.WithClient(t.Context(), c.noisy))
+				defer w.burst(ctx, c.callers, c.txn)()
+				defer cancel()
+				time.Sleep(2 * commitTime)
+				require.LessOrEqual(t, commitsDuring(func() { fakemeta.Do(t, w.Engine, c.quiet) }), c.commits)
+			})
+		})
+	}
+}
+
+func TestRangeComparesDoNotDefeatEachOther(t *testing.T) {
+	slowly(t, 1, func(t *testing.T, w *world) {
+		require.LessOrEqual(t, commitsDuring(w.burst(t.Context(), 40, compareOwnRange)), 45)
+	})
+}
+
+func TestWritesThatChangeNothingTakeNoTurns(t *testing.T) {
+	slowly(t, 1, func(t *testing.T, w *world) {
+		rev := w.Put("/hot", "v")
+		swap := func(int) *pb.TxnRequest { return putIf(request.ModIs([]byte("/hot"), rev), "/hot") }
+		require.LessOrEqual(t, w.stamps(func() { w.burst(t.Context(), 100, swap)() }), int64(2))
+
+		defer w.burst(t.Context(), 20, compareOwnRange)()
+		time.Sleep(2 * commitTime)
+		require.LessOrEqual(t, commitsDuring(func() { fakemeta.Do(t, w.Engine, kvtest.DeleteTxn("/x", "/y")) }), 2)
+	})
+}
+
+func TestComparedKeysTakeNoTurns(t *testing.T) {
+	slowly(t, 1, func(t *testing.T, w *world) {
+		leads := request.CreateIs([]byte("/leader"), w.Put("/leader", ""))
+		guarded := func(i int) *pb.TxnRequest { return putIf(leads, fmt.Sprint("/own/", i)) }
+		require.LessOrEqual(t, commitsDuring(w.burst(t.Context(), 64, guarded)), 5)
+	})
+}
+
+func TestWritesGuardedByAHungMemberLeaveRoom(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		leads := request.CreateIs([]byte(w.Key(1, 0)), w.Put(w.Key(1, 0), ""))
+		var keys []string
+		for i := range 300 {
+			keys = append(keys, w.Key(0, i))
+		}
+		defer w.Gates[1].Freeze(func(proto.Message) bool { return true })()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer w.burst(ctx, 2*len(keys), func(i int) *pb.TxnRequest { return putIf(leads, keys[i/2]) })()
+		defer cancel()
+		time.Sleep(time.Second)
+		require.Zero(t, commitsDuring(func() { w.Put(keys[0], "v") }))
+	})
+}
+
+// Puts of one key arrive ten times as fast as they commit.
+func TestOverloadedKeyKeepsItsGoodput(t *testing.T) {
+	slowly(t, 1, func(t *testing.T, w *world) {
+		const capacity = 150
+		var acknowledged atomic.Int64
+		var callers sync.WaitGroup
+		for range 10 * capacity {
+			callers.Go(func() {
+				ctx, cancel := context.WithTimeout(t.Context(), 20*commitTime)
+				defer cancel()
+				if _, err := w.Writes.Do(ctx, putOneKey(0)); err == nil {
+					acknowledged.Add(1)
+				}
+			})
+			time.Sleep(commitTime / 10)
+		}
+		callers.Wait()
+		require.Greater(t, acknowledged.Load(), int64(capacity*9/10))
+	})
+}
