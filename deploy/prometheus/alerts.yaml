@@ -232,6 +232,30 @@ groups:
             arrive faster than the process can deliver them. A larger Config.LogBytes keeps more
             events in memory.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
+      - alert: MetaetcdClientLimited
+        # The first rate is the average number of requests that wait.
+        expr: >-
+          sum by (job, limit, client) (rate(metaetcd_limit_wait_seconds_total[5m])) > 20
+          or sum by (job, limit, client) (rate(metaetcd_limit_refused_total[5m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A client of {{ $labels.job }} is held back by the limit {{ $labels.limit }}
+          description: >-
+            Requests of {{ $labels.client }} wait or are refused. It sends more than its share, or
+            its member is slow. Other clients keep their shares.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/client-noisy.md
+      - alert: MetaetcdAuditLinesDropped
+        expr: increase(metaetcd_audit_dropped_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The audit log of {{ $labels.instance }} lacks lines
+          description: >-
+            Its output is full or too slow. The server goes on serving, and drops the lines that it
+            cannot write.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdBackupBehind
         # One of several runs is enough. The second part covers a job whose runs
         # are all dead. The third covers runs that exit at their start, and so have no

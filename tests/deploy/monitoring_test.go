@@ -88,7 +88,7 @@ func exported(t *testing.T) (all series, ours []string) {
 		}
 		all.add(f)
 	}
-	// Another module has the metrics of the backup and the node, so they are read from its source.
+	// Another module has the metrics of the backup, the node and the audit log, so they are read from its source.
 	source, err := os.ReadFile("../../cmd/metaetcd/internal/backup/metrics.go")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`metaetcd_backup_\w+`).FindAllString(string(source), -1) {
@@ -102,6 +102,9 @@ func exported(t *testing.T) (all series, ours []string) {
 	for _, name := range regexp.MustCompile(`metaetcd_node_\w+`).FindAllString(string(source), -1) {
 		all[name] = map[string]bool{"job": true, "instance": true, "etcd": true, "action": strings.Contains(name, "action")}
 	}
+	source, err = os.ReadFile("../../cmd/metaetcd/internal/audit/log.go")
+	require.NoError(t, err)
+	all[regexp.MustCompile(`metaetcd_audit_\w+`).FindString(string(source))] = map[string]bool{"job": true, "instance": true}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+cluster.Members[0].Endpoints()[0]+"/metrics", nil)
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
