@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -43,6 +44,7 @@ func (e *Engine) commitConfig() commit.Config {
 			States:    m.States,
 			Revision:  m.Revision,
 			StillFull: m.StillFull,
+			Pad:       func(ctx context.Context, n int) { request.Pad(ctx, m.KV, []byte(format.KeyManifest), n) },
 			Damage:    func() error { return e.writtenOff(m.Index) },
 			RaiseFence: func(ctx context.Context, epoch, stamp int64) error {
 				r, err := m.Raise(ctx, epoch, stamp)

@@ -1,0 +1,25 @@
+package commit
+
+import "context"
+
+// entryBytes limits the mean size of the Raft entries that batches cause, and so a
+// member's Raft log to 320 MiB; see request.Pad.
+const entryBytes = 64 << 10
+
+// pad starts the empty writes that go beside a large request. Together they are never
+// more entries than the same writes would be on one etcd.
+func (q *writeQueue) pad(ops []builtOp) {
+	size := 0
+	for _, o := range ops {
+		size += o.Size
+	}
+	n := min(size/entryBytes, len(ops)-1)
+	if n <= 0 || q.member.Pad == nil {
+		return
+	}
+	q.p.wg.Go(func() {
+		ctx, cancel := context.WithTimeout(q.p.ctx, q.p.cfg.Timeout)
+		defer cancel()
+		q.member.Pad(ctx, n)
+	})
+}
