@@ -50,6 +50,7 @@ func TestRoundTrips(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, members)
 				for i, op := range operations {
+					w.writeEverywhere()
 					got := op.measure(w)
 					cells[i] = append(cells[i], fmt.Sprintf("%.1f (%.2g)", got.trips, got.commits))
 					if members > 0 {

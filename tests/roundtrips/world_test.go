@@ -92,6 +92,15 @@ func (w *world) get(p int, key string, opts ...clientv3.OpOption) *clientv3.GetR
 	return r
 }
 
+// writeEverywhere lets two processes write to each member. The first then sends no
+// single-writer batch that the writes of an earlier measurement would have rejected.
+func (w *world) writeEverywhere() {
+	for member := range w.members {
+		w.put(1, w.keyOn(member))
+		w.put(0, w.keyOn(member))
+	}
+}
+
 // commits counts the Raft entries of all members.
 func (w *world) commits() (n float64) {
 	for _, m := range w.members {

@@ -63,6 +63,15 @@ func (t *Task) guardedOp(op *Op) {
 	t.crossOp(op)
 }
 
+// withGuardFirst makes the member of op's premise the primary of a batch under locks.
+func (w *World) withGuardFirst(shs []Share, op *Op) []Share {
+	for k := range op.premise.each {
+		i := slices.IndexFunc(shs, func(s Share) bool { return s.member == w.memberOf(k) })
+		shs[0], shs[i] = shs[i], shs[0]
+	}
+	return shs
+}
+
 // prove allocates a wave of three stamps: for the proof, for another client's put, and
 // for the write. It reports whether the write may be sent with its stamp.
 func (x *write) prove() bool {

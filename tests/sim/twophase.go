@@ -83,7 +83,7 @@ func (t *Task) crossOp(op *Op) {
 // commitBatched tries to commit operations on disjoint keys with one decision.
 // It returns those that must retry alone.
 func (t *Task) commitBatched(ops []*Op) []*Op {
-	a, ok := t.newAttempt(t.w.shares(ops...))
+	a, ok := t.newAttempt(t.w.withGuardFirst(t.w.shares(ops...), ops[0]))
 	if !ok {
 		return ops
 	}

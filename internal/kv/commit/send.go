@@ -47,10 +47,25 @@ func (b *batch) run() {
 	if b.exclusive != nil {
 		b.sendExclusive()
 	} else {
-		b.chunks = [][]builtOp{b.ops}
+		b.chunks = firstChunks(b.ops)
 		b.sendChunks()
 	}
 	b.complete()
+}
+
+// firstChunks puts operations that are known to be fenced into a chunk of their own,
+// because a fence rejects a whole request. They have the lowest stamps, and so go first.
+func firstChunks(ops []builtOp) [][]builtOp {
+	n := 0
+	for i, o := range ops {
+		if o.guarded.Fenced {
+			n = i + 1
+		}
+	}
+	if n == 0 || n == len(ops) {
+		return [][]builtOp{ops}
+	}
+	return [][]builtOp{ops[n:], ops[:n]}
 }
 
 // sendChunks sends the remaining chunks, from the top of the stack.
@@ -151,6 +166,7 @@ func (b *batch) send(ops []builtOp) reply {
 	if h := p.cfg.OnBatch; h != nil {
 		h(b.q.index, len(ops))
 	}
+	b.q.pad(ops)
 	resp, err := b.txn(callers(ops).In(p.ctx), req)
 	r := reply{ops: ops, abandoned: abandoned, flat: tb.Flat, err: err}
 	if err == nil {

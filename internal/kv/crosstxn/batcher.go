@@ -49,8 +49,8 @@ const (
 // So do transactions that compare a contended key, such as a leader's. They would
 // wait for each other's lock on it, so they share a batcher whatever their members.
 type txnBatcher struct {
-	r        *Runner
-	large    bool
+	r *Runner
+	batchKey
 	serial   bool // it runs one batch at a time
 	cooldown *syncutil.Cooldown
 
@@ -80,8 +80,8 @@ type batchKey struct {
 	members string // the member indexes, formatted
 	large   bool   // see translate.Plan.Large
 
-	guarded   bool // instead of the above, they compare keys of guardSlot
-	guardSlot int
+	guarded                bool // instead of the above, they compare keys of guardSlot
+	guardMember, guardSlot int
 }
 
 // batcherFor returns the batcher for a key.
@@ -90,7 +90,7 @@ func (r *Runner) batcherFor(key batchKey) *txnBatcher {
 	if !ok {
 		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{
 			r:        r,
-			large:    key.large,
+			batchKey: key,
 			serial:   key.large || key.guarded,
 			cooldown: syncutil.NewCooldown(minCooldown, maxCooldown),
 		})
@@ -220,6 +220,9 @@ func (b *txnBatcher) flush() {
 func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
+	if b.guarded {
+		x.decideOn(b.guardMember)
+	}
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}

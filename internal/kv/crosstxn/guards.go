@@ -18,12 +18,19 @@ import (
 // a key, if other transactions of this process are using that slot.
 func (r *Runner) contendedGuard(plan *translate.Plan) (key batchKey, found bool) {
 	for _, k := range plan.OnlyCompared() {
-		key = batchKey{guarded: true, guardSlot: r.cfg.Ring.Slot(k)}
-		if r.latches.Busy(r.cfg.Ring.MemberOf(k), key.guardSlot) || r.batcherFor(key).active() {
+		key = batchKey{guarded: true, guardMember: r.cfg.Ring.MemberOf(k), guardSlot: r.cfg.Ring.Slot(k)}
+		if r.latches.Busy(key.guardMember, key.guardSlot) || r.batcherFor(key).active() {
 			return key, true
 		}
 	}
 	return batchKey{}, false
+}
+
+// decideOn makes a participant the primary. Locks stay for as long as their primary is
+// unavailable, so that of a batch must be a member which all its transactions need.
+func (x *twoPhaseTxn) decideOn(member int) {
+	i := slices.Index(x.plan.Members, member)
+	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
 }
 
 // TakeTurn waits for this process's earlier transactions that lock the slots of

@@ -44,25 +44,33 @@ func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lo
 // at a time; otherwise two transactions with different primaries could collide
 // forever. It returns a *lockConflictError if another transaction holds a lock.
 func (x *twoPhaseTxn) lockParticipants(ctx context.Context, f *feed.Feed) error {
-	inOrder := 0 // number of participants to lock sequentially
-	switch {
-	case x.conflicted, slices.ContainsFunc(x.participants, func(s translate.Participant) bool { return s.Whole }): // see reserveMember
-		inOrder = len(x.participants)
-	case !x.participants[0].Pinned:
-		inOrder = 1
+	if x.conflicted || slices.ContainsFunc(x.participants, func(s translate.Participant) bool { return s.Whole }) { // see reserveMember
+		return x.lockInMemberOrder(ctx, f)
 	}
-	for i := range inOrder {
-		if err := x.lockParticipant(ctx, f, i); err != nil {
+	rest := 0 // the first participant to lock concurrently
+	if !x.participants[0].Pinned {
+		if err := x.lockParticipant(ctx, f, 0); err != nil {
 			return err
 		}
+		rest = 1
 	}
 	// Do not cancel on error: that would leave the outcome of a request
 	// unknown.
 	var others errgroup.Group
-	for i := inOrder; i < len(x.participants); i++ {
+	for i := rest; i < len(x.participants); i++ {
 		others.Go(func() error { return x.lockParticipant(ctx, f, i) })
 	}
 	return others.Wait()
+}
+
+func (x *twoPhaseTxn) lockInMemberOrder(ctx context.Context, f *feed.Feed) error {
+	for _, m := range x.plan.Members {
+		i := slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == m })
+		if err := x.lockParticipant(ctx, f, i); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // pin reads a participant instead of locking it.

@@ -157,9 +157,8 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	if x.latches != nil {
 		return ctx.Err()
 	}
-	if !x.runner.allAvailable(x.plan.Members) {
-		x.unblockBatcher()
-	}
+	// Both waits may last for an outage, which the queued transactions need not share.
+	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
 	for _, s := range x.participants {
 		if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {
 			return err

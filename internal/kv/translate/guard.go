@@ -35,6 +35,7 @@ var ErrStale = errors.New("state is newer than the stamp")
 // guards hold.
 type Guarded struct {
 	Stamp     int64
+	Fenced    bool           // the caller has seen a fence that will reject it
 	Txn       *pb.TxnRequest // the guards and the effects; see nested
 	redundant []*pb.Compare  // guards kept only for SingleWriter.Canary
 	Names     []format.Name

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
@@ -38,12 +39,12 @@ func leader(t *testing.T, w fakemeta.World, member int) (put func(keys ...string
 
 // slowDisk delays each write to a member, and counts the requests for locks.
 func slowDisk(g *fakemeta.Gate, commit time.Duration, locked *atomic.Int32) {
-	g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+	g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if locks(req) {
 			locked.Add(1)
 		}
-		if etcdfake.Writes(req) {
-			time.Sleep(commit)
+		if etcdfake.Writes(req) && syncutil.Pause(ctx, commit) != nil {
+			return nil, ctx.Err()
 		}
 		return do()
 	})
@@ -128,6 +129,27 @@ func TestGuardedWritesToSeveralMembersShareTheirLocks(t *testing.T) {
 			synctest.Wait()
 		}
 		wg.Wait()
-		require.InDelta(t, 3, locked.Load(), 1, "requests for the lock of the leader's key")
+		require.LessOrEqual(t, locked.Load(), int32(3), "requests for the lock of the leader's key")
+	})
+}
+
+// The transactions of a batch need different members. One of those hangs after the locks.
+func TestGuardedBatchIsDecidedOnTheMemberOfTheGuard(t *testing.T) {
+	fakemeta.Run(t, 4, func(t *testing.T, w fakemeta.World) {
+		put := leader(t, w, 3)
+		slowDisk(w.Gates[3], time.Millisecond, new(atomic.Int32))
+		thaw := w.Gates[0].Freeze(func(req proto.Message) bool { return mentions(req, "guarded") })
+		defer time.AfterFunc(time.Second, thaw).Stop()
+		var wg sync.WaitGroup
+		for n, member := range []int{1, 1, 0} { // The first two run alone.
+			wg.Go(func() { put(fmt.Sprint(w.Key(member, 0), n), fmt.Sprint(w.Key(2, 0), n)) })
+			synctest.Wait()
+		}
+		began := time.Now()
+		put(w.Key(1, 1), w.Key(2, 1))
+		assert.Len(t, fakemeta.Get(t, w.Engine, w.Key(1, 1)).Kvs, 1)
+		assert.Less(t, time.Since(began), 250*time.Millisecond)
+		time.Sleep(2 * time.Second)
+		wg.Wait()
 	})
 }
