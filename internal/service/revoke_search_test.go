@@ -131,7 +131,9 @@ func TestWaitingRevokesShareOneMembersHistory(t *testing.T) {
 			fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(keyOf(id), "v", id))
 		}
 		var g fakemeta.Gate
-		revoker := &Lease{Process: w.OpenWithGate(&g).Process, Errors: unchanged{}}
+		e := w.OpenWithGate(&g)
+		revoker := &Lease{Process: e.Process, Errors: unchanged{}}
+		defer e.Feeds.Revokes.End(e.Feeds.Revokes.Begin(0, 1)) // A Revoke of clientv3.NoLease waits too.
 		resume := map[int64]chan struct{}{}
 		for id := int64(1); id <= leases; id++ {
 			resume[id] = make(chan struct{})

@@ -42,6 +42,9 @@ type replayed struct {
 // call End.
 func (rs *Revokes) Begin(lease, before int64) *Revoke {
 	r := &Revoke{lease: lease, before: before, replayed: map[*detachReplays]replayed{}}
+	if lease == 0 { // No lease has that ID, and it would match every write without one.
+		return r
+	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if rs.calls == nil {
@@ -91,7 +94,10 @@ func (c *Config) newDetachReplays(h *history.History, member int, first int64) *
 
 // answer answers a query from the member's history.
 func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer, error) {
-	if _, err := d.upTo.Do(ctx, q.to); err != nil {
+	// Do would end the replay with ctx, and lose what it has found for the other calls.
+	call := d.upTo.NewCall(ctx, q.to)
+	d.upTo.Start([]*syncutil.Call[int64, struct{}]{call})
+	if _, err := d.upTo.Wait(ctx, call); err != nil {
 		return detachAnswer{}, err
 	}
 	d.revokes.mu.Lock()
