@@ -185,13 +185,10 @@ func (b *Batcher[Q, A]) requestDone(generation int) {
 	if b.stalled == 0 && singleRequestThreshold <= len(b.queue) && len(b.queue) <= b.capacity {
 		b.limit = 1
 	}
-	if len(b.queue) == 0 || b.inFlight > b.limit { // Any queued calls wait for another request to return.
-		b.inFlight--
-		b.startStallTimerLocked()
-		b.mu.Unlock()
-		return
-	}
-	b.dispatch()
+	b.inFlight--
+	b.sendQueuedLocked()
+	b.startStallTimerLocked()
+	b.mu.Unlock()
 }
 
 // dispatch sends queued calls in a request that inFlight already counts. It

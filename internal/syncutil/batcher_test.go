@@ -268,3 +268,35 @@ func TestBurstsShareOneRequest(t *testing.T) {
 		require.Zero(t, calls.inFlight)
 	})
 }
+
+// A short queue has lowered the limit to one request. A backlog raises it again.
+func TestBatcherSendsABacklogConcurrently(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const maxInFlight, maxCalls = 2, 4
+		var inFlight atomic.Int64
+		reply := make(chan struct{})
+		defer close(reply)
+		b := NewBatcher(BatcherConfig[int, int]{
+			Stopper: NewStopper(context.Background()), Timeout: time.Second, MaxInFlight: maxInFlight, MaxCalls: maxCalls,
+			SendBatch: func(_ context.Context, qs []int) ([]int, error) {
+				inFlight.Add(1)
+				defer inFlight.Add(-1)
+				<-reply
+				return qs, nil
+			},
+		})
+		// step starts three full requests, lets one return, and counts those in flight.
+		step := func() int64 {
+			var calls []*Call[int, int]
+			for i := range 3 * maxCalls {
+				calls = append(calls, b.NewCall(t.Context(), i))
+			}
+			b.Start(calls)
+			reply <- struct{}{}
+			synctest.Wait()
+			return inFlight.Load()
+		}
+		require.EqualValues(t, 1, step())
+		require.EqualValues(t, maxInFlight, step())
+	})
+}
