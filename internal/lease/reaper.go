@@ -212,6 +212,7 @@ func (l *Lessor) schedule(g grant) {
 func (l *Lessor) ensureReaped(g grant) {
 	end := l.ended.note(g)
 	yielded, held := end.reaping.Load(), syncutil.Backoff{}
+	var last error
 	for wait := time.Until(end.reapAt); syncutil.Pause(l.stopper.Context(), wait) == nil; {
 		present, dead := l.cache.state(g)
 		if !present {
@@ -222,15 +223,19 @@ func (l *Lessor) ensureReaped(g grant) {
 			yielded, wait = true, time.Until(end.takeOverAt)
 			continue
 		}
-		slot, err := l.acquireSlot(l.stopper.Context(), g.id)
+		slot, err := l.acquireSlot(l.stopper.Context(), g.id, last)
 		if err != nil {
 			return
 		}
-		if present, _ := l.cache.state(g); present { // Another process may have finished meanwhile.
-			end.reaping.Store(true)
-			_, err = l.reap(l.stopper.Context(), g)
+		if present, dead = l.cache.state(g); !present || (dead && !yielded) { // Another process was quicker.
+			slot.Release(1)
+			yielded, wait = true, yieldDelay
+			continue
 		}
+		end.reaping.Store(true)
+		_, err = l.reap(l.stopper.Context(), g)
 		slot.Release(1)
+		last = err
 		if err == nil || errors.Is(err, errAlive) {
 			l.ended.forget(g)
 			if l.reapOutage.End() {

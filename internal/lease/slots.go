@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file limits a process's background reaps. Each takes about ten round trips,
@@ -41,7 +42,13 @@ func newReapSlots(members int) reapSlots {
 
 // acquireSlot waits for a slot to reap a lease, and returns the semaphore that the
 // caller must release. It fails only if ctx ends.
-func (l *Lessor) acquireSlot(ctx context.Context, id int64) (*semaphore.Weighted, error) {
+//
+// last is the error of the previous attempt. Reaps that a full member has refused
+// are retried until it has space, and would flood the others from the small slots.
+func (l *Lessor) acquireSlot(ctx context.Context, id int64, last error) (*semaphore.Weighted, error) {
+	if wire.IsFull(last) {
+		return l.slots.anySize, l.slots.anySize.Acquire(ctx, 1)
+	}
 	if l.slots.anySize.TryAcquire(1) {
 		return l.slots.anySize, nil
 	}
@@ -55,8 +62,23 @@ func (l *Lessor) acquireSlot(ctx context.Context, id int64) (*semaphore.Weighted
 	return l.slots.anySize, l.slots.anySize.Acquire(ctx, 1)
 }
 
-// isSmall reports whether a lease is known to have few keys on the available members.
+// isSmall reports whether a lease is known to have few keys. Like a reap, it leaves out
+// a member only in an outage that lasts.
 func (l *Lessor) isSmall(ctx context.Context, id int64) bool {
+	for retry := (syncutil.Backoff{}); ; {
+		keys, err := l.countKeys(ctx, id)
+		skipped := errors.Is(err, wire.ErrUnavailable)
+		if err == nil || (skipped && l.outageLasts(err)) {
+			return keys <= smallLeaseKeys
+		}
+		if !skipped || !retry.Wait(ctx) {
+			return false
+		}
+	}
+}
+
+// countKeys counts a lease's entries on the available members.
+func (l *Lessor) countKeys(ctx context.Context, id int64) (int64, error) {
 	var keys atomic.Int64
 	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		resp, err := l.sendBatched(ctx, l.memberReads[i], request.Only(countEntries(id)))
@@ -65,7 +87,7 @@ func (l *Lessor) isSmall(ctx context.Context, id int64) bool {
 		}
 		return err
 	})
-	return (err == nil || errors.Is(err, wire.ErrUnavailable)) && keys.Load() <= smallLeaseKeys
+	return keys.Load(), err
 }
 
 // countEntries returns an operation that counts a member's entries of a lease.
