@@ -13,7 +13,7 @@
 // causes them, so a row that has some shows a stall of the machine's disk. The last
 // column is the share of the time for which a process held the clock.
 //
-// The floods need root and cgroup v1's blkio controller.
+// The floods need root and cgroup v1 or v2.
 //
 //	make bench NAME=neighbour
 //	make bench NAME=neighbour BENCH='-processes 20 -commit 5ms -run flood'

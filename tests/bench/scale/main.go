@@ -9,7 +9,7 @@
 // series with their conditions and floors. A flag changes a condition of every
 // series that runs.
 //
-// It needs Linux, root, and cgroup v1's blkio and cpu controllers.
+// It needs Linux, root, and cgroup v1 or v2.
 //
 //	make bench NAME=scale
 //	make bench NAME=scale BENCH='-run "^disks" -members 4 -iops 200 -bps 0 -writers 64'

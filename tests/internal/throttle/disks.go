@@ -18,6 +18,10 @@ const (
 	bpsFile    = "blkio.throttle.write_bps_device"
 	iopsFile   = "blkio.throttle.write_iops_device"
 	servedFile = "blkio.throttle.io_service_bytes"
+
+	// cgroup v2 has these instead.
+	ioMaxFile  = "io.max"
+	ioStatFile = "io.stat"
 )
 
 // Limits are what each etcd's disk may write per second; 0: without limit.
@@ -47,7 +51,8 @@ type Disks struct {
 // New prepares control groups for etcds that write below dir. It fails with
 // ErrUnavailable where there are none.
 func New(dir string, l Limits) (*Disks, error) {
-	g, err := newGroups("blkio", bpsFile, iopsFile, servedFile)
+	// cgroup v2 attributes the writeback of a page by the memory controller.
+	g, err := newGroups(controller{v1Name: "blkio", v1File: bpsFile, v2Enable: "+io +memory", v2File: ioMaxFile})
 	if err != nil {
 		return nil, err
 	}
@@ -86,24 +91,40 @@ func (t *Disks) Group(name string) (string, error) {
 }
 
 func (t *Disks) set(dir string, l Limits) error {
+	if t.v2 {
+		return write(dir, ioMaxFile, fmt.Sprintf("%s wbps=%s wiops=%s", t.Device, orMax(l.Bytes), orMax(l.Operations)))
+	}
 	return errors.Join(
 		write(dir, bpsFile, fmt.Sprintf("%s %d", t.Device, l.Bytes)),
 		write(dir, iopsFile, fmt.Sprintf("%s %d", t.Device, l.Operations)))
 }
 
+// orMax formats a limit for cgroup v2.
+func orMax(limit int64) string {
+	if limit == 0 {
+		return "max"
+	}
+	return strconv.FormatInt(limit, 10)
+}
+
 // Written is how many bytes each etcd has written to the device so far.
 func (t *Disks) Written() (map[string]int64, error) {
+	file, label := servedFile, " Write "
+	if t.v2 {
+		file, label = ioStatFile, " wbytes="
+	}
 	bytes := map[string]int64{}
 	for name, dir := range t.dirs {
-		stat, err := os.ReadFile(filepath.Join(dir, servedFile))
+		stat, err := os.ReadFile(filepath.Join(dir, file))
 		if err != nil {
 			return nil, err
 		}
 		for line := range strings.Lines(string(stat)) {
-			count, ok := strings.CutPrefix(strings.TrimSpace(line), t.Device+" Write ")
-			if !ok {
+			_, rest, ok := strings.Cut(strings.TrimSpace(line), label)
+			if !ok || !strings.HasPrefix(line, t.Device+" ") {
 				continue
 			}
+			count, _, _ := strings.Cut(rest, " ")
 			if bytes[name], err = strconv.ParseInt(count, 10, 64); err != nil {
 				return nil, err
 			}

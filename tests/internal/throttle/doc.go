@@ -1,4 +1,3 @@
 // Package throttle gives each etcd of a benchmark a slow disk or a slow
-// processor of its own. It needs Linux, root, and the blkio or cpu controller
-// of cgroup v1.
+// processor of its own. It needs Linux, root, and cgroup v1 or v2.
 package throttle

@@ -15,6 +15,8 @@ import (
 // A group's name has the ID of the process that made it, and the etcd's name.
 const groupPrefix = "metaetcd-bench-"
 
+const mountPoint = "/sys/fs/cgroup"
+
 // ErrUnavailable says why etcds cannot be throttled here.
 var ErrUnavailable = errors.New("etcds cannot be throttled here")
 
@@ -22,22 +24,38 @@ var ErrUnavailable = errors.New("etcds cannot be throttled here")
 type groups struct {
 	root string            // where the controller is mounted
 	dirs map[string]string // by etcd
+	v2   bool
 }
 
-// newGroups checks that the controller has the given files, and that this
-// process may make groups in it.
-func newGroups(controller string, files ...string) (*groups, error) {
-	g := &groups{root: filepath.Join("/sys/fs/cgroup", controller), dirs: map[string]string{}}
-	for _, file := range files {
-		if _, err := os.Stat(filepath.Join(g.root, file)); err != nil {
-			return nil, fmt.Errorf("%w: no cgroup v1 %s controller: %w", ErrUnavailable, controller, err)
+// controller describes a kind of limit in both versions of cgroups.
+type controller struct {
+	v1Name, v1File string
+	// v2Enable is what cgroup.subtree_control needs for groups to have v2File.
+	v2Enable, v2File string
+}
+
+// newGroups checks that this process may make groups that have a controller's file.
+// With cgroup v2, it enables the controller below the root, and leaves it enabled.
+func newGroups(c controller) (*groups, error) {
+	g := &groups{root: filepath.Join(mountPoint, c.v1Name), dirs: map[string]string{}}
+	file := c.v1File
+	if _, err := os.Stat(filepath.Join(mountPoint, "cgroup.controllers")); err == nil {
+		g.root = mountPoint
+		g.v2 = true
+		file = c.v2File
+		if err := write(g.root, "cgroup.subtree_control", c.v2Enable); err != nil {
+			return nil, fmt.Errorf("%w: enable %s: %w", ErrUnavailable, c.v2Enable, err)
 		}
 	}
 	g.sweep()
-	if _, err := g.add("probe"); err != nil {
+	probe, err := g.add("probe")
+	if err == nil {
+		_, err = os.Stat(filepath.Join(probe, file))
+	}
+	if err := errors.Join(err, g.Remove()); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
-	return g, g.Remove()
+	return g, nil
 }
 
 // sweep removes the groups of runs that were killed.

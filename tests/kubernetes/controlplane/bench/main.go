@@ -12,7 +12,7 @@
 // lease renewals beside that. With -advice it tests the verdicts of `metaetcd
 // placement` on three loads, and compares the layout that it advises with others.
 //
-// It needs Linux, root and cgroup v1's blkio controller.
+// It needs Linux, root and cgroup v1 or v2.
 //
 //	make bench NAME=kube
 //	make bench NAME=kube BENCH='-stock -bps 500000' KUBE_BIN=DIR
