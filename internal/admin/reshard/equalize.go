@@ -267,9 +267,13 @@ func (m *Mover) equalize(ctx context.Context, w *writer, strays []stray, t tempo
 	if t.paced {
 		bytes = m.pace.chunk()
 	}
+	reading := ctx
+	if t != small {
+		reading = w.reads.Unlimited(ctx)
+	}
 	for len(strays) > 0 {
 		chunk := strays[:min(w.chunks.next(bytes), len(strays))]
-		edits, done, read, err := w.firstEdits(ctx, chunk, t.atOnce)
+		edits, done, read, err := w.firstEdits(reading, chunk, t.atOnce)
 		if err == nil {
 			err = m.applyAll(ctx, w, edits)
 		}

@@ -119,6 +119,7 @@ func (m *Mover) survey(
 		return nil, err
 	}
 	found := flows{}
+	ctx = new(wire.Scan).Unlimited(ctx)
 	for _, name := range v.Layout().Names() {
 		source, chunks := members[name], chunker{}
 		err := source.scan(ctx, firstKey, func(keys [][]byte) error {

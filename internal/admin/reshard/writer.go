@@ -31,6 +31,7 @@ type writer struct {
 	// freeze is the epoch of the mover's own freeze while it lasts, or else 0.
 	freeze int64
 	chunks chunker
+	reads  wire.Scan // of values that may be large
 
 	compactor *compactor // nil unless the member is joining and keys are copied again
 }

@@ -138,6 +138,23 @@ func TestSlowPagesAreNotHedged(t *testing.T) {
 	})
 }
 
+func TestSlowBulkGetsAreNotHedged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var sent atomic.Int64
+		cli := dial(t, filled(t), func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if string(req.(*pb.RangeRequest).Key) == "large" {
+				sent.Add(1)
+				_ = syncutil.Pause(ctx, 10*time.Second)
+			}
+			return do()
+		})
+		cli.SetEndpoints("http://fake", "http://other")
+		_, err := wire.KV(cli).Range(new(wire.Scan).Unlimited(t.Context()), &pb.RangeRequest{Key: []byte("large")})
+		require.NoError(t, err)
+		require.EqualValues(t, 1, sent.Load())
+	})
+}
+
 func TestScanGetsPastAHungServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var network etcdfake.Network

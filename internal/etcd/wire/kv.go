@@ -122,7 +122,7 @@ func read[Req proto.Message, Resp any](
 			switch attempt := attempts.Add(1); {
 			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
-			case attempt > 1 && scans(in) && !mayHedge(ctx, cli, attempt):
+			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil) && !mayHedge(ctx, cli, attempt):
 				return none, errNoHungServer
 			}
 			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
@@ -139,7 +139,7 @@ func read[Req proto.Message, Resp any](
 // servers down further.
 const maxBlindAttempts = 2
 
-// mayHedge reports whether to send a further attempt of a read of a range.
+// mayHedge reports whether to send a further attempt of a read that may be large.
 func mayHedge(ctx context.Context, cli *clientv3.Client, attempt int32) bool {
 	page := scanPageOf(ctx)
 	if attempt <= maxBlindAttempts && (page == nil || page.sawHungServer.Load()) {

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync/atomic"
 
@@ -40,6 +41,9 @@ type scanPage struct {
 func (s *Scan) Page(ctx context.Context, maxBytes int) context.Context {
 	return context.WithValue(ctx, scanPageKey{}, &scanPage{s, maxBytes})
 }
+
+// Unlimited returns the context for reading single keys in bulk. It only affects hedging.
+func (s *Scan) Unlimited(ctx context.Context) context.Context { return s.Page(ctx, math.MaxInt32) }
 
 // scanPageOf returns nil unless ctx comes from Scan.Page.
 func scanPageOf(ctx context.Context) *scanPage {
