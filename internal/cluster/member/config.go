@@ -84,7 +84,7 @@ func New(cfg Config) *Member {
 	}
 	m.stored = cfg.KV
 	if cfg.Strays != nil {
-		m.KV = newOwnKV(cfg.KV, cfg.Strays)
+		m.KV = newOwnKV(cfg.KV, cfg.Strays, cfg.Stopper)
 	}
 	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()
 	return m

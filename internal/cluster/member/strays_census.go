@@ -8,10 +8,13 @@ import (
 	"math/bits"
 	"slices"
 	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/scan"
@@ -28,10 +31,12 @@ import (
 const (
 	// maxCensuses limits the censuses that are remembered.
 	maxCensuses = 256
+	// censusPageTimeout keeps a lost request from blocking all who share a census.
+	censusPageTimeout = 30 * time.Second
 	// An update reads one revision, or one written key, for about as many bytes as a new
 	// census reads updateCost keys. It also takes round trips, so it ends at maxUpdates.
 	updateCost = 8
-	maxUpdates = 4096
+	maxUpdates = 1 << 14
 	// An update reads keysPerTxn keys at two revisions in each of its concurrent requests.
 	// Members allow at least 20 operations.
 	keysPerTxn     = 10
@@ -76,16 +81,45 @@ func (k *ownKV) count(ctx context.Context, r *pb.RangeRequest, stored int64) (in
 		id.written = kv.ModRevision
 	}
 	n, err := k.countAgain(ctx, r, id, stored)
-	compacted := errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.As(err, new(*history.MemberCompactedError))
-	if !compacted && !errors.Is(err, errOutdated) {
+	if needsCensus(err) {
+		if err = k.awaitCensus(ctx, r, id); err == nil {
+			n, err = k.countAgain(ctx, r, id, stored)
+		}
+	}
+	if !needsCensus(err) {
 		return n, err
 	}
-	c, err := k.takeCensus(ctx, r)
+	c, err := k.takeCensus(ctx, r) // The shared one was for a later key, or a distant revision.
 	if err != nil {
 		return 0, err
 	}
 	k.remember(id, c)
 	return c.ownFrom(r.Key, stored), nil
+}
+
+func needsCensus(err error) bool {
+	return errors.Is(err, errOutdated) || errors.Is(err, rpctypes.ErrGRPCCompacted) || errors.As(err, new(*history.MemberCompactedError))
+}
+
+// awaitCensus waits for a census of a range with r's end, and starts one for r unless one
+// is under way. It goes on if ctx ends, so that the caller's retry need not start over.
+func (k *ownKV) awaitCensus(ctx context.Context, r *pb.RangeRequest, id censusID) error {
+	r = proto.CloneOf(r)
+	taken := k.taking.DoChan(id.end, func() (any, error) {
+		detached, cancel := k.stopper.WithContext(context.WithoutCancel(ctx))
+		defer cancel()
+		c, err := k.takeCensus(detached, r)
+		if err == nil {
+			k.remember(id, c)
+		}
+		return c, err
+	})
+	select {
+	case result := <-taken:
+		return result.Err
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
 }
 
 // countAgain is count with an earlier census.
@@ -123,7 +157,12 @@ func (k *ownKV) takeCensus(ctx context.Context, r *pb.RangeRequest) (*census, er
 		upTo:    r.Revision,
 		changes: map[string]int64{},
 	}
-	all := scan.Scan{Keys: c.of, Revision: c.rev, KeysOnly: true, Read: k.readAt}
+	read := func(ctx context.Context, page *pb.RangeRequest) (*pb.RangeResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, censusPageTimeout)
+		defer cancel()
+		return k.readAt(ctx, page)
+	}
+	all := scan.Scan{Keys: c.of, Revision: c.rev, KeysOnly: true, Read: read}
 	for kv, err := range all.Pairs(ctx) {
 		if err != nil {
 			return nil, err

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/singleflight"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -29,11 +30,13 @@ type ownKV struct {
 	pb.KVClient
 	strays   *Strays
 	censuses *lru.Cache[censusID, *census]
+	taking   singleflight.Group // by the range's end
+	stopper  *syncutil.Stopper
 }
 
-func newOwnKV(kv pb.KVClient, strays *Strays) *ownKV {
+func newOwnKV(kv pb.KVClient, strays *Strays, stopper *syncutil.Stopper) *ownKV {
 	censuses, _ := lru.New[censusID, *census](maxCensuses) // fails only for a size below 1
-	return &ownKV{kv, strays, censuses}
+	return &ownKV{KVClient: kv, strays: strays, censuses: censuses, stopper: stopper}
 }
 
 type withStraysKey struct{}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
@@ -27,7 +30,7 @@ func TestStraysAreInvisible(t *testing.T) {
 	strays := NewStrays(ring, other, 0)
 	mixed, pure := etcdfake.New(1), etcdfake.New(2)
 	mixed.KeepHistory()
-	own := newOwnKV(mixed.Client(nil), strays)
+	own := newOwnKV(mixed.Client(nil), strays, syncutil.NewStopper(t.Context()))
 
 	// One directory is large, so that a page has to skip a long run of strays.
 	large := kvtest.KeyOn(ring, 1, "d%d/")
@@ -101,8 +104,38 @@ func TestALimitInATransactionSparesTheOtherValues(t *testing.T) {
 		return resp, err
 	})
 	first := request.Range(&pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: etcd.Revision(), Limit: 2})
-	resp, err := newOwnKV(counting, NewStrays(ring, other, 0)).Txn(t.Context(), kvtest.Txn(first))
+	resp, err := newOwnKV(counting, NewStrays(ring, other, 0), syncutil.NewStopper(t.Context())).Txn(t.Context(), kvtest.Txn(first))
 	require.NoError(t, err)
 	require.Len(t, resp.Responses[0].GetResponseRange().Kvs, 2)
 	require.Less(t, read.Load(), int64(20*valueBytes))
+}
+
+func TestACensusOutlastsItsCallers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ring, err := keyspace.NewRing([]string{"a", "b"}, 16, keyspace.Policy{})
+		require.NoError(t, err)
+		other, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
+		require.NoError(t, err)
+		etcd := etcdfake.New(1)
+		etcd.KeepHistory()
+		etcdfake.Seed(t, etcd, "k1", nil)
+		var censuses atomic.Int64
+		slow := etcd.Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if req.(*pb.RangeRequest).Limit > 0 {
+				censuses.Add(1)
+				if err := syncutil.Pause(ctx, 5*time.Second); err != nil {
+					return nil, err
+				}
+			}
+			return do()
+		})
+		own := newOwnKV(slow, NewStrays(ring, other, 0), syncutil.NewStopper(t.Context()))
+		for _, succeeds := range []bool{false, false, true} {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			_, err := own.Range(ctx, &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), CountOnly: true})
+			cancel()
+			require.Equal(t, succeeds, err == nil, "%v", err)
+		}
+		require.EqualValues(t, 1, censuses.Load())
+	})
 }
