@@ -3,6 +3,7 @@ package reshard
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,8 +24,6 @@ const (
 	// one transaction for each target: to read the sources' revisions, to read both
 	// sides, to copy the keys, and to write the records.
 	catchUpTrips = 4
-	// maxSmallBytes is the size up to which changed values may be read all at once.
-	maxSmallBytes = 32 << 20
 )
 
 // keepUp copies what is known to have changed, if the sources are followed. It
@@ -106,13 +105,18 @@ func (mv *move) copy(ctx context.Context, c changes, seal bool) error {
 		return err
 	}
 	var leases, auth map[string][]*pb.RequestOp
-	t := small
-	if c.bytes > maxSmallBytes {
-		t = unpaced
+	// A seal follows a copy of the backlog, and its round trips make up the pause.
+	if seal || len(c.large) <= unknownAtOnce {
+		c.keys = slices.Concat(c.keys, c.large)
+		c.large = nil
 	}
 	g, reading := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		return mv.equalizeAll(reading, mv.routes.group(c.keys, func(route) bool { return true }), t)
+		all := func(route) bool { return true }
+		if err := mv.equalizeAll(reading, mv.routes.group(c.large, all), unpaced); err != nil {
+			return err
+		}
+		return mv.equalizeAll(reading, mv.routes.group(c.keys, all), small)
 	})
 	g.Go(func() (err error) {
 		leases, err = mv.leaseEdits(reading, c.leases)

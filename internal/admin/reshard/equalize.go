@@ -250,8 +250,8 @@ type tempo struct {
 }
 
 // unknownAtOnce is tempo.atOnce for values of unknown size; see package scan. Each is
-// read on both sides.
-const unknownAtOnce = wire.MaxScanValues / 2
+// read on both sides, and the mover needs about six times the bytes that it receives.
+const unknownAtOnce = 24
 
 var (
 	paced   = tempo{paced: true, atOnce: unknownAtOnce}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/pkg/v3/notify"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -17,10 +18,13 @@ import (
 // maxChanged bounds the changed keys in memory. Beyond it, the watches wait.
 const maxChanged = 100_000
 
+// smallBytes is the size up to which maxChunk values may be read at once.
+const smallBytes = 32 << 10
+
 // changes names what may differ between the sources and the targets.
 type changes struct {
 	keys   [][]byte
-	bytes  int // of the values that the keys' last events had
+	large  [][]byte // further keys, whose values or copies may exceed smallBytes
 	leases []int64
 }
 
@@ -33,7 +37,7 @@ type follower struct {
 	moved   *notify.Notifier  // fires when changed or reached does
 
 	mu      sync.Mutex
-	changed map[string]int // the size of each key's value
+	changed map[string]bool // true for a key of changes.large
 	leases  map[int64]struct{}
 	reached []int64 // by source
 }
@@ -49,7 +53,7 @@ func follow(ctx context.Context, sources []*Member, routes router) (*follower, e
 		sources: sources,
 		stopper: syncutil.NewStopper(ctx),
 		moved:   notify.NewNotifier(),
-		changed: map[string]int{},
+		changed: map[string]bool{},
 		leases:  map[int64]struct{}{},
 		reached: from,
 	}
@@ -98,7 +102,8 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 		switch key := ev.Kv.Key; format.KindOf(key) {
 		case format.KindUser:
 			if way := routes.of(key); way.from == f.sources[i].Name && way.to != way.from {
-				f.changed[string(key)] = len(ev.Kv.Value)
+				large := len(ev.Kv.Value) > smallBytes || ev.Type == mvccpb.Event_DELETE
+				f.changed[string(key)] = f.changed[string(key)] || large
 			}
 		case format.KindLease:
 			f.leases[format.LeaseOf(key)] = struct{}{}
@@ -140,9 +145,12 @@ func (f *follower) tryTake(revs []int64) (c changes, complete, ok bool) {
 	if !complete && len(f.changed) < maxChanged {
 		return c, false, false
 	}
-	for key, bytes := range f.changed {
-		c.bytes += bytes
-		c.keys = append(c.keys, []byte(key))
+	for key, large := range f.changed {
+		if large {
+			c.large = append(c.large, []byte(key))
+		} else {
+			c.keys = append(c.keys, []byte(key))
+		}
 	}
 	c.leases = slices.Collect(maps.Keys(f.leases))
 	clear(f.changed)
@@ -155,7 +163,12 @@ func (f *follower) putBack(c changes) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, key := range c.keys {
-		f.changed[string(key)] += c.bytes / len(c.keys)
+		if _, again := f.changed[string(key)]; !again {
+			f.changed[string(key)] = false
+		}
+	}
+	for _, key := range c.large {
+		f.changed[string(key)] = true
 	}
 	for _, id := range c.leases {
 		f.leases[id] = struct{}{}
