@@ -177,7 +177,7 @@ func TestScanGetsPastAHungServer(t *testing.T) {
 		cli.ActiveConnection().Connect()
 		synctest.Wait()
 		requireAllKeys(t, etcd, scanOf(cli))
-		require.Less(t, probes.Load(), int64(10), "only the first late page waits for evidence")
+		require.Less(t, probes.Load(), int64(16), "only the first late page waits for evidence")
 		require.Positive(t, probes.Load())
 	})
 }

@@ -141,17 +141,10 @@ const maxBlindAttempts = 2
 
 // mayHedge reports whether to send a further attempt of a read that may be large.
 func mayHedge(ctx context.Context, cli *clientv3.Client, attempt int32) bool {
-	page := scanPageOf(ctx)
-	if attempt <= maxBlindAttempts && (page == nil || page.sawHungServer.Load()) {
-		return true
+	if page := scanPageOf(ctx); page != nil {
+		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli)
 	}
-	if allRespond(ctx, cli) || ctx.Err() != nil {
-		return false
-	}
-	if page != nil {
-		page.sawHungServer.Store(true)
-	}
-	return true
+	return attempt <= maxBlindAttempts || !allRespond(ctx, cli)
 }
 
 // errNoHungServer ends an attempt that was not sent. The caller sees it only if

@@ -5,12 +5,15 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -26,7 +29,35 @@ const (
 //
 // A page is usually late because it is large, and a copy would load another server. So
 // pages are hedged only after a server has failed to respond to a trivial read.
-type Scan struct{ sawHungServer atomic.Bool }
+type Scan struct{ sawHungServer atomic.Pointer[time.Time] }
+
+const (
+	// A server counts as hung if a trivial read takes hungAfter, and then for hungFor.
+	hungAfter = time.Second
+	hungFor   = time.Minute
+)
+
+func (s *Scan) suspectsServer() bool {
+	at := s.sawHungServer.Load()
+	return at != nil && time.Since(*at) < hungFor
+}
+
+// findsHungServer asks all servers. An error, such as a learner's, is a response too.
+func (s *Scan) findsHungServer(ctx context.Context, cli *clientv3.Client) bool {
+	began := time.Now()
+	asking, cancel := context.WithTimeout(ctx, hungAfter)
+	defer cancel()
+	kv := pb.NewKVClient(cli.ActiveConnection())
+	_ = syncutil.FanOutAll(2*len(cli.Endpoints()), func(int) error {
+		_, err := kv.Range(asking, pingRequest())
+		return err
+	})
+	if ctx.Err() != nil || time.Since(began) < hungAfter {
+		return false
+	}
+	s.sawHungServer.Store(&began)
+	return true
+}
 
 type scanPageKey struct{}
 
