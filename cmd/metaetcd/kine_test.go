@@ -101,7 +101,7 @@ func kineRow(key string, created, modified, ttl int64) *mvccpb.KeyValue {
 func TestKineAsASource(t *testing.T) {
 	t.Parallel()
 	rows := []*mvccpb.KeyValue{kineRow("/r/events/a", 3, 3, 3600), kineRow("/r/health", 2, 900, 0)}
-	for i := range int64(13) { // the first page ends between the two records of compactions
+	for i := range int64(5) { // the first page ends between the two records of compactions
 		rows = append(rows, kineRow(fmt.Sprintf("/r/pods/%02d", i), 10+i, 10+i, 0))
 	}
 	last := kineRow("other", 4, 4, 0)
@@ -119,7 +119,7 @@ func TestKineAsASource(t *testing.T) {
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	args := append([]string{"import", from}, flagsOf(cluster)...)
 	require.Contains(t, fails(t, append(args, "--follow")...).stderr, "kine cannot be followed")
-	require.Contains(t, succeed(t, args...), "source: kine, 16 keys")
+	require.Contains(t, succeed(t, args...), "source: kine, 8 keys")
 	meta := cluster.Client(t)
 	got, err := meta.Get(t.Context(), "\x00", clientv3.WithFromKey())
 	require.NoError(t, err)

@@ -59,8 +59,12 @@ func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err er
 // finish turns the file of s into the snapshot at path, tells out, and closes s. The
 // rename is atomic, even if another process saves to the same path.
 func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error {
-	err := errors.Join(s.appendChecksum(ctx, out), s.file.Close())
+	err := s.appendChecksum(ctx, out)
 	if err == nil {
+		fmt.Fprintln(out, "syncing the file to disk")
+		err = s.file.Sync()
+	}
+	if err = errors.Join(err, s.file.Close()); err == nil {
 		err = os.Rename(s.file.Name(), path)
 	}
 	if err != nil {
@@ -72,7 +76,7 @@ func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error
 	return nil
 }
 
-// appendChecksum completes the file, and syncs it.
+// appendChecksum completes the file.
 func (s *Snapshot) appendChecksum(ctx context.Context, out io.Writer) error {
 	progress := cli.NewProgress(out, "MB checksummed", (s.size+humanize.MByte-1)/humanize.MByte)
 	defer progress.Done()
@@ -84,10 +88,8 @@ func (s *Snapshot) appendChecksum(ctx context.Context, out io.Writer) error {
 		}
 		progress.Add(1)
 	}
-	if _, err := s.file.WriteAt(sum.Sum(nil), s.size); err != nil {
-		return err
-	}
-	return s.file.Sync()
+	_, err := s.file.WriteAt(sum.Sum(nil), s.size)
+	return err
 }
 
 // CheckSpace returns an error if dir may be too small for a snapshot of a meta cluster.

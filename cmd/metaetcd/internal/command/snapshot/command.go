@@ -69,7 +69,7 @@ func save(ctx context.Context, flags *connect.Flags, path string, out, side io.W
 		return err
 	}
 	timeout := 2 * flags.Timeout() // longer, so that meta can first name an unavailable member
-	from := timeoutSource{meta.Client, withPageTimeout(service.ScannerOf(meta), timeout), timeout}
+	from := timeoutSource{meta.Client, withPageTimeout(meta.Client, timeout), timeout}
 	// A watch has no timeout, so a read must first find out whether the clusters respond.
 	if _, err := from.Get(ctx, format.FirstUserKey, clientv3.WithPrefix(), clientv3.WithCountOnly()); err != nil {
 		return err
@@ -137,19 +137,24 @@ func (p timeoutAuth) Load(ctx context.Context, known int64) (int64, []byte, erro
 
 // withPageTimeout returns a scanner that fails if it waits too long for one page. The
 // whole scan may take any time.
-func withPageTimeout(scanner service.Scanner, timeout time.Duration) service.Scanner {
+func withPageTimeout(meta *metaetcd.Client, timeout time.Duration) service.Scanner {
 	return func(ctx context.Context, revision int64, visit read.Visitor) error {
 		waiting, cancel := context.WithCancel(ctx)
 		defer cancel()
 		stalled := time.AfterFunc(timeout, cancel)
 		defer stalled.Stop()
-		err := scanner(waiting, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
+		err := service.ScannerOf(meta)(waiting, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
 			stalled.Stop()
 			defer stalled.Reset(timeout)
 			return visit(kvs, left)
 		})
 		if err != nil && waiting.Err() != nil && ctx.Err() == nil {
-			return fmt.Errorf("no keys have arrived for %s: see `metaetcd status`, or raise --dial-timeout", timeout)
+			asking, cancel := context.WithTimeout(ctx, timeout/2)
+			defer cancel()
+			if err := meta.Health(asking); err != nil {
+				return fmt.Errorf("no keys have arrived for %s: %w", timeout, err)
+			}
+			return fmt.Errorf("no keys have arrived for %s, although all clusters respond: raise --dial-timeout", timeout)
 		}
 		return err
 	}
