@@ -27,7 +27,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
-	services "github.com/metaetcd/metaetcd/internal/service"
+	metaservice "github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -142,14 +142,14 @@ func (w *moving) purging(t *testing.T) {
 func pausedAfterAPage(cli *metaetcd.Client, between func()) snapshot.Cluster {
 	between = sync.OnceFunc(between)
 	paused := func(ctx context.Context, revision int64, visit read.Visitor) error {
-		return services.ScannerOf(cli)(ctx, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
+		return metaservice.ScannerOf(cli)(ctx, revision, func(kvs []*mvccpb.KeyValue, left int64) error {
 			defer between()
 			return visit(kvs, left)
 		})
 	}
 	return struct {
 		*metaetcd.Client
-		services.Scanner
+		metaservice.Scanner
 	}{cli, paused}
 }
 
