@@ -7,6 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -83,6 +84,8 @@ func (w *Writer) Send(ctx context.Context, req *pb.TxnRequest, record []byte) (*
 
 func (w *Writer) send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	req.Compare = slices.Concat(w.Compares, []*pb.Compare{request.ModIs([]byte(w.Guard), w.revision)}, req.Compare)
+	awaitPadding := w.pad(ctx, proto.Size(req))
+	defer awaitPadding()
 	resp, err := w.KV.Txn(ctx, req)
 	if err == nil && !resp.Succeeded {
 		return resp, ErrRejected
