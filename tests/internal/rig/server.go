@@ -3,6 +3,7 @@
 package rig
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ type ServerConfig struct {
 	Name      string
 	Dir       string // the server's own data directory
 	MaxTxnOps uint   `json:",omitempty"` // --max-txn-ops; 0: etcd's default
+	// Listen is the host:port for clients; empty: a free port of 127.0.0.1.
+	Listen string `json:",omitempty"`
 	// Cgroup is the directory of an optional control group that the server
 	// joins before it uses the disk. It requires a separate process.
 	Cgroup string `json:",omitempty"`
@@ -53,7 +56,7 @@ func Embed(cfg ServerConfig) (*Server, error) {
 	ec := embed.NewConfig()
 	ec.Name = cfg.Name
 	ec.Dir = cfg.Dir
-	ec.ListenClientUrls = []url.URL{loopback}
+	ec.ListenClientUrls = []url.URL{{Scheme: "http", Host: cmp.Or(cfg.Listen, loopback.Host)}}
 	ec.AdvertiseClientUrls = []url.URL{loopback}
 	ec.ListenPeerUrls = []url.URL{loopback}
 	ec.AdvertisePeerUrls = []url.URL{loopback}

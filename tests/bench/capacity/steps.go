@@ -1,0 +1,234 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// step is the unit that a later run repeats if it was interrupted.
+type step struct {
+	name  string
+	needs string // an earlier step
+	run   func(*site, context.Context) error
+}
+
+var (
+	steps = []step{
+		{"load", "", (*site).load},
+		{"list", "load", (*site).list},
+		{"backup", "list", (*site).backUp},
+		{"add", "list", (*site).add},
+		{"replace", "backup", (*site).replace},
+		{"check", "list", (*site).check},
+		{"restore", "backup", (*site).restore},
+		{"save", "list", (*site).save},
+		{"etcdutl", "save", (*site).restoreWithEtcdutl},
+		{"import", "save", (*site).importFile},
+	}
+	// smallSteps run only with a tenth of the keys.
+	smallSteps = []step{
+		{"throttled", "save", (*site).importThrottled},
+		{"plain", "", (*site).loadPlain},
+	}
+)
+
+const (
+	addedMember    = "member-added"
+	replacedMember = "member-2"
+)
+
+// usualRules give leases and events a member each, and spread pods by namespace.
+// All other keys are spread one by one.
+var usualRules = []metaetcd.Rule{
+	{Prefix: leases, Members: []string{"member-0"}},
+	{Prefix: events, Members: []string{"member-1"}},
+	{Prefix: pods, Segments: 4},
+}
+
+// inUse measures an operation beside the writer and the compactions.
+func (s *site) inUse(ctx context.Context, name string, operation func(context.Context, *client, *result) error) error {
+	return s.withClient(ctx, func(c *client) error {
+		return s.measured(ctx, name, func(ctx context.Context, r *result) error {
+			return s.underLoad(ctx, c, r, "", func(ctx context.Context) error { return operation(ctx, c, r) })
+		})
+	})
+}
+
+func (s *site) load(ctx context.Context) error {
+	if err := s.startEmpty(s.members, usualRules, nil); err != nil {
+		return err
+	}
+	return s.inUse(ctx, "load", func(ctx context.Context, c *client, _ *result) error { return s.Data.fill(ctx, c.Side) })
+}
+
+// loadPlain shows what the same puts cost one etcd.
+func (s *site) loadPlain(ctx context.Context) error {
+	if err := s.destroyAll(); err != nil {
+		return err
+	}
+	s.plan("plain", anyPort, "")
+	err := s.withClient(ctx, func(c *client) error {
+		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error { return s.Data.fill(ctx, c.Side) })
+	})
+	if err != nil {
+		return err
+	}
+	return s.destroyAll()
+}
+
+func (s *site) list(ctx context.Context) error {
+	return s.inUse(ctx, "list", func(ctx context.Context, c *client, _ *result) (err error) {
+		if s.Objects, err = s.Data.digest(ctx, c); err != nil {
+			return err
+		}
+		if s.Objects.Keys != int64(s.Data) || s.Objects.Bytes != s.Bytes {
+			return fmt.Errorf("listed %+v, but loaded %d keys of %d bytes", s.Objects, s.Data, s.Bytes)
+		}
+		return nil
+	})
+}
+
+// compare fails unless the objects are as they were first listed.
+func (s *site) compare(ctx context.Context) error {
+	return s.withClient(ctx, func(c *client) error {
+		got, err := s.Data.digest(ctx, c)
+		if err != nil {
+			return err
+		}
+		if got != s.Objects {
+			return fmt.Errorf("the objects were %+v, and are %+v", s.Objects, got)
+		}
+		fmt.Printf("the hash of %d objects is still %08x\n", got.Keys, got.Hash)
+		return nil
+	})
+}
+
+// backUp runs a continuous backup until it has its first snapshot. The writer
+// stops first, so the backup must have its last put.
+func (s *site) backUp(ctx context.Context) error {
+	if err := os.RemoveAll(s.path("backup")); err != nil {
+		return err
+	}
+	return s.withClient(ctx, func(c *client) error {
+		err := s.measured(ctx, "backup", func(ctx context.Context, r *result) error {
+			g, ctx := errgroup.WithContext(ctx)
+			stop := make(chan struct{})
+			g.Go(func() error { return s.command(ctx, r, stop, "backup", "run", "--to", s.path("backup")) })
+			g.Go(func() error {
+				defer close(stop)
+				return s.underLoad(ctx, c, r, "", s.awaitSnapshot)
+			})
+			return g.Wait()
+		})
+		if err != nil {
+			return err
+		}
+		s.Nodes = digest{}
+		return s.Nodes.list(ctx, c, nodes)
+	})
+}
+
+func (s *site) awaitSnapshot(ctx context.Context) error {
+	for {
+		if found, err := filepath.Glob(s.path("backup/*/*.snapshot")); err != nil || len(found) > 0 {
+			return err
+		}
+		if err := syncutil.Pause(ctx, commandInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// add adds a member, and meanwhile keeps reading the first page of a resource.
+func (s *site) add(ctx context.Context) error {
+	const pageInterval = 2 * time.Second
+	if _, begun := s.Etcds[addedMember]; !begun {
+		s.plan(addedMember, anyPort, "")
+	}
+	return s.inUse(ctx, "add", func(ctx context.Context, c *client, r *result) error {
+		usual, err := c.pageBytes(ctx)
+		if err != nil {
+			return err
+		}
+		readPage := func(ctx context.Context) error {
+			now, err := c.pageBytes(ctx)
+			r.PageCost = max(r.PageCost, now/usual)
+			return err
+		}
+		return beside(ctx, pageInterval, readPage, func(ctx context.Context) error {
+			return s.command(ctx, r, nil, "member", "add", addedMember+"=http://"+s.Etcds[addedMember].Listen)
+		})
+	})
+}
+
+// pageBytes returns how much the members send for one page of a list.
+func (c *client) pageBytes(ctx context.Context) (float64, error) {
+	before := c.received.Load()
+	_, err := c.Get(ctx, configMaps, clientv3.WithPrefix(), clientv3.WithLimit(pageKeys))
+	return float64(c.received.Load() - before), err
+}
+
+// replace destroys a member, and loads its keys from the backup.
+func (s *site) replace(ctx context.Context) error {
+	args := []string{"member", "replace", replacedMember, "--yes", "--from", s.path("backup")}
+	if s.Replacing { // No client can open the meta cluster before it is whole again.
+		if err := s.loseMember(); err != nil {
+			return err
+		}
+		if err := s.command(ctx, &result{}, nil, args...); err != nil {
+			return err
+		}
+	}
+	return s.withClient(ctx, func(c *client) error {
+		size := s.Data.bytes(func(key string) bool { return c.Meta.MembersOf(key)[0] == replacedMember })
+		if err := s.loseMember(); err != nil {
+			return err
+		}
+		return s.measured(ctx, "replace", func(ctx context.Context, r *result) error {
+			r.MemberBytes = size
+			return s.underLoad(ctx, c, r, replacedMember, func(ctx context.Context) error { return s.command(ctx, r, nil, args...) })
+		})
+	})
+}
+
+// loseMember puts an empty etcd at the address of replacedMember.
+func (s *site) loseMember() error {
+	address := s.Etcds[replacedMember].Listen
+	if err := s.destroy(replacedMember); err != nil {
+		return err
+	}
+	s.Replacing = true
+	s.plan(replacedMember, address, "")
+	return s.start()
+}
+
+func (s *site) check(ctx context.Context) error {
+	err := s.inUse(ctx, "check", func(ctx context.Context, _ *client, r *result) error { return s.command(ctx, r, nil, "check") })
+	if err != nil {
+		return err
+	}
+	return s.compare(ctx)
+}
+
+// save saves a snapshot. Its temporary space includes the file.
+func (s *site) save(ctx context.Context) error {
+	file := s.path("temp/" + snapshotFile)
+	err := s.inUse(ctx, "save", func(ctx context.Context, _ *client, r *result) error {
+		return s.command(ctx, r, nil, "snapshot", "save", file)
+	})
+	if err != nil {
+		return err
+	}
+	return os.Rename(file, s.path(snapshotFile))
+}
