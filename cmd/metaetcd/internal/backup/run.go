@@ -24,7 +24,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config configures a run. All fields but HeadInterval and TempDir are required.
+// Config configures a run. All fields but HeadInterval, SnapshotInterval and
+// TempDir are required.
 type Config struct {
 	// Open opens the meta cluster. The run closes each client that it gets.
 	Open  func(ctx context.Context) (*metaetcd.Client, error)
@@ -32,7 +33,7 @@ type Config struct {
 
 	Interval         time.Duration // between segments
 	HeadInterval     time.Duration // between heads, at the least
-	SnapshotInterval time.Duration
+	SnapshotInterval time.Duration // 0 means by how much has changed
 	Keep             time.Duration // how far back every moment stays restorable
 	Timeout          time.Duration // for a request to the meta cluster, and for stopping
 

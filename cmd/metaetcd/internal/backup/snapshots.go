@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -46,7 +47,7 @@ func (r *recorder) maintain(ctx context.Context) {
 	}
 }
 
-// snapshotIfDue returns when the next snapshot is due.
+// snapshotIfDue returns when the next snapshot is due, as far as it can tell now.
 func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
 	tip := r.durable.Load()
 	listing, cancel := context.WithTimeout(ctx, listTimeout)
@@ -58,18 +59,21 @@ func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
 	base := c.snapshotBefore(tip, r.clock.now())
 	r.base.Store(base)
 	var taken time.Time
+	var lifetime time.Duration
 	if base != nil {
 		taken = r.clock.monotonic(base.time)
+		lifetime = r.snapshotLifetime(c, base, tip)
 	}
-	if time.Since(taken) >= r.SnapshotInterval {
+	if time.Since(taken) >= lifetime {
 		if base, err = r.takeSnapshot(ctx, r.durable.Load()); err != nil {
 			return time.Time{}, err
 		}
 		r.base.Store(base)
 		taken = time.Now()
+		lifetime = cmp.Or(r.SnapshotInterval, minSnapshotAge)
 	}
 	r.metrics.snapshot(taken)
-	return taken.Add(r.SnapshotInterval), nil
+	return taken.Add(lifetime), nil
 }
 
 // snapshotBefore returns the newest snapshot from which intact segments lead to

@@ -47,8 +47,8 @@ func runCommand() *cobra.Command {
 		Short: "Record every write until stopped",
 		Long: `Save a snapshot, and then every write with its time, the leases and the users, until stopped.
 
-The run continues where an earlier one has ended. It takes a new snapshot on a schedule, and when a compaction or a replaced member has
-broken its watch. It outlasts outages of the clusters and of the target. Several runs may write to one directory.
+The run continues where an earlier one has ended. It takes a new snapshot when enough has changed, and when a compaction or a replaced
+member has broken its watch. It outlasts outages of the clusters and of the target. Several runs may write to one directory.
 
 For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
 AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
@@ -60,7 +60,9 @@ AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side
 	f := &runFlags{clusters: connect.AddFlags(fs), log: cli.AddLogFlags(fs, zapcore.InfoLevel, "json")}
 	fs.StringVar(&f.to, "to", "", "`directory` of the backup, or s3://BUCKET/PREFIX")
 	fs.DurationVar(&f.cfg.Interval, "interval", 2*time.Second, "how often new writes are saved")
-	fs.DurationVar(&f.cfg.SnapshotInterval, "snapshot-interval", time.Hour, "how often a snapshot is saved")
+	fs.DurationVar(&f.cfg.SnapshotInterval, "snapshot-interval", 0,
+		"fixed time between snapshots (default: once the writes since the last are as large as it, "+
+			"at most hourly, and at least once per --keep)")
 	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "retention: how far back a point-in-time restore can reach")
 	fs.StringVar(&f.cfg.TempDir, "temp-dir", "",
 		"`directory` for temporary files, which take up to twice the size of the data (default: the system's)")
@@ -75,7 +77,7 @@ func (f *runFlags) check() error {
 		return cli.Usagef("name the directory of the backup with --to")
 	case f.cfg.Interval < minInterval:
 		return cli.Usagef("--interval must be at least %s", minInterval)
-	case f.cfg.SnapshotInterval < f.cfg.Interval:
+	case f.cfg.SnapshotInterval != 0 && f.cfg.SnapshotInterval < f.cfg.Interval:
 		return cli.Usagef("--snapshot-interval must not be shorter than --interval")
 	case f.cfg.Keep <= 0:
 		return cli.Usagef("--keep must be more than 0")
