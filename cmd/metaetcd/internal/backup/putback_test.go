@@ -83,7 +83,7 @@ func TestPutBack(t *testing.T) {
 	accident := s.put(cli, "/a/newer", "new")
 
 	chosen := Selection{Prefixes: []string{"/a/", "/b/"}}
-	from, err := catalogOf(t, s.target).RestoreKeys(ctx, Point{Revision: good}, chosen, t.TempDir(), io.Discard)
+	from, err := catalogOf(t, s.target).RestoreKeys(ctx, Point{Revision: good}, chosen.Chooses, t.TempDir(), io.Discard)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, from.Close()) }()
 	putBack := func(opts PutBackOptions) string {

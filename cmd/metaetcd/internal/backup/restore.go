@@ -2,53 +2,45 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
 // Restore opens a state of the backup, after it has verified every file
-// that leads there. Temporary files in tempDir take twice the size of the state,
-// plus the writes since its snapshot. It tells out which state it has opened.
+// that leads there. Temporary files in tempDir take the size of the state. It
+// tells out which state it has opened.
 func (c *Catalog) Restore(ctx context.Context, p Point, tempDir string, out io.Writer) (*snapshot.Restored, error) {
-	return c.RestoreKeys(ctx, p, Selection{}, tempDir, out)
+	return c.RestoreKeys(ctx, p, nil, tempDir, out)
 }
 
 // RestoreKeys is like Restore, but the result has only some keys.
 func (c *Catalog) RestoreKeys(
-	ctx context.Context, p Point, keys Selection, tempDir string, out io.Writer,
+	ctx context.Context, p Point, keys snapshot.Filter, tempDir string, out io.Writer,
 ) (*snapshot.Restored, error) {
 	for { // after a flaw, another snapshot or another run's segments may lead there
 		st, err := c.find(ctx, p)
 		if err != nil {
 			return nil, err
 		}
-		r := &replay{
-			state:   st,
-			store:   c.store,
-			until:   p.Time,
-			keys:    keys,
-			changes: snapshot.NewChanges(tempDir),
-			leases:  map[int64]restoredLease{},
-			awaited: map[int64]bool{},
-		}
-		failed, err := r.read(ctx)
+		progress := cli.NewByteProgress(out, "read, in two passes", 2*st.size())
+		r := &replay{state: st, store: countedStore{c.store, progress}, until: p.Time, keys: keys}
+		restored, failed, err := r.open(ctx, tempDir)
+		progress.Done()
 		if isFlaw(err) {
-			r.changes.Close()
 			st.span.chain.flaws[failed] = err
 			continue
 		}
-		var restored *snapshot.Restored
-		if err == nil {
-			restored, err = r.open(ctx, st.span.chain.metaCluster, tempDir)
-		}
-		r.changes.Close()
 		if err != nil {
 			return nil, err
 		}
@@ -62,15 +54,38 @@ func (c *Catalog) RestoreKeys(
 	}
 }
 
+// countedStore reports what is read from a store.
+type countedStore struct {
+	store.Store
+	progress *cli.LateProgress
+}
+
+// Open implements store.Store.
+func (s countedStore) Open(ctx context.Context, name string) (io.ReadCloser, error) {
+	stored, err := s.Store.Open(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.TeeReader(stored, s.progress), stored}, nil
+}
+
 // replay applies the files of a state.
 type replay struct {
 	*state
 	store store.Store
 	until time.Time // the point, if it is a time
-	keys  Selection
+	keys  snapshot.Filter
+	pass
+}
+
+// pass is one reading of the files.
+type pass struct {
+	visit func(kv *mvccpb.KeyValue, deleted bool) error
 
 	at         position // of the keys so far
-	changes    *snapshot.Changes
 	leases     map[int64]restoredLease
 	awaited    map[int64]bool // leases of keys, which the run had yet to ask about
 	guessed    int            // leases that got unknownTTL
@@ -184,15 +199,15 @@ func (r *replay) apply(ctx context.Context, f *file, whole bool, usersBy time.Ti
 
 func (r *replay) change(rec record) error {
 	switch {
-	case !r.keys.has(rec.pair.Key):
+	case !r.keys.Has(r.span.chain.metaCluster, rec.pair.Key):
 		return nil
 	case rec.kind == recordDelete:
-		return r.changes.Delete(rec.pair.Key)
+		return r.visit(rec.pair, true)
 	}
 	if l, known := r.leases[rec.pair.Lease]; rec.pair.Lease != 0 && (!known || l.ended) {
 		r.awaited[rec.pair.Lease] = true
 	}
-	return r.changes.Put(rec.pair)
+	return r.visit(rec.pair, false)
 }
 
 // noteAnswer stops awaiting the leases whose TTL or end a record gives.
@@ -254,26 +269,31 @@ func (r *replay) endLeasesExcept(ids []int64) {
 	}
 }
 
-// open returns the state. Every lease that a key is attached to is in it.
-func (r *replay) open(ctx context.Context, metaCluster uint64, tempDir string) (*snapshot.Restored, error) {
-	users := &authstate.State{}
+// open returns the state. Every lease that a key is attached to is in it. With a
+// flaw, it returns the file that has it.
+func (r *replay) open(ctx context.Context, tempDir string) (restored *snapshot.Restored, failed *file, err error) {
+	history := func(visit func(*mvccpb.KeyValue, bool) error) (err error) {
+		r.pass = pass{visit: visit, leases: map[int64]restoredLease{}, awaited: map[int64]bool{}}
+		failed, err = r.read(ctx)
+		return err
+	}
+	if restored, err = snapshot.Assemble(ctx, history, r.revision, tempDir, r.liveLeases); err != nil {
+		return nil, failed, err
+	}
+	restored.MetaCluster = r.span.chain.metaCluster
+	restored.Sum = fmt.Sprintf("%x-%d", restored.MetaCluster, r.revision)
 	if r.users != nil {
-		var err error
-		if users, err = authstate.Decode(r.users); err != nil {
-			return nil, err
+		users, err := authstate.Decode(r.users)
+		if err != nil {
+			return nil, nil, errors.Join(err, restored.Close())
 		}
 		users.TokenKey = nil
+		restored.Auth = *users
 	}
-	restored, err := snapshot.Assemble(r.changes.Pairs(ctx), r.revision, tempDir, r.liveLeases)
-	if err != nil {
-		return nil, err
-	}
-	restored.MetaCluster, restored.Auth = metaCluster, *users
-	restored.Sum = fmt.Sprintf("%x-%d", metaCluster, r.revision)
-	return restored, nil
+	return restored, nil, nil
 }
 
-func (r *replay) liveLeases(attached map[int64]bool) (live []snapshot.Lease) {
+func (r *replay) liveLeases(attached map[int64]int) (live []snapshot.Lease) {
 	for id := range attached {
 		if _, known := r.leases[id]; !known {
 			r.leases[id] = restoredLease{ttl: unknownTTL}
@@ -281,7 +301,7 @@ func (r *replay) liveLeases(attached map[int64]bool) (live []snapshot.Lease) {
 		}
 	}
 	for id, l := range r.leases {
-		if !l.ended || attached[id] {
+		if !l.ended || attached[id] > 0 {
 			live = append(live, snapshot.Lease{ID: id, TTL: l.ttl, Remaining: l.ttl})
 		}
 	}

@@ -24,6 +24,9 @@ func (s Selection) has(key []byte) bool {
 		slices.ContainsFunc(s.Prefixes, func(prefix string) bool { return strings.HasPrefix(text, prefix) })
 }
 
+// Chooses is a snapshot.Filter.
+func (s Selection) Chooses(_ uint64, key []byte) bool { return s.has(key) }
+
 // filter passes on the chosen pairs, and any error.
 func (s Selection) filter(pairs iter.Seq2[*mvccpb.KeyValue, error]) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {

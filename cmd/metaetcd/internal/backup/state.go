@@ -24,6 +24,15 @@ type state struct {
 
 func (st *state) inGap() bool { return st.gap != Gap{} }
 
+// size returns the bytes of the files that apply whole.
+func (st *state) size() int64 {
+	size := st.base.size
+	for i := st.base.next; i < st.end; i++ {
+		size += st.span.segments[i].size
+	}
+	return size
+}
+
 // find returns the state of a point. It notes the flaws of the files that it reads.
 func (c *Catalog) find(ctx context.Context, p Point) (*state, error) {
 	if !p.Time.IsZero() {

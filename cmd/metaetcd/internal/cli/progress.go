@@ -33,7 +33,11 @@ const (
 // NewProgress starts reporting until Done is called. what names the units, and
 // total is their number, or 0 if unknown.
 func NewProgress(out io.Writer, what string, total int64) *Progress {
-	p := &Progress{out: out, what: what, began: time.Now(), quit: make(chan struct{}), ended: make(chan struct{})}
+	return newProgressSince(time.Now(), out, what, total)
+}
+
+func newProgressSince(began time.Time, out io.Writer, what string, total int64) *Progress {
+	p := &Progress{out: out, what: what, began: began, quit: make(chan struct{}), ended: make(chan struct{})}
 	if isTerminal(out) {
 		p.bar = pb.New64(0).SetTemplate(counter).SetWriter(out).Set("what", what)
 		p.SetTotal(total)

@@ -75,7 +75,8 @@ type job struct {
 	filling  *topology.Import
 	target   *target
 	progress *cli.Progress
-	cutting  bool // the user has asked to cut over
+	keys     int64 // about how many the sources have
+	cutting  bool  // the user has asked to cut over
 
 	authEnabled bool // the meta cluster is to begin with authentication enabled
 }
@@ -117,7 +118,7 @@ func runJob(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if !j.filling.Done && j.filling.Sealed == 0 {
-		loads, err := j.target.checkSizes(ctx, j.sources.pairs(ctx, nil), j.Timeout)
+		loads, err := j.target.checkSizes(ctx, reported(j.sources.pairs(ctx, nil), j.Out, "keys measured", j.keys), j.Timeout)
 		j.describeLoads(loads)
 		if err != nil {
 			return err

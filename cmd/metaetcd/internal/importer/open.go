@@ -31,7 +31,7 @@ func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	fs.BoolVar(&f.SkipHashCheck, "skip-hash-check", false,
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.tempDir, "temp-dir", "",
-		"`directory` for temporary files, which are as large as the source (default: the system's)")
+		"`directory` for temporary files, which are as large as the keys to load (default: the system's)")
 	f.moment = backup.AddPointFlags(fs)
 	return f
 }
@@ -88,13 +88,13 @@ type Backup struct {
 	io.Closer
 }
 
-// Open verifies and opens a snapshot, or one state of a continuous backup. It
-// prints warnings to out. Call Check first.
-func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Backup, error) {
+// Open verifies and opens a snapshot, or one state of a continuous backup, with
+// the chosen keys. It prints progress and warnings to out. Call Check first.
+func (f *BackupFlags) Open(ctx context.Context, path string, keys snapshot.Filter, out io.Writer) (*Backup, error) {
 	if isContinuous(path) {
-		return f.openContinuous(ctx, path, out)
+		return f.openContinuous(ctx, path, keys, out)
 	}
-	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.SkipHashCheck})
+	r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.tempDir, SkipHashCheck: f.SkipHashCheck, Keys: keys, Out: out})
 	if err != nil {
 		return nil, err
 	}
@@ -102,12 +102,12 @@ func (f *BackupFlags) Open(ctx context.Context, path string, out io.Writer) (*Ba
 	return &Backup{Source: r, Name: "snapshot " + r.Sum, MetaCluster: r.MetaCluster, Closer: r}, nil
 }
 
-func (f *BackupFlags) openContinuous(ctx context.Context, location string, out io.Writer) (*Backup, error) {
+func (f *BackupFlags) openContinuous(ctx context.Context, location string, keys snapshot.Filter, out io.Writer) (*Backup, error) {
 	c, err := backup.Open(ctx, location)
 	if err != nil {
 		return nil, err
 	}
-	r, err := c.Restore(ctx, f.point, f.tempDir, out)
+	r, err := c.RestoreKeys(ctx, f.point, keys, f.tempDir, out)
 	if err != nil {
 		return nil, err
 	}

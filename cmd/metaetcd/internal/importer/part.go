@@ -32,9 +32,9 @@ type Part struct {
 
 // Part selects the keys that ring gives to the members that clients has, by
 // name. It checks the etcds' quotas and that they accept the largest pairs, each
-// within timeout, and writes nothing.
+// within timeout, and writes nothing. Progress goes to out.
 func (b *Backup) Part(
-	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, timeout time.Duration,
+	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, timeout time.Duration, out io.Writer,
 ) (*Part, error) {
 	// A meta cluster has no such keys, so its backup has none.
 	reserved, err := b.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithCountOnly())
@@ -50,7 +50,7 @@ func (b *Backup) Part(
 		backup:   b,
 		target:   newTarget(claim, ring, clients),
 	}
-	loads, err := p.target.checkSizes(ctx, p.pairs(ctx), timeout)
+	loads, err := p.target.checkSizes(ctx, reported(p.pairs(ctx), out, "keys measured", 0), timeout)
 	for _, l := range loads {
 		p.Keys[l.name] = l.keys
 	}
@@ -89,7 +89,7 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err = p.target.compare(ctx, p.pairs(ctx)); errors.Is(err, errDiffers) {
+	if err = p.target.compare(ctx, reported(p.pairs(ctx), out, "keys compared", total)); errors.Is(err, errDiffers) {
 		err = fmt.Errorf("%w: something else writes to the new etcd", err)
 	}
 	if err != nil {

@@ -188,6 +188,15 @@ func (all *sources) pairs(ctx context.Context, at position) iter.Seq2[*mvccpb.Ke
 	}
 }
 
+// inAnyOrder is pairs, but shuffles those of a single backup. In key order, rules
+// that give each prefix a member would keep only one member's disk busy at a time.
+func (all *sources) inAnyOrder(ctx context.Context, at position) iter.Seq2[*mvccpb.KeyValue, error] {
+	if backup, ok := all.list[0].Source.(*snapshot.Restored); ok && len(all.list) == 1 {
+		return backup.Shuffled(ctx) // A single source supplies all its keys, and keeps its lease IDs.
+	}
+	return all.pairs(ctx, at)
+}
+
 // position returns the sources' current revisions.
 func (all *sources) position(ctx context.Context) (at position, err error) {
 	at = make(position, len(all.list))

@@ -43,6 +43,7 @@ func (j *job) surveySource(ctx context.Context, i int, s *source) error {
 	for _, l := range leases.Leases {
 		j.sources.leases.of(i, int64(l.ID))
 	}
+	j.keys += count.Count
 	label := "source"
 	if i > 0 {
 		label += " of " + quoted(s.Prefixes)

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
@@ -76,10 +78,10 @@ func (j *job) copy(ctx context.Context, at position) error {
 		return err
 	}
 	j.progress = cli.NewProgress(j.Out, "keys copied", count)
-	pairs := counted(j.sources.pairs(ctx, at), j.progress)
-	changes := creations(pairs)
+	j.keys = count
+	changes := creations(counted(j.sources.inAnyOrder(ctx, at), j.progress))
 	if j.filling.Begun {
-		changes = j.target.differences(ctx, pairs)
+		changes = j.target.differences(ctx, counted(j.sources.pairs(ctx, at), j.progress))
 	}
 	err = j.target.apply(ctx, changes)
 	j.progress.Done()
@@ -95,7 +97,7 @@ func (j *job) copy(ctx context.Context, at position) error {
 
 // compare returns errDiffers unless the members match the sources at a position.
 func (j *job) compare(ctx context.Context, at position) error {
-	err := j.target.compare(ctx, j.sources.pairs(ctx, at))
+	err := j.target.compare(ctx, reported(j.sources.pairs(ctx, at), j.Out, "keys compared", j.keys))
 	if errors.Is(err, errDiffers) {
 		return fmt.Errorf("%w at %v", err, at)
 	}
@@ -103,4 +105,18 @@ func (j *job) compare(ctx context.Context, at position) error {
 		j.printf("verified: both sides have the same keys at %v", at)
 	}
 	return err
+}
+
+// reported shows the progress of a pass over pairs, if that takes long.
+func reported(pairs sortedPairs, out io.Writer, what string, total int64) sortedPairs {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		progress := cli.NewLateProgress(out, what, total)
+		defer progress.Done()
+		for kv, err := range pairs {
+			if !yield(kv, err) {
+				return
+			}
+			progress.Add(1)
+		}
+	}
 }

@@ -73,6 +73,9 @@ type change struct {
 const (
 	batchOps   = 120 // etcd's default for --max-txn-ops is 128
 	batchBytes = 1 << 20
+	// queuedBatches, for all members together, keeps the others busy while one
+	// member gets a run of keys.
+	queuedBatches = 24
 )
 
 // cost returns the space that c takes in a batch.
@@ -96,7 +99,7 @@ func (t *target) apply(ctx context.Context, changes iter.Seq2[change, error]) er
 	g, gctx := errgroup.WithContext(ctx)
 	queues, pending := make([]chan batch, len(t.members)), make([]batch, len(t.members))
 	for i := range queues {
-		queues[i] = make(chan batch, 1)
+		queues[i] = make(chan batch, max(queuedBatches/len(queues), 1))
 		g.Go(func() error {
 			for b := range queues[i] {
 				if err := t.write(gctx, i, b.changes); err != nil {

@@ -1,13 +1,15 @@
 package snapshot
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
 
+	bolt "go.etcd.io/bbolt"
+	"go.etcd.io/etcd/api/v3/authpb"
 	"go.etcd.io/etcd/server/v3/storage/backend"
 	"go.etcd.io/etcd/server/v3/storage/schema"
-	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
@@ -72,16 +74,17 @@ func putByName[M named](w *writer, bucket backend.Bucket, all []M) error {
 	return nil
 }
 
-// readAuth returns the users and roles of a database. It panics if they are
-// damaged.
-func readAuth(lg *zap.Logger, be backend.Backend) authstate.State {
-	tx := schema.NewAuthBackend(lg, be).BatchTx()
-	tx.Lock()
-	defer tx.Unlock()
-	return authstate.State{
-		Enabled:  tx.UnsafeReadAuthEnabled(),
-		Revision: tx.UnsafeReadAuthRevision(),
-		Users:    tx.UnsafeGetAllUsers(),
-		Roles:    tx.UnsafeGetAllRoles(),
+// readAuth returns the users and roles of a database.
+func readAuth(tx *bolt.Tx) (s authstate.State, err error) {
+	if b := tx.Bucket(schema.Auth.Name()); b != nil {
+		s.Enabled = bytes.Equal(b.Get(schema.AuthEnabledKeyName), []byte{1})
+		if revision := b.Get(schema.AuthRevisionKeyName); revision != nil {
+			s.Revision = binary.BigEndian.Uint64(revision)
+		}
 	}
+	if s.Users, err = decodeBucket[authpb.User](tx, schema.AuthUsers, inValue); err != nil {
+		return s, err
+	}
+	s.Roles, err = decodeBucket[authpb.Role](tx, schema.AuthRoles, inValue)
+	return s, err
 }

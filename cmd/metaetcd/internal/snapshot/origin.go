@@ -1,10 +1,9 @@
 package snapshot
 
 import (
-	"bytes"
 	"encoding/binary"
 
-	"go.etcd.io/etcd/server/v3/storage/backend"
+	bolt "go.etcd.io/bbolt"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 )
 
@@ -24,14 +23,10 @@ func (w *writer) origin(metaCluster uint64, revision int64) error {
 
 // readOrigin returns the ID of the meta cluster whose state at revision the
 // database holds, or 0 if it records none.
-func readOrigin(be backend.Backend, revision int64) uint64 {
-	tx := be.ReadTx()
-	tx.RLock()
-	defer tx.RUnlock()
-	_, values := tx.UnsafeRange(schema.Meta, []byte(originKey), nil, 0)
-	if len(values) != 1 || len(values[0]) != 16 ||
-		!bytes.Equal(values[0][8:], binary.BigEndian.AppendUint64(nil, uint64(revision))) {
+func readOrigin(tx *bolt.Tx, revision int64) uint64 {
+	value := tx.Bucket(schema.Meta.Name()).Get([]byte(originKey))
+	if len(value) != 16 || binary.BigEndian.Uint64(value[8:]) != uint64(revision) {
 		return 0
 	}
-	return binary.BigEndian.Uint64(values[0])
+	return binary.BigEndian.Uint64(value)
 }

@@ -186,7 +186,7 @@ func announcedSize(head []byte) (size uint64) {
 // file can unpack to any size.
 func (c unpacked) bounded(temp *os.File) (io.Writer, error) {
 	if !c.packed {
-		return temp, nil
+		return temp, space.Require(filepath.Dir(temp.Name()), c.size)
 	}
 	head, _ := c.Peek(headBytes) // a later read repeats an error
 	size, room := announcedSize(head), space.OnDisk(temp)/10*9

@@ -141,6 +141,16 @@ func TestRestoreTakesWhatEtcdutlTakes(t *testing.T) {
 		file := restoreWithEtcdutl(t, etcdutl.RestoreConfig{SnapshotPath: fileOf(t, withChecksum(plain)), RevisionBump: 1000, MarkCompacted: true})
 		requireKeys(t, restore(t, file, true), 1103)
 	})
+	t.Run("some keys", func(t *testing.T) {
+		chosen := func(_ uint64, key []byte) bool { return bytes.HasPrefix(key, []byte("/10")) } // "/100" is deleted
+		r, err := snapshot.Restore(t.Context(), fileOf(t, withChecksum(plain)), snapshot.RestoreOptions{TempDir: t.TempDir(), Keys: chosen})
+		require.NoError(t, err)
+		defer func() { require.NoError(t, r.Close()) }()
+		got, err := r.Get(t.Context(), "\x00", clientv3.WithFromKey())
+		require.NoError(t, err)
+		require.Len(t, got.Kvs, 1)
+		require.EqualValues(t, 103, got.Header.Revision)
+	})
 	t.Run("checkpointed lease", func(t *testing.T) {
 		db := database(t, withLeases(&leasepb.Lease{ID: 7, TTL: 86_400, RemainingTTL: 600}, &leasepb.Lease{ID: -8, TTL: 5}))
 		requireLeases(t, restore(t, fileOf(t, db), true), snapshot.Lease{ID: -8, TTL: 5, Remaining: 5}, snapshot.Lease{ID: 7, TTL: 86_400, Remaining: 600})

@@ -48,7 +48,7 @@ func ReadSizes(ctx context.Context, path string, opts RestoreOptions, visit func
 		r := sized{order: read, bytes: uint32(len(kv.Key) + len(kv.Value)), deleted: mvcc.IsTombstone(revision)}
 		return s.sorter.add(kv.Key, r.encode())
 	}
-	err := withDatabase(ctx, path, opts, func(database string) error {
+	err := withDatabase(ctx, path, opts, func(database string, _ []byte) error {
 		return viewDatabase(database, path, func(tx *bolt.Tx) error {
 			if err := verifyBuckets(ctx, tx, path, add); err != nil {
 				return err

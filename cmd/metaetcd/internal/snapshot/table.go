@@ -3,44 +3,22 @@ package snapshot
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
-	"errors"
 	"io"
 	"iter"
 	"os"
+	"slices"
 	"sort"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/protodelim"
-)
 
-// Assemble returns a Restored with some pairs, which must be in key order, at a
-// revision. leases gets the IDs that keys are attached to, and returns all
-// leases. The pairs are kept in a file in dir. Unlike etcd's store, which Restore
-// uses, that needs no entry in memory for each key.
-func Assemble(
-	pairs iter.Seq2[*mvccpb.KeyValue, error], revision int64, dir string, leases func(attached map[int64]bool) []Lease,
-) (*Restored, error) {
-	f, err := os.CreateTemp(dir, "metaetcd-restored-*")
-	if err != nil {
-		return nil, err
-	}
-	_ = os.Remove(f.Name()) // so that a killed process leaves nothing
-	t := &table{file: f, revision: revision}
-	r := &Restored{path: f.Name(), table: f, kv: clientv3.NewKVFromKVClient(t, nil), leases: map[clientv3.LeaseID]Lease{}}
-	attached, err := t.fill(pairs)
-	if err != nil {
-		return nil, errors.Join(err, r.Close())
-	}
-	for _, l := range leases(attached) {
-		r.leases[clientv3.LeaseID(l.ID)] = l
-	}
-	return r, nil
-}
+	"github.com/metaetcd/metaetcd/internal/format"
+)
 
 // table serves Range, and no other method, from a file of sorted pairs.
 type table struct {
@@ -60,25 +38,42 @@ type block struct {
 
 const blockBytes = 256 << 10
 
-func (t *table) fill(pairs iter.Seq2[*mvccpb.KeyValue, error]) (attached map[int64]bool, err error) {
-	w, attached := bufio.NewWriterSize(t.file, blockBytes), map[int64]bool{}
-	for kv, err := range pairs {
-		if err != nil {
-			return nil, err
-		}
-		if len(t.blocks) == 0 || t.end.offset-t.blocks[len(t.blocks)-1].offset >= blockBytes {
-			t.blocks = append(t.blocks, block{kv.Key, t.end.offset, t.end.index})
-		}
-		n, err := protodelim.MarshalTo(w, kv)
-		if err != nil {
-			return nil, err
-		}
-		t.end.offset, t.end.index = t.end.offset+int64(n), t.end.index+1
-		if kv.Lease != 0 {
-			attached[kv.Lease] = true
+// reserve makes room for a pair behind the others, and returns its offset.
+func (t *table) reserve(key []byte, size int64) (offset int64) {
+	offset = t.end.offset
+	if len(t.blocks) == 0 || offset-t.blocks[len(t.blocks)-1].offset >= blockBytes {
+		t.blocks = append(t.blocks, block{key, offset, t.end.index})
+	}
+	t.end.offset += size
+	t.end.index++
+	return offset
+}
+
+func readPair(in *bufio.Reader) (*mvccpb.KeyValue, error) {
+	kv := &mvccpb.KeyValue{}
+	return kv, protodelim.UnmarshalOptions{MaxSize: -1}.UnmarshalFrom(in, kv)
+}
+
+// userPairs yields the user keys of all blocks. order returns the i-th block to read.
+func (t *table) userPairs(ctx context.Context, order func(i int) int) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		bounds := append(slices.Clip(t.blocks), t.end)
+		in := bufio.NewReaderSize(nil, 8*blockBytes) // A pair that fits is decoded in place.
+		for i := range t.blocks {
+			start, end := bounds[order(i)], bounds[order(i)+1]
+			in.Reset(io.NewSectionReader(t.file, start.offset, end.offset-start.offset))
+			for range end.index - start.index {
+				kv, err := readPair(in)
+				if err := cmp.Or(err, ctx.Err()); err != nil {
+					yield(nil, err)
+					return
+				}
+				if string(kv.Key) >= format.FirstUserKey && !yield(kv, nil) {
+					return
+				}
+			}
 		}
 	}
-	return attached, w.Flush()
 }
 
 // scan calls visit with the pairs from key on, until that returns false. It
@@ -91,8 +86,8 @@ func (t *table) scan(key []byte, visit func(*mvccpb.KeyValue) bool) (before int6
 	in := bufio.NewReaderSize(io.NewSectionReader(t.file, start.offset, t.end.offset-start.offset), blockBytes)
 	before = start.index
 	for range t.end.index - start.index {
-		kv := &mvccpb.KeyValue{}
-		if err := (protodelim.UnmarshalOptions{MaxSize: -1}).UnmarshalFrom(in, kv); err != nil {
+		kv, err := readPair(in)
+		if err != nil {
 			return 0, err
 		}
 		if bytes.Compare(kv.Key, key) < 0 {

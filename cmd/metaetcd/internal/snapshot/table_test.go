@@ -17,6 +17,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
+// assemble returns the state at revision 7. A pair without a value is a delete.
+func assemble(t *testing.T, changes []*mvccpb.KeyValue) *snapshot.Restored {
+	history := func(visit func(*mvccpb.KeyValue, bool) error) error {
+		for _, kv := range changes {
+			require.NoError(t, visit(kv, kv.Value == nil))
+		}
+		return nil
+	}
+	r, err := snapshot.Assemble(t.Context(), history, 7, t.TempDir(), func(map[int64]int) []snapshot.Lease { return nil })
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, r.Close()) })
+	return r
+}
+
 // The state after some changes answers ranges as a sorted map does.
 func TestAssembledRanges(t *testing.T) {
 	randomKey := func() string {
@@ -26,21 +40,19 @@ func TestAssembledRanges(t *testing.T) {
 		}
 		return key
 	}
-	changes, model := snapshot.NewChanges(t.TempDir()), map[string]string{}
-	defer changes.Close()
+	var changes []*mvccpb.KeyValue
+	model := map[string]string{}
 	for i := range 600 {
 		key, value := randomKey(), strings.Repeat(fmt.Sprint(i), 4000) // enough for several blocks
 		if i%4 == 0 {
 			delete(model, key)
-			require.NoError(t, changes.Delete([]byte(key)))
+			changes = append(changes, &mvccpb.KeyValue{Key: []byte(key)})
 			continue
 		}
 		model[key] = value
-		require.NoError(t, changes.Put(&mvccpb.KeyValue{Key: []byte(key), Value: []byte(value)}))
+		changes = append(changes, &mvccpb.KeyValue{Key: []byte(key), Value: []byte(value)})
 	}
-	r, err := snapshot.Assemble(changes.Pairs(t.Context()), 7, t.TempDir(), func(map[int64]bool) []snapshot.Lease { return nil })
-	require.NoError(t, err)
-	defer func() { require.NoError(t, r.Close()) }()
+	r := assemble(t, changes)
 
 	for range 200 {
 		key, end, limit := randomKey(), []string{"", "\x00", randomKey()}[seed.N(t, 3)], seed.N(t, 20)
@@ -60,7 +72,7 @@ func TestAssembledRanges(t *testing.T) {
 			require.True(t, model[want[i]] == string(kv.Value), "the value of %q", kv.Key)
 		}
 	}
-	_, err = r.Get(t.Context(), "k", clientv3.WithRev(6))
+	_, err := r.Get(t.Context(), "k", clientv3.WithRev(6))
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
 }
 
@@ -82,16 +94,13 @@ func (c *crowded) Get(ctx context.Context, key string, opts ...clientv3.OpOption
 }
 
 func TestPairsOfALargeStore(t *testing.T) {
-	changes := snapshot.NewChanges(t.TempDir())
-	defer changes.Close()
+	var changes []*mvccpb.KeyValue
 	var want, got []string
 	for i := range 1000 {
 		want = append(want, fmt.Sprintf("%03d", i))
-		require.NoError(t, changes.Put(&mvccpb.KeyValue{Key: []byte(want[i])}))
+		changes = append(changes, &mvccpb.KeyValue{Key: []byte(want[i]), Value: []byte("v")})
 	}
-	r, err := snapshot.Assemble(changes.Pairs(t.Context()), 7, t.TempDir(), func(map[int64]bool) []snapshot.Lease { return nil })
-	require.NoError(t, err)
-	defer func() { require.NoError(t, r.Close()) }()
+	r := assemble(t, changes)
 
 	source := &crowded{Getter: r}
 	for kv, err := range snapshot.Pairs(t.Context(), source, 0) {

@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -17,6 +18,8 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
 // sector divides the size of every database, so the size of a file shows
@@ -26,7 +29,7 @@ const sector = 512
 // Verify checks that path is a complete snapshot, taken by etcd or metaetcd, and
 // returns what etcdutl reports of it. It unpacks a packed one to a temporary file.
 func Verify(ctx context.Context, path string) (status etcdutl.Status, err error) {
-	err = withDatabase(ctx, path, RestoreOptions{}, func(database string) error {
+	err = withDatabase(ctx, path, RestoreOptions{}, func(database string, _ []byte) error {
 		if err := verifyDatabase(ctx, database, path); err != nil {
 			return err
 		}
@@ -38,14 +41,18 @@ func Verify(ctx context.Context, path string) (status etcdutl.Status, err error)
 	return status, err
 }
 
-// withDatabase checks a snapshot's checksum, and passes the path of its database to
-// use, which must only read. That is a temporary copy if the file cannot be mapped, or
-// may be that of a running server, which locks and changes it.
-func withDatabase(ctx context.Context, path string, opts RestoreOptions, use func(database string) error) error {
+// withDatabase checks a snapshot's checksum, and passes it to use with the path of
+// the database, which is only for reading. That is a temporary copy if the file cannot
+// be mapped, or may be that of a running server, which locks and changes it.
+func withDatabase(ctx context.Context, path string, opts RestoreOptions, use func(database string, sha []byte) error) error {
 	database := path
-	err := readFile(ctx, path, func(c unpacked) error {
+	var sha []byte
+	err := readFile(ctx, path, func(c unpacked) (err error) {
+		progress := cli.NewByteProgress(opts.Out, "checksummed", c.size)
+		defer progress.Done()
+		c.Reader = bufio.NewReaderSize(io.TeeReader(c.Reader, progress), headBytes)
 		if !c.packed && c.size >= 0 && !opts.SkipHashCheck {
-			_, err := c.copyTo(io.Discard, path, false)
+			sha, err = c.copyTo(io.Discard, path, false)
 			return err
 		}
 		temp, err := os.CreateTemp(opts.TempDir, "metaetcd-verify-")
@@ -53,7 +60,7 @@ func withDatabase(ctx context.Context, path string, opts RestoreOptions, use fun
 			return err
 		}
 		database = temp.Name()
-		_, err = c.copyToFile(temp, path, opts.SkipHashCheck)
+		sha, err = c.copyToFile(temp, path, opts.SkipHashCheck)
 		return cmp.Or(err, temp.Close())
 	})
 	if database != path {
@@ -62,7 +69,7 @@ func withDatabase(ctx context.Context, path string, opts RestoreOptions, use fun
 	if err != nil {
 		return err
 	}
-	return use(database)
+	return use(database, sha)
 }
 
 // readFile passes the contents of the file at path to read. Reading them fails once

@@ -100,7 +100,7 @@ func (f *restoreFlags) findContinuous(ctx context.Context, location string, p ba
 		return nil, err
 	}
 	open := func(ctx context.Context, out io.Writer) (*snapshot.Restored, error) {
-		return c.RestoreKeys(ctx, p, f.opts.Keys, f.opts.TempDir, out)
+		return c.RestoreKeys(ctx, p, f.opts.Keys.Chooses, f.opts.TempDir, out)
 	}
 	return &source{name: p.String(), hint: "find a revision before their deletion with `metaetcd backup log`", open: open}, nil
 }
@@ -110,7 +110,11 @@ func (f *restoreFlags) findSnapshot(path string, p backup.Point) (*source, error
 		return nil, cli.Usagef("--to-revision and --to-time are for the directory of `metaetcd backup run`: a snapshot has one state")
 	}
 	open := func(ctx context.Context, out io.Writer) (*snapshot.Restored, error) {
-		r, err := snapshot.Restore(ctx, path, snapshot.RestoreOptions{TempDir: f.opts.TempDir, SkipHashCheck: f.skipHashCheck})
+		opts := snapshot.RestoreOptions{TempDir: f.opts.TempDir, SkipHashCheck: f.skipHashCheck, Out: out}
+		opts.Keys = func(metaCluster uint64, key []byte) bool { // refuseMember needs the records
+			return string(key) < format.FirstUserKey || f.opts.Keys.Chooses(metaCluster, key)
+		}
+		r, err := snapshot.Restore(ctx, path, opts)
 		if err != nil {
 			return nil, err
 		}

@@ -164,7 +164,7 @@ func (c *command) open(ctx context.Context, from *connect.Source, out io.Writer)
 		etcd, name, err := from.Dial(ctx, c.clusters.Timeout(), zap.NewNop())
 		return importer.Prefixed{Source: etcd, Name: name, Prefixes: from.Prefixes}, etcd, err
 	}
-	b, err := c.backup.Open(ctx, from.File(), out)
+	b, err := c.backup.Open(ctx, from.File(), nil, out)
 	if err != nil {
 		return importer.Prefixed{}, nil, err
 	}

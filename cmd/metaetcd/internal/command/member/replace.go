@@ -24,6 +24,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // replaceFlags are the flags of `metaetcd member replace`.
@@ -260,12 +261,20 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 	if err := r.prepare(ctx); err != nil || r.from == "" || r.protocol.Resumed {
 		return err
 	}
-	if r.source == nil {
-		if r.source, err = r.backup.Open(ctx, r.from, r.side); err != nil {
-			return err
-		}
+	if r.source != nil { // It has the keys of an earlier layout.
+		_ = r.source.Close()
+	}
+	if r.source, err = r.backup.Open(ctx, r.from, r.needs, r.side); err != nil {
+		return err
 	}
 	return r.selectKeys(ctx, r.source)
+}
+
+// needs chooses the keys of a backup that are to be loaded, or that a check reads.
+func (r *replacement) needs(metaCluster uint64, key []byte) bool {
+	comparesWithSurvivors := metaCluster == 0 && !r.skipOriginCheck
+	isRecord := string(key) < format.FirstUserKey
+	return comparesWithSurvivors || isRecord || r.protocol.Replaces(r.protocol.Ring.MemberOf(key))
 }
 
 func (r *replacement) prepare(ctx context.Context) (err error) {
@@ -298,7 +307,7 @@ func (r *replacement) selectKeys(ctx context.Context, backup *importer.Backup) (
 			loaded[name] = r.targets[name]
 		}
 	}
-	r.part, err = backup.Part(ctx, r.protocol, r.protocol.Ring, loaded, r.dialed.Timeout())
+	r.part, err = backup.Part(ctx, r.protocol, r.protocol.Ring, loaded, r.dialed.Timeout(), r.side)
 	switch {
 	case errors.Is(err, importer.ErrOwnSnapshot):
 		return fmt.Errorf("%w: if it is the member's own, restore it with `etcdutl snapshot restore`, and use --as-is", err)

@@ -1,0 +1,201 @@
+package snapshot
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"os"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+)
+
+// History passes puts and deletes to visit, oldest first, and the same ones each
+// time. visit may retain their keys.
+type History func(visit func(kv *mvccpb.KeyValue, deleted bool) error) error
+
+// Assemble returns the state that a history leaves, as that of a revision. leases
+// gets the number of keys that are attached to each ID, and returns all leases.
+//
+// It reads the history twice, so that it stores no value that was overwritten:
+//
+//  1. It sorts the keys of all writes on disk, without their values.
+//  2. The last write of each key gets its place in the table. That gives the
+//     table's size, which must be free in dir.
+//  3. It copies those writes to their places.
+func Assemble(
+	ctx context.Context, history History, revision int64, dir string, leases func(attached map[int64]int) []Lease,
+) (*Restored, error) {
+	a := &assembly{
+		table:    &table{revision: revision},
+		writes:   sorter{dir: dir, budget: sorterBudget},
+		places:   sorter{dir: dir, budget: sorterBudget},
+		attached: map[int64]int{},
+	}
+	defer a.writes.close()
+	defer a.places.close()
+	if err := a.index(history); err != nil {
+		return nil, err
+	}
+	if err := a.placeAll(ctx); err != nil {
+		return nil, err
+	}
+	if err := space.Require(dir, a.table.end.offset); err != nil {
+		return nil, fmt.Errorf("temporary space: %w", err)
+	}
+	f, err := os.CreateTemp(dir, "metaetcd-restored-*")
+	if err != nil {
+		return nil, err
+	}
+	_ = os.Remove(f.Name()) // so that a killed process leaves nothing
+	a.table.file = f
+	r := &Restored{table: a.table, kv: clientv3.NewKVFromKVClient(a.table, nil), leases: map[clientv3.LeaseID]Lease{}}
+	if err := a.fill(history); err != nil {
+		_ = r.Close()
+		return nil, err
+	}
+	for _, l := range leases(a.attached) {
+		r.leases[clientv3.LeaseID(l.ID)] = l
+	}
+	return r, nil
+}
+
+// assembly is the state of Assemble.
+type assembly struct {
+	table    *table
+	writes   sorter // all, by key
+	places   sorter // the offset of each write that counts, by sequence
+	attached map[int64]int
+}
+
+// write describes a put or a delete. Encoded writes sort by their sequence.
+type write struct {
+	sequence int64 // in the history, from 1
+	bytes    int64 // in the table; 0 for a delete
+	lease    int64
+}
+
+func (w write) encode() []byte {
+	b := make([]byte, 0, 24)
+	for _, n := range []int64{w.sequence, w.bytes, w.lease} {
+		b = binary.BigEndian.AppendUint64(b, uint64(n))
+	}
+	return b
+}
+
+func decodeWrite(b []byte) write {
+	number := func(i int) int64 { return int64(binary.BigEndian.Uint64(b[8*i:])) }
+	return write{sequence: number(0), bytes: number(1), lease: number(2)}
+}
+
+func (a *assembly) index(history History) error {
+	var sequence int64
+	return history(func(kv *mvccpb.KeyValue, deleted bool) error {
+		sequence++
+		w := write{sequence: sequence, lease: kv.Lease}
+		if !deleted {
+			w.bytes = int64(protowire.SizeBytes(proto.Size(kv)))
+		}
+		return a.writes.add(kv.Key, w.encode())
+	})
+}
+
+func (a *assembly) placeAll(ctx context.Context) error {
+	defer a.writes.close()
+	var key []byte
+	var last write // of key, so far
+	err := a.writes.each(func(nextKey, encoded []byte) (err error) {
+		switch next := decodeWrite(encoded); {
+		case !bytes.Equal(nextKey, key):
+			err = a.place(key, last)
+			key, last = nextKey, next
+		case next.sequence > last.sequence:
+			last = next
+		}
+		return cmp.Or(err, ctx.Err())
+	})
+	if err != nil {
+		return err
+	}
+	return a.place(key, last)
+}
+
+// place appends a key's last write to the table, unless that is a delete.
+func (a *assembly) place(key []byte, last write) error {
+	if last.bytes == 0 {
+		return nil
+	}
+	if last.lease != 0 {
+		a.attached[last.lease]++
+	}
+	offset := a.table.reserve(key, last.bytes)
+	return a.places.add(last.encode(), binary.BigEndian.AppendUint64(nil, uint64(offset)))
+}
+
+var errHistoryChanged = errors.New("the backup has changed while it was read")
+
+func (a *assembly) fill(history History) error {
+	var sortErr error
+	nextPlace, stop := iter.Pull2(func(yield func(write, int64) bool) {
+		sortErr = a.places.each(func(encoded, offset []byte) error {
+			if !yield(decodeWrite(encoded), int64(binary.BigEndian.Uint64(offset))) {
+				return errStopped
+			}
+			return nil
+		})
+	})
+	defer stop()
+	out := &scatterWriter{file: a.table.file, buffer: bufio.NewWriterSize(a.table.file, blockBytes)}
+	awaited, offset, more := nextPlace()
+	var sequence int64
+	var record []byte
+	err := history(func(kv *mvccpb.KeyValue, _ bool) (err error) {
+		sequence++
+		if sequence != awaited.sequence {
+			return sortErr
+		}
+		record = protowire.AppendVarint(record[:0], uint64(proto.Size(kv)))
+		if record, err = (proto.MarshalOptions{}).MarshalAppend(record, kv); err != nil {
+			return err
+		}
+		if int64(len(record)) != awaited.bytes {
+			return errHistoryChanged
+		}
+		err = out.writeAt(record, offset)
+		awaited, offset, more = nextPlace()
+		return err
+	})
+	if err == nil && more {
+		return errHistoryChanged
+	}
+	return cmp.Or(err, sortErr, out.buffer.Flush())
+}
+
+// scatterWriter writes at any offsets, and combines writes that are adjacent.
+type scatterWriter struct {
+	file   *os.File
+	buffer *bufio.Writer
+	end    int64 // of the last write
+}
+
+func (w *scatterWriter) writeAt(b []byte, offset int64) error {
+	if offset != w.end {
+		if err := w.buffer.Flush(); err != nil {
+			return err
+		}
+		w.buffer.Reset(io.NewOffsetWriter(w.file, offset))
+	}
+	w.end = offset + int64(len(b))
+	_, err := w.buffer.Write(b)
+	return err
+}

@@ -1,0 +1,115 @@
+package snapshot
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	bolt "go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/lease/leasepb"
+	"go.etcd.io/etcd/server/v3/storage/backend"
+	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+)
+
+// restoreDatabase reads an etcd's database. It does not use etcd's storage layer,
+// which would index every key in memory. Errors call the file name.
+func restoreDatabase(ctx context.Context, tx *bolt.Tx, name string, opts RestoreOptions) (*Restored, error) {
+	auth, authErr := readAuth(tx)
+	granted, leaseErr := decodeBucket[leasepb.Lease](tx, schema.Lease, inValue)
+	alarms, alarmErr := decodeBucket[pb.AlarmMember](tx, schema.Alarm, inKey)
+	if err := cmp.Or(authErr, leaseErr, alarmErr); err != nil {
+		return nil, fmt.Errorf("%s is damaged: %w", name, err)
+	}
+	revision := readRevision(tx)
+	metaCluster := readOrigin(tx, revision)
+
+	progress := cli.NewLateProgress(opts.Out, "revisions read, in two passes", 2*int64(tx.Bucket(schema.Key.Name()).Stats().KeyN))
+	defer progress.Done()
+	history := func(visit func(*mvccpb.KeyValue, bool) error) error {
+		return verifyBuckets(ctx, tx, name, func(revision []byte, kv *mvccpb.KeyValue) error {
+			progress.Add(1)
+			if !opts.Keys.Has(metaCluster, kv.Key) {
+				return nil
+			}
+			return visit(kv, mvcc.IsTombstone(revision))
+		})
+	}
+	orphans := 0
+	r, err := Assemble(ctx, history, revision, opts.TempDir, func(attached map[int64]int) (leases []Lease) {
+		leases, orphans = restartedLeases(granted, attached)
+		return leases
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.MetaCluster = metaCluster
+	r.Auth = auth
+	r.Alarms = alarms
+	r.Orphans = orphans
+	return r, nil
+}
+
+// readRevision returns the revision at which etcd would start: that of the last
+// write, unless a compaction has removed that.
+func readRevision(tx *bolt.Tx) int64 {
+	meta := tx.Bucket(schema.Meta.Name())
+	lastWrite, _ := tx.Bucket(schema.Key.Name()).Cursor().Last()
+	revision := int64(1)
+	for _, encoded := range [][]byte{lastWrite, meta.Get(schema.FinishedCompactKeyName), meta.Get(schema.ScheduledCompactKeyName)} {
+		if encoded != nil {
+			revision = max(revision, mvcc.BytesToRev(encoded).Main)
+		}
+	}
+	return revision
+}
+
+// restartedLeases returns the leases as etcd would restart them, and the number
+// of keys whose lease is missing. It changes attached.
+func restartedLeases(granted []*leasepb.Lease, attached map[int64]int) (leases []Lease, orphans int) {
+	for _, l := range granted {
+		ttl := max(l.TTL, 1)
+		// RemainingTTL is 0 unless etcd has checkpointed the lease.
+		leases = append(leases, Lease{ID: l.ID, TTL: ttl, Remaining: cmp.Or(max(l.RemainingTTL, 0), ttl)})
+		delete(attached, l.ID)
+	}
+	for id, keys := range attached {
+		leases = append(leases, Lease{ID: id, TTL: lease.MaxLeaseTTL, Remaining: lease.MaxLeaseTTL})
+		orphans += keys
+	}
+	return leases, orphans
+}
+
+// message is a pointer to the protobuf message M.
+type message[M any] interface {
+	*M
+	proto.Message
+}
+
+// inKey and inValue say which part of a bucket's records is the message.
+func inKey(key, _ []byte) []byte     { return key }
+func inValue(_, value []byte) []byte { return value }
+
+// decodeBucket returns the messages of a bucket. Older versions lack some buckets.
+func decodeBucket[M any, P message[M]](tx *bolt.Tx, bucket backend.Bucket, part func(key, value []byte) []byte) ([]P, error) {
+	b := tx.Bucket(bucket.Name())
+	if b == nil {
+		return nil, nil
+	}
+	var all []P
+	err := b.ForEach(func(key, value []byte) error {
+		m := P(new(M))
+		all = append(all, m)
+		return proto.Unmarshal(part(key, value), m)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("reading the bucket %s: %w", bucket, err)
+	}
+	return all, nil
+}
