@@ -32,6 +32,7 @@ const (
 	leaseSeconds       = 30 * 24 * 3600
 
 	loaders  = 128
+	listers  = 8
 	pageKeys = 500 // as client-go asks for
 )
 
@@ -108,10 +109,10 @@ func (d dataset) fill(ctx context.Context, to *rig.Side) error {
 	})
 }
 
-// digest sums up pairs with their revisions, versions and leases, in their order.
+// digest sums up pairs with their revisions, versions and leases, in any order.
 type digest struct {
 	Keys, Bytes int64
-	Hash        uint32
+	Hash        uint64
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -121,11 +122,17 @@ func (d *digest) add(kv *mvccpb.KeyValue) {
 	for _, n := range []int64{kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease} {
 		numbers = binary.BigEndian.AppendUint64(numbers, uint64(n))
 	}
+	var hash uint32
 	for _, part := range [][]byte{kv.Key, kv.Value, numbers} {
-		d.Hash = crc32.Update(d.Hash, castagnoli, part)
+		hash = crc32.Update(hash, castagnoli, part)
 	}
-	d.Keys++
-	d.Bytes += int64(len(kv.Key) + len(kv.Value))
+	d.merge(digest{Keys: 1, Bytes: int64(len(kv.Key) + len(kv.Value)), Hash: uint64(hash)})
+}
+
+func (d *digest) merge(other digest) {
+	d.Keys += other.Keys
+	d.Bytes += other.Bytes
+	d.Hash += other.Hash
 }
 
 // list adds the pairs below a prefix, which it reads in pages at one revision.
@@ -152,12 +159,12 @@ func (d *digest) list(ctx context.Context, from clientv3.KV, prefix string) erro
 
 // digest lists each resource in each namespace.
 func (d dataset) digest(ctx context.Context, from clientv3.KV) (sum digest, err error) {
-	for _, r := range resources {
-		for namespace := range d.namespaces() {
-			if err := sum.list(ctx, from, inNamespace(r.prefix, namespace)); err != nil {
-				return sum, err
-			}
-		}
+	parts := make([]digest, len(resources)*d.namespaces())
+	err = load.Each(ctx, listers, len(parts), func(ctx context.Context, i int) error {
+		return parts[i].list(ctx, from, inNamespace(resources[i%len(resources)].prefix, i/len(resources)))
+	})
+	for _, part := range parts {
+		sum.merge(part)
 	}
-	return sum, nil
+	return sum, err
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -120,19 +121,20 @@ func (s *site) plan(name, listen, cgroup string) {
 
 // start starts the etcds that are not running.
 func (s *site) start() error {
-	for name, cfg := range s.Etcds {
-		if s.running[name] != nil {
-			continue
+	stopped := slices.DeleteFunc(slices.Collect(maps.Values(s.Etcds)), func(cfg rig.ServerConfig) bool { return s.running[cfg.Name] != nil })
+	servers := make([]*rig.Server, len(stopped))
+	err := syncutil.FanOutAll(len(stopped), func(i int) (err error) {
+		servers[i], err = rig.Process(stopped[i])
+		return err
+	})
+	for i, cfg := range stopped {
+		if servers[i] != nil {
+			cfg.Listen = servers[i].Endpoint
+			s.Etcds[cfg.Name] = cfg
+			s.running[cfg.Name] = servers[i]
 		}
-		server, err := rig.Process(cfg)
-		if err != nil {
-			return err
-		}
-		cfg.Listen = server.Endpoint
-		s.Etcds[name] = cfg
-		s.running[name] = server
 	}
-	return s.saveState()
+	return errors.Join(err, s.saveState())
 }
 
 // destroy stops an etcd, and deletes its data.

@@ -109,7 +109,7 @@ func (s *site) compare(ctx context.Context) error {
 		if got != s.Objects {
 			return fmt.Errorf("the objects were %+v, and are %+v", s.Objects, got)
 		}
-		fmt.Printf("the hash of %d objects is still %08x\n", got.Keys, got.Hash)
+		fmt.Printf("the hash of %d objects is still %x\n", got.Keys, got.Hash)
 		return nil
 	})
 }
