@@ -45,3 +45,19 @@ func TestRaftEntriesAreSmallOnAverage(t *testing.T) {
 		}
 	})
 }
+
+func TestPaddingThatHangsDoesNotBlockTheWriter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kv := etcdfake.New(1).Client(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if proto.Size(req) > bulk.EntryBytes {
+				return do()
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		w, begun := &bulk.Writer{Etcd: bulk.Etcd{Name: "a", KV: kv}, Guard: "guard"}, time.Now()
+		_, err := w.Send(t.Context(), request.Only(request.Set("key", make([]byte, 1<<20))), nil)
+		require.NoError(t, err)
+		require.Less(t, time.Since(begun), time.Second)
+	})
+}
