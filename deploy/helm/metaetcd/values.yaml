@@ -68,6 +68,11 @@ serve:
   tolerations: []
   priorityClassName: ""
 
+# The backup, the import and snapshots through `serve` need temporary space of
+# up to 1.5 times the data. They use their node's disk, or with a size a volume
+# for each pod: {size: 32Gi, className: fast}.
+tempStorage: {}
+
 certificates:
   # chart: it creates them once, for ten years. cert-manager: that issues and
   # renews them. secrets: you name three, each with ca.crt, tls.crt and tls.key.
@@ -94,7 +99,7 @@ backup:
   caSecret: ""
   flags: {}
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 100m, memory: 512Mi}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -117,7 +122,7 @@ import:
   # Such as follow, to-time or bump-revision: see docs/operations/import.md.
   flags: {}
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 100m, memory: 512Mi}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""

@@ -35,11 +35,15 @@ func TestWorkloadsHaveATemporaryDirectory(t *testing.T) {
 	tier.Set(t, tier.CI)
 	seen := map[string]bool{}
 	for _, values := range []string{everything, importing} {
-		for name, pod := range render(t, values).pods(t) {
+		for name, pod := range render(t, values+"\ntempStorage: {size: 32Gi}").pods(t) {
 			c := pod.Containers[0]
 			if len(c.Args) > 0 && slices.Contains([]string{"node", "serve", "backup", "import"}, c.Args[0]) {
 				seen[c.Args[0]] = true
 				require.Contains(t, c.VolumeMounts, corev1.VolumeMount{Name: "tmp", MountPath: "/tmp"}, name)
+				claimed := slices.ContainsFunc(pod.Volumes, func(v corev1.Volume) bool {
+					return v.Name == "tmp" && v.Ephemeral != nil && v.Ephemeral.VolumeClaimTemplate.Spec.Resources.Requests.Storage().String() == "32Gi"
+				})
+				require.Equal(t, c.Args[0] != "node", claimed, "%s: only a node's files do not grow with the data", name)
 			}
 		}
 	}

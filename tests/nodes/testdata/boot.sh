@@ -22,6 +22,7 @@ mkdir /var/lib/metaetcd /var/lib/metaetcd-backup /var/cache/metaetcd-backup
 mount --rbind "$2" /etc/metaetcd
 mount --rbind "$3" /var/lib/metaetcd
 mount --bind "$4" /root
+mount -t tmpfs tmpfs /var/tmp # the units have a private one
 
 echo $$ >"$own/pid"
 exec sleep infinity

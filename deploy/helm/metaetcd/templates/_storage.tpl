@@ -7,6 +7,18 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* Takes the root. The volume is for a pod whose temporary files grow with the data. */}}
+{{- define "metaetcd.tempVolume" -}}
+{{- if (.Values.tempStorage).size -}}
+- name: tmp
+  ephemeral:
+    volumeClaimTemplate:
+      spec: {{- include "metaetcd.claim" .Values.tempStorage | nindent 8 }}
+{{- else -}}
+- {name: tmp, emptyDir: {}}
+{{- end }}
+{{- end }}
+
 {{/* Takes a size. The API server rewrites 2048Mi as 2Gi, so sizes are compared as numbers. */}}
 {{- define "metaetcd.bytes" -}}
 {{- $bytes := regexFind "^[0-9]+" . | int64 }}

@@ -61,7 +61,7 @@ spec:
             {{- end }}
       volumes:
         {{- include "metaetcd.volumes" . | nindent 8 }}
-        - {name: tmp, emptyDir: {}}
+        {{- include "metaetcd.tempVolume" . | nindent 8 }}
         {{- with $import.caSecret }}
         - {name: s3, secret: {secretName: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
         {{- end }}

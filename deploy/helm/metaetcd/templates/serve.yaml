@@ -67,7 +67,7 @@ spec:
       volumes:
         {{- include "metaetcd.volumes" . | nindent 8 }}
         - {name: serve, secret: {secretName: {{ include "metaetcd.secret" (list . "serve") | quote }}, defaultMode: 288}}
-        - {name: tmp, emptyDir: {}}
+        {{- include "metaetcd.tempVolume" . | nindent 8 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
