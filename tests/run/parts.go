@@ -124,10 +124,14 @@ var parts = []part{
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", nightly: true, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
 	{name: "bench-one", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: func(t test) bool {
-		return t.tier == tier.BenchOne && !t.below(slices.Concat(moveBenchmarks, backupBenchmarks)...)
+		return t.tier == tier.BenchOne && !t.below(slices.Concat(moveBenchmarks, backupBenchmarks, capacityBenchmarks)...)
 	}},
 	{name: "bench-moves", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, moveBenchmarks...)},
 	{name: "bench-backup", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, backupBenchmarks...)},
+	{
+		name: "bench-capacity", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true,
+		holds: in(tier.BenchOne, capacityBenchmarks...),
+	},
 	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true},
 	{name: "bench-kube", nightly: true, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }
@@ -150,8 +154,9 @@ const mover = "internal/admin/reshard"
 const conformance = "tests/conformance"
 
 var (
-	moveBenchmarks   = []string{"tests/bench/reshard", "tests/bench/resume"}
-	backupBenchmarks = []string{"tests/bench/backup", "tests/bench/fleet"}
+	moveBenchmarks     = []string{"tests/bench/reshard", "tests/bench/resume"}
+	backupBenchmarks   = []string{"tests/bench/backup", "tests/bench/fleet"}
+	capacityBenchmarks = []string{"tests/bench/capacity"}
 
 	faultSuites   = []string{"tests/faults", "tests/reshard"}
 	historySuites = []string{"tests/linearizability", "tests/integration"}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -182,6 +183,9 @@ func (c *client) pageBytes(ctx context.Context) (float64, error) {
 // replace destroys a member, and loads its keys from the backup.
 func (s *site) replace(ctx context.Context) error {
 	args := []string{"member", "replace", replacedMember, "--yes", "--from", s.path("backup")}
+	if slices.Contains(s.Done, "restore") { // -run has changed the order, and an import makes another meta cluster.
+		args = append(args, "--skip-origin-check")
+	}
 	if s.Replacing { // No client can open the meta cluster before it is whole again.
 		if err := s.loseMember(); err != nil {
 			return err
