@@ -65,7 +65,7 @@ AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side
 			"at most hourly, and at least once per --keep)")
 	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "retention: how far back a point-in-time restore can reach")
 	fs.StringVar(&f.cfg.TempDir, "temp-dir", "",
-		"`directory` for temporary files, which take up to twice the size of the data (default: the system's)")
+		"`directory` for temporary files, which take about the size of the data (default: the system's)")
 	fs.StringSliceVar(&f.listen, "listen-metrics-urls", nil, "http:// `URLs` that serve /metrics")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return f.run(cmd.Context(), cmd.ErrOrStderr()) }
 	return cmd

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -261,13 +262,28 @@ func (r *replacement) plan(ctx context.Context) (err error) {
 	if err := r.prepare(ctx); err != nil || r.from == "" || r.protocol.Resumed {
 		return err
 	}
-	if r.source != nil { // It has the keys of an earlier layout.
-		_ = r.source.Close()
-	}
-	if r.source, err = r.backup.Open(ctx, r.from, r.needs, r.side); err != nil {
+	if err := r.openBackup(ctx); err != nil {
 		return err
 	}
 	return r.selectKeys(ctx, r.source)
+}
+
+// openBackup gives r.source the keys that the current layout needs. A pipe can be
+// read only once, so it keeps all keys of that, in case a move changes the layout.
+func (r *replacement) openBackup(ctx context.Context) (err error) {
+	info, err := os.Stat(r.from)
+	isPipe := err == nil && !info.IsDir() && !info.Mode().IsRegular()
+	keys := r.needs
+	switch {
+	case isPipe && r.source != nil:
+		return nil
+	case isPipe:
+		keys = nil
+	case r.source != nil:
+		_ = r.source.Close()
+	}
+	r.source, err = r.backup.Open(ctx, r.from, keys, r.side)
+	return err
 }
 
 // needs chooses the keys of a backup that are to be loaded, or that a check reads.
