@@ -99,6 +99,9 @@ func (c *Catalog) snapshotBefore(tip *file, now time.Time) *file {
 
 // takeSnapshot saves the current state, which is at or after the segment tip.
 func (r *recorder) takeSnapshot(ctx context.Context, tip *file) (*file, error) {
+	if err := snapshot.CheckSpace(ctx, r.meta, r.TempDir); err != nil {
+		r.Logger.Warn("--temp-dir may be too small", zap.Error(err))
+	}
 	temp, err := os.CreateTemp(r.TempDir, "metaetcd-backup-*")
 	if err != nil {
 		return nil, err

@@ -10,10 +10,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/scan"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -41,7 +41,6 @@ type target struct {
 	ring    *keyspace.Ring
 	names   []string       // of the ring's members
 	members []pb.KVClient  // nil for a member that is not being filled
-	readers []clientv3.KV  // the same, but they wait for a member that restarts
 	writers []*bulk.Writer // the same, guarded by the `import` record
 
 	statuses []func(context.Context) (*pb.StatusResponse, error) // the same
@@ -51,11 +50,11 @@ type target struct {
 func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client) *target {
 	t := &target{claim: claim, ring: ring, names: ring.Names()}
 	n := len(t.names)
-	t.members, t.readers, t.writers = make([]pb.KVClient, n), make([]clientv3.KV, n), make([]*bulk.Writer, n)
+	t.members, t.writers = make([]pb.KVClient, n), make([]*bulk.Writer, n)
 	t.statuses = make([]func(context.Context) (*pb.StatusResponse, error), n)
 	for i, name := range t.names {
 		if client := clients[name]; client != nil {
-			t.members[i], t.readers[i] = claim.KV(i), clientv3.NewKVFromKVClient(claim.KV(i), client)
+			t.members[i] = claim.KV(i)
 			t.writers[i], t.statuses[i] = t.newWriter(i), wire.Status(client)
 		}
 	}
@@ -217,12 +216,10 @@ func putsOf(kv *mvccpb.KeyValue) []*pb.RequestOp {
 // pairs yields a member's key-value pairs as users see them.
 func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyValue, error] {
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
-		for kv, err := range snapshot.Pairs(ctx, t.readers[member], 0) {
+		all := scan.Scan{Keys: scan.UserKeys(), Among: len(t.members), Read: t.writers[member].Range}
+		for kv, err := range all.Pairs(ctx) {
 			if err == nil {
-				err = format.ToUser(kv)
-			}
-			if err != nil {
-				err = fmt.Errorf("member %s: %w", t.names[member], err)
+				err = wire.WithMember(t.names[member], format.ToUser(kv))
 			}
 			if !yield(kv, err) {
 				return
