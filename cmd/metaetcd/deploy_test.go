@@ -91,6 +91,7 @@ func TestUnits(t *testing.T) {
 			cmd, flags, err := newRoot(func() {}).Find(command[1:])
 			require.NoError(t, err)
 			require.NoError(t, cmd.ParseFlags(flags))
+			delete(environment, "TMPDIR") // the only one that is no flag
 			for variable, value := range environment {
 				flag := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "METAETCD_"), "_", "-"))
 				require.NoError(t, cmd.Flags().Set(flag, value), variable)

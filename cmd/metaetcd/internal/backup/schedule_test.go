@@ -53,7 +53,7 @@ func TestSnapshotsFollowTheChanges(t *testing.T) {
 	require.Equal(t, 4, snapshots, "one for each --keep")
 
 	peak, snapshots = recordDays(defaults, 3*gib, 12*gib)
-	require.LessOrEqual(t, peak, int64((3*3+2*12)*gib))
+	require.InEpsilon(t, int64((3*3+2*12)*gib), peak, 0.01, "three snapshots, and twice the writes")
 	require.Equal(t, 16, snapshots, "one whenever the writes have reached the size of the data")
 
 	_, snapshots = recordDays(defaults, 8*minSegmentCost, 0)
