@@ -4,8 +4,11 @@
 // setups are measured in turn. Further rows compare the leases of a user who is
 // not root with root's.
 //
+// With -deployed, it compares three nodes with an etcd of three servers, over TLS.
+//
 //	make bench NAME=serve
 //	make bench NAME=serve BENCH='-run "put|get" -rounds 9 -round 2s'
+//	make bench NAME=serve BENCH=-deployed
 package main
 
 import (
@@ -38,6 +41,7 @@ type options struct {
 	layout  rig.Layout
 
 	authToken, other string
+	deployed         bool
 }
 
 func main() { rig.Main(nil, compare) }
@@ -53,10 +57,14 @@ func parse(args []string) (o *options, err error) {
 	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinators keep their data")
 	fs.StringVar(&o.authToken, "auth-token", "simple", "--auth-token of the server with authentication")
 	fs.StringVar(&o.other, "other", "", "another metaetcd binary to compare, such as an earlier release")
+	fs.BoolVar(&o.deployed, "deployed", false, "compare the shipped three nodes with an etcd of three servers, over TLS")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
-	o.sheet = floor.NewSheet(fs)
+	o.sheet = floor.NewSheet(fs, "deployed")
+	if o.deployed && (o.members != 3 || o.other != "") {
+		return nil, errors.New("-deployed excludes -members and -other")
+	}
 	if o.members < 1 || o.rounds < 1 || o.round <= 0 {
 		return nil, errors.New("-members, -rounds and -round must be positive")
 	}
@@ -89,6 +97,13 @@ var rows = []struct {
 	{"list of 1,000, 16 readers", 16, list, floor.AtLeast(0.42)},
 }
 
+func loadKeys(ctx context.Context, kv clientv3.KV) error {
+	return load.Each(ctx, 64, keyCount, func(ctx context.Context, i int) error {
+		_, err := kv.Put(ctx, key(i), strings.Repeat("v", valueSize))
+		return err
+	})
+}
+
 func put(ctx context.Context, kv clientv3.KV) error {
 	_, err := kv.Put(ctx, key(random.IntN(keyCount)), strings.Repeat("v", valueSize))
 	return err
@@ -112,6 +127,9 @@ func compare(ctx context.Context, args []string) (err error) {
 	if err != nil {
 		return err
 	}
+	if o.deployed {
+		return o.compareDeployed(ctx)
+	}
 	setups, stop, err := o.open(ctx)
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
@@ -120,10 +138,7 @@ func compare(ctx context.Context, args []string) (err error) {
 	var names []string
 	for _, w := range setups {
 		names = append(names, w.name)
-		if err := load.Each(ctx, 64, keyCount, func(ctx context.Context, i int) error {
-			_, err := w.kv.Put(ctx, key(i), strings.Repeat("v", valueSize))
-			return err
-		}); err != nil {
+		if err := loadKeys(ctx, w.kv); err != nil {
 			return fmt.Errorf("%s: load keys: %w", w.name, err)
 		}
 	}
