@@ -85,19 +85,18 @@ func (s *Shares) nextTurn() uint64 {
 
 // waiter is a request that waits for a share.
 type waiter struct {
-	n       int64
-	lateAt  time.Time // zero without a deadline
-	queue   *list.List
-	element *list.Element
-	granted chan struct{} // closed when share is set
-	share   Share
+	n        int64
+	began    time.Time
+	deadline time.Time // may be zero
+	queue    *list.List
+	element  *list.Element
+	granted  chan struct{} // closed when share is set
+	share    Share
 }
 
 func (a *account) enqueue(ctx context.Context, n int64) *waiter {
-	w := &waiter{n: n, granted: make(chan struct{})}
-	if deadline, ok := ctx.Deadline(); ok {
-		w.lateAt = deadline.Add(-time.Until(deadline) / 2)
-	}
+	w := &waiter{n: n, began: time.Now(), granted: make(chan struct{})}
+	w.deadline, _ = ctx.Deadline()
 	w.join(&a.timely)
 	return w
 }
@@ -116,6 +115,20 @@ func (a *account) next() *waiter {
 		return nil
 	}
 	return first.Value.(*waiter)
+}
+
+// isLate reports whether a waiter has spent half of its time. While others of its
+// flow are late, an eighth is enough: that flow is overloaded, so its requests need
+// most of their time for the queues after this one.
+func (a *account) isLate(w *waiter, now time.Time) bool {
+	if w.deadline.IsZero() {
+		return false
+	}
+	patience := w.deadline.Sub(w.began) / 2
+	if a.late.Len() > 0 {
+		patience /= 4
+	}
+	return now.Sub(w.began) >= patience
 }
 
 func (a *account) allLate() bool { return a.timely.Len() == 0 }
@@ -139,7 +152,7 @@ func (l *line) deferLate(now time.Time) {
 	for len(*l) > 0 {
 		a := (*l)[0]
 		w := a.next()
-		if a.allLate() || w.lateAt.IsZero() || now.Before(w.lateAt) {
+		if a.allLate() || !a.isLate(w, now) {
 			return
 		}
 		w.dequeue()

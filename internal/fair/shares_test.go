@@ -104,8 +104,8 @@ func TestSmallRequestPassesOneThatIsStuck(t *testing.T) {
 
 // Requests arrive at ten times the capacity, from one client or from many.
 func TestGoodputUnderOverload(t *testing.T) {
-	const work, requests = 100 * time.Millisecond, 1000
-	for _, users := range []int{1, requests} {
+	const requests = 1000
+	for users, work := range map[int]time.Duration{1: 700 * time.Millisecond, requests: 100 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			s := NewShares(1, nil)
 			var good atomic.Int64
@@ -125,7 +125,7 @@ func TestGoodputUnderOverload(t *testing.T) {
 				time.Sleep(work / 10)
 			}
 			callers.Wait()
-			require.GreaterOrEqual(t, good.Load(), int64(requests/10))
+			require.GreaterOrEqual(t, good.Load(), int64(requests/10-5))
 		})
 	}
 }

@@ -141,23 +141,28 @@ func TestWritesGuardedByAHungMemberLeaveRoom(t *testing.T) {
 	})
 }
 
-// Puts of one key arrive ten times as fast as they commit.
-func TestOverloadedKeyKeepsItsGoodput(t *testing.T) {
-	slowly(t, 1, func(t *testing.T, w *world) {
-		const capacity = 150
-		var acknowledged atomic.Int64
-		var callers sync.WaitGroup
-		for range 10 * capacity {
-			callers.Go(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), 20*commitTime)
-				defer cancel()
-				if _, err := w.Writes.Do(ctx, putOneKey(0)); err == nil {
-					acknowledged.Add(1)
-				}
-			})
-			time.Sleep(commitTime / 10)
-		}
-		callers.Wait()
-		require.Greater(t, acknowledged.Load(), int64(capacity*9/10))
-	})
+// Puts arrive ten times as fast as they commit.
+func TestOverloadKeepsTheGoodput(t *testing.T) {
+	const commits, deadline = 40, 15 * commitTime
+	for perCommit, put := range map[int]func(int) *pb.TxnRequest{1: putOneKey, 22: putOwnKey} {
+		slowly(t, 1, func(t *testing.T, w *world) {
+			w.Cluster.MaxTxnOps = 32 // for batches of 22
+			e := w.Open()
+			var acknowledged atomic.Int64
+			var callers sync.WaitGroup
+			for i := range 10 * perCommit * commits {
+				callers.Go(func() {
+					ctx, cancel := context.WithTimeout(t.Context(), deadline)
+					defer cancel()
+					if _, err := e.Writes.Do(ctx, put(i)); err == nil {
+						acknowledged.Add(1)
+					}
+				})
+				time.Sleep(commitTime / time.Duration(10*perCommit))
+			}
+			inTime := acknowledged.Load()
+			callers.Wait()
+			require.InEpsilon(t, perCommit*commits, inTime, 0.2)
+		})
+	}
 }
