@@ -16,6 +16,7 @@ type group struct {
 	held     int64
 	accounts map[Client]*account
 	line     line
+	lastJoin uint64 // the turn of the account that joined the line last
 }
 
 // account is a flow that holds something or waits.
@@ -26,7 +27,7 @@ type account struct {
 
 	timely, late list.List // of *waiter, oldest first
 	position     int       // in the group's line, or notInLine
-	turn         uint64    // when it joined the line, or was last served from it
+	turn         uint64    // when it joined the line, or last went to its end
 }
 
 const notInLine = -1
@@ -61,6 +62,7 @@ func (s *Shares) update(a *account) {
 	switch {
 	case waits && a.position == notInLine:
 		a.turn = s.nextTurn()
+		g.lastJoin = a.turn
 		heap.Push(&g.line, a)
 	case waits:
 		heap.Fix(&g.line, a.position)
@@ -135,31 +137,32 @@ func (a *account) allLate() bool { return a.timely.Len() == 0 }
 
 // before reports whether a is served before b.
 func (a *account) before(b *account) bool {
-	switch {
-	case a.allLate() != b.allLate():
-		return b.allLate()
-	case a.held != b.held:
+	if a.held != b.held {
 		return a.held < b.held
 	}
 	return a.turn < b.turn
 }
 
-// line is a heap of the accounts that wait.
-type line []*account
-
-// deferLate moves late waiters back, until the first is timely or all are late.
-func (l *line) deferLate(now time.Time) {
-	for len(*l) > 0 {
-		a := (*l)[0]
-		w := a.next()
-		if a.allLate() || !a.isLate(w, now) {
+// deferLate moves the late waiters at the head of a line behind the others of their
+// flow. A flow that has no others goes behind those that joined the line after it.
+func (s *Shares) deferLate(g *group, now time.Time) {
+	for len(g.line) > 0 {
+		a := g.line[0]
+		switch w := a.next(); {
+		case !a.allLate() && a.isLate(w, now):
+			w.dequeue()
+			w.join(&a.late)
+		case a.allLate() && a.turn < g.lastJoin:
+			a.turn = s.nextTurn()
+			heap.Fix(&g.line, 0)
+		default:
 			return
 		}
-		w.dequeue()
-		w.join(&a.late)
-		heap.Fix(l, 0)
 	}
 }
+
+// line is a heap of the accounts that wait.
+type line []*account
 
 // Len implements heap.Interface.
 func (l *line) Len() int { return len(*l) }

@@ -9,11 +9,11 @@
 //
 //   - Flows never hold more than the total.
 //   - One flow leaves a quarter to the others. All flows that need the same
-//     members leave an eighth.
+//     members leave a sixteenth.
 //   - Of the flows that wait, the one that holds least goes first. Equal ones
 //     take turns.
 //   - Smaller requests do not starve a large one.
 //   - A request that has waited for half of its time goes after those that have
 //     not. Otherwise an overloaded queue would serve only requests that are about
-//     to expire.
+//     to expire. It does not go after the backlog of another flow.
 package fair

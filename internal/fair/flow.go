@@ -39,8 +39,12 @@ func (c Client) label() string {
 // Members is a set of members. Those whose indexes differ by 64 count as one.
 type Members uint64
 
-// AnyMembers stands for members that are not known yet.
-const AnyMembers = ^Members(0)
+const (
+	// AnyMembers stands for members that are not known yet.
+	AnyMembers = ^Members(0)
+	// FurtherMembers marks a set that may be incomplete, which keeps its flow apart.
+	FurtherMembers = Members(1 << 63)
+)
 
 // MembersOf returns the set of the members with these indexes.
 func MembersOf(indexes ...int) (set Members) {

@@ -13,9 +13,12 @@ const (
 	longWait    = 500 * time.Millisecond
 	logInterval = 10 * time.Second
 	// maxLabels is how many clients have a label of their own. A client gets one
-	// with its first long wait or refusal, so that quiet ones do not use them up.
-	maxLabels  = 64
-	otherLabel = "other"
+	// with a long wait, a long backlog or a refusal, so that quiet ones do not use
+	// them up. It loses it after labelLifetime without any of these.
+	maxLabels     = 64
+	longBacklog   = 20
+	labelLifetime = time.Hour
+	otherLabel    = "other"
 )
 
 // Monitor reports the requests that wait at the limits of a process, or that they
@@ -26,7 +29,7 @@ type Monitor struct {
 	waited, refused *prometheus.CounterVec
 
 	mu     sync.Mutex
-	labels map[string]bool
+	labels map[string]time.Time // when each was last notable
 	logged map[string]time.Time // by limit
 }
 
@@ -46,7 +49,7 @@ func NewMonitor(lg *zap.Logger) *Monitor {
 			Name: "metaetcd_limit_refused_total",
 			Help: "Requests that a limit has refused, by client.",
 		}, []string{"limit", "client"}),
-		labels: map[string]bool{},
+		labels: map[string]time.Time{},
 		logged: map[string]time.Time{},
 	}
 }
@@ -60,6 +63,7 @@ func (m *Monitor) Describe(ch chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
+	m.expireLabels()
 	m.waiting.Collect(ch)
 	m.waited.Collect(ch)
 	m.refused.Collect(ch)
@@ -70,13 +74,27 @@ func (m *Monitor) labelOf(c Client, notable bool) string {
 	label := c.label()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if notable && len(m.labels) < maxLabels {
-		m.labels[label] = true
+	_, named := m.labels[label]
+	if notable && (named || len(m.labels) < maxLabels) {
+		m.labels[label] = time.Now()
+		named = true
 	}
-	if m.labels[label] {
+	if named {
 		return label
 	}
 	return otherLabel
+}
+
+func (m *Monitor) expireLabels() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for label, notable := range m.labels {
+		if time.Since(notable) >= labelLifetime {
+			delete(m.labels, label)
+			m.waited.DeletePartialMatch(prometheus.Labels{"client": label})
+			m.refused.DeletePartialMatch(prometheus.Labels{"client": label})
+		}
+	}
 }
 
 // mayLog reports whether a limit's next line is due, and counts it as written.
@@ -107,8 +125,9 @@ func (m *Monitor) Meter(limit string) *Meter {
 	return &Meter{monitor: m, limit: limit, waiting: m.waiting.WithLabelValues(limit)}
 }
 
-// wait records that a client waits, until the caller calls done.
-func (m *Meter) wait(c Client, at *Shares) (done func()) {
+// wait records that a client waits, until the caller calls done. backlog is how
+// many requests of its flow wait.
+func (m *Meter) wait(c Client, backlog int, at *Shares) (done func()) {
 	if m == nil {
 		return func() {}
 	}
@@ -117,7 +136,8 @@ func (m *Meter) wait(c Client, at *Shares) (done func()) {
 	return func() {
 		took := time.Since(began)
 		m.waiting.Dec()
-		m.monitor.waited.WithLabelValues(m.limit, m.monitor.labelOf(c, took >= longWait)).Add(took.Seconds())
+		label := m.monitor.labelOf(c, took >= longWait || backlog >= longBacklog)
+		m.monitor.waited.WithLabelValues(m.limit, label).Add(took.Seconds())
 		if took >= longWait {
 			m.log("requests wait at a limit", c, at)
 		}

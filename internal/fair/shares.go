@@ -102,12 +102,13 @@ func (s *Shares) Acquire(ctx context.Context, f Flow, n int64) (Share, error) {
 		return share, nil
 	}
 	w := a.enqueue(ctx, n)
+	backlog := a.timely.Len() + a.late.Len()
 	s.waiting++
 	s.update(a)
 	s.grant()
 	s.mu.Unlock()
 
-	defer s.meter.wait(f.Client, s)()
+	defer s.meter.wait(f.Client, backlog, s)()
 	select {
 	case <-w.granted:
 		return w.share, nil
@@ -157,6 +158,8 @@ func (s *Shares) fits(a *account, n, reserve int64, passing bool) bool {
 		return true
 	case free >= reserve/2, a.group.members == 0:
 		return holdsLittle(a.held)
+	case free >= reserve/4 && a.held == 0:
+		return true
 	}
 	return holdsLittle(a.group.held)
 }
@@ -181,7 +184,7 @@ func (s *Shares) grant() {
 	for s.waiting > 0 {
 		now := time.Now()
 		for _, g := range s.groups {
-			g.line.deferLate(now)
+			s.deferLate(g, now)
 		}
 		starved := s.starved()
 		var best *account

@@ -55,14 +55,18 @@ func TestStuckFlowsLeaveRoom(t *testing.T) {
 	s := NewShares(8000, nil)
 	require.Len(t, fill(s, flow(0, 0)), 6000)
 	require.Len(t, fill(s, flow(1, 0)), 400, "another client of the same member")
+	for user := range 10 {
+		fill(s, flow(user, 0))
+	}
+	require.NotEmpty(t, fill(s, flow(10, 0)), "a quiet client beside several stuck ones")
 	for user := range 5000 {
 		fill(s, flow(user, 0))
 	}
-	require.EqualValues(t, 7000, s.Used())
+	require.EqualValues(t, 7500, s.Used())
 	for other := 1; other < 8; other++ {
 		fill(s, flow(0, 0, other))
 	}
-	require.Greater(t, len(fill(s, flow(0, 1))), 40, "the same client on another member")
+	require.Greater(t, len(fill(s, flow(0, 1))), 15, "the same client on another member")
 }
 
 func TestBusyFlowsGetEqualShares(t *testing.T) {
@@ -134,11 +138,13 @@ func TestLateRequestIsStillServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewShares(1, nil)
 		time.AfterFunc(9*time.Second, fill(s, flow(0))[0].Release)
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		load(t, s, flow(1), 100, 1) // they have no deadlines, so they are never late
+		ctx, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 		defer cancel()
 		share, err := s.Acquire(ctx, flow(0), 1)
 		require.NoError(t, err)
 		require.True(t, share.Waited)
+		share.Release()
 	})
 }
 
@@ -224,16 +230,21 @@ func TestMonitorNamesTheBusiestClient(t *testing.T) {
 		for _, line := range logs.All() {
 			require.Equal(t, "user bob", line.ContextMap()["busiest"])
 		}
+
+		time.Sleep(labelLifetime)
+		require.Len(t, byFirstLabel("metaetcd_limit_refused_total"), 1)
+		monitor.Meter("test").wait(User("ann"), longBacklog, s)()
+		require.Contains(t, byFirstLabel("metaetcd_limit_wait_seconds_total"), "user ann")
 	})
 }
 
 // BenchmarkUncontended takes what an uncontended put takes.
 func BenchmarkUncontended(b *testing.B) {
-	keys, queue := NewKeyed[int](2, nil), NewShares(512, nil)
+	keys, queue := NewKeyed[int](2, nil), NewKeyed[int](512, nil)
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
 		key, _ := keys.Acquire(b.Context(), i, Flow{}, 1)
-		place, _ := queue.Acquire(b.Context(), Flow{}, 1)
+		place, _ := queue.Acquire(b.Context(), 0, Flow{}, 1)
 		place.Release()
 		key.Release()
 	}

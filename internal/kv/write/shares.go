@@ -30,12 +30,12 @@ const (
 // and each write of a busy key or with a range takes a round trip of its own. So
 // a backlog waits here, where other writes can pass it.
 //
-// Writes that need different members never share a key's limit or a turn, because
-// one of them may be waiting for a member that hangs.
+// Writes that need different members never share a limit, because one of them may
+// be waiting for a member that hangs.
 type shares struct {
 	seed   maphash.Seed
 	keys   *fair.Keyed[writtenKey]
-	queues []*fair.Shares // by member
+	queues *fair.Keyed[queueOf]
 	ranges *fair.Keyed[fair.Members]
 }
 
@@ -44,16 +44,18 @@ type writtenKey struct {
 	members fair.Members
 }
 
+type queueOf struct {
+	member  int
+	members fair.Members
+}
+
 func newShares(cfg Config) shares {
-	s := shares{
+	return shares{
 		seed:   maphash.MakeSeed(),
 		keys:   fair.NewKeyed[writtenKey](writesPerKey, cfg.Limits.Meter("same-key")),
 		ranges: fair.NewKeyed[fair.Members](rangeTurns, cfg.Limits.Meter("range-writes")),
+		queues: fair.NewKeyed[queueOf](queueBytes, cfg.Limits.Meter("write-queue")),
 	}
-	for range cfg.Members {
-		s.queues = append(s.queues, fair.NewShares(queueBytes, cfg.Limits.Meter("write-queue")))
-	}
-	return s
 }
 
 // awaitRangeTurn waits until a transaction with a range may read its state. If it
@@ -104,9 +106,9 @@ func (t *transaction) submitInTurn(ctx context.Context, op *commit.Op) (commit.R
 	if waited && !t.plan.Blind() && len(op.Missing) == 0 && !t.wouldWrite() {
 		return commit.Result{}, errNoWrite // It has lost to an earlier write, and needs no stamp to learn that.
 	}
-	// An eighth fits even while writes that also need a hung member have the rest.
+	// With an eighth at most, even the largest write fits beside another flow's backlog.
 	size := min(max(op.Size, queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
-	place, err := s.queues[t.member.Index].Acquire(ctx, flow, int64(size))
+	place, err := s.queues.Acquire(ctx, queueOf{t.member.Index, flow.Members}, flow, int64(size))
 	if err != nil {
 		return commit.Result{}, err
 	}

@@ -126,7 +126,7 @@ func TestComparedKeysTakeNoTurns(t *testing.T) {
 }
 
 func TestWritesGuardedByAHungMemberLeaveRoom(t *testing.T) {
-	run(t, func(t *testing.T, w *world) {
+	slowly(t, 2, func(t *testing.T, w *world) {
 		leads := request.CreateIs([]byte(w.Key(1, 0)), w.Put(w.Key(1, 0), ""))
 		var keys []string
 		for i := range 300 {
@@ -137,7 +137,10 @@ func TestWritesGuardedByAHungMemberLeaveRoom(t *testing.T) {
 		defer w.burst(ctx, 2*len(keys), func(i int) *pb.TxnRequest { return putIf(leads, keys[i/2]) })()
 		defer cancel()
 		time.Sleep(time.Second)
-		require.Zero(t, commitsDuring(func() { w.Put(keys[0], "v") }))
+		bounded, stop := context.WithTimeout(t.Context(), time.Second)
+		defer stop()
+		put := func(i int) *pb.TxnRequest { return kvtest.PutTxn(keys[i], "v") }
+		require.LessOrEqual(t, commitsDuring(w.burst(bounded, len(keys), put)), 8)
 	})
 }
 
