@@ -14,6 +14,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 )
@@ -52,9 +54,7 @@ func (c call) end(req, resp any, err error) {
 	r.Time = time.Now().UTC().Format("2006-01-02T15:04:05.000Z")
 	r.User = c.user()
 	r.Outcome, r.Error = outcomeOf(req, err)
-	if withHeader, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok {
-		r.Revision = withHeader.GetHeader().GetRevision()
-	}
+	r.Revision = r.revisionOf(resp)
 	c.log.add(r)
 }
 
@@ -76,6 +76,10 @@ func outcomeOf(req any, err error) (outcome, reason string) {
 	known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err))
 	if !ok {
 		return "unknown", status.Code(err).String()
+	}
+	switch req.(type) {
+	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest: // They are checked again after their put.
+		return "unknown", known.Error()
 	}
 	switch known.Code() {
 	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated,

@@ -47,6 +47,8 @@ func TestLines(t *testing.T) {
 		return &pb.TxnResponse{Responses: []*pb.ResponseOp{{Response: inner}}}
 	}
 	const both = `"changes":[{"op":"put","key":"a"},{"op":"put","key":"b"}]}`
+	denied := rpctypes.ErrGRPCPermissionDenied
+	another := &pb.ResponseHeader{Revision: 7} // of another client's write
 	long := strings.Repeat("k", maxText)
 	for _, c := range []struct {
 		req, resp any
@@ -60,6 +62,10 @@ func TestLines(t *testing.T) {
 		{txn, nil, rpctypes.ErrGRPCTimeout, `"unknown","error":"etcdserver: request timed out",` + both},
 		{txn, nil, rpctypes.ErrGRPCNoSpace, `"refused","error":"etcdserver: mvcc: database space exceeded",` + both},
 		{&pb.RangeRequest{}, nil, rpctypes.ErrGRPCCompacted, ""},
+		{request.Only(request.Get("a")), nil, denied, `"refused","error":"etcdserver: permission denied","target":{"key":"a"}}`},
+		{&v3electionpb.CampaignRequest{}, nil, denied, `"unknown","error":"etcdserver: permission denied"}`},
+		{&pb.DeleteRangeRequest{}, &pb.DeleteRangeResponse{Header: another}, nil, `"ok","changes":[{"op":"delete"}]}`},
+		{&v3electionpb.CampaignRequest{}, &v3electionpb.CampaignResponse{Header: another}, nil, `"ok","changes":[{"op":"put"}]}`},
 		{&pb.AlarmRequest{}, nil, nil, ""},
 		{&pb.PutRequest{Key: []byte("\"}\n\x1b")}, nil, nil, `"ok","changes":[{"op":"put","key":"\"}\n\u001b"}]}`},
 		{&pb.PutRequest{Key: []byte{255}, Lease: 255}, nil, nil, `"ok","changes":[{"op":"put","key_base64":"/w==","lease":"00000000000000ff"}]}`},
@@ -73,6 +79,7 @@ func TestLines(t *testing.T) {
 		call.log.Close()
 		_, got, _ := strings.Cut(strings.TrimSpace(out.String()), `"outcome":`)
 		require.Equal(t, c.want, got)
+		require.NotContains(t, out.String(), "revision")
 	}
 }
 

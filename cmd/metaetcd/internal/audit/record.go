@@ -73,6 +73,9 @@ func (r *record) describe(req, resp any) bool {
 	case *pb.TxnRequest:
 		ran, _ := resp.(*pb.TxnResponse)
 		r.txn(req, ran)
+		if len(r.Changes) == 0 {
+			r.Target.keys = r.firstRead(req)
+		}
 		return len(r.Changes) > 0
 	case *pb.RangeRequest:
 		r.Target.keys = r.keys(req.Key, req.RangeEnd)
@@ -176,6 +179,33 @@ func (r *record) txn(req *pb.TxnRequest, resp *pb.TxnResponse) {
 			r.txn(nested, result.GetResponseTxn())
 		}
 	}
+}
+
+// firstRead returns the first range that a transaction compares or reads.
+func (r *record) firstRead(txn *pb.TxnRequest) keys {
+	if len(txn.GetCompare()) > 0 {
+		return r.keys(txn.Compare[0].GetKey(), txn.Compare[0].GetRangeEnd())
+	}
+	if len(txn.GetSuccess()) == 0 {
+		return keys{}
+	}
+	if read := txn.Success[0].GetRequestRange(); read != nil {
+		return r.keys(read.Key, read.RangeEnd)
+	}
+	return r.firstRead(txn.Success[0].GetRequestTxn())
+}
+
+// revisionOf returns the revision of the record's changes, or 0 if the response does
+// not prove one. Its header may then have that of another client's write.
+func (r *record) revisionOf(resp any) int64 {
+	switch resp := resp.(type) {
+	case *v3lockpb.LockResponse, *v3electionpb.CampaignResponse: // They have waited after their put.
+	case interface{ GetHeader() *pb.ResponseHeader }:
+		if slices.ContainsFunc(r.Changes, func(c change) bool { return c.Op == "put" || c.Deleted > 0 }) {
+			return resp.GetHeader().GetRevision()
+		}
+	}
+	return 0
 }
 
 func (r *record) put(key []byte, lease int64) {
