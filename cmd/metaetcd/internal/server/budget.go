@@ -79,7 +79,18 @@ func (b *listBudget) unary(
 		return handler(ctx, req)
 	}
 	id, flow := b.idOf(list), fair.FlowOf(ctx, b.library.MembersOf(list))
-	needed, _ := b.needs.Get(id)
+	needed, known := b.needs.Get(id)
+	if !known || needed > smallList {
+		turn, err := b.reading.Acquire(ctx, id, flow, 1)
+		if err != nil {
+			return nil, status.FromContextError(err).Err()
+		}
+		defer turn.Release()
+		needed, known = b.needs.Get(id) // An equal list may have learned it.
+		if known && needed <= smallList {
+			turn.Release()
+		}
+	}
 	for {
 		a, err := b.allow(ctx, flow, needed)
 		if err != nil {
@@ -125,21 +136,6 @@ func (b *listBudget) attempt(ctx context.Context, id listID, a *allowance, req a
 	if a.from == b.large {
 		defer time.AfterFunc(yieldInterval, func() { b.yieldIfStuck(ctx, a) }).Stop()
 	}
-	if last, known := b.needs.Peek(id); !known || last > smallList {
-		turn, err := b.reading.Acquire(ctx, id, a.flow, 1)
-		if err != nil {
-			return nil, status.FromContextError(err).Err()
-		}
-		defer turn.Release()
-		if learned, ok := b.needs.Peek(id); ok && !known { // from an equal list
-			if learned <= smallList {
-				turn.Release()
-			} else if learned > a.bytes && !a.unlimited {
-				a.restart(learned)
-				return nil, context.Canceled
-			}
-		}
-	}
 	resp, err := handler(ctx, req)
 	if needed := a.needed.Load(); needed > smallList {
 		b.needs.Add(id, needed)
@@ -167,11 +163,12 @@ func (b *listBudget) idOf(list proto.Message) (id listID) {
 	switch r := list.(type) {
 	case *pb.RangeRequest:
 		type shape struct {
-			key, end            string
-			limit               int64
-			keysOnly, countOnly bool
+			key, end                      string
+			limit                         int64
+			keysOnly, countOnly, filtered bool
 		}
-		return listID(maphash.Comparable(b.seed, shape{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly, r.CountOnly}))
+		filtered := r.MinModRevision != 0 || r.MaxModRevision != 0 || r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
+		return listID(maphash.Comparable(b.seed, shape{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly, r.CountOnly, filtered}))
 	case *pb.TxnRequest:
 		for _, c := range r.Compare {
 			id += b.idOf(&pb.RangeRequest{Key: c.GetKey(), RangeEnd: c.GetRangeEnd()})

@@ -35,6 +35,8 @@ type sendBudget struct {
 	stallTimeout time.Duration
 
 	bytes *fair.Shares
+	// alsoHeld, unless nil, is another limit of which the sender holds a share.
+	alsoHeld *fair.Shares
 }
 
 func newSendBudget(bytes *fair.Shares, stallTimeout time.Duration, to *recipients, lg *zap.Logger) *sendBudget {
@@ -44,6 +46,10 @@ func newSendBudget(bytes *fair.Shares, stallTimeout time.Duration, to *recipient
 func (b *sendBudget) take(ctx context.Context, flow fair.Flow, n int64) (fair.Share, error) {
 	share, err := b.bytes.Acquire(ctx, flow, n)
 	return share, status.FromContextError(err).Err()
+}
+
+func (b *sendBudget) othersWait() bool {
+	return b.bytes.Waiting() > 0 || (b.alsoHeld != nil && b.alsoHeld.Waiting() > 0)
 }
 
 // awaitDelivery returns when ctx ends or flushed is ready. It closes conn if that
@@ -65,7 +71,7 @@ func (b *sendBudget) awaitDelivery(ctx context.Context, flushed <-chan struct{},
 			idle, sent = 0, now
 		}
 		stalled := b.stallTimeout > 0 && idle >= b.stallTimeout
-		if b.bytes.Waiting() > 0 && (stalled || time.Now().After(deadline)) {
+		if b.othersWait() && (stalled || time.Now().After(deadline)) {
 			b.logger.Warn("disconnecting a client that does not read its response",
 				zap.Stringer("client", conn.RemoteAddr()))
 			_ = conn.Close()

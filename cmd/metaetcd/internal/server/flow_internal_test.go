@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -121,7 +123,7 @@ func (r *listRig) list(ctx context.Context, key string, size int) error {
 		reply.(*pb.RangeResponse).Kvs = []*mvccpb.KeyValue{{Value: make([]byte, size)}}
 		return nil
 	}
-	req := &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte("z"), KeysOnly: true}
+	req := &pb.RangeRequest{Key: []byte(key), RangeEnd: fmt.Append(nil, "z", size), KeysOnly: true}
 	_, err := r.unary(ctx, req, nil, func(ctx context.Context, req any) (any, error) {
 		resp := &pb.RangeResponse{}
 		return resp, limitRead(ctx, "", req, resp, nil, member)
@@ -167,8 +169,8 @@ func TestSmallListDoesNotWaitForLargeOnes(t *testing.T) {
 func TestListsOfAHungMemberYieldTheBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newListRig(t, 8*mib)
-		for range 200 {
-			r.lists.Go(func() { _ = r.list(t.Context(), hungKey, 0) })
+		for i := range 200 {
+			r.lists.Go(func() { _ = r.list(t.Context(), hungKey, i) })
 		}
 		synctest.Wait()
 		require.Greater(t, r.large.bytes.Used(), int64(4*mib))
@@ -210,6 +212,25 @@ func TestRangeStreamsTakeTurns(t *testing.T) {
 		cancel()
 		synctest.Wait()
 		require.Zero(t, limit.running.Used())
+	})
+}
+
+func (rangeCall) SendMsg(any) error { return nil } // but the client never gets it
+
+func TestUnreadRangeStreamMakesRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ranges := newRangeStreams(mib, fakeLibrary{})
+		b := newStreamBudget(mib, ranges, fakeLibrary{}, &recipients{}, zap.NewNop())
+		raw, _ := net.Pipe()
+		conn := newClientConn(t.Context(), raw)
+		call := rangeCall{streamOfClient{ctx: peer.NewContext(conn.open, &peer.Peer{LocalAddr: conn.LocalAddr()})}, "k"}
+		info := &grpc.StreamServerInfo{FullMethod: pb.KV_RangeStream_FullMethodName}
+		require.NoError(t, b.stream(nil, call, info, func(_ any, ss grpc.ServerStream) error {
+			return ss.SendMsg(&mvccpb.KeyValue{Value: make([]byte, 2*smallMessage)})
+		}))
+		context.AfterFunc(conn.open, occupy(t, ranges.running, minRangeStreams).Release)
+		_, err := ranges.running.Acquire(bounded(t), fair.Flow{}, 1)
+		require.NoError(t, err)
 	})
 }
 

@@ -130,7 +130,8 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, clients senders, what 
 	limiter := newLimits(o, what.library, what.anonymous)
 	endings := drainer{f.running}
 	lists := newListBudget(o.responseBudget, what.library, clients.recipients, cfg.Logger)
-	streams := newStreamBudget(max(o.responseBudget/4, 1), what.library, clients.recipients, cfg.Logger)
+	ranges := newRangeStreams(o.responseBudget, what.library)
+	streams := newStreamBudget(max(o.responseBudget/4, 1), ranges, what.library, clients.recipients, cfg.Logger)
 	unary := []grpc.UnaryServerInterceptor{
 		metrics.UnaryServerInterceptor(), clients.unary, requests.unary, limiter.unary, endings.unary,
 	}
@@ -144,7 +145,7 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, clients senders, what 
 		stream = append(stream, audited.Stream)
 	}
 	unary = append(unary, what.unary, lists.unary)
-	stream = append(stream, what.stream, newRangeStreams(o.responseBudget, what.library).stream)
+	stream = append(stream, what.stream, ranges.stream)
 	opts := append(o.grpc(), grpc.ForceServerCodecV2(newCodec()),
 		grpc.ChainUnaryInterceptor(unary...), grpc.ChainStreamInterceptor(stream...))
 	if cfg.Tracing != nil {

@@ -162,6 +162,9 @@ func (m *incoming) read(ctx context.Context) (mem.BufferSlice, error) {
 		head := data.MaterializeToBuffer(mem.DefaultBufferPool())
 		m.members = membersOfHead(m.library, m.into.ProtoReflect().Descriptor(), head.ReadOnlyData())
 		head.Free()
+		if _, isTxn := m.into.(*pb.TxnRequest); isTxn && size > headBytes {
+			m.members |= fair.FurtherMembers
+		}
 	}
 	if err := m.admit(ctx, charge); err != nil {
 		data.Free()

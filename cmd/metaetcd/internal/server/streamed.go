@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -33,16 +35,21 @@ const (
 // event, because a watch resumes where it was.
 type streamBudget struct {
 	*sendBudget
-	total int64
+	total  int64
+	ranges rangeStreams
 }
 
-func newStreamBudget(total int64, library fair.Process, to *recipients, lg *zap.Logger) streamBudget {
-	return streamBudget{newSendBudget(fair.NewShares(total, library.Meter("stream-bytes")), stallTimeout, to, lg), total}
+func newStreamBudget(total int64, ranges rangeStreams, library fair.Process, to *recipients, lg *zap.Logger) streamBudget {
+	return streamBudget{newSendBudget(fair.NewShares(total, library.Meter("stream-bytes")), stallTimeout, to, lg), total, ranges}
 }
 
 func (b streamBudget) stream(
-	srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler,
+	srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
 ) error {
+	if info.FullMethod == pb.KV_RangeStream_FullMethodName {
+		b.sendBudget = new(*b.sendBudget)
+		b.alsoHeld = b.ranges.running
+	}
 	return handler(srv, &budgetedStream{ServerStream: ss, budget: b})
 }
 

@@ -85,7 +85,7 @@ func TestStalledStreamsMakeRoom(t *testing.T) {
 
 func TestSlowClientKeepsItsConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newStreamBudget(100, fakeLibrary{}, nil, zap.NewNop())
+		b := newStreamBudget(100, rangeStreams{}, fakeLibrary{}, nil, zap.NewNop())
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
 		occupy(t, b.bytes, 100)
