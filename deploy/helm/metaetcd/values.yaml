@@ -60,10 +60,10 @@ serve:
   service:
     type: ClusterIP
     annotations: {}
-  # The budgets for requests, lists and streams follow the memory limit.
+  # The budgets for requests, lists and streams follow the memory limit. That and
+  # the request are 1Gi, unless you set either.
   resources:
-    requests: {cpu: 100m, memory: 1Gi}
-    limits: {memory: 1Gi}
+    requests: {cpu: 100m}
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
