@@ -132,7 +132,10 @@ var parts = []part{
 		name: "bench-capacity", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true,
 		holds: in(tier.BenchOne, capacityBenchmarks...),
 	},
-	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true},
+	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true, holds: func(t test) bool {
+		return t.tier == tier.BenchScale && !t.below(overload)
+	}},
+	{name: "bench-overload", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true, holds: in(tier.BenchScale, overload)},
 	{name: "bench-kube", nightly: true, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }
 
@@ -149,6 +152,9 @@ var defaultGC = []string{"GOGC=100"}
 
 // mover has two parts of its own, because it meets each fault at every step of a move.
 const mover = "internal/admin/reshard"
+
+// overload needs root, like the benchmarks of scale.
+const overload = "tests/bench/overload"
 
 // conformance fills a part with 200,000 requests.
 const conformance = "tests/conformance"

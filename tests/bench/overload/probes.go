@@ -1,0 +1,83 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
+)
+
+// probe is what the quiet client does.
+type probe struct {
+	name string
+	call call
+}
+
+const (
+	probeRate    = 50 // per second
+	probeTimeout = 30 * time.Second
+	lockTTL      = 3 * time.Second
+)
+
+var (
+	putProbe  = probe{"put", putBelow("/quiet/")}
+	lockProbe = probe{"lock of 3 s", abandonLock}
+	listProbe = probe{"list of 200 KiB", func(ctx context.Context, cli *clientv3.Client, _ int) error {
+		return errOf(cli.Get(ctx, listKey(0), clientv3.WithRange(listKey(smallKeys))))
+	}}
+	watchProbe = probe{"new watch", func(ctx context.Context, cli *clientv3.Client, _ int) error {
+		return openWatch(ctx, cli, "/quiet/")
+	}}
+)
+
+// abandonLock puts a key with a lease, and waits until it has expired.
+func abandonLock(ctx context.Context, cli *clientv3.Client, i int) error {
+	lease, err := cli.Grant(ctx, int64(lockTTL/time.Second))
+	if err != nil {
+		return err
+	}
+	key := fmt.Sprint("/quiet/", i)
+	put, err := cli.Put(ctx, key, "", clientv3.WithLease(lease.ID))
+	if err != nil {
+		return err
+	}
+	deleted, ok := <-cli.Watch(ctx, key, clientv3.WithRev(put.Header.Revision+1))
+	if !ok {
+		return ctx.Err()
+	}
+	return deleted.Err()
+}
+
+// onSchedule starts n calls at even intervals, however long they take.
+func onSchedule(n int, within time.Duration, f func(i int, due time.Time) error) (wait func() error) {
+	var calls errgroup.Group
+	begin := time.Now()
+	for i := range n {
+		due := begin.Add(within * time.Duration(i) / time.Duration(n))
+		time.Sleep(time.Until(due))
+		calls.Go(func() error { return f(i, due) })
+	}
+	return calls.Wait
+}
+
+// p99 fails if any of the quiet client's requests does.
+func (p probe) p99(ctx context.Context, cli *clientv3.Client, length time.Duration) (time.Duration, error) {
+	took := make([]time.Duration, int(length.Seconds()*probeRate))
+	wait := onSchedule(len(took), length, func(i int, due time.Time) error {
+		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		err := p.call(ctx, cli, i)
+		took[i] = time.Since(due)
+		return err
+	})
+	if err := wait(); err != nil {
+		return 0, fmt.Errorf("the quiet client's %s: %w", p.name, err)
+	}
+	slices.Sort(took)
+	return took[(len(took)-1)*99/100], nil
+}
