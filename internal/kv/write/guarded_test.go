@@ -105,7 +105,7 @@ func TestProofsStarveNoWriteToTheirMember(t *testing.T) {
 		var wg sync.WaitGroup
 		for n := range 300 {
 			wg.Go(func() {
-				time.Sleep(time.Duration(n) * time.Millisecond)
+				time.Sleep(time.Duration(n) * commit / 3)
 				put(fmt.Sprint(w.Key(0, 0), n))
 			})
 		}
@@ -113,7 +113,8 @@ func TestProofsStarveNoWriteToTheirMember(t *testing.T) {
 		began, key := time.Now(), w.Key(1, 1)
 		w.Put(key, "")
 		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"z"))
-		assert.Less(t, time.Since(began), 10*commit)
+		// Guarded writes that meet the range delete may take locks, for which it waits.
+		assert.Less(t, time.Since(began), 50*commit, "the proofs continue for 100 commits")
 		wg.Wait()
 	})
 }

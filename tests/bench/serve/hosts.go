@@ -41,7 +41,7 @@ func (h *hosts) configure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	subnet := fmt.Sprintf("127.%d.%d.", 1+rand.N(250), rand.N(250))
+	subnet := fmt.Sprintf("127.%d.%d.", 1+rand.N(250), rand.N(250)) // unseeded: concurrent runs need different addresses
 	h.ips = []string{subnet + "1", subnet + "2", subnet + "3"}
 	for _, ip := range h.ips {
 		text := strings.NewReplacer("host-", subnet, "0.0.0.0", ip).Replace(string(shipped))
