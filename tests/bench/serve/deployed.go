@@ -33,14 +33,16 @@ var deployedRows = []struct {
 	name    string
 	workers int
 	prepare func(ctx context.Context, clients []client) (load.Op, error)
+	// minRound makes a round several times as long as a slow operation.
+	minRound time.Duration
 }{
-	{"put, 1 writer", 1, onAllClients(put)},
-	{"put, 192 writers", 192, onAllClients(put)},
-	{"guarded put, 64 workers", 64, guardedPuts},
-	{"get, 1 reader", 1, onAllClients(get)},
-	{"get, 192 readers", 192, onAllClients(get)},
-	{"list of 1,000, 12 readers", 12, onAllClients(list)},
-	{"lease cycle, 32 workers", 32, leaseCycles},
+	{"put, 1 writer", 1, onAllClients(put), 0},
+	{"put, 192 writers", 192, onAllClients(put), 0},
+	{"guarded put, 64 workers", 64, guardedPuts, 0},
+	{"get, 1 reader", 1, onAllClients(get), 0},
+	{"get, 192 readers", 192, onAllClients(get), 0},
+	{"list of 1,000, 12 readers", 12, onAllClients(list), 0},
+	{"lease cycle, 32 workers", 32, leaseCycles, 5 * time.Second},
 }
 
 func onAllClients(op func(context.Context, clientv3.KV) error) func(context.Context, []client) (load.Op, error) {
@@ -166,7 +168,7 @@ func (o *options) measureDeployed(
 			return nil, fmt.Errorf("%s: %w", row.name, err)
 		}
 		for round := range o.rounds + 1 {
-			r, err := load.Run(ctx, row.workers, o.round, op)
+			r, err := load.Run(ctx, row.workers, max(o.round, row.minRound), op)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", row.name, err)
 			}
