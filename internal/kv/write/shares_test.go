@@ -149,7 +149,7 @@ func TestOverloadKeepsTheGoodput(t *testing.T) {
 	const commits, deadline = 40, 15 * commitTime
 	for perCommit, put := range map[int]func(int) *pb.TxnRequest{1: putOneKey, 22: putOwnKey} {
 		slowly(t, 1, func(t *testing.T, w *world) {
-			w.Cluster.MaxTxnOps = 32 // for batches of 22
+			w.MaxTxnOps = 32 // for batches of 22
 			e := w.Open()
 			var acknowledged atomic.Int64
 			var callers sync.WaitGroup
