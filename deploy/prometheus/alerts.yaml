@@ -235,15 +235,15 @@ groups:
       - alert: MetaetcdClientLimited
         # The first rate is the average number of requests that wait.
         expr: >-
-          sum by (job, limit, client) (rate(metaetcd_limit_wait_seconds_total[5m])) > 20
-          or sum by (job, limit, client) (rate(metaetcd_limit_refused_total[5m])) > 0
+          sum by (job, limit, flow) (rate(metaetcd_limit_wait_seconds_total[5m])) > 20
+          or sum by (job, limit, flow) (rate(metaetcd_limit_refused_total[5m])) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: A client of {{ $labels.job }} is held back by the limit {{ $labels.limit }}
           description: >-
-            Requests of {{ $labels.client }} wait or are refused. It sends more than its share, or
+            Requests of {{ $labels.flow }} wait or are refused. It sends more than its share, or
             its member is slow. Other clients keep their shares.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/client-noisy.md
       - alert: MetaetcdAuditLinesDropped

@@ -19,6 +19,8 @@ const (
 	longBacklog   = 20
 	labelLifetime = time.Hour
 	otherLabel    = "other"
+	// clientLabel is not "client", which programs add to tell their Clients apart.
+	clientLabel = "flow"
 )
 
 // Monitor reports the requests that wait at the limits of a process, or that they
@@ -44,11 +46,11 @@ func NewMonitor(lg *zap.Logger) *Monitor {
 		waited: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "metaetcd_limit_wait_seconds_total",
 			Help: "Time that requests have waited for their share of a limit, by client.",
-		}, []string{"limit", "client"}),
+		}, []string{"limit", clientLabel}),
 		refused: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "metaetcd_limit_refused_total",
 			Help: "Requests that a limit has refused, by client.",
-		}, []string{"limit", "client"}),
+		}, []string{"limit", clientLabel}),
 		labels: map[string]time.Time{},
 		logged: map[string]time.Time{},
 	}
@@ -91,8 +93,8 @@ func (m *Monitor) expireLabels() {
 	for label, notable := range m.labels {
 		if time.Since(notable) >= labelLifetime {
 			delete(m.labels, label)
-			m.waited.DeletePartialMatch(prometheus.Labels{"client": label})
-			m.refused.DeletePartialMatch(prometheus.Labels{"client": label})
+			m.waited.DeletePartialMatch(prometheus.Labels{clientLabel: label})
+			m.refused.DeletePartialMatch(prometheus.Labels{clientLabel: label})
 		}
 	}
 }

@@ -3,7 +3,7 @@ package commit
 import "context"
 
 // entryBytes limits the mean size of the Raft entries that batches cause, and so a
-// member's Raft log to 320 MiB; see request.Pad.
+// member's Raft log to 320 MiB from etcd 3.6 on; see request.Pad.
 const entryBytes = 64 << 10
 
 // pad starts the empty writes that go beside a large request. Together they are never
