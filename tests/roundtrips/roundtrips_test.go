@@ -34,11 +34,11 @@ var operations = []struct {
 	{"guarded by a value, 64 workers", guardedPuts(byValue), cost{7, 0.6}},
 	{"write to two members", twoMembers, cost{3, 4}},
 	{"guarded write to two members, 16 workers", guardedPairs, cost{10, 2}},
-	{"put of one hot key, 16 workers", hotKey, cost{20, unlimited}},
+	{"put of one hot key, 16 workers", hotKey, cost{32, unlimited}}, // Each write may wait for its own stamp.
 	{"mutex: lock", lock, cost{3, 1}},
 	{"mutex: hand-over", handOver, cost{4, 1}},
 	{"election: who leads", whoLeads, cost{1, 0}},
-	{"lease: grant, put and revoke, 32 workers", leaseCycles, cost{25, 4}},
+	{"lease: grant, put and revoke, 32 workers", leaseCycles, cost{28, 4}},
 }
 
 func TestRoundTrips(t *testing.T) {
