@@ -23,7 +23,7 @@ const commandsDir = "commands/"
 var guides = map[string]string{
 	"backup":          "operations/backup.md",
 	"certificates":    "operations/secure.md",
-	"check":           "operations/check.md",
+	"check":           "operations/monitor.md#check-the-stored-data",
 	"coordinator":     "runbooks/coordinator-lost.md",
 	"import":          "operations/import.md",
 	"member":          "operations/reshard.md",

@@ -14,7 +14,7 @@
 # The members are ash, birch and cedar unless you name others. The second gets
 # the events, those after it the pods, and the first everything else.
 #
-# Existing files are kept; delete one to replace it. See docs/kubeadm.md.
+# Existing files are kept; delete one to replace it. See docs/kubernetes/kubeadm.md.
 set -euf
 here=$(dirname "$0")
 

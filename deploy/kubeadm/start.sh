@@ -11,7 +11,7 @@
 # kubeadm wants its etcd running before it starts the kubelet. On a host that has
 # not joined, the script therefore runs a kubelet until the pod is up. After a
 # restart, it waits until this host's servers are back, so that you can go on to
-# the next host. See docs/kubeadm.md.
+# the next host. See docs/kubernetes/kubeadm.md.
 set -eu
 here=$(dirname "$0") manifests=/etc/kubernetes/manifests
 

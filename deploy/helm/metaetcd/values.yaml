@@ -45,7 +45,7 @@ etcd:
 # It takes the keys of `etcd` too.
 coordinator:
   # Its data is in memory, or with `true` on a volume, which survives a pod but
-  # makes writes slower. Choose before you install: see docs/helm.md.
+  # makes writes slower. Choose before you install: see docs/kubernetes/helm.md.
   volume: false
   storage:
     size: 2Gi
@@ -55,7 +55,7 @@ coordinator:
 serve:
   replicas: 2
   # The members follow max-request-bytes, member-max-txn-ops and space-reserve.
-  # That is 10 by default, or 0 with external etcd: see docs/helm.md.
+  # That is 10 by default, or 0 with external etcd: see docs/kubernetes/helm.md.
   flags: {}
   service:
     type: ClusterIP
@@ -104,7 +104,7 @@ backup:
   tolerations: []
   priorityClassName: ""
 
-# Fills a new release: see docs/helm.md. Nothing is served while `from` is set.
+# Fills a new release: see docs/kubernetes/helm.md. Nothing is served while `from` is set.
 import:
   # An etcd's URLs, a backup's s3://BUCKET/PREFIX, or a backup or snapshot below /import.
   from: ""

@@ -19,7 +19,7 @@ import (
 )
 
 // A release of the chart of 0.5, with the values that it had then, goes through
-// the procedures of docs/helm.md. It begins with one server in each cluster.
+// the procedures of docs/kubernetes/helm.md. It begins with one server in each cluster.
 func TestChartChanges(t *testing.T) {
 	tier.Set(t, tier.Chart)
 	crds := downloadCRDs(t)

@@ -186,10 +186,10 @@ func (s *chartSite) failHelm(t *testing.T, args ...string) string {
 	return execute(t, append([]string{"sh", "-c", `! "$@"`, "sh"}, s.helmCommand(t, args...)...)...)
 }
 
-// runBlock runs a block of docs/helm.md in dir, as if that were the top of the repository.
+// runBlock runs a block of docs/kubernetes/helm.md in dir, as if that were the top of the repository.
 func (s *chartSite) runBlock(t *testing.T, dir, name string) {
 	t.Helper()
-	script := blocks(t, "helm.md")[name]
+	script := blocks(t, "kubernetes/helm.md")[name]
 	require.NotEmpty(t, script, name)
 	deploy, err := filepath.Abs(filepath.Join(top, "deploy"))
 	require.NoError(t, err)

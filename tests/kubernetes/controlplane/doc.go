@@ -2,7 +2,7 @@
 // servers, kube-controller-manager and kube-scheduler, and a load of node
 // leases, pods and events.
 //
-// Its tests follow the procedures of docs/kubernetes.md, and its bench command
+// Its tests follow the procedures of docs/kubernetes/README.md, and its bench command
 // compares stores. Both need binaries that take long to build, so the tests
 // skip unless make gives them their paths:
 //

@@ -41,7 +41,7 @@ func readFile(t *testing.T, path ...string) string {
 func TestKubeadmFiles(t *testing.T) {
 	tier.Set(t, tier.CI)
 	tested := []string{"configure", "start", "init", "balancer", "manifest", "upload", "apply", "upgrade"}
-	require.ElementsMatch(t, tested, slices.Collect(maps.Keys(blocks(t, "kubeadm.md"))))
+	require.ElementsMatch(t, tested, slices.Collect(maps.Keys(blocks(t, "kubernetes/kubeadm.md"))))
 
 	dir := t.TempDir()
 	out, err := configure(t, "--linked", dir, "k8s.example.com:6443", threeHosts, "192.0.2.2")

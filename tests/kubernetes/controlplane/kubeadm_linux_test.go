@@ -20,7 +20,7 @@ import (
 
 const apiEndpoint = gateway + ":6443"
 
-// kubeadmSite is the three hosts of docs/kubeadm.md, and their load balancer.
+// kubeadmSite is the three hosts of docs/kubernetes/kubeadm.md, and their load balancer.
 type kubeadmSite struct {
 	*lan
 	page     map[string]string
@@ -89,7 +89,7 @@ func TestKubeadm(t *testing.T) {
 
 func newKubeadmSite(t *testing.T) *kubeadmSite {
 	t.Helper()
-	return &kubeadmSite{lan: newLAN(t), page: blocks(t, "kubeadm.md")}
+	return &kubeadmSite{lan: newLAN(t), page: blocks(t, "kubernetes/kubeadm.md")}
 }
 
 // initializeStock gives the first host a control plane with kubeadm's own etcd.

@@ -53,7 +53,7 @@ func TestKubeadmMovesAnExistingCluster(t *testing.T) {
 	})
 }
 
-// importWhileServing does steps 3 to 5 of the migration in docs/kubernetes.md.
+// importWhileServing does steps 3 to 5 of the migration in docs/kubernetes/README.md.
 // It calls following before it stops the API server.
 func (h *host) importWhileServing(t *testing.T, following func()) {
 	t.Helper()

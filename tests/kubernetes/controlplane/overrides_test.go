@@ -32,7 +32,7 @@ func TestMigrationFromOverrides(t *testing.T) {
 	w := newWorld(t, stock, 2)
 	old := w.startOldEtcd(t)
 	old[oldEventsURL], old[oldLeasesURL] = w.startEtcd(t, "old-events", 1), w.startEtcd(t, "old-leases", 1)
-	text, err := os.ReadFile(filepath.Join(top, "docs", "kubernetes.md"))
+	text, err := os.ReadFile(filepath.Join(top, "docs", "kubernetes", "README.md"))
 	require.NoError(t, err)
 	overrides, flags := []string{}, w.page["import-overrides"]
 	for _, row := range overrideRow.FindAllStringSubmatch(string(text), -1) {

@@ -20,10 +20,10 @@ import (
 // The page names a block after its language, as in "```bash import".
 var namedBlock = regexp.MustCompile("(?ms)^ *```\\w+ ([\\w-]+)\n(.*?)^ *```$")
 
-// page returns the named code blocks of docs/kubernetes.md.
+// page returns the named code blocks of docs/kubernetes/README.md.
 func page(t *testing.T) map[string]string {
 	t.Helper()
-	return blocks(t, "kubernetes.md")
+	return blocks(t, "kubernetes/README.md")
 }
 
 // blocks returns the named code blocks of a file in docs.

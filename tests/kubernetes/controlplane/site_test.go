@@ -22,7 +22,7 @@ import (
 
 const configFile = "/etc/metaetcd/metaetcd.yaml"
 
-// site stands in for the machines of docs/kubernetes.md. It runs the page's
+// site stands in for the machines of docs/kubernetes/README.md. It runs the page's
 // commands with a temporary directory as /etc, and with local servers for URLs.
 type site struct {
 	root, logs string

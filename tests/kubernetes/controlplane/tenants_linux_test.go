@@ -41,10 +41,10 @@ var tenantDisk = throttle.Limits{Bytes: 4e6}
 func TestTenantsPageHasTheTestedBlocks(t *testing.T) {
 	tier.Set(t, tier.CI)
 	require.ElementsMatch(t, []string{"certificates", "serve", "root", "tenant", "apiserver", "noisy", "rules", "move"},
-		slices.Collect(maps.Keys(blocks(t, "tenants.md"))))
+		slices.Collect(maps.Keys(blocks(t, "kubernetes/tenants.md"))))
 }
 
-// Two control planes follow docs/tenants.md, and one floods. The test logs the
+// Two control planes follow docs/kubernetes/tenants.md, and one floods. The test logs the
 // other's latency.
 func TestTenants(t *testing.T) {
 	tier.Set(t, tier.Kube)
@@ -82,7 +82,7 @@ func TestTenants(t *testing.T) {
 	require.ErrorContains(t, err, "not found")
 }
 
-// landlord runs the commands of docs/tenants.md in a temporary directory.
+// landlord runs the commands of docs/kubernetes/tenants.md in a temporary directory.
 type landlord struct {
 	*site
 	url   string          // of `metaetcd serve`
@@ -92,7 +92,7 @@ type landlord struct {
 func newLandlord(t *testing.T) *landlord {
 	t.Helper()
 	requireBinaries(t)
-	h := &landlord{site: &site{root: t.TempDir(), logs: t.ArtifactDir(), page: blocks(t, "tenants.md")}, url: freeURL(t)}
+	h := &landlord{site: &site{root: t.TempDir(), logs: t.ArtifactDir(), page: blocks(t, "kubernetes/tenants.md")}, url: freeURL(t)}
 	apiserver, err := binaries.Stock("kube-apiserver")
 	require.NoError(t, err)
 	tool := exec.CommandContext(t.Context(), "go", "tool", "-n", "etcdctl")

@@ -50,14 +50,14 @@ that Kubernetes would refuse only after Helm has applied the rest.
 {{- if $set }}
   {{- $inMemory := and (eq $cluster.name "coordinator") (not $cluster.volume) }}
   {{- if ne $inMemory (empty $set.spec.volumeClaimTemplates) }}
-    {{- fail (printf "coordinator.volume cannot change while the StatefulSet %s exists: see docs/helm.md" $name) }}
+    {{- fail (printf "coordinator.volume cannot change while the StatefulSet %s exists: see docs/kubernetes/helm.md" $name) }}
   {{- end }}
   {{- range $set.spec.volumeClaimTemplates }}
     {{- $size := .spec.resources.requests.storage }}
     {{- $class := .spec.storageClassName | default "" }}
     {{- $sameSize := eq (include "metaetcd.bytes" $size) (include "metaetcd.bytes" $cluster.storage.size) }}
     {{- if not (and $sameSize (eq $class $cluster.storage.className)) }}
-      {{- fail (printf "storage cannot change while the StatefulSet %s exists, which has the size %s and the class %q: see docs/helm.md" $name $size $class) }}
+      {{- fail (printf "storage cannot change while the StatefulSet %s exists, which has the size %s and the class %q: see docs/kubernetes/helm.md" $name $size $class) }}
     {{- end }}
   {{- end }}
 {{- end }}
@@ -69,7 +69,7 @@ that Kubernetes would refuse only after Helm has applied the rest.
 {{- with lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-backup" (include "metaetcd.name" .)) }}
   {{- $size := .spec.resources.requests.storage }}
   {{- if ne (include "metaetcd.bytes" $size) (include "metaetcd.bytes" $wanted.size) }}
-    {{- fail (printf "backup.storage.size: the claim %s has %s; resize it first, as docs/helm.md says" .metadata.name $size) }}
+    {{- fail (printf "backup.storage.size: the claim %s has %s; resize it first, as docs/kubernetes/helm.md says" .metadata.name $size) }}
   {{- end }}
   {{- if and $wanted.className (ne $wanted.className (.spec.storageClassName | default "")) }}
     {{- fail (printf "backup.storage.className cannot change while the claim %s exists" .metadata.name) }}
