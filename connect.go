@@ -13,10 +13,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Connect opens the meta cluster that a configuration file names, or creates it
-// if its clusters are empty. The file is that of the metaetcd command, which
-// docs/operations/configure.md describes. Connect ignores its sections for
-// `metaetcd serve` and `metaetcd node`, and the command's environment variables.
+// Connect opens the meta cluster that a [configuration file] names, or creates
+// it if its clusters are empty. The file is that of the metaetcd command. Connect
+// ignores its sections for `metaetcd serve` and `metaetcd node`, and the command's
+// environment variables.
 //
 // The client owns its connections, and [Client.Close] closes them. It follows
 // members that are added or replaced, and a new coordinator. The file stays
@@ -31,6 +31,8 @@ import (
 // Connect waits and fails as [New] does, and ctx applies only to the call. For
 // a file that is unreadable or invalid, the error wraps [ErrConfig] and the
 // cause. After an error there is nothing to close.
+//
+// [configuration file]: https://github.com/metaetcd/metaetcd/blob/main/docs/reference/file.md
 func Connect(ctx context.Context, path string, adjust ...func(*Config)) (*Client, error) {
 	cfg, err := ReadConfig(path)
 	if err != nil {

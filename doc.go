@@ -23,7 +23,7 @@
 // their process crashed. Each process watches the members and tracks the closed
 // revision ([Client.ClosedRevision]): every write at or below it has committed
 // or never will. Later revisions are served for a range as soon as they are
-// closed on that range's members, so an unavailable member does not hold up the
+// closed on that range's members, so an unavailable member does not block the
 // others.
 //
 // # Guarantees
@@ -46,8 +46,8 @@
 //   - Responses, validation and options match etcd's. Where etcd has an error
 //     for a condition, the client returns that error from package rpctypes.
 //
-// docs/compatibility.md lists the differences from a single etcd, and
-// docs/architecture explains the protocol.
+// The manual lists the [differences from a single etcd], and explains
+// [the protocol].
 //
 // # Usage
 //
@@ -78,8 +78,7 @@
 // member with a [Rule]; [Client.MembersOf] says where keys live. To serve clients
 // in other languages, use [Client.Register] with a gRPC server.
 //
-// docs/library.md is a guide to locks, watches, retries, compaction, shutdown and
-// tests.
+// [The guide] covers locks, watches, retries, compaction, shutdown and tests.
 //
 // Package github.com/metaetcd/metaetcd/kube puts a Kubernetes API server on a
 // meta cluster. The command `metaetcd serve` is a complete server, and adds etcd's
@@ -91,7 +90,7 @@
 // the listed endpoints.
 //
 // Set Logger, Metrics and Tracing in [Config] to observe a Client.
-// docs/operations/monitor.md explains what to monitor.
+// The manual explains [what to monitor].
 //
 // # Errors
 //
@@ -117,8 +116,7 @@
 //     tells clusters apart by the ID that etcd derives from the token.
 //  2. Let only metaetcd write to the members. A direct write has no revision in
 //     the meta cluster, so that member is unavailable until `metaetcd repair`
-//     has undone it. docs/operations/secure.md shows how to prevent that with
-//     etcd's authentication.
+//     has undone it. etcd's authentication can [prevent direct writes].
 //  3. Give requests a deadline. A request that needs an unavailable cluster
 //     waits until its context ends or the Client is closed, unless it uses
 //     [clientv3.WithRequireLeader].
@@ -135,7 +133,13 @@
 //
 //  1. Configure TLS and credentials. Set DialKeepAliveTime and
 //     DialKeepAliveTimeout, so that the clients detect a silent network partition.
-//  2. Set Config.Dial. Otherwise the process holds up every move that adds a
+//  2. Set Config.Dial. Otherwise the process blocks every move that adds a
 //     member, and cannot follow a replacement.
 //  3. Call [Client.Close] before closing the etcd clients.
+//
+// [differences from a single etcd]: https://github.com/metaetcd/metaetcd/blob/main/docs/compatibility.md
+// [the protocol]: https://github.com/metaetcd/metaetcd/blob/main/docs/architecture/overview.md
+// [The guide]: https://github.com/metaetcd/metaetcd/blob/main/docs/library.md
+// [what to monitor]: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/monitor.md
+// [prevent direct writes]: https://github.com/metaetcd/metaetcd/blob/main/docs/operations/secure.md
 package metaetcd

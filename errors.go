@@ -105,7 +105,7 @@ var (
 	// ErrForeignMember means that the member belongs to another meta cluster.
 	ErrForeignMember error = topology.ErrForeignMember
 	// ErrLostMember means that the member is empty although the meta cluster is
-	// not new, that it has gone back, or that it lacks records.
+	// not new, that it was rolled back, or that it lacks records.
 	ErrLostMember error = topology.ErrLostMember
 	// ErrNotEmpty means that a member or the coordinator holds data that
 	// metaetcd did not write.

@@ -60,10 +60,11 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOpti
 // limits its operations, by default to 128 as in etcd.
 //
 // If all compares and writes are on one member, the transaction costs the same
-// as a Put. Otherwise it locks the slots of its keys; see
-// docs/architecture/transactions.md.
+// as a Put. Otherwise it [locks the slots] of its keys.
 //
 // Errors are as in etcd. See [Client.Put] for what happens if ctx ends.
+//
+// [locks the slots]: https://github.com/metaetcd/metaetcd/blob/main/docs/architecture/transactions.md
 func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.KV.Txn(ctx) }
 
 // Do runs a Get, Put, Delete or Txn operation like the method of that name.

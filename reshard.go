@@ -45,7 +45,7 @@ type Progress struct {
 	// Bytes is the size of the keys and values that this call has copied.
 	// TotalBytes estimates that of all keys that move.
 	Bytes, TotalBytes int64
-	// WaitingFor says which processes hold up the switch, and why.
+	// WaitingFor says which processes block the switch, and why.
 	WaitingFor []string
 }
 
@@ -98,7 +98,7 @@ var (
 
 // Reshard moves the meta cluster to another layout while all processes keep
 // running, and returns once the move is complete. Callers notice three short
-// pauses. Keys keep their revisions, versions and leases, watches go on, and
+// pauses. Keys keep their revisions, versions and leases, watches continue, and
 // earlier revisions stay readable. Members that leave become [MemberRetired].
 //
 // Reshard checks everything before it writes anything. It fails with a
@@ -110,7 +110,7 @@ var (
 // Afterwards it waits for unavailable clusters, and for processes that cannot
 // reach a new member; see Config.Dial. If ctx ends or the process dies, the move
 // stays as it is: any process continues it by calling Reshard with the same layout,
-// or gives it up with [Client.AbortReshard].
+// or aborts it with [Client.AbortReshard].
 //
 // Releases that cannot follow a move stop with an error when the first one begins,
 // and cannot open the meta cluster again. Upgrade all processes first.
@@ -179,7 +179,7 @@ func (c *Client) PlanReshard(ctx context.Context, to Layout) (Plan, error) {
 	return plan, publicError(err)
 }
 
-// AbortReshard gives up the move under way and removes its copies. It empties the
+// AbortReshard aborts the move in progress and removes its copies. It empties the
 // members that were joining, but does not need them. It fails with [ErrNoMove] or
 // [ErrMoveSwitched]. If ctx ends first, call it again.
 func (c *Client) AbortReshard(ctx context.Context) error {

@@ -6,6 +6,7 @@
 // [metaetcd.Connect] does. A program that has its own [metaetcd.Config] calls
 // [Open] instead. Either way, the server's EtcdOptions then lead to the meta
 // cluster, and [Store.ApplyTo] adjusts its health checks and metrics.
+// [The guide] shows the calls in order, and the patch for a fork of Kubernetes.
 //
 // # How it works
 //
@@ -35,4 +36,6 @@
 // The check etcd, in /livez, /healthz and /readyz, fails only once the metaetcd
 // client has stopped. A restart does not bring back an unavailable cluster, and
 // would cost the server its caches.
+//
+// [The guide]: https://github.com/metaetcd/metaetcd/blob/main/docs/kubernetes/fork.md
 package kube

@@ -3,7 +3,7 @@ package engine
 import "github.com/metaetcd/metaetcd/internal/clock"
 
 // Tuning makes rare races common in the project's own tests. It changes when a
-// process acts, never what is safe. The zero value is the product's behaviour.
+// process acts, never what is safe. The zero value is the product's behavior.
 type Tuning struct {
 	Clock clock.Tuning
 	// FenceEagerly removes the least grace period, so that fences race with writes.
