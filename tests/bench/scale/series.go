@@ -50,15 +50,15 @@ var allSeries = []series{
 		warmup: 25 * time.Second, duration: 20 * time.Second, floor: perMember(0.8),
 	},
 	{
-		name: "processors", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128,
+		name: "CPUs", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128,
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 	{
-		name: "processors, fixed writers", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, fixed: true,
+		name: "CPUs, fixed writers", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, fixed: true,
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 	{
-		name: "processors, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, mixed: true,
+		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, mixed: true,
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 }
