@@ -59,6 +59,10 @@ nightly: ## the nightly tier, or some of its parts (PART=nodes RUN=Clone)
 bin/metaetcd:
 	go build -o $@ ./cmd/metaetcd
 
+.PHONY: debian-base debian-tools
+debian-base debian-tools: debian-%:
+	@scripts/debian.sh $* >/dev/null
+
 .PHONY: kube-binaries
 kube-binaries: bin/metaetcd kube-apiserver ### the programs in bin/ that tests of control planes start
 	go build -o bin/etcd go.etcd.io/etcd/server/v3

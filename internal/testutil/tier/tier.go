@@ -37,8 +37,10 @@ const (
 	Pairs Tier = "pairs"
 	// Nodes holds the nodes' cases on real etcds.
 	Nodes Tier = "nodes"
-	// NodeChanges holds the nodes' planned changes, and the procedures of their manual.
+	// NodeChanges holds the nodes' planned changes.
 	NodeChanges Tier = "nodechanges"
+	// Hosts holds the package, its units and the manual's procedures on Debian hosts.
+	Hosts Tier = "hosts"
 	// Soak holds the nodes under random faults.
 	Soak Tier = "soak"
 	// Runbooks holds the pages of the manual whose commands run as they stand.
