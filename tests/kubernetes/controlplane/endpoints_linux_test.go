@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -111,22 +110,4 @@ func (w *world) awaitEndpoints(t *testing.T, server int, want ...string) {
 		}
 		return nil
 	})
-}
-
-// writeLargeObject creates and updates a ConfigMap of 1.25 MB. Its
-// managedFields would take it beyond gRPC's limit on a member, so the server
-// must notice that and drop them.
-func (w *world) writeLargeObject(t *testing.T) {
-	large := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "large"}, Data: map[string]string{}}
-	for i := range 15_000 {
-		large.Data[fmt.Sprintf("%076d", i)] = "v"
-	}
-	configMaps := w.plane.Servers[0].Client.CoreV1().ConfigMaps(metav1.NamespaceDefault)
-	created, err := configMaps.Create(t.Context(), large, metav1.CreateOptions{})
-	require.NoError(t, err)
-	require.Empty(t, created.ManagedFields)
-	created.Labels = map[string]string{"updated": "true"}
-	updated, err := configMaps.Update(t.Context(), created, metav1.UpdateOptions{})
-	require.NoError(t, err)
-	require.Len(t, updated.Data, len(large.Data))
 }

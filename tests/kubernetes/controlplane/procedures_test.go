@@ -2,6 +2,7 @@ package controlplane_test
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -207,4 +208,22 @@ func (w *world) killServer(t *testing.T) {
 	for _, s := range w.plane.Servers {
 		require.NoError(t, s.AwaitProbe(t.Context(), "/readyz"))
 	}
+}
+
+// writeLargeObject creates and updates a ConfigMap of 1.25 MB. Its
+// managedFields would take it beyond gRPC's limit on a member, so the server
+// must notice that and drop them.
+func (w *world) writeLargeObject(t *testing.T) {
+	large := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "large"}, Data: map[string]string{}}
+	for i := range 15_000 {
+		large.Data[fmt.Sprintf("%076d", i)] = "v"
+	}
+	configMaps := w.plane.Servers[0].Client.CoreV1().ConfigMaps(metav1.NamespaceDefault)
+	created, err := configMaps.Create(t.Context(), large, metav1.CreateOptions{})
+	require.NoError(t, err)
+	require.Empty(t, created.ManagedFields)
+	created.Labels = map[string]string{"updated": "true"}
+	updated, err := configMaps.Update(t.Context(), created, metav1.UpdateOptions{})
+	require.NoError(t, err)
+	require.Len(t, updated.Data, len(large.Data))
 }
