@@ -1,17 +1,24 @@
 #!/usr/bin/env bash
-# Installs, from conda-forge, those programs of a tier that are not in PATH, and
-# prints a PATH that has them all:
+# Installs the programs of a tier from conda-forge, at the versions that the
+# docs name, and prints a PATH that begins with them:
 #
 #   PATH=$(scripts/tools.sh ci)
 #   PATH=$(scripts/tools.sh nightly)
 #
-# It needs micromamba only if something is missing. The system's own programs,
-# such as openssl, ip and unshare, are left to its package manager.
+# Without micromamba, it accepts any version that is in PATH, and says so. The
+# system's own programs, such as openssl, ip and unshare, are left to its
+# package manager.
 set -euo pipefail
 
-# Each entry is a program and the package that has it.
-ci=(helm:kubernetes-helm)
-nightly=(rclone:rclone kube-apiserver:kubernetes-server kubelet:kubernetes-node kubectl:kubernetes-client)
+readonly kubernetes=1.34.3
+
+# Each entry is a program, the package that has it, and its version.
+ci=("helm kubernetes-helm 4.2.0")
+nightly=(
+	"rclone rclone 1.73.3"
+	"kube-apiserver kubernetes-server $kubernetes" # with kubelet and kubeadm
+	"kubectl kubernetes-client $kubernetes"
+)
 
 case ${1-} in
 ci) wanted=("${ci[@]}") ;;
@@ -23,11 +30,18 @@ nightly) wanted=("${ci[@]}" "${nightly[@]}") ;;
 esac
 
 for entry in "${wanted[@]}"; do
-	program=${entry%%:*}
-	package=${entry#*:}
-	command -v "$program" >/dev/null && continue
+	read -r program package version <<<"$entry"
 	prefix=${XDG_CACHE_HOME:-$HOME/.cache}/metaetcd/$package
-	[[ -x $prefix/bin/$program ]] || micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package" >&2
-	PATH=$PATH:$prefix/bin
+	if compgen -G "$prefix/conda-meta/$package-$version-*.json" >/dev/null; then
+		PATH=$prefix/bin:$PATH
+	elif command -v micromamba >/dev/null; then
+		micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package==$version" >&2
+		PATH=$prefix/bin:$PATH
+	elif found=$(command -v "$program"); then
+		echo "$0: using $found, because micromamba is needed to install version $version" >&2
+	else
+		echo "$0: install micromamba, or $program $version" >&2
+		exit 1
+	fi
 done
 echo "$PATH"
