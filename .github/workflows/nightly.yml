@@ -46,12 +46,26 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install --yes haproxy
         if: matrix.part == 'kubeadm'
+      # The parts that boot Debian hosts make their trees with these.
+      - run: sudo apt-get update && sudo apt-get install --yes debootstrap debian-archive-keyring
       # Some parts make namespaces and cgroups, which takes root. The timeout allows
       # for a cold cache, because some tests compile Kubernetes or a release.
       - name: make nightly
+        shell: bash # with pipefail
         env:
           PART: ${{ matrix.part }}
         run: |
           PATH=$(scripts/tools.sh nightly)
           git config --global --add safe.directory "$PWD"
-          sudo env "PATH=$PATH" "HOME=$HOME" make nightly PART="$PART" ARGS=-timeout=60m
+          mkdir "$RUNNER_TEMP/logs"
+          sudo env "PATH=$PATH" "HOME=$HOME" "METAETCD_REPORT=$RUNNER_TEMP/logs" \
+            make nightly PART="$PART" ARGS=-timeout=60m 2>&1 | tee "$RUNNER_TEMP/logs/$PART.log"
+      # A job that times out counts as cancelled.
+      - run: sudo chown --recursive "$USER" "$RUNNER_TEMP/logs"
+        if: failure() || cancelled()
+      - uses: actions/upload-artifact@v4
+        if: failure() || cancelled()
+        with:
+          name: logs-${{ matrix.part }}
+          path: ${{ runner.temp }}/logs
+          retention-days: 30

@@ -1,0 +1,33 @@
+# Looks for known vulnerabilities in the code that users build. It is not part
+# of CI, because a new report would fail changes that have nothing to do with it.
+name: Vulnerabilities
+
+on:
+  schedule:
+    - cron: "47 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  govulncheck:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        module: [".", cmd/metaetcd, kube, metaetcdtest, cmd/kube-apiserver]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26" # its latest patch release, as in release.yml
+          check-latest: true
+          cache: false
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
+        working-directory: ${{ matrix.module }}
+        env:
+          GOWORK: "off" # the workspace has higher versions than a release
