@@ -63,6 +63,10 @@ bin/metaetcd:
 debian-base debian-tools: debian-%:
 	@scripts/debian.sh $* >/dev/null
 
+.PHONY: client-tools
+client-tools: debian-tools
+	@scripts/npm.sh
+
 .PHONY: kube-binaries
 kube-binaries: bin/metaetcd kube-apiserver ### the programs in bin/ that tests of control planes start
 	go build -o bin/etcd go.etcd.io/etcd/server/v3

@@ -59,6 +59,12 @@ const (
 	Versions Tier = "versions"
 	// S3 holds the backup to a real S3 server.
 	S3 Tier = "s3"
+	// Prometheus holds the alerts and the dashboard on a real Prometheus.
+	Prometheus Tier = "prometheus"
+	// Image holds the image and Compose on podman.
+	Image Tier = "image"
+	// Clients holds Patroni, and the client libraries of other languages.
+	Clients Tier = "clients"
 	// KubeStorage holds the storage tests of k8s.io/apiserver.
 	KubeStorage Tier = "kubestorage"
 	// KubeIntegration holds Kubernetes' integration tests.

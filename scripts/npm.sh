@@ -1,0 +1,10 @@
+#!/usr/bin/env bash
+# Installs npm's etcd3 for tests/ecosystem, at the versions of its lock file. The
+# packages go to the cache, because several tests read every file of the checkout.
+set -euo pipefail
+cd "$(dirname "$0")/../tests/ecosystem/testdata/npm"
+
+prefix=${XDG_CACHE_HOME:-$HOME/.cache}/metaetcd/npm
+mkdir -p "$prefix"
+cp package.json package-lock.json "$prefix"
+npm ci --prefix "$prefix" --ignore-scripts --prefer-offline --no-audit --no-fund
