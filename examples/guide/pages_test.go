@@ -32,11 +32,12 @@ func blocks(t *testing.T, page, language string) (all []string) {
 var omitted = regexp.MustCompile(`(?m)^\t+| //nolint:.*`)
 
 func TestPagesShowCompiledCode(t *testing.T) {
-	code := omitted.ReplaceAllString(read(t, "examples/guide/guide.go")+read(t, "examples/guide/guide_test.go"), "")
+	sources := read(t, "examples/guide/guide.go") + read(t, "examples/guide/guide_test.go") + read(t, "examples/hello/main.go")
+	code := omitted.ReplaceAllString(sources, "")
 	for _, page := range []string{"README.md", "docs/library.md"} {
 		for _, block := range blocks(t, page, "go") {
 			found := strings.Contains(code, "\n"+omitted.ReplaceAllString(block, ""))
-			require.True(t, found, "%s has code that this package lacks:\n%s", page, block)
+			require.True(t, found, "%s has code that the examples lack:\n%s", page, block)
 		}
 	}
 }
