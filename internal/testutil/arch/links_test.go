@@ -49,11 +49,13 @@ func TestNoBrokenLinks(t *testing.T) {
 // address matches the address of one of the repository's own files.
 var address = regexp.MustCompile(`https://github\.com/metaetcd/metaetcd/blob/main/([\w/.-]*\w)(?:#([\w-]+))?`)
 
-// Messages, alerts and units send the operator to pages by their addresses.
+// Messages, alerts, units and the godoc send the reader to pages by their addresses.
 func TestAddressesOfOwnPagesExist(t *testing.T) {
 	found := 0
-	for _, dir := range []string{"internal/runbook", "deploy", "docs"} {
-		require.NoError(t, filepath.WalkDir(filepath.Join(top, dir), func(path string, d fs.DirEntry, err error) error {
+	public, err := fs.Glob(os.DirFS(top), "*.go")
+	require.NoError(t, err)
+	for _, root := range append(public, "kube", "internal/runbook", "deploy", "docs") {
+		require.NoError(t, filepath.WalkDir(filepath.Join(top, root), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
 				return err
 			}
