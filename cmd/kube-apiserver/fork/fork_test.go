@@ -1,11 +1,11 @@
 package fork
 
 import (
-	"bytes"
 	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,11 +18,13 @@ import (
 const (
 	self    = "github.com/metaetcd/metaetcd/cmd/kube-apiserver/fork"
 	factory = "k8s.io/apiserver/pkg/storage/storagebackend/factory"
+	command = "k8s.io/kubernetes/cmd/kube-apiserver"
 )
 
-// TestPatchCompiles applies the patch to copies of the two packages that it
-// changes. An overlay presents them as packages of this module, so nothing that
-// imports the originals is compiled again.
+// TestPatchCompiles applies the guide's patch to copies of the two packages that
+// it changes, and builds kube-apiserver with them. An overlay presents the copies as
+// packages of this module, so nothing that imports the originals is compiled again.
+// The result cannot serve a meta cluster, because its storage uses the original factory.
 func TestPatchCompiles(t *testing.T) {
 	tier.Set(t, tier.Kube)
 	here, err := os.Getwd()
@@ -30,24 +32,31 @@ func TestPatchCompiles(t *testing.T) {
 	tree := t.TempDir()
 	dirs := map[string]string{ // in Kubernetes' tree, by import path
 		factory: "staging/src/" + factory,
-		"k8s.io/kubernetes/cmd/kube-apiserver/app": "cmd/kube-apiserver/app",
+		command: "cmd/kube-apiserver",
 	}
 	for pkg, dir := range dirs {
 		source := run(t, here, "go", "list", "-f", "{{.Dir}}", pkg)
 		require.NoError(t, os.CopyFS(filepath.Join(tree, dir), os.DirFS(source)))
 	}
+	require.NoError(t, os.WriteFile(filepath.Join(tree, "guide.patch"), []byte(patchOfTheGuide(t)), 0o600))
 	run(t, tree, "git", "init", "--quiet") // or an enclosing repository would be the base
-	run(t, tree, "git", "apply", filepath.Join(here, "kubernetes.patch"))
+	run(t, tree, "git", "apply", "guide.patch")
 
+	useCopies := strings.NewReplacer(
+		strconv.Quote(factory), strconv.Quote(self+"/factory"),
+		strconv.Quote(command+"/app"), strconv.Quote(self+"/app"),
+	)
 	overlay := map[string]string{}
-	for _, dir := range dirs {
+	for _, dir := range []string{dirs[factory], dirs[command], dirs[command] + "/app"} {
 		files, err := filepath.Glob(filepath.Join(tree, dir, "*.go"))
 		require.NoError(t, err)
 		for _, file := range files {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
-			text = bytes.ReplaceAll(text, []byte(strconv.Quote(factory)), []byte(strconv.Quote(self+"/factory")))
-			require.NoError(t, os.WriteFile(file, text, 0o600))
+			source := useCopies.Replace(read(t, file))
+			if dir == dirs[factory] {
+				// The original is linked too, and registers the same metrics.
+				source = strings.ReplaceAll(source, "func init() {", "func _() {")
+			}
+			require.NoError(t, os.WriteFile(file, []byte(source), 0o600))
 			overlay[filepath.Join(here, filepath.Base(dir), filepath.Base(file))] = file
 		}
 	}
@@ -56,10 +65,29 @@ func TestPatchCompiles(t *testing.T) {
 	overlayFile := filepath.Join(tree, "overlay.json")
 	require.NoError(t, os.WriteFile(overlayFile, text, 0o600))
 
-	run(t, here, "go", "build", "-overlay", overlayFile, self+"/app")
-	imports := run(t, here, "go", "list", "-overlay", overlayFile, "-f", "{{.Imports}}", self+"/app")
-	require.Contains(t, imports, "github.com/metaetcd/metaetcd/kube")
-	require.Contains(t, imports, self+"/factory")
+	server := filepath.Join(tree, "kube-apiserver")
+	run(t, here, "go", "build", "-overlay", overlayFile, "-ldflags=-s -w", "-o", server, self+"/kube-apiserver")
+	out, err := exec.CommandContext(t.Context(), server, "--metaetcd-config", filepath.Join(tree, "missing.yaml")).CombinedOutput()
+	require.Error(t, err)
+	require.Regexp(t, `--metaetcd-config: .*missing\.yaml`, string(out))
+}
+
+// patchOfTheGuide returns the patch that the guide shows. Its readers apply
+// kubernetes.patch, so the two must be equal.
+func patchOfTheGuide(t *testing.T) string {
+	t.Helper()
+	block := regexp.MustCompile("(?ms)^```diff\n(.*?)^```$").FindStringSubmatch(read(t, "../../../docs/kubernetes/fork.md"))
+	require.NotNil(t, block, "the guide shows no patch")
+	withoutPreamble := regexp.MustCompile(`(?ms)^diff --git .*`).FindString(read(t, "kubernetes.patch"))
+	require.Equal(t, withoutPreamble, block[1], "the guide differs from kubernetes.patch")
+	return block[1]
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	return string(text)
 }
 
 // run runs a command in dir and returns its output.
