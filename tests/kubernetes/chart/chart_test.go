@@ -192,7 +192,7 @@ func TestDefaultsKeepTheQuorumAndTheData(t *testing.T) {
 
 	_, errs, err := helm(t, "", "template", "metaetcd", "--is-upgrade")
 	require.Error(t, err)
-	require.Contains(t, errs, "a new authority would lock out")
+	require.Contains(t, errs, "a new CA would lock out")
 }
 
 func TestCoordinatorOnAVolume(t *testing.T) {

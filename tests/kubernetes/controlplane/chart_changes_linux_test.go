@@ -35,7 +35,7 @@ func TestChartChanges(t *testing.T) {
 		w := writeSteadily(t, etcdStore(client))
 		keys := [][]byte{s.secret(t, "metaetcd-clusters-authority")["tls.key"], s.secret(t, "metaetcd-users-authority")["tls.key"]}
 
-		w.step(t, "move the authorities offline, which upgrades the chart", func(t *testing.T) {
+		w.step(t, "move the CAs offline, which upgrades the chart", func(t *testing.T) {
 			require.Equal(t, 2, s.countInReleases(t, keys))
 			s.runBlock(t, dir, "offline")
 			s.awaitPods(t)
@@ -77,12 +77,12 @@ func TestChartChanges(t *testing.T) {
 			s.installCRDs(t, crds)
 			const source = "--set=certificates.source=cert-manager"
 			s.kubectl(t, "delete secret metaetcd-clusters-authority metaetcd-users-authority")
-			s.helmFails(t, "cert-manager must sign with the authority of", source)
+			s.helmFails(t, "cert-manager must sign with the CA of", source)
 			s.runBlock(t, dir, "online")
 			notes := s.helm(t, "upgrade", source, "--set=monitoring.monitors=true,monitoring.alerts=true")
 			require.Contains(t, notes, "delete secret metaetcd-clusters metaetcd-serve metaetcd-user\n")
 			require.Equal(t, "metaetcd-clusters metaetcd-serve metaetcd-user",
-				s.hosts[0].kubectl(t, "get certificates --output=jsonpath={.items[*].spec.secretName}"), "the authorities must stay")
+				s.hosts[0].kubectl(t, "get certificates --output=jsonpath={.items[*].spec.secretName}"), "the CAs must stay")
 		})
 	})
 }

@@ -83,7 +83,7 @@ func TestChart(t *testing.T) {
 			s.helmFails(t, "clusterDomain cannot change", "--set=clusterDomain=example.com")
 			s.helmFails(t, "this release serves already", "--set=import.from=https://old:2379")
 			s.kubectl(t, "delete secret metaetcd-clusters metaetcd-clusters-authority")
-			s.helmFails(t, "a new authority would lock out")
+			s.helmFails(t, "a new CA would lock out")
 		})
 	})
 }

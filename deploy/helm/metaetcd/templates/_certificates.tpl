@@ -16,7 +16,7 @@
 {{/*
 The chart's Secrets are immutable, so each list of further hosts has its own.
 Release 0.5 used the plain name for any list. That Secret stays in use while it
-names all hosts, and the authority is not there to sign another.
+names all hosts, and the CA is not there to sign another.
 */}}
 {{- define "metaetcd.serveSecret" -}}
 {{- $name := include "metaetcd.name" . }}
@@ -56,7 +56,7 @@ names all hosts, and the authority is not there to sign another.
 {{- end }}
 
 {{/*
-The authorities that the release needs, each with the hosts of the certificates
+The CAs that the release needs, each with the hosts of the certificates
 that it signs. There are two, because peers accept any certificate of the
 clusters' authority.
 */}}
@@ -65,7 +65,7 @@ clusters' authority.
 {{- if and (eq .Values.certificates.source "secrets") (not (and $own.clusters $own.serve $own.user)) }}
   {{- fail "certificates.secrets: name clusters, serve and user" }}
 {{- else if ne (empty $own.serve) (empty $own.user) }}
-  {{- fail "certificates.secrets: serve and user need the same authority, so name both" }}
+  {{- fail "certificates.secrets: serve and user need the same CA, so name both" }}
 {{- else if and .Values.coordinator.endpoints (not $own.clusters) }}
   {{- fail "certificates.secrets.clusters: name the Secret with the client certificate for your etcds" }}
 {{- end }}

@@ -4,12 +4,12 @@
 {{- range $authority, $signs := include "metaetcd.authorities" . | fromJson }}
 {{- $ca := printf "%s-%s-authority" $name $authority }}
 
-{{- /* A release that began with the chart's certificates keeps its authorities, so that old and new certificates trust each other. */}}
+{{- /* A release that began with the chart's certificates keeps its CAs, so that old and new certificates trust each other. */}}
 {{- $stored := lookup "v1" "Secret" $.Release.Namespace $ca }}
 {{- range $role, $_ := $signs }}
   {{- $secret := lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $name $role) }}
   {{- if and $secret.immutable (ne (dig "data" "ca.crt" "" $secret) (dig "data" "tls.crt" "" $stored)) }}
-    {{- fail (printf "cert-manager must sign with the authority of %s, or it would lock out what runs: put the Secret %s back" $secret.metadata.name $ca) }}
+    {{- fail (printf "cert-manager must sign with the CA of %s, or it would lock out what runs: put the Secret %s back" $secret.metadata.name $ca) }}
   {{- end }}
 {{- end }}
 {{- if or (not $stored) (dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $stored) }}

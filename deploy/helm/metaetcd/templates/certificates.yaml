@@ -19,17 +19,17 @@
   {{- end }}
 
   {{- if $missing }}
-    {{- /* Helm stores all that a revision renders, so only the revision that creates an authority renders its key. */}}
+    {{- /* Helm stores all that a revision renders, so only the revision that creates a CA renders its key. */}}
     {{- $signer := "" }}
     {{- $stored := lookup "v1" "Secret" $.Release.Namespace $ca }}
     {{- if $stored }}
       {{- if and $trusted (ne $trusted (get $stored.data "tls.crt")) }}
-        {{- fail (printf "the Secret %s is not the authority of the %s' certificates: put the right one back" $ca $authority) }}
+        {{- fail (printf "the Secret %s is not the CA of the %s' certificates: put the right one back" $ca $authority) }}
       {{- end }}
       {{- $signer = buildCustomCert (get $stored.data "tls.crt") (get $stored.data "tls.key") }}
     {{- else if or $trusted $.Release.IsUpgrade }}
       {{- fail (printf (print
-        "the certificate %s must be issued, and a new authority would lock out what runs: put the Secret %s back, "
+        "the certificate %s must be issued, and a new CA would lock out what runs: put the Secret %s back, "
         "or name your own in certificates.secrets. A dry run needs --dry-run=server") (values $missing | sortAlpha | join " and ") $ca) }}
     {{- else }}
       {{- $signer = genCA (printf "metaetcd %s" $authority) 3650 }}
