@@ -10,6 +10,8 @@ import (
 	"regexp"
 	"runtime"
 	"time"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
 // directory is a Store. Only their owner can read what it creates.
@@ -83,12 +85,15 @@ func (d directory) Put(_ context.Context, name string, content *io.SectionReader
 	if err := makeDirectory(dir); err != nil {
 		return err
 	}
+	if err := d.inheritOwner(dir); err != nil {
+		return err
+	}
 	f, err := os.CreateTemp(dir, partPattern)
 	if err != nil {
 		return err
 	}
 	if _, err = io.Copy(f, io.NewSectionReader(content, 0, content.Size())); err == nil {
-		err = f.Sync()
+		err = errors.Join(d.inheritOwner(f.Name()), f.Sync())
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
 		err = os.Rename(f.Name(), d.path(name))
@@ -98,6 +103,15 @@ func (d directory) Put(_ context.Context, name string, content *io.SectionReader
 		return err
 	}
 	return syncDirectory(dir)
+}
+
+// inheritOwner gives a path inside the store to the store's owner, so that the
+// service can continue a backup to which root has written.
+func (d directory) inheritOwner(path string) error {
+	if path == d.path("") {
+		return nil
+	}
+	return servicefile.InheritOwner(path)
 }
 
 // Delete implements Store.

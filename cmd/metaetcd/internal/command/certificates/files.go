@@ -13,7 +13,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
 // This file reads and writes PEM files.
@@ -90,18 +90,24 @@ func encode(certificates ...*x509.Certificate) (text []byte) {
 // changes collects what a command is to do to files, so that it does nothing if one of its checks fails.
 type changes struct{ steps []func() error }
 
+// write writes a file for the servers or their clients.
 func (c *changes) write(path string, text []byte, mode fs.FileMode) {
-	c.steps = append(c.steps, func() error { return replaceFile(path, text, mode) })
+	c.steps = append(c.steps, func() error { return servicefile.Write(path, text, mode) })
 }
 
-// copy copies a file as it is when its turn comes. It does nothing if there is no such file.
+// writePrivate writes a file of a CA.
+func (c *changes) writePrivate(path string, text []byte, mode fs.FileMode) {
+	c.steps = append(c.steps, func() error { return servicefile.WritePrivate(path, text, mode) })
+}
+
+// copy copies a CA's file as it is when its turn comes. It does nothing if there is no such file.
 func (c *changes) copy(from, to string, mode fs.FileMode) {
 	c.steps = append(c.steps, func() error {
 		text, err := os.ReadFile(from)
 		if err != nil {
 			return unlessMissing(err)
 		}
-		return replaceFile(to, text, mode)
+		return servicefile.WritePrivate(to, text, mode)
 	})
 }
 
@@ -124,31 +130,6 @@ func unlessMissing(err error) error {
 		return nil
 	}
 	return err
-}
-
-// replaceFile writes a file in one step. It keeps the mode and the owner, so that a
-// server can still read the file after root has renewed it.
-func replaceFile(path string, text []byte, mode fs.FileMode) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	if old, missing := os.Stat(path); missing == nil {
-		mode = old.Mode()
-		err = errors.Join(err, cli.CopyOwner(f.Name(), old))
-	}
-	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	return nil
 }
 
 // absolute returns a form of path that is equal for equal files, unless they are links.

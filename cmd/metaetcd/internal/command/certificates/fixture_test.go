@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
 // singleFiles returns a file with the layout of deploy/systemd/three-hosts.yaml, and the addresses of one etcd and one serve.
@@ -89,7 +91,7 @@ func makeAuthority(t *testing.T, path string, parent *issuer, change func(*x509.
 	certificate, err := x509.ParseCertificate(der)
 	require.NoError(t, err)
 	made := &issuer{path: path, chain: append([]*x509.Certificate{certificate}, above...), key: key.Signer}
-	require.NoError(t, replaceFile(path+".key", key.text, secretMode))
-	require.NoError(t, replaceFile(path+".crt", encode(made.chain...), publicMode))
+	require.NoError(t, servicefile.WritePrivate(path+".key", key.text, secretMode))
+	require.NoError(t, servicefile.WritePrivate(path+".crt", encode(made.chain...), publicMode))
 	return made
 }

@@ -72,8 +72,8 @@ func newIssuer(path, name string, out *changes) (*issuer, error) {
 	if err != nil {
 		return nil, err
 	}
-	out.write(path+".key", key.text, secretMode)
-	out.write(path+".crt", encode(certificate), publicMode)
+	out.writePrivate(path+".key", key.text, secretMode)
+	out.writePrivate(path+".crt", encode(certificate), publicMode)
 	return &issuer{path: path, chain: []*x509.Certificate{certificate}, key: key.Signer}, nil
 }
 

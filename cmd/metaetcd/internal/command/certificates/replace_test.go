@@ -18,6 +18,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -63,7 +64,7 @@ func TestEachStepWorksWithTheOneBefore(t *testing.T) {
 			require.ErrorContains(t, issue(), "If it is lost, copy pki/clusters-ca.crt to pki-authorities/clusters.crt")
 			for _, name := range []string{"clusters", "users"} {
 				text := filesIn(t, "pki")["pki/"+name+"-ca.crt"]
-				require.NoError(t, replaceFile("pki-authorities/"+name+".crt", []byte(text), publicMode))
+				require.NoError(t, servicefile.WritePrivate("pki-authorities/"+name+".crt", []byte(text), publicMode))
 			}
 		},
 		"an intermediate follows": func(t *testing.T) { makeAuthority(t, "pki-authorities/users.next", root(t), nil) },

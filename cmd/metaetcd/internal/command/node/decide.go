@@ -35,7 +35,13 @@ const (
 func decide(s situation) decision {
 	d := s.next()
 	switch {
+	case s.faults.order != nil:
+		d.why = fmt.Sprintf("cannot read the order of `node force` or `node init` (%v)", s.faults.order)
+		return d.stuckUntil("delete that file, and repeat the command if it is still needed")
 	case d.stuck:
+	case s.faults.certificate != nil:
+		d.why = fmt.Sprintf("new TLS connections fail (%v)", s.faults.certificate)
+		return d.stuckUntil("check the certificate's files, and that the node's user can read them")
 	case s.etcd.exits >= maxExits && !slices.Contains([]action{wait, moveAside, discard}, d.action):
 		d.why = "etcd keeps exiting"
 		return d.stuckUntil("remove the cause that its lines in the log name; if that is the data, run %s", s.command("set-aside"))
@@ -56,6 +62,9 @@ func (s situation) next() decision {
 	case s.data.kind == unreadable:
 		return because(wait, "cannot read the data (%s)", s.data.flaw).
 			stuckUntil("check the disk and the permissions; if the data is lost, run %s", s.command("set-aside"))
+	case s.faults.unwritable != "":
+		return because(wait, "the node's user may not write to %s", s.faults.unwritable).
+			stuckUntil("give the directory to that user with `chown --recursive`")
 	case s.data.kind == noLog:
 		return s.giveWay(because(wait, "the data has no usable write-ahead log (%s), and may be the last copy", s.data.flaw).
 			stuckUntil("restore the log, or run %s", s.command("set-aside")))

@@ -112,6 +112,20 @@ func (d disk) find() (data, error) {
 	return has, nil
 }
 
+// unwritable returns the directory that holds the data, or in which it would be
+// created, if this process lacks the permission to write there.
+func (d disk) unwritable(has data) string {
+	if has.kind == unmounted { // a file in it would make it look mounted
+		return ""
+	}
+	dirs := []string{has.dir, d.home(), d.root}
+	i := slices.IndexFunc(dirs, fileutil.Exist)
+	if i >= 0 && errors.Is(fileutil.IsDirWriteable(dirs[i]), fs.ErrPermission) {
+		return dirs[i]
+	}
+	return ""
+}
+
 // member returns the directory that holds all of etcd's files.
 func (has data) member() string { return filepath.Join(has.dir, "member") }
 

@@ -86,18 +86,24 @@ func TestCloneDoesNotInheritThePermission(t *testing.T) {
 	require.Equal(t, [2]bool{false, false}, flags(d))
 }
 
+func orderOf(t *testing.T, d disk) string {
+	order, err := d.ordered()
+	require.NoError(t, err)
+	return order
+}
+
 func TestFilesOfRelease05(t *testing.T) {
 	d := disk{root: t.TempDir(), name: "ash", peer: "https://a:2"}
 	writeFile(t, filepath.Join(d.root, ".node/ash.force"), "0 0\n")
 	writeFile(t, filepath.Join(d.root, "ash/data/new"), "")
 	writeFile(t, filepath.Join(d.root, "ash/data/aside-20300101T000000Z/snap/db"), "")
 	require.True(t, d.read().starting)
-	require.Equal(t, d.read().identity(), d.ordered())
+	require.Equal(t, d.read().identity(), orderOf(t, d))
 	require.Len(t, d.asides(), 1)
 
 	createLog(t, filepath.Join(d.root, "ash/data"), 0x1a)
 	writeFile(t, filepath.Join(d.root, ".node/ash.force"), "7 1a\n")
-	require.Equal(t, d.read().identity(), d.ordered())
+	require.Equal(t, d.read().identity(), orderOf(t, d))
 }
 
 func TestReadStored(t *testing.T) {

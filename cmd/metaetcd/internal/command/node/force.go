@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -75,7 +76,7 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), forceTimeout+time.Minute)
 	defer cancel()
-	for d.ordered() != "" || !c.askServer(ctx, own.address).quorum {
+	for fileutil.Exist(d.own(".force")) || !c.askServer(ctx, own.address).quorum {
 		if syncutil.Pause(ctx, quickInterval) != nil {
 			return errors.New("the node has not finished yet, and keeps trying: see its log")
 		}

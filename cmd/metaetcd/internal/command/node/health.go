@@ -23,6 +23,7 @@ const stallTime = time.Minute
 // health is what a node last saw of one of its servers.
 type health struct {
 	ready   bool // it is a voter with a leader
+	refuses bool // new TLS connections, while the established ones may work
 	learner bool
 	stuck   bool
 	voters  int // the listed servers of its cluster that are ready
@@ -34,6 +35,7 @@ type health struct {
 
 func (s *server) publish(now situation, d decision) {
 	h := &health{stuck: d.stuck, why: d.message(), aside: now.aside, servers: now.servers, expires: time.Now().Add(stallTime)}
+	h.refuses = now.faults.certificate != nil
 	if d.action == force {
 		h.expires = h.expires.Add(forceTimeout)
 	}
@@ -128,7 +130,7 @@ func (n *node) readyz(w http.ResponseWriter, r *http.Request) {
 	code, report := http.StatusOK, ""
 	for _, s := range n.local {
 		h := s.health()
-		if h.ready {
+		if h.ready && !h.refuses {
 			report += fmt.Sprintf("[+]%s ok\n", s.name)
 			continue
 		}

@@ -54,11 +54,15 @@ func (m *memory) remember(d decision) {
 func (s *server) observe(ctx context.Context) (situation, error) {
 	// The disk comes first: a member list that is read later has every identity in it.
 	has, started := s.readDisk()
-	order := s.disk.ordered()
+	order, orderErr := s.disk.ordered()
 	now := situation{
 		name: s.name, coordinator: s.name == coordinatorName, self: s.self,
 		data: has, aside: len(s.disk.asides()), ordered: order == has.identity(),
 		leaderless: s.leaderless.length(),
+	}
+	now.faults = hostFaults{order: orderErr, certificate: s.checkCertificate(s.address().host)}
+	if !started {
+		now.faults.unwritable = s.disk.unwritable(has)
 	}
 	err := s.standIn(now, started)
 	now.stored = s.stored

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
@@ -67,20 +68,7 @@ func (s *site) disconnect() {
 
 // makeOwnDir creates the directory of the node's own files, for the user who owns
 // the rest.
-func (s *site) makeOwnDir() error {
-	own := filepath.Join(s.dir, ownDir)
-	if fileutil.Exist(own) {
-		return nil
-	}
-	parent, err := os.Stat(s.dir)
-	if err != nil {
-		return err
-	}
-	if err := os.MkdirAll(own, 0o700); err != nil {
-		return err
-	}
-	return cli.CopyOwner(own, parent)
-}
+func (s *site) makeOwnDir() error { return servicefile.MkdirAll(filepath.Join(s.dir, ownDir)) }
 
 func (s *site) lockPath() string { return filepath.Join(s.dir, ownDir, "lock") }
 
@@ -89,16 +77,12 @@ func (s *site) lock() (io.Closer, error) {
 	if err := s.makeOwnDir(); err != nil {
 		return nil, err
 	}
-	own, err := os.Stat(filepath.Join(s.dir, ownDir))
-	if err != nil {
-		return nil, err
-	}
 	lock, err := fileutil.TryLockFile(s.lockPath(), os.O_WRONLY|os.O_CREATE, 0o600)
 	if errors.Is(err, fileutil.ErrLocked) {
 		return nil, fmt.Errorf("another node runs on %s", s.dir)
 	}
 	if err == nil {
-		_ = cli.CopyOwner(s.lockPath(), own) // root may run a command before the node's user has run the node
+		_ = servicefile.InheritOwner(s.lockPath()) // root may run a command before the node's user has run the node
 	}
 	return lock, err
 }

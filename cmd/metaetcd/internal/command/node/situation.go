@@ -19,6 +19,7 @@ type situation struct {
 	aside   int    // how many directories lie aside
 	ordered bool   // the operator has run `node force` or `node init` for this data
 	etcd    condition
+	faults  hostFaults
 	room    room // to join; zero unless there is no data, and a quorum has told its size
 
 	servers answers
@@ -33,6 +34,13 @@ type situation struct {
 	leaderless time.Duration // how long our data's cluster has had no quorum, although our etcd may run
 	unready    time.Duration // how long this server has not been part of a quorum
 	doomed     time.Duration // how long all decisions have been doomed
+}
+
+// hostFaults are the problems with this host's files that only the operator can fix.
+type hostFaults struct {
+	unwritable  string // the directory for etcd's data, if the node's user may not write to it
+	order       error  // why the order cannot be read
+	certificate error  // why new TLS connections to etcd fail, which rereads the files for each
 }
 
 // condition is how the server's etcd behaves.
