@@ -79,6 +79,22 @@ These pages have the same text as ~metaetcd COMMAND --help~. For all commands:
 * A flag overrides its variable, which overrides [~metaetcd.yaml~](../file.md).
 * A flag may have one dash or two.
 * The exit code is 1 after a failure, and 2 if the command line is invalid.
+
+## Confirmation
+
+Every destructive command takes ~--yes~. Without it, standard input decides:
+
+| Standard input | The command |
+| --- | --- |
+| A pipe or file whose next line is ~y~ or ~yes~ | Proceeds |
+| One whose next line is ~n~ or ~no~ | Writes nothing, and exits with 1 |
+| Nothing, or a pipe that stays silent for 3 s | Proceeds with a warning |
+| Anything else, such as the rest of a script | Leaves it unread, and proceeds with a warning |
+
+Only Linux can leave a pipe unread. Elsewhere, any piped line other than yes counts as no.
+
+On a terminal, these commands ask first: ~node force~, ~node forget~, ~node set-aside~,
+~member replace~, ~member reclaim~ and ~certificates replace-authority now~. The others proceed.
 `
 
 const clusterFlagsIntro = `

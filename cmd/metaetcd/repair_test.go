@@ -143,7 +143,7 @@ func TestRepair(t *testing.T) {
 			processes := start()
 			s.fill(processes[0])
 			want, before := s.state(processes[0], 0)
-			require.Equal(t, outcome{0, "", "No member has foreign writes. Nothing was changed.\n"}, s.run("repair"))
+			require.Equal(t, outcome{0, "", "No member has foreign writes. Nothing was changed.\n"}, s.run("repair", "--yes"))
 			if !running {
 				for _, p := range processes {
 					require.NoError(t, p.Close())

@@ -67,7 +67,7 @@ func (o *Output) IsJSON() bool { return o.form == "json" }
 
 // IsTable reports whether Print writes the table format to w. People read that
 // format, so it may gain columns. Scripts count those of the simple format.
-func (o *Output) IsTable(w io.Writer) bool { return o.form == "table" || o.form == "" && isTerminal(w) }
+func (o *Output) IsTable(w io.Writer) bool { return o.form == "table" || o.form == "" && IsTerminal(w) }
 
 // Write writes t in the table format.
 func (t Table) Write(w io.Writer) error {
@@ -96,7 +96,8 @@ func printable(row []string) []string {
 	return row
 }
 
-func isTerminal(w io.Writer) bool {
+// IsTerminal reports whether w is a terminal.
+func IsTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	return ok && isatty.IsTerminal(f.Fd())
 }

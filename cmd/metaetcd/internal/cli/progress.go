@@ -38,7 +38,7 @@ func NewProgress(out io.Writer, what string, total int64) *Progress {
 
 func newProgressSince(began time.Time, out io.Writer, what string, total int64) *Progress {
 	p := &Progress{out: out, what: what, began: began, quit: make(chan struct{}), ended: make(chan struct{})}
-	if isTerminal(out) {
+	if IsTerminal(out) {
 		p.bar = pb.New64(0).SetTemplate(counter).SetWriter(out).Set("what", what)
 		p.SetTotal(total)
 		p.bar.Start()

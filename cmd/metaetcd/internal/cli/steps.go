@@ -36,7 +36,7 @@ func (s *Steps) Update(step string, done, total int64) {
 	if step != s.step {
 		s.End()
 		s.step, s.began, s.doneAtFirst, s.printedAt = step, time.Now(), done, time.Time{}
-		if isTerminal(s.out) {
+		if IsTerminal(s.out) {
 			s.bar = pb.New64(total).SetTemplate(stepBar).SetWriter(s.out).Set(pb.Static, true).Start()
 		}
 	}

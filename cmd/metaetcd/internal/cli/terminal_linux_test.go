@@ -1,7 +1,6 @@
 package cli_test
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"os"
@@ -105,30 +104,4 @@ func TestStepsHaveABarEachOnATerminal(t *testing.T) {
 		steps.Complete()
 	})
 	require.Regexp(t, `\rcopying: 1 of 4 keys, \w+ left \[.*\] 25.00% *\n.*\rpurging: 4 of 4 keys \[.*\] 100.00% *\n$`, shown)
-}
-
-func TestOnlyTerminalsAreAsked(t *testing.T) {
-	const endOfInput = "\x04"
-	for typed, want := range map[string]error{
-		"y\n": nil, " Yes\n": nil, "\n": cli.ErrDeclined, "yesterday\n": cli.ErrDeclined, endOfInput: cli.ErrDeclined,
-	} {
-		keyboard, terminal := openTerminal(t)
-		_, err := keyboard.WriteString(typed)
-		require.NoError(t, err)
-		var out strings.Builder
-		require.Equal(t, want, cli.Confirm(t.Context(), terminal, &out, "Go on?"), "%q", typed)
-		require.Equal(t, "Go on? [y/N] ", out.String())
-	}
-
-	_, terminal := openTerminal(t)
-	interrupted, cancel := context.WithCancel(t.Context())
-	cancel()
-	require.Equal(t, cli.ErrDeclined, cli.Confirm(interrupted, terminal, io.Discard, "Go on?"))
-
-	null, err := os.Open(os.DevNull) // what a supervisor gives its commands
-	require.NoError(t, err)
-	defer func() { _ = null.Close() }()
-	var out strings.Builder
-	require.NoError(t, cli.Confirm(t.Context(), null, &out, "Go on?"))
-	require.Empty(t, out.String())
 }

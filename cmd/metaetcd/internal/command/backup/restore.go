@@ -24,6 +24,7 @@ import (
 type restoreFlags struct {
 	clusters *connect.Flags
 	moment   *backup.PointFlags
+	confirm  *cli.Confirmation
 	opts     backup.PutBackOptions
 
 	skipHashCheck bool
@@ -44,7 +45,7 @@ A key keeps its lease. If that has ended, it is granted again with its ID and TT
 		Args: cobra.ExactArgs(1),
 	}
 	fs := cmd.Flags()
-	f := &restoreFlags{clusters: connect.AddFlags(fs), moment: backup.AddPointFlags(fs)}
+	f := &restoreFlags{clusters: connect.AddFlags(fs), moment: backup.AddPointFlags(fs), confirm: cli.AddYesFlag(cmd)}
 	fs.Lookup("to-revision").Usage = "restore the keys of this `revision`"
 	addSelectionFlags(fs, &f.opts.Keys)
 	fs.BoolVar(&f.opts.Overwrite, "overwrite", false, "also replace the keys that exist with another value or lease")
@@ -164,6 +165,11 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 	defer func() { err = errors.Join(err, from.Close()) }()
 	if err := f.checkMatches(ctx, from, found, out); err != nil {
 		return err
+	}
+	if !f.opts.DryRun {
+		if err := f.confirm.CheckPiped(ctx); err != nil {
+			return err
+		}
 	}
 	opts := f.opts
 	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout() // longer, so that meta can first name an unavailable member

@@ -40,6 +40,7 @@ type replacement struct {
 	options
 	only      string // the name of an authority, or "" for both
 	anyway    bool
+	confirm   *cli.Confirmation
 	out, side io.Writer
 }
 
@@ -62,7 +63,7 @@ No step needs the old key. To bring your own CA, put it beside the old one first
 		Example: "  metaetcd certificates replace-authority begin --config metaetcd.yaml",
 		Args:    cobra.RangeArgs(1, 2),
 	}
-	r := new(replacement)
+	r := &replacement{confirm: cli.AddYesFlag(cmd)}
 	r.addPlaces(cmd.Flags())
 	cmd.Flags().BoolVar(&r.anyway, "anyway", false, "take the step without asking the servers whether they are ready for it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -71,12 +72,12 @@ No step needs the old key. To bring your own CA, put it beside the old one first
 		if len(args) == 2 {
 			r.only = args[1]
 		}
-		return r.run(cmd.Context(), step(args[0]), cmd.InOrStdin())
+		return r.run(cmd.Context(), step(args[0]))
 	}
 	return cmd
 }
 
-func (r *replacement) run(ctx context.Context, s step, in io.Reader) error {
+func (r *replacement) run(ctx context.Context, s step) error {
 	if !slices.Contains([]step{stepBegin, stepSwitch, stepFinish, stepNow}, s) {
 		return cli.Usagef("the step must be begin, switch, finish or now")
 	}
@@ -85,7 +86,7 @@ func (r *replacement) run(ctx context.Context, s step, in io.Reader) error {
 	}
 	steps := []step{s}
 	if s == stepNow {
-		if err := cli.Confirm(ctx, in, r.side, "Hosts and clients with the new files will refuse those with the old ones. Go on?"); err != nil {
+		if err := r.confirm.Ask(ctx, "Hosts and clients with the new files will refuse those with the old ones. Go on?"); err != nil {
 			return err
 		}
 		steps = []step{stepBegin, stepSwitch, stepFinish}

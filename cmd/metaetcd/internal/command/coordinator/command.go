@@ -40,13 +40,14 @@ others of the same etcd.`,
 	}
 	fs := cmd.Flags()
 	flags, output, log := connect.AddFlags(fs), cli.AddOutputFlag(fs), cli.AddLogFlags(fs, zap.WarnLevel, "console")
+	confirm := cli.AddYesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		lg, err := log.Logger(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}
 		defer log.Close()
-		r, err := replace(cmd.Context(), flags, configfile.SplitList(args[0]), lg)
+		r, err := replace(cmd.Context(), flags, confirm, configfile.SplitList(args[0]), lg)
 		if err != nil {
 			return err
 		}
@@ -70,7 +71,7 @@ type Result struct {
 	NewEndpoints bool `json:"new_endpoints,omitempty"`
 }
 
-func replace(ctx context.Context, flags *connect.Flags, endpoints []string, lg *zap.Logger) (Result, error) {
+func replace(ctx context.Context, flags *connect.Flags, confirm *cli.Confirmation, endpoints []string, lg *zap.Logger) (Result, error) {
 	clusters, err := flags.Dial(ctx, lg)
 	if err != nil {
 		return Result{}, err
@@ -86,6 +87,9 @@ func replace(ctx context.Context, flags *connect.Flags, endpoints []string, lg *
 		return Result{}, err
 	case fresh:
 		return Result{}, connect.ErrNoMetaCluster
+	}
+	if err := confirm.CheckPiped(ctx); err != nil {
+		return Result{}, err
 	}
 	change, err := metaetcd.ReplaceCoordinator(ctx, cfg, next)
 	return Result{

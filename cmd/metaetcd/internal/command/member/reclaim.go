@@ -48,7 +48,7 @@ its quota or reach its space reserve. The error then says what to change.`,
 		Args:    cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
-	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask, even on a terminal")
+	confirm := cli.AddYesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		ctx := cmd.Context()
 		clusters, err := flags.Dial(ctx, zap.NewNop())
@@ -56,10 +56,8 @@ its quota or reach its space reserve. The error then says what to change.`,
 			return err
 		}
 		defer func() { _ = clusters.Close() }()
-		if !*yes {
-			if err := cli.Confirm(ctx, cmd.InOrStdin(), cmd.ErrOrStderr(), "Discard all revisions but the latest?"); err != nil {
-				return err
-			}
+		if err := confirm.Ask(ctx, "Discard all revisions but the latest?"); err != nil {
+			return err
 		}
 		r := &reclaimer{clusters: clusters, side: cmd.ErrOrStderr()}
 		result, err := r.run(ctx)

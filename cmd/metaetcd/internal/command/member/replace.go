@@ -33,6 +33,7 @@ type replaceFlags struct {
 	clusters *connect.Flags
 	output   *cli.Output
 	log      *cli.Log
+	confirm  *cli.Confirmation
 	backup   *importer.BackupFlags
 
 	empty, asIs bool
@@ -40,7 +41,7 @@ type replaceFlags struct {
 	keep        []string
 	coordinator []string // the endpoints of a new one
 
-	dryRun, yes, force, skipOriginCheck bool
+	dryRun, force, skipOriginCheck bool
 
 	fromOnly *pflag.FlagSet // the flags that need --from
 }
@@ -68,6 +69,7 @@ run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 		clusters: connect.AddFlags(fs),
 		output:   cli.AddOutputFlag(fs),
 		log:      cli.AddLogFlags(fs, zap.WarnLevel, "console"),
+		confirm:  cli.AddYesFlag(cmd),
 		fromOnly: pflag.NewFlagSet("", pflag.ContinueOnError),
 	}
 	fs.BoolVar(&f.empty, "empty", false, "give up the member's keys; its new etcd must be empty")
@@ -80,7 +82,6 @@ run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 	fs.StringSliceVar(&f.coordinator, "new-coordinator", nil,
 		"`URLs` of an empty etcd to replace the coordinator as well, if that is lost too")
 	fs.BoolVar(&f.dryRun, "dry-run", false, "run the checks, and say what would be lost, without writing")
-	fs.BoolVarP(&f.yes, "yes", "y", false, "do not ask, even on a terminal")
 	fs.BoolVar(&f.force, "force", false,
 		"go on even if that stops processes of release 0.3, or loses keys that have moved since a member's own snapshot, "+
 			"or that a repair would restore")
@@ -96,7 +97,7 @@ run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 		if err := f.check(given); err != nil {
 			return err
 		}
-		r := &replacement{replaceFlags: f, in: cmd.InOrStdin(), out: cmd.OutOrStdout(), side: cli.Shared(cmd.ErrOrStderr())}
+		r := &replacement{replaceFlags: f, out: cmd.OutOrStdout(), side: cli.Shared(cmd.ErrOrStderr())}
 		return r.run(cmd.Context(), given)
 	}
 	return cmd
@@ -148,7 +149,6 @@ func (f *replaceFlags) check(given []configfile.Member) (err error) {
 // replacement is one run of the command.
 type replacement struct {
 	*replaceFlags
-	in        io.Reader
 	out, side io.Writer
 
 	logger  *zap.Logger
@@ -184,10 +184,8 @@ func (r *replacement) run(ctx context.Context, given []configfile.Member) (err e
 		fmt.Fprintln(r.side, "All checks have passed. Nothing was written.")
 		return nil
 	}
-	if !r.yes {
-		if err := cli.Confirm(ctx, r.in, r.side, "Replace "+strings.Join(r.names(), ", ")+"?"); err != nil {
-			return err
-		}
+	if err := r.confirm.Ask(ctx, "Replace "+strings.Join(r.names(), ", ")+"?"); err != nil {
+		return err
 	}
 	report, err := r.carryOut(ctx)
 	// The meta cluster may be frozen by now, so this does not ask again. An

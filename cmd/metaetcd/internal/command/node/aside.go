@@ -25,7 +25,7 @@ The node may be running. The coordinator's data is deleted instead.`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	var f siteFlags
+	f := siteFlags{confirm: cli.AddYesFlag(cmd)}
 	f.add(cmd.Flags())
 	cmd.RunE = offline(f.site, (*site).setAside)
 	return cmd
@@ -45,7 +45,7 @@ func (s *site) setAside(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("%s has no data", d.home())
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "%s loses this server until it has joined again, which needs a quorum of the others.\n", c.name)
-	if err := confirm(cmd, fmt.Sprintf("Empty the server of %s on %s?", c.name, s.host)); err != nil {
+	if err := s.confirm.Ask(cmd.Context(), fmt.Sprintf("Empty the server of %s on %s?", c.name, s.host)); err != nil {
 		return err
 	}
 	if c.name == coordinatorName {
@@ -79,7 +79,7 @@ Then start the nodes, and run metaetcd node force NAME here.`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	var f siteFlags
+	f := siteFlags{confirm: cli.AddYesFlag(cmd)}
 	f.add(cmd.Flags())
 	cmd.RunE = offline(f.site, (*site).bringBack)
 	return cmd
@@ -100,6 +100,9 @@ func (s *site) bringBack(cmd *cobra.Command, args []string) error {
 		return fmt.Errorf("stop the node first: %w", err)
 	}
 	defer func() { _ = lock.Close() }()
+	if err := s.confirm.CheckPiped(cmd.Context()); err != nil {
+		return err
+	}
 	if has := d.read(); fileutil.Exist(has.member()) {
 		if err := moveAsideAndSay(cmd, has); err != nil {
 			return err

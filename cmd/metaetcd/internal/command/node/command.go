@@ -23,6 +23,8 @@ import (
 // siteFlags name a node.
 type siteFlags struct {
 	config, host, listenIP, dir string
+
+	confirm *cli.Confirmation // nil unless the command is destructive
 }
 
 func (f *siteFlags) addConfig(fs *pflag.FlagSet) {
@@ -49,7 +51,7 @@ func (f *siteFlags) readFile() (*site, error) {
 	if err != nil {
 		return nil, cli.Usagef("--config: %w", err)
 	}
-	return &site{file: file, clusters: clusters}, nil
+	return &site{file: file, clusters: clusters, confirm: f.confirm}, nil
 }
 
 func (f *siteFlags) site() (*site, error) {

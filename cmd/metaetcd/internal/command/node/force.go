@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -28,7 +29,7 @@ The coordinator starts empty instead. It needs this command only while most of i
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	var f siteFlags
+	f := siteFlags{confirm: cli.AddYesFlag(cmd)}
 	f.add(cmd.Flags())
 	anyway := cmd.Flags().Bool("anyway", false, "force this server even if another survivor has more")
 	cmd.RunE = onSite(f.site, func(s *site, cmd *cobra.Command, args []string) error { return s.orderForce(cmd, args[0], *anyway) })
@@ -63,7 +64,7 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 			"If there are none, run `metaetcd coordinator replace %[1]s`", own.client)
 	}
 	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers give up their data once they reach this one; any that cannot must stay off.")
-	if err := confirm(cmd, fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
+	if err := s.confirm.Ask(cmd.Context(), fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
 		return err
 	}
 	if err := d.order(data{clusterID: own.clusterID, memberID: own.memberID}); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -24,7 +25,7 @@ Every cluster must keep its quorum. A host that returns at the same address need
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	var f siteFlags
+	f := siteFlags{confirm: cli.AddYesFlag(cmd)}
 	f.addConfig(cmd.Flags())
 	cmd.RunE = onSite(f.readFile, (*site).forget)
 	return cmd
@@ -72,7 +73,7 @@ func (s *site) forget(cmd *cobra.Command, args []string) error {
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "%s leaves %s, which have one copy fewer until another joins. Its data cannot be used again.\n",
 		host, strings.Join(names, ", "))
-	if err := confirm(cmd, "Forget "+host+"?"); err != nil {
+	if err := s.confirm.Ask(cmd.Context(), "Forget "+host+"?"); err != nil {
 		return err
 	}
 	for i, remove := range removals {

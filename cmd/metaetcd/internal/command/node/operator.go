@@ -2,8 +2,6 @@ package node
 
 import (
 	"github.com/spf13/cobra"
-
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
 // This file has what the subcommands share. They do what a node must not decide by itself.
@@ -34,8 +32,4 @@ func onSite(open func() (*site, error), do func(*site, *cobra.Command, []string)
 		}
 		return do(s, cmd, args)
 	})
-}
-
-func confirm(cmd *cobra.Command, question string) error {
-	return cli.Confirm(cmd.Context(), cmd.InOrStdin(), cmd.ErrOrStderr(), question)
 }

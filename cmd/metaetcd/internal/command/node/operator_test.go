@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
 // positionsOf takes answers as seen does, and a committed index for each.
@@ -88,6 +90,7 @@ type offlineHost struct {
 	*testing.T
 	site
 	config string
+	input  string
 }
 
 func newOfflineHost(t *testing.T) *offlineHost {
@@ -98,7 +101,7 @@ func newOfflineHost(t *testing.T) *offlineHost {
 func (h *offlineHost) run(args ...string) error {
 	cmd := Command()
 	cmd.SetArgs(append(args, "--config", h.config, "--host", "127.0.0.1", "--data-dir", h.dir))
-	cmd.SetIn(strings.NewReader(""))
+	cmd.SetIn(strings.NewReader(h.input))
 	cmd.SetOut(h.Output())
 	cmd.SetErr(h.Output())
 	cmd.SilenceUsage = true
@@ -136,6 +139,20 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	require.NoError(t, h.run("bring-back", "ash", filepath.Base(second)))
 	require.Equal(t, uint64(2), d.read().memberID)
 	require.Len(t, d.asides(), 1, "a member's data is never deleted")
+}
+
+func TestPipedNoKeepsTheData(t *testing.T) {
+	h := newOfflineHost(t)
+	h.input = "n\n"
+	d := disk{root: h.dir, name: "ash"}
+	createLog(t, filepath.Join(d.home(), "data"), 1)
+	for _, command := range []string{"set-aside", "bring-back"} {
+		before := d.read()
+		require.ErrorIs(t, h.run(command, "ash"), cli.ErrDeclined)
+		require.Equal(t, before, d.read())
+		require.NoError(t, h.run(command, "ash", "--yes"))
+		require.NotEqual(t, before, d.read())
+	}
 }
 
 func TestSetAsideDeletesTheCoordinator(t *testing.T) {

@@ -24,6 +24,7 @@ type site struct {
 	host     string
 	listenIP string
 	dir      string
+	confirm  *cli.Confirmation // nil unless the command is destructive
 }
 
 // own returns the clusters that have a server on the host.

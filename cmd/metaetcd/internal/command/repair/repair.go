@@ -37,18 +37,26 @@ If the command is interrupted, run it again. If there is nothing to repair, it w
 	cfg := repair.Config{Logger: zap.NewNop()}
 	cmd.Flags().BoolVar(&cfg.DryRun, "dry-run", false, "list the foreign writes and what would become of them, and write nothing")
 	cmd.Flags().BoolVar(&cfg.Force, "force", false, "repair even if that stops running processes of an earlier release")
+	confirm := cli.AddYesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return run(cmd.Context(), flags, cfg, output, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		return run(cmd.Context(), flags, confirm, cfg, output, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
-func run(ctx context.Context, flags *connect.Flags, cfg repair.Config, output *cli.Output, out, side io.Writer) (err error) {
+func run(
+	ctx context.Context, flags *connect.Flags, confirm *cli.Confirmation, cfg repair.Config, output *cli.Output, out, side io.Writer,
+) (err error) {
 	clusters, err := flags.Dial(ctx, zap.NewNop())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, clusters.Close()) }()
+	if !cfg.DryRun {
+		if err := confirm.CheckPiped(ctx); err != nil {
+			return err
+		}
+	}
 	var latest format.TopologyRecord
 	cfg.Timeout = clusters.Timeout()
 	cfg.Current = func(ctx context.Context) (c repair.Clusters, err error) {

@@ -40,7 +40,7 @@ Without --config or --member, the file also says how to reach the meta cluster.`
 	var to string
 	cmd.Flags().StringVar(&to, "to", "", "configuration `file` with the new layout")
 	_ = cmd.MarkFlagFilename("to", "yaml", "yml") // the flag exists
-	c := newCommand(cmd).withRate().withDryRun()
+	c := newCommand(cmd).withRate().withDryRun().withYes()
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		file, err := readTarget(cmd.Flags(), to)
 		if err != nil {
@@ -88,7 +88,7 @@ func RemoveCommand() *cobra.Command {
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
-	c := newCommand(cmd).withRate().withDryRun()
+	c := newCommand(cmd).withRate().withDryRun().withYes()
 	c.checkPlacement = true
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		m, err := connect.ParseMember(args[0])
@@ -127,7 +127,7 @@ func abortCommand() *cobra.Command {
 		Long:  `Give up the move under way, delete its copies, and empty the members that were joining. After the switch it is too late: finish the move, and move back.`,
 		Args:  cobra.NoArgs,
 	}
-	newCommand(cmd).runs(func(ctx context.Context, s *session) error { return s.abort(ctx) })
+	newCommand(cmd).withYes().runs(func(ctx context.Context, s *session) error { return s.abort(ctx) })
 	return cmd
 }
 
@@ -139,6 +139,8 @@ type command struct {
 	log    *cli.Log
 	rate   cli.Rate
 	dryRun bool
+	// confirm is nil unless the command can empty a member.
+	confirm *cli.Confirmation
 	// checkPlacement is set if the configuration's placement must be the meta
 	// cluster's. Otherwise it may be that of a move that has not begun.
 	checkPlacement bool
@@ -165,6 +167,11 @@ func (c *command) withRate() *command {
 func (c *command) withDryRun() *command {
 	c.cmd.Flags().BoolVar(&c.dryRun, "dry-run", false,
 		"run the checks, and show each member's keys and bytes before and after; reads every key")
+	return c
+}
+
+func (c *command) withYes() *command {
+	c.confirm = cli.AddYesFlag(c.cmd)
 	return c
 }
 

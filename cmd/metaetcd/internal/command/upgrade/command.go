@@ -37,8 +37,9 @@ A meta cluster that already has a current format is left unchanged.`,
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
 	path := cmd.Flags().String("spool", "metaetcd-upgrade.spool",
 		"`file` on a durable disk that holds the history during the upgrade")
+	confirm := cli.AddYesFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return run(cmd.Context(), flags, output, *path, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		return run(cmd.Context(), flags, confirm, output, *path, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
@@ -49,7 +50,9 @@ type result struct {
 	Upgraded bool `json:"upgraded"`
 }
 
-func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path string, out, side io.Writer) (err error) {
+func run(
+	ctx context.Context, flags *connect.Flags, confirm *cli.Confirmation, output *cli.Output, path string, out, side io.Writer,
+) (err error) {
 	if path == "" {
 		return cli.Usagef("--spool must name a file")
 	}
@@ -74,6 +77,9 @@ func run(ctx context.Context, flags *connect.Flags, output *cli.Output, path str
 	if u.count(current) == len(u.members) {
 		removeLeftover(path, u.topology.ClusterID)
 	} else {
+		if err := confirm.CheckPiped(ctx); err != nil {
+			return err
+		}
 		if err := u.run(ctx, path, side); err != nil {
 			return err
 		}

@@ -1,0 +1,11 @@
+//go:build !linux
+
+package cli
+
+import (
+	"context"
+	"errors"
+	"os"
+)
+
+func peekStream(context.Context, *os.File) ([]byte, error) { return nil, errors.ErrUnsupported }
