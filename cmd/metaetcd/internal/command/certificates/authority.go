@@ -133,8 +133,31 @@ func (a *authority) createTrust(out *changes) {
 	}
 }
 
-// isForeign reports whether another authority has signed the certificate that l has now.
-func (a *authority) isForeign(l *leaf) bool { return l.exists() && !a.hasSigned(l.previous) }
+// isForeign reports whether an unrelated CA has signed the certificate that l has now.
+func (a *authority) isForeign(l *leaf) bool {
+	return l.exists() && !a.hasSigned(l.previous) && !a.isFromPredecessor(l)
+}
+
+// isFromPredecessor reports whether this command has issued l with the CA of another
+// directory, and the operator has since added this one to the trust file. Such a CA
+// is one that the command has created, or a trusted one that has signed for the servers.
+func (a *authority) isFromPredecessor(l *leaf) bool {
+	if a.current == nil || !l.exists() || a.hasSigned(l.previous) {
+		return false
+	}
+	trusted, _ := readCertificates(l.CACert) // without them, the certificate is left alone
+	if !a.current.isTrustedBy(trusted) {
+		return false
+	}
+	if l.previous.Issuer.CommonName == issuerName(a.name) {
+		return true
+	}
+	server := a.leaves[0].previous
+	if server == nil || server.Subject.CommonName != serverName {
+		return false
+	}
+	return slices.ContainsFunc(trusted, func(ca *x509.Certificate) bool { return isSignedBy(server, ca) && isSignedBy(l.previous, ca) })
+}
 
 // daysOf returns for how many days l was issued, or 0 if that was as long as its issuer.
 // A new leaf follows the servers'.
@@ -142,7 +165,7 @@ func (a *authority) daysOf(l *leaf) int {
 	if !l.exists() {
 		l = a.leaves[0]
 	}
-	if !l.exists() || a.isForeign(l) {
+	if !l.exists() || !a.hasSigned(l.previous) {
 		return 0
 	}
 	if slices.ContainsFunc(a.issuers(), func(i *issuer) bool { return i.end().Equal(l.previous.NotAfter) }) {

@@ -9,11 +9,13 @@ package certificates
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
@@ -29,7 +31,7 @@ const (
 
 type options struct {
 	config, dir, authorities string
-	hosts, users             []string
+	hosts, users, newKeys    []string
 	withFirstUser            bool
 	days                     int
 }
@@ -59,7 +61,7 @@ A certificate and its key may have the same path. If those of serve do, each use
 The first run creates two certificate authorities (CAs), in pki-authorities. Keep that offline, and copy pki to every host.
 
 Each later run renews all of these, and all in --dir that the CAs have signed. Each certificate keeps its
-key, its names and its number of days. --hosts and --users add to them. Delete a key to get a new one.`,
+key, its names and its number of days. --hosts and --users add to them. --new-key replaces a key.`,
 		Example: "  metaetcd certificates --config metaetcd.yaml --hosts etcd.example.com",
 		Args:    cobra.NoArgs,
 	}
@@ -69,6 +71,7 @@ key, its names and its number of days. --hosts and --users add to them. Delete a
 	fs.StringSliceVar(&o.hosts, "hosts", nil, "more `names` and IP addresses for the servers' certificates, such as a load balancer's")
 	fs.StringSliceVar(&o.users, "users", nil,
 		"`names` of more clients of metaetcd serve that get a certificate (default: "+firstUser+", in the first run)")
+	fs.StringArrayVar(&o.newKeys, "new-key", nil, "`file` of a key to replace with a new one, keeping its owner and mode; repeatable")
 	fs.IntVar(&o.days, "days", 0,
 		"`number` of days that the certificates last, or 0 for as long as their CA (default: as before, at first ten years)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -90,11 +93,20 @@ func (o *options) run(out, side io.Writer) error {
 	if err != nil {
 		return err
 	}
+	for _, path := range o.newKeys {
+		if err := p.replaceKey(path); err != nil {
+			return err
+		}
+	}
 	w := &work{side: side}
 	for _, a := range p.both() {
 		if err := w.renew(a, o.days); err != nil {
 			return err
 		}
+	}
+	if len(w.report) == 0 {
+		return fmt.Errorf("nothing was renewed, because the CAs in %s have signed none of the certificates: "+
+			"name the right directory with --authorities, or delete the certificates to get new ones", p.authorities)
 	}
 	if err := w.finish(out); err != nil {
 		return err
@@ -161,6 +173,7 @@ func (w *work) renew(a *authority, days int) error {
 			fmt.Fprintf(w.side, "warning: %s is not renewed, because %s.crt has not signed it; delete it to get a new one\n", l.Cert, a.path)
 			continue
 		}
+		w.warnOfChanges(a, l)
 		wanted := days
 		if days == asBefore {
 			wanted = a.daysOf(l)
@@ -181,4 +194,16 @@ func (w *work) renew(a *authority, days int) error {
 			"before then, use `metaetcd certificates replace-authority`\n", a.path, last.Format(time.DateOnly))
 	}
 	return nil
+}
+
+// warnOfChanges says if issuing l needs more from the operator than a renewal does.
+func (w *work) warnOfChanges(a *authority, l *leaf) {
+	if a.isFromPredecessor(l) {
+		fmt.Fprintf(w.side, "warning: %s moves to the CA %s.crt, with a new key; every host and client must already trust that CA\n",
+			l.Cert, a.path)
+	}
+	wasDeleted := fileutil.Exist(l.CACert) && !fileutil.Exist(l.Key)
+	if wasDeleted && slices.Contains(l.usages, forServers) {
+		fmt.Fprintf(w.side, "warning: %s is a new file with mode 0600; check that it belongs to the servers' user\n", l.Key)
+	}
 }

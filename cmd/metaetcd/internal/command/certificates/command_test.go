@@ -219,6 +219,7 @@ func TestRenewalLeavesForeignCertificatesAlone(t *testing.T) {
 	setUpWith(t, singleFiles("a:1", "b:2"))
 	succeed(t)
 	public := makeAuthority(t, "public", nil, nil)
+	trustAlso(t, "pki/users-ca.crt", public)
 	var out changes
 	for _, path := range []string{"pki/serve.pem", "pki/guest.pem"} {
 		l := leaf{Credentials: configfile.Credentials{Cert: path, Key: path}, usages: []x509.ExtKeyUsage{forServers}}
@@ -271,4 +272,38 @@ func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {
 	require.False(t, before.Equal(leafIn(t, "old")), "it is renewed")
 	require.NoError(t, verify(t, etcd, "old", "192.0.2.1", x509.ExtKeyUsageServerAuth))
 	require.NoError(t, verify(t, "old", etcd, "old", x509.ExtKeyUsageServerAuth))
+}
+
+func TestCopyInTheWorkingDirectoryIsLeftAlone(t *testing.T) {
+	setUpWith(t, singleFiles("a:1", "b:2"))
+	succeed(t)
+	etc := t.TempDir()
+	require.NoError(t, os.CopyFS(etc, os.DirFS(".")))
+	config := "--config=" + etc + "/metaetcd.yaml"
+	before := filesIn(t, ".")
+	for _, name := range []string{"/pki/serve.pem", "/pki/clusters.pem"} {
+		require.NoError(t, os.Remove(etc+name))
+		out := succeed(t, config)
+		require.FileExists(t, etc+name)
+		require.Contains(t, out, name+" is a new file")
+	}
+	require.ErrorContains(t, issue(config, "--new-key=pki/serve.pem"), "is not the key of a certificate")
+	require.NoError(t, os.RemoveAll(etc+"/pki"))
+	require.ErrorContains(t, issue(config), "is in the working directory, but not in")
+	require.Equal(t, before, filesIn(t, "."))
+
+	succeed(t, config, "--dir=pki")
+	require.NotEqual(t, before["pki/serve.pem"], filesIn(t, ".")["pki/serve.pem"])
+	require.NoDirExists(t, etc+"/pki")
+}
+
+func TestNewKeyKeepsTheNames(t *testing.T) {
+	setUpWith(t, singleFiles("a:1", "b:2"))
+	succeed(t, "--hosts=balancer")
+	before := leavesOf(t)
+	succeed(t, "--new-key=pki/serve.pem")
+	after := leavesOf(t)
+	require.NotEqual(t, before["pki/serve.pem"].PublicKey, after["pki/serve.pem"].PublicKey)
+	require.Contains(t, after["pki/serve.pem"].DNSNames, "balancer")
+	require.Equal(t, before["pki/clusters.pem"].PublicKey, after["pki/clusters.pem"].PublicKey)
 }

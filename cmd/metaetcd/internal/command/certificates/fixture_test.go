@@ -95,3 +95,8 @@ func makeAuthority(t *testing.T, path string, parent *issuer, change func(*x509.
 	require.NoError(t, servicefile.WritePrivate(path+".crt", encode(made.chain...), publicMode))
 	return made
 }
+
+// trustAlso adds a CA to a trust file in pki.
+func trustAlso(t *testing.T, path string, ca *issuer) {
+	require.NoError(t, os.WriteFile(path, append([]byte(filesIn(t, "pki")[path]), encode(ca.certificate())...), 0o600))
+}

@@ -52,6 +52,9 @@ func readIssuer(path string) (*issuer, error) {
 	}
 }
 
+// issuerName returns the common name of the CAs that newIssuer creates.
+func issuerName(authority string) string { return "metaetcd " + authority }
+
 // newIssuer creates a root. Its subject differs from that of every other, because
 // that is all that a server says about the authorities that it trusts.
 func newIssuer(path, name string, out *changes) (*issuer, error) {
@@ -60,7 +63,7 @@ func newIssuer(path, name string, out *changes) (*issuer, error) {
 		return nil, err
 	}
 	template := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: "metaetcd " + name, SerialNumber: rand.Text()},
+		Subject:   pkix.Name{CommonName: issuerName(name), SerialNumber: rand.Text()},
 		NotBefore: time.Now().Add(-backdate), NotAfter: time.Now().Add(authorityLife),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}

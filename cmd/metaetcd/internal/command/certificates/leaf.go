@@ -18,6 +18,9 @@ const (
 	forClients = x509.ExtKeyUsageClientAuth
 )
 
+// serverName is the common name in the servers' certificates.
+const serverName = "metaetcd"
+
 // loopback has the names that every server gets, if its authority may sign them.
 var loopback = []string{"localhost", "127.0.0.1", "::1"}
 
@@ -29,6 +32,8 @@ type leaf struct {
 	hosts    []string
 	usages   []x509.ExtKeyUsage
 	previous *x509.Certificate // what its file holds now, or nil
+
+	wantsNewKey bool
 }
 
 // readLeaf returns a leaf that renews the certificate in the files as it is, if there is one.
@@ -87,7 +92,7 @@ func (l *leaf) hostsFor(by *issuer) []string {
 // whoever has taken an authority's key may have taken the others too.
 func (l *leaf) issue(by *issuer, end time.Time, out *changes) error {
 	key, err := readKey(l.Key)
-	isNewKey := errors.Is(err, fs.ErrNotExist) || l.exists() && !by.hasSigned(l.previous)
+	isNewKey := l.wantsNewKey || errors.Is(err, fs.ErrNotExist) || (l.exists() && !by.hasSigned(l.previous))
 	if isNewKey {
 		key, err = newKey()
 	}

@@ -69,20 +69,6 @@ func (o *options) plan() (*plan, error) {
 	return p, nil
 }
 
-func (o *options) readConfig() (*configfile.File, error) {
-	if o.config == "" {
-		return nil, cli.Usagef("name the configuration file with --config")
-	}
-	file, err := configfile.Read(o.config)
-	if err != nil {
-		return nil, cli.Usagef("--config: %w", err)
-	}
-	if len(file.Hosts()) == 0 {
-		return nil, cli.Usagef("--config: the file has no endpoints, so there is no host to name")
-	}
-	return file, nil
-}
-
 // defaultAuthorities returns a directory beside dir, because dir is copied to every
 // host. Release 0.5 has put the authorities inside.
 func defaultAuthorities(dir string) string {
@@ -101,13 +87,23 @@ func besideDir(dir string) string {
 }
 
 // exposesKeys reports whether the authorities are inside the directory that is copied.
-func (p *plan) exposesKeys() bool {
-	path, err := filepath.Rel(absolute(p.dir), absolute(p.authorities))
-	return err == nil && filepath.IsLocal(path)
+func (p *plan) exposesKeys() bool { return isInside(p.dir, p.authorities) }
+
+// replaceKey marks the leaf whose key is at path for a new one.
+func (p *plan) replaceKey(path string) error {
+	for _, a := range p.both() {
+		for _, l := range a.leaves {
+			if absolute(l.Key) == absolute(configfile.ExpandHome(path)) && !a.isForeign(l) {
+				l.wantsNewKey = true
+				return nil
+			}
+		}
+	}
+	return cli.Usagef("--new-key: %s is not the key of a certificate that this run renews, such as %s", path, p.clusters.leaves[0].Key)
 }
 
 // addServers adds the certificates of the etcd servers, and that of serve.
-func (p *plan) addServers(file *configfile.File, more []string) error {
+func (p *plan) addServers(file *configuration, more []string) error {
 	hosts := slices.Concat(file.Hosts(), more)
 	listened := file.ServeValues("listen-client-urls")
 	advertised := file.ServeValues("advertise-client-urls")
@@ -119,15 +115,13 @@ func (p *plan) addServers(file *configfile.File, more []string) error {
 	}
 	for _, m := range slices.Concat([]configfile.Member{{Cluster: file.Coordinator}}, file.Members, file.Spares) {
 		files := m.Or(file.Credentials).Or(p.folder("metaetcd/clusters"))
-		if err := p.clusters.want(files, "metaetcd", hosts, forServers, forClients); err != nil {
+		if err := p.clusters.want(files, serverName, hosts, forServers, forClients); err != nil {
 			return err
 		}
 		p.clusters.servers = append(p.clusters.servers, m.Endpoints...)
 	}
-	path := func(flag string) string { return file.Path(strings.Join(file.ServeValues(flag), ",")) }
-	files := configfile.Credentials{CACert: path("trusted-ca-file"), Cert: path("cert-file"), Key: path("key-file")}
 	p.users.servers = advertised
-	return p.users.want(files.Or(p.folder("metaetcd/users")), "metaetcd", forServe, forServers)
+	return p.users.want(file.serve.Or(p.folder("metaetcd/users")), serverName, forServe, forServers)
 }
 
 // addUsers adds certificates whose files have the form of serve's.
@@ -151,7 +145,8 @@ func (p *plan) addUsers(names []string) error {
 	return nil
 }
 
-// addExisting adds the other certificates in the directory that the authorities have signed.
+// addExisting adds the other certificates in the directory that the authorities, or
+// their predecessors, have signed.
 func (p *plan) addExisting() error {
 	entries, err := os.ReadDir(p.dir)
 	if err != nil {
@@ -171,7 +166,7 @@ func (p *plan) addExisting() error {
 			if err != nil {
 				return err
 			}
-			if !l.exists() || l.previous.IsCA || !a.hasSigned(l.previous) || p.has(l.Cert) {
+			if !l.exists() || l.previous.IsCA || a.isForeign(l) || p.has(l.Cert) {
 				continue
 			}
 			if _, err := readKey(l.Key); err == nil || l.Key != l.Cert { // a file without its key is only a copy

@@ -57,7 +57,7 @@ func replaceCommand() *cobra.Command {
 switch and finish ask the servers in the file, and refuse if one has missed the step before.
 
 now takes all steps at once, for a CA that has expired or was stolen. Old and new files do not work together, so stop
-all nodes, copy the files, and start them again.
+all nodes, copy the files, and start them again. It also retires the new CA of a rotation that is under way.
 
 No step needs the old key. To bring your own CA, put it beside the old one first, as NAME.next.crt and NAME.next.key.`,
 		Example: "  metaetcd certificates replace-authority begin --config metaetcd.yaml",
@@ -84,32 +84,122 @@ func (r *replacement) run(ctx context.Context, s step) error {
 	if !slices.Contains([]string{"", "clusters", "users"}, r.only) {
 		return cli.Usagef("the CA must be clusters or users")
 	}
-	steps := []step{s}
-	if s == stepNow {
-		if err := r.confirm.Ask(ctx, "Hosts and clients with the new files will refuse those with the old ones. Go on?"); err != nil {
-			return err
-		}
-		steps = []step{stepBegin, stepSwitch, stepFinish}
-		r.anyway = true
+	p, err := r.plan()
+	if err != nil {
+		return err
 	}
-	var p *plan
-	var chosen []*authority
-	for _, s := range steps {
-		var err error
-		if p, err = r.plan(); err != nil {
+	chosen, err := r.choose(p, s)
+	if err != nil {
+		return err
+	}
+	if s == stepNow {
+		err = r.rotateNow(ctx, chosen)
+	} else if err = r.confirmStep(ctx, s); err == nil {
+		err = r.take(ctx, s, chosen)
+	}
+	if err != nil {
+		return err
+	}
+	forEtcd := slices.Contains(chosen, p.clusters)
+	if p, err = r.plan(); err != nil {
+		return err
+	}
+	p.warnOfExposure(r.side)
+	if s == stepNow || s == stepFinish {
+		r.warnOfOtherCAs(p)
+	}
+	fmt.Fprintln(r.side, advice(s, p.dir, forEtcd))
+	return nil
+}
+
+func (r *replacement) confirmStep(ctx context.Context, s step) error {
+	if s == stepBegin { // it only adds
+		return nil
+	}
+	return r.confirm.CheckPiped(ctx)
+}
+
+// rotateNow is the step now. If a rotation is under way, its new key was beside the
+// old one, and may have been stolen with it. So rotateNow completes that rotation,
+// and then does another.
+func (r *replacement) rotateNow(ctx context.Context, chosen []*authority) error {
+	var unfinished []*authority
+	for _, a := range chosen {
+		if a.hasBegun() {
+			unfinished = append(unfinished, a)
+			fmt.Fprintf(r.side, "A rotation of %s.crt is under way. Its new CA may be compromised too, so this retires both, "+
+				"and creates a third. To keep the new one instead, run switch and finish with --anyway.\n", a.path)
+		} else if a.next != nil {
+			fmt.Fprintf(r.side, "The new CA is %s.crt, which you have supplied. If it may be compromised too, delete it first.\n", a.next.path)
+		}
+	}
+	if err := r.confirm.Ask(ctx, "Hosts and clients with the new files will refuse those with the old ones. Continue?"); err != nil {
+		return err
+	}
+	all := []step{stepBegin, stepSwitch, stepFinish}
+	for _, a := range unfinished {
+		remaining := all
+		if a.old != nil {
+			remaining = all[1:]
+		}
+		earlier := replacement{options: r.options, only: a.name, anyway: true, out: io.Discard, side: io.Discard}
+		if err := earlier.takeAll(ctx, remaining); err != nil {
 			return err
 		}
-		if chosen, err = r.choose(p, s); err != nil {
+	}
+	r.anyway = true
+	return r.takeAll(ctx, all)
+}
+
+// hasBegun tells a rotation under way from a next CA that the operator has just supplied.
+func (a *authority) hasBegun() bool {
+	if a.old != nil || a.next == nil {
+		return a.old != nil
+	}
+	next := a.next.certificate()
+	return next.Subject.CommonName == issuerName(a.name) || slices.ContainsFunc(a.trust, func(path string) bool {
+		trusted, _ := readCertificates(path) // check has read them
+		return slices.ContainsFunc(trusted, next.Equal)
+	})
+}
+
+// takeAll takes several steps, each on the files that the one before has left.
+func (r *replacement) takeAll(ctx context.Context, steps []step) error {
+	for _, s := range steps {
+		p, err := r.plan()
+		if err != nil {
+			return err
+		}
+		chosen, err := r.choose(p, s)
+		if err != nil {
 			return err
 		}
 		if err := r.take(ctx, s, chosen); err != nil {
 			return err
 		}
 	}
-	p.warnOfExposure(r.side)
-	fmt.Fprintln(r.side, advice(s, p.dir, slices.Contains(chosen, p.clusters)))
 	return nil
 }
+
+// warnOfOtherCAs names the CAs that a rotation leaves trusted because it does not know
+// them, such as that of an earlier begin whose files were deleted.
+func (r *replacement) warnOfOtherCAs(p *plan) {
+	for _, a := range p.both() {
+		if !r.covers(a) {
+			continue
+		}
+		for _, path := range a.trust {
+			trusted, _ := readCertificates(path) // check has read them
+			for _, c := range trusted {
+				if !a.current.isTrustedBy([]*x509.Certificate{c}) {
+					fmt.Fprintf(r.side, "warning: %s also trusts %q; remove that CA unless you need it\n", path, c.Subject)
+				}
+			}
+		}
+	}
+}
+
+func (r *replacement) covers(a *authority) bool { return r.only == "" || r.only == a.name }
 
 // choose returns the authorities that a step is for.
 func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
@@ -118,7 +208,7 @@ func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
 		if a.current == nil {
 			return nil, cli.Usagef("there is no CA %s.crt to rotate: run `metaetcd certificates` first", a.path)
 		}
-		if (r.only == "" || r.only == a.name) && (s == stepBegin || a.isBeingReplaced()) {
+		if r.covers(a) && (s == stepBegin || s == stepNow || a.isBeingReplaced()) {
 			chosen = append(chosen, a)
 		}
 	}

@@ -3,6 +3,7 @@ package certificates
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -230,10 +231,74 @@ func TestServersMustHaveTakenTheStepBefore(t *testing.T) {
 	require.ErrorContains(t, issue(replace, "switch"), "do not trust the new CA yet: "+etcd.Addr().String()+".")
 	require.Equal(t, before, filesIn(t, "."))
 	restartEtcd()
-	require.NotContains(t, succeed(t, replace, "switch"), "warning")
+	require.NotContains(t, succeed(t, replace, "switch", "--yes"), "warning")
 
 	restartEtcd()
 	require.ErrorContains(t, issue(replace, "finish"), "still depend on the old CA: "+serve.Addr().String()+".")
 	serve.config.Store(nil)
 	require.Contains(t, succeed(t, replace, "finish"), "have taken the last step: "+serve.Addr().String()+"\n")
+}
+
+func TestNewCAWithTheOldName(t *testing.T) {
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		etcd := startServer(t)
+		setUpWith(t, singleFiles(etcd.Addr().String(), startServer(t).Addr().String()))
+		sameName := func(c *x509.Certificate) { c.Subject.CommonName = "corporate" }
+		makeAuthority(t, "pki-authorities/clusters", nil, sameName)
+		succeed(t)
+		etcd.restart(t, "clusters.pem", "clusters-ca.crt", version)
+		makeAuthority(t, "pki-authorities/clusters.next", nil, sameName)
+		succeed(t, replace, "begin", "clusters")
+		require.ErrorContains(t, issue(replace, "switch"), "do not trust the new CA yet")
+		etcd.restart(t, "clusters.pem", "clusters-ca.crt", version)
+		require.NotContains(t, succeed(t, replace, "switch", "--yes"), "warning")
+	}
+}
+
+func TestNowTrustsNoKeyOfAnUnfinishedRotation(t *testing.T) {
+	for _, steps := range [][]string{{"begin"}, {"begin", "switch"}} {
+		setUpOffline(t)
+		makeAuthority(t, "pki-authorities/users.next", nil, nil)
+		for _, step := range steps {
+			succeed(t, replace, step, "--anyway")
+		}
+		stolen := filesIn(t, "pki-authorities")
+		out := succeed(t, replace, "now")
+		for path, text := range stolen {
+			for _, trust := range []string{"pki/clusters-ca.crt", "pki/users-ca.crt"} {
+				require.NotContains(t, filesIn(t, "pki")[trust], text, path)
+			}
+		}
+		require.Contains(t, out, "this retires both")
+		require.NoError(t, accepts(t, "pki", "pki"))
+	}
+}
+
+func TestNowNamesTheCAsThatItKeeps(t *testing.T) {
+	setUpOffline(t)
+	succeed(t, replace, "begin", "users")
+	supplied := makeAuthority(t, "pki-authorities/users.next", nil, nil) // in place of that of begin
+	out := succeed(t, replace, "now")
+	require.Contains(t, out, "users.next.crt, which you have supplied")
+	require.Contains(t, out, "warning: pki/users-ca.crt also trusts")
+	require.True(t, supplied.hasSigned(leavesOf(t)["pki/acme.pem"]))
+}
+
+// The operator adds the CAs of another directory to the trust files, and renews with those.
+func TestRotationByHand(t *testing.T) {
+	setUpWith(t, singleFiles("a:1", "b:2"))
+	makeAuthority(t, "pki-authorities/users", nil, nil)
+	succeed(t, "--users=acme")
+	for _, name := range []string{"clusters", "users"} {
+		trustAlso(t, "pki/"+name+"-ca.crt", makeAuthority(t, "new/"+name, nil, nil))
+	}
+	succeed(t, "--authorities=new")
+	require.NoError(t, verifyFile(t, "pki/clusters.pem", "new/clusters.crt", forServers))
+	require.NoError(t, verifyFile(t, "pki/serve.pem", "new/users.crt", forServers))
+	require.NoError(t, verifyFile(t, "pki/acme.pem", "new/users.crt", forClients))
+
+	require.NoError(t, errors.Join(os.Remove("pki/clusters-ca.crt"), os.Remove("pki/users-ca.crt")))
+	before := filesIn(t, ".")
+	require.ErrorContains(t, issue(), "nothing was renewed")
+	require.Equal(t, before, filesIn(t, "."))
 }
