@@ -161,7 +161,7 @@ func start(t *testing.T, s *stub, args ...string) running {
 func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
 	t.Helper()
 	cfg := Config{Clusters: func() []survey.Cluster { return nil }, Metrics: prometheus.NewRegistry(), Logger: zap.NewNop()}
-	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy}
+	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy, clientTLS: o.tlsCheck(ports)}
 	f, err := o.serve(t.Context(), ports, cfg, services{
 		register: s.register, unary: uncheckedUnary, stream: uncheckedStream,
 		user:    func(ctx context.Context) string { return strings.Join(tokensOf(ctx), "") },

@@ -33,6 +33,7 @@ type checks struct {
 	alive       func(context.Context) error
 	coordinator func(context.Context) error
 	clusters    func(context.Context) error
+	clientTLS   func(context.Context) error
 
 	mu      sync.Mutex
 	running chan struct{} // closed when the latest check of the clusters ends
@@ -45,8 +46,9 @@ const checkTimeout = 3 * time.Second
 
 // monitoring returns the handler of /metrics and the health endpoints.
 func monitoring(c *checks, metrics prometheus.Gatherer, lg *zap.Logger) http.Handler {
-	probes := http.NewServeMux()
-	etcdhttp.HandleHealth(lg, probes, c)
+	ofEtcd := http.NewServeMux()
+	etcdhttp.HandleHealth(lg, ofEtcd, c)
+	probes := withTLSCheck(c.clientTLS, ofEtcd)
 	// etcd's /health could not say which cluster has a problem.
 	health := etcdhttp.NewHealthHandler(lg, c.health)
 	mux := http.NewServeMux()
@@ -76,7 +78,7 @@ func (c *checks) health(ctx context.Context, excluded etcdhttp.StringSet, serial
 	if serializable {
 		_, err = c.Range(ctx, &pb.RangeRequest{Serializable: true})
 	} else {
-		err = c.checkClusters(ctx)
+		err = errors.Join(c.clientTLS(ctx), c.checkClusters(ctx))
 	}
 	for alarm, alarmErr := range alarmErrors {
 		if _, ok := excluded[alarm.String()]; ok {

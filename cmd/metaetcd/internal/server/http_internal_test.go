@@ -90,7 +90,8 @@ func TestHealthEndpoints(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				handler := monitoring(&checks{ctx: t.Context(), alive: c.alive, coordinator: c.coordinator, clusters: c.clusters}, prometheus.NewRegistry(), zap.NewNop())
+				probes := &checks{ctx: t.Context(), alive: c.alive, coordinator: c.coordinator, clusters: c.clusters, clientTLS: healthy}
+				handler := monitoring(probes, prometheus.NewRegistry(), zap.NewNop())
 				for want, paths := range map[int]string{http.StatusOK: c.ok, http.StatusServiceUnavailable: c.failing} {
 					for path := range strings.FieldsSeq(paths) {
 						for _, method := range []string{http.MethodGet, http.MethodHead} {

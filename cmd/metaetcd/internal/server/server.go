@@ -96,6 +96,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		Logger:   cfg.Logger,
 	}
 	s.health = maintenance.NewHealth(shared)
+	probes := s.checks(cfg, o.tlsCheck(ports))
 	s.frontend, err = o.serve(ctx, ports, cfg, services{
 		register:   s.registrar(cfg, shared),
 		unary:      s.auth.Unary,
@@ -103,13 +104,13 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		anonymous:  s.auth.Anonymous,
 		user:       s.auth.User,
 		library:    fair.ProcessOf(cfg.Meta),
-		monitoring: monitoring(s.checks(cfg), cfg.Metrics, cfg.Logger),
+		monitoring: monitoring(probes, cfg.Metrics, cfg.Logger),
 	})
 	if err != nil {
 		s.auth.Close()
 		return nil, err
 	}
-	cfg.Metrics.MustRegister(etcdMetrics{s.background.Context(), s.clusters.current, cfg.Meta.ClosedRevision})
+	cfg.Metrics.MustRegister(etcdMetrics{s.background.Context(), s.clusters.current, cfg.Meta.ClosedRevision}, probes.tlsGauge())
 	s.background.Spawn(func() { //nolint:contextcheck // it lives as long as the server
 		if err := monitor(s.background.Context(), cfg.Meta); err != nil {
 			s.failed <- err
@@ -158,9 +159,9 @@ func (s *Server) registrar(cfg Config, shared *maintenance.Service) func(grpc.Se
 	}
 }
 
-func (s *Server) checks(cfg Config) *checks {
+func (s *Server) checks(cfg Config, clientTLS func(context.Context) error) *checks {
 	return &checks{
-		ctx: s.own.Ctx(), clusters: cfg.Meta.Health,
+		ctx: s.own.Ctx(), clusters: cfg.Meta.Health, clientTLS: clientTLS,
 		alive: func(ctx context.Context) error {
 			_, err := probe(ctx, cfg.Meta)
 			return err

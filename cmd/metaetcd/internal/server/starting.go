@@ -74,7 +74,7 @@ func (f *frontend) handlerOf(o *Options, r role, probes http.Handler) http.Handl
 func startingProbes(ctx context.Context, metrics prometheus.Gatherer, lg *zap.Logger) http.Handler {
 	waiting := func(context.Context) error { return errStarting }
 	alive := func(context.Context) error { return nil }
-	probes := monitoring(&checks{ctx: ctx, alive: alive, coordinator: waiting, clusters: waiting}, metrics, lg)
+	probes := monitoring(&checks{ctx: ctx, alive: alive, coordinator: waiting, clusters: waiting, clientTLS: alive}, metrics, lg)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.Path, "/readyz") { // whichever checks it excludes
 			http.Error(w, errStarting.Error(), http.StatusServiceUnavailable)

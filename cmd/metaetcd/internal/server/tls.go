@@ -48,14 +48,8 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 	if err != nil {
 		return nil, cli.Usagef("the certificates in --cert-file, --key-file or --trusted-ca-file: %w", err)
 	}
-	if info.CRLFile != "" {
-		der, err := os.ReadFile(info.CRLFile)
-		if err == nil {
-			_, err = x509.ParseRevocationList(der)
-		}
-		if err != nil {
-			return nil, cli.Usagef("--client-crl-file must be a revocation list in DER: %w", err)
-		}
+	if err := checkCRL(info.CRLFile); err != nil {
+		return nil, err
 	}
 	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		cfg, err := info.ServerConfig()
@@ -69,4 +63,19 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 		return cfg, nil
 	}
 	return first, nil
+}
+
+// checkCRL fails if there is a revocation list that cannot be read.
+func checkCRL(path string) error {
+	if path == "" {
+		return nil
+	}
+	der, err := os.ReadFile(path)
+	if err == nil {
+		_, err = x509.ParseRevocationList(der)
+	}
+	if err != nil {
+		return cli.Usagef("--client-crl-file must be a revocation list in DER: %w", err)
+	}
+	return nil
 }
