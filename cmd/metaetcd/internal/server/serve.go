@@ -44,6 +44,9 @@ func (o *Options) Serve(ctx context.Context, ports *Ports, cfg Config) error {
 	}()
 	o.warnOfEnvironment(ports, cfg.Logger)
 	cfg.Logger.Info("serving", zap.Strings("urls", ports.URLs()), zap.String("version", buildinfo.Version()))
+	if cfg.OnServing != nil {
+		cfg.OnServing()
+	}
 	select {
 	case <-ctx.Done():
 		cfg.Logger.Info("stopping")

@@ -44,6 +44,9 @@ type Config struct {
 	Logger   *zap.Logger
 	Tracing  *sdktrace.TracerProvider // nil disables tracing
 	Audit    io.Writer                // the output of the audit log, or nil
+
+	// OnServing, if not nil, is called once Serve accepts requests.
+	OnServing func()
 }
 
 // Server serves gRPC and HTTP. Call Stop exactly once.

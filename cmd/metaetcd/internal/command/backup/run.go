@@ -119,8 +119,14 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 		warnOfVersions(ctx, cfg.Store, cfg.Logger)
 	}
 	cfg.Metrics, cfg.Timeout = registry, clusters.Timeout()
+	startup := cli.BeginStartup(cfg.Logger)
+	defer startup.Close()
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
-		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
+		meta, err := clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
+		if err == nil {
+			startup.Done()
+		}
+		return meta, err
 	}
 	return backup.Run(ctx, cfg)
 }

@@ -3,11 +3,14 @@ package node
 import (
 	"errors"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"runtime"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -106,4 +109,24 @@ func TestUnusableCertificateEndsReadiness(t *testing.T) {
 	require.True(t, s.health().ready, "it still votes")
 	require.True(t, s.health().stuck)
 	require.Contains(t, readyzOf(s.node), "[-]ash failed: new TLS connections fail (open "+missing)
+}
+
+func TestFirstNodeStartsAlone(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "notify")
+	t.Setenv("NOTIFY_SOCKET", socket)
+	systemd, err := net.ListenPacket("unixgram", socket)
+	require.NoError(t, err)
+	defer func() { _ = systemd.Close() }()
+	require.NoError(t, systemd.SetDeadline(time.Now().Add(30*time.Second)))
+	s := idleServer(t)
+	s.lg = zap.NewNop()
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { assert.NoError(t, s.run(t.Context(), s.lg)) })
+
+	message := make([]byte, 100)
+	n, _, err := systemd.ReadFrom(message)
+	require.NoError(t, err)
+	require.Equal(t, "READY=1", string(message[:n]))
+	require.False(t, s.health().ready)
 }

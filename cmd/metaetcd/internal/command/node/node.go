@@ -16,6 +16,8 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
 // node is the servers of one host.
@@ -167,6 +169,8 @@ func (n *node) run(ctx context.Context, lg *zap.Logger) error {
 		wg.Go(func() { s.lead(ctx) })
 		wg.Go(func() { s.keepUp(ctx) })
 	}
+	// Waiting for a quorum here would block whoever starts the nodes one by one.
+	cli.NotifyStarted(lg)
 	if n.serve != nil {
 		n.superviseServe(ctx, lg)
 	}

@@ -114,6 +114,8 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	registry := server.Registry()
 	registry.MustRegister(certexpiry.Files(append(c.clusters.CertificateFiles(), c.server.CertificateFiles()...)...))
 	c.server.AnswerProbes(ctx, ports, registry, lg)
+	startup := cli.BeginStartup(lg)
+	defer startup.Close()
 	meta, err := c.open(ctx, lg, func(cfg *metaetcd.Config) {
 		cfg.Metrics = registry
 		cfg.LogBytes = cmp.Or(cfg.LogBytes, logBytes)
@@ -129,12 +131,13 @@ func (c *command) run(ctx context.Context, stderr io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
 	return c.server.Serve(ctx, ports, server.Config{
-		Meta:     meta.Client,
-		Clusters: server.Clusters(meta.Client),
-		Metrics:  registry,
-		Logger:   lg,
-		Tracing:  spans,
-		Audit:    audited,
+		Meta:      meta.Client,
+		Clusters:  server.Clusters(meta.Client),
+		Metrics:   registry,
+		Logger:    lg,
+		Tracing:   spans,
+		Audit:     audited,
+		OnServing: startup.Done,
 	})
 }
 
