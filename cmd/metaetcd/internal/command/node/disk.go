@@ -19,6 +19,7 @@ const (
 	newMarker   = "new"   // in etcd's directory, like the rest
 	aloneMarker = "alone"
 	asidePrefix = "aside-"
+	asideTime   = "20060102T150405Z" // follows asidePrefix
 	discarded   = "discarded"
 )
 
@@ -209,7 +210,7 @@ func removeDurably(path string) error {
 // directory, which may be a mount point.
 func (has data) moveAside() (string, error) {
 	for when := time.Now().UTC(); ; when = when.Add(time.Second) {
-		if to := filepath.Join(has.dir, asidePrefix+when.Format("20060102T150405Z")); !fileutil.Exist(to) {
+		if to := filepath.Join(has.dir, asidePrefix+when.Format(asideTime)); !fileutil.Exist(to) {
 			return to, os.Rename(has.member(), to)
 		}
 	}

@@ -42,14 +42,27 @@ func statusCommand() *cobra.Command {
 		Long: `Show every server of every cluster, and what it waits for. It needs no quorum.
 For a member that has none, it names the best survivor: the voter with the highest committed index.
 
-The exit code is 1 unless all clusters are whole.`,
-		Example: "  metaetcd node status --config metaetcd.yaml",
-		Args:    cobra.NoArgs,
+The exit code is 1 unless all clusters are whole.
+
+With --aside, show the data directories that were set aside on this host: the highest revision that each has received, its keys,
+its size, and the time since it was set aside. Writes that are only in its write-ahead log are not counted.
+The exit code is then 1 if one cannot be read.`,
+		Example: `  metaetcd node status --config metaetcd.yaml
+  metaetcd node status --aside --data-dir /var/lib/metaetcd`,
+		Args: cobra.NoArgs,
 	}
 	var f siteFlags
 	f.addConfig(cmd.Flags())
 	output := cli.AddOutputFlag(cmd.Flags())
-	cmd.RunE = onSite(f.readFile, func(s *site, cmd *cobra.Command, _ []string) error { return s.printStatus(cmd, output) })
+	aside := cmd.Flags().Bool("aside", false, "show the directories that were set aside in --data-dir instead")
+	cmd.Flags().StringVar(&f.dir, "data-dir", "", "`directory` of this host's node, for --aside")
+	printServers := onSite(f.readFile, func(s *site, cmd *cobra.Command, _ []string) error { return s.printStatus(cmd, output) })
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if *aside {
+			return printAsides(cmd, f.dir, output)
+		}
+		return printServers(cmd, args)
+	}
 	return cmd
 }
 
