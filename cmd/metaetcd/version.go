@@ -8,7 +8,12 @@ import (
 	etcdversion "go.etcd.io/etcd/api/v3/version"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 )
+
+// Operators choose a package by the release that `metaetcd status` shows, so that
+// must be the command's version, and not the library's pin in go.mod.
+func init() { registry.Release = buildinfo.Version() }
 
 // versionCommand returns `metaetcd version`.
 func versionCommand() *cobra.Command {

@@ -9,6 +9,7 @@ package registry
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -43,7 +44,7 @@ const (
 type Process struct {
 	Host    string `json:"host"`
 	PID     int    `json:"pid"`
-	Release string `json:"release"` // the version of the library
+	Release string `json:"release"` // the version of the command, or else of the library
 	// Version is that of the topology which it uses.
 	Version int64 `json:"version"`
 	// Unreached names the members of that version that it has not reached yet.
@@ -110,7 +111,7 @@ func New(coordinator func() Coordinator, space Space) *Registration {
 	host, _ := os.Hostname() // empty if unknown
 	return &Registration{
 		coordinator: coordinator, key: []byte(prefix + rand.Text()), woken: make(chan struct{}, 1),
-		record: Process{Host: host, PID: os.Getpid(), Release: release(), ReadsAuthCopy: true, FollowsCuts: true, Space: &space},
+		record: Process{Host: host, PID: os.Getpid(), Release: Release, ReadsAuthCopy: true, FollowsCuts: true, Space: &space},
 	}
 }
 
@@ -214,14 +215,21 @@ func (r *Registration) leave(ctx context.Context) {
 	_, _ = r.coordinator().Lease.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: r.lease})
 }
 
-// release returns the version of this module in the running program.
-func release() string {
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, m := range append(info.Deps, &info.Main) {
-			if m.Path == "github.com/metaetcd/metaetcd" && m.Version != "" {
-				return m.Version
-			}
+// Release is the version that this process registers. The metaetcd command
+// replaces it with its own, before it opens a meta cluster.
+var Release = libraryVersion(debug.ReadBuildInfo())
+
+// libraryVersion returns the version of this module in a program.
+func libraryVersion(info *debug.BuildInfo, ok bool) string {
+	const unknown = "(unknown)"
+	if !ok {
+		return unknown
+	}
+	for _, m := range append(info.Deps, &info.Main) {
+		if m.Path == "github.com/metaetcd/metaetcd" {
+			// If the module is replaced, go.mod's version is not what was built.
+			return cmp.Or(cmp.Or(m.Replace, m).Version, unknown)
 		}
 	}
-	return "(unknown)"
+	return unknown
 }

@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"os"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -123,7 +124,7 @@ func TestProcessesAreListedWhileTheyRun(t *testing.T) {
 		c := newCoordinator(t)
 		host, err := os.Hostname()
 		require.NoError(t, err)
-		first := Process{Host: host, PID: os.Getpid(), Release: release(), Version: 1, ReadsAuthCopy: true, FollowsCuts: true}
+		first := Process{Host: host, PID: os.Getpid(), Release: Release, Version: 1, ReadsAuthCopy: true, FollowsCuts: true}
 		first.Space = &Space{Reserve: 10}
 		second := first
 		second.Version = 2
@@ -262,4 +263,12 @@ func TestHungCoordinatorDelaysLeavingOnlyBriefly(t *testing.T) {
 		stop()
 		require.Equal(t, leaveTimeout, time.Since(start))
 	})
+}
+
+func TestVersionOfAReplacedLibrary(t *testing.T) {
+	library := &debug.Module{Path: "github.com/metaetcd/metaetcd", Version: "v0.5.0"}
+	info := &debug.BuildInfo{Deps: []*debug.Module{library}}
+	require.Equal(t, "v0.5.0", libraryVersion(info, true))
+	library.Replace = &debug.Module{Path: "../..", Version: "(devel)"}
+	require.Equal(t, "(devel)", libraryVersion(info, true))
 }
