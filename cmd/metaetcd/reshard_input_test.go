@@ -153,5 +153,6 @@ func TestMovesRefuseBadInput(t *testing.T) {
 	require.Equal(t, before, revisions(), "nothing was written")
 
 	spare.Stop()
-	require.Regexp(t, "member oak.*check that it is running, and its URL; nothing was written", fails(t, "member", "add", "oak="+urls(spare), config).stderr)
+	require.Regexp(t, "timed out while checking the members: .*member oak.*URL and load.*; nothing was written",
+		fails(t, "member", "add", "oak="+urls(spare), config).stderr)
 }

@@ -1,12 +1,19 @@
 package main
 
 import (
+	"context"
 	"path/filepath"
+	"sync"
 	"testing"
+	"time"
 
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -61,4 +68,36 @@ func TestStartWithUnavailableMember(t *testing.T) {
 	cli := dial(t, server.url)
 	_, err := cli.Get(t.Context(), "/", clientv3.WithPrefix()) // reads all members
 	require.NoError(t, err)
+}
+
+// Everything runs, but the member is too slow for --dial-timeout.
+func TestTimeoutNamesStepClusterAndFlag(t *testing.T) {
+	tier.Set(t, tier.Long)
+	t.Parallel()
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	require.NoError(t, cluster.Client(t).Close())
+	cluster.Members[0].Delay(300 * time.Millisecond)
+	var commands sync.WaitGroup
+	for _, args := range [][]string{
+		{"status"}, {"check"}, {"repair", "--dry-run"}, {"upgrade"}, {"placement"}, {"reshard", "status"}, {"member", "reclaim", "--yes"},
+		{"snapshot", "save", filepath.Join(t.TempDir(), "backup.db")},
+	} {
+		commands.Go(func() {
+			o := call(t, append(append(flagsOf(cluster), "--dial-timeout=250ms"), args...)...)
+			assert.Regexp(t, `timed out while \w+ing .*--dial-timeout \(now 250ms\)`, o.stderr, args)
+			assert.Regexp(t, `member-0|coordinator`, o.stderr, args) // a busy machine makes that slow too
+			assert.NotContains(t, o.stderr, "context ", args)
+		})
+	}
+	commands.Wait()
+
+	// Some steps of opening time out without a cluster's name.
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags := connect.AddFlags(fs)
+	require.NoError(t, fs.Parse(flagsOf(cluster)))
+	clusters, err := flags.Dial(t.Context(), zap.NewNop())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, clusters.Close()) }()
+	cluster.Members[0].Cut()
+	require.ErrorContains(t, clusters.TimedOut(t.Context(), "opening", context.DeadlineExceeded), "member member-0 served no read")
 }

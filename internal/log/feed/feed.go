@@ -46,7 +46,7 @@ func (f *Feed) end(err error) {
 	f.once.Do(func() {
 		f.Log.Fail(err)
 		f.stopper.Stop(err)
-		if !f.cfg.Stopper.Stopped() {
+		if !f.cfg.Stopper.Stopped() && !errors.Is(err, syncutil.ErrClosed) {
 			f.cfg.Logger.Warn("the merged log ended", zap.Error(err))
 		}
 	})

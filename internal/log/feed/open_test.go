@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -286,5 +288,20 @@ func TestOpenWithFullMember(t *testing.T) {
 		full.Store(false)
 		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
 		require.NoError(t, f.Err())
+	})
+}
+
+// The warning sends its reader to compaction, which is not why Open times out.
+func TestOpenThatTimesOutDoesNotWarn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFeedHarness(t)
+		w.slow = 300 * time.Millisecond
+		core, logs := observer.New(zap.WarnLevel)
+		w.cfg.Logger = zap.New(core)
+		ctx, cancel := context.WithTimeout(t.Context(), w.slow/2)
+		defer cancel()
+		_, err := Open(ctx, w.cfg)
+		require.Error(t, err)
+		require.Zero(t, logs.FilterMessage("the merged log ended").Len())
 	})
 }

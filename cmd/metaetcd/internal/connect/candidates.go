@@ -91,7 +91,7 @@ func (c *Clusters) OmitCandidates(ctx context.Context) error {
 	c.followAgreedCoordinator(ctx)
 	id, err := c.ClusterID(ctx, c.Coordinator)
 	if err != nil {
-		return wire.WithMember("", err)
+		return c.TimedOut(ctx, "reading a cluster ID", wire.WithMember("", err))
 	}
 	asking, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -100,7 +100,7 @@ func (c *Clusters) OmitCandidates(ctx context.Context) error {
 		return nil // Open tells empty members from a wrong coordinator.
 	}
 	if err != nil {
-		return err
+		return c.TimedOut(ctx, "reading the topology", err)
 	}
 	members := slices.DeleteFunc(slices.Clone(c.listed), func(m metaetcd.Member) bool {
 		return t.NumberOf(m.Name) == 0 && !slices.Contains(t.State().Removed, m.Name)

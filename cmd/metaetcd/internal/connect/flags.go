@@ -42,7 +42,7 @@ func AddFlags(fs *pflag.FlagSet) *Flags {
 		"`NAME:PASSWORD` for the clusters; prefer the environment or the configuration file")
 	fs.StringVar(&f.credentials.PasswordFile, "password-file", "", "`file` with the password, for a user that is given as NAME alone")
 	fs.DurationVar(&f.timeout, "dial-timeout", 10*time.Second,
-		"timeout for the clusters at startup, and for each request of check and snapshot save")
+		"timeout for opening the meta cluster, and for each request of an administrative command")
 	// the names that Azure/metaetcd uses
 	for name, target := range map[string]string{"ca-cert": "cacert", "client-cert": "cert", "client-cert-key": "key"} {
 		fs.VarPF(alias{fs, target}, name, "", "same as --"+target).Hidden = true

@@ -134,7 +134,7 @@ func (s *Source) Dial(
 	case err == nil:
 		err = s.checkOneCluster(ctx, client)
 	case errors.Is(err, context.DeadlineExceeded):
-		err = fmt.Errorf("no response from %s within %s", strings.Join(s.cluster.Endpoints, ", "), timeout)
+		err = fmt.Errorf("no response from %s within %s (--dial-timeout)", strings.Join(s.cluster.Endpoints, ", "), timeout)
 		err = cmp.Or(errors.Join(denial.Find(ctx, client, "--from-")...), err)
 	default:
 		err = denial.Advise(err, "--from-")

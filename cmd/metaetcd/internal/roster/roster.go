@@ -59,10 +59,10 @@ type Process struct {
 // Processes lists the running processes by host and PID. Call it before opening
 // the meta cluster, or the list includes this one.
 func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, err error) {
-	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
+	listing, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
 	kv := wire.KV(clusters.Coordinator)
-	records, err := member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
+	records, err := member.RetryTransient(listing, func(ctx context.Context) ([]registry.Process, error) {
 		return registry.List(ctx, kv)
 	})
 	for _, p := range records {
@@ -73,7 +73,7 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	slices.SortFunc(all, func(a, b Process) int {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID))
 	})
-	return all, err
+	return all, clusters.TimedOut(ctx, "listing the processes", err)
 }
 
 // Describe converts t for printing.

@@ -177,12 +177,12 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 	defer cancel()
 	resp, err := meta.Get(asking, format.FirstUserKey, clientv3.WithKeysOnly())
 	if err != nil {
-		return err
+		return meta.TimedOut(ctx, "reading the meta cluster's ID", err)
 	}
 	if id := resp.Header.ClusterId; from.MetaCluster != 0 && id != from.MetaCluster { // as after an import
 		fmt.Fprintf(out, "warning: the backup is of meta cluster %x, and this is %x\n", from.MetaCluster, id)
 	}
-	return backup.PutBack(ctx, meta.Client, from, opts)
+	return meta.TimedOut(ctx, "restoring the keys", backup.PutBack(ctx, meta.Client, from, opts))
 }
 
 // checkMatches warns of each flag that chooses no key, and fails if none does.

@@ -45,7 +45,7 @@ func RunCurrent(ctx context.Context, clusters *connect.Clusters, cfg Config) (re
 	err = survey.AtOneVersion(ctx, clusters, func(t format.TopologyRecord, members []metaetcd.Member) (err error) {
 		cfg.Topology, cfg.Coordinator, cfg.Members = t, clusters.Coordinator, members
 		if report, err = Run(ctx, cfg); err != nil {
-			return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), err)
+			return survey.Explain(ctx, survey.Clusters(cfg.Coordinator, members), clusters.TimedOut(ctx, "checking the data", err))
 		}
 		if len(report.Findings) == 0 { // Run avoids a wrong server if the cluster has others.
 			wrong, _ := survey.Identify(ctx, clusters, members, t)

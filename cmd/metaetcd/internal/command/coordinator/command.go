@@ -99,7 +99,7 @@ func replace(ctx context.Context, flags *connect.Flags, confirm *cli.Confirmatio
 		OldStopped:   change.OldStopped,
 		MoveAborted:  change.MoveAborted,
 		NewEndpoints: change.NewEndpoints,
-	}, err
+	}, connect.TimedOut("replacing the coordinator", connect.FixedTimeoutAdvice, err)
 }
 
 func (r Result) table() cli.Table {

@@ -155,7 +155,7 @@ func (c *command) runImport(ctx context.Context, in io.Reader, out io.Writer) (e
 		defer stop()
 		cfg.CutOver = cut
 	}
-	return importer.Run(ctx, cfg)
+	return clusters.TimedOut(ctx, "importing", importer.Run(ctx, cfg))
 }
 
 // open opens a backup, or connects to an etcd.

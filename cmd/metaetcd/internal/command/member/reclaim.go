@@ -132,7 +132,7 @@ func (r *reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
 	coordinator, _ := r.clusters.Directory().Coordinator(ctx, t) // nil unless the recorded one responds
 	plan, err := compact.PlanDirect(ctx, t, coordinator, members, r.clusters.Timeout())
 	if err != nil {
-		return result, err
+		return result, r.clusters.TimedOut(ctx, "planning the compaction", err)
 	}
 	defer plan.Close()
 

@@ -198,7 +198,7 @@ func (r *replacement) run(ctx context.Context, given []configfile.Member) (err e
 		}
 	}
 	if err != nil {
-		return unfinished(ctx, err)
+		return unfinished(ctx, r.dialed.TimedOut(ctx, "replacing the members", err))
 	}
 	return r.conclude(report)
 }
@@ -305,7 +305,7 @@ func (r *replacement) prepare(ctx context.Context) (err error) {
 		Logger:         r.logger,
 	}
 	r.protocol, err = replace.Prepare(ctx, cfg)
-	return err
+	return r.dialed.TimedOut(ctx, "checking the clusters", err)
 }
 
 // selectKeys checks the backup, and finds the keys to load from it.

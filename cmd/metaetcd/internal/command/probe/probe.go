@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
@@ -55,10 +57,10 @@ Never name a member or the coordinator: only metaetcd may write to those.`,
 			return err
 		}
 		defer client.Close()
-		if err := refuseClusters(ctx, client); err != nil {
-			return err
+		if err = refuseClusters(ctx, client); err == nil {
+			err = run(ctx, client, *prefix+rand.Text()+"/", *timeout, cmd.OutOrStdout())
 		}
-		return run(ctx, client, *prefix+rand.Text()+"/", *timeout, cmd.OutOrStdout())
+		return connect.TimedOut("probing "+strings.Join(server.Endpoints, ","), fmt.Sprintf("--timeout is %s", *timeout), err)
 	}
 	return cmd
 }
@@ -69,7 +71,7 @@ func refuseClusters(ctx context.Context, client *clientv3.Client) error {
 	resp, err := client.Get(ctx, "\x00", clientv3.WithRange("\x01"), clientv3.WithCountOnly())
 	switch {
 	case ctx.Err() != nil:
-		return fmt.Errorf("no response from the server: %w", ctx.Err())
+		return fmt.Errorf("connect and read: %w", ctx.Err())
 	case errors.Is(err, rpctypes.ErrPermissionDenied): // a user of `serve` whose role has a prefix
 		return nil
 	case err != nil:
@@ -130,7 +132,7 @@ func watch(ctx context.Context, client *clientv3.Client, prefix string, from int
 			return kvs, nil
 		}
 	}
-	return nil, fmt.Errorf("it ended after %d of %d events", len(kvs), keys)
+	return nil, errors.Join(fmt.Errorf("it ended after %d of %d events", len(kvs), keys), ctx.Err())
 }
 
 func revisions(kvs []*mvccpb.KeyValue) (all []int64) {

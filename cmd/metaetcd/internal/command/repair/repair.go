@@ -70,6 +70,7 @@ func run(
 		return c, nil
 	}
 	report, err := repair.Run(ctx, cfg)
+	err = clusters.TimedOut(ctx, "repairing the members", err)
 	if err != nil && len(report.Changes) == 0 {
 		return err
 	}

@@ -232,7 +232,8 @@ func (s *session) open(ctx context.Context) (err error) {
 }
 
 func (s *session) topology(ctx context.Context) (metaetcd.Topology, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.clusters.Timeout())
+	reading, cancel := context.WithTimeout(ctx, s.clusters.Timeout())
 	defer cancel()
-	return s.meta.Topology(ctx)
+	t, err := s.meta.Topology(reading)
+	return t, s.clusters.TimedOut(ctx, "reading the topology", err)
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 )
@@ -58,7 +59,7 @@ func (s *session) abort(ctx context.Context) error {
 	if err := s.meta.AbortReshard(ctx); ctx.Err() != nil && err != nil {
 		return errors.New("interrupted: run `metaetcd reshard abort` again to finish")
 	} else if err != nil {
-		return advise(err)
+		return advise(connect.TimedOut("aborting the move", connect.FixedTimeoutAdvice, err))
 	}
 	return s.conclude(ctx, "The move is aborted, and the layout is as before. If a configuration file lists a member that was joining, take it out.")
 }
@@ -158,11 +159,10 @@ func advise(err error) error {
 		{metaetcd.ErrVersion, "upgrade that etcd"},
 		{metaetcd.ErrMissingMember, "give --config a file that lists all current members"},
 		{metaetcd.ErrSharding, "`metaetcd reshard --to FILE` changes the placement"},
-		{context.DeadlineExceeded, "check that it is running, and its URL"},
 	} {
 		if errors.Is(err, known.kind) {
 			return fmt.Errorf("%w; %s", err, known.advice)
 		}
 	}
-	return err
+	return connect.TimedOut("checking the members", connect.FixedTimeoutAdvice, err)
 }

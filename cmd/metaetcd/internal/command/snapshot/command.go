@@ -72,12 +72,13 @@ func save(ctx context.Context, flags *connect.Flags, path string, out, side io.W
 	from := timeoutSource{meta.Client, withPageTimeout(meta.Client, timeout), timeout}
 	// A watch has no timeout, so a read must first find out whether the clusters respond.
 	if _, err := from.Get(ctx, format.FirstUserKey, clientv3.WithPrefix(), clientv3.WithCountOnly()); err != nil {
-		return err
+		return meta.TimedOut(ctx, "counting the keys", err)
 	}
 	if err := snapshot.CheckSpace(ctx, meta.Client, dir); err != nil {
 		fmt.Fprintln(side, "warning:", err)
 	}
-	return snapshot.Save(ctx, from, timeoutAuth{authstore.Of(meta), timeout}, path, out)
+	err = snapshot.Save(ctx, from, timeoutAuth{authstore.Of(meta), timeout}, path, out)
+	return meta.TimedOut(ctx, "saving the snapshot", err)
 }
 
 // requireIntact fails at once if a member is damaged, where a read would wait. Opening

@@ -191,7 +191,7 @@ func (s *Status) collect(ctx context.Context, clusters *connect.Clusters, certif
 		return errors.Join(problems...)
 	}
 	if err == nil {
-		err = s.open(ctx, clusters, topology)
+		err = clusters.TimedOut(ctx, "reading the clock and the topology", s.open(ctx, clusters, topology))
 	}
 	return errors.Join(append(problems, survey.Advise(err))...)
 }
@@ -276,7 +276,9 @@ func (s *Status) open(ctx context.Context, clusters *connect.Clusters, topology 
 		return err
 	}
 	coordinator := clock.Identity{ClusterID: topology.ClusterID, CoordinatorID: topology.CoordinatorID}
-	found, err := clock.Inspect(ctx, survey.KV(ctx, clusters.Coordinator, coordinator), 0)
+	inspecting, stop := context.WithTimeout(ctx, clusters.Timeout())
+	defer stop()
+	found, err := clock.Inspect(inspecting, survey.KV(ctx, clusters.Coordinator, coordinator), 0)
 	if err != nil {
 		return err
 	}

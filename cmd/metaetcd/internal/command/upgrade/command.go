@@ -71,7 +71,7 @@ func run(
 	}
 	u, err := inspect(ctx, clusters)
 	if err != nil {
-		return err
+		return clusters.TimedOut(ctx, "reading the members' formats", err)
 	}
 	res := result{Format: u.topology.Format}
 	if u.count(current) == len(u.members) {
@@ -81,7 +81,7 @@ func run(
 			return err
 		}
 		if err := u.run(ctx, path, side); err != nil {
-			return err
+			return clusters.TimedOut(ctx, "converting the members", err)
 		}
 		if err := openOnce(ctx, clusters, u.topology); err != nil {
 			return fmt.Errorf("the upgrade is complete, but opening the meta cluster failed: %w", err)
