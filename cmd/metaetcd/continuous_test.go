@@ -206,7 +206,7 @@ func TestContinuousBackupErrors(t *testing.T) {
 		{"backup log " + golden + " --since 2026-01-03T00:00:00Z --until 2026-01-02T00:00:00Z", 2, "--until is before --since"},
 		{"backup restore " + golden + " --to-revision 11" + nowhere, 2, "choose the keys with --prefix"},
 		{"backup restore " + golden + " --prefix= --to-revision 11" + nowhere, 2, "must not be empty"},
-		{"backup restore " + golden + " --prefix k" + nowhere, 2, "choose the moment"},
+		{"backup restore " + golden + " --prefix k" + nowhere, 2, "choose the point in time"},
 		{"import --from " + golden + " --skip-hash-check" + nowhere, 2, "a continuous backup is always checked"},
 		{"import --from " + file + " --to-revision 11" + nowhere, 2, "need --from with the directory"},
 		{"import --from http://127.0.0.1:3 --to-time 2026-01-02T00:01:00Z" + nowhere, 2, "--to-time need --from"},

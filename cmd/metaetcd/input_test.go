@@ -103,7 +103,7 @@ func TestConfigurationErrors(t *testing.T) {
 		serve + clusters + badRule:                                   `line 2, column 3: placement rule for prefix "/a/": there is no member "oak"`,
 		"import --from=127.0.0.1:3 " + clusters + badRule:            `line 2, column 3: placement rule for prefix "/a/"`,
 		dev + badRule:                  `line 3, column 3: the placement rules for prefix "/a/" and prefix "/a/"`,
-		dev + "--members=1 " + badRule: "--members is 1, but the file names 2 members",
+		dev + "--members=1 " + badRule: "--members is 1, but the configuration file names 2 members",
 		dev + configFlag(t, "serve:\n  dial-timeout: 1s\n  port: 1\n"): "line 3, column 3: serve: unknown key",
 	} {
 		o := call(t, strings.Fields(args)...)

@@ -149,7 +149,7 @@ history that metaetcd needs.
 
 Before it starts any server, a node tries the flags on a throwaway etcd in ~TMPDIR~, and exits with etcd's reason if they do not work. That
 adds up to an election timeout to its start for each set of flags. If no etcd can run there even without the flags, or after 30 s in all, the node
-warns and goes on. The throwaway etcd uses the real ~listen-metrics-urls~ and ~log-outputs~, because those can fail too.
+warns and continues. The throwaway etcd uses the real ~listen-metrics-urls~ and ~log-outputs~, because those can fail too.
 
 * ~listen-metrics-urls~ needs another port for each cluster, so it cannot stand at the top level. The node's own flag of that name serves
   the metrics of all its servers.

@@ -42,6 +42,11 @@ func TestMemberUpdate(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{moved}, top.Members[1].Endpoints, "the process has dialed them")
 
+	require.Contains(t, call(t, with("member", "update", "oak="+moved)...).stderr, "change it there too")
+	listed := "--member=oak=" + strings.TrimPrefix(moved, "http://")
+	require.Contains(t, call(t, with("member", "update", "oak="+moved, listed)...).stderr, "needs no change")
+	require.Contains(t, call(t, with("coordinator", "replace", urls(cluster.Coordinator))...).stderr, "needs no change")
+
 	// One wrong endpoint among a member's is named, and gets no reads.
 	mixed := []string{"--coordinator=" + urls(cluster.Coordinator), "--member=member-0=" + wrong + "," + urls(added)}
 	require.Contains(t, fails(t, append(mixed, "status")...).stderr, urls(added)+`: is member "oak"`)

@@ -24,9 +24,12 @@ type PutBackOptions struct {
 	Keys      Selection
 	Overwrite bool // replace the keys that exist with another value or lease
 	DryRun    bool
-	Timeout   time.Duration // for one transaction with its leases
-	TempDir   string        // empty means the system's temporary directory
-	Out       io.Writer     // gets a line for each key and each ended lease, a summary, and warnings
+	// Hypothetical makes the report say "would restore" instead of "restored", which
+	// is what scripts read even from a dry run.
+	Hypothetical bool
+	Timeout      time.Duration // for one transaction with its leases
+	TempDir      string        // empty means the system's temporary directory
+	Out          io.Writer     // gets a line for each key and each ended lease, a summary, and warnings
 }
 
 // The limits of one transaction. It fits in one request of a member with etcd's
@@ -39,12 +42,33 @@ const (
 // maxAttempts limits the transactions for one key that others keep changing.
 const maxAttempts = 20
 
+// putBackWords are the first column of a report, and the format of its summary.
+type putBackWords struct{ restore, overwrite, skip, grant, summary string }
+
+var (
+	doneWords = putBackWords{
+		restore:   "restored   ",
+		overwrite: "overwritten",
+		skip:      "skipped    ",
+		grant:     "granted    ",
+		summary:   "%d keys restored, %d overwritten, %d skipped",
+	}
+	plannedWords = putBackWords{
+		restore:   "would restore  ",
+		overwrite: "would overwrite",
+		skip:      "would skip     ",
+		grant:     "would grant    ",
+		summary:   "would restore %d keys, overwrite %d, skip %d",
+	}
+)
+
 // putBack holds the state of one PutBack.
 type putBack struct {
 	PutBackOptions
 	meta   *metaetcd.Client
 	lessor pb.LeaseClient // clientv3 cannot grant a lease with a chosen ID
 	from   *snapshot.Restored
+	words  putBackWords
 
 	live                           map[int64]bool // leases that were found or granted
 	restored, overwritten, skipped int
@@ -61,6 +85,10 @@ func PutBack(ctx context.Context, meta *metaetcd.Client, from *snapshot.Restored
 	var services registrar
 	meta.Register(&services)
 	p := &putBack{PutBackOptions: opts, meta: meta, lessor: bridge.LeaseClient(services.lease), from: from, live: map[int64]bool{}}
+	p.words = doneWords
+	if opts.Hypothetical {
+		p.words = plannedWords
+	}
 	defer p.objects.warn(opts.Out)
 	var batch []*mvccpb.KeyValue
 	var size int
@@ -78,7 +106,7 @@ func PutBack(ctx context.Context, meta *metaetcd.Client, from *snapshot.Restored
 	if err != nil {
 		return fmt.Errorf("%w; it is safe to run the command again", err)
 	}
-	p.printf("%d keys restored, %d overwritten, %d skipped", p.restored, p.overwritten, p.skipped)
+	p.printf(p.words.summary, p.restored, p.overwritten, p.skipped)
 	if p.DryRun {
 		p.printf("this was a dry run: nothing was written")
 	}
@@ -163,17 +191,17 @@ func (p *putBack) report(kv, found *mvccpb.KeyValue) {
 	case found == nil:
 		p.restored++
 		p.objects.add(kv)
-		p.printf("restored     %s", Show(kv.Key))
+		p.printf("%s  %s", p.words.restore, Show(kv.Key))
 	case isSame(found, kv):
 		p.skipped++
-		p.printf("skipped      %s: it exists, and is the same", Show(kv.Key))
+		p.printf("%s  %s: it exists, and is the same", p.words.skip, Show(kv.Key))
 	case p.Overwrite:
 		p.overwritten++
 		p.objects.add(kv)
-		p.printf("overwritten  %s", Show(kv.Key))
+		p.printf("%s  %s", p.words.overwrite, Show(kv.Key))
 	default:
 		p.skipped++
-		p.printf("skipped      %s: it exists, and differs; --overwrite replaces it", Show(kv.Key))
+		p.printf("%s  %s: it exists, and differs; --overwrite replaces it", p.words.skip, Show(kv.Key))
 	}
 }
 
@@ -195,7 +223,7 @@ func (p *putBack) revive(ctx context.Context, id int64) error {
 		if err != nil && !errors.Is(rpctypes.Error(err), rpctypes.ErrLeaseExist) {
 			return err
 		}
-		p.printf("granted      lease %x, which had ended: its keys expire in %d seconds unless it is renewed", id, then.GrantedTTL)
+		p.printf("%s  lease %x, which had ended: its keys expire in %d seconds unless it is renewed", p.words.grant, id, then.GrantedTTL)
 	}
 	p.live[id] = true
 	return nil

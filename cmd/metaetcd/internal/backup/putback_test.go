@@ -103,6 +103,10 @@ func TestPutBack(t *testing.T) {
 
 	before := keys(t, cli, 0)
 	dry := putBack(PutBackOptions{DryRun: true})
+	planned := putBack(PutBackOptions{DryRun: true, Hypothetical: true, Overwrite: true})
+	require.Contains(t, planned, "would restore    /b/owner\n")
+	require.Contains(t, planned, "would restore 123 keys, overwrite 1, skip 1\n")
+	require.NotRegexp(t, "restored|overwritten|skipped|granted", planned)
 	require.Equal(t, before, keys(t, cli, 0))
 	require.NotContains(t, ttls(t, cli), ended.ID)
 

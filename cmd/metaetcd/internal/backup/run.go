@@ -219,7 +219,7 @@ func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool
 		return nil, err
 	}
 	if all := c.spans(); len(all) > 0 && all[len(all)-1].end().revision > revision {
-		return nil, fatalError{fmt.Errorf("the meta cluster has gone back to revision %d, and %s has revision %d: "+
+		return nil, fatalError{fmt.Errorf("the meta cluster was rolled back to revision %d, and %s has revision %d: "+
 			"choose another directory", revision, r.Store, all[len(all)-1].end().revision)}
 	}
 	var from *span

@@ -393,7 +393,7 @@ func TestOnlyOneHistory(t *testing.T) {
 	})
 	t.Run("gone back", func(t *testing.T) {
 		s, _ := rolledBack(t)
-		require.ErrorContains(t, s.start().wait(), "has gone back to revision")
+		require.ErrorContains(t, s.start().wait(), "was rolled back to revision")
 	})
 	t.Run("gone back and forward", func(t *testing.T) {
 		s, lost := rolledBack(t)

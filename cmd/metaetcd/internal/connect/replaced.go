@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 // AtOwnAddress returns a client for whatever etcd is at a member's configured
@@ -46,4 +47,26 @@ func (c *Clusters) DialMember(ctx context.Context, m configfile.Member) (*client
 		return nil, fmt.Errorf("member %s: %w", m.Name, err)
 	}
 	return client, nil
+}
+
+// AlreadyConfigured replaces the advice to edit a configuration that needs no edit.
+const AlreadyConfigured = "This configuration file needs no change. Update any other that lists old endpoints."
+
+// CompareEndpoints compares a cluster's new endpoints with the configuration. It reports
+// whether that lacks one of them, and whether it lists others. An empty name means
+// the coordinator.
+func (c *Clusters) CompareEndpoints(member string, endpoints []string) (lacks, hasOthers bool) {
+	var listed []string
+	if member == "" {
+		listed = c.dialed.Config.Coordinator.Endpoints()
+	}
+	for _, m := range fromfile.Members(c.dialed.Config) {
+		if member != "" && m.Name == member {
+			listed = m.Client.Endpoints()
+		}
+	}
+	exceeds := func(a, b []string) bool {
+		return slices.ContainsFunc(a, func(endpoint string) bool { return !slices.Contains(b, endpoint) })
+	}
+	return exceeds(endpoints, listed), exceeds(listed, endpoints)
 }

@@ -64,7 +64,7 @@ func (j *job) missedOn(ctx context.Context, s *source, since int64) (string, err
 	case err != nil || now == since:
 		return "", err
 	case now < since:
-		return "", fmt.Errorf("%v has gone back from revision %d to %d", s, since, now)
+		return "", fmt.Errorf("%v was rolled back from revision %d to %d", s, since, now)
 	}
 	if _, err := j.checkReserved(ctx, s); err != nil {
 		return "", err

@@ -27,7 +27,7 @@ type unpacked struct {
 	packed bool
 }
 
-// unpack returns the contents of f, which may be packed with gzip or zip. They
+// unpack returns the contents of f, which may be compressed with gzip or zip. They
 // can be read until f is closed.
 func unpack(f *os.File) (unpacked, error) {
 	info, err := f.Stat()
@@ -107,12 +107,12 @@ var otherFormats = []struct {
 }{
 	{0, "SQLite format 3\x00", "an SQLite database, such as kine's"},
 	{257, "ustar", "a tar archive"},
-	{0, "\x28\xb5\x2f\xfd", "packed with zstd"},
-	{0, "\xfd7zXZ\x00", "packed with xz"},
-	{0, "BZh", "packed with bzip2"},
-	{0, "\x04\x22\x4d\x18", "packed with lz4"},
+	{0, "\x28\xb5\x2f\xfd", "compressed with zstd"},
+	{0, "\xfd7zXZ\x00", "compressed with xz"},
+	{0, "BZh", "compressed with bzip2"},
+	{0, "\x04\x22\x4d\x18", "compressed with lz4"},
 	{0, "7z\xbc\xaf\x27\x1c", "a 7-Zip archive"},
-	{0, "\x1f\x8b", "packed with gzip"},
+	{0, "\x1f\x8b", "compressed with gzip"},
 	{0, "PK\x03\x04", "a zip archive"},
 	{0, "age-encryption.org/", "encrypted with age"},
 	{0, "Salted__", "encrypted with OpenSSL"},

@@ -39,7 +39,7 @@ They come from the directory of "metaetcd backup run" or its s3:// URL. Or they 
 which needs neither of those flags.
 
 These are ordinary writes with new revisions, in the order in which the keys were created. Keys that exist are skipped, and none is deleted.
-A key keeps its lease. If that has ended, it is granted again with its ID and TTL. The command is safe to repeat.`,
+A key keeps its lease. If that has expired or was revoked, it is granted again with its ID and TTL. The command is safe to repeat.`,
 		Example: `  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config metaetcd.yaml --dry-run
   metaetcd backup restore last-night.db --prefix /jobs/ --config metaetcd.yaml`,
 		Args: cobra.ExactArgs(1),
@@ -91,7 +91,7 @@ func (f *restoreFlags) find(ctx context.Context, location string) (*source, erro
 
 func (f *restoreFlags) findContinuous(ctx context.Context, location string, p backup.Point) (*source, error) {
 	if p.IsZero() {
-		return nil, cli.Usagef("choose the moment with --to-revision or --to-time; `metaetcd backup log` helps to find it")
+		return nil, cli.Usagef("choose the point in time with --to-revision or --to-time; `metaetcd backup log` helps to find it")
 	}
 	if f.skipHashCheck {
 		return nil, cli.Usagef("--skip-hash-check is for a snapshot: a continuous backup is always checked")
@@ -172,6 +172,7 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 		}
 	}
 	opts := f.opts
+	opts.Hypothetical = opts.DryRun && cli.IsTerminal(out)
 	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout() // longer, so that meta can first name an unavailable member
 	asking, cancel := context.WithTimeout(ctx, opts.Timeout)
 	defer cancel()

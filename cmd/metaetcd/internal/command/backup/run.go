@@ -48,7 +48,7 @@ func runCommand() *cobra.Command {
 		Long: `Save a snapshot, and then every write with its time, the leases and the users, until stopped.
 
 The run continues where an earlier one has ended. It takes a new snapshot when enough has changed, and when a compaction or a replaced
-member has broken its watch. It outlasts outages of the clusters and of the target. Several runs may write to one directory.
+member has broken its watch. It survives outages of the clusters and of the target. Several runs may write to one directory.
 
 For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
 AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
@@ -140,10 +140,10 @@ func warnOfVersions(ctx context.Context, bucket store.Store, lg *zap.Logger) {
 	defer cancel()
 	switch keeps, err := store.KeepsDeleted(ctx, bucket); {
 	case err != nil:
-		lg.Warn("the bucket has versions, so --keep only hides old files; check that a lifecycle rule expires noncurrent versions",
+		lg.Warn("the bucket is versioned, so --keep only hides old files; check that a lifecycle rule expires noncurrent versions",
 			zap.Error(err))
 	case keeps:
-		lg.Warn("the bucket has versions, so --keep only hides old files; add a lifecycle rule that expires noncurrent versions")
+		lg.Warn("the bucket is versioned, so --keep only hides old files; add a lifecycle rule that expires noncurrent versions")
 	}
 }
 

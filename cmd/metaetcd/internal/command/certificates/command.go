@@ -40,7 +40,7 @@ type options struct {
 func (o *options) addPlaces(fs *pflag.FlagSet) {
 	fs.StringVar(&o.config, "config", "", "YAML configuration `file`")
 	fs.StringVar(&o.dir, "dir", "",
-		"`directory` of the certificates that the file does not name (default: pki, beside the configuration file)")
+		"`directory` of the certificates that the configuration file does not name (default: pki, beside that file)")
 	fs.StringVar(&o.authorities, "authorities", "",
 		"`directory` of the two CAs (default: DIR-authorities beside --dir, or DIR/authorities if that exists)")
 }

@@ -54,7 +54,7 @@ func replaceCommand() *cobra.Command {
   switch  Issue all certificates from the new one, with new keys.
   finish  Stop trusting the old one. Then restart the nodes, one at a time.
 
-switch and finish ask the servers in the file, and refuse if one has missed the step before.
+switch and finish ask the servers in the configuration file, and refuse if one has missed the step before.
 
 now takes all steps at once, for a CA that has expired or was stolen. Old and new files do not work together, so stop
 all nodes, copy the files, and start them again. It also retires the new CA of a rotation that is under way.
@@ -130,7 +130,8 @@ func (r *replacement) rotateNow(ctx context.Context, chosen []*authority) error 
 			fmt.Fprintf(r.side, "A rotation of %s.crt is under way. Its new CA may be compromised too, so this retires both, "+
 				"and creates a third. To keep the new one instead, run switch and finish with --anyway.\n", a.path)
 		} else if a.next != nil {
-			fmt.Fprintf(r.side, "The new CA is %s.crt, which you have supplied. If it may be compromised too, delete it first.\n", a.next.path)
+			fmt.Fprintf(r.side, "The new CA is %s.crt, which you have supplied. If it may be compromised too, delete it first.\n",
+				a.next.path)
 		}
 	}
 	if err := r.confirm.Ask(ctx, "Hosts and clients with the new files will refuse those with the old ones. Continue?"); err != nil {
@@ -213,7 +214,7 @@ func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
 		}
 	}
 	if len(chosen) == 0 {
-		return nil, cli.Usagef("no replacement is under way: the first step is begin")
+		return nil, cli.Usagef("no rotation is under way: the first step is begin")
 	}
 	return chosen, nil
 }
@@ -273,7 +274,7 @@ func (a *authority) nextStep() step {
 // trustNext is the step begin.
 func (w *work) trustNext(a *authority) (err error) {
 	if a.old != nil {
-		return cli.Usagef("a replacement of %s.crt is under way: its next step is %s", a.path, a.nextStep())
+		return cli.Usagef("a rotation of %s.crt is under way: its next step is %s", a.path, a.nextStep())
 	}
 	if slices.ContainsFunc(a.trust, func(path string) bool { return absolute(path) == absolute(a.path+".crt") }) {
 		return cli.Usagef("--config: the file trusts %s.crt itself: copy that out of the CAs' directory, and name the copy", a.path)
@@ -300,7 +301,7 @@ func (w *work) trustNext(a *authority) (err error) {
 			}
 		}
 		w.write(path, encode(trusted...), publicMode)
-		w.reportf("%s trusts the old and the new authority", path)
+		w.reportf("%s trusts the old and the new CA", path)
 	}
 	return nil
 }
@@ -349,9 +350,9 @@ func (w *work) retireOld(a *authority) error {
 		}
 		w.write(path, encode(trusted...), publicMode)
 		if a.old.isTrustedBy(trusted) {
-			w.reportf("%s still trusts the old authority, because it trusts a certificate that has signed both", path)
+			w.reportf("%s still trusts the old CA, because it trusts a certificate that has signed both", path)
 		} else {
-			w.reportf("%s no longer trusts the old authority", path)
+			w.reportf("%s no longer trusts the old CA", path)
 		}
 	}
 	moment := strings.ReplaceAll(time.Now().UTC().Format("20060102T150405.000Z"), ".", "")

@@ -123,7 +123,7 @@ func TestStepsOutOfOrderChangeNothing(t *testing.T) {
 	succeed(t, replace, "switch", "--anyway")
 	refuses("its next step is finish", "begin")
 	succeed(t, replace, "finish", "--anyway")
-	refuses("no replacement is under way", "finish")
+	refuses("no rotation is under way", "finish")
 
 	after := filesIn(t, "pki")
 	require.Equal(t, before["pki/clusters-ca.crt"], after["pki/clusters-ca.crt"])

@@ -177,7 +177,7 @@ func (c *checker) match(ctx context.Context) (missing []Finding) {
 	for _, name := range names {
 		if !slices.ContainsFunc(c.Members, func(given metaetcd.Member) bool { return given.Name == name }) {
 			missing = append(missing,
-				Finding{name, "is a member but is not configured", "name it with --member, or in the file"})
+				Finding{name, "is a member but is not configured", "name it with --member, or in the configuration file"})
 		}
 	}
 	for _, m := range c.Members {

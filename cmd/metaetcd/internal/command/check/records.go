@@ -270,7 +270,7 @@ func (c *checker) checkCoordinator(s *view) []Finding {
 			return []Finding{
 				{
 					coordinator,
-					fmt.Sprintf("is in epoch %d, and member %s in %d: it has gone back to older data",
+					fmt.Sprintf("is in epoch %d, and member %s in %d: it was rolled back to older data",
 						s.clock.Epoch, c.members[i].name, r.epoch),
 					wipe,
 				},

@@ -69,6 +69,8 @@ type Result struct {
 	MoveAborted bool     `json:"move_aborted"`
 	// NewEndpoints says that the etcd was the coordinator already, under other endpoints.
 	NewEndpoints bool `json:"new_endpoints,omitempty"`
+
+	isConfigured bool // the configuration lists exactly these endpoints
 }
 
 func replace(ctx context.Context, flags *connect.Flags, confirm *cli.Confirmation, endpoints []string, lg *zap.Logger) (Result, error) {
@@ -92,6 +94,7 @@ func replace(ctx context.Context, flags *connect.Flags, confirm *cli.Confirmatio
 		return Result{}, err
 	}
 	change, err := metaetcd.ReplaceCoordinator(ctx, cfg, next)
+	lacks, hasOthers := clusters.CompareEndpoints("", next.Endpoints())
 	return Result{
 		Old:          strconv.FormatUint(change.From, 16),
 		New:          strconv.FormatUint(change.To, 16),
@@ -99,6 +102,7 @@ func replace(ctx context.Context, flags *connect.Flags, confirm *cli.Confirmatio
 		OldStopped:   change.OldStopped,
 		MoveAborted:  change.MoveAborted,
 		NewEndpoints: change.NewEndpoints,
+		isConfigured: !lacks && !hasOthers,
 	}, connect.TimedOut("replacing the coordinator", connect.FixedTimeoutAdvice, err)
 }
 
@@ -122,7 +126,11 @@ func (r Result) advise(w io.Writer) {
 			"The old one did not respond: if it still runs, switch it off.")
 	}
 	if r.MoveAborted {
-		fmt.Fprintln(w, "The move was given up. Run `metaetcd reshard abort` to remove its copies, and start it again.")
+		fmt.Fprintln(w, "The move was aborted. Run `metaetcd reshard abort` to remove its copies, and start it again.")
+	}
+	if r.isConfigured {
+		fmt.Fprintln(w, connect.AlreadyConfigured)
+		return
 	}
 	fmt.Fprintln(w, "If a configuration lists other endpoints for the coordinator, change them.")
 }

@@ -28,7 +28,7 @@ func memberNames(file *configfile.File, count int, exact bool) ([]string, error)
 		}
 	}
 	if exact && len(names) != count {
-		return nil, cli.Usagef("--members is %d, but the file names %d members", count, len(names))
+		return nil, cli.Usagef("--members is %d, but the configuration file names %d members", count, len(names))
 	}
 	return names, nil
 }

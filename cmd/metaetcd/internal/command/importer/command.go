@@ -67,7 +67,7 @@ source was written to after the cutover, it fails; run it without --follow to ig
 	cmd.Flags().BoolVar(&c.follow, "follow", false, "keep copying new writes until you cut over")
 	cmd.Flags().BoolVar(&c.dryRun, "dry-run", false, "report what would be done, without writing")
 	cmd.Flags().Int64Var(&c.bump, "bump-revision", 0,
-		"number of revisions to skip, so that clients of the snapshot's source never see revisions go back "+
+		"number of revisions to skip, so that clients of the snapshot's source never see revisions decrease "+
 			"(default: 1000000000 for a continuous backup, otherwise 0)")
 	cmd.Flags().Bool("mark-compacted", false,
 		"has no effect, because older revisions always count as compacted; accepted as in etcdutl")

@@ -178,7 +178,7 @@ func (r *reclaimer) isWorthIt(st *pb.StatusResponse) bool {
 // quota that it advises is half as much again as the cluster holds.
 func (db *Database) shortage(compacted bool) error {
 	const mebibyte = 1 << 20
-	raise := fmt.Sprintf("give it `etcd-flags: {quota-backend-bytes: %d}` in the file on every host "+
+	raise := fmt.Sprintf("give it `etcd-flags: {quota-backend-bytes: %d}` in the configuration file on every host "+
 		"(without nodes, give etcd that flag), restart its servers one at a time, and run `metaetcd member reclaim` again",
 		(db.After*3/2/mebibyte+1)*mebibyte)
 	contents := "live keys"

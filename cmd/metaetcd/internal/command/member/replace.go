@@ -72,7 +72,7 @@ run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 		confirm:  cli.AddYesFlag(cmd),
 		fromOnly: pflag.NewFlagSet("", pflag.ContinueOnError),
 	}
-	fs.BoolVar(&f.empty, "empty", false, "give up the member's keys; its new etcd must be empty")
+	fs.BoolVar(&f.empty, "empty", false, "discard the member's keys; its new etcd must be empty")
 	fs.StringVar(&f.from, "from", "",
 		"`snapshot` or continuous backup of the meta cluster to load the member's keys from; its new etcd must be empty")
 	fs.BoolVar(&f.asIs, "as-is", false,
@@ -83,7 +83,7 @@ run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
 		"`URLs` of an empty etcd to replace the coordinator as well, if that is lost too")
 	fs.BoolVar(&f.dryRun, "dry-run", false, "run the checks, and say what would be lost, without writing")
 	fs.BoolVar(&f.force, "force", false,
-		"go on even if that stops processes of release 0.3, or loses keys that have moved since a member's own snapshot, "+
+		"continue even if that stops processes of release 0.3, or loses keys that have moved since a member's own snapshot, "+
 			"or that a repair would restore")
 	f.backup = importer.AddBackupFlags(f.fromOnly)
 	f.fromOnly.BoolVar(&f.skipOriginCheck, "skip-origin-check", false,

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -47,10 +49,10 @@ func (r *replacement) describe() {
 	}
 	fmt.Fprintln(r.side, "Transactions across members may be left incomplete. Watchers of these keys list again.")
 	if r.protocol.Topology.State().Stage == format.StageCopying {
-		fmt.Fprintln(r.side, "The move under way is given up.")
+		fmt.Fprintln(r.side, "The move under way is aborted.")
 	}
 	if slices.ContainsFunc(r.names(), r.readdressed) {
-		fmt.Fprintln(r.side, "The old etcd must be switched off: writes that it still accepts are lost.")
+		fmt.Fprintln(r.side, "Servers that are not part of the new etcd must be off: writes that they still accept are lost.")
 	}
 }
 
@@ -134,7 +136,7 @@ func (r *replacement) conclude(report replace.Report) error {
 		what  string
 	}{
 		{report.DeletedKeys, "Keys deleted, because they have a foreign value or belong to another member"},
-		{report.EndedLeases, "Leases that have ended, and whose keys are deleted again"},
+		{report.EndedLeases, "Expired or revoked leases, whose keys are deleted again"},
 		{report.DroppedParts, "Parts of transactions across members that were dropped"},
 		{report.FreedLocks, "Locks of unfinished transactions that were freed"},
 	} {
@@ -148,14 +150,29 @@ func (r *replacement) conclude(report replace.Report) error {
 
 func (r *replacement) adviseAfter(t format.TopologyRecord) {
 	if slices.ContainsFunc(r.names(), r.readdressed) || len(r.coordinator) > 0 {
-		fmt.Fprintln(r.side, "Next, put the new endpoints into the configuration file. No process needs a restart.")
+		fmt.Fprintln(r.side, r.configurationAdvice())
 	}
 	switch t.State().Stage {
 	case format.StageAborting:
-		fmt.Fprintln(r.side, "A move was given up: `metaetcd reshard abort` deletes its copies.")
+		fmt.Fprintln(r.side, "A move was aborted: `metaetcd reshard abort` deletes its copies.")
 	case format.StagePurging:
 		fmt.Fprintln(r.side, "A move is under way: `metaetcd reshard continue` finishes it.")
 	}
+}
+
+// configurationAdvice asks for no edit if the configuration lists all new endpoints.
+// After quorum loss, it also lists hosts that are yet to return.
+func (r *replacement) configurationAdvice() string {
+	changed := maps.Clone(r.targets)
+	if len(r.coordinator) > 0 {
+		changed[""] = r.dialed.Coordinator
+	}
+	for name, client := range changed {
+		if lacks, _ := r.dialed.CompareEndpoints(name, client.Endpoints()); lacks {
+			return "Next, put the new endpoints into the configuration file. No process needs a restart."
+		}
+	}
+	return connect.AlreadyConfigured
 }
 
 // unfinished completes the error of a run that has begun to write.

@@ -151,7 +151,7 @@ func (s *server) moveAside(has data) error {
 	if err != nil {
 		return err
 	}
-	s.lg.Warn("moved the data aside; delete it once the cluster is whole", zap.String("path", to), runbook.DiskLost.Field())
+	s.lg.Warn("moved the data aside; delete it once the cluster is healthy", zap.String("path", to), runbook.DiskLost.Field())
 	return nil
 }
 

@@ -44,7 +44,7 @@ func (s *site) setAside(cmd *cobra.Command, args []string) error {
 	case has.kind == noData || has.kind == unmounted:
 		return fmt.Errorf("%s has no data", d.home())
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "%s loses this server until it has joined again, which needs a quorum of the others.\n", c.name)
+	fmt.Fprintf(cmd.ErrOrStderr(), "%s loses this server until it has rejoined, which needs a quorum of the others.\n", c.name)
 	if err := s.confirm.Ask(cmd.Context(), fmt.Sprintf("Empty the server of %s on %s?", c.name, s.host)); err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func bringBackCommand() *cobra.Command {
 		Use:   "bring-back NAME [aside-TIME]",
 		Short: "Make data that was moved aside this host's server again",
 		Long: `Put a directory that was moved aside in the place of a member's data on this host. The present data moves aside.
-If several lie aside, name one. The node must be stopped.
+If there are several, name one. The node must be stopped.
 
 Stop the other nodes too, and run metaetcd node set-aside NAME there: otherwise their cluster displaces this data again.
 Then start the nodes, and run metaetcd node force NAME here.`,
@@ -125,7 +125,7 @@ func chooseAside(d disk, named []string) (string, error) {
 	})
 	switch {
 	case len(all) == 0:
-		return "", fmt.Errorf("nothing lies aside in %s", d.home())
+		return "", fmt.Errorf("nothing was set aside in %s", d.home())
 	case len(fitting) != 1:
 		return "", cli.Usagef("name one of these directories: %s", strings.Join(all, ", "))
 	}

@@ -33,7 +33,7 @@ func (f *siteFlags) addConfig(fs *pflag.FlagSet) {
 
 func (f *siteFlags) add(fs *pflag.FlagSet) {
 	f.addConfig(fs)
-	fs.StringVar(&f.host, "host", "", "this host's `name` or IP address, as the endpoints in the file have it")
+	fs.StringVar(&f.host, "host", "", "this host's `name` or IP address, as in the configuration file's endpoints")
 	fs.StringVar(&f.dir, "data-dir", "", "existing `directory` for the data of this host's servers")
 	fs.StringVar(&f.listenIP, "listen-ip", "", "`IP` address that the servers listen on (default: --host if it is one, or else all)")
 }
@@ -60,7 +60,7 @@ func (f *siteFlags) site() (*site, error) {
 		return nil, err
 	}
 	if s.host = normalHost(f.host); len(s.own()) == 0 {
-		return nil, cli.Usagef("--host must be one that the file's endpoints name: %s", strings.Join(s.file.Hosts(), ", "))
+		return nil, cli.Usagef("--host must be one that the configuration file names: %s", strings.Join(s.file.Hosts(), ", "))
 	}
 	switch {
 	case f.listenIP != "" && net.ParseIP(f.listenIP) == nil:
@@ -92,10 +92,10 @@ type nodeFlags struct {
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node",
-		Short: "Run this host's etcd servers, and keep their clusters whole",
-		Long: `Run an etcd server for each endpoint in the file that names --host. Peers use the endpoint's port plus one.
+		Short: "Run this host's etcd servers, and keep their clusters healthy",
+		Long: `Run an etcd server for each endpoint in the configuration file that names --host. Peers use the endpoint's port plus one.
 
-The nodes found a cluster once all of its hosts are there. A server that has lost its data joins again, a lost coordinator is
+The nodes bootstrap a cluster once all of its hosts are there. A server that has lost its data rejoins, a lost coordinator is
 replaced, and databases are defragmented. The log says what a node waits for, and names any command that you need to run.
 
 With --serve, the node also runs metaetcd serve with the same file, and with the flags that follow --.`,

@@ -187,12 +187,13 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 		return true, nil
 	}
 	if !servers.mayAdopt(id) {
-		s.chores.note(s.lg, because(wait, "this coordinator is new, and is adopted once most of its servers have joined"))
+		s.chores.note(s.lg, because(wait, "this coordinator is new, and is adopted once a majority of its servers has joined"))
 		return false, nil
 	}
 	unlisted := slices.DeleteFunc(slices.Clone(recorded), func(e string) bool { return slices.Contains(s.Endpoints, e) })
 	if len(recorded) > 0 && len(unlisted) == len(recorded) || s.answersAt(ctx, meta, unlisted, t.CoordinatorID) {
-		return false, fmt.Errorf("the members record a coordinator at %s: correct the file, or run `metaetcd coordinator replace %s`",
+		return false, fmt.Errorf("the members record a coordinator at %s: fix the configuration file, "+
+			"or run `metaetcd coordinator replace %s`",
 			strings.Join(recorded, ","), s.list())
 	}
 	// An attempt would freeze the other members, and then fail.

@@ -93,5 +93,5 @@ func (s situation) forceAdvice() string {
 // file lacks takes it for its peer. The file is probably outdated.
 func reportCaller(c caller) decision {
 	return because(wait, "the etcd at %s takes this server for its peer", c.peer).
-		stuckUntil("list it in the file and restart the node, or stop it")
+		stuckUntil("list it in the configuration file and restart the node, or stop it")
 }

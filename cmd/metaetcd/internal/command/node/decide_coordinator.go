@@ -65,7 +65,7 @@ func (s situation) coordinatorWithoutQuorum() decision {
 	case !s.verdict.known && len(s.verdict.lost) == 0:
 		return because(run, "no quorum; about to ask the members")
 	case !s.verdict.known: // its witnesses may be all that shows how far those members had come
-		return because(run, "no quorum; the coordinator starts again once these members have one: %s", strings.Join(s.verdict.lost, ", "))
+		return because(run, "no quorum; the coordinator is reset once these members have one: %s", strings.Join(s.verdict.lost, ", "))
 	case s.verdict.obstacle != "" && s.verdict.recorded == s.data.clusterID && mayRecover:
 		return because(run, "no quorum; the data stays, because a new coordinator could not take over: %s", s.verdict.obstacle).
 			stuckUntil("start the other hosts, or %s", s.verdict.remedy)
@@ -80,7 +80,7 @@ func (s situation) startAgain(after time.Duration) decision {
 	if s.doomed >= after {
 		return because(discard, "too many servers are lost")
 	}
-	d := because(run, "no quorum; the coordinator starts again unless it gets one soon")
+	d := because(run, "no quorum; the coordinator is reset unless it gets one soon")
 	d.doomed = true
 	return d
 }

@@ -66,7 +66,7 @@ func (s situation) giveWay(otherwise decision) decision {
 	case s.data.ranAlone:
 		return otherwise.stuckUntil("it has run alone: run %s, unless it has writes that you need", s.command("set-aside"))
 	case s.aside >= maxAside:
-		return otherwise.stuckUntil("this has happened repeatedly: check the disk, and delete the directories that lie aside")
+		return otherwise.stuckUntil("this has happened repeatedly: check the disk, and delete the directories that were set aside")
 	}
 	return s.giveUpData(otherwise.why)
 }
@@ -93,7 +93,7 @@ func (s situation) holdBack(mine answers) (d decision, holds bool) {
 	switch {
 	case s.etcd.damage != "":
 		return s.giveWay(because(wait, "etcd cannot run on this data (%s)", s.etcd.damage).
-			stuckUntil("start the other hosts, whose quorum replaces it; if most are lost, %s", s.forceAdvice())), true
+			stuckUntil("start the other hosts, whose quorum replaces it; if a majority is lost, %s", s.forceAdvice())), true
 	case listed && !me.isAt(s.me()) && !mayMove:
 		return s.giveWay(because(wait, "this is the data of %s", me).stuckUntil("%s", s.misplacedAdvice(members))), true
 	case s.isSole():
@@ -105,7 +105,8 @@ func (s situation) holdBack(mine answers) (d decision, holds bool) {
 // misplacedAdvice is the remedy for data that belongs to another address.
 func (s situation) misplacedAdvice(members raftList) string {
 	if voters := members.voters(); !s.isSole() && 2*len(s.unlisted(voters)) >= len(voters) {
-		return "most hosts of its cluster are not in the file: if they have new addresses, start their nodes, and " + s.forceAdvice()
+		return "the configuration file lists no majority of its cluster: if those hosts have new addresses, start their nodes, and " +
+			s.forceAdvice()
 	}
 	return "put the disk back there, run " + s.command("set-aside") + " if it is a clone, " +
 		"or `metaetcd node forget HOST` if the host has moved"
@@ -187,8 +188,8 @@ func (s situation) withQuorum(mine answers) decision {
 	case me.IsLearner:
 		return because(promote, "this server is a learner").through(q, me.ID)
 	case len(s.unlisted(q.members)) > 0:
-		return because(run, "the cluster counts on %s, which the file does not list", s.unlisted(q.members)).
-			stuckUntil("correct the file and restart the node, or run `metaetcd node forget HOST`")
+		return because(run, "the cluster counts on %s, which the configuration file does not list", s.unlisted(q.members)).
+			stuckUntil("fix the configuration file and restart the node, or run `metaetcd node forget HOST`")
 	}
 	return decision{action: run}
 }
@@ -208,9 +209,11 @@ func (s situation) withoutQuorum() decision {
 	case len(others.in(held)) > 0:
 		return because(run, "no quorum; waiting for %s to start etcd", others.in(held)).advise("if they cannot, %s", s.forceAdvice())
 	case len(others.in(empty)) > 0:
-		return because(run, "no quorum, and no data on %s", others.in(empty)).stuckUntil("bring the data back, or %s", s.forceAdvice())
+		return because(run, "no quorum, and no data on %s", others.in(empty)).
+			stuckUntil("mount their disks; if their data is lost or set aside, %s", s.forceAdvice())
 	case len(s.unlisted(s.members().voters())) > 0:
-		return because(run, "no quorum; the cluster counts on %s, which the file does not list", s.unlisted(s.members().voters())).
+		unlisted := s.unlisted(s.members().voters())
+		return because(run, "no quorum; the cluster counts on %s, which the configuration file does not list", unlisted).
 			advise("if they are gone for good, %s", s.forceAdvice())
 	}
 	return because(run, "no quorum; waiting for an election")

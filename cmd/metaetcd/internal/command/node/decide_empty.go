@@ -38,20 +38,30 @@ func (s situation) mayFound() decision {
 	case len(holders) > 0:
 		return because(wait, "waiting for a quorum to join; data is on %s", holders)
 	case len(founders) > 0:
-		return because(wait, "waiting for %s to found the cluster", founders[:1])
+		return because(wait, "waiting for %s to bootstrap the cluster", founders[:1])
 	case len(missing) > 0 && needsAll:
-		return because(wait, "this server has no data, and is waiting to hear from %s", missing).advise("start the nodes there")
+		return s.awaitSilent(missing)
 	case len(differing) > 0:
-		return because(wait, "the file on %s lists other endpoints for this cluster", differing).
+		return because(wait, "the configuration file on %s lists other endpoints for this cluster", differing).
 			stuckUntil("make the files equal, and restart the nodes")
 	case !s.ordered && len(lower.in(empty)) > 0:
-		return because(wait, "waiting for %s to found the cluster", lower.in(empty)[:1])
+		return because(wait, "waiting for %s to bootstrap the cluster", lower.in(empty)[:1])
 	case stranger >= 0:
 		return reportCaller(s.callers[stranger])
 	case called || !s.listened:
-		return because(wait, "about to found the cluster")
+		return because(wait, "about to bootstrap the cluster")
 	}
 	return because(found, "no server has data")
+}
+
+// awaitSilent waits for the servers that may hold the cluster. A coordinator holds
+// no keys, so the operator may start it without them.
+func (s situation) awaitSilent(missing answers) decision {
+	d := because(wait, "this server has no data, and is waiting to hear from %s", missing)
+	if s.coordinator {
+		return d.advise("start the nodes there; if those hosts are lost, %s", s.forceAdvice())
+	}
+	return d.advise("start the nodes there")
 }
 
 // mayJoin decides for a server without data that finds the quorum q. It never
@@ -67,7 +77,7 @@ func (s situation) mayJoin(q answer) decision {
 	case s.room == room{}:
 		return because(wait, "waiting for the cluster to tell the size of its database")
 	case !s.room.suffices():
-		return because(wait, "no room to join: %s", s.room).stuckUntil("free or enlarge the disk; data that lies aside takes space too")
+		return because(wait, "no room to join: %s", s.room).stuckUntil("free or enlarge the disk; data that was set aside takes space too")
 	case hasFormer && !s.servers.canSpare(q, former):
 		return because(wait, "waiting for more voters: removing this server's former identity would cost the quorum")
 	case hasFormer && !called:
@@ -77,7 +87,7 @@ func (s situation) mayJoin(q answer) decision {
 		return because(remove, "this server has lost its data").through(q, former.ID)
 	case len(q.members) >= len(s.servers):
 		return because(wait, "the cluster is complete without this server, but has %s", s.unlisted(q.members)).
-			stuckUntil("correct the file, or run `metaetcd node forget HOST`")
+			stuckUntil("fix the configuration file, or run `metaetcd node forget HOST`")
 	case hasLearner:
 		return because(wait, "waiting for %s to finish joining", learner).advise("if its host is gone, run `metaetcd node forget HOST`")
 	}

@@ -153,14 +153,15 @@ var decideRows = []decideRow{
 	{"exits cost no data", x1, "*x- 1a 2b 3c, " + others, exiting, "run!", "keeps exiting"},
 	{"exits before there is a log", none, "*empty", exiting, "found!", "keeps exiting"},
 	{"nothing lasts in silence", x1, "*x 1a 2b 3c, " + others, late, "run!", "does not follow"},
+	{"the coordinator can be forced instead", none, "*empty, silent, silent", coordinator, "wait", "are lost, run `metaetcd node force"},
 	{"and a wait keeps its remedy", none, "*empty, silent", late, "wait!", "hear from b; start the nodes"},
 
 	// Founding.
 	{"all are empty", none, "*empty, empty, empty", member, "found", ""},
 	{"a sole server", none, "*empty", member, "found", ""},
-	{"only the lowest founds", none, "empty, *empty, empty", member, "wait", "for a to found"},
+	{"only the lowest founds", none, "empty, *empty, empty", member, "wait", "for a to bootstrap"},
 	{"silence is not emptiness", none, "*empty, empty, silent", member, "wait", "hear from c"},
-	{"the files differ", none, "*empty, other, empty", member, "wait!", "the file on b"},
+	{"the files differ", none, "*empty, other, empty", member, "wait!", "file on b"},
 	{"a survivor has no quorum", none, "*empty, empty, x 1a 2b 3c", member, "wait", "data is on c"},
 	{"or is held", none, "*empty, empty, x- 1a 2b 3c", member, "wait", "data is on c"},
 	{"it listens before it founds", none, "*empty", justStarted, "wait", "about to"},
@@ -170,9 +171,9 @@ var decideRows = []decideRow{
 	{"the caller has become empty", none, "*empty, empty, silent", both(coordinator, sought), "found", ""},
 	{"init needs nobody", none, "silent, *founding, silent", ordered, "found", ""},
 	{"init yields to data", none, "*founding, x 2b 3c, silent", ordered, "wait", "data is on b"},
-	{"init yields to a lower init", none, "founding, *founding, empty", ordered, "wait", "for a to found"},
+	{"init yields to a lower init", none, "founding, *founding, empty", ordered, "wait", "for a to bootstrap"},
 	{"the lower init wins", none, "*founding, founding, empty", ordered, "found", ""},
-	{"the lowest yields to init", none, "*empty, founding, empty", member, "wait", "for b to found"},
+	{"the lowest yields to init", none, "*empty, founding, empty", member, "wait", "for b to bootstrap"},
 
 	// Joining.
 	{"joining the founder", none, "x! 1a, *empty, empty", member, "join", ""},
@@ -186,7 +187,7 @@ var decideRows = []decideRow{
 	{"nor if nobody calls", none, "*empty, " + others, member, "wait", "another machine"},
 	{"or only another cluster", none, "*empty, " + others, calledBy("b", 'y'), "wait", "another machine"},
 	{"one learner at a time", none, "x! 1a 2b?, silent, *empty", member, "wait", "https://b:2 to finish"},
-	{"the cluster has an unlisted server", none, "*empty, x! 1z 2b 3c, x! 1z 2b 3c", member, "wait!", "[https://z:2]; correct"},
+	{"the cluster has an unlisted server", none, "*empty, x! 1z 2b 3c, x! 1z 2b 3c", member, "wait!", "[https://z:2]; fix"},
 	{"two quorums", none, "*empty, x! 2b, y! 3c", member, "wait!", "not one cluster"},
 	{"two quorums with one cluster ID", none, "*empty, x! 2b, x! 3c", member, "wait!", "not one cluster"},
 
@@ -274,7 +275,7 @@ var decideRows = []decideRow{
 	{"or was never adopted", x1, "*x 1a 2b 3c, empty, silent", both(recording('y'), memberIsFull), "discard", ""},
 	{"three different clusters", x1, "*x 1a 2b 3c, y 4a 5b 6c, z 7a 8b 9c", coordinator, "discard", ""},
 	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "found", ""},
-	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to found"},
+	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to bootstrap"},
 	{"but only with the members", none, "silent, *empty, empty", memberIsLost, "wait", "hear from a"},
 	{"a minority does not", none, "*empty, silent, silent", coordinator, "wait", "hear from b, c"},
 	{"and keeps its data", x1, "*x 1a 2b 3c, silent, silent", coordinator, "run", "node force"},

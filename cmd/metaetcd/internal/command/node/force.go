@@ -24,7 +24,7 @@ func forceCommand() *cobra.Command {
 Run it on the best survivor, which metaetcd node status names, while its node runs.
 
 A member loses the writes that this server lacks, and is out of service until you run metaetcd member replace NAME --as-is.
-The coordinator starts empty instead. It needs this command only while most of its hosts stay away.`,
+The coordinator starts empty instead. It needs this command only while a majority of its hosts is down.`,
 		Example:           "  metaetcd node force ash --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -59,11 +59,11 @@ func (s *site) orderForce(cmd *cobra.Command, name string, anyway bool) error {
 	next := fmt.Sprintf("`metaetcd member replace --as-is %s=%s`, with all forced members, and the URLs of all hosts that run",
 		name, own.client)
 	if name == coordinatorName {
-		loss = "The coordinator starts empty: it forgets how far the members have come, and a move is given up."
+		loss = "The coordinator starts empty: it forgets the members' revisions, and any resharding under way is aborted."
 		next = fmt.Sprintf("`metaetcd member replace` for the forced members, with `--new-coordinator %s`. "+
 			"If there are none, run `metaetcd coordinator replace %[1]s`", own.client)
 	}
-	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers give up their data once they reach this one; any that cannot must stay off.")
+	fmt.Fprintln(cmd.ErrOrStderr(), loss, "The other servers abandon their data once they reach this one; any that cannot must stay off.")
 	if err := s.confirm.Ask(cmd.Context(), fmt.Sprintf("Force %s on %s?", name, s.host)); err != nil {
 		return err
 	}

@@ -106,7 +106,7 @@ func (m metrics) watch(s *server) {
 	one := map[bool]int{true: 1}
 	gauge("metaetcd_node_server_ready", "1 if the server is a voter with a leader.", func(h *health) int { return one[h.ready] })
 	gauge("metaetcd_node_server_learner", "1 if the server is a learner.", func(h *health) int { return one[h.learner] })
-	gauge("metaetcd_node_server_stuck", "1 if the node needs the operator. Its log says why.",
+	gauge("metaetcd_node_server_stuck", "1 if the node is stuck until the operator acts. Its log says why.",
 		func(h *health) int { return one[h.stuck || s.choreStuck.Load()] })
 	gauge("metaetcd_node_voters", "Listed servers of the cluster that are voters with a leader.", func(h *health) int { return h.voters })
 	gauge("metaetcd_node_listed_servers", "Servers of the cluster in the file.", func(*health) int { return len(s.servers) })

@@ -13,7 +13,7 @@ func initCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Let the first host found the clusters before the other hosts exist",
-		Long: `Let this host's node found its clusters alone. The other hosts join when their nodes start.
+		Long: `Let this host's node bootstrap its clusters alone. The other hosts join when their nodes start.
 
 Run it once, on one host of a new meta cluster, before or after you start its node. You do not need it if all hosts are there.`,
 		Example: "  metaetcd node init --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
@@ -51,6 +51,6 @@ func (s *site) initialize(cmd *cobra.Command, _ []string) error {
 			return err
 		}
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "The node on %s will found its clusters. Do not run this command on another host.\n", s.host)
+	fmt.Fprintf(cmd.OutOrStdout(), "The node on %s will bootstrap its clusters. Do not run this command on another host.\n", s.host)
 	return nil
 }

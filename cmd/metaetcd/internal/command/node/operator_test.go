@@ -113,7 +113,7 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	d := disk{root: h.dir, name: "ash", peer: "http://127.0.0.1:4"}
 	require.ErrorContains(t, h.run("set-aside", "oak"), `no cluster "oak"`)
 	require.ErrorContains(t, h.run("set-aside", "ash"), "has no data")
-	require.ErrorContains(t, h.run("bring-back", "ash"), "nothing lies aside")
+	require.ErrorContains(t, h.run("bring-back", "ash"), "nothing was set aside")
 
 	createLog(t, filepath.Join(d.home(), "data"), 1)
 	require.NoError(t, h.run("set-aside", "ash"))

@@ -39,7 +39,7 @@ func (s *site) ownCluster(name string) (*cluster, error) {
 			return c, nil
 		}
 	}
-	return nil, cli.Usagef("the file lists no cluster %q with a server on %s", name, s.host)
+	return nil, cli.Usagef("the configuration file lists no cluster %q with a server on %s", name, s.host)
 }
 
 // diskOf returns the files of the host's server of c.

@@ -158,7 +158,11 @@ func (d decision) stuckUntil(format string, args ...any) decision {
 
 // failed replaces the reason of a decision with the error of its action.
 func (d decision) failed(err error) decision {
-	d.why = fmt.Sprintf("cannot %s: %v", strings.ReplaceAll(string(d.action), "_", " "), err)
+	verb := strings.ReplaceAll(string(d.action), "_", " ")
+	if d.action == found { // its name is a label of released metrics
+		verb = "bootstrap"
+	}
+	d.why = fmt.Sprintf("cannot %s: %v", verb, err)
 	return d
 }
 

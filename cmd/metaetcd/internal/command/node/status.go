@@ -42,7 +42,7 @@ func statusCommand() *cobra.Command {
 		Long: `Show every server of every cluster, and what it waits for. It needs no quorum.
 For a member that has none, it names the best survivor: the voter with the highest committed index.
 
-The exit code is 1 unless all clusters are whole.
+The exit code is 1 unless all clusters are healthy.
 
 With --aside, show the data directories that were set aside on this host: the highest revision that each has received, its keys,
 its size, and the time since it was set aside. Writes that are only in its write-ahead log are not counted.
@@ -83,7 +83,7 @@ func (s *site) printStatus(cmd *cobra.Command, output *cli.Output) error {
 	for _, r := range rows {
 		table.Rows = append(table.Rows, r.cells())
 		if !r.isWell() {
-			err = errors.New("not all clusters are whole" + runbook.Index.See())
+			err = errors.New("not all clusters are healthy" + runbook.Index.See())
 		}
 	}
 	return cmp.Or(output.Print(cmd.OutOrStdout(), rows, table), err)

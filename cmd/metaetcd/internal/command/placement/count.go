@@ -114,7 +114,7 @@ func (c *command) count(
 		}
 		at := slices.IndexFunc(members, func(m metaetcd.Member) bool { return m.Name == name })
 		if at < 0 {
-			t.err = errors.New("it is not configured: name it with --member, or in the file")
+			t.err = errors.New("it is not configured: name it with --member, or in the configuration file")
 			continue
 		}
 		t.client = members[at].Client

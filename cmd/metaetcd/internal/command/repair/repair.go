@@ -160,7 +160,7 @@ func summary(report repair.Report, dryRun bool, stage format.Stage) (lines []str
 	}
 	switch stage {
 	case format.StageAborting:
-		lines = append(lines, "The move was given up. Run `metaetcd reshard abort` to remove its copies, and start it again.")
+		lines = append(lines, "The move was aborted. Run `metaetcd reshard abort` to remove its copies, and start it again.")
 	case format.StagePurging:
 		lines = append(lines, "The move has leftovers to purge. Run its command again to finish it.")
 	}

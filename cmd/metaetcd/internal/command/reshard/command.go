@@ -20,7 +20,7 @@ import (
 const aboutMoves = `
 
 All processes keep running, and callers notice three short pauses. The command checks everything before it writes anything. If it is
-interrupted, run it again to continue, or give up with "metaetcd reshard abort".
+interrupted, run it again to continue, or abort it with "metaetcd reshard abort".
 
 Releases that cannot follow a move stop when the first one begins, and cannot open the meta cluster again. Upgrade them first.`
 
@@ -123,8 +123,8 @@ func continueCommand() *cobra.Command {
 func abortCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "abort",
-		Short: "Give up the move under way, and delete its copies",
-		Long:  `Give up the move under way, delete its copies, and empty the members that were joining. After the switch it is too late: finish the move, and move back.`,
+		Short: "Abort the move under way, and delete its copies",
+		Long:  `Abort the move under way, delete its copies, and empty the members that were joining. After the switch it is too late: finish the move, and move back.`,
 		Args:  cobra.NoArgs,
 	}
 	newCommand(cmd).withYes().runs(func(ctx context.Context, s *session) error { return s.abort(ctx) })

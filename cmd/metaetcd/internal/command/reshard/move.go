@@ -112,7 +112,7 @@ func ways(m *metaetcd.Move) string {
 	case m.Switched:
 		return "finish it with `metaetcd reshard continue`; the new layout is in force"
 	}
-	return "continue it with `metaetcd reshard continue`, or give it up with `metaetcd reshard abort`"
+	return "continue it with `metaetcd reshard continue`, or abort it with `metaetcd reshard abort`"
 }
 
 // stopped returns the error of a move that has not completed. It says whether the

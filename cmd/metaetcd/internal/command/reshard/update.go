@@ -18,7 +18,7 @@ func UpdateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "update NAME=URL[,URL…]...",
 		Short: "Record new endpoints for members",
-		Long: `Record new endpoints for members. Most of a member's URLs must respond, and none may lead to another etcd.
+		Long: `Record new endpoints for members. A majority of a member's URLs must respond, and none may lead to another etcd.
 The old endpoints need not work, but name all members whose endpoints are dead in one command.
 
 Running processes that do not list the member in their configuration connect to the new URLs. Callers notice one short pause.`,
@@ -65,7 +65,12 @@ func (s *session) update(ctx context.Context, members []metaetcd.Member) error {
 	if after.Version == 1 {
 		outcome = "The endpoints are right. Nothing was written: a meta cluster records endpoints only from its first move on."
 	}
-	fmt.Fprintln(s.side, outcome,
-		"If a configuration file lists the member, change it there too, and restart its processes.")
+	advice := connect.AlreadyConfigured
+	for _, m := range members {
+		if lacks, hasOthers := s.clusters.CompareEndpoints(m.Name, m.Client.Endpoints()); lacks || hasOthers {
+			advice = "If a configuration file lists the member, change it there too, and restart its processes."
+		}
+	}
+	fmt.Fprintln(s.side, outcome, advice)
 	return nil
 }

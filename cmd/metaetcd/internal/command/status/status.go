@@ -144,7 +144,7 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	}
 	// The message about a damaged member names its own page.
 	if len(s.Damaged) == 0 && slices.ContainsFunc(s.Servers, Server.hasErrors) {
-		return errors.Join(problems, errors.New("not all servers are well"+runbook.Index.See()))
+		return errors.Join(problems, errors.New("not all servers are healthy"+runbook.Index.See()))
 	}
 	return problems
 }
