@@ -68,10 +68,12 @@ func newRoot(called func()) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "metaetcd",
 		Short: "Several etcd clusters as one etcd, for etcdctl and every other client",
-		Long: `metaetcd makes several etcd clusters behave as one etcd: one coordinator, and any number of members.
+		Long: `metaetcd makes several etcd clusters behave as one etcd: one coordinator, and
+any number of members.
 
-Every flag can be given as an environment variable too: --listen-client-urls is METAETCD_LISTEN_CLIENT_URLS.
-Flags override the environment, which overrides the --config file.`,
+Every flag can be given as an environment variable too: --config is
+METAETCD_CONFIG, and --dial-timeout is METAETCD_DIAL_TIMEOUT. Flags override the
+environment, which overrides the --config file.`,
 		Version:       buildinfo.Version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -87,5 +89,6 @@ Flags override the environment, which overrides the --config file.`,
 		},
 	}
 	addCommands(root)
+	cli.WrapHelp(root)
 	return root
 }

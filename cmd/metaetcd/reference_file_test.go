@@ -34,9 +34,10 @@ const fileIntro = `# metaetcd.yaml
 
 ` + generated + `
 
-One file describes a meta cluster to the commands (~--config~), to programs (~metaetcd.Connect~) and to the linked kube-apiserver
-(~--metaetcd-config~). This page lists every key. [Configure](../operations/configure.md#the-configuration-file) has an example, and the
-rules for paths, lists and passwords. An unknown key is an error.
+One file describes a meta cluster to the commands (~--config~), to programs (~metaetcd.Connect~) and
+to the linked kube-apiserver (~--metaetcd-config~). This page lists every key.
+[Configure](../operations/configure.md#the-configuration-file) has an example, and the rules for
+paths, lists and passwords. An unknown key is an error.
 `
 
 var credentialKeys = []fileKey{
@@ -114,6 +115,9 @@ func settingKeys() (keys []fileKey) {
 	values := map[string]string{"int": "number", "bool": "~true~ or ~false~", "string": "text", "duration": "duration"}
 	for _, s := range configfile.Settings() {
 		meaning := escape(strings.ReplaceAll(s.Usage, "`", ""))
+		if s.Name == "away-timeout" {
+			meaning += ". In package ~kube~ and the linked kube-apiserver, the default is 10 s"
+		}
 		keys = append(keys, fileKey{s.Name, values[s.Type], strings.ToUpper(meaning[:1]) + meaning[1:]})
 	}
 	return keys
@@ -122,8 +126,8 @@ func settingKeys() (keys []fileKey) {
 const fileOutro = `
 ## serve
 
-Each key is a flag of [~metaetcd serve~](commands/serve.md) without its dashes. ~metaetcd dev~ takes those that it has too, and programs
-ignore the section.
+Each key is a flag of [~metaetcd serve~](commands/serve.md) without its dashes. ~metaetcd dev~ takes
+those that it has too, and programs ignore the section.
 
 ~~~yaml
 serve:
@@ -135,7 +139,8 @@ The keys are: %s.
 
 ## etcd-flags
 
-Each key is a flag of etcd without its dashes. Only [~metaetcd node~](commands/node.md) uses the section.
+Each key is a flag of etcd without its dashes. Only [~metaetcd node~](commands/node.md) uses the
+section.
 
 ~~~yaml
 etcd-flags:
@@ -143,18 +148,23 @@ etcd-flags:
   heartbeat-interval: 200
 ~~~
 
-A node refuses the flags that it sets itself: those for the server's name, directories, URLs, certificates and membership. It also
-refuses ~auto-compaction-mode~ and ~auto-compaction-retention~, which belong at the top level, because etcd's own compaction would remove
-history that metaetcd needs.
+A node refuses the flags that it sets itself: those for the server's name, directories, URLs,
+certificates and membership. It also refuses ~auto-compaction-mode~ and ~auto-compaction-retention~,
+which belong at the top level, because etcd's own compaction would remove history that metaetcd
+needs.
 
-Before it starts any server, a node tries the flags on a throwaway etcd in ~TMPDIR~, and exits with etcd's reason if they do not work. That
-adds up to an election timeout to its start for each set of flags. If no etcd can run there even without the flags, or after 30 s in all, the node
-warns and continues. The throwaway etcd uses the real ~listen-metrics-urls~ and ~log-outputs~, because those can fail too.
+Before it starts any server, a node tries the flags on a throwaway etcd in ~TMPDIR~, and exits with
+etcd's reason if they do not work. That adds up to an election timeout to its start for each set of
+flags. If no etcd can run there even without the flags, or after 30 s in all, the node warns and
+continues. The throwaway etcd uses the real ~listen-metrics-urls~ and ~log-outputs~, because those
+can fail too.
 
-* ~listen-metrics-urls~ needs another port for each cluster, so it cannot stand at the top level. The node's own flag of that name serves
-  the metrics of all its servers.
-* If ~log-outputs~ lacks ~stderr~, the node cannot read why an etcd has exited. It then never moves corrupt data aside by itself.
-* Give ~max-request-bytes~ to ~serve~ instead. The node gives the members that much, and room for metaetcd's headers.
+* ~listen-metrics-urls~ needs another port for each cluster, so it cannot stand at the top level.
+  The node's own flag of that name serves the metrics of all its servers.
+* If ~log-outputs~ lacks ~stderr~, the node cannot read why an etcd has exited. It then never moves
+  corrupt data aside by itself.
+* Give ~max-request-bytes~ to ~serve~ instead. The node gives the members that much, and room for
+  metaetcd's headers.
 `
 
 func filePage(t *testing.T, root *cobra.Command) string {

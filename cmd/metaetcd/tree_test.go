@@ -1,11 +1,14 @@
 package main
 
 import (
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -84,4 +87,24 @@ func TestHelpVersionAndCompletionSucceed(t *testing.T) {
 	require.Contains(t, succeed(t, "--version"), "metaetcd version ")
 	require.Contains(t, succeed(t, "completion", "bash"), "__start_metaetcd")
 	require.Contains(t, succeed(t, cobra.ShellCompRequestCmd, "snapshot", "sa"), "save")
+}
+
+func TestHelpFitsEightyColumns(t *testing.T) {
+	walk(newRoot(func() {}), func(_ *cobra.Command, path []string) {
+		for line := range strings.SplitSeq(succeed(t, append(path, "--help")...), "\n") {
+			assert.LessOrEqual(t, utf8.RuneCountInString(line), 80, "%s: %s", path, line)
+		}
+	})
+	require.Regexp(t, `\n      --dial-timeout duration\n {10}timeout for [^-]+\(default\s+10s\)\n`, succeed(t, "status", "--help"))
+}
+
+// Operators export the variable once, and then run all commands.
+func TestConfigFromTheEnvironment(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "missing.yaml")
+	t.Setenv("METAETCD_CONFIG", missing)
+	for _, args := range []string{"status", "node status", "certificates", "certificates replace-authority begin"} {
+		require.Contains(t, rejected(t, strings.Fields(args)...), missing)
+		require.Contains(t, rejected(t, append(strings.Fields(args), "--config", missing+".flag")...), missing+".flag")
+	}
+	succeed(t, "version")
 }

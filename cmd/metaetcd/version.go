@@ -19,7 +19,7 @@ func init() { registry.Release = buildinfo.Version() }
 func versionCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "version",
-		Short: "Print the versions of metaetcd, and of the etcd and Go that it was built with",
+		Short: "Print the versions of metaetcd, and of its etcd and Go",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "metaetcd version %s\netcd version %s\ngo version %s %s/%s\n",

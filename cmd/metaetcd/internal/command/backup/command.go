@@ -21,7 +21,7 @@ import (
 
 // Command returns `metaetcd backup`.
 func Command() *cobra.Command {
-	cmd := &cobra.Command{Use: "backup", Short: "Back up a meta cluster continuously, to restore any moment"}
+	cmd := &cobra.Command{Use: "backup", Short: "Back up a meta cluster continuously, for point-in-time restore"}
 	cmd.AddCommand(runCommand(), listCommand(), verifyCommand(), logCommand(), restoreCommand(), exportCommand())
 	return cmd
 }
@@ -30,11 +30,14 @@ func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list DIR",
 		Short: "Show the revisions and times that can be restored",
-		Long: `Show the spans of revisions and times that can be restored. It notices missing files; "backup verify" also finds damaged ones.
+		Long: `Show the spans of revisions and times that can be restored. It notices missing
+files; "backup verify" also finds damaged ones.
 
-A span is marked "kept" if a member was replaced or repaired after it. It stays until you delete its directory.
+A span is marked "kept" if a member was replaced or repaired after it. It stays
+until you delete its directory.
 
-A gap is a time in which a run was stopped or behind. Its revisions can be restored, but --to-time cannot tell them apart.`,
+A gap is a time in which a run was stopped or behind. Its revisions can be
+restored, but --to-time cannot tell them apart.`,
 		Args: cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
@@ -76,7 +79,7 @@ A gap is a time in which a run was stopped or behind. Its revisions can be resto
 func verifyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:   "verify DIR",
-		Short: "Read every file of a backup, and name those that are missing or damaged",
+		Short: "Read a whole backup, and name missing or damaged files",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := backup.Open(cmd.Context(), args[0])
@@ -91,12 +94,15 @@ func verifyCommand() *cobra.Command {
 func exportCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "export DIR FILE",
-		Short: "Write one moment of a backup to a file, as an etcd snapshot",
-		Long: `Write the newest state of a backup, or that of --to-revision or --to-time, to a file.
+		Short: "Export a point in time of a backup as an etcd snapshot",
+		Long: `Write the newest state of a backup, or that of --to-revision or --to-time, to a
+file.
 
-"etcdutl snapshot restore" turns the file into a plain etcd. Temporary files in its directory take up to three times its size.`,
-		Example: "  metaetcd backup export /var/backups/metaetcd backup.db --to-time 2026-01-02T15:04:05Z",
-		Args:    cobra.ExactArgs(2),
+"etcdutl snapshot restore" turns the file into a plain etcd. Temporary files in
+its directory take up to three times its size.`,
+		Example: `  metaetcd backup export /var/backups/metaetcd backup.db \
+    --to-time 2026-01-02T15:04:05Z`,
+		Args: cobra.ExactArgs(2),
 	}
 	moment := backup.AddPointFlags(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

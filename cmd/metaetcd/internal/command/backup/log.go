@@ -27,11 +27,13 @@ func logCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "log DIR",
 		Short: "List the puts and deletes in a backup",
-		Long: `List the puts and deletes in a backup, one to a line, each with its revision and the time at which the run received it.
+		Long: `List the puts and deletes in a backup, one to a line, each with its revision and
+the time at which the run received it.
 
 To undo a change, give "backup restore" the revision before it.`,
-		Example: "  metaetcd backup log /var/backups/metaetcd --prefix /jobs/ --since 2026-01-02T14:00:00+01:00",
-		Args:    cobra.ExactArgs(1),
+		Example: `  metaetcd backup log /var/backups/metaetcd --prefix /jobs/ \
+    --since 2026-01-02T14:00:00+01:00`,
+		Args: cobra.ExactArgs(1),
 	}
 	fs, f := cmd.Flags(), &logFlags{}
 	addSelectionFlags(fs, &f.keys)

@@ -33,14 +33,19 @@ type restoreFlags struct {
 func restoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore DIR|FILE",
-		Short: "Put some keys of a past moment back into the running meta cluster",
-		Long: `Put the keys that --prefix and --exact choose back into the running meta cluster, as they were at --to-revision or --to-time.
-They come from the directory of "metaetcd backup run" or its s3:// URL. Or they come from a snapshot of a meta cluster or of a plain etcd,
-which needs neither of those flags.
+		Short: "Restore some keys of the running meta cluster to a point in time",
+		Long: `Put the keys that --prefix and --exact choose back into the running meta
+cluster, as they were at --to-revision or --to-time. They come from the
+directory of "metaetcd backup run" or its s3:// URL. Or they come from a
+snapshot of a meta cluster or of a plain etcd, which needs neither of those
+flags.
 
-These are ordinary writes with new revisions, in the order in which the keys were created. Keys that exist are skipped, and none is deleted.
-A key keeps its lease. If that has expired or was revoked, it is granted again with its ID and TTL. The command is safe to repeat.`,
-		Example: `  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ --to-revision 4710 --config metaetcd.yaml --dry-run
+These are ordinary writes with new revisions, in the order in which the keys
+were created. Keys that exist are skipped, and none is deleted. A key keeps its
+lease. If that has expired or was revoked, it is granted again with its ID and
+TTL. The command is safe to repeat.`,
+		Example: `  metaetcd backup restore /var/backups/metaetcd --prefix /jobs/ \
+    --to-revision 4710 --config metaetcd.yaml --dry-run
   metaetcd backup restore last-night.db --prefix /jobs/ --config metaetcd.yaml`,
 		Args: cobra.ExactArgs(1),
 	}

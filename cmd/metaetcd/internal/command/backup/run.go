@@ -45,15 +45,21 @@ func runCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Record every write until stopped",
-		Long: `Save a snapshot, and then every write with its time, the leases and the users, until stopped.
+		Long: `Save a snapshot, and then every write with its time, the leases and the users,
+until stopped.
 
-The run continues where an earlier one has ended. It takes a new snapshot when enough has changed, and when a compaction or a replaced
-member has broken its watch. It survives outages of the clusters and of the target. Several runs may write to one directory.
+The run continues where an earlier one has ended. It takes a new snapshot when
+enough has changed, and when a compaction or a replaced member has broken its
+watch. It survives outages of the clusters and of the target. Several runs may
+write to one directory.
 
-For s3://, the AWS_ variables and the profiles of AWS's tools give the server, the region and the credentials, or the identity of a pod.
-AWS_S3_SSE, AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption and the style of the URLs.`,
+For s3://, the AWS_ variables and the profiles of AWS's tools give the server,
+the region and the credentials, or the identity of a pod. AWS_S3_SSE,
+AWS_S3_SSE_KMS_KEY_ID and AWS_S3_ADDRESSING_STYLE choose server-side encryption
+and the style of the URLs.`,
 		Example: `  metaetcd backup run --to /var/backups/metaetcd --config metaetcd.yaml
-  metaetcd backup run --to s3://backups/production --keep 72h --config metaetcd.yaml`,
+  metaetcd backup run --to s3://backups/production --keep 72h \
+    --config metaetcd.yaml`,
 		Args: cobra.NoArgs,
 	}
 	fs := cmd.Flags()

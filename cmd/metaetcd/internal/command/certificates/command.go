@@ -52,16 +52,21 @@ func Command() *cobra.Command {
 		Short: "Issue or renew the certificates of a meta cluster",
 		Long: `Issue these certificates:
 
-  for the etcd servers and their clients  at the file's cacert, cert and key; it names every host in the file
-  for metaetcd serve                      at trusted-ca-file, cert-file and key-file in the file's serve section
-  for each of --users                     in --dir, as NAME/ca.crt, tls.crt and tls.key
+  for the etcd servers  at cacert, cert and key in the configuration file;
+  and their clients     it names every host there
+  for metaetcd serve    at trusted-ca-file, cert-file and key-file in the
+                        serve section
+  for each of --users   in --dir, as NAME/ca.crt, tls.crt and tls.key
 
-A certificate and its key may have the same path. If those of serve do, each user gets one file too, NAME.pem.
+A certificate and its key may have the same path. If those of serve do, each
+user gets one file too, NAME.pem.
 
-The first run creates two certificate authorities (CAs), in pki-authorities. Keep that offline, and copy pki to every host.
+The first run creates two certificate authorities (CAs), in pki-authorities.
+Keep that offline, and copy pki to every host.
 
-Each later run renews all of these, and all in --dir that the CAs have signed. Each certificate keeps its
-key, its names and its number of days. --hosts and --users add to them. --new-key replaces a key.`,
+Each later run renews all of these, and all in --dir that the CAs have signed.
+Each certificate keeps its key, its names and its number of days. --hosts and
+--users add to them. --new-key replaces a key.`,
 		Example: "  metaetcd certificates --config metaetcd.yaml --hosts etcd.example.com",
 		Args:    cobra.NoArgs,
 	}

@@ -46,20 +46,25 @@ type replacement struct {
 
 func replaceCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "replace-authority begin|switch|finish|now [clusters|users]",
+		Use:   "replace-authority STEP [clusters|users]",
 		Short: "Rotate the certificate authorities (CAs), without an outage",
-		Long: `Rotate both CAs, or the one that you name, in three steps. After each, give its files to all hosts and clients.
+		Long: `Rotate both CAs, or the one that you name, in three steps. After each, give its
+files to all hosts and clients.
 
-  begin   Create a new CA, and trust it beside the old one. Then restart the nodes, one at a time.
+  begin   Create a new CA, and trust it beside the old one. Then restart the
+          nodes, one at a time.
   switch  Issue all certificates from the new one, with new keys.
   finish  Stop trusting the old one. Then restart the nodes, one at a time.
 
-switch and finish ask the servers in the configuration file, and refuse if one has missed the step before.
+switch and finish ask the servers in the configuration file, and refuse if one
+has missed the step before.
 
-now takes all steps at once, for a CA that has expired or was stolen. Old and new files do not work together, so stop
-all nodes, copy the files, and start them again. It also retires the new CA of a rotation that is under way.
+The step "now" takes all steps at once, for a CA that has expired or was stolen.
+Old and new files do not work together, so stop all nodes, copy the files, and
+start them again. It also retires the new CA of a rotation that is under way.
 
-No step needs the old key. To bring your own CA, put it beside the old one first, as NAME.next.crt and NAME.next.key.`,
+No step needs the old key. To bring your own CA, put it beside the old one
+first, as NAME.next.crt and NAME.next.key.`,
 		Example: "  metaetcd certificates replace-authority begin --config metaetcd.yaml",
 		Args:    cobra.RangeArgs(1, 2),
 	}

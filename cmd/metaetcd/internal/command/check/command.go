@@ -22,10 +22,13 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "Verify all data, and report problems with their remedies",
-		Long: `Read every key and every record of all clusters, and verify that they are consistent: values, slots, owners, leases, locks and decisions.
-In each member's recent history, verify that its clock record equals the highest revision that has arrived there.
+		Long: `Read every key and every record of all clusters, and verify that they are
+consistent: values, slots, owners, leases, locks and decisions. In each member's
+recent history, verify that its clock record equals the highest revision that
+has arrived there.
 
-Nothing is written, and the meta cluster may be in use or in any stage of a move. The exit code is 1 if something is wrong.`,
+Nothing is written, and the meta cluster may be in use or in any stage of a
+move. The exit code is 1 if something is wrong.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())

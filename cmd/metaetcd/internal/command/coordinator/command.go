@@ -28,12 +28,14 @@ func replaceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace URL[,URL…]",
 		Short: "Make an empty etcd the coordinator",
-		Long: `Make an empty etcd the coordinator, because the old one is gone, has come back with another cluster ID, or is to
-be retired. It needs every member, and uses the configured coordinator's credentials for the new one.
+		Long: `Make an empty etcd the coordinator, because the old one is gone, has come back
+with another cluster ID, or is to be retired. It needs every member, and uses
+the configured coordinator's credentials for the new one.
 
-Running processes connect to the URLs. Keys, revisions and watches are unaffected, and every lease starts again with
-its full TTL. If the command is interrupted, run it again. If the processes cannot use the URLs, run it again with
-others of the same etcd.`,
+Running processes connect to the URLs. Keys, revisions and watches are
+unaffected, and every lease starts again with its full TTL. If the command is
+interrupted, run it again. If the processes cannot use the URLs, run it again
+with others of the same etcd.`,
 		Example:           "  metaetcd coordinator replace http://10.0.0.9:2379 --config metaetcd.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,

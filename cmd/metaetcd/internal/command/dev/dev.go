@@ -40,15 +40,16 @@ func Command(serveFlags *pflag.FlagSet) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a whole meta cluster in one process, for development",
-		Long: `Start a coordinator and members, each an embedded etcd, and serve etcd's API for the meta cluster.
+		Long: `Start a coordinator and members, each an embedded etcd, and serve etcd's API for
+the meta cluster.
 
 This is for development and tests. All clusters stop with the process.
 
 Unlike in serve, --space-reserve is 10 unless you set it. The reserve comes on
 top of each member's quota of 2 GiB.
 
-With --config, it takes the file's placement rules, member names, settings and serve section. It ignores the clusters' endpoints and
-credentials.
+With --config, it takes the file's placement rules, member names, settings and
+serve section. It ignores the clusters' endpoints and credentials.
 
 With --write-config, it writes a file with which programs and the other commands
 connect to the clusters. Their ports change with each run, so each run replaces

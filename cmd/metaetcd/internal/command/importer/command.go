@@ -40,26 +40,36 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "import",
 		Short: "Import an etcd or a snapshot into a new meta cluster",
-		Long: `Copy an etcd, or a snapshot of one, into an empty coordinator and empty members, and make them a meta cluster.
+		Long: `Copy an etcd, or a snapshot of one, into an empty coordinator and empty members,
+and make them a meta cluster.
 
-Every key keeps its revisions, its version and its lease, and the meta cluster continues after the source's revision. Older revisions are compacted
-there. To resume an interrupted import, run it again.
+Every key keeps its revisions, its version and its lease, and the meta cluster
+continues after the source's revision. Older revisions are compacted there. To
+resume an interrupted import, run it again.
 
-From the directory of "metaetcd backup run", or its s3:// URL, it copies the newest state, or that of --to-revision or --to-time. The meta
-cluster then continues after the highest revision in the whole backup, plus --bump-revision.
+From the directory of "metaetcd backup run", or its s3:// URL, it copies the
+newest state, or that of --to-revision or --to-time. The meta cluster then
+continues after the highest revision in the whole backup, plus --bump-revision.
 
-With --from-prefix, the keys below a prefix come from another etcd or snapshot alone, as with Kubernetes' --etcd-servers-overrides. The meta
-cluster continues after the highest revision. A snapshot may be compressed with zip or gzip.
+With --from-prefix, the keys below a prefix come from another etcd or snapshot
+alone, as with Kubernetes' --etcd-servers-overrides. The meta cluster continues
+after the highest revision. A snapshot may be compressed with zip or gzip.
 
-Users and roles are copied, and authentication stays enabled. Only a snapshot has their password hashes: a running etcd with users needs
---skip-passwords or --skip-auth.
+Users and roles are copied, and authentication stays enabled. Only a snapshot
+has their password hashes: a running etcd with users needs --skip-passwords or
+--skip-auth.
 
-With --follow, the source may take writes until you cut over with Enter or SIGUSR1. Then stop its writers. Once it has been idle for a second,
-all keys are compared once more, and only then is the meta cluster opened. If a resumed import finds that the
-source was written to after the cutover, it fails; run it without --follow to ignore those writes.`,
-		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379
+With --follow, the source may take writes until you cut over with Enter or
+SIGUSR1. Then stop its writers. Once it has been idle for a second, all keys are
+compared once more, and only then is the meta cluster opened. If a resumed
+import finds that the source was written to after the cutover, it fails; run it
+without --follow to ignore those writes.`,
+		Example: `  metaetcd import --from http://old:2379 --coordinator http://clock:2379 \
+    --member ash=http://ash:2379 --member birch=http://birch:2379
   metaetcd import --from backup.db --config metaetcd.yaml
-  metaetcd import --from http://main:2379 --from-prefix /registry/events/=http://events:2379 --config metaetcd.yaml --follow`,
+  metaetcd import --from http://main:2379 \
+    --from-prefix /registry/events/=http://events:2379 --config metaetcd.yaml \
+    --follow`,
 		Args: cobra.NoArgs,
 	}
 	c.clusters, c.from = connect.AddFlags(cmd.Flags()), connect.AddSourceFlags(cmd.Flags())

@@ -19,7 +19,7 @@ import (
 // Command returns `metaetcd member` and its subcommands. Those that commit through a
 // mover are passed in.
 func Command(moves ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove members, and free their space"}
+	cmd := &cobra.Command{Use: "member", Short: "List, add, update, replace and remove members, or free space"}
 	cmd.AddCommand(listCommand())
 	cmd.AddCommand(moves...)
 	cmd.AddCommand(replaceCommand(), reclaimCommand())
@@ -30,10 +30,12 @@ func listCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the members: number, name, slots, endpoints",
-		Long: `List the members of the current layout with their endpoints. ` + "`metaetcd reshard status`" + ` also shows joining and retired ones.
+		Long: `List the members of the current layout with their endpoints. "metaetcd reshard
+status" also shows joining and retired ones.
 
-The exit code is 1 if an endpoint belongs to another cluster than the configuration says. Only one member needs to be available;
-the endpoints that cannot be verified get a warning.`,
+The exit code is 1 if an endpoint belongs to another cluster than the
+configuration says. Only one member needs to be available; the endpoints that
+cannot be verified get a warning.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())

@@ -50,16 +50,21 @@ func replaceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace NAME[=URL[,URL…]]...",
 		Short: "Replace lost members: empty, from a backup, or with what they hold",
-		Long: `Give a member that has lost its data a new etcd, at its old address or at the URLs. Switch the old etcd off first, and name all
-lost members in one command. The other members and the coordinator must be available; see --new-coordinator if that is lost too.
+		Long: `Give a member that has lost its data a new etcd, at its old address or at the
+URLs. Switch the old etcd off first, and name all lost members in one command.
+The other members and the coordinator must be available; see --new-coordinator
+if that is lost too.
 
-All processes keep running. Keys of other members see one short pause. Earlier revisions of the member's keys count as compacted, so
-their watchers list again. No revision is reused.
+All processes keep running. Keys of other members see one short pause. Earlier
+revisions of the member's keys count as compacted, so their watchers list again.
+No revision is reused.
 
-The command checks everything before it writes anything, says what will be lost, and asks first on a terminal. If it is interrupted,
-run it again. Releases up to 0.3 stop, and cannot open the meta cluster again.`,
+The command checks everything before it writes anything, says what will be lost,
+and asks first on a terminal. If it is interrupted, run it again. Releases up to
+0.3 stop, and cannot open the meta cluster again.`,
 		Example: `  metaetcd member replace birch --empty --config metaetcd.yaml
-  metaetcd member replace birch=https://10.0.0.9:2379 --from backup.db --config metaetcd.yaml
+  metaetcd member replace birch=https://10.0.0.9:2379 --from backup.db \
+    --config metaetcd.yaml
   metaetcd member replace ash birch cedar --as-is --config metaetcd.yaml`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,

@@ -19,9 +19,11 @@ func setAsideCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set-aside NAME",
 		Short: "Empty this host's server of a cluster, and keep its data",
-		Long: `Move the data of this host's server to a directory aside-TIME beside it. The server then joins its cluster as a new one.
-The node may be running. The coordinator's data is deleted instead.`,
-		Example:           "  metaetcd node set-aside ash --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
+		Long: `Move the data of this host's server to a directory aside-TIME beside it. The
+server then joins its cluster as a new one. The node may be running. The
+coordinator's data is deleted instead.`,
+		Example: `  metaetcd node set-aside ash --config metaetcd.yaml --host 192.0.2.1 \
+    --data-dir /var/lib/metaetcd`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}
@@ -69,13 +71,16 @@ func moveAsideAndSay(cmd *cobra.Command, has data) error {
 func bringBackCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bring-back NAME [aside-TIME]",
-		Short: "Make data that was moved aside this host's server again",
-		Long: `Put a directory that was moved aside in the place of a member's data on this host. The present data moves aside.
-If there are several, name one. The node must be stopped.
+		Short: "Restore a data directory that was set aside",
+		Long: `Put a directory that was moved aside in the place of a member's data on this
+host. The present data moves aside. If there are several, name one. The node
+must be stopped.
 
-Stop the other nodes too, and run metaetcd node set-aside NAME there: otherwise their cluster displaces this data again.
-Then start the nodes, and run metaetcd node force NAME here.`,
-		Example:           "  metaetcd node bring-back ash --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
+Stop the other nodes too, and run metaetcd node set-aside NAME there: otherwise
+their cluster displaces this data again. Then start the nodes, and run metaetcd
+node force NAME here.`,
+		Example: `  metaetcd node bring-back ash --config metaetcd.yaml --host 192.0.2.1 \
+    --data-dir /var/lib/metaetcd`,
 		Args:              cobra.RangeArgs(1, 2),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

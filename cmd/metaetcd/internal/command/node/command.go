@@ -93,13 +93,18 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "node",
 		Short: "Run this host's etcd servers, and keep their clusters healthy",
-		Long: `Run an etcd server for each endpoint in the configuration file that names --host. Peers use the endpoint's port plus one.
+		Long: `Run an etcd server for each endpoint in the configuration file that names
+--host. Peers use the endpoint's port plus one.
 
-The nodes bootstrap a cluster once all of its hosts are there. A server that has lost its data rejoins, a lost coordinator is
-replaced, and databases are defragmented. The log says what a node waits for, and names any command that you need to run.
+The nodes bootstrap a cluster once all of its hosts are there. A server that has
+lost its data rejoins, a lost coordinator is replaced, and databases are
+defragmented. The log says what a node waits for, and names any command that you
+need to run.
 
-With --serve, the node also runs metaetcd serve with the same file, and with the flags that follow --.`,
-		Example: "  metaetcd node --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd --serve",
+With --serve, the node also runs metaetcd serve with the same file, and with the
+flags that follow --.`,
+		Example: `  metaetcd node --config metaetcd.yaml --host 192.0.2.1 \
+    --data-dir /var/lib/metaetcd --serve`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() == 0 {
 				return nil

@@ -19,13 +19,17 @@ const maxSocketPath = 103
 func forceCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "force NAME",
-		Short: "Continue a cluster that has lost most of its servers from this host's",
-		Long: `Make this host's server the only one of a cluster that has lost its quorum for good. The other hosts then join it.
-Run it on the best survivor, which metaetcd node status names, while its node runs.
+		Short: "Recover from quorum loss with this host's data",
+		Long: `Make this host's server the only one of a cluster that has lost its quorum
+permanently, as etcd's --force-new-cluster does. The other hosts then join it.
+Run it on the best survivor, which metaetcd node status names, while its node
+runs.
 
-A member loses the writes that this server lacks, and is out of service until you run metaetcd member replace NAME --as-is.
-The coordinator starts empty instead. It needs this command only while a majority of its hosts is down.`,
-		Example:           "  metaetcd node force ash --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
+A member loses the writes that this server lacks, and is out of service until
+you run metaetcd member replace NAME --as-is. The coordinator starts empty
+instead. It needs this command only while a majority of its hosts is down.`,
+		Example: `  metaetcd node force ash --config metaetcd.yaml --host 192.0.2.1 \
+    --data-dir /var/lib/metaetcd`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
 	}

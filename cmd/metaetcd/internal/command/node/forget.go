@@ -19,8 +19,9 @@ func forgetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "forget HOST",
 		Short: "Remove the servers of a host that is gone, or has another address",
-		Long: `Remove a host's servers from all clusters in the configuration file, so that others can join in their place.
-Every cluster must keep its quorum. A host that returns at the same address needs no command.`,
+		Long: `Remove a host's servers from all clusters in the configuration file, so that
+others can join in their place. Every cluster must keep its quorum. A host that
+returns at the same address needs no command.`,
 		Example:           "  metaetcd node forget 192.0.2.3 --config metaetcd.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,

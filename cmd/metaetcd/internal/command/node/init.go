@@ -12,12 +12,15 @@ import (
 func initCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
-		Short: "Let the first host found the clusters before the other hosts exist",
-		Long: `Let this host's node bootstrap its clusters alone. The other hosts join when their nodes start.
+		Short: "Bootstrap the clusters on one host, before the others exist",
+		Long: `Let this host's node bootstrap its clusters alone. The other hosts join when
+their nodes start.
 
-Run it once, on one host of a new meta cluster, before or after you start its node. You do not need it if all hosts are there.`,
-		Example: "  metaetcd node init --config metaetcd.yaml --host 192.0.2.1 --data-dir /var/lib/metaetcd",
-		Args:    cobra.NoArgs,
+Run it once, on one host of a new meta cluster, before or after you start its
+node. You do not need it if all hosts are there.`,
+		Example: `  metaetcd node init --config metaetcd.yaml --host 192.0.2.1 \
+    --data-dir /var/lib/metaetcd`,
+		Args: cobra.NoArgs,
 	}
 	var f siteFlags
 	f.add(cmd.Flags())

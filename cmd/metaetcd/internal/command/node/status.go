@@ -40,12 +40,14 @@ func statusCommand() *cobra.Command {
 		Use:   "status",
 		Short: "Show every server of every cluster, and what it waits for",
 		Long: `Show every server of every cluster, and what it waits for. It needs no quorum.
-For a member that has none, it names the best survivor: the voter with the highest committed index.
+For a member that has none, it names the best survivor: the voter with the
+highest committed index.
 
 The exit code is 1 unless all clusters are healthy.
 
-With --aside, show the data directories that were set aside on this host: the highest revision that each has received, its keys,
-its size, and the time since it was set aside. Writes that are only in its write-ahead log are not counted.
+With --aside, show the data directories that were set aside on this host: the
+highest revision that each has received, its keys, its size, and the time since
+it was set aside. Writes that are only in its write-ahead log are not counted.
 The exit code is then 1 if one cannot be read.`,
 		Example: `  metaetcd node status --config metaetcd.yaml
   metaetcd node status --aside --data-dir /var/lib/metaetcd`,

@@ -53,22 +53,29 @@ const tenantDepth = 2
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "placement [KEY]",
-		Short: "Say whether metaetcd helps an etcd and how to place its keys, or show where keys live",
-		Long: `Without KEY, read all keys. Show each recorded rule with its members, keys and bytes, the same for the keys that no rule covers,
-and the largest prefixes on each member. Bytes are those of the current keys and values, without history.
-During a move, each key counts once, on its owner, and a last table shows the move.
-If a member cannot be read, the others are still shown, and the exit code is 1.
-With --watch, first count the puts and deletes for a while. Show them per second, and add the busiest prefixes.
-Advice follows: whether a move is worth its cost, and if so the rules for "metaetcd reshard --to".
+		Short: "Show where keys live, or whether and how to shard an etcd",
+		Long: `Without KEY, read all keys. Show each recorded rule with its members, keys and
+bytes, the same for the keys that no rule covers, and the largest prefixes on
+each member. Bytes are those of the current keys and values, without history.
+During a move, each key counts once, on its owner, and a last table shows the
+move. If a member cannot be read, the others are still shown, and the exit code
+is 1. With --watch, first count the puts and deletes for a while. Show them per
+second, and add the busiest prefixes. Advice follows: whether a move is worth
+its cost, and if so the rules for "metaetcd reshard --to".
 
-With --tenants, sum each /NAME/ over all members instead, and show first the one that writes the most bytes.
+With --tenants, sum each /NAME/ over all members instead, and show first the one
+that writes the most bytes.
 
-With --from, show the largest and the busiest prefixes of a plain etcd, of kine or of a snapshot instead. The advice is then the
-cheapest that suffices: one etcd, Kubernetes' --etcd-servers-overrides, or a number of members with their rules.
+With --from, show the largest and the busiest prefixes of a plain etcd, of kine
+or of a snapshot instead. The advice is then the cheapest that suffices: one
+etcd, Kubernetes' --etcd-servers-overrides, or a number of members with their
+rules.
 
-The command only reads. In the simple format, which a pipe gets, the advice goes to standard error.
+The command only reads. In the simple format, which a pipe gets, the advice goes
+to standard error.
 
-With KEY, show the member and the rule of that key, whether or not it exists. Only one member needs to be available.`,
+With KEY, show the member and the rule of that key, whether or not it exists.
+Only one member needs to be available.`,
 		Example: `  metaetcd placement --config metaetcd.yaml
   metaetcd placement --config metaetcd.yaml --tenants
   metaetcd placement --from https://old-etcd:2379 --watch 1m

@@ -28,10 +28,11 @@ const keys = 32
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "probe URL[,URL…]",
-		Short: "Write, list and watch some keys through a server, as a client does",
-		Long: `Write some keys through "metaetcd serve", list them, and wait for their events. The exit code is 1 if any of that fails.
-The keys are new, and have a lease, so they are deleted even if the command is interrupted.
-Never name a member or the coordinator: only metaetcd may write to those.`,
+		Short: "Write, list and watch keys through a server, as a client does",
+		Long: `Write some keys through "metaetcd serve", list them, and wait for their events.
+The exit code is 1 if any of that fails. The keys are new, and have a lease, so
+they are deleted even if the command is interrupted. Never name a member or the
+coordinator: only metaetcd may write to those.`,
 		Args: cobra.ExactArgs(1),
 	}
 	var server configfile.Cluster

@@ -25,12 +25,14 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "repair",
 		Short: "Undo writes that other clients have made directly on members",
-		Long: `Return every key that another client has put or deleted on a member to the state that metaetcd last gave it, and list those keys.
-A key whose earlier state is compacted cannot be restored. It is reported, and the exit code is then 1.
+		Long: `Return every key that another client has put or deleted on a member to the state
+that metaetcd last gave it, and list those keys. A key whose earlier state is
+compacted cannot be restored. It is reported, and the exit code is then 1.
 
-The meta cluster may be in use, and every member must respond. All requests pause once, briefly.
-Watchers of a repaired member get ErrCompacted and list again, and a move that is copying keys is aborted.
-If the command is interrupted, run it again. If there is nothing to repair, it writes nothing.`,
+The meta cluster may be in use, and every member must respond. All requests
+pause once, briefly. Watchers of a repaired member get ErrCompacted and list
+again, and a move that is copying keys is aborted. If the command is
+interrupted, run it again. If there is nothing to repair, it writes nothing.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())

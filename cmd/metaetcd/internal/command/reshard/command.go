@@ -19,20 +19,24 @@ import (
 
 const aboutMoves = `
 
-All processes keep running, and callers notice three short pauses. The command checks everything before it writes anything. If it is
-interrupted, run it again to continue, or abort it with "metaetcd reshard abort".
+All processes keep running, and callers notice three short pauses. The command
+checks everything before it writes anything. If it is interrupted, run it again
+to continue, or abort it with "metaetcd reshard abort".
 
-Releases that cannot follow a move stop when the first one begins, and cannot open the meta cluster again. Upgrade them first.`
+Releases that cannot follow a move stop when the first one begins, and cannot
+open the meta cluster again. Upgrade them first.`
 
 // Command returns `metaetcd reshard` and its subcommands.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reshard",
-		Short: "Change the members, placement rules or segments of a running meta cluster",
-		Long: `Move the meta cluster to the members, placement rules and segments of a configuration file.
+		Short: "Change the members or the placement of a running meta cluster",
+		Long: `Move the meta cluster to the members, placement rules and segments of a
+configuration file.
 
-A file that has any of placement, segments and separator gives all three. One that has none keeps the current ones.
-Without --config or --member, the file also says how to reach the meta cluster.` + aboutMoves,
+A file that has any of placement, segments and separator gives all three. One
+that has none keeps the current ones. Without --config or --member, the file
+also says how to reach the meta cluster.` + aboutMoves,
 		Example: `  metaetcd reshard --config metaetcd.yaml --to next.yaml --dry-run
   metaetcd reshard --config metaetcd.yaml --to next.yaml --rate 20MB`,
 		Args: cobra.NoArgs,
@@ -57,11 +61,13 @@ Without --config or --member, the file also says how to reach the meta cluster.`
 func AddCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "add NAME=URL[,URL…]",
-		Short: "Add an empty etcd as a member, and move its share of the keys to it",
-		Long: `Add an empty etcd cluster as a member. It takes its share of the keys, except those whose placement rule names other members.
+		Short: "Add an empty etcd as a member, and move its share of keys to it",
+		Long: `Add an empty etcd cluster as a member. It takes its share of the keys, except
+those whose placement rule names other members.
 
-Running processes connect to these URLs with their default credentials. If the --config file lists the new member, the command uses
-its credentials from there, and NAME alone is enough.` + aboutMoves,
+Running processes connect to these URLs with their default credentials. If the
+--config file lists the new member, the command uses its credentials from there,
+and NAME alone is enough.` + aboutMoves,
 		Example:           "  metaetcd member add cedar=http://cedar:2379 --config metaetcd.yaml --rate 20MB",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -81,9 +87,10 @@ its credentials from there, and NAME alone is enough.` + aboutMoves,
 // RemoveCommand returns `metaetcd member remove`.
 func RemoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:               "remove NAME",
-		Short:             "Move a member's keys to the others, and retire it",
-		Long:              `Move a member's keys to the others. It is then retired: it serves earlier revisions until they are compacted.` + aboutMoves,
+		Use:   "remove NAME",
+		Short: "Move a member's keys to the others, and retire it",
+		Long: `Move a member's keys to the others. It is then retired: it serves earlier
+revisions until they are compacted.` + aboutMoves,
 		Example:           "  metaetcd member remove ash --config metaetcd.yaml",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -103,7 +110,7 @@ func RemoveCommand() *cobra.Command {
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the move under way, the members' states and the running processes",
+		Short: "Show the move under way, the members and the running processes",
 		Args:  cobra.NoArgs,
 	}
 	newCommand(cmd).runs(func(_ context.Context, s *session) error { return s.status() })
@@ -124,8 +131,9 @@ func abortCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "abort",
 		Short: "Abort the move under way, and delete its copies",
-		Long:  `Abort the move under way, delete its copies, and empty the members that were joining. After the switch it is too late: finish the move, and move back.`,
-		Args:  cobra.NoArgs,
+		Long: `Abort the move under way, delete its copies, and empty the members that were
+joining. After the switch it is too late: finish the move, and move back.`,
+		Args: cobra.NoArgs,
 	}
 	newCommand(cmd).withYes().runs(func(ctx context.Context, s *session) error { return s.abort(ctx) })
 	return cmd

@@ -18,10 +18,12 @@ func UpdateCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "update NAME=URL[,URL…]...",
 		Short: "Record new endpoints for members",
-		Long: `Record new endpoints for members. A majority of a member's URLs must respond, and none may lead to another etcd.
-The old endpoints need not work, but name all members whose endpoints are dead in one command.
+		Long: `Record new endpoints for members. A majority of a member's URLs must respond,
+and none may lead to another etcd. The old endpoints need not work, but name all
+members whose endpoints are dead in one command.
 
-Running processes that do not list the member in their configuration connect to the new URLs. Callers notice one short pause.`,
+Running processes that do not list the member in their configuration connect to
+the new URLs. Callers notice one short pause.`,
 		Example:           "  metaetcd member update cedar=http://10.0.0.9:2379 --config metaetcd.yaml",
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.NoFileCompletions,

@@ -36,12 +36,16 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Serve etcd's API for a meta cluster",
-		Long: `Serve etcd's whole API for a meta cluster: gRPC, JSON, /metrics, /health, /readyz and /version, on the same port.
+		Long: `Serve etcd's whole API for a meta cluster: gRPC, JSON, /metrics, /health,
+/readyz and /version, on the same port.
 
-The meta cluster is created if its clusters are empty. At startup, the server waits for the coordinator. It waits for all
-members only to create the meta cluster. Servers are stateless: you can run any number of them, and stop them at any time.`,
-		Example: `  metaetcd serve --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379`,
-		Args:    cobra.NoArgs,
+The meta cluster is created if its clusters are empty. At startup, the server
+waits for the coordinator. It waits for all members only to create the meta
+cluster. Servers are stateless: you can run any number of them, and stop them at
+any time.`,
+		Example: `  metaetcd serve --coordinator http://clock:2379 --member ash=http://ash:2379 \
+    --member birch=http://birch:2379`,
+		Args: cobra.NoArgs,
 	}
 	c := newCommand(cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return c.run(cmd.Context(), cmd.ErrOrStderr()) }

@@ -30,7 +30,7 @@ import (
 
 // Command returns `metaetcd snapshot`.
 func Command() *cobra.Command {
-	cmd := &cobra.Command{Use: "snapshot", Short: "Back up a meta cluster into one file, which etcd can read as well"}
+	cmd := &cobra.Command{Use: "snapshot", Short: "Back up a meta cluster into one file, which etcd can read too"}
 	cmd.AddCommand(saveCommand(), statusCommand())
 	return cmd
 }
@@ -41,8 +41,10 @@ func saveCommand() *cobra.Command {
 		Short: "Save all data at one revision to a file",
 		Long: `Save all data at one revision to a file, while clients write and compact.
 
-The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain etcd, and "metaetcd import --from FILE" into a meta cluster.
-It includes the users and roles with their password hashes. Its directory needs room for about 1.1 times its size, plus the writes made meanwhile.`,
+The file is an etcd snapshot: "etcdutl snapshot restore" turns it into a plain
+etcd, and "metaetcd import --from FILE" into a meta cluster. It includes the
+users and roles with their password hashes. Its directory needs room for about
+1.1 times its size, plus the writes made meanwhile.`,
 		Example: "  metaetcd snapshot save backup.db --config metaetcd.yaml",
 		Args:    cobra.ExactArgs(1),
 	}
@@ -164,7 +166,7 @@ func withPageTimeout(meta *metaetcd.Client, timeout time.Duration) service.Scann
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status FILE",
-		Short: "Verify a snapshot, and print its hash, revision, keys and size as etcdutl does",
+		Short: "Verify a snapshot, and print its hash, revision, keys and size",
 		Args:  cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())

@@ -96,15 +96,19 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the status of a meta cluster and its servers",
-		Long: `Show the meta cluster as a new process sees it, and each server: whether it responds, version, leader, size of its
-database, slots of its member, alarms. The table and JSON also have its quota, which etcd reports from 3.6 on.
-Some versions of etcd show version, leader and sizes only to the role root; other users see ? in their place.
-The revision is 0 while an unavailable or damaged member keeps a new process from knowing it.
+		Long: `Show the meta cluster as a new process sees it, and each server: whether it
+responds, version, leader, size of its database, slots of its member, alarms.
+The table and JSON also have its quota, which etcd reports from 3.6 on. Some
+versions of etcd show version, leader and sizes only to the role root; other
+users see ? in their place. The revision is 0 while an unavailable or damaged
+member keeps a new process from knowing it.
 
-Then come the running processes and, if the layout has ever changed, the members' states and the move under way.
+Then come the running processes and, if the layout has ever changed, the
+members' states and the move under way.
 
-A server's state is up, down, damaged (the error says why, and what to run), unauthenticated (it needs another --user)
-or tls-error (check the certificates and the URL's scheme).
+A server's state is up, down, damaged (the error says why, and what to run),
+unauthenticated (it needs another --user) or tls-error (check the certificates
+and the URL's scheme).
 
 SPACE is ok until a member reaches the space reserve of the running processes.
 At levels 1 to 3, it refuses more and more puts.
@@ -114,8 +118,8 @@ certificates that expire within 30 days. They also say if no running process
 keeps a space reserve, if a member has reached it or reports no quota, and if
 nothing compacts. They do not change the exit code.
 
-The exit code is 1 if a server is in another state than up or has an alarm, if an endpoint belongs to another cluster,
-or if the meta cluster cannot be opened.`,
+The exit code is 1 if a server is in another state than up or has an alarm, if
+an endpoint belongs to another cluster, or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())

@@ -19,8 +19,9 @@ import (
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "upgrade",
-		Short: "Convert a meta cluster of format 1 to the current format, in place",
-		Long: `Convert a meta cluster of format 1 to format 2, in place. No key moves to another member.
+		Short: "Convert a meta cluster of format 1 to the current format",
+		Long: `Convert a meta cluster of format 1 to format 2, in place. No key moves to
+another member.
 
 The upgrade keeps keys, revisions, versions, leases, decided transactions and
 the history since the last compaction. It cannot be undone.
@@ -31,8 +32,9 @@ is interrupted, run it again with the same --spool: that file may hold the only
 copy of some keys until the upgrade ends and removes it.
 
 A meta cluster that already has a current format is left unchanged.`,
-		Example: `  metaetcd upgrade --coordinator http://clock:2379 --member ash=http://ash:2379 --member birch=http://birch:2379`,
-		Args:    cobra.NoArgs,
+		Example: `  metaetcd upgrade --coordinator http://clock:2379 \
+    --member ash=http://ash:2379 --member birch=http://birch:2379`,
+		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
 	path := cmd.Flags().String("spool", "metaetcd-upgrade.spool",
