@@ -160,7 +160,7 @@ func TestRepair(t *testing.T) {
 
 			planned := s.run("repair", "--dry-run")
 			require.Contains(t, planned.stderr, "Run the command without --dry-run to repair member-0.")
-			done := s.run("repair")
+			done := s.run("repair", "--yes")
 			require.Equal(t, planned.stdout, done.stdout)
 			require.Regexp(t, `(?m)^member-0, "hit/many/7", delete at member revision \d+, restored$`, done.stdout)
 			require.Regexp(t, `(?m)^member-0, "hit/new\\n", put at member revision \d+, removed$`, done.stdout)
