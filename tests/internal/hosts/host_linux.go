@@ -21,6 +21,8 @@ const (
 	// powerTimeout is how long a boot or a shutdown may take on a loaded machine.
 	powerTimeout = 3 * time.Minute
 	pollInterval = 100 * time.Millisecond
+
+	powerOffSignal = syscall.Signal(38) // SIGRTMIN+4
 )
 
 //go:embed boot.sh
@@ -40,6 +42,11 @@ var enter = slices.Concat(
 	[]string{"sh", "-c", `cd; umask 027; exec "$@"`, "sh"},
 )
 
+// inCgroup returns the words that run a program in a cgroup.
+func inCgroup(dir string) []string {
+	return []string{"sh", "-ec", `echo 0 >"$0/cgroup.procs"; exec "$@"`, dir}
+}
+
 // Host is a Debian machine. Root can reach the other hosts with ssh.
 type Host struct {
 	// Name is also that of its port on the bridge "switch".
@@ -48,6 +55,7 @@ type Host struct {
 
 	t           *testing.T
 	dir, cgroup string
+	sessions    string // the cgroup of the commands that the test runs on it
 	tree        Tree
 	mac         string
 	mounts      [][]string // the arguments of mount for each directory of the machine
@@ -63,8 +71,9 @@ func (l *Lab) NewHost(name string, tree Tree) *Host {
 	h := &Host{
 		Name: name, IP: fmt.Sprint(Subnet, ".", l.hosts), mac: fmt.Sprintf("02:00:00:00:01:%02x", l.hosts),
 		t: l.t, dir: filepath.Join(l.dir, "hosts", name), cgroup: filepath.Join(l.cgroup, name), tree: tree,
+		sessions: filepath.Join(l.cgroup, name+".sessions"),
 	}
-	script(l.t, `echo "$1 $2" >>/etc/hosts`, h.IP, name)
+	script(l.t, `echo "$1 $2" >>/etc/hosts; mkdir "$3"`, h.IP, name, h.sessions)
 	h.createRoot()
 	h.Mount(l.Share, "/share")
 	l.t.Cleanup(h.Cut)
@@ -107,11 +116,14 @@ func (h *Host) Boot() {
 		nsenter --net=/run/netns/$1 sh -ec "ip link set lo up; ip address add $2/24 dev eth0; ip link set eth0 up"`,
 		h.Name, h.IP, h.mac, h.cgroup)
 
-	cmd := exec.Command("sh", append([]string{
-		"-ec", `echo 0 >"$0/cgroup.procs"; exec "$@"`, h.cgroup,
-		"nsenter", "--net=/run/netns/" + h.Name, "unshare", "--mount", "--uts", "--ipc", "--cgroup",
-		"bash", "-c", bootScript, "boot.sh", h.Path("/"),
-	}, slices.Concat(confined, []string{"/usr/lib/systemd/systemd"})...)...)
+	argv := slices.Concat(
+		inCgroup(h.cgroup),
+		[]string{"nsenter", "--net=/run/netns/" + h.Name, "unshare", "--mount", "--uts", "--ipc", "--cgroup"},
+		[]string{"bash", "-c", bootScript, "boot.sh", h.Path("/")},
+		confined,
+		[]string{"/usr/lib/systemd/systemd"},
+	)
+	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Setsid: true}
 	var console bytes.Buffer
 	cmd.Stdout = &console
@@ -152,19 +164,25 @@ func (h *Host) Cut() {
 		return
 	}
 	script(h.t, `ip link delete dev $1; ip netns delete $1; echo 1 >"$2/cgroup.kill"`, h.Name, h.cgroup)
+	h.endSessions()
 	<-h.ended
 	h.systemd = nil
 	script(h.t, `find "$1" -depth -type d -delete`, h.cgroup)
 }
 
+// endSessions kills the test's commands. A shutdown sends them SIGSTOP, upon which their
+// nsenter stops too, and never reaps them. The host could not end then.
+func (h *Host) endSessions() { script(h.t, `echo 1 >"$1/cgroup.kill"`, h.sessions) }
+
 // Shutdown lets systemd stop all units, and waits until the host is off.
 func (h *Host) Shutdown() {
 	h.t.Helper()
-	output, _ := h.Try("systemctl start --no-block poweroff.target") // the shutdown may kill it
+	h.endSessions()
+	require.NoError(h.t, h.systemd.Signal(powerOffSignal))
 	select {
 	case <-h.ended:
 	case <-time.After(powerTimeout):
-		h.t.Fatalf("%s does not shut down: %s", h.Name, output)
+		h.t.Fatalf("%s does not shut down", h.Name)
 	}
 	h.Cut()
 }
@@ -185,7 +203,7 @@ func (h *Host) Replace() {
 func (h *Host) Prefix() []string {
 	h.t.Helper()
 	require.True(h.t, h.IsOn(), "%s is off", h.Name)
-	return append([]string{"nsenter", "--target", fmt.Sprint(h.systemd.Pid)}, enter...)
+	return slices.Concat(inCgroup(h.sessions), []string{"nsenter", "--target", fmt.Sprint(h.systemd.Pid)}, enter)
 }
 
 // LoginScript returns a script that gives a person outside the lab a shell on the host.

@@ -33,7 +33,14 @@ func TestHosts(t *testing.T) {
 
 		for _, off := range []func(){b.Cut, b.Shutdown} {
 			a.Run("scp /view/file b:/root; scp /view/file b:/run")
+			session := b.Command(t.Context(), "echo; exec sleep infinity")
+			output, err := session.StdoutPipe()
+			require.NoError(t, err)
+			require.NoError(t, session.Start())
+			_, err = output.Read(make([]byte, 1))
+			require.NoError(t, err)
 			off()
+			require.Error(t, session.Wait())
 			require.FileExists(t, b.Path("/root/file"))
 			b.Boot()
 			require.Equal(t, "text", b.Run("test ! -e /run/file; cat file"))
