@@ -38,7 +38,7 @@ build() { GOOS=${1%/*} GOARCH=${1#*/} VERSION=$version scripts/build.sh "$temp/$
 mkdir -p "$temp/common/completions" "$temp/common/deploy"
 cp LICENSE README.md CHANGELOG.md "$temp/common"
 cp deploy/certificates.sh "$temp/common/deploy"
-for file in deploy/{systemd,prometheus,grafana,kubernetes,kubeadm}/*.{service,mount,yaml,json,sh}; do
+for file in deploy/{systemd,prometheus,grafana,kubernetes,kubeadm}/*.{service,mount,yaml,json,sh} deploy/systemd/*.d/*.conf; do
 	[[ -e $file ]] || continue
 	mkdir -p "$temp/common/${file%/*}"
 	cp "$file" "$temp/common/$file"

@@ -20,6 +20,9 @@ contents:
   - { expand: true, src: "${STAGE}/metaetcd", dst: /usr/bin/metaetcd }
   - { expand: true, src: "${STAGE}/deploy/systemd/*.service", dst: /usr/lib/systemd/system/ }
   - { expand: true, src: "${STAGE}/deploy/systemd/*.mount", dst: /usr/lib/systemd/system/ }
+  - expand: true
+    src: ${STAGE}/deploy/systemd/var-lib-metaetcd-.mount.d/order.conf
+    dst: /usr/lib/systemd/system/var-lib-metaetcd-.mount.d/order.conf
   - { expand: true, src: "${STAGE}/completions/metaetcd.bash", dst: /usr/share/bash-completion/completions/metaetcd }
   - { expand: true, src: "${STAGE}/completions/metaetcd.zsh", dst: /usr/share/zsh/vendor-completions/_metaetcd }
   - { expand: true, src: "${STAGE}/completions/metaetcd.fish", dst: /usr/share/fish/vendor_completions.d/metaetcd.fish }
