@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"crypto/tls"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -8,16 +9,18 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// Both authorities are replaced as the page says. Clients write after each host's
+const securePage = "operations/secure.md"
+
+// Both CAs are rotated as the page says. Clients write after each host's
 // change, so no mixture of old and new files is an outage.
 func TestAuthoritiesAreReplaced(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
+	tier.Set(t, tier.Hosts)
+	onDebian(t, func(w *world) {
 		d, first := w.newDrill(nil), w.hosts[0]
-		p := w.procedure("operations/secure.md", "CA rotation")
+		p := w.procedure(securePage, "CA rotation")
 		first.shell("cp /etc/metaetcd/pki/user.pem /root/old-user.pem")
 		giveOut := func(restart bool) {
-			script(w.T, `cp --recursive "$1/pki" "$2"`, first.etc, w.dir) // to the clients
+			w.giveCertificatesToClients()
 			for _, h := range w.hosts {
 				if h != first {
 					first.shell("scp -q -r /etc/metaetcd/pki " + h.id + ":/etc/metaetcd")
@@ -49,4 +52,35 @@ func TestAuthoritiesAreReplaced(t *testing.T) {
 		require.True(t, accepts("/etc/metaetcd/pki/user.pem"))
 		d.verify(false)
 	})
+}
+
+// The service can read a key that root has replaced, at once and after a restart.
+func TestKeysAreReplaced(t *testing.T) {
+	tier.Set(t, tier.Hosts)
+	onDebian(t, func(w *world) {
+		d, first := w.newDrill(nil), w.hosts[0]
+		for name, replace := range map[string]func(){
+			"serve.pem": func() { w.followSection(securePage, "Replace a key") },
+			"clusters.pem": func() {
+				first.shell("rm " + pkiDir + "/clusters.pem")
+				first.shell("metaetcd certificates --config " + configFile + " --authorities " + authoritiesDir)
+			},
+		} {
+			old := first.publicKey(name)
+			replace()
+			require.NotEqual(t, old, first.publicKey(name))
+			each(w.hosts[1:], copyConfigTo)
+			first.shell("metaetcd probe https://host-1:2379 --cacert pki/users-ca.crt --cert pki/user.pem --key pki/user.pem")
+			first.shell("metaetcd node status --config " + configFile)
+		}
+		w.restartInTurn(first)
+		d.verify(false)
+	})
+}
+
+func (h *host) publicKey(name string) []byte {
+	text := []byte(h.read(pkiDir + "/" + name))
+	pair, err := tls.X509KeyPair(text, text)
+	require.NoError(h, err)
+	return pair.Leaf.RawSubjectPublicKeyInfo
 }

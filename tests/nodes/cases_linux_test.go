@@ -31,7 +31,7 @@ func TestFounding(t *testing.T) {
 		resolve(c)
 		a.awaitLog(`host-3.test \(connection refused`)
 		c.start("--config", w.write(w.path("other.yaml"), w.file(a, c)))
-		a.awaitLog("the file on host-3.test lists other endpoints")
+		a.awaitLog("the configuration file on host-3.test lists other endpoints")
 		c.stop()
 		c.start()
 		// Its own name need not resolve for a server to start.

@@ -20,10 +20,14 @@ func (w *world) spareDir() string {
 	return dir
 }
 
-// wipe deletes the data of some clusters.
+// wipe deletes the data of some clusters. On Debian, their mount points stay.
 func (h *host) wipe(clusters ...string) {
 	for _, name := range clusters {
-		require.NoError(h, os.RemoveAll(h.takeOut(name)))
+		if h.system != nil {
+			script(h.T, `find "$1" -mindepth 1 -delete`, filepath.Join(h.dir, name))
+		} else {
+			require.NoError(h, os.RemoveAll(h.takeOut(name)))
+		}
 	}
 }
 

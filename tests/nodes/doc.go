@@ -5,11 +5,13 @@
 // and ip. They log how long writes had to wait, and assert no time. With
 // `-logs DIRECTORY`, the logs of all processes stay there.
 //
-// The manual's pages are tests too. page_linux_test.go types the commands of their
-// console blocks into a terminal on each host, and compares the output with the page:
+// The manual's pages are tests too. They run on the Debian hosts of tests/internal/hosts,
+// with the real package. page_linux_test.go types the commands of their console blocks
+// into a terminal on each host, and compares the output with the page:
 //
+//   - deploy_linux_test.go installs the hosts as docs/operations/deploy.md says.
 //   - TestRunbooks causes each incident of incidents_linux_test.go, and follows its page
 //     in docs/runbooks. With `-hold DIRECTORY`, it lets a person do that instead.
-//   - TestTutorial and TestReadme follow those pages.
+//   - TestTutorial and TestReadme follow those pages. The tutorial needs no Debian host.
 //   - procedures_linux_test.go follows the planned changes of docs/operations/node.md.
 package nodes

@@ -30,54 +30,34 @@ type drill struct {
 	backup *host // nil unless the incident needs it
 }
 
-// shippedFile returns deploy/systemd/three-hosts.yaml.
-func (w *world) shippedFile() string {
-	text, err := os.ReadFile(filepath.Join(top, "deploy", "systemd", "three-hosts.yaml"))
-	require.NoError(w, err)
-	return string(text)
-}
-
 // newDrill installs the shipped file without its third member, which would only cost time.
 // edit changes it further, and may be nil.
 func (w *world) newDrill(edit func(file string) string) *drill {
 	cedar := regexp.MustCompile(`  - name: cedar\n.*\n`)
-	require.Regexp(w, cedar, w.shippedFile())
-	file := cedar.ReplaceAllString(w.shippedFile(), "") + "\nplacement:\n  - {prefix: /jobs/, members: [birch]}\n"
-	if edit != nil {
-		file = edit(file)
-	}
-	return w.installFile(file)
+	return w.drillOn(func(file string) string {
+		require.Regexp(w, cedar, file)
+		file = cedar.ReplaceAllString(file, "") + "\nplacement:\n  - {prefix: /jobs/, members: [birch]}\n"
+		if edit != nil {
+			file = edit(file)
+		}
+		return file
+	})
 }
 
-// installFile starts the hosts on a file, and writes the jobs.
-func (w *world) installFile(file string) *drill {
-	w.write(w.config(), file)
-	require.NoError(w, os.RemoveAll(w.path("pki")))
-	w.issueCertificates()
-	w.installed = true
-	for _, h := range w.hosts {
-		h.install(nodeUnit, w.dir)
-	}
-	d := &drill{load: w.running()}
+// drillOn deploys an edit of the shipped file, and writes the jobs.
+func (w *world) drillOn(edit func(file string) string) *drill {
+	w.deploy(edit)
+	d := &drill{load: w.newLoad()}
 	for i := 1; i <= jobs; i++ {
 		d.put(fmt.Sprint("/jobs/", i), "queued")
 	}
 	return d
 }
 
-// install gives the host a unit, and a copy of the file and the certificates in a directory.
-func (h *host) install(unit, from string) {
-	h.service = unit
-	h.etc = h.spareDir()
-	script(h.T, `cp --recursive "$1/metaetcd.yaml" "$1/pki" "$2"`, from, h.etc)
-	h.inside()
-}
-
 // startBackup runs the continuous backup on a fourth machine.
 func (d *drill) startBackup() {
-	d.backup = d.newHostNamed("backup")
-	d.backup.install(backupUnit, d.dir)
-	d.backup.start()
+	d.backup = d.newDebianHost("backup")
+	d.deployStep("Add the backup")
 	d.awaitBackup()
 }
 
@@ -126,47 +106,30 @@ func (d *drill) verify(losesWrites bool) {
 	}
 }
 
-// writeWayIn creates the program ssh in the directory of -hold. pid is that of the process
-// which has made the namespaces.
-func writeWayIn(pid int) error {
-	if err := os.MkdirAll(*hold, 0o700); err != nil {
-		return err
-	}
-	// The tables are those of a terminal even in a pipe, so that they look like the pages'.
-	text := fmt.Sprintf(`#!/bin/sh
-exec nsenter --target %d --user --preserve-credentials --mount --net --pid=/proc/%[1]d/ns/pid_for_children \
-	env -i PATH='%s' TERM="$TERM" METAETCD_WRITE_OUT=table ssh "$@"
-`, pid, hostPath())
-	return os.WriteFile(filepath.Join(*hold, "ssh"), []byte(text), 0o700)
-}
-
 // waitForReader leaves the hosts to a person, until that creates the file "end".
 func (d *drill) waitForReader(page string) {
-	ready, end := filepath.Join(*hold, "ready"), filepath.Join(*hold, "end")
+	require.NoError(d, os.MkdirAll(*hold, 0o700))
 	var names []string
 	for _, h := range d.machines {
-		if h.system != nil {
-			names = append(names, h.id)
-		}
+		names = append(names, h.id)
+		path := filepath.Join(*hold, h.id)
+		require.NoError(d, os.WriteFile(path, []byte(h.system.LoginScript()), 0o700))
+		d.Cleanup(func() { require.NoError(d, os.Remove(path)) })
 	}
-	instructions := fmt.Sprintf(`The incident has begun.
-Its page is docs/%s.
-For a shell, or for one command: %s/ssh HOST [COMMAND]
+	// isRequested consumes a file that the reader has created.
+	isRequested := func(name string) bool { return os.Remove(filepath.Join(*hold, name)) == nil }
+	require.NoError(d, os.RemoveAll(filepath.Join(*hold, "end")))
+	d.Logf(`
+The incident has begun. Its page is docs/%s.
 The hosts are: %s
-To have the result checked, and to end: touch %s
-`, page, *hold, strings.Join(names, " "), end)
-	require.NoError(d, os.RemoveAll(end))
-	d.write(ready, instructions)
-	defer func() { require.NoError(d, os.Remove(ready)) }()
-	d.Log("\n" + instructions)
-	for {
-		select {
-		case r := <-d.requests:
-			d.serve(r)
-		case <-time.After(pollInterval):
-		}
-		if os.Remove(end) == nil {
-			return
+For a shell: %[3]s/HOST
+To switch a host on: touch %[3]s/HOST.on
+To have the result checked, and to end: touch %[3]s/end`, page, strings.Join(names, " "), *hold)
+	for ; !isRequested("end"); time.Sleep(pollInterval) {
+		for _, h := range d.machines {
+			if isRequested(h.id + ".on") {
+				h.powerOn()
+			}
 		}
 	}
 }

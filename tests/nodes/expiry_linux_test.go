@@ -13,27 +13,27 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// endTheCertificates gives every host certificates that have just ended. As when time
+// expireTheCertificates gives every host certificates that have just expired. As when time
 // passes, the connections that are open stay open.
-func endTheCertificates(d *drill) adapter {
+func expireTheCertificates(d *drill) adapter {
 	for _, h := range d.hosts {
 		for file, authority := range map[string]string{"clusters.pem": "clusters", "serve.pem": "users", "user.pem": "users"} {
-			d.endCertificate(filepath.Join(h.etc, "pki", file), filepath.Join(d.authorities(), authority))
+			d.expire(h.system.Path(filepath.Join(pkiDir, file)), d.hosts[0].system.Path(filepath.Join(authoritiesDir, authority)))
 		}
 	}
 	return nil
 }
 
-// endCertificate signs the first certificate in a file again, with an end in the past.
-func (d *drill) endCertificate(path, authority string) {
+// expire signs the first certificate in a file again, with an end in the past.
+func (d *drill) expire(path, authority string) {
 	signer, err := tls.LoadX509KeyPair(authority+".crt", authority+".key")
 	require.NoError(d, err)
 	pair, err := tls.LoadX509KeyPair(path, path)
 	require.NoError(d, err)
-	ended := *pair.Leaf
-	ended.NotBefore = time.Now().AddDate(-1, 0, 0)
-	ended.NotAfter = time.Now().Add(-time.Minute)
-	signed, err := x509.CreateCertificate(rand.Reader, &ended, signer.Leaf, ended.PublicKey, signer.PrivateKey)
+	expired := *pair.Leaf
+	expired.NotBefore = time.Now().AddDate(-1, 0, 0)
+	expired.NotAfter = time.Now().Add(-time.Minute)
+	signed, err := x509.CreateCertificate(rand.Reader, &expired, signer.Leaf, expired.PublicKey, signer.PrivateKey)
 	require.NoError(d, err)
 	encode := func(der []byte) []byte { return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}) }
 	text, err := os.ReadFile(path)

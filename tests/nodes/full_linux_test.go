@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"fmt"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -93,7 +92,7 @@ func outgrowTheQuota(d *drill) adapter {
 	return func(step string) string {
 		if strings.Contains(step, "systemctl restart") { // The reader has edited the files.
 			advised := regexp.MustCompile(`quota-backend-bytes: (\d+)`)
-			d.setQuota(advised.FindStringSubmatch(d.fail("member", "reclaim", "--config", d.config()))[1])
+			d.setQuota(advised.FindStringSubmatch(d.hosts[0].shellFails("metaetcd member reclaim --yes"))[1])
 		}
 		return step
 	}
@@ -101,14 +100,14 @@ func outgrowTheQuota(d *drill) adapter {
 
 func (d *drill) setQuota(bytes string) {
 	for _, h := range d.hosts {
-		script(d.T, `sed -i "s/quota-backend-bytes: [0-9]*/quota-backend-bytes: $1/" "$2"`, bytes, filepath.Join(h.etc, "metaetcd.yaml"))
+		script(d.T, `sed -i "s/quota-backend-bytes: [0-9]*/quota-backend-bytes: $1/" "$2"`, bytes, h.system.Path(configFile))
 	}
 }
 
 // freeSpace follows the runbook, and checks that nothing is lost.
 func (d *drill) freeSpace() {
 	for _, heading := range []string{"Free space", verification} {
-		d.follow(sectionOf(d.T, runbook(fullPage), heading))
+		d.followSection(runbook(fullPage), heading)
 	}
 	d.verify(false)
 }
@@ -131,7 +130,7 @@ func TestRunbookFreesFullMembers(t *testing.T) {
 		},
 		"power-failure": func(d *drill) {
 			cutThePower(d)
-			d.follow(sectionOf(d.T, runbook(fullPage), "If the coordinator is lost too"))
+			d.followSection(runbook(fullPage), "If the coordinator is lost too")
 			for _, h := range d.hosts {
 				const advice, exits = `"child":"serve".*metaetcd member reclaim`, `child_exits_total{child="serve"}`
 				h.awaitLog(advice)
@@ -145,7 +144,7 @@ func TestRunbookFreesFullMembers(t *testing.T) {
 	for full, members := range map[string][]string{"one": {"birch"}, "all": {"ash", "birch"}} {
 		for name, fault := range faults {
 			t.Run(full+"-"+name, func(t *testing.T) {
-				followPage(t, func(w *world) {
+				onDebian(t, func(w *world) {
 					d := w.newDrill(unprotected(members...))
 					d.fill(members...)
 					fault(d)
@@ -176,7 +175,7 @@ func (d *drill) interruptCoordinator(why string) {
 
 func TestCoordinatorStaysBesideAFullMember(t *testing.T) {
 	tier.Set(t, tier.Space)
-	followPage(t, func(w *world) {
+	onDebian(t, func(w *world) {
 		d := w.newDrill(unprotected("birch"))
 		d.fill("birch")
 		d.interruptCoordinator("member birch is full.*metaetcd member reclaim")
@@ -187,16 +186,16 @@ func TestCoordinatorStaysBesideAFullMember(t *testing.T) {
 
 func TestCoordinatorStaysBesideAnEmptyMember(t *testing.T) {
 	tier.Set(t, tier.Space)
-	followPage(t, func(w *world) {
+	onDebian(t, func(w *world) {
 		d := w.newDrill(nil)
 		loseAMember(d)
 		d.interruptCoordinator("member birch has lost data")
 	})
 }
 
-// withSmallDisk puts the host's data on a file system whose size leaveFree sets.
+// withSmallDisk puts the data of a host that is off on a file system whose size leaveFree sets.
 func (h *host) withSmallDisk() {
-	script(h.T, `mount -t tmpfs tmpfs "$1"`, h.dir)
+	script(h.T, `mkdir "$1"; mount -t tmpfs tmpfs "$1"`, h.dir)
 	h.Cleanup(func() { script(h.T, `umount --lazy "$1"`, h.dir) })
 }
 
@@ -209,7 +208,7 @@ func (h *host) leaveFree(bytes uint64) {
 // The servers of a host share its disk, so a copy that does not fit would end them all.
 func TestNodesFillNoDisk(t *testing.T) {
 	tier.Set(t, tier.Space)
-	followPage(t, func(w *world) {
+	onDebian(t, func(w *world) {
 		const little, plenty = 25_000_000, 1 << 30
 		h := w.hosts[1]
 		h.withSmallDisk()

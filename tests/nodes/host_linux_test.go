@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -14,9 +13,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/tests/internal/hosts"
 )
 
-// host is a machine with a node.
+// host is a machine with a node. That is a process of the test or, on Debian, a service.
 type host struct {
 	*world
 	*process
@@ -27,20 +28,19 @@ type host struct {
 
 	// These apply to each start of its node.
 	unit      []string // runs the node with the mounts of a unit
-	release   string   // the command, if it is not the world's
 	nodeFlags []string
 
-	// These belong to its own system, which the manual's commands run in.
-	etc      string // the directory that it sees as /etc/metaetcd
-	service  string // the shipped unit that start runs there, if any
-	system   *process
+	// These are nil unless it runs Debian.
+	system   *hosts.Host
 	terminal *terminal
 }
 
-func (w *world) newHost() *host { return w.newHostNamed(fmt.Sprint("host-", len(w.machines)+1)) }
-
-func (w *world) newHostNamed(id string) *host {
-	h := &host{world: w, id: id, ip: fmt.Sprint(w.subnet, ".", len(w.machines)+1), etc: w.dir}
+func (w *world) newHost() *host {
+	id := fmt.Sprint("host-", len(w.machines)+1)
+	if w.lab != nil {
+		return w.newDebianHost(id)
+	}
+	h := &host{world: w, id: id, ip: fmt.Sprint(w.subnet, ".", len(w.machines)+1)}
 	w.machines = append(w.machines, h)
 	h.name, h.dir = h.ip, w.path(h.id)
 	require.NoError(w, os.Mkdir(h.dir, 0o700))
@@ -48,9 +48,6 @@ func (w *world) newHostNamed(id string) *host {
 		h.prefix = []string{"nsenter", "--net=/run/netns/" + h.id}
 		script(w.T, `ip netns add $1; ip link add name $1 type veth peer name eth0 netns $1; ip link set $1 master switch up
 			nsenter --net=/run/netns/$1 sh -ec "ip link set lo up; ip address add $2/24 dev eth0; ip link set eth0 up"`, h.id, h.ip)
-	}
-	if w.named {
-		h.register()
 	}
 	return h
 }
@@ -62,13 +59,13 @@ func (h *host) flags(command ...string) []string {
 
 // start connects the host, and starts its node.
 func (h *host) start(flags ...string) {
-	h.plug("master switch")
-	if h.service != "" {
-		h.startService()
+	if h.system != nil {
+		h.shell("systemctl start " + nodeUnit)
 		return
 	}
+	h.plug("master switch")
 	probes := fmt.Sprintf("--listen-metrics-urls=http://%s:%d", h.ip, probePort)
-	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, h.flags(cmp.Or(h.release, h.program), "node", probes), h.nodeFlags, flags)...)
+	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, h.flags(h.program, "node", probes), h.nodeFlags, flags)...)
 }
 
 func (h *host) plug(how string) {
@@ -81,6 +78,11 @@ func (h *host) unplug() { h.plug("nomaster") }
 
 // stop shuts the node down in order.
 func (h *host) stop() {
+	if h.system != nil {
+		h.shell("systemctl stop " + nodeUnit)
+		require.Equal(h, "success", h.property("Result"))
+		return
+	}
 	h.terminate()
 	require.True(h, h.cmd.ProcessState.Success())
 }
@@ -93,8 +95,28 @@ func (h *host) crash() {
 
 // powerOff is a crash that also loses what is in memory.
 func (h *host) powerOff() {
+	if h.system != nil {
+		h.system.Cut()
+		return
+	}
 	h.crash()
 	require.NoError(h, os.RemoveAll(h.etcdFile("coordinator")))
+}
+
+// output returns what the node has logged since it started.
+func (h *host) output() string {
+	if h.system != nil {
+		return h.system.Run("journalctl --output cat _SYSTEMD_INVOCATION_ID=" + h.property("InvocationID"))
+	}
+	return h.process.output()
+}
+
+// children returns the IDs of the node's children. On Debian, its own is among them.
+func (h *host) children() []int {
+	if h.system != nil {
+		return h.system.Processes(nodeUnit)
+	}
+	return h.process.children()
 }
 
 // etcdProcess returns the process ID of a cluster's etcd, or 0.

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -74,7 +73,7 @@ var incidents = []incident{
 		sections: []string{notice, "Start a new coordinator", verification},
 	},
 	{
-		name: "certificates-ended", page: "certificates-ended.md", cause: endTheCertificates,
+		name: "certificates-ended", page: "certificates-ended.md", cause: expireTheCertificates,
 		sections: []string{notice, "Renew the certificates", verification},
 	},
 	{
@@ -110,9 +109,8 @@ var incidents = []incident{
 // loseAHost leaves a new machine in the place of the second host.
 func loseAHost(d *drill) adapter {
 	h := d.hosts[1]
-	h.powerOff()
-	h.wipe(d.members()...)
-	script(d.T, `rm -r "$1"/*`, h.etc)
+	h.system.Replace()
+	h.provision()
 	d.awaitWrites()
 	return nil
 }
@@ -152,13 +150,13 @@ func loseTheSurvivor(d *drill) {
 	d.hosts[2].powerOff()
 	d.hosts = d.hosts[:2]
 	d.restart()
-	d.hosts[0].shell("metaetcd check --config /etc/metaetcd/metaetcd.yaml")
+	d.hosts[0].shell("metaetcd check --config " + configFile)
 }
 
 func forceTheWrongHost(d *drill) adapter {
 	beforeForce := d.leaveALaggingSurvivor()
 	for _, heading := range []string{notice, "Recover from the survivor", "Bring the other hosts back"} {
-		d.follow(sectionOf(d.T, runbook("two-hosts-lost.md"), heading))
+		d.followSection(runbook("two-hosts-lost.md"), heading)
 	}
 	d.awaitWhole()
 	d.awaitWrites()
@@ -173,7 +171,7 @@ func loseADisk(d *drill) adapter {
 	h := d.hosts[1]
 	h.stop()
 	h.wipe("ash")
-	require.NoError(d, os.Mkdir(filepath.Join(h.dir, "ash"), 0o700))
+	h.shell("umount " + dataDir + "/ash && chown root: " + dataDir + "/ash")
 	h.start()
 	h.awaitStuck("probably not mounted")
 	return nil
@@ -193,7 +191,7 @@ func corruptASurvivor(d *drill) adapter {
 	h := d.hosts[1]
 	h.stop()
 	damages[0].apply(h, "ash")
-	d.write(h.etcdFile("ash", "alone"), "")
+	h.shell("runuser --user metaetcd touch " + dataDir + "/ash/data/alone")
 	h.start()
 	h.awaitStuck("it has run alone")
 	return nil
@@ -223,7 +221,10 @@ func rollAMemberBack(d *drill) adapter {
 	d.awaitWhole()
 	d.begin()
 	d.awaitWrites()
-	d.whileOff(func(h *host) { h.putIn("birch", filepath.Join(string(images[h]), "birch")) })
+	d.whileOff(func(h *host) {
+		h.wipe("birch")
+		script(d.T, `cp --archive --sparse=always "$1" "$2"`, filepath.Join(string(images[h]), "birch"), h.dir)
+	})
 	return nil
 }
 
@@ -282,10 +283,12 @@ func restoreBefore(deleted int64) adapter {
 
 // move returns a host at a new address, with the disks and the files of h, whose node is down.
 func (h *host) move() *host {
-	h.unplug()
+	h.powerOff()
 	moved := h.newHost()
-	script(h.T, `cp --archive --sparse=always "$1/." "$2"`, h.dir, moved.dir)
-	moved.install(nodeUnit, h.etc)
+	moved.prepare()
+	for _, dir := range []string{etcDir, dataDir, "/root"} {
+		script(h.T, `cp --archive --sparse=always "$1/." "$2"`, h.system.Path(dir), moved.system.Path(dir))
+	}
 	return moved
 }
 
@@ -296,11 +299,7 @@ func moveOneHost(d *drill) adapter {
 	return nil
 }
 
-// startInVain starts a node, and waits until it has exited.
-func (h *host) startInVain() {
-	h.start()
-	h.await(h.id+" to exit", func() bool { return !h.isAlive() })
-}
+func (h *host) startInVain() { h.shellFails("systemctl start " + nodeUnit) }
 
 // startTheOldHost checks that a copy at the old address, with the old file, does no harm.
 func startTheOldHost(d *drill) {
@@ -313,7 +312,8 @@ func startTheOldHost(d *drill) {
 
 func moveAllHosts(d *drill) adapter {
 	// This records the endpoints in the topology, where they will be outdated.
-	d.succeed("member", "update", "--config", d.config(), "ash="+endpoints("ash", d.hosts...), "birch="+endpoints("birch", d.hosts...))
+	d.hosts[0].shell(fmt.Sprintf("metaetcd member update --config %s ash=%s birch=%s",
+		configFile, endpoints("ash", d.hosts...), endpoints("birch", d.hosts...)))
 	d.end()
 	each(d.hosts, (*host).stop)
 	d.hosts = []*host{d.hosts[0].move(), d.hosts[1].move(), d.hosts[2].move()}
@@ -335,7 +335,7 @@ func moveAllHosts(d *drill) adapter {
 func (d *drill) bestSurvivor(member string) (name string) {
 	held := regexp.MustCompile(`(?m)^` + member + ` +(\S+) +held .*`)
 	d.await("the best survivor of "+member, func() bool {
-		output, _ := d.hosts[0].console().enter("metaetcd node status --config /etc/metaetcd/metaetcd.yaml")
+		output, _ := d.hosts[0].console().enter("metaetcd node status --config " + configFile)
 		rows := held.FindAllStringSubmatch(output, -1)
 		for _, row := range rows {
 			if strings.Contains(row[0], "the best survivor;") {
@@ -365,7 +365,7 @@ func killAServe(d *drill) adapter {
 }
 
 func killTheBackup(d *drill) adapter {
-	d.backup.kill()
+	d.backup.shell("systemctl kill --signal KILL " + backupUnit + "; systemctl stop " + backupUnit)
 	d.awaitWrites()
 	return nil
 }

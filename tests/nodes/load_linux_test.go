@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -34,7 +33,6 @@ type waits struct {
 // clock, and hide the coordinator's outages.
 type load struct {
 	*world
-	release string // the command, if it is not the world's
 	clients []*clientv3.Client
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup
@@ -83,11 +81,11 @@ func (l *load) begin() {
 
 // serverOf returns the URL of a writer's `metaetcd serve`, and starts that unless the nodes run it.
 func (l *load) serverOf(ctx context.Context, writer int) string {
-	if l.installed {
+	if l.lab != nil {
 		return "https://" + l.hosts[len(l.hosts)-1].name + ":2379"
 	}
 	url := fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+writer)
-	argv := []string{cmp.Or(l.release, l.program), "serve", "--config", l.config(), "--listen-client-urls", url}
+	argv := []string{l.program, "serve", "--config", l.config(), "--listen-client-urls", url}
 	log := l.openLog(fmt.Sprint("serve", writer))
 	l.tasks.Go(func() { keepRunning(ctx, argv, log) })
 	return url

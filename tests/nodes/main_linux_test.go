@@ -3,24 +3,20 @@ package nodes
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"flag"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
-	"github.com/metaetcd/metaetcd/tests/internal/release"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
@@ -33,7 +29,7 @@ var (
 const (
 	top = "../.." // of the repository
 
-	// isolatedEnv is set in the process that isolate starts, and names programDir.
+	// isolatedEnv is set in the process that isolate or onDebian starts, and names programDir.
 	isolatedEnv = "NODE_TEST_PROGRAMS"
 	// worldsAtOnce is the default of -parallel, since a world mostly waits.
 	worldsAtOnce = "3"
@@ -96,13 +92,6 @@ func buildEtcdctl(t *testing.T) {
 	})
 }
 
-// releasedCommand returns the metaetcd command of a release.
-func releasedCommand(t *testing.T, commit release.Commit) string {
-	return program("metaetcd-"+commit.String(), func(path string) {
-		require.NoError(t, os.Rename(release.Export(t, commit).Command(t), path))
-	})
-}
-
 // etcdOf returns the newest etcd of a minor version.
 func etcdOf(t *testing.T, minor string) string {
 	return program("etcd-"+minor, func(path string) {
@@ -142,15 +131,8 @@ func runAgainInNamespaces(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	ctx := t.Context()
-	if *hold != "" { // Ctrl-C is a usual end then, and must leave no files.
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, os.Interrupt)
-		defer stop()
-	}
-	cmd := exec.CommandContext(ctx, tier.Tool(t, "unshare"), "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child",
-		self, "-test.v", "-test.run="+only, "-logs="+*logs, "-hold="+*hold, "-patience="+patience.String(),
-		fmt.Sprint("-quota=", *runawayQuota))
+	args := []string{"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run=" + only}
+	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"), append(args, inheritedFlags()...)...)
 	// The temporary directory is the parent's, so that it goes even if the child is killed.
 	temporary, err := os.MkdirTemp("", "world")
 	require.NoError(t, err)
@@ -159,12 +141,13 @@ func runAgainInNamespaces(t *testing.T) {
 	var output bytes.Buffer
 	cmd.Stdout = io.MultiWriter(t.Output(), &output)
 	cmd.Stderr = cmd.Stdout
-	require.NoError(t, cmd.Start())
-	if *hold != "" {
-		assert.NoError(t, writeWayIn(cmd.Process.Pid))
-	}
-	require.NoError(t, cmd.Wait())
+	require.NoError(t, cmd.Run())
 	require.Contains(t, output.String(), fmt.Sprintf("--- PASS: %s (", t.Name()))
+}
+
+// inheritedFlags returns the flags for a test's own process.
+func inheritedFlags() []string {
+	return []string{"-logs=" + *logs, "-hold=" + *hold, "-patience=" + patience.String(), fmt.Sprint("-quota=", *runawayQuota)}
 }
 
 func script(t *testing.T, text string, args ...string) {

@@ -87,7 +87,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = taken.Close() }()
 	for _, c := range []struct{ file, flags, want string }{
-		{good, "--host=" + stranger.name, "--host must be one that the file's endpoints name: " + h.name},
+		{good, "--host=" + stranger.name, "--host must be one that the configuration file names: " + h.name},
 		{good, "--data-dir=" + w.path("missing"), "--data-dir must be a directory that exists"},
 		{good, "--listen-ip=all", "--listen-ip must be an IP address"},
 		{good, "--listen-metrics-urls=2381", "want URLs like"},

@@ -20,6 +20,8 @@ var masks = []struct {
 }{
 	// Times, also in the names of files.
 	{regexp.MustCompile(`\d{4}-\d\d-\d\d(T[\d:.]+Z)?|\d{8}T[\d.]+Z?(-[0-9a-f]{16})?`), "TIME"},
+	// Durations of minutes or hours.
+	{regexp.MustCompile(`\b(\d+h)?\d+m\d+s\b`), "N"},
 	// Revisions, IDs, counts, sizes and durations, but no part of a name, and no port.
 	{regexp.MustCompile(`(^|[ (]|":"?)[0-9a-f]*\d[0-9a-f]*(\.\d+)*(e?[-+]\d+)?(%|( [kMG]?B|ms|µs|s)?\b)`), "${1}N"},
 	// Who leads.
@@ -75,6 +77,7 @@ func TestResembles(t *testing.T) {
 		{"Replaced at revision 9, after a pause of 1.2s.", "Replaced at revision 2000000412, after a pause of 128ms.", true},
 		{"70 2026-12-26T21:01:56.310Z PUT /jobs/7", "8 2027-01-02T03:04:05.678Z PUT /jobs/7", true},
 		{"21-121 1 2.3 kB 50% 7", "3-4 2 980 B 0% 12", true},
+		{"ash 9s", "ash 1h2m3s", true},
 		{"[1] 4711\nOK", "OK", true},
 		{"2026-12-26T21:01:56.310Z\twarn\ta.go:1\tit has failed; retrying\t{}\nOK", "OK", true},
 

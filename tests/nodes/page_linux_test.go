@@ -23,8 +23,8 @@ var (
 	prompt       = regexp.MustCompile(`^ *([a-z0-9-]*)\$ (.*)`)
 	continuation = regexp.MustCompile(`\\\n *`)
 
-	// onlyLooks matches the commands that a reader repeats until their output is the page's.
-	onlyLooks = regexp.MustCompile(`^(metaetcd (node status|status|probe|backup log|backup list)|journalctl|curl|for host|ls|etcdctl get) `)
+	// readOnly matches the commands that a reader repeats until their output is the page's.
+	readOnly = regexp.MustCompile(`^(metaetcd (node status|status|probe|backup log|backup list)|journalctl|curl|for host|ls|etcdctl get)( |$)`)
 	// errorLine is how a command that fails ends. Unless the page shows one, the command must succeed.
 	errorLine = regexp.MustCompile(`(?m)^ *(metaetcd|Error): `)
 )
@@ -81,13 +81,29 @@ func exchangesIn(t *testing.T, text string) (all []exchange) {
 	return all
 }
 
-// follow runs the commands in a text, each on the host of its prompt.
-func (w *world) follow(text string) {
+// exportConfig is what many pages tell their reader to type first.
+const exportConfig = "export METAETCD_CONFIG=" + configFile
+
+// followSection runs the commands of a page's section.
+func (w *world) followSection(page, heading string) {
+	w.Helper()
+	w.follow(page, sectionOf(w.T, page, heading))
+}
+
+// follow runs the commands in a part of a page, each on the host of its prompt. The shell
+// has the variable only if the page's introduction says so, since readers come by links.
+func (w *world) follow(page, text string) {
 	w.Helper()
 	exchanges := exchangesIn(w.T, text)
 	require.NotEmpty(w, exchanges, "there are no commands in:\n%s", text)
+	preamble := "unset METAETCD_CONFIG"
+	if strings.Contains(sectionsOf(w.T, page)[0].text, exportConfig) {
+		preamble = exportConfig
+	}
 	for _, e := range exchanges {
-		w.machine(e.host).console().expect(e)
+		h := w.machine(e.host)
+		h.shell(preamble)
+		h.console().expect(e)
 	}
 }
 
@@ -99,11 +115,11 @@ func (t *terminal) expect(e exchange) {
 	for began := time.Now(); ; time.Sleep(time.Second) {
 		output, failed := t.enter(e.line)
 		agrees := failed == mustFail && resembles(output, e.shown)
-		if !agrees && onlyLooks.MatchString(e.line) && time.Since(began) < *patience {
+		if !agrees && readOnly.MatchString(e.line) && time.Since(began) < *patience {
 			continue
 		}
 		t.Logf("%s$ %s\n%s", e.host, e.line, output)
-		if failed && !mustFail && !onlyLooks.MatchString(e.line) {
+		if failed && !mustFail && !readOnly.MatchString(e.line) {
 			t.Fatal("the command has failed")
 		}
 		if !agrees {
@@ -116,13 +132,14 @@ func (t *terminal) expect(e exchange) {
 // procedure is a section with numbered steps, between which a test does more.
 type procedure struct {
 	*world
+	page  string
 	steps []string // the text of each, after the section's introduction
 	done  []bool
 }
 
 // procedure finds a section. The test fails if it leaves out a step that has commands.
 func (w *world) procedure(page, heading string) *procedure {
-	p := &procedure{world: w, steps: stepNumber.Split(sectionOf(w.T, page, heading), -1)}
+	p := &procedure{world: w, page: page, steps: stepNumber.Split(sectionOf(w.T, page, heading), -1)}
 	p.done = make([]bool, len(p.steps))
 	w.Cleanup(func() {
 		for i, step := range p.steps {
@@ -137,6 +154,6 @@ func (w *world) procedure(page, heading string) *procedure {
 // run runs the commands of a step. Pairs of words in renames change the page's hosts.
 func (p *procedure) run(step int, renames ...string) {
 	p.Helper()
-	p.follow(strings.NewReplacer(renames...).Replace(p.steps[step]))
+	p.follow(p.page, strings.NewReplacer(renames...).Replace(p.steps[step]))
 	p.done[step] = true
 }

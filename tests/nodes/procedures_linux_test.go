@@ -13,17 +13,6 @@ import (
 // These tests follow the planned changes of this page.
 const nodePage = "operations/node.md"
 
-// followPage is isolate with the page's host names.
-func followPage(t *testing.T, test func(*world)) {
-	for _, tool := range []string{"bash", "curl", "hostname", "tar"} {
-		tier.Tool(t, tool)
-	}
-	isolate(t, func(w *world) {
-		w.useNames()
-		test(w)
-	})
-}
-
 func (w *world) restartInTurn(hosts ...*host) {
 	p := w.procedure(nodePage, "Restart the nodes")
 	for _, h := range hosts {
@@ -31,39 +20,43 @@ func (w *world) restartInTurn(hosts ...*host) {
 	}
 }
 
-// list changes the hosts in the file, and issues no certificates.
-func (w *world) list(hosts ...*host) {
-	w.hosts = hosts
-	w.write(w.config(), w.file(hosts...))
+// list changes the hosts in the first host's configuration file.
+func (d *drill) list(hosts ...*host) {
+	d.hosts = hosts
+	hosts[0].editConfig(d.listHosts)
 }
 
 func TestGrowAndShrink(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
+	tier.Set(t, tier.Hosts)
+	onDebian(t, func(w *world) {
 		all := append(slices.Clone(w.hosts), w.newHost(), w.newHost())
-		l, _ := w.startAlone()
+		w.hosts = all[:1]
+		d := w.newDrill(w.listHosts)
 		add, remove := w.procedure(nodePage, "Add hosts"), w.procedure(nodePage, "Remove hosts")
 		for _, n := range []int{3, 5} {
-			l.survive("two hosts are added", nothing, func() {
-				w.list(all[:n]...)
+			each(all[n-2:n], (*host).prepare)
+			d.restart() // through a host that stays
+			d.survive("two hosts are added", nothing, func() {
+				d.list(all[:n]...)
 				add.run(1)
+				each(all[1:n], copyConfigTo)
 				add.run(2, "host-4", all[n-2].id, "host-5", all[n-1].id)
 				w.restartInTurn(all[:n-2]...)
 				add.run(4, "host-5", all[n-1].id)
 			})
-			l.restart()
 		}
-		l.survive("two hosts are removed", nothing, func() {
+		d.survive("two hosts are removed", nothing, func() {
 			remove.run(1)
 			remove.run(1, "host-5", "host-4")
-			w.list(all[:3]...)
+			d.list(all[:3]...)
+			each(all[1:3], copyConfigTo)
 			w.restartInTurn(w.hosts...)
 			remove.run(3)
 		})
-		w.follow(sectionOf(t, nodePage, "See the servers"))
-		l.survive("one of the three is off", func() {
+		w.followSection(nodePage, "See the servers")
+		d.survive("one of the three is off", func() {
 			all[0].powerOff()
-			l.awaitWrites()
+			d.awaitWrites()
 		}, func() { all[0].start() })
 	})
 }
@@ -71,17 +64,18 @@ func TestGrowAndShrink(t *testing.T) {
 // Three of five voters still have a quorum, but no reserve.
 func TestFileShrinksWithoutForget(t *testing.T) {
 	tier.Set(t, tier.NodeChanges)
-	followPage(t, func(w *world) {
+	isolate(t, func(w *world) {
 		gone := []*host{w.newHost(), w.newHost()}
 		w.hosts = append(w.hosts, gone...)
 		w.configure("")
 		l := w.running()
 		l.survive("two hosts leave only the file", func() {
-			w.list(w.hosts[:3]...)
+			w.hosts = w.hosts[:3]
+			w.write(w.config(), w.file(w.hosts...))
 			for _, h := range w.hosts {
 				h.stop()
 				h.start()
-				h.awaitLogOf("ash", "which the file does not list", "metaetcd node forget")
+				h.awaitLogOf("ash", "which the configuration file does not list", "metaetcd node forget")
 				l.awaitWrites()
 			}
 			each(gone, (*host).powerOff)
@@ -97,23 +91,16 @@ func TestFileShrinksWithoutForget(t *testing.T) {
 
 // Each step has nodes of both releases, and a fault that they must heal together.
 func TestUpgrade(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
-	old := releasedCommand(t, release.Fifth)
-	followPage(t, func(w *world) {
-		w.configure(serveOnEachHost)
-		for _, h := range w.hosts {
-			h.release = old
-			h.nodeFlags = []string{"--serve"}
-			h.withPrivateMemory()
-		}
-		l, p := w.running(), w.procedure(nodePage, "Upgrade")
-		l.release = old
-		l.restart()
+	tier.Set(t, tier.Hosts)
+	old := releasedPackage(t, release.Fifth, "v0.5.0")
+	onDebian(t, func(w *world) {
+		each(w.hosts, func(h *host) { h.download(old) })
+		l, p := w.newDrill(nil).load, w.procedure(nodePage, "Upgrade")
 		for i, h := range w.hosts {
 			before := identities(h)
 			l.survive(h.id+" is upgraded", nothing, func() {
+				h.download(currentPackage(t))
 				p.run(1, "host-1", h.id)
-				h.underUnit()
 				p.run(2, "host-1", h.id)
 				p.run(3, "host-1", h.id)
 			})
@@ -129,8 +116,8 @@ func TestUpgrade(t *testing.T) {
 			}
 			l.survive("the power fails", func() { each(w.hosts, (*host).powerOff) }, func() { each(w.hosts, start) })
 		}
-		l.survive("a host goes back to the old release", w.hosts[0].stop, func() {
-			w.hosts[0].release = old
+		l.survive("a host is downgraded", w.hosts[0].stop, func() {
+			w.hosts[0].installUnattended(old)
 			w.hosts[0].start()
 		})
 	})
@@ -139,16 +126,19 @@ func TestUpgrade(t *testing.T) {
 // The commands run outside the unit, so they cannot see a private tmpfs. The lost hosts are
 // only cut off. Against the page's advice, both return at once, with a quorum of their own.
 func TestHostsReturnAfterForce(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Hosts)
 	t.Parallel()
-	for name, mounts := range map[string]func(*host){"unit": (*host).underUnit, "private": (*host).withPrivateMemory} {
+	for name, setting := range map[string]string{"unit": "", "private": "TemporaryFileSystem=" + dataDir + "/coordinator:mode=1777"} {
 		t.Run(name, func(t *testing.T) {
-			followPage(t, func(w *world) {
-				each(w.hosts, mounts)
-				l, lost, survivor := w.running(), w.hosts[:2], w.hosts[2]
+			onDebian(t, func(w *world) {
+				for _, h := range w.hosts {
+					dropIns := h.system.Path("/etc/systemd/system/" + nodeUnit + ".service.d")
+					script(t, `mkdir "$1"; printf '[Service]\n%s\n' "$2" >"$1/test.conf"`, dropIns, setting)
+				}
+				l, lost, survivor := w.newDrill(nil).load, w.hosts[:2], w.hosts[2]
 				each(lost, (*host).unplug)
-				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), notice))
-				w.follow(sectionOf(t, runbook("two-hosts-lost.md"), "Recover from the survivor"))
+				w.followSection(runbook("two-hosts-lost.md"), notice)
+				w.followSection(runbook("two-hosts-lost.md"), "Recover from the survivor")
 				l.awaitWrites()
 				l.Log("force has lost", len(l.lost()), "writes")
 				coordinator, members := survivor.coordinatorID(), identities(survivor)

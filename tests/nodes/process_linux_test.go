@@ -39,11 +39,16 @@ func (w *world) spawn(name string, argv ...string) *process {
 		last := p.runs()
 		p.kill()
 		if last && w.Failed() && p.output() != "" {
-			own := regexp.MustCompile(`(?m)^(\{"child"|(coordinator|ash|birch|cedar): ).*\n`).ReplaceAllString(p.output(), "")
-			w.Logf("the log of %s ends with:\n%s", name, own[max(0, len(own)-3000):])
+			w.logEnd(name, p.output())
 		}
 	})
 	return p
+}
+
+// logEnd logs the last lines of a log, without those of a node's children.
+func (w *world) logEnd(name, log string) {
+	own := regexp.MustCompile(`(?m)^(\{"child"|(coordinator|ash|birch|cedar): ).*\n`).ReplaceAllString(log, "")
+	w.Logf("the log of %s ends with:\n%s", name, own[max(0, len(own)-3000):])
 }
 
 func (p *process) output() string {

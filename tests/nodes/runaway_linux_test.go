@@ -129,9 +129,9 @@ func TestKubectlCleansUpAfterARunaway(t *testing.T) {
 	tier.Set(t, tier.Space)
 	tier.Tool(t, "kube-apiserver")
 	tier.Tool(t, "kubectl")
-	followPage(t, func(w *world) {
+	onDebian(t, func(w *world) {
 		w.clusters = append(w.clusters, "cedar")
-		d := w.installFile(withQuota(w.shippedFile(), *runawayQuota, w.members()...))
+		d := w.drillOn(func(file string) string { return withQuota(file, *runawayQuota, w.members()...) })
 		a := w.startAPIServer()
 		a.kubectl("create", "configmap", "precious", "--from-literal=state=kept")
 		const finalized = 12

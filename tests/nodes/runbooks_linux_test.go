@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// incident is something that goes wrong, and the part of a runbook that mends it.
+// incident is something that goes wrong, and the part of a runbook that fixes it.
 type incident struct {
 	name string
 	page string // in docs/runbooks
@@ -37,13 +37,12 @@ type adapter func(text string) string
 
 func runbook(page string) string { return "runbooks/" + page }
 
-// Each incident happens on three hosts, and its page mends it.
+// Each incident happens on three hosts, and its page fixes it.
 func TestRunbooks(t *testing.T) {
 	tier.Set(t, tier.Runbooks)
 	t.Parallel()
-	buildEtcdctl(t)
 	for _, in := range incidents {
-		t.Run(in.name, func(t *testing.T) { followPage(t, in.play) })
+		t.Run(in.name, func(t *testing.T) { onDebian(t, in.play) })
 	}
 }
 
@@ -66,7 +65,7 @@ func (in incident) play(w *world) {
 			if adapt != nil {
 				step = adapt(step)
 			}
-			w.follow(step)
+			w.follow(runbook(in.page), step)
 		}
 	}
 	d.verify(in.losesWrites)

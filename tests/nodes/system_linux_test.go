@@ -1,68 +1,100 @@
 package nodes
 
 import (
-	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
-	"time"
+	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/tests/internal/hosts"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// This file gives hosts the system that the manual assumes: their names, the paths of
-// the package, and stand-ins for systemd, apt and ssh, which are in testdata/bin.
+// This file has the hosts that the manual assumes: Debian, with systemd and the package.
 
 const (
 	nodeUnit, backupUnit = "metaetcd-node", "metaetcd-backup"
 
-	machinesDir = "/run/machines" // has a directory for each host that has booted
-	standInDir  = "/run/bin"
+	etcDir, dataDir = "/etc/metaetcd", "/var/lib/metaetcd"
+	configFile      = etcDir + "/metaetcd.yaml"
+	pkiDir          = etcDir + "/pki"
+	authoritiesDir  = "/root/authorities"
+
+	// packageVersion is that of the checkout's package, and above every release's.
+	packageVersion = "v99.0.0"
 )
 
-// hostPath returns the PATH of a shell on a host.
-func hostPath() string { return standInDir + ":" + programDir + ":" + os.Getenv("PATH") }
-
-// useNames makes the file call the hosts as the manual does, now and when they are made.
-func (w *world) useNames() {
-	w.named = true
-	each(w.hosts, (*host).register)
-	w.configure("")
-	script(w.T, `mkdir "$1"; cp --recursive testdata/bin "$2"`, machinesDir, standInDir)
-	require.NoError(w, os.Mkdir(w.path("root"), 0o700)) // root's home, on all hosts
-	require.NoError(w, os.Symlink(w.authorities(), w.path("root", "authorities")))
-	w.listenForRequests()
+// currentPackage returns the Debian package of this checkout.
+func currentPackage(t *testing.T) string {
+	return program("metaetcd.deb", func(path string) { hosts.BuildPackage(t, top, packageVersion, path) })
 }
 
-func (h *host) register() {
-	h.name = h.id
-	script(h.T, "echo $1 $2 >>/etc/hosts", h.ip, h.name)
+// releasedPackage returns the Debian package of a release, as its own scripts build it.
+func releasedPackage(t *testing.T, commit release.Commit, version string) string {
+	return program("metaetcd-"+version+".deb", func(path string) {
+		checkout := t.TempDir()
+		script(t, `git -C "$1" archive "$2" | tar --extract --directory "$3"`, top, string(commit), checkout)
+		hosts.BuildPackage(t, checkout, version, path)
+	})
 }
 
-// inside returns the words that run a program in the host's own system. The first call boots it.
-func (h *host) inside() []string {
-	own := filepath.Join(machinesDir, h.id)
-	if h.system == nil {
-		boot := []string{"unshare", "--mount", "--uts", "testdata/boot.sh", h.id, h.etc, h.dir, h.path("root")}
-		h.system = h.spawn(h.id+"-boot", slices.Concat(h.prefix, boot)...)
-		h.await(h.id+" to boot", func() bool {
-			require.True(h, h.system.isAlive(), h.system.output())
-			_, err := os.Stat(filepath.Join(own, "pid"))
-			return err == nil
-		})
-		require.NoError(h, os.Symlink(filepath.Join(h.logs, h.id+".log"), filepath.Join(own, "log")))
+// onDebian is isolate with Debian hosts. They are off, and the package is not installed yet.
+func onDebian(t *testing.T, test func(*world)) {
+	t.Parallel()
+	config := hosts.Config{
+		Prepare: func(string) {
+			currentPackage(t)
+			buildEtcdctl(t)
+		},
+		Flags: inheritedFlags(),
+		Env:   []string{isolatedEnv + "=" + programDir},
 	}
-	return []string{"nsenter", "--target", fmt.Sprint(h.system.cmd.Process.Pid), "--net", "--mount", "--uts"}
+	hosts.Run(t, config, func(lab *hosts.Lab) {
+		w := emptyWorld(t, hosts.Subnet, true, []string{"ash", "birch"})
+		w.lab = lab
+		w.hosts = []*host{w.newHost(), w.newHost(), w.newHost()}
+		test(w)
+	})
 }
 
-// console returns root's terminal on the host.
+func (w *world) newDebianHost(name string) *host {
+	system := w.lab.NewHost(name, hosts.Base)
+	system.MountReadOnly(programDir, "/programs")
+	h := &host{world: w, id: name, name: name, ip: system.IP, dir: system.Path(dataDir), system: system}
+	w.machines = append(w.machines, h)
+	h.provision()
+	w.Cleanup(h.saveJournal)
+	return h
+}
+
+// provision gives a new machine what its operator brings: etcdctl, and the package's file.
+func (h *host) provision() {
+	require.NoError(h, os.Symlink("/programs/etcdctl", h.system.Path("/usr/local/bin/etcdctl")))
+	h.download(currentPackage(h.T))
+	// A world has a dozen processes.
+	h.write(h.system.Path("/etc/systemd/system.conf"), "[Manager]\nDefaultEnvironment=GOMAXPROCS=1\n")
+}
+
+// download puts a package where the pages expect it, under a name that their pattern matches.
+func (h *host) download(deb string) {
+	script(h.T, `ln -sf "/programs/$1" "$2"`, filepath.Base(deb), h.system.Path("/root/metaetcd_download_linux_amd64.deb"))
+}
+
+// powerOn boots the host, unless it is on.
+func (h *host) powerOn() {
+	if !h.system.IsOn() {
+		h.terminal = nil
+		h.system.Boot()
+	}
+}
+
+// console returns root's terminal on the host. Whoever types there has switched it on.
 func (h *host) console() *terminal {
+	h.powerOn()
 	if h.terminal == nil {
-		h.terminal = h.openTerminal("/root", h.inside()...)
+		h.terminal = h.openTerminal("/root", h.system.Prefix()...)
 	}
 	return h.terminal
 }
@@ -75,73 +107,49 @@ func (h *host) shell(line string) string {
 	return output
 }
 
-// startService runs the command of the host's shipped unit, with the unit's variables.
-func (h *host) startService() {
-	argv := append(h.inside(), "env", "PATH="+hostPath())
-	for _, variable := range h.settings(h.service+".service", "Environment") {
-		argv = append(argv, strings.ReplaceAll(variable, "%H", h.id))
+// shellFails runs a line on the host, which must fail.
+func (h *host) shellFails(line string) string {
+	h.Helper()
+	output, failed := h.console().enter(line)
+	require.True(h, failed, "%s$ %s\n%s", h.id, line, output)
+	return output
+}
+
+// read returns a file of the host.
+func (h *host) read(path string) string {
+	text, err := os.ReadFile(h.system.Path(path))
+	require.NoError(h, err)
+	return string(text)
+}
+
+// editConfig changes the host's configuration file.
+func (h *host) editConfig(edit func(file string) string) {
+	h.write(h.system.Path(configFile), edit(h.read(configFile)))
+}
+
+// property returns what systemd knows about the node's unit.
+func (h *host) property(name string) string {
+	return strings.TrimSpace(h.system.Run("systemctl show --value --property " + name + " " + nodeUnit))
+}
+
+func (h *host) saveJournal() {
+	if !h.system.IsOn() {
+		return
 	}
-	h.process = h.spawn(h.id, append(argv, strings.Fields(h.setting(h.service+".service", "ExecStart"))...)...)
-}
-
-// request is a call of systemctl or apt on a host.
-type request struct {
-	host, line string
-	done       chan error
-}
-
-// listenForRequests passes the requests of the stand-ins to whoever waits for a command.
-// That is the test's own goroutine, so starting and stopping needs no locks.
-func (w *world) listenForRequests() {
-	w.requests = make(chan request)
-	listener, err := net.Listen("unix", "/run/init.sock")
-	require.NoError(w, err)
-	server := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(out http.ResponseWriter, in *http.Request) {
-		line, _ := io.ReadAll(in.Body)
-		r := request{host: strings.TrimPrefix(in.URL.Path, "/"), line: string(line), done: make(chan error)}
-		w.requests <- r
-		if err := <-r.done; err != nil {
-			http.Error(out, err.Error(), http.StatusBadRequest)
-		}
-	})}
-	go func() { _ = server.Serve(listener) }()
-	w.Cleanup(func() { _ = server.Close() })
-}
-
-func (w *world) serve(r request) { r.done <- w.machine(r.host).obey(r.line) }
-
-func (h *host) obey(line string) error {
-	unit := nodeUnit
-	if h.service != "" {
-		unit = h.service
-	}
-	switch line {
-	case "systemctl start " + unit, "systemctl enable --now " + unit:
-		if !h.isAlive() {
-			h.start()
-		}
-	case "systemctl stop " + unit, "systemctl disable --now " + unit:
-		h.stopIfAlive()
-	case "systemctl restart " + unit:
-		h.stopIfAlive()
-		h.start()
-	case "apt install ./metaetcd_*_linux_amd64.deb":
-		h.release = ""
-	default:
-		return fmt.Errorf("this stand-in only starts, stops, restarts, enables and disables %s, and installs the package", unit)
-	}
-	return nil
-}
-
-func (h *host) stopIfAlive() {
-	if h.isAlive() {
-		h.stop()
+	journal, _ := h.system.Try("journalctl --output cat --unit '*metaetcd*'")
+	h.write(filepath.Join(h.logs, h.id+".log"), journal)
+	if h.Failed() {
+		h.logEnd(h.id, journal)
 	}
 }
 
 // machine returns the host with a name.
 func (w *world) machine(id string) *host {
-	i := slices.IndexFunc(w.machines, func(h *host) bool { return h.id == id })
-	require.GreaterOrEqual(w, i, 0, "there is no host %s", id)
-	return w.machines[i]
+	for _, h := range w.machines {
+		if h.id == id {
+			return h
+		}
+	}
+	w.Fatalf("there is no host %s", id)
+	return nil
 }

@@ -28,7 +28,7 @@ var shellPrompt = regexp.MustCompile(`<exit (\d+)>`)
 // openTerminal starts a shell in a directory. prefix runs a program on its host.
 func (w *world) openTerminal(dir string, prefix ...string) *terminal {
 	const shell = `cd "$0" && stty -echo && PS1='<exit $?>' HISTFILE= exec bash --norc --noediting`
-	cmd := command(context.Background(), append(prefix, "env", "PATH="+hostPath(), "sh", "-c", shell, dir)...)
+	cmd := command(context.Background(), append(prefix, "sh", "-c", shell, dir)...)
 	tty, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 50, Cols: 200})
 	require.NoError(w, err)
 	t := &terminal{world: w, tty: tty, printed: make(chan string)}
@@ -78,8 +78,6 @@ func (t *terminal) awaitPrompt() (output string, failed bool) {
 		case text, open := <-t.printed:
 			require.True(t, open, "the shell has ended:\n%s", output)
 			output += text
-		case r := <-t.requests:
-			t.serve(r)
 		case <-timeout:
 			t.Fatalf("the command does not end:\n%s", output)
 		}

@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -23,10 +24,10 @@ func blocksIn(text, language string) (blocks []string) {
 func TestTutorial(t *testing.T) {
 	tier.Set(t, tier.Runbooks)
 	buildEtcdctl(t)
-	followPage(t, func(w *world) {
+	isolate(t, func(w *world) {
 		page, dir := readPage(t, "tutorial.md"), w.spareDir()
 		w.write(filepath.Join(dir, "metaetcd.yaml"), blocksIn(page, "yaml")[0])
-		shell := w.openTerminal(dir)
+		shell := w.openTerminal(dir, "env", "PATH="+programDir+":"+os.Getenv("PATH"))
 		for _, e := range exchangesIn(t, page) {
 			if strings.Contains(e.line, "--to-revision") {
 				e.line = restoreBefore(shell.revisionOfDelete())(e.line)
@@ -48,10 +49,10 @@ func (t *terminal) revisionOfDelete() (revision int64) {
 // where it runs, and how to tell that it has worked.
 func TestReadme(t *testing.T) {
 	tier.Set(t, tier.Runbooks)
-	buildEtcdctl(t)
-	followPage(t, func(w *world) {
-		dir := w.spareDir()
-		shell := w.openTerminal(dir)
+	onDebian(t, func(w *world) {
+		workstation := w.newDebianHost("workstation")
+		each(w.machines, func(h *host) { h.installUnattended(currentPackage(t)) })
+		shell := workstation.console()
 		succeeds := func(line string) bool {
 			_, failed := shell.enter(line)
 			return !failed
@@ -67,19 +68,19 @@ func TestReadme(t *testing.T) {
 				w.await("dev", func() bool { return succeeds("etcdctl endpoint health") })
 				require.True(t, succeeds("metaetcd status --config metaetcd.yaml"), "the Go code reads that file")
 			case strings.HasPrefix(line, "metaetcd certificates "):
-				w.write(filepath.Join(dir, "metaetcd.yaml"), w.shippedFile())
+				workstation.shell("cp /usr/share/metaetcd/systemd/three-hosts.yaml metaetcd.yaml")
 				require.True(t, succeeds(line), line)
 			case strings.Contains(line, "snapshot.db"): // The reader brings that file.
 				require.True(t, succeeds("etcdctl snapshot save snapshot.db"))
 				require.True(t, succeeds(line), line)
 			case strings.HasPrefix(line, "mkdir "):
 				for _, h := range w.hosts {
-					h.install(nodeUnit, dir)
+					workstation.shell("scp -q -r metaetcd.yaml pki " + h.id + ":")
 					h.shell(line)
 				}
 			case strings.HasPrefix(line, "metaetcd node "):
 				for _, h := range w.hosts {
-					h.shell("cd /etc/metaetcd; " + strings.ReplaceAll(line, "host-1", h.id) + " &>/var/cache/node.log &")
+					h.shell(strings.ReplaceAll(line, "host-1", h.id) + " &>node.log &")
 				}
 			default:
 				require.True(t, succeeds(line), line)

@@ -22,6 +22,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/tests/internal/hosts"
 )
 
 const (
@@ -38,16 +39,16 @@ var clientPorts = map[string]int{"coordinator": 12400, "ash": 12410, "birch": 12
 type world struct {
 	*testing.T
 	dir, logs string
-	program   string // the command, unless a host or the load has another
+	program   string // the command, unless the hosts run Debian
 	subnet    string // the first three numbers of all addresses
 	isolated  bool   // each host has a network namespace; otherwise they share loopback
 	clusters  []string
 	hosts     []*host // those in the file
 	machines  []*host // all
-	named     bool    // the file has their names, and not their addresses
-	installed bool    // the file is the shipped one, and the nodes run serve
 
-	requests chan request // of systemctl and apt, if the hosts are named
+	// lab is nil unless the hosts run Debian. Then each has its own copy of the shipped
+	// configuration file, and its node runs serve.
+	lab *hosts.Lab
 }
 
 // onLoopback returns a world whose hosts are addresses of the loopback interface.
@@ -56,18 +57,23 @@ func onLoopback(t *testing.T, hosts int, members ...string) *world {
 }
 
 func newWorld(t *testing.T, subnet string, isolated bool, hosts int, members []string) *world {
-	dir, err := os.MkdirTemp("", "") // the paths of t.TempDir are too long for the node's sockets
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
-	w := &world{T: t, dir: dir, subnet: subnet, isolated: isolated, clusters: append([]string{"coordinator"}, members...)}
+	w := emptyWorld(t, subnet, isolated, members)
 	w.program = currentCommand(t)
-	w.logs = filepath.Join(cmp.Or(*logs, w.dir), strings.ReplaceAll(t.Name(), "/", "-"))
-	require.NoError(t, os.RemoveAll(w.logs))
-	require.NoError(t, os.MkdirAll(w.logs, 0o700))
 	for range hosts {
 		w.hosts = append(w.hosts, w.newHost())
 	}
 	w.configure("")
+	return w
+}
+
+func emptyWorld(t *testing.T, subnet string, isolated bool, members []string) *world {
+	dir, err := os.MkdirTemp("", "") // the paths of t.TempDir are too long for the node's sockets
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, os.RemoveAll(dir)) })
+	w := &world{T: t, dir: dir, subnet: subnet, isolated: isolated, clusters: append([]string{"coordinator"}, members...)}
+	w.logs = filepath.Join(cmp.Or(*logs, w.dir), strings.ReplaceAll(t.Name(), "/", "-"))
+	require.NoError(t, os.RemoveAll(w.logs))
+	require.NoError(t, os.MkdirAll(w.logs, 0o700))
 	return w
 }
 
@@ -205,7 +211,7 @@ const asUser, asProcess = "user", "metaetcd/clusters"
 func (w *world) credentials(pki string) configfile.Credentials {
 	in := func(name string) string { return w.path("pki", name) }
 	switch {
-	case !w.installed:
+	case w.lab == nil:
 		return configfile.Credentials{CACert: in(pki + "/ca.crt"), Cert: in(pki + "/tls.crt"), Key: in(pki + "/tls.key")}
 	case pki == asUser:
 		return configfile.Credentials{CACert: in("users-ca.crt"), Cert: in("user.pem"), Key: in("user.pem")}
