@@ -2,6 +2,10 @@
 # processes, including `metaetcd serve`. The group metaetcd-servers needs those
 # of the etcd servers. Give each meta cluster its own scrape job of each kind,
 # because the rules compare the processes of one job.
+#
+# `metaetcd backup run` is a process too, in a job of its own. So that one fault
+# fires one alert, the rules for faults of the meta cluster leave out the targets
+# that export metaetcd_backup_revision.
 groups:
   - name: metaetcd
     rules:
@@ -9,7 +13,7 @@ groups:
         # A dead process has no metrics, so the rule knows its job from the past.
         # The second part covers a job that has lost all its targets.
         expr: >-
-          (up and on (job) present_over_time(metaetcd_up[1d]) unless on (job, instance) metaetcd_up)
+          (up and on (job) present_over_time(metaetcd_up[1d]) unless on (job, instance) (metaetcd_up or metaetcd_backup_revision))
           or (max by (job) (present_over_time(metaetcd_up[1d])) unless on (job) up)
         for: 2m
         labels:
@@ -30,8 +34,19 @@ groups:
             Every request of this process fails; its log has the cause. Find out what changed a
             member or the coordinator, and restart the process.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
+      - alert: MetaetcdClientTLSFails
+        expr: metaetcd_serve_client_tls_up == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} fails the TLS handshakes of its clients"
+          description: >-
+            Open connections still work, but new ones fail. The server cannot read its certificate,
+            key, trusted CAs or CRL, or a certificate has expired. Its /readyz says which.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdMemberDamaged
-        expr: max by (job, member, cause) (metaetcd_member_damaged) == 1
+        expr: max by (job, member, cause) (metaetcd_member_damaged unless on (job, instance) metaetcd_backup_revision) == 1
         labels:
           severity: critical
         annotations:
@@ -55,7 +70,9 @@ groups:
             report it.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdMemberAway
-        expr: max by (job, member) (metaetcd_member_up) == 0 unless max by (job, member) (metaetcd_member_damaged) == 1
+        expr: >-
+          max by (job, member) (metaetcd_member_up unless on (job, instance) metaetcd_backup_revision) == 0
+          unless max by (job, member) (metaetcd_member_damaged) == 1
         for: 1m
         labels:
           severity: critical
@@ -77,7 +94,7 @@ groups:
             password of this process.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdCoordinatorAway
-        expr: min by (job) (metaetcd_coordinator_up) == 0
+        expr: min by (job) (metaetcd_coordinator_up unless on (job, instance) metaetcd_backup_revision) == 0
         for: 1m
         labels:
           severity: critical
@@ -86,12 +103,12 @@ groups:
           description: >-
             Writes and linearizable reads wait, except in a process that holds the clock. Bring its
             servers back. If they have lost their data, nodes replace the coordinator by themselves, and
-            an etcd of your own must start empty. Never restore it from a snapshot.
+            an external etcd must start empty. Never restore it from a snapshot.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md
       - alert: MetaetcdRedundancyLost
         # Other alerts cover a cluster that has lost all its servers.
         expr: >-
-          max by (job, member, server) (metaetcd_server_up) == 0
+          max by (job, member, server) (metaetcd_server_up unless on (job, instance) metaetcd_backup_revision) == 0
           and on (job, member) max by (job, member) (metaetcd_server_up) == 1
         for: 5m
         labels:
@@ -103,7 +120,10 @@ groups:
             says which. Requests are served, but the next failure may stop the cluster.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md
       - alert: MetaetcdCertificateExpires
-        expr: metaetcd_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+        # The backup's host has files of its own, so only those count there.
+        expr: >-
+          metaetcd_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600
+          unless (metaetcd_certificate_expiry_timestamp_seconds{source="server"} and on (job, instance) metaetcd_backup_revision)
         for: 1h
         labels:
           severity: warning
@@ -124,7 +144,9 @@ groups:
             planned, find out why the coordinator came back empty or with older data.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md
       - alert: MetaetcdRevisionStuck
-        expr: metaetcd_highest_stamp - metaetcd_closed_revision > 0 and changes(metaetcd_closed_revision[3m]) == 0
+        expr: >-
+          metaetcd_highest_stamp - metaetcd_closed_revision > 0 and changes(metaetcd_closed_revision[3m]) == 0
+          unless on (job, instance) metaetcd_backup_revision
         for: 1m
         labels:
           severity: critical
@@ -138,7 +160,11 @@ groups:
       - alert: MetaetcdMemberRefuses
         # etcd rejects a request just above its size limit with InvalidArgument.
         # gRPC rejects a much larger one with ResourceExhausted.
-        expr: sum by (job, member) (rate(metaetcd_member_requests_total{code=~"ResourceExhausted|InvalidArgument"}[5m])) > 0
+        expr: >-
+          sum by (job, member) (
+            rate(metaetcd_member_requests_total{code=~"ResourceExhausted|InvalidArgument"}[5m])
+            unless on (job, instance) last_over_time(metaetcd_backup_revision[5m])
+          ) > 0
         for: 1m
         labels:
           severity: critical
@@ -151,7 +177,11 @@ groups:
       - alert: MetaetcdMemberInReserve
         # These puts never reach the member, so MetaetcdMemberRefuses misses them. A
         # compaction can lower the level for a moment, which must not reset the alert.
-        expr: max by (job, member) (max_over_time(metaetcd_member_space_level[2m])) >= 1
+        expr: >-
+          max by (job, member) (
+            max_over_time(metaetcd_member_space_level[2m])
+            unless on (job, instance) last_over_time(metaetcd_backup_revision[2m])
+          ) >= 1
         labels:
           severity: critical
         annotations:
@@ -161,7 +191,11 @@ groups:
             after the next compaction.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md
       - alert: MetaetcdWritesFenced
-        expr: sum by (job, member) (rate(metaetcd_conflicts_total{reason="fenced"}[5m])) > 1
+        expr: >-
+          sum by (job, member) (
+            rate(metaetcd_conflicts_total{reason="fenced"}[5m])
+            unless on (job, instance) metaetcd_backup_revision
+          ) > 1
         for: 10m
         labels:
           severity: warning
@@ -172,7 +206,7 @@ groups:
             its disk and network.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md
       - alert: MetaetcdGraceLong
-        expr: metaetcd_grace_seconds > 0.5
+        expr: metaetcd_grace_seconds > 0.5 unless on (job, instance) metaetcd_backup_revision
         for: 15m
         labels:
           severity: warning
@@ -183,7 +217,11 @@ groups:
             is short of CPU.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-slow.md
       - alert: MetaetcdWritersDie
-        expr: sum by (job) (rate(metaetcd_roll_forwards_total[15m]) + rate(metaetcd_lock_aborts_total[15m])) > 0.1
+        expr: >-
+          sum by (job) (
+            rate(metaetcd_roll_forwards_total[15m]) + rate(metaetcd_lock_aborts_total[15m])
+            unless on (job, instance) last_over_time(metaetcd_backup_revision[15m])
+          ) > 0.1
         for: 15m
         labels:
           severity: warning
@@ -195,8 +233,12 @@ groups:
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdRequestsFail
         expr: >-
-          sum by (job) (rate(metaetcd_request_duration_seconds_count{code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|Unknown|DataLoss"}[5m]))
-          / sum by (job) (rate(metaetcd_request_duration_seconds_count[5m])) > 0.01
+          sum by (job) (
+            rate(metaetcd_request_duration_seconds_count{
+              code=~"Unavailable|DeadlineExceeded|ResourceExhausted|Internal|Unknown|DataLoss"
+            }[5m])
+            unless on (job, instance) last_over_time(metaetcd_backup_revision[5m])
+          ) / sum by (job) (rate(metaetcd_request_duration_seconds_count[5m])) > 0.01
         for: 5m
         labels:
           severity: warning
@@ -208,8 +250,10 @@ groups:
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md#find-your-page
       - alert: MetaetcdRequestsSlow
         expr: >-
-          histogram_quantile(0.99, sum by (job, method, le)
-          (rate(metaetcd_request_duration_seconds_bucket{method=~"Put|DeleteRange|Txn|Range"}[5m]))) > 1
+          histogram_quantile(0.99, sum by (job, method, le) (
+            rate(metaetcd_request_duration_seconds_bucket{method=~"Put|DeleteRange|Txn|Range"}[5m])
+            unless on (job, instance) metaetcd_backup_revision
+          )) > 1
         for: 10m
         labels:
           severity: warning
@@ -253,7 +297,7 @@ groups:
         annotations:
           summary: The audit log of {{ $labels.instance }} lacks lines
           description: >-
-            Its output is full or too slow. The server goes on serving, and drops the lines that it
+            Its output is full or too slow. The server keeps serving, and drops the lines that it
             cannot write.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md
       - alert: MetaetcdBackupBehind
@@ -289,7 +333,6 @@ groups:
             The run's log has the cause. Check the space in --temp-dir and on the target.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/backup-behind.md
 
-  # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
   - name: metaetcd-nodes
     rules:
       - alert: MetaetcdNodeStuck
@@ -298,10 +341,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The node {{ $labels.instance }} needs you for {{ $labels.etcd }}
+          summary: The server of {{ $labels.etcd }} on {{ $labels.instance }} is stuck
           description: >-
-            It has found something that it must not decide alone, such as a lost quorum or a disk that is
-            not mounted. Its log says what, and names the command.
+            Its node has found something that it must not decide alone, such as a lost quorum or a disk that is
+            not mounted. The log says what, and names the command.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md
       - alert: MetaetcdNodeServerNotReady
         expr: metaetcd_node_server_ready == 0 unless metaetcd_node_server_stuck == 1
@@ -337,6 +380,7 @@ groups:
             the directory aside-TIME once the cluster is healthy.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md
 
+  # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
   - name: metaetcd-servers
     rules:
       - alert: MetaetcdServerSpaceLow

@@ -38,6 +38,7 @@ var healthy = []string{
 	`metaetcd_member_damaged{job="m",instance="p",member="ash",cause="empty"} 0x20`,
 	`metaetcd_member_space_level{job="m",instance="p",member="ash"} 0x20`,
 	`metaetcd_coordinator_up{job="m",instance="p"} 1x20`,
+	`metaetcd_serve_client_tls_up{job="m",instance="p"} 1x20`,
 	`metaetcd_server_up{job="m",instance="p",member="ash",server="a"} 1x20`,
 	`metaetcd_server_up{job="m",instance="p",member="ash",server="b"} 1x20`,
 	`metaetcd_server_up{job="m",instance="p",member="birch",server="c"} 0x20`, // other alerts cover a whole cluster
@@ -92,6 +93,7 @@ var symptoms = map[string][]string{
 	"MetaetcdNodeDataAside":       {`metaetcd_node_data_aside{job="h",instance="a",etcd="ash"} 1x20`},
 	"MetaetcdProcessDown":         {`up{job="m",instance="p"} 1x10 0x9`, `metaetcd_up{job="m",instance="p"} 1x10`},
 	"MetaetcdClientStopped":       {`metaetcd_up{job="m",instance="p"} 1x19 0`},
+	"MetaetcdClientTLSFails":      {`metaetcd_serve_client_tls_up{job="m",instance="p"} 0x20`},
 	"MetaetcdCanaryRefused":       {`metaetcd_canary_refusals_total{job="m",instance="p"} 0x19 1`},
 	"MetaetcdMemberAway":          {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`, `metaetcd_member_up{job="m",instance="q",member="ash"} 0x20`},
 	"MetaetcdMemberUnreachable":   {`metaetcd_member_up{job="m",instance="p",member="ash"} 0x20`},
@@ -126,6 +128,30 @@ func TestAlertsFire(t *testing.T) {
 	for alert, symptom := range symptoms {
 		require.Equal(t, []string{alert}, firing(t, symptom))
 	}
+}
+
+// The backup sees the same faults as the other processes, from another job. Its
+// job must fire only the alerts that are about the backup's own process.
+func TestBackupRepeatsNoAlertOfTheMetaCluster(t *testing.T) {
+	tier.Set(t, tier.CI)
+	own := []string{
+		"MetaetcdClientStopped", "MetaetcdClientTLSFails", "MetaetcdCanaryRefused", "MetaetcdMemberUnreachable",
+		"MetaetcdCertificateExpires", "MetaetcdClockRebuilt", "MetaetcdWatchersLag", "MetaetcdClientLimited",
+		"MetaetcdAuditLinesDropped", "MetaetcdBackupBehind", "MetaetcdBackupFails",
+	}
+	// With these series, both processes of the job are backups.
+	backups := []string{`metaetcd_backup_revision{job="m",instance="p"} 7x20`, `metaetcd_backup_revision{job="m",instance="q"} 7x20`}
+	var fired []string
+	for _, symptom := range symptoms {
+		if strings.Contains(symptom[0], `job="m"`) {
+			fired = append(fired, firing(t, slices.Concat(symptom, backups))...)
+		}
+	}
+	require.ElementsMatch(t, own, fired)
+
+	expiring := []string{`metaetcd_certificate_expiry_timestamp_seconds{job="m",instance="p",source="server",certificate="a"} 2.5e6x20`}
+	require.NotEmpty(t, firing(t, expiring))
+	require.Empty(t, firing(t, slices.Concat(expiring, backups)), "the certificate of an etcd server")
 }
 
 func TestAlertForProcessesThatAreDown(t *testing.T) {

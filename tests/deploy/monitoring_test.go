@@ -105,6 +105,8 @@ func exported(t *testing.T) (all series, ours []string) {
 	source, err = os.ReadFile("../../cmd/metaetcd/internal/audit/log.go")
 	require.NoError(t, err)
 	all[regexp.MustCompile(`metaetcd_audit_\w+`).FindString(string(source))] = map[string]bool{"job": true, "instance": true}
+	// The part prometheus checks that serve exports this one.
+	all["metaetcd_serve_client_tls_up"] = map[string]bool{"job": true, "instance": true}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+cluster.Members[0].Endpoints()[0]+"/metrics", nil)
 	require.NoError(t, err)
 	resp, err := http.DefaultClient.Do(req)
