@@ -11,7 +11,7 @@ import (
 )
 
 // Anyone can make the server hash a password. So logins get half of the
-// processors, and a queue of their own that is limited in number and in bytes.
+// CPUs, and a queue of their own that is limited in number and in bytes.
 const (
 	maxLogins     = 4096
 	minLoginBytes = 4 << 10 // what a smaller login counts as

@@ -51,7 +51,7 @@ func (s *sniffer) isHTTP2() (bool, error) {
 
 // isGRPCLibrary reports whether the client of an HTTP/2 connection is a gRPC
 // library, such as that of etcd's Go client, and so sends nothing but gRPC.
-// Serving it directly rather than through net/http halves the processor time of
+// Serving it directly rather than through net/http halves the CPU time of
 // a put. A false result is always safe.
 //
 // The user agent of the first request decides, but a proxy would forward that

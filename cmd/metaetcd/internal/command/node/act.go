@@ -188,7 +188,7 @@ func (s *server) force(ctx context.Context, has data) error {
 		_, err := client.Delete(once, format.KeyLock)
 		cancel()
 		if err == nil {
-			s.etcd.forgive()
+			s.etcd.resetExits()
 			return s.disk.dropOrder()
 		}
 		if syncutil.Pause(ctx, quickInterval) != nil || !s.etcd.running() || time.Now().After(deadline) {

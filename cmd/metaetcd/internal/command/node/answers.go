@@ -133,26 +133,26 @@ func (all answers) at(m raftMember) bool {
 // most reports whether some are a majority of all.
 func (all answers) most(some answers) bool { return len(some) > len(all)/2 }
 
-// camp returns the servers that share the quorum of q. A cluster ID is not enough,
+// quorumGroup returns the servers that share the quorum of q. A cluster ID is not enough,
 // because copies have it too.
-func (all answers) camp(q answer) answers {
+func (all answers) quorumGroup(q answer) answers {
 	return all.where(func(a answer) bool {
 		return a.quorum && a.clusterID == q.clusterID && q.members.has(a.memberID) && a.members.has(q.memberID)
 	})
 }
 
-// largestCamp is empty without a quorum. Among equals, the lowest address wins.
-func (all answers) largestCamp() (largest answers) {
+// largestQuorumGroup is empty without a quorum. Among equals, the lowest address wins.
+func (all answers) largestQuorumGroup() (largest answers) {
 	for _, q := range all.quorums() {
-		if camp := all.camp(q); len(camp) > len(largest) {
-			largest = camp
+		if group := all.quorumGroup(q); len(group) > len(largest) {
+			largest = group
 		}
 	}
 	return largest
 }
 
 // split reports whether the servers have several quorums.
-func (all answers) split() bool { return len(all.largestCamp()) < len(all.quorums()) }
+func (all answers) split() bool { return len(all.largestQuorumGroup()) < len(all.quorums()) }
 
 // canSpare reports whether the cluster of q keeps a quorum without a raft member.
 // etcd's own check allows for members that were active a moment ago.

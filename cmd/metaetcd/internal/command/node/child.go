@@ -56,9 +56,9 @@ type process struct {
 	damage string
 }
 
-// lastWords matches a line with which etcd ends: that of a panic, or of its logger in
+// fatalLine matches a line with which etcd ends: that of a panic, or of its logger in
 // either format. Other lines can quote a user's key.
-var lastWords = regexp.MustCompile(`^(panic: |\{"level":"(panic|fatal)"|\S+\t(panic|fatal)\t)`)
+var fatalLine = regexp.MustCompile(`^(panic: |\{"level":"(panic|fatal)"|\S+\t(panic|fatal)\t)`)
 
 // damageWords are those with which etcd, raft and bbolt blame the data. Other causes,
 // like a full disk, would remain after the data was given up.
@@ -72,7 +72,7 @@ var damageWords = regexp.MustCompile(strings.Join([]string{
 
 // damageIn returns the words with which a line of etcd's output blames the data, or "".
 func damageIn(line []byte) string {
-	if !lastWords.Match(line) {
+	if !fatalLine.Match(line) {
 		return ""
 	}
 	return string(damageWords.Find(line))
@@ -108,8 +108,8 @@ func (c *child) failed(p *process) {
 	c.lg.Warn("a child has exited", zap.String("child", c.name), zap.Error(p.err), zap.Duration("delay", c.delay))
 }
 
-// forgive forgets the exits so far, which say nothing about the next run.
-func (c *child) forgive() { c.exitsSoon, c.blames = 0, 0 }
+// resetExits forgets the exits so far, which say nothing about the next run.
+func (c *child) resetExits() { c.exitsSoon, c.blames = 0, 0 }
 
 func (c *child) isStable() bool { return c.running() && time.Since(c.process.began) > stableTime }
 

@@ -17,10 +17,10 @@ const (
 	quietTime = 2 * time.Second
 	// electionTime is how long a cluster may lack a quorum before that means anything.
 	electionTime = 3 * time.Second
-	// patience is how long nothing but time must keep the coordinator from starting
-	// again. shortPatience applies if too few voters are there to elect a leader.
-	patience      = 15 * time.Second
-	shortPatience = time.Second
+	// resetDelay is how long all other conditions must hold before the coordinator is
+	// reset. shortResetDelay applies if too few voters are there to elect a leader.
+	resetDelay      = 15 * time.Second
+	shortResetDelay = time.Second
 	// hangTime is how long an etcd that has answered may be silent.
 	hangTime = 30 * time.Second
 	// lagTime is how long a server may be out of service without asking for the operator.

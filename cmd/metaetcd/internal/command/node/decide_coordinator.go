@@ -11,15 +11,15 @@ import (
 
 // asksMembers reports whether the decision may depend on s.verdict, which is slow to get.
 func (s situation) asksMembers() bool {
-	switch camp := s.servers.largestCamp(); {
+	switch group := s.servers.largestQuorumGroup(); {
 	case !s.coordinator:
 		return false
 	case s.servers.split():
 		return true
 	case s.data.kind != hasLog: // it may found without the silent servers
 		return len(s.servers.in(held, running)) == 0 && len(s.others().in(silent)) > 0 && s.mostAnswer() && !s.ordered
-	case len(camp) > 0:
-		return camp[0].clusterID != s.data.clusterID || s.cannotGrow(camp[0])
+	case len(group) > 0:
+		return group[0].clusterID != s.data.clusterID || s.cannotGrow(group[0])
 	}
 	return s.leaderless >= electionTime && s.mostAnswer()
 }
@@ -30,10 +30,10 @@ func (s situation) chosen() answers {
 	if !s.verdict.known {
 		return nil
 	}
-	if recorded := s.servers.of(s.verdict.recorded).largestCamp(); len(recorded) > 0 {
+	if recorded := s.servers.of(s.verdict.recorded).largestQuorumGroup(); len(recorded) > 0 {
 		return recorded
 	}
-	return s.servers.largestCamp()
+	return s.servers.largestQuorumGroup()
 }
 
 // isSuperseded reports whether another coordinator is to go on than that of our data.
@@ -45,7 +45,7 @@ func (s situation) isSuperseded() bool {
 // cannotGrow reports whether a silent server keeps the cluster of q from a majority
 // that is otherwise there.
 func (s situation) cannotGrow(q answer) bool {
-	return !s.servers.most(s.servers.camp(q)) && s.mostAnswer() && slices.ContainsFunc(q.members, s.others().in(silent).at)
+	return !s.servers.most(s.servers.quorumGroup(q)) && s.mostAnswer() && slices.ContainsFunc(q.members, s.others().in(silent).at)
 }
 
 // coordinatorWithoutQuorum decides for a server whose cluster has no quorum, although
@@ -60,7 +60,7 @@ func (s situation) coordinatorWithoutQuorum() decision {
 	possible := voters.where(func(m raftMember) bool { return present.has(m.ID) || s.others().in(silent).at(m) })
 	mayRecover := len(voters) == 0 || len(possible) > len(voters)/2
 	switch {
-	case electing && len(s.others().in(empty)) == 0 && len(s.rivals()) == 0:
+	case electing && len(s.others().in(empty)) == 0 && len(s.conflicting()) == 0:
 		return because(run, "no quorum; waiting for an election")
 	case !s.verdict.known && len(s.verdict.lost) == 0:
 		return because(run, "no quorum; about to ask the members")
@@ -70,17 +70,17 @@ func (s situation) coordinatorWithoutQuorum() decision {
 		return because(run, "no quorum; the data stays, because a new coordinator could not take over: %s", s.verdict.obstacle).
 			stuckUntil("start the other hosts, or %s", s.verdict.remedy)
 	case hopeless:
-		return s.startAgain(shortPatience)
+		return s.startAgain(shortResetDelay)
 	}
-	return s.startAgain(patience)
+	return s.startAgain(resetDelay)
 }
 
 // startAgain gives up a coordinator that cannot serve, once that has lasted.
 func (s situation) startAgain(after time.Duration) decision {
-	if s.doomed >= after {
+	if s.resetPending >= after {
 		return because(discard, "too many servers are lost")
 	}
 	d := because(run, "no quorum; the coordinator is reset unless it gets one soon")
-	d.doomed = true
+	d.resetPending = true
 	return d
 }

@@ -15,7 +15,7 @@ func (s situation) withData() decision {
 		return because(discard, "the operator has ordered a new coordinator") // a lagging clock would reuse revisions
 	case s.ordered && len(quorums) == 0, s.isHalfForced():
 		return because(force, "the operator has ordered it")
-	case s.etcd.mute >= hangTime:
+	case s.etcd.unresponsiveFor >= hangTime:
 		return because(restart, "etcd has stopped answering")
 	}
 	if !s.etcd.started {
@@ -58,10 +58,10 @@ func (s situation) giveWay(otherwise decision) decision {
 	if s.data.kind == hasLog {
 		others = others.of(s.data.clusterID).listing(s.data.memberID)
 	}
-	camp := others.largestCamp()
+	group := others.largestQuorumGroup()
 	switch {
 	case s.coordinator:
-	case !s.servers.most(camp) || s.stored.gaveUp(camp[0]):
+	case !s.servers.most(group) || s.stored.gaveUp(group[0]):
 		return otherwise
 	case s.data.ranAlone:
 		return otherwise.stuckUntil("it has run alone: run %s, unless it has writes that you need", s.command("set-aside"))
@@ -128,14 +128,14 @@ func (s situation) holdBackSole() (d decision, holds bool) {
 		_, promoted := a.members.voters().find(func(m raftMember) bool { return m.ID != s.data.memberID && s.stored.members.has(m.ID) })
 		return !promoted
 	})
-	consenting := slices.Concat(answers{s.own()}, s.others().in(empty, founding), unchanged)
+	agreeing := slices.Concat(answers{s.own()}, s.others().in(empty, founding), unchanged)
 	switch {
 	case len(later) > 0:
 		return s.giveWay(because(wait, "this is an old copy, since the cluster on %s has grown without its knowledge", later).
 			stuckUntil("run %s, unless it has writes that you need", s.command("set-aside"))), true
 	case stranger >= 0:
 		return reportCaller(s.callers[stranger]), true
-	case !s.data.allowed && !s.servers.most(consenting):
+	case !s.data.allowed && !s.servers.most(agreeing):
 		return because(wait, "this data has only one voter, and may be an old copy").
 			advise("start the nodes on %s with this file; if those hosts do not exist yet, list only this one", s.others()), true
 	case !s.listened:
@@ -144,9 +144,9 @@ func (s situation) holdBackSole() (d decision, holds bool) {
 	return decision{}, false
 }
 
-// rivals returns the running servers that belong to another cluster, or to another
+// conflicting returns the running servers that belong to another cluster, or to another
 // copy of ours.
-func (s situation) rivals() answers {
+func (s situation) conflicting() answers {
 	own := s.own()
 	return s.servers.in(running).where(func(a answer) bool {
 		strangers := !a.members.has(s.data.memberID) || own.quorum && !own.members.has(a.memberID)
@@ -154,10 +154,10 @@ func (s situation) rivals() answers {
 	})
 }
 
-// reportRivals keeps the data: the other cluster may have been founded while the disks
+// reportConflict keeps the data: the other cluster may have been founded while the disks
 // were not mounted, or be an old copy.
-func (s situation) reportRivals() decision {
-	return because(run, "another etcd cluster runs on %s", s.rivals()).
+func (s situation) reportConflict() decision {
+	return because(run, "another etcd cluster runs on %s", s.conflicting()).
 		stuckUntil("`metaetcd status` shows which one is %s: run %s on the hosts of the other", s.name, s.command("set-aside"))
 }
 
@@ -168,9 +168,9 @@ func (s situation) withQuorum(mine answers) decision {
 		q = s.own()
 	}
 	me, listed := q.members.byID(s.data.memberID)
-	rivals := s.rivals()
+	conflicting := s.conflicting()
 	if s.coordinator { // the members choose among coordinators, but cannot tell copies apart
-		rivals = rivals.of(s.data.clusterID)
+		conflicting = conflicting.of(s.data.clusterID)
 	}
 	switch {
 	case !listed:
@@ -181,10 +181,10 @@ func (s situation) withQuorum(mine answers) decision {
 		return because(run, "this is the data of %s", me).stuckUntil("%s", s.misplacedAdvice(q.members))
 	case me.IsLearner && s.own().state != running:
 		return because(run, "this server is a learner, and is starting") // a voter that is down could cost the quorum
-	case !me.IsLearner && len(rivals) > 0:
-		return s.reportRivals()
+	case !me.IsLearner && len(conflicting) > 0:
+		return s.reportConflict()
 	case s.verdict.known && s.verdict.recorded != s.data.clusterID && s.cannotGrow(q):
-		return s.startAgain(patience)
+		return s.startAgain(resetDelay)
 	case me.IsLearner:
 		return because(promote, "this server is a learner").through(q, me.ID)
 	case len(s.unlisted(q.members)) > 0:
@@ -198,8 +198,8 @@ func (s situation) withQuorum(mine answers) decision {
 func (s situation) withoutQuorum() decision {
 	others := s.others()
 	switch {
-	case len(s.rivals()) > 0 && !s.coordinator:
-		return s.reportRivals()
+	case len(s.conflicting()) > 0 && !s.coordinator:
+		return s.reportConflict()
 	case s.leaderless < electionTime:
 		return decision{action: run}
 	case s.coordinator && s.mostAnswer():

@@ -53,7 +53,7 @@ func answerOf(host, text string) answer {
 
 // seen returns the situation of the server whose answer begins with a *.
 func seen(has data, text string) situation {
-	s := situation{name: "ash", data: has, room: plenty, listened: true, leaderless: time.Hour, doomed: time.Hour}
+	s := situation{name: "ash", data: has, room: plenty, listened: true, leaderless: time.Hour, resetPending: time.Hour}
 	for i, one := range strings.Split(text, ", ") {
 		if strings.HasPrefix(one, "*") {
 			s.self = i
@@ -78,7 +78,7 @@ func cluttered(s *situation)   { s.aside = maxAside }
 func started(s *situation)     { s.etcd.started = true }
 func corrupt(s *situation)     { s.etcd = condition{exits: maxExits, damage: "invalid database"} }
 func exiting(s *situation)     { s.etcd = condition{exits: maxExits} }
-func hung(s *situation)        { s.etcd = condition{started: true, mute: hangTime} }
+func hung(s *situation)        { s.etcd = condition{started: true, unresponsiveFor: hangTime} }
 func notAsked(s *situation)    { s.verdict = verdict{} }
 func aWasEmpty(s *situation)   { s.servers[0].wasEmpty = true }
 func stalls(s *situation)      { s.etcd.started, s.stored.members = true, s.servers[1].members }
@@ -106,7 +106,7 @@ func diskIsFull(s *situation)  { s.room = roomToJoin(37_000_000, 25_000_000) }
 func sizeUnknown(s *situation) { s.room = room{} }
 
 func doomedFor(d time.Duration) adjustment {
-	return both(recording('x'), func(s *situation) { s.doomed = d })
+	return both(recording('x'), func(s *situation) { s.resetPending = d })
 }
 
 func both(first, second adjustment) adjustment {
@@ -130,7 +130,7 @@ type decideRow struct {
 var (
 	none, x1    = data{}, data{kind: hasLog, clusterID: 'x', memberID: 1}
 	coordinator = recording('x')
-	justLost    = doomedFor(shortPatience)
+	justLost    = doomedFor(shortResetDelay)
 	besideFull  = both(coordinator, memberIsFull)
 	sought      = calledBy("b", 'x')
 )

@@ -13,11 +13,11 @@ const modelTick = 5 * time.Second
 
 // modelNode is the memory of a node.
 type modelNode struct {
-	stored                        *entry
-	exits                         int
-	listening, leaderless, doomed time.Duration
-	pending                       *decision // what it has decided, and not yet done
-	stuck                         bool
+	stored                              *entry
+	exits                               int
+	listening, leaderless, resetPending time.Duration
+	pending                             *decision // what it has decided, and not yet done
+	stuck                               bool
 }
 
 // membersUp assumes that the members run on the same hosts, and have lost no data.
@@ -99,7 +99,7 @@ func (w *model) observe(h *machine) situation {
 	s.ordered = h.ordered
 	s.taken = h.twin && !h.started && reaches(h, w.hosts[h.at])
 	s.listened = h.listening >= quietTime
-	s.leaderless, s.doomed = h.leaderless, h.doomed
+	s.leaderless, s.resetPending = h.leaderless, h.resetPending
 	if w.late && !h.votes() {
 		s.unready = lagTime
 	}
@@ -137,8 +137,8 @@ func (w *model) step(h *machine, slow bool) {
 	if h.leaderless += modelTick; d.action == wait {
 		h.leaderless = 0
 	}
-	if h.doomed += modelTick; !d.doomed {
-		h.doomed = 0
+	if h.resetPending += modelTick; !d.resetPending {
+		h.resetPending = 0
 	}
 	byOperator := h.alone == h.address.peer // who runs `coordinator replace` after a force
 	adoptable := byOperator || w.membersUp(h) && s.servers.mayAdopt(h.cluster)

@@ -225,7 +225,7 @@ func (w *model) dependsOn(write *entry, h *machine, dismisses func(*machine) boo
 	return w.count(func(o *machine) bool { return holds(o) && o.votes() && dismisses(o) }) == 0
 }
 
-// rest runs the nodes until they have done nothing for longer than any patience.
+// rest runs the nodes until they have done nothing for longer than any resetDelay.
 func (w *model) rest() (rests bool) {
 	idle := 0
 	for range 80 {
@@ -236,7 +236,7 @@ func (w *model) rest() (rests bool) {
 		}
 		if idle++; w.actions > before {
 			idle = 0
-		} else if idle > int(patience/modelTick)+2 {
+		} else if idle > int(resetDelay/modelTick)+2 {
 			return true
 		}
 	}
@@ -248,7 +248,7 @@ func (w *model) rest() (rests bool) {
 func (w *model) endFaults() (dead []*machine) {
 	for _, h := range w.all {
 		h.cut, h.full = false, false
-		h.doomed = 0 // the others may not have had their turn
+		h.resetPending = 0 // the others may not have had their turn
 	}
 	w.fair = true
 	for _, h := range w.hosts {
@@ -406,8 +406,8 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 				s.verdict.recorded = w.former[len(w.former)-1]
 			}
 		}},
-		{"patience runs only while nothing else is missing", intactCoordinator, noElection, 0, func(_ *model, s *situation) {
-			s.doomed = s.leaderless
+		{"resetDelay runs only while nothing else is missing", intactCoordinator, noElection, 0, func(_ *model, s *situation) {
+			s.resetPending = s.leaderless
 		}},
 		{"most hosts suffice for a coordinator", intactCoordinator, notServing, 0, func(_ *model, s *situation) {
 			if len(s.servers.in(silent)) > 0 {

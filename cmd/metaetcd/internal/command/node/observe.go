@@ -19,7 +19,7 @@ type memory struct {
 	answered    bool // the current etcd has
 	askedBefore bool // the last look needed the members
 
-	leaderless, unready, mute, doomed streak
+	leaderless, unready, unresponsiveFor, resetPending streak
 }
 
 // streak measures how long something has been true each time that it was looked at.
@@ -44,7 +44,7 @@ func (s *streak) length() time.Duration {
 
 // remember notes what the next situation has to know about a decision.
 func (m *memory) remember(d decision) {
-	m.doomed.update(d.doomed)
+	m.resetPending.update(d.resetPending)
 	if d.action == wait || d.action == force { // an etcd that is kept down has not failed to get a quorum
 		m.leaderless.update(false)
 	}
@@ -71,13 +71,13 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 	own, hasQuorum := now.own(), len(now.quorums()) > 0
 	s.answered = started && (s.answered || own.state == running)
 	if own.quorum && s.etcd.isStable() {
-		s.etcd.forgive()
+		s.etcd.resetExits()
 	}
 	now.etcd = s.etcd.condition()
 	now.etcd.started = started
-	now.etcd.mute = s.mute.update(s.answered && os.IsTimeout(own.err))
+	now.etcd.unresponsiveFor = s.unresponsiveFor.update(s.answered && os.IsTimeout(own.err))
 	now.leaderless = s.leaderless.update(has.kind == hasLog && !hasQuorum)
-	now.doomed = s.doomed.length()
+	now.resetPending = s.resetPending.length()
 	now.unready = s.unready.update(!own.quorum)
 
 	// The node's own files go once they have served.
@@ -103,7 +103,7 @@ func (s *server) readDisk() (has data, started bool) {
 		s.etcd.stop(0)
 		started = false
 		if s.hadData {
-			s.etcd.forgive()
+			s.etcd.resetExits()
 		}
 	}
 	s.hadData = has.kind != noData

@@ -57,7 +57,7 @@ func TestOnlyRepeatedBlameCondemnsTheData(t *testing.T) {
 	require.Equal(t, condition{exits: 5, damage: "invalid database"}, c.condition())
 	c.failed(&process{began: time.Now().Add(-2 * stableTime), damage: "crc mismatch"})
 	require.Equal(t, condition{exits: 1, damage: "crc mismatch"}, c.condition(), "a slow start ends no blame")
-	c.forgive()
+	c.resetExits()
 	require.Zero(t, c.condition())
 }
 

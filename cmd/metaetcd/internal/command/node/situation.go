@@ -31,9 +31,9 @@ type situation struct {
 	listened bool     // for quietTime
 	callers  []caller // the etcds that have called within quietTime
 
-	leaderless time.Duration // how long our data's cluster has had no quorum, although our etcd may run
-	unready    time.Duration // how long this server has not been part of a quorum
-	doomed     time.Duration // how long all decisions have been doomed
+	leaderless   time.Duration // how long our data's cluster has had no quorum, although our etcd may run
+	unready      time.Duration // how long this server has not been part of a quorum
+	resetPending time.Duration // how long all decisions have had a reset pending
 }
 
 // hostFaults are the problems with this host's files that only the operator can fix.
@@ -45,10 +45,10 @@ type hostFaults struct {
 
 // condition is how the server's etcd behaves.
 type condition struct {
-	started bool          // the process exists
-	exits   int           // how often in a row it has exited soon
-	damage  string        // its last words, if it has blamed the data maxExits times in a row
-	mute    time.Duration // how long it has been silent, after having answered
+	started         bool          // the process exists
+	exits           int           // how often in a row it has exited soon
+	damage          string        // its last words, if it has blamed the data maxExits times in a row
+	unresponsiveFor time.Duration // how long it has been silent, after having answered
 }
 
 // caller is an etcd that takes this server for its peer.
@@ -130,10 +130,10 @@ const (
 func (a action) runs() bool { return a == run || a == promote || a == readdress }
 
 type decision struct {
-	action action
-	via    answer // the server to ask for a change of the member list
-	target uint64 // the raft member to change
-	doomed bool   // only patience keeps the coordinator from starting again
+	action       action
+	via          answer // the server to ask for a change of the member list
+	target       uint64 // the raft member to change
+	resetPending bool   // only resetDelay postpones the coordinator's reset
 
 	why    string // for the operator; empty if all is well
 	remedy string // what the operator can do
