@@ -17,6 +17,9 @@ import (
 type authority struct {
 	name string // clusters or users
 	path string // of its files, without their endings
+	// isChosen is set if --authorities names it. Only then does it take over another
+	// CA's certificates: the default directory may hold the CA that is being retired.
+	isChosen bool
 
 	current *issuer // signs; nil before the first run
 	// During a replacement, one more issuer is trusted: at first next, and then old.
@@ -139,24 +142,20 @@ func (a *authority) isForeign(l *leaf) bool {
 }
 
 // isFromPredecessor reports whether this command has issued l with the CA of another
-// directory, and the operator has since added this one to the trust file. Such a CA
-// is one that the command has created, or a trusted one that has signed for the servers.
+// directory, and the trust file has both that CA and this one. That CA must be one
+// that the command has created, or the one that has signed for the servers.
 func (a *authority) isFromPredecessor(l *leaf) bool {
-	if a.current == nil || !l.exists() || a.hasSigned(l.previous) {
+	if !a.isChosen || a.current == nil || !l.exists() || a.hasSigned(l.previous) {
 		return false
 	}
 	trusted, _ := readCertificates(l.CACert) // without them, the certificate is left alone
-	if !a.current.isTrustedBy(trusted) {
+	i := slices.IndexFunc(trusted, func(ca *x509.Certificate) bool { return isSignedBy(l.previous, ca) })
+	if i < 0 || !a.current.isTrustedBy(trusted) {
 		return false
-	}
-	if l.previous.Issuer.CommonName == issuerName(a.name) {
-		return true
 	}
 	server := a.leaves[0].previous
-	if server == nil || server.Subject.CommonName != serverName {
-		return false
-	}
-	return slices.ContainsFunc(trusted, func(ca *x509.Certificate) bool { return isSignedBy(server, ca) && isSignedBy(l.previous, ca) })
+	signsForServers := server != nil && server.Subject.CommonName == serverName && isSignedBy(server, trusted[i])
+	return signsForServers || trusted[i].Subject.CommonName == issuerName(a.name)
 }
 
 // daysOf returns for how many days l was issued, or 0 if that was as long as its issuer.

@@ -45,6 +45,9 @@ func (o *options) plan() (*plan, error) {
 	if p.users, err = readAuthority(p.authorities, "users"); err != nil {
 		return nil, err
 	}
+	for _, a := range p.both() {
+		a.isChosen = o.authorities != ""
+	}
 	if err := p.addServers(file, o.hosts); err != nil {
 		return nil, err
 	}

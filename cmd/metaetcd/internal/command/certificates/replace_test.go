@@ -3,7 +3,6 @@ package certificates
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -20,6 +19,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -234,6 +234,7 @@ func TestServersMustHaveTakenTheStepBefore(t *testing.T) {
 	require.NotContains(t, succeed(t, replace, "switch", "--yes"), "warning")
 
 	restartEtcd()
+	require.NoError(t, os.Remove("pki-authorities/users.key")) // finish signs nothing
 	require.ErrorContains(t, issue(replace, "finish"), "still depend on the old CA: "+serve.Addr().String()+".")
 	serve.config.Store(nil)
 	require.Contains(t, succeed(t, replace, "finish"), "have taken the last step: "+serve.Addr().String()+"\n")
@@ -292,13 +293,19 @@ func TestRotationByHand(t *testing.T) {
 	for _, name := range []string{"clusters", "users"} {
 		trustAlso(t, "pki/"+name+"-ca.crt", makeAuthority(t, "new/"+name, nil, nil))
 	}
+	namesake := makeAuthority(t, "staging", nil, func(c *x509.Certificate) { c.Subject.CommonName = issuerName("users") })
+	guest := leaf{Credentials: configfile.Credentials{Cert: "pki/guest.pem", Key: "pki/guest.pem"}}
+	var out changes
+	require.NoError(t, guest.issue(namesake, namesake.end(), &out))
+	require.NoError(t, out.apply())
+
 	succeed(t, "--authorities=new")
+	require.True(t, namesake.hasSigned(leavesOf(t)["pki/guest.pem"]), "it belongs to another meta cluster")
 	require.NoError(t, verifyFile(t, "pki/clusters.pem", "new/clusters.crt", forServers))
 	require.NoError(t, verifyFile(t, "pki/serve.pem", "new/users.crt", forServers))
 	require.NoError(t, verifyFile(t, "pki/acme.pem", "new/users.crt", forClients))
 
-	require.NoError(t, errors.Join(os.Remove("pki/clusters-ca.crt"), os.Remove("pki/users-ca.crt")))
 	before := filesIn(t, ".")
-	require.ErrorContains(t, issue(), "nothing was renewed")
+	require.ErrorContains(t, issue(), "nothing was renewed", "the old CAs must not take them back")
 	require.Equal(t, before, filesIn(t, "."))
 }

@@ -21,7 +21,7 @@ const askTimeout = 3 * time.Second
 // greeting is the outcome of a handshake with a server.
 type greeting struct {
 	certificate *x509.Certificate
-	trustsNew   bool // it accepts clients of the new CA, or asks for no certificate
+	rejectsNew  bool // it is known to refuse the clients of the new CA
 }
 
 // trialCertificate returns a client certificate that exists only in memory.
@@ -69,10 +69,7 @@ func greet(ctx context.Context, address string, newCA *issuer, trial *tls.Certif
 	if err == nil {
 		err = awaitVerdict(ctx, conn.(*tls.Conn))
 	}
-	if isUnknownCA(err) || (len(listed) > 0 && !newCA.isNamedIn(listed)) {
-		return g, nil
-	}
-	g.trustsNew = err == nil
+	g.rejectsNew = isUnknownCA(err) || (len(listed) > 0 && !newCA.isNamedIn(listed))
 	return g, err
 }
 
@@ -99,9 +96,9 @@ func isUnknownCA(err error) bool {
 // isReadyFor reports whether the server keeps working after a step, whose new issuer is a.current.
 func (g greeting) isReadyFor(s step, a *authority) bool {
 	if s == stepSwitch {
-		return g.trustsNew
+		return !g.rejectsNew
 	}
-	return g.trustsNew && (a.current.hasSigned(g.certificate) || !a.old.hasSigned(g.certificate))
+	return !g.rejectsNew && (a.current.hasSigned(g.certificate) || !a.old.hasSigned(g.certificate))
 }
 
 // checkServers fails if a server has missed the step before s. It only warns of those
@@ -112,21 +109,21 @@ func checkServers(ctx context.Context, s step, authorities []*authority, side io
 		mu             sync.Mutex
 		behind, silent []string
 	)
-	defer wg.Wait()
 	for _, a := range authorities {
 		trial, err := a.current.trialCertificate()
-		if err != nil {
-			return err
+		if err != nil { // finish needs no key otherwise
+			fmt.Fprintf(side, "warning: cannot test whether the servers trust the new CA: %v\n", err)
+			trial = new(tls.Certificate)
 		}
 		for _, address := range tlsAddresses(a.servers) {
 			wg.Go(func() {
 				g, err := greet(ctx, address, a.current, trial)
 				mu.Lock()
 				defer mu.Unlock()
-				if err != nil {
-					silent = append(silent, address)
-				} else if !g.isReadyFor(s, a) {
+				if g.certificate != nil && !g.isReadyFor(s, a) {
 					behind = append(behind, address)
+				} else if err != nil {
+					silent = append(silent, address)
 				}
 			})
 		}
