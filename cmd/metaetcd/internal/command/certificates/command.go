@@ -147,6 +147,7 @@ type work struct {
 	changes
 	report []string
 	side   io.Writer // for warnings
+	caWord string    // what the report calls a CA
 }
 
 func (w *work) reportf(format string, args ...any) {

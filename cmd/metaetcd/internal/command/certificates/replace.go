@@ -225,7 +225,7 @@ func (r *replacement) choose(p *plan, s step) ([]*authority, error) {
 }
 
 func (r *replacement) take(ctx context.Context, s step, chosen []*authority) error {
-	w := &work{side: r.side}
+	w := &work{side: r.side, caWord: cli.Reworded(r.out, "CA", "authority")}
 	for _, a := range chosen {
 		var err error
 		switch s {
@@ -306,7 +306,7 @@ func (w *work) trustNext(a *authority) (err error) {
 			}
 		}
 		w.write(path, encode(trusted...), publicMode)
-		w.reportf("%s trusts the old and the new CA", path)
+		w.reportf("%s trusts the old and the new %s", path, w.caWord)
 	}
 	return nil
 }
@@ -355,9 +355,9 @@ func (w *work) retireOld(a *authority) error {
 		}
 		w.write(path, encode(trusted...), publicMode)
 		if a.old.isTrustedBy(trusted) {
-			w.reportf("%s still trusts the old CA, because it trusts a certificate that has signed both", path)
+			w.reportf("%s still trusts the old %s, because it trusts a certificate that has signed both", path, w.caWord)
 		} else {
-			w.reportf("%s no longer trusts the old CA", path)
+			w.reportf("%s no longer trusts the old %s", path, w.caWord)
 		}
 	}
 	moment := strings.ReplaceAll(time.Now().UTC().Format("20060102T150405.000Z"), ".", "")
