@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net"
+	"os"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -44,4 +45,7 @@ func TestNotifySystemd(t *testing.T) {
 		require.True(t, startsAsUnit(t, args...), args)
 		require.False(t, startsAsUnit(t, append(args, "--segments=7")...), args)
 	}
+	ofAnother := t.TempDir()
+	require.NoError(t, os.CopyFS(ofAnother, os.DirFS("internal/backup/testdata/release0.4")))
+	require.False(t, startsAsUnit(t, append(flagsOf(cluster), "backup", "run", "--to", ofAnother)...))
 }

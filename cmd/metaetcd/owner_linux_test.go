@@ -38,6 +38,8 @@ func TestFilesBelongToTheService(t *testing.T) {
 	backup, err := store.Create(dir)
 	require.NoError(t, err)
 	require.NoError(t, backup.Put(t.Context(), "chain/segment", io.NewSectionReader(strings.NewReader("x"), 0, 1)))
+	require.NoError(t, os.Chown(dir, 0, service)) // a directory that exists keeps its owner
+	require.NoError(t, backup.Put(t.Context(), "chain/segment", io.NewSectionReader(strings.NewReader("y"), 0, 1)))
 
 	for path, want := range map[string]string{
 		"pki":                       "4242:4242 700",

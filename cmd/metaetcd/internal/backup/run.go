@@ -44,6 +44,10 @@ type Config struct {
 	// Tests replace these.
 	wall       func() time.Time
 	stallLimit time.Duration
+
+	// OnRecording, if not nil, is called whenever the run has found that the backup
+	// fits the meta cluster, and begins to record.
+	OnRecording func()
 }
 
 // runner holds what outlasts a client and a watch.
@@ -165,6 +169,9 @@ func (r *runner) useClient(ctx context.Context) error {
 				r.stall = stall{}
 			}
 			return err
+		}
+		if r.OnRecording != nil {
+			r.OnRecording()
 		}
 		err = rec.run(ctx)
 		broken := errors.Is(err, rpctypes.ErrCompacted) || errors.Is(err, errStalled)

@@ -33,7 +33,7 @@ func BeginStartup(lg *zap.Logger) *Startup {
 	return &Startup{notify: notify, grace: time.AfterFunc(startGrace, notify)}
 }
 
-// Done reports that the meta cluster is open.
+// Done reports that the service has begun its work.
 func (s *Startup) Done() { s.notify() }
 
 // Close keeps a service that has failed from being reported as started.

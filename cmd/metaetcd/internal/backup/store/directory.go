@@ -82,10 +82,7 @@ func (d directory) Open(_ context.Context, name string) (io.ReadCloser, error) {
 // Put implements Store.
 func (d directory) Put(_ context.Context, name string, content *io.SectionReader) error {
 	dir := filepath.Dir(d.path(name))
-	if err := makeDirectory(dir); err != nil {
-		return err
-	}
-	if err := d.inheritOwner(dir); err != nil {
+	if err := makeSubdirectory(dir); err != nil {
 		return err
 	}
 	f, err := os.CreateTemp(dir, partPattern)
@@ -93,7 +90,7 @@ func (d directory) Put(_ context.Context, name string, content *io.SectionReader
 		return err
 	}
 	if _, err = io.Copy(f, io.NewSectionReader(content, 0, content.Size())); err == nil {
-		err = errors.Join(d.inheritOwner(f.Name()), f.Sync())
+		err = errors.Join(servicefile.InheritOwner(f.Name()), f.Sync())
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
 		err = os.Rename(f.Name(), d.path(name))
@@ -105,13 +102,16 @@ func (d directory) Put(_ context.Context, name string, content *io.SectionReader
 	return syncDirectory(dir)
 }
 
-// inheritOwner gives a path inside the store to the store's owner, so that the
+// makeSubdirectory creates a missing directory for the store's owner, so that the
 // service can continue a backup to which root has written.
-func (d directory) inheritOwner(path string) error {
-	if path == d.path("") {
-		return nil
+func makeSubdirectory(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return servicefile.InheritOwner(path)
+	if err := makeDirectory(dir); err != nil {
+		return err
+	}
+	return servicefile.InheritOwner(dir)
 }
 
 // Delete implements Store.

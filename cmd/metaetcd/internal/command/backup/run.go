@@ -127,12 +127,9 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	cfg.Metrics, cfg.Timeout = registry, clusters.Timeout()
 	startup := cli.BeginStartup(cfg.Logger)
 	defer startup.Close()
+	cfg.OnRecording = startup.Done
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
-		meta, err := clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
-		if err == nil {
-			startup.Done()
-		}
-		return meta, err
+		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
 	}
 	return backup.Run(ctx, cfg)
 }
