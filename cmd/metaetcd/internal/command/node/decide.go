@@ -39,8 +39,11 @@ func decide(s situation) decision {
 		d.why = fmt.Sprintf("cannot read the order of `node force` or `node init` (%v)", s.faults.order)
 		return d.stuckUntil("delete that file, and repeat the command if it is still needed")
 	case d.stuck:
+	case s.faults.keyPair != nil:
+		d.why = fmt.Sprintf("new TLS connections fail (%v)", s.faults.keyPair)
+		return d.stuckUntil("check the certificate's files, and that the node's user can read them")
 	case s.faults.certificate != nil:
-		d.why = fmt.Sprintf("new TLS connections fail (%v)", s.faults.certificate)
+		d.why = fmt.Sprintf("the node could not restart with its TLS files (%v)", s.faults.certificate)
 		return d.stuckUntil("check the certificate's files, and that the node's user can read them")
 	case s.etcd.exits >= maxExits && !slices.Contains([]action{wait, moveAside, discard}, d.action):
 		d.why = "etcd keeps exiting"

@@ -109,6 +109,11 @@ func TestUnusableCertificateEndsReadiness(t *testing.T) {
 	require.True(t, s.health().ready, "it still votes")
 	require.True(t, s.health().stuck)
 	require.Contains(t, readyzOf(s.node), "[-]ash failed: new TLS connections fail (open "+missing)
+
+	now.faults.keyPair = nil // only the trust file is unreadable, which etcd has loaded already
+	s.publish(now, decide(now))
+	require.True(t, s.health().stuck)
+	require.Contains(t, readyzOf(s.node), "[+]ash ok")
 }
 
 func TestFirstNodeStartsAlone(t *testing.T) {

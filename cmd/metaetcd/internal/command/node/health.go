@@ -35,7 +35,7 @@ type health struct {
 
 func (s *server) publish(now situation, d decision) {
 	h := &health{stuck: d.stuck, why: d.message(), aside: now.aside, servers: now.servers, expires: time.Now().Add(stallTime)}
-	h.refuses = now.faults.certificate != nil
+	h.refuses = now.faults.keyPair != nil
 	if d.action == force {
 		h.expires = h.expires.Add(forceTimeout)
 	}

@@ -102,6 +102,22 @@ func (c *cluster) checkCertificate(host string) error {
 	return nil
 }
 
+// checkKeyPair fails if no handshake with the server can succeed. etcd rereads its
+// certificate for each connection, but the CAs that it trusts only when it starts.
+func (c *cluster) checkKeyPair() error {
+	if !c.Secure() {
+		return nil
+	}
+	pair, err := tls.LoadX509KeyPair(c.Cert, c.Key)
+	if err != nil {
+		return err
+	}
+	if now := time.Now(); now.Before(pair.Leaf.NotBefore) || now.After(pair.Leaf.NotAfter) {
+		return fmt.Errorf("%s has expired or is not yet valid", c.Cert)
+	}
+	return nil
+}
+
 // checkPorts binds all ports of the node and its children at once.
 func (n *node) checkPorts() error {
 	type port struct{ user, address string }

@@ -40,7 +40,8 @@ type situation struct {
 type hostFaults struct {
 	unwritable  string // the directory for etcd's data, if the node's user may not write to it
 	order       error  // why the order cannot be read
-	certificate error  // why new TLS connections to etcd fail, which rereads the files for each
+	keyPair     error  // why new TLS connections to etcd fail
+	certificate error  // why the node would refuse the TLS files at its next start
 }
 
 // condition is how the server's etcd behaves.
