@@ -149,8 +149,12 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 	if err := c.writeConfig(etcds); err != nil {
 		return fmt.Errorf("--write-config: %w", err)
 	}
-	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n  etcdctl put /greeting hello\n  etcdctl get --prefix /\n\nPress Ctrl-C to stop.\n",
-		len(names), strings.Join(ports.URLs(), ", "))
+	etcdctl := "etcdctl"
+	if url := ports.URLs()[0]; url != "http://127.0.0.1:2379" {
+		etcdctl += " --endpoints " + url
+	}
+	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n", len(names), strings.Join(ports.URLs(), ", "))
+	fmt.Fprintf(stdout, "  %s put /greeting hello\n  %[1]s get --prefix /\n\nPress Ctrl-C to stop.\n", etcdctl)
 	served = true
 	return c.server.Serve(ctx, ports, server.Config{
 		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg, Audit: audited,

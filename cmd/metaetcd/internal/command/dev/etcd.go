@@ -71,7 +71,7 @@ func startEtcd(
 	}
 	e.client, err = clientv3.New(clientv3.Config{
 		Endpoints:            []string{e.server.Clients[0].Addr().String()},
-		Logger:               lg.Named("etcd"),
+		Logger:               lg.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), // it warns of each canceled request
 		Context:              context.WithoutCancel(ctx),
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
