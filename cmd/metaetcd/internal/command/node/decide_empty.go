@@ -18,7 +18,7 @@ func (s situation) withoutData() decision {
 
 // mayFound decides for a server without data that finds no quorum. For a member, silence
 // never counts as empty: the silent server may hold the cluster. The coordinator needs
-// only a majority, because the members fence its predecessor.
+// only a majority once the meta cluster exists, because the members then fence its predecessor.
 func (s situation) mayFound() decision {
 	others, lower := s.others(), s.servers[:s.self]
 	holders, missing := others.in(held, running), others.in(silent)
@@ -28,7 +28,8 @@ func (s situation) mayFound() decision {
 	if !s.ordered {
 		founders = others.where(func(a answer) bool { return a.state == founding || a.wasEmpty })
 	}
-	needsAll := !s.ordered && (!s.verdict.known || !s.mostAnswer())
+	canFence := s.verdict.known && s.verdict.recorded != 0
+	needsAll := !s.ordered && (!canFence || !s.mostAnswer())
 	stranger := slices.IndexFunc(s.callers, func(c caller) bool { return !c.isAmong(others) })
 	called := slices.ContainsFunc(s.callers, func(c caller) bool { return !c.isAmong(others.in(empty, founding)) })
 	switch {

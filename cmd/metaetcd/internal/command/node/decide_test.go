@@ -276,6 +276,7 @@ var decideRows = []decideRow{
 	{"three different clusters", x1, "*x 1a 2b 3c, y 4a 5b 6c, z 7a 8b 9c", coordinator, "discard", ""},
 	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "found", ""},
 	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to bootstrap"},
+	{"not before the meta cluster exists", none, "silent, *empty, empty", recording(0), "wait", "hear from a"},
 	{"but only with the members", none, "silent, *empty, empty", memberIsLost, "wait", "hear from a"},
 	{"a minority does not", none, "*empty, silent, silent", coordinator, "wait", "hear from b, c"},
 	{"and keeps its data", x1, "*x 1a 2b 3c, silent, silent", coordinator, "run", "node force"},
