@@ -110,7 +110,7 @@ func TestUnitRunsOnlyWhileItsDisksAreMounted(t *testing.T) {
 	onOneHost(t, func(d *drill, h *host) {
 		h.system.Shutdown()
 		h.powerOn()
-		_, afterStop, _ := strings.Cut(h.system.Run("journalctl --output cat --boot -1 _PID=1"), "Stopped "+nodeUnit)
+		_, afterStop, _ := strings.Cut(h.system.Run("journalctl --output cat _PID=1"), "Stopped "+nodeUnit)
 		for _, name := range h.members() {
 			mount := fmt.Sprintf("var-lib-metaetcd-%s.mount", name)
 			assert.Contains(t, afterStop, "Unmounting "+mount)

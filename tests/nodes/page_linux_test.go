@@ -24,7 +24,8 @@ var (
 	continuation = regexp.MustCompile(`\\\n *`)
 
 	// readOnly matches the commands that a reader repeats until their output is the page's.
-	readOnly = regexp.MustCompile(`^(metaetcd (node status|status|probe|backup log|backup list)|journalctl|curl|for host|ls|etcdctl get)( |$)`)
+	readOnly = regexp.MustCompile(
+		`^(metaetcd (node status|status|probe|backup log|backup list)|journalctl|curl|for host|ls|etcdctl get)( |$)`)
 	// errorLine is how a command that fails ends. Unless the page shows one, the command must succeed.
 	errorLine = regexp.MustCompile(`(?m)^ *(metaetcd|Error): `)
 )
