@@ -79,7 +79,13 @@ func TestTimeoutNamesStepClusterAndFlag(t *testing.T) {
 	cluster.Members[0].Delay(300 * time.Millisecond)
 	var commands sync.WaitGroup
 	for _, args := range [][]string{
-		{"status"}, {"check"}, {"repair", "--dry-run"}, {"upgrade"}, {"placement"}, {"reshard", "status"}, {"member", "reclaim", "--yes"},
+		{"status"},
+		{"check"},
+		{"repair", "--dry-run"},
+		{"upgrade"},
+		{"placement"},
+		{"reshard", "status"},
+		{"member", "reclaim", "--yes"},
 		{"snapshot", "save", filepath.Join(t.TempDir(), "backup.db")},
 	} {
 		commands.Go(func() {

@@ -27,12 +27,12 @@ func TestTheGuideShowsTheProgramAndItsOutput(t *testing.T) {
 	t.Chdir(filepath.Dir(cluster.ConfigFile(t)))
 	output, err := os.Create("output")
 	require.NoError(t, err)
-	defer output.Close()
 
 	stdout := os.Stdout
 	os.Stdout = output
 	err = run()
 	os.Stdout = stdout
+	require.NoError(t, output.Close())
 	require.NoError(t, err)
 	require.Contains(t, page, "$ go run .\n"+read(t, "output")+"```\n")
 }
