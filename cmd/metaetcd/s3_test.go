@@ -104,7 +104,7 @@ func TestS3(t *testing.T) {
 
 	t.Run("mistakes", func(t *testing.T) {
 		require.Contains(t, call(t, "backup", "list", "s3://no-such-bucket").stderr, "bucket does not exist")
-		require.Contains(t, call(t, "backup", "list", "s3://backups/none").stderr, "has no backup")
+		require.Contains(t, call(t, "backup", "list", "s3://backups/none").stderr, "no backup in")
 		t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong-secret")
 		o := call(t, "backup", "list", "s3://backups/a/b")
 		require.Contains(t, o.stderr, "signature")

@@ -101,7 +101,7 @@ func Open(ctx context.Context, location string) (*Catalog, error) {
 	if len(c.chains) > 0 {
 		return c, nil
 	}
-	return nil, fmt.Errorf("%s has no backup yet; `metaetcd backup run` creates one", strings.TrimSuffix(s.String()+"/"+only, "/"))
+	return nil, fmt.Errorf("no backup in %q yet; `metaetcd backup run` creates one", strings.TrimSuffix(s.String()+"/"+only, "/"))
 }
 
 // narrow drops all chains but the one of a name, unless that is empty.

@@ -244,7 +244,7 @@ func (c *Catalog) newest(all []*span) (*span, error) {
 	}
 	switch {
 	case len(c.chains) == 0:
-		return nil, fmt.Errorf("%s has no backup yet; `metaetcd backup run` creates one", c.store)
+		return nil, fmt.Errorf("no backup in %q yet; `metaetcd backup run` creates one", c.store)
 	case len(all) == 0:
 		return nil, fmt.Errorf("the backup in %s has no snapshot yet", c.store)
 	}
