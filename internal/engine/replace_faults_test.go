@@ -225,7 +225,7 @@ func TestLostMemberReturnsDuringItsReplacement(t *testing.T) {
 				r := onto("b", p.host("b"))
 				r.asIs = true
 				_, err = p.tryReplace(s.within(time.Minute), r)
-				require.ErrorContains(t, err, "member a: a replacement that has not finished has given it up")
+				require.ErrorContains(t, err, "member a: an unfinished replacement has abandoned it")
 				r.targets = map[string]string{"a": p.host("a")}
 				s.requireWhole(p.replace(r).Since, c)
 				s.requireValue(c, "a/k", "old")

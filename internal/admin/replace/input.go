@@ -64,7 +64,7 @@ func (r *Replacement) checkRepairable(ctx context.Context, target *etcd, s holdi
 	case errors.As(err, new(*wire.RefusedError)): // It is a predecessor of the member.
 		return nil
 	case d.Lasting() && d.Deletes:
-		return invalid(target.Name, "%s; taking it as it is gives up the deleted keys for good: "+
+		return invalid(target.Name, "%s; taking it as it is loses the deleted keys for good: "+
 			"run `metaetcd repair`, or accept that with --force", d.Cause())
 	}
 	return err

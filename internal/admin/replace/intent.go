@@ -73,7 +73,7 @@ func (s *surveyor) checkCompetitors(v *view) error {
 	}
 	for _, name := range givenUp {
 		if s.targets[name] == nil && v.base.Layout().Number(name) != 0 {
-			return invalid(name, "a replacement that has not finished has given it up: name it too")
+			return invalid(name, "an unfinished replacement has abandoned it: name it too")
 		}
 	}
 	return nil

@@ -122,7 +122,7 @@ func (w *writer) renew(ctx context.Context, takeOver bool) (int64, error) {
 		case order > 0:
 			return 0, ErrTakenOver
 		case !takeOver && (!exists || order < 0):
-			return 0, fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to copy it anew", w.Name)
+			return 0, fmt.Errorf("metaetcd: member %s has lost data during the move: start the move again to recopy its keys", w.Name)
 		}
 		w.record.Sequence = max(w.record.Sequence, found.Sequence) + 1
 		put := request.Set(format.KeyMove, w.record.Encode())

@@ -55,7 +55,7 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 			"is the etcd cluster %s, which lacks the data with which the member was last replaced", etcd)
 	}
 	if len(resp.Kvs) == 0 && etcd == id.Joining {
-		r := refusal(ErrLostMember, "has lost data during the move: start the move again to copy it anew")
+		r := refusal(ErrLostMember, "has lost data during the move: start the move again to recopy its keys")
 		r.Final = true
 		return r
 	}
