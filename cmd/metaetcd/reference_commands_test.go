@@ -195,7 +195,7 @@ func flagSections(cmd *cobra.Command) string {
 		out.WriteString("\n## Flags\n" + flagTable(plain))
 	}
 	if takesShared {
-		out.WriteString("\nThe command takes `--config` and the other " +
+		out.WriteString("\nThe command takes `--config` and the other\n" +
 			"[flags that describe the meta cluster](README.md#flags-that-describe-the-meta-cluster).\n")
 	}
 	if len(logging) > 0 {

@@ -61,7 +61,7 @@ var clusterKeys = []fileKey{
 func fileSections() []fileSection {
 	return []fileSection{{
 		title: "The top level",
-		intro: "~cacert~, ~cert~, ~key~, ~user~ and ~password-file~ apply to every cluster that has none of its own. " +
+		intro: "~cacert~, ~cert~, ~key~, ~user~ and ~password-file~ apply to every cluster that has none of its own.\n" +
 			"The keys after those are flags too.",
 		places: []string{"x: 1"},
 		keys: slices.Concat([]fileKey{
@@ -87,7 +87,7 @@ func fileSections() []fileSection {
 		}, clusterKeys),
 	}, {
 		title:  "A placement rule",
-		intro:  "These keys go into each item of ~placement~. [Place keys](../operations/placement.md) says how to choose rules.",
+		intro:  "These keys go into each item of ~placement~.\n[Place keys](../operations/placement.md) says how to choose rules.",
 		places: []string{"placement: [{x: 1}]"},
 		keys: []fileKey{
 			{"prefix", "text", "The rule covers the keys that begin with it"},
@@ -98,7 +98,7 @@ func fileSections() []fileSection {
 		},
 	}, {
 		title:  "A shard",
-		intro:  "These keys go into each item of ~shards~. See [the migration](../operations/other-proxies.md#from-etcd-sharding-proxy).",
+		intro:  "These keys go into each item of ~shards~.\nSee [the migration](../operations/other-proxies.md#from-etcd-sharding-proxy).",
 		places: []string{"shards: [{x: 1}]"},
 		keys: []fileKey{
 			{"address", "list of URLs", "The endpoints of the member that holds the range. Required"},
