@@ -21,9 +21,6 @@ import (
 // ErrTopologyChanged means that PlanDirect was given a version that is no longer in force.
 var ErrTopologyChanged = errors.New("metaetcd: the topology has just changed; try again")
 
-// searchTimeout limits the search for damage in one member's history, which may cover all of it.
-const searchTimeout = 5 * time.Minute
-
 // Direct is a compaction that needs only members. A new coordinator needs space on all
 // of them, so without one no process can open that could free the space.
 //
@@ -89,7 +86,7 @@ func PlanDirect(
 func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time.Duration) error {
 	// 1. Read how far each member has come. The plan discards nothing later, so the
 	// checks that follow cover all that it does discard.
-	d.keep(ctx, timeout, func(ctx context.Context, m *directMember) (err error) {
+	d.keepWithin(ctx, timeout, func(ctx context.Context, m *directMember) (err error) {
 		m.records, err = member.RetryTransient(ctx, m.ReadRecords)
 		return err
 	})
@@ -97,7 +94,7 @@ func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time
 	// 2. Check that those revisions belong to t, which says what past periods need. A
 	// freeze is no obstacle, because a full member can keep it from ending. If it commits
 	// unseen, a read at the last revision of its period may get ErrCompacted.
-	d.keep(ctx, timeout, func(ctx context.Context, m *directMember) error {
+	d.keepWithin(ctx, timeout, func(ctx context.Context, m *directMember) error {
 		has, err := m.conn.Topology(ctx)
 		if err == nil && has.Version() > t.Version() {
 			return ErrTopologyChanged
@@ -126,10 +123,15 @@ func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time
 	return ctx.Err()
 }
 
-// keep calls step for all members at once, and leaves out those for which it fails.
-func (d *Direct) keep(ctx context.Context, timeout time.Duration, step func(context.Context, *directMember) error) {
+// keepWithin is keep for a step whose work is bounded.
+func (d *Direct) keepWithin(ctx context.Context, timeout time.Duration, step func(context.Context, *directMember) error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	d.keep(ctx, step)
+}
+
+// keep calls step for all members at once, and leaves out those for which it fails.
+func (d *Direct) keep(ctx context.Context, step func(context.Context, *directMember) error) {
 	errs := make([]error, len(d.members))
 	_ = syncutil.FanOutAll(len(errs), func(i int) error {
 		errs[i] = step(ctx, d.members[i])
@@ -155,7 +157,7 @@ func (d *Direct) keepIntact(ctx context.Context, t format.TopologyRecord, timeou
 	if err != nil {
 		return err
 	}
-	d.keep(ctx, searchTimeout, func(ctx context.Context, m *directMember) error {
+	d.keep(ctx, func(ctx context.Context, m *directMember) error {
 		found, err := witnesses.Judge(ctx, m.conn.Client, t, m.Name)
 		if found != nil {
 			return found

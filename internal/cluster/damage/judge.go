@@ -3,7 +3,9 @@ package damage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -13,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -20,9 +23,17 @@ import (
 // starting process does.
 const scannedKeys = 1000
 
+// maxSilence limits the wait for the next revision of a member's history. It is long
+// because etcd loads all of that history before it sends any.
+const maxSilence = 5 * time.Minute
+
+var errSilent = fmt.Errorf("it has sent none of its history for %s", maxSilence)
+
 // Judge returns the damage of a member of t's layout, or nil if it is intact. It
 // writes nothing, and the meta cluster may be in use. It fails if the member does
 // not respond, and with a *wire.RefusedError if the client leads to another member.
+// It may read the member's whole history, so ctx needs no deadline: Judge waits as
+// long as revisions keep arriving.
 //
 // A member with foreign writes that has also gone back is reported as gone back.
 // Foreign writes are all those that are known, or uncompacted since the witness.
@@ -31,6 +42,10 @@ func (w Witnesses) Judge(ctx context.Context, cli *clientv3.Client, t format.Top
 	if member.Number == 0 {
 		return nil, fmt.Errorf("metaetcd: %q is not a member", name)
 	}
+	ctx, giveUp := context.WithCancelCause(ctx)
+	defer giveUp(nil)
+	silence := time.AfterFunc(maxSilence, func() { giveUp(errSilent) })
+	defer silence.Stop()
 	monitor := NewMonitor(zap.NewNop())
 	monitor.Follow(t, nil)
 	stopper := syncutil.NewStopper(ctx)
@@ -40,14 +55,31 @@ func (w Witnesses) Judge(ctx context.Context, cli *clientv3.Client, t format.Top
 	defer stopper.Stop(nil)
 	g := monitor.Guard(member.Number)
 	g.adopt(w[member.Number])
-	d, err := g.judge(ctx, servers.Only(monitor.Identity(t, member)))
+	d, err := g.judge(ctx, servers.Only(monitor.Identity(t, member)), func() { silence.Reset(maxSilence) })
 	if refused := refusedFor(err); refused != nil {
 		return prevailing(g.Damage(), refused), nil
+	}
+	if err != nil && errors.Is(context.Cause(ctx), errSilent) {
+		err = errSilent
 	}
 	return d, wire.WithMember(name, err)
 }
 
-func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error) {
+// reportingMember calls arrived for each revision of a watch.
+type reportingMember struct {
+	history.Member
+	arrived func()
+}
+
+// Watch implements history.Member.
+func (m reportingMember) Watch(ctx context.Context, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error)) error {
+	return m.Member.Watch(ctx, from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
+		m.arrived()
+		return fn(r)
+	})
+}
+
+func (g *Guard) judge(ctx context.Context, servers *wire.Servers, arrived func()) (*Error, error) {
 	kv := servers.PlainKV()
 	resp, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
 	if err == nil {
@@ -62,7 +94,7 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers) (*Error, error
 		seen.Revision = seen.Foreign.Revision - 1
 	}
 	if seen.Revision > 0 {
-		m := history.NewMember(kv, servers.Watches(), nil)
+		m := reportingMember{history.NewMember(kv, servers.Watches(), nil), arrived}
 		if err := g.verify(ctx, m, seen.Revision, resp.Header.GetRevision()); err != nil {
 			return nil, err
 		}

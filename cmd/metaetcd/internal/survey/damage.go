@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -18,9 +19,10 @@ import (
 // Damaged judges those of the members that are in t's layout, and returns the damage
 // of each that has any. It passes over a client that leads to another member, which
 // Identify reports. After an error, the result has what could be judged. If the
-// coordinator is nil, the members' copies of the witnesses must do.
+// coordinator is nil, the members' copies of the witnesses must do. timeout limits only
+// the wait for the witnesses, because a member may have a long history to read.
 func Damaged(
-	ctx context.Context, coordinator *clientv3.Client, members []metaetcd.Member, t format.TopologyRecord,
+	ctx context.Context, coordinator *clientv3.Client, members []metaetcd.Member, t format.TopologyRecord, timeout time.Duration,
 ) ([]*damage.Error, error) {
 	found := make([]*damage.Error, len(members))
 	keepers := map[string]pb.KVClient{}
@@ -31,7 +33,9 @@ func Damaged(
 	if coordinator != nil {
 		witnesses = wire.KV(coordinator)
 	}
-	seen, err := damage.Gather(ctx, t, witnesses, keepers)
+	gathering, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	seen, err := damage.Gather(gathering, t, witnesses, keepers)
 	if err != nil {
 		return nil, err
 	}

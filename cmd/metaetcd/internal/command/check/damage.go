@@ -11,10 +11,7 @@ import (
 // withDamage puts the members' damage before the other findings. Those of a member
 // that is empty or has gone back would only be its consequences, and are dropped.
 func (c *checker) withDamage(ctx context.Context, others []Finding) (found []Finding, err error) {
-	// The search for foreign writes retries forever, and may read a long history.
-	ctx, cancel := context.WithTimeout(ctx, 30*c.Timeout)
-	defer cancel()
-	damaged, err := survey.Damaged(ctx, c.Coordinator, c.Members, c.Topology)
+	damaged, err := survey.Damaged(ctx, c.Coordinator, c.Members, c.Topology, c.Timeout)
 	for _, d := range damaged {
 		switch {
 		case d.Kind == damage.Empty, d.Kind == damage.GoneBack:

@@ -226,7 +226,7 @@ func markWrong(
 	}
 	ctx, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
-	found, _ := survey.Damaged(ctx, coordinator, members, t) // The servers' errors say why it fails.
+	found, _ := survey.Damaged(ctx, coordinator, members, t, clusters.Timeout()) // The servers' errors say why it fails.
 	for _, d := range found {
 		damaged = append(damaged, Damage{d.Member, string(d.Kind), d.Cause(), d.Remedy()})
 	}
