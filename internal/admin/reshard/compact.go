@@ -3,22 +3,18 @@ package reshard
 import (
 	"context"
 	"errors"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-const (
-	// compactBytes is how much a mover writes to a joining member between two
-	// compactions, unless the first is still running.
-	compactBytes = 1 << 20
-	// compactTimeout limits the wait for one compaction.
-	compactTimeout = time.Minute
-)
+// compactBytes is how much a mover writes to a joining member between two
+// compactions, unless the first is still running.
+const compactBytes = 1 << 20
 
 // compactor discards the history of a joining member, which grows with every key
 // that is copied again. No process compacts a member before it is in the layout,
@@ -65,10 +61,15 @@ func (c *compactor) wrote(bytes int, rev int64) {
 }
 
 // compact returns once the member has freed its history below a revision.
+//
+// That takes longer the more keys it has, and a timeout does not stop it. So compact
+// asks again for the same revision, which only waits for the first attempt. A later
+// revision would queue another pass over all keys.
 func (m *Member) compact(ctx context.Context, rev int64) error {
-	ctx, cancel := context.WithTimeout(ctx, compactTimeout)
-	defer cancel()
-	_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: rev, Physical: true})
+	err := bulk.Persist.Do(ctx, func(ctx context.Context) error {
+		_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: rev, Physical: true})
+		return err
+	})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		return nil
 	}
