@@ -195,7 +195,8 @@ func startServer(t *testing.T) *server {
 	wg.Go(func() {
 		for conn, err := s.Accept(); err == nil; conn, err = s.Accept() {
 			if config := s.config.Load(); config != nil {
-				_ = tls.Server(conn, config).Handshake()
+				// It reads like a real server. Closing with unread data would reset the connection.
+				_, _ = io.Copy(io.Discard, tls.Server(conn, config))
 			}
 			_ = conn.Close()
 		}
