@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"net"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
@@ -114,6 +116,28 @@ func TestUnusableCertificateEndsReadiness(t *testing.T) {
 	s.publish(now, decide(now))
 	require.True(t, s.health().stuck)
 	require.Contains(t, readyzOf(s.node), "[+]ash ok")
+}
+
+func TestCertificateOfAnotherHostRefusesClients(t *testing.T) {
+	s := idleServer(t)
+	s.Endpoints = []string{"https://" + s.host}
+	for host, refuses := range map[string]bool{s.host: false, "192.0.2.1": true} {
+		files, err := transport.SelfCert(zap.NewNop(), t.TempDir(), []string{host + ":0"}, 1)
+		require.NoError(t, err)
+		s.Credentials = configfile.Credentials{Cert: files.CertFile, Key: files.KeyFile}
+		now, err := s.observe(t.Context())
+		require.NoError(t, err)
+		s.publish(now, decide(now))
+		require.Equal(t, refuses, s.health().refuses, host)
+	}
+}
+
+func TestForgetNamesTheStepThatTimesOut(t *testing.T) {
+	s := idleServer(t)
+	expired, cancel := context.WithDeadline(t.Context(), time.Now())
+	defer cancel()
+	err := s.removeMember(expired, answer{address: s.servers[1]}, 1)
+	require.ErrorContains(t, err, "timed out while removing the server through 127.0.0.1: no response")
 }
 
 func TestFirstNodeStartsAlone(t *testing.T) {

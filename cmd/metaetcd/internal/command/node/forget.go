@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -94,7 +95,7 @@ func (c *cluster) removeMember(ctx context.Context, via answer, id uint64) error
 	for {
 		_, err := c.clients[via.address].MemberRemove(ctx, id)
 		if !errors.Is(err, rpctypes.ErrUnhealthy) || syncutil.Pause(ctx, interval) != nil {
-			return err
+			return connect.TimedOut("removing the server through "+via.host, connect.FixedTimeoutAdvice, err)
 		}
 	}
 }

@@ -104,7 +104,7 @@ func (c *cluster) checkCertificate(host string) error {
 
 // checkKeyPair fails if no handshake with the server can succeed. etcd rereads its
 // certificate for each connection, but the CAs that it trusts only when it starts.
-func (c *cluster) checkKeyPair() error {
+func (c *cluster) checkKeyPair(host string) error {
 	if !c.Secure() {
 		return nil
 	}
@@ -114,6 +114,9 @@ func (c *cluster) checkKeyPair() error {
 	}
 	if now := time.Now(); now.Before(pair.Leaf.NotBefore) || now.After(pair.Leaf.NotAfter) {
 		return fmt.Errorf("%s has expired or is not yet valid", c.Cert)
+	}
+	if err := pair.Leaf.VerifyHostname(host); err != nil {
+		return fmt.Errorf("%s: %w", c.Cert, err)
 	}
 	return nil
 }

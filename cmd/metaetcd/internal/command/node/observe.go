@@ -60,7 +60,8 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 		data: has, aside: len(s.disk.asides()), ordered: order == has.identity(),
 		leaderless: s.leaderless.length(),
 	}
-	now.faults = hostFaults{order: orderErr, keyPair: s.checkKeyPair(), certificate: s.checkCertificate(s.address().host)}
+	host := s.address().host
+	now.faults = hostFaults{order: orderErr, keyPair: s.checkKeyPair(host), certificate: s.checkCertificate(host)}
 	if !started {
 		now.faults.unwritable = s.disk.unwritable(has)
 	}
