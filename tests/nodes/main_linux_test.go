@@ -22,7 +22,7 @@ import (
 )
 
 var (
-	logs     = flag.String("logs", "", "`directory` that keeps the logs of all processes")
+	logs     = flag.String("logs", os.Getenv("METAETCD_REPORT"), "`directory` that keeps the logs of all processes")
 	programs = flag.String("programs", "", "`directory` that keeps the programs which the tests build, and whose programs they reuse")
 )
 
