@@ -20,9 +20,9 @@ import (
 
 const (
 	// The members are so slow that a small machine can offer ten times their capacity.
-	slowCommit = 150 * time.Millisecond
+	slowCommit = 50 * time.Millisecond
 	slowTxnOps = 32
-	deadline   = 2 * time.Second
+	deadline   = time.Second
 
 	overloadFactor = 10
 	// recovery is the time from the last request of the overload to the next measurement.
