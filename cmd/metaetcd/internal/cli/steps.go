@@ -44,7 +44,14 @@ func (s *Steps) Update(step string, done, total int64) {
 		s.began, s.doneAtFirst = time.Now(), done
 	}
 	s.done, s.total = done, total
-	if s.bar != nil || time.Since(s.printedAt) >= lineInterval {
+	switch {
+	case s.bar != nil:
+		s.print()
+	case time.Since(s.printedAt) < lineInterval:
+	case total > 0 && done >= total && s.line() == s.printed: // It has work left that it does not count.
+		s.printedAt = time.Now()
+		fmt.Fprintf(s.out, "%s, finishing\n", s.printed)
+	default:
 		s.print()
 	}
 }

@@ -32,6 +32,19 @@ purging: 7 of 7 keys
 	})
 }
 
+func TestStepsSayThatACompleteCountIsNoHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		steps := cli.NewSteps(&out, "keys")
+		for range 15 {
+			steps.Update("purging", 7, 7)
+			time.Sleep(time.Second)
+		}
+		steps.Complete()
+		require.Equal(t, "purging: 7 of 7 keys\npurging: 7 of 7 keys, finishing\n", out.String())
+	})
+}
+
 func TestRate(t *testing.T) {
 	for text, want := range map[string]cli.Rate{"0": 0, "4096": 4096, "500k": 500e3, "20MB": 20e6, "20 mb/s": 20e6, "1.5MiB": 3 << 19, "1Gi": 1 << 30} {
 		var r cli.Rate
