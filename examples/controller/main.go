@@ -3,7 +3,7 @@
 // deletes them.
 //
 //	controller --config metaetcd.yaml --name one   # and --name two, on another host
-//	etcdctl put /controller/spec/web 3             # through `metaetcd serve`
+//	etcdctl put /controller/spec/web 3             # through `metaetcd dev` or `serve`
 //
 // Its parts are those of most controllers, and work on a plain etcd too:
 //
@@ -12,8 +12,8 @@
 //   - queue.go holds the apps that have changed, and retries those that failed.
 //   - controller.go reconciles one app at a time in each of several workers.
 //
-// Give the file a rule like {prefix: /locks/, members: [ash]}. Otherwise the
-// election needs every member.
+// In production, place the locks on one member, with a rule such as
+// {prefix: /locks/, members: [ash]}. Otherwise the election needs every member.
 package main
 
 import (
