@@ -10,7 +10,7 @@
 #
 # kubeadm wants its etcd running before it starts the kubelet. On a host that has
 # not joined, the script therefore runs a kubelet until the pod is up. After a
-# restart, it waits until this host's servers are back, so that you can go on to
+# restart, it waits until this host's servers are back, so that you can continue with
 # the next host. See docs/kubernetes/kubeadm.md.
 set -eu
 here=$(dirname "$0") manifests=/etc/kubernetes/manifests
@@ -60,7 +60,7 @@ await() { # WHAT COMMAND…
 	shift
 	echo "start.sh: waiting until $what" >&2
 	until "$@"; do
-		[ -z "$kubelet" ] || kill -0 "$kubelet" 2>/dev/null || die "the kubelet has ended: read $log"
+		[ -z "$kubelet" ] || kill -0 "$kubelet" 2>/dev/null || die "the kubelet has exited: read $log"
 		[ "$(date +%s)" -lt "$deadline" ] || die "gave up: read /var/log/pods/kube-system_metaetcd-*/*/*.log"
 		sleep 1
 	done
