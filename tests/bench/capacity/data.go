@@ -31,9 +31,10 @@ const (
 	namespacesPerLease = 3
 	leaseSeconds       = 30 * 24 * 3600
 
-	loaders  = 128
-	listers  = 8
-	pageKeys = 500 // as client-go asks for
+	loaders    = 128
+	minLoaders = 8
+	listers    = 8
+	pageKeys   = 500 // as client-go asks for
 )
 
 // resources are in key order. So a scan meets a third of the bytes in its last
@@ -88,8 +89,8 @@ func (d dataset) bytes(chosen func(key string) bool) (total int64) {
 // value returns a value of which a quarter is random.
 func value(size int) string { return load.Value(size/4) + strings.Repeat(" ", size-size/4) }
 
-// fill puts each object with a request of its own.
-func (d dataset) fill(ctx context.Context, to *rig.Side) error {
+// fill puts the objects, in requests that each have up to perRequest of them.
+func (d dataset) fill(ctx context.Context, to *rig.Side, perRequest int) error {
 	granted := make([]clientv3.LeaseID, d.namespaces()/namespacesPerLease+1)
 	for i := range granted {
 		lease, err := to.Grant(ctx, leaseSeconds)
@@ -98,14 +99,31 @@ func (d dataset) fill(ctx context.Context, to *rig.Side) error {
 		}
 		granted[i] = lease.ID
 	}
-	return load.Each(ctx, loaders, int(d), func(ctx context.Context, i int) error {
-		key, namespace, size := d.object(i)
-		lease := clientv3.NoLease
-		if strings.HasPrefix(key, events) {
-			lease = granted[namespace/namespacesPerLease]
+	runs := (int(d) + perRequest - 1) / perRequest
+	return load.Each(ctx, max(loaders/perRequest, minLoaders), runs, func(ctx context.Context, run int) error {
+		byMember := map[string][]clientv3.Op{}
+		for i := run * perRequest; i < min((run+1)*perRequest, int(d)); i++ {
+			key, namespace, size := d.object(i)
+			lease := clientv3.NoLease
+			if strings.HasPrefix(key, events) {
+				lease = granted[namespace/namespacesPerLease]
+			}
+			put := clientv3.OpPut(key, value(size), clientv3.WithLease(lease))
+			if perRequest == 1 || to.Meta == nil || strings.HasPrefix(key, secrets) { // Two Secrets may exceed a request.
+				if _, err := to.Do(ctx, put); err != nil {
+					return err
+				}
+				continue
+			}
+			member := to.Meta.MembersOf(key)[0]
+			byMember[member] = append(byMember[member], put)
 		}
-		_, err := to.Put(ctx, key, value(size), clientv3.WithLease(lease))
-		return err
+		for _, puts := range byMember {
+			if _, err := to.Txn(ctx).Then(puts...).Commit(); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 }
 

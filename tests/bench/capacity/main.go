@@ -34,6 +34,7 @@ type options struct {
 
 	run        *regexp.Regexp
 	keys       int
+	perRequest int
 	members    int
 	compaction time.Duration
 	binary     string
@@ -50,6 +51,7 @@ func parse(args []string) (*options, error) {
 	fs := flag.NewFlagSet("capacity", flag.ContinueOnError)
 	run := fs.String("run", ".", "a regular expression that chooses steps, such as tenth/load or all/restore")
 	fs.IntVar(&o.keys, "keys", 480_000, "number of keys, whose mean size is 4.2 kB")
+	fs.IntVar(&o.perRequest, "keys-per-request", 1, "let the step load write up to this many keys in one transaction, which is faster")
 	fs.IntVar(&o.members, "members", 3, "number of members at first; each has a quota of 8 GiB")
 	fs.DurationVar(&o.compaction, "compaction", 5*time.Minute, "time between compactions")
 	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
@@ -61,8 +63,8 @@ func parse(args []string) (*options, error) {
 		return nil, err
 	}
 	o.sheet = floor.NewSheet(fs, "metaetcd", "state", "spare-disk", "max-memory")
-	if o.keys < 10*cycle || o.members < 3 || o.compaction <= 0 {
-		return nil, fmt.Errorf("-keys must be at least %d, -members at least 3, and -compaction positive", 10*cycle)
+	if o.keys < 10*cycle || o.perRequest < 1 || o.members < 3 || o.compaction <= 0 {
+		return nil, fmt.Errorf("-keys must be at least %d, -members at least 3, and -compaction and -keys-per-request positive", 10*cycle)
 	}
 	var err error
 	o.run, err = regexp.Compile(*run)

@@ -47,6 +47,7 @@ type result struct {
 
 	MemberBytes int64   // the keys and values of the replaced member
 	PageCost    float64 // the most bytes read for a page during the move, × those before
+	ListCost    float64 // the same for a whole paged list
 }
 
 // measured runs an operation, and records its cost. The servers must not change
@@ -71,7 +72,7 @@ func (s *site) measured(ctx context.Context, name string, operation func(context
 		r.CPU = after.ownCPU - before.ownCPU
 	}
 	r.ServerCPU = after.serverCPU - before.serverCPU
-	r.Read = after.sent - before.sent
+	r.Read += after.sent - before.sent
 	s.record(r)
 	return nil
 }

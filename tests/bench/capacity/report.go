@@ -43,6 +43,7 @@ func (o *options) report(out io.Writer, tenth, all *site) error {
 		}
 	}
 	if r := all.result("add"); r != nil {
+		o.sheet.Add("add: bytes read for a paged list, × those before", r.ListCost, floor.AtMost(2))
 		o.sheet.Add("add: bytes read for a page, × those before", r.PageCost, floor.AtMost(2))
 	}
 	if r := all.result("replace"); r != nil {

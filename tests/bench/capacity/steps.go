@@ -70,7 +70,7 @@ func (s *site) load(ctx context.Context) error {
 	if err := s.startEmpty(s.members, usualRules, nil); err != nil {
 		return err
 	}
-	return s.inUse(ctx, "load", func(ctx context.Context, c *client, _ *result) error { return s.Data.fill(ctx, c.Side) })
+	return s.inUse(ctx, "load", func(ctx context.Context, c *client, _ *result) error { return s.Data.fill(ctx, c.Side, s.perRequest) })
 }
 
 // loadPlain shows what the same puts cost one etcd.
@@ -80,7 +80,7 @@ func (s *site) loadPlain(ctx context.Context) error {
 	}
 	s.plan("plain", anyPort, "")
 	err := s.withClient(ctx, func(c *client) error {
-		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error { return s.Data.fill(ctx, c.Side) })
+		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error { return s.Data.fill(ctx, c.Side, s.perRequest) })
 	})
 	if err != nil {
 		return err
@@ -151,33 +151,43 @@ func (s *site) awaitSnapshot(ctx context.Context) error {
 	}
 }
 
-// add adds a member, and meanwhile keeps reading the first page of a resource.
+// add adds a member. Meanwhile it keeps reading the first page of a resource, and
+// all pages of a part of that.
 func (s *site) add(ctx context.Context) error {
-	const pageInterval = 2 * time.Second
+	const readInterval = 4 * time.Second
 	if _, begun := s.Etcds[addedMember]; !begun {
 		s.plan(addedMember, anyPort, "")
 	}
 	return s.inUse(ctx, "add", func(ctx context.Context, c *client, r *result) error {
-		usual, err := c.pageBytes(ctx)
+		usualPage, usualList, err := c.listBytes(ctx)
 		if err != nil {
 			return err
 		}
-		readPage := func(ctx context.Context) error {
-			now, err := c.pageBytes(ctx)
-			r.PageCost = max(r.PageCost, now/usual)
+		r.Read -= usualPage + usualList // They are not the move's.
+		read := func(ctx context.Context) error {
+			page, list, err := c.listBytes(ctx)
+			r.PageCost = max(r.PageCost, float64(page)/float64(usualPage))
+			r.ListCost = max(r.ListCost, float64(list)/float64(usualList))
+			r.Read -= page + list
 			return err
 		}
-		return beside(ctx, pageInterval, readPage, func(ctx context.Context) error {
+		return beside(ctx, readInterval, read, func(ctx context.Context) error {
 			return s.command(ctx, r, nil, "member", "add", addedMember+"=http://"+s.Etcds[addedMember].Listen)
 		})
 	})
 }
 
-// pageBytes returns how much the members send for one page of a list.
-func (c *client) pageBytes(ctx context.Context) (float64, error) {
+// listBytes returns how much the members send for the first page of all ConfigMaps,
+// and for all pages of those in ten namespaces.
+func (c *client) listBytes(ctx context.Context) (page, list int64, err error) {
+	const tenNamespaces = configMaps + "team-0000"
 	before := c.received.Load()
-	_, err := c.Get(ctx, configMaps, clientv3.WithPrefix(), clientv3.WithLimit(pageKeys))
-	return float64(c.received.Load() - before), err
+	if _, err := c.Get(ctx, configMaps, clientv3.WithPrefix(), clientv3.WithLimit(pageKeys)); err != nil {
+		return 0, 0, err
+	}
+	between := c.received.Load()
+	err = new(digest).list(ctx, c, tenNamespaces)
+	return between - before, c.received.Load() - between, err
 }
 
 // replace destroys a member, and loads its keys from the backup.
