@@ -15,6 +15,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
+// ErrPaused accompanies the error of a Load whose context has ended while it waited
+// for a change of the topology. So that error is no sign of unavailable members.
+var ErrPaused = errors.New("metaetcd: the topology is changing")
+
 // Load returns a state that is at least as new as every change that was
 // acknowledged before the call, and as every earlier result of s. The value is
 // nil unless its generation is above known, and must not be modified. Generation
@@ -23,6 +27,7 @@ import (
 // Load needs any one member, and the coordinator too if that member is full. It
 // waits for them until ctx ends. Concurrent calls share their reads.
 func (s *Store) Load(ctx context.Context, known int64) (generation int64, value []byte, err error) {
+	began, refusals := s.cfg.Now(), s.refusals.Load()
 	// A shared read has its own timeout, which must not fail its callers.
 	again := syncutil.RetryPolicy{Retryable: func(err error) bool { return !s.cfg.Stopper.Stopped() && wire.IsTransient(err) }}
 	err = again.Do(ctx, func(ctx context.Context) error {
@@ -36,6 +41,9 @@ func (s *Store) Load(ctx context.Context, known int64) (generation int64, value 
 		return failed
 	})
 	if err != nil {
+		if ctx.Err() != nil && (began.Superseded() || s.refusals.Load() > refusals) {
+			err = fmt.Errorf("%w: %w", ErrPaused, err)
+		}
 		return 0, nil, err
 	}
 	generation, value = s.newerThan(known)
@@ -136,6 +144,7 @@ func (s *Store) refreshFromAny(ctx context.Context, v View) (origin, error) {
 	case len(failures) > 0: // It is worth waiting if any member may recover.
 		return from, failures[max(slices.IndexFunc(failures, wire.IsTransient), 0)]
 	case from.frozen:
+		s.refusals.Add(1)
 		return from, member.ErrFrozen
 	}
 	s.fastest.Store(int64(from.member))

@@ -64,6 +64,8 @@ type View struct {
 	Leases      *lease.Lessor
 	Keys        lease.KeyReader
 	Unprotected bool // authentication cannot be enabled in this version
+
+	Superseded func() bool // reports whether the process knows of a later version
 }
 
 // Store reads and changes the users and roles. It is safe for concurrent use.
@@ -77,6 +79,7 @@ type Store struct {
 	informed   atomic.Bool        // newest has been current, or authentication disabled, at some time
 	endedEpoch syncutil.Watermark // the last epoch that the coordinator was seen to have left
 	unsettled  atomic.Int64       // calls of settleLater that have not been served
+	refusals   atomic.Int64       // reads that have found the members in a freeze
 }
 
 // New returns a Store. It starts nothing.

@@ -33,6 +33,7 @@ func (e *Engine) authView() authstore.View {
 		Leases:      e.Leases,
 		Keys:        e.Reads,
 		Unprotected: e.unprotected() && !e.Stopper.Stopped(),
+		Superseded:  e.superseded,
 	}
 }
 

@@ -17,7 +17,8 @@ import (
 type Storage interface {
 	// Load returns a state that is at least as new as every change that was
 	// acknowledged before the call. It returns no value unless the generation
-	// is above known. Generation 0 means that nothing was ever stored.
+	// is above known. Generation 0 means that nothing was ever stored. It
+	// wraps authstore.ErrPaused if ctx has ended during a change of the topology.
 	Load(ctx context.Context, known int64) (generation int64, value []byte, err error)
 	// LoadCopy is like Load, but needs only the coordinator, and may miss
 	// changes. It brings Unprotected up to date.

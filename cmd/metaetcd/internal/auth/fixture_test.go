@@ -29,6 +29,7 @@ type world struct {
 	t      *testing.T
 	logger *zap.Logger
 	logs   *observer.ObservedLogs
+	leases auth.Leases
 
 	mu         sync.Mutex
 	generation int64
@@ -39,11 +40,16 @@ type world struct {
 	excluded   bool // ExcludeOldReleases was called
 }
 
+// noLeases panics if it is asked about a lease.
+type noLeases struct{ auth.Leases }
+
+func (noLeases) Epoch() int64 { return 1 }
+
 // inWorld runs a test with a fake clock.
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)
-		test(t, &world{t: t, logger: zap.New(core), logs: logs})
+		test(t, &world{t: t, logger: zap.New(core), logs: logs, leases: noLeases{}})
 	})
 }
 
@@ -109,7 +115,8 @@ type server struct {
 func (w *world) server(args ...string) server {
 	w.t.Helper()
 	s, err := options(w.t, args...).New(w.t.Context(), auth.Config{
-		Storage: w, Logger: w.logger, Header: func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} },
+		Storage: w, Leases: w.leases, Logger: w.logger,
+		Header: func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} },
 	})
 	require.NoError(w.t, err)
 	w.t.Cleanup(s.Close)

@@ -7,7 +7,9 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/status"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -39,10 +41,22 @@ func (s *Service) check(ctx context.Context, req any) (*caller, error) {
 		return nil, err
 	}
 	c, err := s.identify(ctx, v)
-	if c != nil {
-		err = c.checkRequest(ctx, req)
+	if c == nil {
+		return nil, grpcError(err)
+	}
+	epoch := s.cfg.Leases.Epoch()
+	err = c.checkRequest(ctx, req)
+	if status.Code(err) == codes.Unavailable && s.epochEnds(ctx, epoch) {
+		return s.check(ctx, req)
 	}
 	return c, grpcError(err)
+}
+
+// epochEnds waits for a change of the topology, if one is under way, and
+// reports whether an epoch has ended. That explains a check of a lease that has timed out.
+func (s *Service) epochEnds(ctx context.Context, epoch int64) bool {
+	_, err := s.views.current(ctx)
+	return err == nil && s.cfg.Leases.Epoch() != epoch
 }
 
 // checkAgain repeats the check of a call that has waited, before it sends a

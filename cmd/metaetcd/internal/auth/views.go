@@ -2,6 +2,7 @@ package auth
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,8 @@ import (
 	etcdauth "go.etcd.io/etcd/server/v3/auth"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
+	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -29,6 +32,9 @@ const (
 	acknowledgeDelay = trustPeriod + trustPeriod/10
 	// loadTimeout limits a read of the state, or of a lease's keys.
 	loadTimeout = 5 * time.Second
+	// pauseTimeout replaces it while the topology changes. A replacement may freeze the
+	// members for half of that.
+	pauseTimeout = time.Minute
 )
 
 // unknownState returns the error for a call that cannot be checked. It gives no
@@ -175,9 +181,14 @@ func (v *views) refresh() *refresh {
 
 func (v *views) run(r *refresh) {
 	defer close(r.done)
-	ctx, cancel := context.WithTimeout(v.ctx, loadTimeout)
+	// Requests wait for a change of the topology, as they do without a check.
+	again := syncutil.RetryPolicy{
+		Retryable:      func(err error) bool { return errors.Is(err, authstore.ErrPaused) },
+		AttemptTimeout: loadTimeout,
+	}
+	ctx, cancel := context.WithTimeout(v.ctx, pauseTimeout)
 	defer cancel()
-	_, r.err = v.load(ctx)
+	_, r.err = syncutil.Retry(ctx, again, v.load)
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
