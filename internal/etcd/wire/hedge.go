@@ -3,6 +3,7 @@ package wire
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,6 +12,8 @@ import (
 type HedgeTimer struct {
 	mu        sync.Mutex
 	mean, dev time.Duration // smoothed as in TCP's retransmission timer (RFC 6298)
+
+	scanCopies atomic.Int32 // hedged attempts of scans that are under way; see mayHedge
 }
 
 const (

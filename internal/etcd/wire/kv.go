@@ -122,8 +122,12 @@ func read[Req proto.Message, Resp any](
 			switch attempt := attempts.Add(1); {
 			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
-			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil) && !mayHedge(ctx, cli, attempt):
-				return none, errNoHungServer
+			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil):
+				copies := latency.scanCopies.Add(1)
+				defer latency.scanCopies.Add(-1)
+				if !mayHedge(ctx, cli, in, attempt, copies) {
+					return none, errNoHungServer
+				}
 			}
 			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
 		},
@@ -134,17 +138,20 @@ func read[Req proto.Message, Resp any](
 	return resp, err
 }
 
-// maxBlindAttempts is how often a late scan is sent without evidence of a hung
-// server. A scan may be late because it is large, and each copy then slows the
-// servers down further.
-const maxBlindAttempts = 2
+// These limit hedging without evidence of a hung server. A scan may be late because it
+// is large, or because the servers are overloaded, and each copy then slows them further.
+const (
+	maxBlindAttempts = 2 // of one scan
+	maxBlindCopies   = 4 // of all scans at once
+)
 
-// mayHedge reports whether to send a further attempt of a read that may be large.
-func mayHedge(ctx context.Context, cli *clientv3.Client, attempt int32) bool {
+// mayHedge reports whether to send a further attempt of a read that may be large. copies
+// counts such attempts of all reads, with this one.
+func mayHedge(ctx context.Context, cli *clientv3.Client, in proto.Message, attempt, copies int32) bool {
 	if page := scanPageOf(ctx); page != nil {
 		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli)
 	}
-	return attempt <= maxBlindAttempts || !allRespond(ctx, cli)
+	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, !isLinearizable(in))
 }
 
 // errNoHungServer ends an attempt that was not sent. The caller sees it only if

@@ -178,6 +178,58 @@ func TestSlowScanIsNotMultiplied(t *testing.T) {
 	})
 }
 
+// An overloaded cluster is slow for all requests, and must not get its scans several times.
+func TestOverloadDoesNotMultiplyScans(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var scans atomic.Int32
+		cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if len(req.(*pb.RangeRequest).RangeEnd) > 0 {
+				scans.Add(1)
+			}
+			if err := syncutil.Pause(ctx, 10*time.Second); err != nil {
+				return nil, err
+			}
+			return do()
+		})
+		require.NoError(t, err)
+		defer stop()
+		cli.SetEndpoints("http://fake", "http://other")
+		const lists = 40
+		kv := wire.KV(cli)
+		require.NoError(t, syncutil.FanOutAll(lists, func(int) error {
+			_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+			return err
+		}))
+		require.LessOrEqual(t, scans.Load(), int32(lists+lists/10))
+	})
+}
+
+// Every third request reaches a server that hangs, so more scans are late than are hedged blindly.
+func TestManyScansPassAHungServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int32
+		cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			latency := 20 * time.Millisecond
+			if requests.Add(1)%3 == 0 {
+				latency = time.Hour
+			}
+			if err := syncutil.Pause(ctx, latency); err != nil {
+				return nil, err
+			}
+			return do()
+		})
+		require.NoError(t, err)
+		defer stop()
+		cli.SetEndpoints("http://fake", "http://other", "http://third")
+		kv, began := wire.KV(cli), time.Now()
+		require.NoError(t, syncutil.FanOutAll(60, func(int) error {
+			_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+			return err
+		}))
+		require.Less(t, time.Since(began), time.Minute)
+	})
+}
+
 func TestKeysThatDoNotFitComeInPages(t *testing.T) {
 	s := etcdfake.New(1)
 	s.KeepHistory()

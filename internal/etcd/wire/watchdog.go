@@ -132,14 +132,22 @@ func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, t
 	return responded.Load()
 }
 
-// allRespond reports whether two quick reads for each endpoint of cli all
-// succeed, which makes it unlikely that one of its servers hangs.
-func allRespond(ctx context.Context, cli *clientv3.Client) bool {
+// someHang sends two quick reads for each endpoint of cli, and reports whether only
+// some of them succeed. If none does, the cluster is overloaded or has no leader, and no
+// other server would be faster.
+func someHang(ctx context.Context, cli *clientv3.Client, serializable bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, minSuspectDelay)
 	defer cancel()
-	kv := pb.NewKVClient(cli.ActiveConnection())
-	return syncutil.FanOut(ctx, 2*len(cli.Endpoints()), func(ctx context.Context, _ int) error {
-		_, err := kv.Range(ctx, pingRequest())
+	kv, pings := pb.NewKVClient(cli.ActiveConnection()), 2*len(cli.Endpoints())
+	var responses atomic.Int32
+	err := syncutil.FanOutAll(pings, func(int) error {
+		ping := pingRequest()
+		ping.Serializable = serializable
+		_, err := kv.Range(ctx, ping)
+		if err == nil {
+			responses.Add(1)
+		}
 		return err
-	}) == nil
+	})
+	return err != nil && responses.Load() > 0
 }
