@@ -23,6 +23,7 @@ type allowance struct {
 	flow      fair.Flow
 	from      *sendBudget
 	share     fair.Share
+	turn      fair.KeyedShare[fair.Members] // of the large reads
 	bytes     int64
 	unlimited bool
 

@@ -26,6 +26,9 @@ const (
 	// maxEqualLists is how many large lists of the same range are read at once. A
 	// member builds each response in memory, even one that the server discards.
 	maxEqualLists = 4
+	// maxLargeReads is how many large lists are read from the same members at once.
+	// More would add no throughput, and all other requests share their connections.
+	maxLargeReads = 8
 	// rememberedLists is the number of lists whose sizes the server remembers.
 	rememberedLists = 1 << 13
 )
@@ -50,6 +53,8 @@ type listBudget struct {
 	seed    maphash.Seed
 	needs   *lru.Cache[listID, int64] // the allowance that each list needed last time
 	reading *fair.Keyed[listID]
+
+	largeReads *fair.Keyed[fair.Members]
 }
 
 // listID is a hash of what a list reads. A collision costs only time.
@@ -66,6 +71,8 @@ func newListBudget(total int64, library fair.Process, to *recipients, lg *zap.Lo
 		seed:    maphash.MakeSeed(),
 		needs:   needs,
 		reading: fair.NewKeyed[listID](maxEqualLists, library.Meter("equal-lists")),
+
+		largeReads: fair.NewKeyed[fair.Members](maxLargeReads, library.Meter("large-reads")),
 	}
 }
 
@@ -108,13 +115,16 @@ func (b *listBudget) unary(
 }
 
 // allow waits for an allowance of that size. If needed is 0, it takes an eighth of
-// the free budget, provided that needs no wait.
+// the free budget and a turn to read, provided that neither needs a wait.
 func (b *listBudget) allow(ctx context.Context, flow fair.Flow, needed int64) (_ *allowance, err error) {
 	a := &allowance{budget: b, flow: flow, from: b.large}
 	if guess := (b.total - b.large.bytes.Used()) / 8; needed == 0 && guess > smallList && b.large.bytes.Waiting() == 0 {
-		if share, ok := b.large.bytes.TryAcquire(flow, guess); ok {
-			a.share, a.bytes = share, guess
-			return a, nil
+		if turn, ok := b.largeReads.TryAcquire(flow.Members, flow, 1); ok {
+			if share, ok := b.large.bytes.TryAcquire(flow, guess); ok {
+				a.turn, a.share, a.bytes = turn, share, guess
+				return a, nil
+			}
+			turn.Release()
 		}
 	}
 	if needed <= smallList {
@@ -135,6 +145,10 @@ func (b *listBudget) attempt(ctx context.Context, id listID, a *allowance, req a
 	a.ended, a.abort = ctx.Done(), abort
 	if a.from == b.large {
 		defer time.AfterFunc(yieldInterval, func() { b.yieldIfStuck(ctx, a) }).Stop()
+		if err := b.awaitTurn(ctx, a); err != nil {
+			return nil, err
+		}
+		defer a.turn.Release()
 	}
 	resp, err := handler(ctx, req)
 	if needed := a.needed.Load(); needed > smallList {
@@ -143,6 +157,14 @@ func (b *listBudget) attempt(ctx context.Context, id listID, a *allowance, req a
 		b.needs.Add(id, a.enough())
 	}
 	return resp, err
+}
+
+// awaitTurn waits until a large list may be read, unless it has its turn already.
+func (b *listBudget) awaitTurn(ctx context.Context, a *allowance) (err error) {
+	if a.turn.Size() == 0 {
+		a.turn, err = b.largeReads.Acquire(ctx, a.flow.Members, a.flow, 1)
+	}
+	return status.FromContextError(err).Err()
 }
 
 // yieldInterval is how often a large list checks whether it is stuck.

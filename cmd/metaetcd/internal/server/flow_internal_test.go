@@ -150,6 +150,12 @@ func TestStormsOfLists(t *testing.T) {
 		r.storm(t, 60, 1, 100)
 		require.Greater(t, r.peak.Load(), int64(50), "small lists do not take turns")
 
+		r = newListRig(t, 512*mib)
+		r.storm(t, 60, 60, mib)
+		r.peak.Store(0)
+		r.storm(t, 60, 60, mib)
+		require.LessOrEqual(t, r.peak.Load(), int64(maxLargeReads), "their sizes are known")
+
 		r = newListRig(t, mib)
 		r.storm(t, 500, 500, 100)
 		require.LessOrEqual(t, r.peak.Load(), int64(minSmallLists), "each might have been larger")
