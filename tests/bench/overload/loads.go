@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
-	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 )
 
 // load is what the noisy client does.
@@ -46,7 +46,7 @@ var loads = []load{
 	{name: "range compares", callers: 200, call: compareRange, probe: putProbe, p99: fairly},
 	{name: "retries", callers: 400, call: withDeadline(time.Second, putOneKey), probe: putProbe, p99: fairly},
 	{name: "hung member", callers: 5100, call: putBelow(hungPrefix), hangs: true, probe: putProbe, p99: fairly},
-	{name: "leaked leases", callers: 1, call: leakLeases, once: true, probe: lockProbe, p99: fairly},
+	{name: "leaked leases", callers: 1, call: leakLeases(2 * time.Second), once: true, probe: lockProbe, p99: fairly},
 	{name: "equal lists", callers: 60, call: listAll, lists: true, probe: putProbe, p99: fairly, memory: floor.AtMost(0.5)},
 	{name: "different lists", callers: 300, call: listPart, lists: true, probe: putProbe, p99: fairly},
 	{name: "streamed lists", callers: 300, call: streamPart, lists: true, probe: putProbe, p99: fairly},
@@ -118,9 +118,14 @@ func compareRange(ctx context.Context, cli *clientv3.Client, i int) error {
 }
 
 // leakLeases leaves 1,500 leases with a key each. They expire together, just before
-// the quiet client's first lock.
-func leakLeases(ctx context.Context, cli *clientv3.Client, _ int) error {
-	expiry := time.Now().Add(2*time.Second + warmup + lockTTL)
+// the quiet client's first lock. Granting them must take no longer than setup.
+func leakLeases(setup time.Duration) call {
+	return func(ctx context.Context, cli *clientv3.Client, _ int) error {
+		return leakLeasesUntil(ctx, cli, time.Now().Add(setup+warmup+lockTTL))
+	}
+}
+
+func leakLeasesUntil(ctx context.Context, cli *clientv3.Client, expiry time.Time) error {
 	err := each(1500, func(i int) error {
 		lease, err := cli.Grant(ctx, int64(time.Until(expiry)/time.Second))
 		if err != nil {
@@ -209,7 +214,12 @@ func (l load) start(ctx context.Context, cli *clientv3.Client) (wait func() erro
 
 const roleNoisy = "noisy"
 
-type noisyConfig struct{ Load, Endpoint string }
+type noisyConfig struct {
+	Load  string
+	Login threehosts.Login
+
+	LeaseSetup time.Duration // for leakLeases, if the default is too short
+}
 
 // smallWindows keeps gRPC from buffering the responses that the client does not read.
 var smallWindows = []grpc.DialOption{grpc.WithStaticStreamWindowSize(1 << 16), grpc.WithStaticConnWindowSize(16 * mib)}
@@ -219,13 +229,14 @@ func noisyRole(ctx context.Context, config []byte) (string, func() error, error)
 	if err := json.Unmarshal(config, &cfg); err != nil {
 		return "", nil, err
 	}
-	client := rig.ClientConfig(cfg.Endpoint)
-	client.DialOptions = smallWindows
-	cli, err := clientv3.New(client)
+	cli, err := cfg.Login.Dial(smallWindows...)
 	if err != nil {
 		return "", nil, err
 	}
 	l := loads[slices.IndexFunc(loads, func(l load) bool { return l.name == cfg.Load })]
+	if cfg.LeaseSetup > 0 {
+		l.call = leakLeases(cfg.LeaseSetup)
+	}
 	wait, err := l.start(ctx, cli)
 	return "started", wait, err
 }

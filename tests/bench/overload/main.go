@@ -12,8 +12,12 @@
 // It then measures goodput: the puts that are acknowledged within their deadline,
 // while ten times as many arrive as a slow member can take.
 //
+// With -tenants, it runs the loads on the shipped three nodes and on an etcd of three
+// servers, over TLS. Two kube-apiservers share either, and the quiet client uses one.
+//
 //	make bench NAME=overload
 //	make bench NAME=overload BENCH='-run lists -memory 0 -commit 10ms'
+//	make bench NAME=overload BENCH=-tenants
 package main
 
 import (
@@ -29,6 +33,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
+	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 )
 
 const mib = 1 << 20
@@ -37,6 +42,7 @@ type options struct {
 	sheet *floor.Sheet
 
 	binary         string
+	tenants        bool
 	memory         int64 // in MiB
 	commit, length time.Duration
 	run            *regexp.Regexp
@@ -52,6 +58,7 @@ func parse(args []string) (*options, error) {
 	fs := flag.NewFlagSet("overload", flag.ContinueOnError)
 	run := fs.String("run", ".", "only rows whose name this regular expression matches")
 	fs.StringVar(&o.binary, "binary", "", "the metaetcd command to measure (default: this checkout's)")
+	fs.BoolVar(&o.tenants, "tenants", false, "measure through kube-apiserver, which must be in PATH, with TLS and three servers per cluster")
 	fs.Int64Var(&o.memory, "memory", 512, "memory limit of the server in MiB; 0: none")
 	fs.DurationVar(&o.commit, "commit", 0, "time that the members and the plain etcd add to each commit")
 	fs.DurationVar(&o.length, "for", 4*time.Second, "time of each measurement")
@@ -60,7 +67,7 @@ func parse(args []string) (*options, error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
-	o.sheet = floor.NewSheet(fs, "binary", "for")
+	o.sheet = floor.NewSheet(fs, "binary", "for", "tenants")
 	if o.length < time.Second || o.commit < 0 || o.memory < 0 {
 		return nil, errors.New("-for must be at least 1s, and -commit and -memory not negative")
 	}
@@ -83,6 +90,9 @@ func compare(ctx context.Context, args []string) error {
 		if o.binary, err = served.Build(ctx, dir); err != nil {
 			return err
 		}
+	}
+	if o.tenants {
+		return errors.Join(o.compareTenants(ctx), o.sheet.Judge(os.Stdout))
 	}
 	return errors.Join(o.compareLoads(ctx), o.compareGoodput(ctx), o.sheet.Judge(os.Stdout))
 }
@@ -140,12 +150,12 @@ func (o *options) measure(ctx context.Context, l load, start func(*site, context
 		}
 		s.cleanup = append(s.cleanup, s.etcds[1].Thaw)
 	}
-	noisy, err := rig.Spawn(roleNoisy, noisyConfig{Load: l.name, Endpoint: s.endpoint})
+	noisy, err := rig.Spawn(roleNoisy, noisyConfig{Load: l.name, Login: threehosts.Login{Endpoints: []string{s.endpoint}}})
 	if err != nil {
 		return r, err
 	}
 	s.cleanup = append(s.cleanup, noisy.Stop)
-	if r.p99, err = l.probe.p99(ctx, quiet, o.length); err != nil {
+	if r.p99, err = l.probe.p99(ctx, quiet, o.length, probeRate); err != nil {
 		return r, err
 	}
 	r.etcds, r.serve, err = s.peakMemory()

@@ -19,7 +19,11 @@ type probe struct {
 }
 
 const (
-	probeRate    = 50 // per second
+	// The rates are per second. At probeRate, the quiet tenant alone would keep two
+	// cores busy with its API server and twelve etcd servers.
+	probeRate  = 50
+	tenantRate = 10
+
 	probeTimeout = 30 * time.Second
 	lockTTL      = 3 * time.Second
 )
@@ -66,8 +70,8 @@ func onSchedule(n int, within time.Duration, f func(i int, due time.Time) error)
 }
 
 // p99 fails if any of the quiet client's requests does.
-func (p probe) p99(ctx context.Context, cli *clientv3.Client, length time.Duration) (time.Duration, error) {
-	took := make([]time.Duration, int(length.Seconds()*probeRate))
+func (p probe) p99(ctx context.Context, cli *clientv3.Client, length time.Duration, rate float64) (time.Duration, error) {
+	took := make([]time.Duration, int(length.Seconds()*rate))
 	wait := onSchedule(len(took), length, func(i int, due time.Time) error {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()

@@ -4,24 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
-	"github.com/metaetcd/metaetcd/tests/internal/served"
+	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 )
 
 // This file compares three nodes with an etcd of three servers, both over TLS. One runs
 // after the other, because twelve idle servers would slow the plain etcd.
-
-// startTimeout limits the wait for the servers.
-const startTimeout = 2 * time.Minute
 
 // client is one program's client. There is one for each host.
 type client interface {
@@ -88,40 +82,26 @@ func leaseCycles(_ context.Context, clients []client) (load.Op, error) {
 type byRow map[string][]*load.Result
 
 func (o *options) compareDeployed(ctx context.Context) (err error) {
-	h := &hosts{}
-	defer func() { err = errors.Join(err, os.RemoveAll(h.dir), os.RemoveAll(h.memory)) }()
-	if h.dir, err = os.MkdirTemp(o.layout.Dir, "metaetcd-hosts-"); err != nil {
+	h, err := threehosts.New(ctx, threehosts.Config{Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir})
+	if err != nil {
 		return err
 	}
-	if h.memory, err = os.MkdirTemp(o.layout.CoordinatorDir, "metaetcd-hosts-"); err != nil {
-		return err
-	}
-	if h.binary, err = served.Build(ctx, h.dir); err != nil {
-		return err
-	}
-	if err := h.configure(ctx); err != nil {
-		return err
-	}
+	defer func() { err = errors.Join(err, h.Remove()) }()
+	dial := func(_ context.Context, ip string) (client, error) { return h.Login("user", ip).Dial() }
 	var plain, library, serve byRow
-	err = h.while(ctx, h.etcdArgs, func(ctx context.Context) (err error) {
-		plain, err = o.measureDeployed(ctx, h, h.dial)
+	err = h.WithEtcd(ctx, func(ctx context.Context) (err error) {
+		plain, err = o.measureDeployed(ctx, h, dial)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("plain etcd: %w", err)
 	}
-	err = h.while(ctx, h.nodeArgs, func(ctx context.Context) (err error) {
-		err = await(ctx, func(ctx context.Context) error { // It fails until all servers vote.
-			return exec.CommandContext(ctx, h.binary, "node", "status", "--config="+h.config(h.ips[0])).Run()
-		})
-		if err != nil {
-			return err
-		}
-		if serve, err = o.measureDeployed(ctx, h, h.dial); err != nil {
+	err = h.WithNodes(ctx, func(ctx context.Context) (err error) {
+		if serve, err = o.measureDeployed(ctx, h, dial); err != nil {
 			return err
 		}
 		library, err = o.measureDeployed(ctx, h, func(ctx context.Context, ip string) (client, error) {
-			return metaetcd.Connect(ctx, h.config(ip))
+			return metaetcd.Connect(ctx, h.ConfigFile(ip))
 		})
 		return err
 	})
@@ -132,25 +112,18 @@ func (o *options) compareDeployed(ctx context.Context) (err error) {
 	return nil
 }
 
-// await repeats a check until it passes.
-func await(ctx context.Context, check func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	return syncutil.RetryPolicy{Retryable: func(error) bool { return true }}.Do(ctx, check)
-}
-
 // measureDeployed runs the rows through a new client for each host.
 func (o *options) measureDeployed(
-	ctx context.Context, h *hosts, dial func(ctx context.Context, ip string) (client, error),
+	ctx context.Context, h *threehosts.Hosts, dial func(ctx context.Context, ip string) (client, error),
 ) (byRow, error) {
 	var clients []client
-	for _, ip := range h.ips {
+	for _, ip := range h.IPs {
 		c, err := dial(ctx, ip)
 		if err != nil {
 			return nil, err
 		}
 		defer func() { _ = c.Close() }()
-		if err := await(ctx, func(ctx context.Context) error { return get(ctx, c) }); err != nil {
+		if err := threehosts.Await(ctx, func(ctx context.Context) error { return get(ctx, c) }); err != nil {
 			return nil, err
 		}
 		clients = append(clients, c)
