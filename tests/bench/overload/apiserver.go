@@ -58,7 +58,7 @@ func startAPIServer(ctx context.Context, parent, ip, user string, store threehos
 	if err != nil {
 		return nil, err
 	}
-	defer log.Close()
+	defer func() { _ = log.Close() }()
 	s.cmd = exec.CommandContext(ctx, apiServerCommand,
 		"--etcd-servers="+strings.Join(store.Endpoints, ","), "--etcd-prefix=/"+user, "--etcd-compaction-interval=0",
 		"--etcd-cafile="+store.CA, "--etcd-certfile="+store.PEM, "--etcd-keyfile="+store.PEM, "--watch-cache=false",
@@ -108,7 +108,7 @@ func (s *apiServer) request(ctx context.Context, method, path, body string) erro
 	if err != nil {
 		return err
 	}
-	defer resp.Body.Close()
+	defer func() { _ = resp.Body.Close() }()
 	line, err := bufio.NewReader(resp.Body).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
