@@ -110,8 +110,12 @@ func (p *Progress) lines() {
 	for {
 		select {
 		case <-tick.C:
-			done := p.n.Load()
-			fmt.Fprintln(p.out, p.count()+timeLeft(p.began, done, p.total.Load()-done))
+			done, total := p.n.Load(), p.total.Load()
+			rest := timeLeft(p.began, done, total-done)
+			if total > 0 && done == total { // It has work left that it does not count.
+				rest = ", finishing"
+			}
+			fmt.Fprintln(p.out, p.count()+rest)
 		case <-p.quit:
 			return
 		}

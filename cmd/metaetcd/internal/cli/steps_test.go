@@ -45,6 +45,17 @@ func TestStepsSayThatACompleteCountIsNoHang(t *testing.T) {
 	})
 }
 
+func TestProgressSaysThatACompleteCountIsNoHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		progress := cli.NewProgress(&out, "keys read", 7)
+		progress.Add(7)
+		time.Sleep(15 * time.Second)
+		progress.Done()
+		require.Equal(t, "keys read: 7 of 7, finishing\nkeys read: 7 of 7\n", out.String())
+	})
+}
+
 func TestRate(t *testing.T) {
 	for text, want := range map[string]cli.Rate{"0": 0, "4096": 4096, "500k": 500e3, "20MB": 20e6, "20 mb/s": 20e6, "1.5MiB": 3 << 19, "1Gi": 1 << 30} {
 		var r cli.Rate
