@@ -80,7 +80,9 @@ func (s *site) loadPlain(ctx context.Context) error {
 	}
 	s.plan("plain", anyPort, "")
 	err := s.withClient(ctx, func(c *client) error {
-		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error { return s.Data.fill(ctx, c.Side, s.perRequest) })
+		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error {
+			return s.Data.fill(ctx, c.Side, s.perRequest)
+		})
 	})
 	if err != nil {
 		return err
