@@ -3,8 +3,6 @@ package importer
 import (
 	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -93,21 +91,6 @@ func (t *target) differences(ctx context.Context, wanted sortedPairs) iter.Seq2[
 			}
 		}
 	}
-}
-
-// errDiffers means that the members and the source have different keys.
-var errDiffers = errors.New("the members differ from the source")
-
-// compare returns errDiffers unless the members have exactly the wanted pairs,
-// each on its own member.
-func (t *target) compare(ctx context.Context, wanted sortedPairs) error {
-	for c, err := range t.differences(ctx, wanted) {
-		if err != nil {
-			return err
-		}
-		return fmt.Errorf("%w in the key %.200q", errDiffers, c.key)
-	}
-	return nil
 }
 
 // cursor iterates over key-value pairs. kv is nil at the end.

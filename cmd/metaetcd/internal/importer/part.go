@@ -89,7 +89,7 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if err = p.target.compare(ctx, reported(p.pairs(ctx), out, "keys compared", total)); errors.Is(err, errDiffers) {
+	if err = p.target.compare(ctx, p.pairs, out, total); errors.Is(err, errDiffers) {
 		err = fmt.Errorf("%w: something else writes to the new etcd", err)
 	}
 	if err != nil {

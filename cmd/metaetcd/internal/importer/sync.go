@@ -97,7 +97,8 @@ func (j *job) copy(ctx context.Context, at position) error {
 
 // compare returns errDiffers unless the members match the sources at a position.
 func (j *job) compare(ctx context.Context, at position) error {
-	err := j.target.compare(ctx, reported(j.sources.pairs(ctx, at), j.Out, "keys compared", j.keys))
+	wanted := func(ctx context.Context) sortedPairs { return j.sources.pairs(ctx, at) }
+	err := j.target.compare(ctx, wanted, j.Out, j.keys)
 	if errors.Is(err, errDiffers) {
 		return fmt.Errorf("%w at %v", err, at)
 	}
