@@ -90,8 +90,10 @@ func (s *site) loadPlain(ctx context.Context) error {
 	return s.destroyAll()
 }
 
+// list lists everything twice. After a long load, the oldest pages may have left the
+// page cache, so only the second list has the same conditions at both sizes.
 func (s *site) list(ctx context.Context) error {
-	return s.inUse(ctx, "list", func(ctx context.Context, c *client, _ *result) (err error) {
+	all := func(ctx context.Context, c *client, _ *result) (err error) {
 		if s.Objects, err = s.Data.digest(ctx, c); err != nil {
 			return err
 		}
@@ -99,7 +101,11 @@ func (s *site) list(ctx context.Context) error {
 			return fmt.Errorf("listed %+v, but loaded %d keys of %d bytes", s.Objects, s.Data, s.Bytes)
 		}
 		return nil
-	})
+	}
+	if err := s.inUse(ctx, "first list", all); err != nil {
+		return err
+	}
+	return s.inUse(ctx, "list", all)
 }
 
 // compare fails unless the objects are as they were first listed.
