@@ -1,7 +1,6 @@
 package request
 
 import (
-	"bytes"
 	"iter"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -20,13 +19,6 @@ const (
 	// shrinkFactor divides the limit after a page that was too large. The server has
 	// built that page in vain, so the next attempt should fit.
 	shrinkFactor = 8
-	// maxCounted is how many keys etcd may count for a page before a Cursor narrows
-	// its range. Writes wait while etcd counts.
-	maxCounted = 50_000
-	// A small page may have countedPerKey keys counted for each of its own, and any
-	// page minCounted. Counting that many costs about as much as a request.
-	countedPerKey = 16
-	minCounted    = 2048
 )
 
 // Pages reads a range in ascending key order, and yields its pages that are not
@@ -70,65 +62,4 @@ func Pages(
 			}
 		}
 	}
-}
-
-// Cursor is a position in a range. etcd counts all keys of a request's range, whatever
-// its limit, which would make a scan quadratic. So a Cursor asks only for the keys
-// that share a prefix with its position. The prefix grows whenever etcd has counted
-// too many, and shrinks when its keys are exhausted. Repeated steps in one direction
-// double, so a long prefix that all keys share costs few requests.
-type Cursor struct {
-	rest   keyspace.Range // the part that has not been read yet
-	prefix int            // the next page's keys share this many bytes with rest.Key
-	step   int            // what the last page has added to prefix
-}
-
-// NewCursor returns a Cursor at the start of a range.
-func NewCursor(keys keyspace.Range) *Cursor { return &Cursor{rest: keys} }
-
-// Next returns the range to request for the next page.
-func (c *Cursor) Next() (key, end []byte) { return c.rest.Key, c.end() }
-
-// end returns the end of the next page's range.
-func (c *Cursor) end() []byte {
-	if part := keyspace.Prefix(c.rest.Key[:c.prefix]); !part.Unbounded() && c.rest.Contains(part.End) {
-		return part.End
-	}
-	return c.rest.End
-}
-
-// Advance moves past a page, and reports whether keys may remain.
-func (c *Cursor) Advance(page *pb.RangeResponse) bool {
-	if page.More && len(page.Kvs) > 0 {
-		c.rest.Key = append(bytes.Clone(page.Kvs[len(page.Kvs)-1].Key), 0)
-		c.narrow(page)
-		return true
-	}
-	end := c.end()
-	if bytes.Equal(end, c.rest.End) {
-		return false
-	}
-	if len(page.Kvs) > 0 {
-		c.step = 0
-	}
-	c.step = min(2*c.step, -1)
-	c.rest.Key = end
-	c.prefix = max(len(end)+c.step, 0)
-	return true
-}
-
-// narrow lengthens the prefix if etcd has counted too many keys for a page. A step of
-// more than a byte stays within the prefix that the page's keys share.
-func (c *Cursor) narrow(page *pb.RangeResponse) {
-	if page.Count <= int64(min(max(countedPerKey*len(page.Kvs), minCounted), maxCounted)) {
-		c.step = 0
-		return
-	}
-	first := page.Kvs[0].Key
-	shared := 0
-	for shared < min(len(first), len(c.rest.Key)) && first[shared] == c.rest.Key[shared] {
-		shared++
-	}
-	c.step = max(min(2*c.step, shared-c.prefix), 1)
-	c.prefix = min(c.prefix+c.step, len(c.rest.Key))
 }
