@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/examples
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261231004531-9a6803f11abf
+	github.com/metaetcd/metaetcd v0.0.0-20261231065643-d280a891f089
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261230082009-214083ab8951
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1

@@ -59,7 +59,7 @@ require (
 )
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261231004531-9a6803f11abf
+	github.com/metaetcd/metaetcd v0.0.0-20261231065643-d280a891f089
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/api/v3 v3.7.3
 	go.etcd.io/etcd/client/pkg/v3 v3.7.3

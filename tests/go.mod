@@ -89,7 +89,7 @@ require (
 
 require (
 	github.com/creack/pty v1.1.18
-	github.com/metaetcd/metaetcd v0.0.0-20261231004531-9a6803f11abf
+	github.com/metaetcd/metaetcd v0.0.0-20261231065643-d280a891f089
 	github.com/stretchr/testify v1.12.1
 	go.etcd.io/etcd/client/v3 v3.7.3
 	go.etcd.io/etcd/server/v3 v3.7.3

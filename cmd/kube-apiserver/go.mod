@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/cmd/kube-apiserver
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20261231004531-9a6803f11abf
+	github.com/metaetcd/metaetcd v0.0.0-20261231065643-d280a891f089
 	github.com/metaetcd/metaetcd/kube v0.0.0-00010101000000-000000000000
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261230082009-214083ab8951
 	github.com/spf13/cobra v1.10.2
