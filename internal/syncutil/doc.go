@@ -12,4 +12,5 @@
 //   - [Quickest] asks one source after another, and takes the first result.
 //   - [Stragglers] tells when the remaining ones of several requests are late.
 //   - [Watermark] is a number that only rises.
+//   - [LRU] is a cache of limited size.
 package syncutil

@@ -3,7 +3,7 @@ package member
 import (
 	"sync"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // KeyState is the cached state of a key at one member revision.
@@ -49,7 +49,7 @@ func (s *KeyState) update(to KeyState) {
 // that the feed reports must clear that mark.
 type StateCache struct {
 	mu     sync.Mutex
-	states *simplelru.LRU[string, *KeyState] // updated in place, which does not count as a use
+	states *syncutil.LRU[string, *KeyState] // updated in place, which does not count as a use
 }
 
 // maxCacheEntries limits the size of a cache.
@@ -59,8 +59,7 @@ func capacity(maxEntries int) int { return min(max(maxEntries, 1), maxCacheEntri
 
 // NewStateCache returns a cache of at most maxEntries keys; at least one is kept.
 func NewStateCache(maxEntries int) *StateCache {
-	states, _ := simplelru.NewLRU[string, *KeyState](capacity(maxEntries), nil) // fails only for a size below 1
-	return &StateCache{states: states}
+	return &StateCache{states: syncutil.NewLRU[string, *KeyState](capacity(maxEntries))}
 }
 
 // Get returns a key's state and marks it as recently used. An overwritten key

@@ -118,7 +118,7 @@ func TestStateCacheModel(t *testing.T) {
 }
 
 // entries returns the number of cached keys.
-func (c *StateCache) entries() int { return c.states.Len() }
+func (c *StateCache) entries() int { return len(c.states.Values()) }
 
 func TestSize(t *testing.T) {
 	for _, size := range []int{-1, 0, 1, 2, 1025, 1 << 16} {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"slices"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -29,13 +28,13 @@ const minRefill = wire.MaxScanValues
 type ownKV struct {
 	pb.KVClient
 	strays   *Strays
-	censuses *lru.Cache[censusID, *census]
+	censuses *syncutil.LRU[censusID, *census]
 	taking   singleflight.Group // by the range's end
 	stopper  *syncutil.Stopper
 }
 
 func newOwnKV(kv pb.KVClient, strays *Strays, stopper *syncutil.Stopper) *ownKV {
-	censuses, _ := lru.New[censusID, *census](maxCensuses) // fails only for a size below 1
+	censuses := syncutil.NewLRU[censusID, *census](maxCensuses)
 	return &ownKV{KVClient: kv, strays: strays, censuses: censuses, stopper: stopper}
 }
 

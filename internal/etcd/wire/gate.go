@@ -10,13 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // gate keeps calls from servers that lack an identity. It is safe for
@@ -36,7 +37,7 @@ type gate struct {
 	id        Identity
 	onRefused func(*RefusedError)   // called when an endpoint becomes wrong
 	hangUp    func(endpoint string) // closes the owner's direct connections
-	links     *lru.Cache[linkID, *link]
+	links     *syncutil.LRU[linkID, *link]
 	latency   HedgeTimer // of probes
 
 	mu      sync.Mutex
@@ -61,7 +62,7 @@ func newGate(cli *clientv3.Client, id Identity, onRefused func(*RefusedError), h
 	if id == nil {
 		return nil
 	}
-	links, _ := lru.New[linkID, *link](maxLinks) // the size is valid
+	links := syncutil.NewLRU[linkID, *link](maxLinks)
 	return &gate{cli: cli, id: id, onRefused: onRefused, hangUp: hangUp, links: links, refused: map[string]refusal{}}
 }
 
@@ -100,11 +101,7 @@ func (g *gate) linkOf(ctx context.Context, uri []string) (*link, error) {
 	if l, ok := g.links.Get(id); ok {
 		return l, nil
 	}
-	l := &link{authority: authority, checking: make(chan struct{}, 1)}
-	if earlier, ok, _ := g.links.PeekOrAdd(id, l); ok {
-		return earlier, nil
-	}
-	return l, nil
+	return g.links.GetOrAdd(id, &link{authority: authority, checking: make(chan struct{}, 1)}), nil
 }
 
 // asKey returns an address that can be part of a map's key. The application's

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -32,7 +31,7 @@ type decisionCleaner struct {
 	runner *Runner
 	// undecided maps transactions that a resolver may still abort to their
 	// primaries; see unlocked.
-	undecided *lru.Cache[format.TxnID, int]
+	undecided *syncutil.LRU[format.TxnID, int]
 
 	mu      sync.Mutex
 	done    map[int][]format.TxnID // by primary
@@ -40,7 +39,7 @@ type decisionCleaner struct {
 }
 
 func newDecisionCleaner(r *Runner) *decisionCleaner {
-	undecided, _ := lru.New[format.TxnID, int](maxUndecided) // fails only for a size below 1
+	undecided := syncutil.NewLRU[format.TxnID, int](maxUndecided)
 	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]format.TxnID{}, running: map[int]bool{}}
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"math"
 
-	lru "github.com/hashicorp/golang-lru/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -32,7 +31,7 @@ const (
 
 // sizes remembers, for each range, the largest mean pair size of any chunk. A
 // range is identified by its end, which all pages of a list share.
-type sizes struct{ *lru.Cache[rangeEnd, int] }
+type sizes struct{ *syncutil.LRU[rangeEnd, int] }
 
 type rangeEnd struct {
 	key      string
@@ -40,8 +39,7 @@ type rangeEnd struct {
 }
 
 func newSizes() sizes {
-	c, _ := lru.New[rangeEnd, int](sizeCacheEntries) // fails only if the size is not positive
-	return sizes{c}
+	return sizes{syncutil.NewLRU[rangeEnd, int](sizeCacheEntries)}
 }
 
 // first returns the number of keys for the first chunk of a range.
