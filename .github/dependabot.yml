@@ -4,15 +4,13 @@ version: 2
 
 updates:
   # The modules in tests/versions/servers are left out: each pins an etcd that
-  # the docs name.
+  # the docs name. So are the library, kube and metaetcdtest, which require the
+  # lowest versions that work.
   - package-ecosystem: gomod
     directories:
-      - /
       - /cmd/*
       - /examples
       - /examples/apiserver
-      - /kube
-      - /metaetcdtest
       - /tests
       - /tests/kubernetes
     schedule:

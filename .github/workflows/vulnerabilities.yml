@@ -1,5 +1,6 @@
-# Looks for known vulnerabilities in the code that users build. It is not part
-# of CI, because a new report would fail changes that have nothing to do with it.
+# Looks for known vulnerabilities in the programs that we ship. The importable
+# modules require the lowest versions that work, and their users choose higher ones.
+# It is not part of CI, because a new report would fail unrelated changes.
 name: Vulnerabilities
 
 on:
@@ -17,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        module: [".", cmd/metaetcd, kube, metaetcdtest, cmd/kube-apiserver]
+        module: [cmd/metaetcd, cmd/kube-apiserver]
     steps:
       - uses: actions/checkout@v4
         with:
