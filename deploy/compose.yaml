@@ -10,7 +10,7 @@
 name: metaetcd
 
 x-etcd: &etcd
-  image: gcr.io/etcd-development/etcd:v3.7.3
+  image: gcr.io/etcd-development/etcd:v3.7.5
   command: [etcd]
   restart: always
   networks: [clusters]
