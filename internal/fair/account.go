@@ -17,6 +17,23 @@ type group struct {
 	accounts map[Client]*account
 	line     line
 	lastJoin uint64 // the turn of the account that joined the line last
+	// holdTime is a moving average of how long their requests hold a share.
+	holdTime time.Duration
+}
+
+// released records that a request has held its share for some time.
+func (g *group) released(after time.Duration) {
+	if g.holdTime == 0 {
+		g.holdTime = after
+	}
+	g.holdTime += (after - g.holdTime) / 8
+}
+
+// isLate reports whether a waiter would probably expire before it has finished, even if
+// it got its share now. That must not depend on whether others are late: callers that
+// retry would then keep each other late, long after an outage has ended.
+func (g *group) isLate(w *waiter, now time.Time) bool {
+	return !w.deadline.IsZero() && w.deadline.Sub(now) < g.holdTime*3/2
 }
 
 // account is a flow that holds something or waits.
@@ -44,6 +61,7 @@ func (s *Shares) accountOf(f Flow) *account {
 	if g == nil {
 		g = idleGroups.Get().(*group)
 		g.members = f.Members
+		g.holdTime = 0
 		s.groups[f.Members] = g
 	}
 	a := g.accounts[f.Client]
@@ -88,7 +106,6 @@ func (s *Shares) nextTurn() uint64 {
 // waiter is a request that waits for a share.
 type waiter struct {
 	n        int64
-	began    time.Time
 	deadline time.Time // may be zero
 	queue    *list.List
 	element  *list.Element
@@ -97,7 +114,7 @@ type waiter struct {
 }
 
 func (a *account) enqueue(ctx context.Context, n int64) *waiter {
-	w := &waiter{n: n, began: time.Now(), granted: make(chan struct{})}
+	w := &waiter{n: n, granted: make(chan struct{})}
 	w.deadline, _ = ctx.Deadline()
 	w.join(&a.timely)
 	return w
@@ -107,11 +124,12 @@ func (w *waiter) join(queue *list.List) { w.queue, w.element = queue, queue.Push
 
 func (w *waiter) dequeue() { w.queue.Remove(w.element) }
 
-// next returns the waiter that the account serves next, or nil.
+// next returns the waiter that the account serves next, or nil. Of the late ones, the
+// newest has the best chance.
 func (a *account) next() *waiter {
 	first := a.timely.Front()
 	if first == nil {
-		first = a.late.Front()
+		first = a.late.Back()
 	}
 	if first == nil {
 		return nil
@@ -119,18 +137,23 @@ func (a *account) next() *waiter {
 	return first.Value.(*waiter)
 }
 
-// isLate reports whether a waiter has spent half of its time. While others of its
-// flow are late, an eighth is enough: that flow is overloaded, so its requests need
-// most of their time for the queues after this one.
-func (a *account) isLate(w *waiter, now time.Time) bool {
-	if w.deadline.IsZero() {
-		return false
+// sortOutLate moves the boundary between the late waiters and the timely ones, in either
+// direction.
+func (a *account) sortOutLate(now time.Time) {
+	for a.late.Len() > 0 {
+		w := a.late.Back().Value.(*waiter)
+		if a.group.isLate(w, now) {
+			break
+		}
+		w.dequeue()
+		w.join(&a.timely)
+		a.timely.MoveToFront(w.element)
 	}
-	patience := w.deadline.Sub(w.began) / 2
-	if a.late.Len() > 0 {
-		patience /= 4
+	for !a.allLate() && a.group.isLate(a.next(), now) {
+		w := a.next()
+		w.dequeue()
+		w.join(&a.late)
 	}
-	return now.Sub(w.began) >= patience
 }
 
 func (a *account) allLate() bool { return a.timely.Len() == 0 }
@@ -148,16 +171,12 @@ func (a *account) before(b *account) bool {
 func (s *Shares) deferLate(g *group, now time.Time) {
 	for len(g.line) > 0 {
 		a := g.line[0]
-		switch w := a.next(); {
-		case !a.allLate() && a.isLate(w, now):
-			w.dequeue()
-			w.join(&a.late)
-		case a.allLate() && a.turn < g.lastJoin:
-			a.turn = s.nextTurn()
-			heap.Fix(&g.line, 0)
-		default:
+		a.sortOutLate(now)
+		if !a.allLate() || a.turn >= g.lastJoin {
 			return
 		}
+		a.turn = s.nextTurn()
+		heap.Fix(&g.line, 0)
 	}
 }
 

@@ -13,7 +13,8 @@
 //   - Of the flows that wait, the one that holds least goes first. Equal ones
 //     take turns.
 //   - Smaller requests do not starve a large one.
-//   - A request that has waited for half of its time goes after those that have
-//     not. Otherwise an overloaded queue would serve only requests that are about
-//     to expire. It does not go after the backlog of another flow.
+//   - A request that has too little time left to finish goes after the others.
+//     Otherwise an overloaded queue would serve only requests that are about to
+//     expire. It does not go after the backlog of another flow.
+//   - A load that was served in time before an outage is served in time after it.
 package fair

@@ -32,6 +32,7 @@ type Share struct {
 	account *account
 	n       int64
 	passing bool
+	granted time.Time
 	// Waited is true if Acquire could not return at once.
 	Waited bool
 }
@@ -52,6 +53,9 @@ func (h *Share) Shrink(n int64) {
 	s := h.from
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if n == 0 {
+		h.account.group.released(time.Since(h.granted))
+	}
 	s.add(h.account, -excess, h.passing)
 	s.update(h.account)
 	s.grant()
@@ -143,7 +147,7 @@ func (s *Shares) takeAtOnce(a *account, n, reserve int64) (Share, bool) {
 		return Share{}, false
 	}
 	s.add(a, n, passing)
-	return Share{from: s, account: a, n: n, passing: passing}, true
+	return Share{from: s, account: a, n: n, passing: passing, granted: time.Now()}, true
 }
 
 // fits reports whether an account may take n now. Within the reserve, it may hold
@@ -203,7 +207,7 @@ func (s *Shares) grant() {
 		w := best.next()
 		w.dequeue()
 		s.waiting--
-		w.share = Share{from: s, account: best, n: w.n, passing: w.n < starved, Waited: true}
+		w.share = Share{from: s, account: best, n: w.n, passing: w.n < starved, granted: now, Waited: true}
 		s.add(best, w.n, w.share.passing)
 		best.turn = s.nextTurn()
 		s.update(best)

@@ -134,6 +134,72 @@ func TestGoodputUnderOverload(t *testing.T) {
 	}
 }
 
+// The callers repeat their requests, and the resource can serve all of them in time. Then
+// it stops for a while.
+func TestNoRequestTimesOutAfterAnOutage(t *testing.T) {
+	const deadline, work = 5 * time.Second, 500 * time.Millisecond
+	for _, c := range []struct {
+		callers, users int // each 30 callers make a request take one more work
+		outage         time.Duration
+	}{
+		{120, 1, 1900 * time.Millisecond},
+		{120, 1, 20 * time.Second},
+		{240, 1, 0},
+		{240, 1, 3 * time.Second},
+		{240, 240, 3 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := NewShares(40, nil)
+			down := time.Now().Add(2 * deadline)
+			up := down.Add(c.outage)
+			recovered := up.Add(2 * deadline)
+			var timedOut atomic.Int64
+			call := func(f Flow) {
+				ctx, cancel := context.WithTimeout(t.Context(), deadline)
+				defer cancel()
+				share, _ := s.Acquire(ctx, f, 1)
+				defer share.Release()
+				takes := work
+				if time.Now().After(down) {
+					takes += max(time.Until(up), 0)
+				}
+				select {
+				case <-time.After(takes):
+				case <-ctx.Done():
+					if time.Now().After(recovered) {
+						timedOut.Add(1)
+					}
+				}
+			}
+			var callers sync.WaitGroup
+			for i := range c.callers {
+				callers.Go(func() {
+					for time.Since(recovered) < 4*deadline {
+						call(flow(i % c.users))
+					}
+				})
+				time.Sleep(work / 30)
+			}
+			callers.Wait()
+			assert.Zero(t, timedOut.Load(), "%+v", c)
+		})
+	}
+}
+
+// One request has held its share for so long that the others seem to have no chance.
+func TestLateRequestRegainsItsPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewShares(1, nil)
+		time.AfterFunc(time.Minute, fill(s, flow(0))[0].Release)
+		time.AfterFunc(time.Second, func() { load(t, s, flow(0), 3, 1) })
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		share, err := s.Acquire(ctx, flow(0), 1)
+		require.NoError(t, err)
+		share.Release()
+	})
+}
+
 func TestLateRequestIsStillServed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := NewShares(1, nil)
