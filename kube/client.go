@@ -25,9 +25,11 @@ func (s *Store) newClient() (*kubernetes.Client, error) {
 	cli.Kubernetes = cli
 	// The server remembers the features of each endpoint, and labels metrics with it.
 	cli.SetEndpoints(s.endpoint)
+	watches := &watcher{Watcher: cli.Watcher}
+	cli.Watcher = watches
 	// The errors of the etcd client do not name the cluster, so requests use the
 	// metaetcd client's own methods.
-	cli.KV = kv{s.meta.KV, s}
+	cli.KV = kv{s.meta.KV, s, watches}
 	cli.Lease = lease{cli.Lease, s}
 	return cli, nil
 }
@@ -35,7 +37,8 @@ func (s *Store) newClient() (*kubernetes.Client, error) {
 // kv is the KV interface of the server's clients.
 type kv struct {
 	clientv3.KV
-	store *Store
+	store   *Store
+	watcher *watcher
 }
 
 // Get reports the store's readiness for the health key, which the server's
@@ -50,6 +53,9 @@ func (k kv) Get(ctx context.Context, key string, opts ...clientv3.OpOption) (*cl
 	resp, err := k.KV.Get(ctx, key, opts...)
 	if errors.Is(err, rpctypes.ErrCompacted) {
 		return nil, rpctypes.ErrCompacted // the server compares it with ==
+	}
+	if err == nil {
+		k.watcher.advanceCache(ctx, key, resp.Header.Revision)
 	}
 	return resp, k.store.explain(ctx, err)
 }

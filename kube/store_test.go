@@ -103,7 +103,7 @@ func TestServer(t *testing.T) {
 			require.GreaterOrEqual(t, int64(revision), put.Header.Revision)
 		}
 		_, metrics := srv.get("/metrics")
-		reads := regexp.MustCompile(`(?m)^apiserver_watch_cache_consistent_read_total.*$`).FindAllString(metrics, -1)
+		reads := regexp.MustCompile(`(?m)^apiserver_watch_cache_consistent_read_total.*"pods".*$`).FindAllString(metrics, -1)
 		require.Len(t, reads, 1)
 		require.Contains(t, reads[0], `{fallback="false",group="",resource="pods",success="true"}`)
 	})
