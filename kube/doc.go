@@ -1,6 +1,6 @@
 // Package kube stores the resources of a Kubernetes API server in a meta
-// cluster. It works with any server that is built on k8s.io/apiserver, and
-// needs no change to Kubernetes.
+// cluster. It works with any server that is built on k8s.io/apiserver 0.34 to
+// 0.38, and needs no change to Kubernetes.
 //
 // [Options] adds the flag --metaetcd-config to a server, and connects as
 // [metaetcd.Connect] does. A program that has its own [metaetcd.Config] calls
@@ -21,6 +21,12 @@
 // returns. k8s.io/apiserver offers no way to replace a post-start hook, so it
 // overwrites an unexported field through an unsafe pointer, after checking the
 // field's name and type. It does so in a fork that sets Hook too.
+//
+// # Feature gates
+//
+// [Options.Complete], [Open] and [Route] turn off ConsistentGetFromCache, a gate
+// of Kubernetes 1.38, unless it has been set. With it, one unavailable member
+// would fail or delay requests for objects on other members.
 //
 // # Health
 //

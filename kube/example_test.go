@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"log"
+	"os"
+	"os/signal"
+	"syscall"
 
 	"github.com/spf13/pflag"
 	"k8s.io/apiserver/pkg/server"
@@ -47,7 +50,10 @@ func Example() {
 		}
 		return srv.PrepareRun().RunWithContext(ctx)
 	}
-	if err := run(server.SetupSignalContext()); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := run(ctx)
+	stop()
+	if err != nil {
 		log.Fatal(err)
 	}
 }

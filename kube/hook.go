@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/client/v3/kubernetes"
 	"k8s.io/apiserver/pkg/storage/storagebackend"
 	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
+	"k8s.io/apiserver/pkg/util/feature"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -50,6 +51,7 @@ func Route(dial func() (*kubernetes.Client, error)) (endpoint string, remove fun
 	if err := install(); err != nil {
 		return "", nil, err
 	}
+	disableGetFromCache(feature.DefaultMutableFeatureGate)
 	endpoint = newEndpoint()
 	return endpoint, addRoute(endpoint, dial), nil
 }
