@@ -52,11 +52,11 @@ func (l *Lessor) newTxnBatcher(
 		MaxCalls:    max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
 		SendOne:     alone,
 		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
-			all := &pb.TxnRequest{}
-			for _, r := range reqs {
-				all.Success = append(all.Success, request.Txn(r))
+			nested := make([]*pb.RequestOp, len(reqs))
+			for i, r := range reqs {
+				nested[i] = request.Txn(r)
 			}
-			resp, err := alone(ctx, all)
+			resp, err := alone(ctx, request.Nesting(nested))
 			if err != nil {
 				return nil, err
 			}

@@ -17,15 +17,14 @@ import (
 )
 
 // fullMember makes the last member reject writes that need space while full is
-// set.
+// set. Like etcd 3.7.0, it overlooks nested puts.
 func (w *leaseHarness) fullMember(full *atomic.Bool) func(*Config) {
 	last := len(w.members) - 1
 	return func(cfg *Config) {
 		kv, remove := cfg.Members[last].KV, cfg.Delete
 		cfg.Members[last].KV = txnKV{txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-			if full.Load() && slices.ContainsFunc(req.Success, func(op *pb.RequestOp) bool {
-				return op.GetRequestPut() != nil || op.GetRequestTxn() != nil
-			}) {
+			isPut := func(op *pb.RequestOp) bool { return op.GetRequestPut() != nil }
+			if full.Load() && slices.ContainsFunc(slices.Concat(req.Success, req.Failure), isPut) {
 				return nil, rpctypes.ErrGRPCNoSpace
 			}
 			return kv.Txn(ctx, req)
@@ -88,5 +87,18 @@ func TestGrantFailsWhenAllMembersAreFull(t *testing.T) {
 		full.Store(true)
 		_, _, err := w.open(nil, w.fullMember(&full)).Grant(t.Context(), 0, 60)
 		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	})
+}
+
+func TestFullMemberRefusesABatchOfGrants(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		var full atomic.Bool
+		full.Store(true)
+		l, _ := w.openDistant(w.fullMember(&full))
+		before := w.members[1].Revision()
+		grant := granting(t, l)
+		overlapping(50, func(int64) { grant(0) })
+		require.Equal(t, before, w.members[1].Revision())
 	})
 }

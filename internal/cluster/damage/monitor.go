@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
@@ -263,7 +264,7 @@ func (l layout) exchange(ctx context.Context) (complete bool, err error) {
 	}
 	complete = true
 	for some := range slices.Chunk(swaps, swapsPerTxn) {
-		resp, err := l.coordinator.Txn(ctx, &pb.TxnRequest{Success: some})
+		resp, err := l.coordinator.Txn(ctx, request.Nesting(some))
 		if err != nil {
 			return false, wire.WithMember("", err)
 		}

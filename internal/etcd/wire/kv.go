@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 // KV returns the KV service of cli's cluster, with raw gRPC requests and
@@ -185,16 +187,9 @@ func isLinearizable(in proto.Message) bool {
 
 // writes reports whether a transaction may change anything.
 func writes(t *pb.TxnRequest) bool {
-	for _, branch := range [][]*pb.RequestOp{t.Success, t.Failure} {
-		for _, op := range branch {
-			switch r := op.Request.(type) {
-			case *pb.RequestOp_RequestPut, *pb.RequestOp_RequestDeleteRange:
-				return true
-			case *pb.RequestOp_RequestTxn:
-				if writes(r.RequestTxn) {
-					return true
-				}
-			}
+	for op := range request.AllOps(t) {
+		if op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil {
+			return true
 		}
 	}
 	return false
