@@ -82,7 +82,7 @@ func (s *Subject) memberHealth(ctx context.Context, m *member.Member) error {
 	wg.Go(func() {
 		foreign = m.ScanForeignKeys(ctx, func(key []byte) bool {
 			return s.Ring.MemberOf(key) == m.Index
-		}, foreignScanKeys)
+		})
 	})
 	wg.Wait()
 	if records == nil && !m.Up() && s.Clusters[m.Name].Proxied() {
@@ -93,10 +93,6 @@ func (s *Subject) memberHealth(ctx context.Context, m *member.Member) error {
 	}
 	return errors.Join(alarm, foreign)
 }
-
-// foreignScanKeys is how many keys of each member one call of Health checks.
-// The next call continues after them.
-const foreignScanKeys = 1000
 
 // ErrWrongEndpoint is Health's warning about an endpoint that leads to another
 // etcd, while the cluster's other servers are in use.

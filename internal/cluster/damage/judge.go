@@ -19,10 +19,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// scannedKeys is how many of a member's keys Judge checks for a header, as a
-// starting process does.
-const scannedKeys = 1000
-
 // maxSilence limits the wait for the next revision of a member's history. It is long
 // because etcd loads all of that history before it sends any.
 const maxSilence = 5 * time.Minute
@@ -100,7 +96,7 @@ func (g *Guard) judge(ctx context.Context, servers *wire.Servers, arrived func()
 		}
 	}
 	anywhere := func([]byte) bool { return true }
-	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, []byte(format.FirstUserKey), scannedKeys)
+	key, _, err := topology.FindForeignKey(ctx, kv, anywhere, nil)
 	g.ForeignKey(key)
 	return g.Damage(), err
 }

@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -33,7 +33,7 @@ type Member struct {
 	highest      *history.HighestReader
 
 	mu   sync.Mutex
-	scan topology.Scan // where ScanForeignKeys resumes; zero means the first key
+	scan *request.Cursor // where ScanForeignKeys resumes; nil means the first key
 }
 
 // Config configures a Member. It must not change after New.

@@ -6,24 +6,21 @@ import (
 	"fmt"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
-// ScanForeignKeys checks the next limit keys, and returns a *ForeignKeyError
+// ScanForeignKeys checks the next page of keys, and returns a *ForeignKeyError
 // for the first one that metaetcd did not write. It resumes where the last call
 // stopped or where a read found a foreign key, and wraps around after the last
 // key. owned reports whether a key belongs on this member.
-func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) bool, limit int64) error {
+func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) bool) error {
 	m.mu.Lock()
 	scan := m.scan
 	m.mu.Unlock()
-	if scan.From == nil {
-		scan.From = []byte(format.FirstUserKey)
-	}
 	expected := func(key []byte) bool { return owned(key) || m.Strays.Is(key) }
-	foreign, next, err := scan.Next(ctx, m.stored, expected, limit)
+	foreign, next, err := topology.FindForeignKey(ctx, m.stored, expected, scan)
 	if err == nil {
 		m.setScan(next)
 	}
@@ -34,7 +31,7 @@ func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) boo
 }
 
 // setScan sets where ScanForeignKeys resumes.
-func (m *Member) setScan(scan topology.Scan) {
+func (m *Member) setScan(scan *request.Cursor) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.scan = scan
@@ -43,7 +40,7 @@ func (m *Member) setScan(scan topology.Scan) {
 // ReportForeign returns the error for a read that found a value without a
 // header. The next ScanForeignKeys starts at its key.
 func (m *Member) ReportForeign(key []byte) error {
-	m.setScan(topology.Scan{From: key})
+	m.setScan(topology.KeysFrom(key))
 	return &ForeignKeyError{Member: m.Name, Key: key}
 }
 

@@ -201,19 +201,19 @@ func TestForeignKeys(t *testing.T) {
 	for _, k := range []string{"a", "b", "c"} {
 		etcdfake.Seed(t, s, k, header(7).Value(nil))
 	}
-	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 2))
-	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 2))
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all))
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all))
 	etcdfake.Seed(t, s, "b", []byte("foreign"))
 	var foreign *ForeignKeyError
 	err := m.ToUser([]*mvccpb.KeyValue{{Key: []byte("a"), Value: header(7).Value([]byte("v"))}, {Key: []byte("b"), Value: []byte("foreign")}})
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, ForeignKeyError{Member: "a", Key: []byte("b")}, *foreign)
-	err = m.ScanForeignKeys(t.Context(), all, 1)
+	err = m.ScanForeignKeys(t.Context(), all)
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, "b", string(foreign.Key))
 	etcdfake.Seed(t, s, "b", header(8).Value(nil))
-	require.NoError(t, m.ScanForeignKeys(t.Context(), all, 1))
-	err = m.ScanForeignKeys(t.Context(), func(key []byte) bool { return string(key) != "c" }, 9)
+	require.NoError(t, m.ScanForeignKeys(t.Context(), all))
+	err = m.ScanForeignKeys(t.Context(), func(key []byte) bool { return string(key) != "c" })
 	require.ErrorAs(t, err, &foreign)
 	require.Equal(t, "c", string(foreign.Key), "another member owns it")
 }

@@ -8,76 +8,48 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// FindForeignKey checks n user keys of a member, starting at from, for one that
-// metaetcd did not write: it belongs on another member, or its value has no
-// header. next is where to continue, and wraps around after the last key.
+// KeysFrom returns a position for FindForeignKey.
+func KeysFrom(key []byte) *request.Cursor { return request.NewCursor(keyspace.RangeOf(key, []byte{0})) }
+
+// FindForeignKey checks one page of a member's user keys for one that metaetcd did not
+// write: it belongs on another member, or its value has no header. The page begins at a
+// position, which stays unchanged, or at the first key if that is nil. next is where to
+// continue. It does not pass a foreign key, and is nil after the last page.
 //
-// Stored values begin with a stamp, so the member can compare them without
-// sending them. A foreign value that happens to begin like a stamp is not
-// detected.
+// Stored values begin with a stamp, so the member can compare them without sending them.
+// It still loads them, which limits the page. A foreign value that happens to begin like
+// a stamp is not detected.
 func FindForeignKey(
-	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, from []byte, n int64,
-) (foreign, next []byte, err error) {
-	foreign, s, err := Scan{From: from, end: allKeysEnd}.Next(ctx, kv, owned, n)
-	return foreign, s.From, err
-}
-
-// allKeysEnd is the range end that stands for no upper bound.
-var allKeysEnd = []byte{0}
-
-// lookAhead is the number of a Scan's steps that one unbounded request serves.
-// With half a million keys, that request blocks a member's writes for over
-// 100 ms (bench/fleet).
-const lookAhead = 32
-
-// Scan is a position in a repeated search for foreign keys.
-//
-// etcd counts all keys of a range, whatever its limit, and takes no writes
-// meanwhile. So a step that knows no bound finds one for those that follow.
-type Scan struct {
-	From []byte
-	end  []byte // the bound, or nil
-}
-
-// Next is like [FindForeignKey], but checks fewer than n keys if it reaches the
-// bound.
-func (s Scan) Next(
-	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, n int64,
-) (foreign []byte, next Scan, err error) {
+	ctx context.Context, kv pb.KVClient, owned func(key []byte) bool, at *request.Cursor,
+) (foreign []byte, next *request.Cursor, err error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
-	req := &pb.RangeRequest{Key: s.From, RangeEnd: s.end, KeysOnly: true, Limit: n, Serializable: true}
-	if s.end == nil {
-		req.RangeEnd, req.Limit = allKeysEnd, lookAhead*n
+	if at == nil {
+		at = KeysFrom([]byte(format.FirstUserKey))
 	}
-	resp, err := kv.Range(ctx, req)
+	key, end := at.Next()
+	page, err := kv.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: wire.MaxScanValues, Serializable: true})
 	if err != nil {
-		return nil, s, err
+		return nil, at, err
 	}
-	if s.end == nil && resp.More {
-		s.end = after(resp.Kvs[len(resp.Kvs)-1].Key)
-	} else {
-		s.end = req.RangeEnd
-	}
-	kvs := resp.Kvs[:min(int64(len(resp.Kvs)), n)]
-	for _, k := range kvs {
+	for _, k := range page.Kvs {
 		if !owned(k.Key) {
-			return k.Key, s, nil
+			return k.Key, at, nil
 		}
 	}
-	if foreign, err = findHeaderless(ctx, kv, kvs); foreign != nil || err != nil {
-		return foreign, s, err
+	if foreign, err = findHeaderless(ctx, kv, page.Kvs); foreign != nil || err != nil {
+		return foreign, at, err
 	}
-	switch {
-	case resp.More || len(kvs) < len(resp.Kvs):
-		return nil, Scan{From: after(kvs[len(kvs)-1].Key), end: s.end}, nil
-	case bytes.Equal(s.end, allKeysEnd):
-		return nil, Scan{From: []byte(format.FirstUserKey)}, nil
+	next = at.Clone()
+	if !next.Advance(page) {
+		return nil, nil, nil
 	}
-	return nil, Scan{From: s.end}, nil
+	return nil, next, nil
 }
 
 // findHeaderless bisects consecutive keys for one whose value has no header. It

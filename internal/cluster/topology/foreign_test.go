@@ -10,6 +10,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -18,40 +20,42 @@ import (
 type countingKV struct {
 	pb.KVClient
 	counted int64
+	largest int // the most keys in a response; a server may load their values
 }
 
 func (c *countingKV) Range(ctx context.Context, req *pb.RangeRequest, _ ...grpc.CallOption) (*pb.RangeResponse, error) {
 	resp, err := c.KVClient.Range(ctx, req)
 	c.counted += resp.GetCount()
+	c.largest = max(c.largest, len(resp.GetKvs()))
 	return resp, err
 }
 
 func TestScanChecksEachKeyOnceAndCountsFew(t *testing.T) {
-	const step = 2
-	for _, keys := range []int{0, 1, 2, 3, 63, 64, 65, 66, 129, 1000} {
+	const step, many = wire.MaxScanValues, 12_000
+	for _, keys := range []int{0, 1, 2, 3, 63, 64, 65, 66, 129, many} {
 		server := etcdfake.New(1)
 		var want, checked []string
 		for i := range keys {
-			want = append(want, fmt.Sprintf("%04d", i))
+			want = append(want, fmt.Sprintf("%05d", i))
 			etcdfake.Seed(t, server, want[i], format.Header{Stamp: 5, Create: 5}.Value(nil))
 		}
 		kv := &countingKV{KVClient: server.Client(nil)}
-		scan := topology.Scan{From: []byte(format.FirstUserKey)}
-		for first := true; first || string(scan.From) != format.FirstUserKey; first = false {
+		var scan *request.Cursor
+		for first := true; first || scan != nil; first = false {
 			before := len(checked)
-			foreign, next, err := scan.Next(t.Context(), kv, func(key []byte) bool {
+			foreign, next, err := topology.FindForeignKey(t.Context(), kv, func(key []byte) bool {
 				checked = append(checked, string(key))
 				return true
-			}, step)
+			}, scan)
 			require.NoError(t, err)
 			require.Nil(t, foreign)
 			require.LessOrEqual(t, len(checked)-before, step)
 			scan = next
 		}
 		require.Equal(t, want, checked)
-		if keys == 1000 {
-			const unbounded = 1000 * 1000 / step / 2
-			require.Less(t, kv.counted, int64(unbounded/8))
+		require.LessOrEqual(t, kv.largest, step)
+		if keys == many {
+			require.Less(t, kv.counted, int64(30*many), "without bounds, etcd would count each key 94 times")
 		}
 	}
 }

@@ -43,8 +43,7 @@ func TestErrorNamesUnreachableMember(t *testing.T) {
 	require.Equal(t, "b", named.Member)
 }
 
-// FindForeignKey finds a key written by another client wherever it is, and
-// wraps around at the end of the key space.
+// FindForeignKey finds a key written by another client wherever it is.
 func TestFindForeignKey(t *testing.T) {
 	w := newEtcdSet("a")
 	kv := w.etcds["a"].Client(nil)
@@ -57,25 +56,19 @@ func TestFindForeignKey(t *testing.T) {
 		write(k, format.Header{Stamp: 1 << 40, Create: 1}.Value([]byte("v")))
 	}
 	owned := func(key []byte) bool { return string(key) != "elsewhere" }
-	inspectOnce := func(from string, n int64) (string, string) {
+	find := func() string {
 		t.Helper()
-		foreign, next, err := topology.FindForeignKey(t.Context(), kv, owned, []byte(from), n)
+		foreign, _, err := topology.FindForeignKey(t.Context(), kv, owned, nil)
 		require.NoError(t, err)
-		return string(foreign), string(next)
+		return string(foreign)
 	}
-	next := format.FirstUserKey
-	for _, want := range []string{"d\x00", "g\x00", format.FirstUserKey} {
-		var foreign string
-		foreign, next = inspectOnce(next, 3)
-		require.Empty(t, foreign)
-		require.Equal(t, want, next)
-	}
+	require.Empty(t, find())
 	for _, value := range []string{"", "a", "some foreign value!", "{}"} {
 		for _, key := range []string{"a", "cc", "h"} {
 			before, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key)})
 			require.NoError(t, err)
 			write(key, []byte(value))
-			foreign, _ := inspectOnce(format.FirstUserKey, 100)
+			foreign := find()
 			require.Equal(t, key, foreign, "value %q", value)
 			if len(before.Kvs) > 0 {
 				write(key, before.Kvs[0].Value)
@@ -86,6 +79,6 @@ func TestFindForeignKey(t *testing.T) {
 		}
 	}
 	write("elsewhere", format.Header{Stamp: 5, Create: 5}.Value(nil))
-	foreign, _ := inspectOnce(format.FirstUserKey, 100)
+	foreign := find()
 	require.Equal(t, "elsewhere", foreign)
 }

@@ -251,9 +251,6 @@ func (o *opener) examine(ctx context.Context) (v *view, again bool, err error) {
 	return v, false, nil
 }
 
-// foreignScanKeys is how many keys of each member Open checks.
-const foreignScanKeys = 1000
-
 // checkForeignKeys rejects a member that has a foreign key among its first
 // keys.
 func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
@@ -279,7 +276,7 @@ func (o *opener) checkForeignKeys(ctx context.Context, v *view) error {
 		owned := func(key []byte) bool {
 			return o.ring.MemberOf(key) == i || inOther >= 0 && other.MemberOf(key) == inOther
 		}
-		foreign, _, err := FindForeignKey(ctx, o.members[i].KV, owned, []byte(format.FirstUserKey), foreignScanKeys)
+		foreign, _, err := FindForeignKey(ctx, o.members[i].KV, owned, nil)
 		if foreign != nil {
 			// The key may be the stray of a move that has begun since.
 			now, err := Read(ctx, o.members[i], o.want, 0)

@@ -42,6 +42,13 @@ type Cursor struct {
 // NewCursor returns a Cursor at the start of a range.
 func NewCursor(keys keyspace.Range) *Cursor { return &Cursor{rest: keys} }
 
+// Clone returns a Cursor that advances independently of c.
+func (c *Cursor) Clone() *Cursor {
+	clone := *c
+	clone.tooShort = slices.Clone(c.tooShort)
+	return &clone
+}
+
 // Next returns the range to request for the next page.
 func (c *Cursor) Next() (key, end []byte) { return c.rest.Key, c.end() }
 
