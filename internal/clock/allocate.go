@@ -72,12 +72,17 @@ func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (cl
 	case a.found != nil:
 		return 0, false, c.follow(ctx, in, a.found)
 	case a.wentBack(k):
-		return 0, false, c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
-			zap.Int64("clock", a.clock-k), zap.Int64("highest_stamp_seen", a.highest))
+		return 0, false, c.discardRestored(ctx, in, a.clock-k, a.highest)
 	}
 	c.recordResponse(k > 0)
 	c.singleWriter.observe(a.clock, k, c.wakeOwnership)
 	return a.clock, true, nil
+}
+
+// discardRestored discards a clock that is below a stamp which had been seen before.
+func (c *Clock) discardRestored(ctx context.Context, in *epochState, clock, seen int64) error {
+	return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
+		zap.Int64("clock", clock), zap.Int64("highest_stamp_seen", seen))
 }
 
 // allocResult is the coordinator's response to an allocation.
@@ -107,10 +112,11 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 		Send: func(ctx context.Context) (allocResult, error) {
 			// Read this before sending: other processes commit higher stamps
 			// while the request is in flight.
-			highest := c.cfg.Highest()
+			highest := max(c.cfg.Highest(), in.reached.Load())
 			start := time.Now()
 			clock, found, err := c.sendAllocation(ctx, in, k)
 			if err == nil && found == nil {
+				in.reached.Raise(clock)
 				c.observe(k, time.Since(start))
 			}
 			return allocResult{clock, found, highest}, err

@@ -11,14 +11,18 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/runbook"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// epochState is a process's view of the epoch and of the clock's ownership. It
-// is immutable.
+// epochState is a process's view of the epoch and of the clock's ownership. Only
+// reached changes.
 type epochState struct {
 	rec       epochRecord
 	raw       []byte
 	sameEpoch []*pb.Compare // holds while the epoch lasts
+	// reached is the highest value that this process has seen the epoch's clock at. It
+	// reveals a restored clock even if no member has recorded the stamps, as when all are full.
+	reached *syncutil.Watermark
 
 	ownership    ownershipRecord
 	ownershipRaw []byte
@@ -190,7 +194,9 @@ func (c *Clock) reconcile(ctx context.Context, found *records, highest int64) er
 		// this process does not count would request it, or wait for its
 		// release.
 		c.startHold(found)
-		c.epoch.Store(found.state())
+		next := found.state()
+		next.reached = in.reached
+		c.epoch.Store(next)
 	}
 	return nil
 }
@@ -226,6 +232,7 @@ func (r *records) state() *epochState {
 		rec:          r.epoch,
 		raw:          r.epochRaw,
 		sameEpoch:    []*pb.Compare{valueIs(keyEpoch, r.epochRaw)},
+		reached:      new(syncutil.Watermark),
 		ownership:    r.ownership,
 		ownershipRaw: r.ownershipRaw,
 		sameOwner:    []*pb.Compare{valueIs(keyOwnership, r.ownershipRaw)},

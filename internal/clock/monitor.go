@@ -29,16 +29,23 @@ func (c *Clock) monitor() {
 	}
 }
 
-// poll follows a change of ownership, rebuilds a missing clock, and ends another
-// process's hold.
+// poll follows a change of ownership, rebuilds a missing or restored clock, and ends
+// another process's hold.
 func (c *Clock) poll(ctx context.Context) error {
 	in := c.epoch.Load()
 	if in == nil || c.hold.current() != nil {
 		return nil
 	}
+	reached := in.reached.Load()
 	found, err := c.readRecords(ctx)
 	if err != nil {
 		return err
+	}
+	if bytes.Equal(found.epochRaw, in.raw) && !found.damaged {
+		if found.clock() < reached {
+			return c.discardRestored(ctx, in, found.clock(), reached)
+		}
+		in.reached.Raise(found.clock())
 	}
 	if !bytes.Equal(found.ownershipRaw, in.ownershipRaw) {
 		if err := c.follow(ctx, in, found); err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -235,4 +236,47 @@ func TestLockOnAFullMemberLeavesNoGap(t *testing.T) {
 		c.writer.Process.Close()
 		writing.Wait()
 	})
+}
+
+// The restored clock would allocate the stamp of the refused put again, which its writer
+// marks as abandoned once there is space.
+func TestRestoredCoordinatorIsNoticedWhileAllMembersAreFull(t *testing.T) {
+	for _, next := range []string{"the same process", "a new process", "the same process, which holds the clock"} {
+		t.Run(next, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newFullCluster(t)
+				if strings.HasSuffix(next, "holds the clock") {
+					for held := false; !held; held, _ = c.writer.Clock.Held() {
+						require.NoError(t, c.put(2, "v"))
+						time.Sleep(20 * time.Millisecond)
+					}
+				}
+				c.setAllFull(true)
+				saved := c.Coordinator.Save()
+				require.ErrorIs(t, c.put(0, "refused"), rpctypes.ErrGRPCNoSpace)
+				c.Coordinator.Restore(saved)
+				writer := c.writer
+				if next == "a new process" {
+					time.Sleep(2 * time.Second)
+				}
+				c.setAllFull(false)
+				if next == "a new process" {
+					writer = c.OpenWithGate(c.gate)
+				}
+
+				thaw := c.gate.Freeze(func(req proto.Message) bool { return mentions(req, "delayed") })
+				written := make(chan int64, 1)
+				go func() {
+					resp, err := writer.Writes.Do(t.Context(), kvtest.PutTxn(c.keys[1], "delayed"))
+					assert.NoError(t, err)
+					written <- resp.GetHeader().GetRevision()
+				}()
+				time.Sleep(500 * time.Millisecond)
+				closed := c.writer.Feeds.Closed()
+				thaw()
+				require.Greater(t, <-written, closed)
+				c.requireValues(c.writer, "v", "delayed", "v")
+			})
+		})
+	}
 }
