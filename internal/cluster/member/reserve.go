@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -44,7 +45,7 @@ type ReserveConfig struct {
 // puts wait once that is spent. A Reserve is safe for concurrent use.
 type Reserve struct {
 	cfg      ReserveConfig
-	turn     chan struct{}    // lets puts take credit in the order of their arrival
+	turn     *fair.Shares     // lets flows take turns at the credit
 	wanted   chan struct{}    // asks for an early reading
 	measured *notify.Notifier // fires after each reading, even a failed one
 	unknown  syncutil.Outage  // the servers do not report their quota
@@ -64,7 +65,7 @@ type spaceReading struct {
 
 // NewReserve returns a Reserve, which measures the member until the Stopper stops.
 func NewReserve(cfg ReserveConfig) *Reserve {
-	r := &Reserve{cfg: cfg, turn: make(chan struct{}, 1), wanted: make(chan struct{}, 1), measured: notify.NewNotifier()}
+	r := &Reserve{cfg: cfg, turn: fair.NewShares(1, nil), wanted: make(chan struct{}, 1), measured: notify.NewNotifier()}
 	cfg.Stopper.Spawn(func() { r.run(cfg.Stopper.Context()) })
 	return r
 }
@@ -83,13 +84,12 @@ func (r *Reserve) Level() (level SpaceLevel, known bool) {
 // Charge waits until there is credit, and takes some for puts that are allowed at a
 // level. It returns false, and takes none, if the member has passed that level.
 // Otherwise the caller must call End with the same size.
-func (r *Reserve) Charge(ctx context.Context, size int64, allowedAt SpaceLevel) (bool, error) {
-	select {
-	case r.turn <- struct{}{}:
-		defer func() { <-r.turn }()
-	case <-ctx.Done():
-		return false, ctx.Err()
+func (r *Reserve) Charge(ctx context.Context, flow fair.Flow, size int64, allowedAt SpaceLevel) (bool, error) {
+	turn, err := r.turn.Acquire(ctx, flow, 1)
+	if err != nil {
+		return false, err
 	}
+	defer turn.Release()
 	for {
 		measured := r.measured.Receive()
 		if charged, level := r.tryCharge(size, allowedAt); charged || level > allowedAt {

@@ -26,12 +26,15 @@ const (
 	SpaceForDeletes
 )
 
+// ReservedBytes returns the size of a reserve in percent of a quota.
+func ReservedBytes(quota int64, percent int) int64 { return quota / 100 * int64(percent) }
+
 // SpaceLevelOf returns the level of the server that has sent a status, for a reserve
 // in percent of its quota. It goes by the space in use, which a compaction lowers,
 // and not by the size of the file.
 func SpaceLevelOf(st *pb.StatusResponse, percent int) SpaceLevel {
 	quota := wire.Quota(st)
-	reserve := quota / 100 * int64(percent)
+	reserve := ReservedBytes(quota, percent)
 	free := quota - st.GetDbSizeInUse()
 	switch {
 	case reserve <= 0 || free >= reserve:

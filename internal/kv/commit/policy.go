@@ -24,7 +24,10 @@ type policy struct {
 	// justStamped is true from the moment operations get their stamps until
 	// sendLoop has seen them. Until then they count as a batch in flight.
 	justStamped bool
-	outliers    outliers
+	// hotKeyPending is true from the arrival of an Op with HotKey until the next wave.
+	hotKeyPending bool
+	outliers      outliers
+	latencies     latencies
 }
 
 // flatBatchDone records the outcome of a flat batch.
@@ -50,8 +53,11 @@ func (q *writeQueue) maxOps() int {
 // delayStampsLocked reports whether the queued operations should wait for their
 // stamps. While a batch is in flight they do, unless they fill another one: a
 // stamp that waits holds up every reader of the meta cluster.
+//
+// A batch holds only one write of a key, so for a hot key that one fills it. This
+// saves such writes a third of their round trips.
 func (q *writeQueue) delayStampsLocked() bool {
-	full := len(q.pending)+len(q.stamped) >= q.maxOps()
+	full := q.policy.hotKeyPending || len(q.pending)+len(q.stamped) >= q.maxOps()
 	return !full && q.sendingLocked()
 }
 

@@ -72,6 +72,7 @@ func (q *writeQueue) enqueue(op *Op) error {
 		return q.p.closeReason()
 	}
 	q.pending = append(q.pending, op)
+	q.policy.hotKeyPending = q.policy.hotKeyPending || op.HotKey
 	if len(q.pending) >= q.nextPrune { // The member may be unavailable for a long time.
 		q.pruneLocked()
 		q.nextPrune = max(2*len(q.pending), pruneAt)

@@ -12,7 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
@@ -30,6 +32,59 @@ const (
 	compactionKey = "compact_rev_key"
 )
 
+// spaceNeed is what a transaction needs of one member's reserve.
+type spaceNeed struct {
+	member *member.Member
+	puts   []*pb.PutRequest // none if the member only stores a proof or a lock
+
+	level member.SpaceLevel // at which it was last checked
+	size  int64
+}
+
+// checkSpace fails with etcd's ErrNoSpace if a member's reserve has no room for the
+// transaction. As on a full etcd, puts count on every branch. A transaction that is
+// refused here takes no turn and no credit, so a runaway writer does not delay those
+// that clean up.
+func (t *transaction) checkSpace(ctx context.Context) error {
+	w := t.writer
+	for _, i := range t.whole.Members {
+		m := w.cfg.Members[i]
+		if m.Reserve == nil {
+			continue
+		}
+		need, needed := w.spaceNeedOn(m, t.whole.Req)
+		if !needed {
+			continue
+		}
+		if err := w.checkNeed(ctx, &need); err != nil {
+			return err
+		}
+		t.space = append(t.space, need)
+	}
+	return nil
+}
+
+// spaceNeedOn returns false if a member's reserve does not apply to a transaction that
+// involves it. It applies to a put on another member too, because that leaves a proof or
+// a lock on this one, unless the transaction deletes here.
+func (w *Writer) spaceNeedOn(m *member.Member, txn *pb.TxnRequest) (need spaceNeed, needed bool) {
+	need.member = m
+	var putsElsewhere, deletesHere bool
+	for op := range request.AllOps(txn) {
+		put, del := op.GetRequestPut(), op.GetRequestDeleteRange()
+		switch {
+		case del != nil:
+			deletesHere = deletesHere || len(del.RangeEnd) > 0 || w.cfg.Ring.MemberOf(del.Key) == m.Index
+		case put == nil, precedesCompaction(put):
+		case w.cfg.Ring.MemberOf(put.Key) == m.Index:
+			need.puts = append(need.puts, put)
+		default:
+			putsElsewhere = true
+		}
+	}
+	return need, len(need.puts) > 0 || (putsElsewhere && !deletesHere)
+}
+
 // charges has a function for each member whose credit a transaction has taken. They
 // end those charges.
 type charges []func()
@@ -40,28 +95,34 @@ func (cs charges) end() {
 	}
 }
 
-// admit fails with etcd's ErrNoSpace if a member's reserve has no room for a put of the
-// transaction. As on a full etcd, puts count on every branch. The caller must end the
-// charges once the transaction has ended.
-func (w *Writer) admit(ctx context.Context, plan *translate.Plan) (charges, error) {
+// takeCredit waits for the credit that one attempt needs. It must follow the attempt's
+// other waits, or a backlog there would hold all credit. The caller must end the charges
+// with the attempt.
+func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	var taken charges
-	for _, i := range plan.Members { // They are sorted, so no two transactions wait for each other's credit.
-		m := w.cfg.Members[i]
-		if m.Reserve == nil {
-			continue
-		}
-		puts := w.appendPuts(nil, plan.Req, i)
-		if len(puts) == 0 {
-			continue
-		}
-		size, err := w.admitOn(ctx, m, puts)
-		if err != nil {
+	for i := range t.space { // They are sorted, so no two transactions wait for each other's credit.
+		need := &t.space[i]
+		if err := t.charge(ctx, need); err != nil {
 			taken.end()
 			return nil, err
 		}
-		taken = append(taken, w.holdCharge(plan, m, size))
+		taken = append(taken, t.writer.holdCharge(t.whole, need.member, need.size))
 	}
 	return taken, nil
+}
+
+// charge takes credit for a need, which it checks again whenever the level has risen.
+func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
+	flow := fair.FlowOf(ctx, fair.MembersOf(t.whole.Members...))
+	for {
+		charged, err := need.member.Reserve.Charge(ctx, flow, need.size, need.level)
+		if charged || err != nil {
+			return err
+		}
+		if err := t.writer.checkNeed(ctx, need); err != nil {
+			return err
+		}
+	}
 }
 
 // holdCharge returns the function that ends a charge. If the transaction needs other
@@ -80,36 +141,16 @@ func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) 
 	}
 }
 
-// appendPuts appends the puts of a transaction that are subject to a member's reserve.
-func (w *Writer) appendPuts(puts []*pb.PutRequest, txn *pb.TxnRequest, on int) []*pb.PutRequest {
-	for _, branch := range [][]*pb.RequestOp{txn.GetSuccess(), txn.GetFailure()} {
-		for _, op := range branch {
-			if put := op.GetRequestPut(); put != nil && w.cfg.Ring.MemberOf(put.Key) == on && !precedesCompaction(put) {
-				puts = append(puts, put)
-			}
-			puts = w.appendPuts(puts, op.GetRequestTxn(), on)
-		}
-	}
-	return puts
-}
-
 func precedesCompaction(put *pb.PutRequest) bool {
 	return bytes.HasSuffix(put.Key, []byte(compactionKey)) && len(put.Value) <= smallValue && !put.IgnoreValue
 }
 
-// admitOn charges a member's reserve for puts, and returns the size. Puts that it refuses
-// take no credit, so a runaway writer does not hold up those that clean up.
-func (w *Writer) admitOn(ctx context.Context, m *member.Member, puts []*pb.PutRequest) (size int64, err error) {
-	for charged := false; !charged; {
-		level, _ := m.Reserve.Level()
-		if size, err = w.checkPuts(ctx, m, puts, level); err != nil {
-			return 0, err
-		}
-		if charged, err = m.Reserve.Charge(ctx, size, level); err != nil {
-			return 0, err
-		}
-	}
-	return size, nil
+// checkNeed checks a need at its member's current level, and sets its size.
+func (w *Writer) checkNeed(ctx context.Context, need *spaceNeed) error {
+	need.level, _ = need.member.Reserve.Level()
+	size, err := w.checkPuts(ctx, need.member, need.puts, need.level)
+	need.size = max(size, putOverhead)
+	return err
 }
 
 // checkPuts returns the space that puts take, or ErrNoSpace if the level refuses one.

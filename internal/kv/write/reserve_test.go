@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -19,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -94,6 +96,7 @@ func TestReserveRefusesPutsByLevel(t *testing.T) {
 			"kept value":          {kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(old), IgnoreValue: true})), 96},
 			"shortening update":   {update(length - 1), 98},
 			"small update":        {kvtest.PutTxn(counter, strings.Repeat("v", 64)), 98},
+			"guarded put":         {putIf(request.ValueIs([]byte(counter), []byte("0")), elsewhere), 98},
 			"first compaction":    {kvtest.PutTxn(prefix+"compact_rev_key", "0"), never},
 			"delete":              {kvtest.DeleteTxn(old, ""), never},
 			"move elsewhere":      {kvtest.Txn(kvtest.Delete(old, ""), kvtest.Put(elsewhere, "v")), never},
@@ -148,6 +151,36 @@ func TestReserveStopsABurst(t *testing.T) {
 		w.Gates[0].Set(nil)
 		time.Sleep(time.Second)
 	})
+}
+
+// A backlog is far larger than the credit.
+func TestBacklogDoesNotHoldTheCredit(t *testing.T) {
+	large := strings.Repeat("v", 100<<10)
+	for name, c := range map[string]struct {
+		noisy fair.Client
+		txn   func(w *world, i int) *pb.TxnRequest
+	}{
+		"one key":   {"", func(w *world, _ int) *pb.TxnRequest { return kvtest.PutTxn(w.Key(0, 0), large) }},
+		"many keys": {fair.User("bob"), func(w *world, i int) *pb.TxnRequest { return kvtest.PutTxn(fmt.Sprint(w.Key(0, 0), i), large) }},
+		"across members": {"", func(w *world, _ int) *pb.TxnRequest {
+			return kvtest.Txn(kvtest.Put(w.Key(0, 0), large), kvtest.Put(w.Key(1, 0), "v"))
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			slowly(t, 2, func(t *testing.T, w *world) {
+				reserveOn(w.World, 0).fill(0)
+				ctx, cancel := context.WithCancel(fair.WithClient(t.Context(), c.noisy))
+				wait := w.burst(ctx, 500, func(i int) *pb.TxnRequest { return c.txn(w, i) })
+				time.Sleep(10 * commitTime)
+				began := time.Now()
+				w.Put(w.Key(0, 1), "v")
+				assert.Less(t, time.Since(began), 500*time.Millisecond, "three readings of the size")
+				cancel()
+				wait()
+				time.Sleep(time.Second)
+			})
+		})
+	}
 }
 
 func TestHungMemberDoesNotKeepAnothersCredit(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
 const (
@@ -80,40 +81,67 @@ func (w *Writer) awaitRangeTurn(
 	return turn, nil, err
 }
 
-// submitInTurn calls submit once the operation's keys and its flow have room in
-// the queue.
-func (t *transaction) submitInTurn(ctx context.Context, op *commit.Op) (commit.Result, error) {
-	if t.plan.Exclusive() {
-		return t.submit(ctx, op) // It has had to wait for its turn.
+// turns is what a transaction holds of the shares. It keeps them for its next attempt if
+// the member rejects one. At the end of a long line, that attempt would only expire.
+type turns struct {
+	keys  []fair.KeyedShare[writtenKey]
+	place fair.KeyedShare[queueOf]
+}
+
+func (ts *turns) held() bool { return ts.place.Size() > 0 }
+
+// release is idempotent.
+func (ts *turns) release() {
+	ts.place.Release()
+	for i := range ts.keys {
+		ts.keys[i].Release()
+	}
+	ts.keys = nil
+}
+
+// awaitTurns waits until the operation's keys and its flow have room in the queue. The
+// caller must release the turns, also after an error.
+func (t *transaction) awaitTurns(ctx context.Context, op *commit.Op) (err error) {
+	if t.turns.held() || t.plan.Exclusive() { // The latter has its turn from awaitRangeTurn.
+		return nil
 	}
 	s := &t.writer.shares
 	flow := fair.FlowOf(ctx, fair.MembersOf(t.whole.Members...))
-	keys := make([]fair.KeyedShare[writtenKey], 0, 1)
-	defer func() {
-		for i := range keys {
-			keys[i].Release()
-		}
-	}()
 	waited := false
 	for _, hash := range s.appendWritten(make([]uint64, 0, 1), op) {
 		key, err := s.keys.Acquire(ctx, writtenKey{hash, flow.Members}, flow, 1)
 		if err != nil {
-			return commit.Result{}, err
+			return err
 		}
-		keys = append(keys, key)
+		t.turns.keys = append(t.turns.keys, key)
 		waited = waited || key.Waited
 	}
 	if waited && !t.plan.Blind() && len(op.Missing) == 0 && !t.wouldWrite() {
-		return commit.Result{}, errNoWrite // It has lost to an earlier write, and needs no stamp to learn that.
+		return errNoWrite // It has lost to an earlier write, and needs no stamp to learn that.
 	}
+	op.HotKey = waited && t.plan.Blind()
 	// With an eighth at most, even the largest write fits beside another flow's backlog.
 	size := min(max(op.Size, queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
-	place, err := s.queues.Acquire(ctx, queueOf{t.member.Index, flow.Members}, flow, int64(size))
-	if err != nil {
-		return commit.Result{}, err
+	t.turns.place, err = s.queues.Acquire(ctx, queueOf{t.member.Index, flow.Members}, flow, int64(size))
+	return err
+}
+
+// awaitUnlocked is feed.Current.AwaitUnlocked for the transaction's keys. It gives up its
+// turns if a lock lasts, because the lock's holder may be waiting for a member that hangs.
+func (t *transaction) awaitUnlocked(ctx context.Context) (free bool, err error) {
+	cfg := &t.writer.cfg
+	await := func(ctx context.Context) (bool, error) {
+		return cfg.Feeds.AwaitUnlocked(ctx, cfg.Ring, t.member.Index, t.plan.Exclusive(), t.plan.Keys...)
 	}
-	defer place.Release()
-	return t.submit(ctx, op)
+	if t.turns.held() {
+		briefly, cancel := context.WithTimeout(ctx, feed.MinLockTTL)
+		defer cancel()
+		if free, err := await(briefly); free && err == nil {
+			return true, nil
+		}
+		t.turns.release()
+	}
+	return await(ctx)
 }
 
 // appendWritten appends the hashes of the keys that an operation may write. They

@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // commitTime is how long a write takes on the members of slowly.
@@ -168,4 +169,55 @@ func TestOverloadKeepsTheGoodput(t *testing.T) {
 			require.InEpsilon(t, perCommit*commits, inTime, 0.2)
 		})
 	}
+}
+
+func TestWritesRecoverFromAnOutage(t *testing.T) {
+	tier.Set(t, tier.CI)
+	_, failed := writesAfterAnOutage(t, 10_000)
+	require.Zero(t, failed)
+}
+
+// The cache is too small for the keys, so many first attempts are rejected.
+func TestRejectedWritesKeepTheirTurn(t *testing.T) {
+	tier.Set(t, tier.CI)
+	sent, failed := writesAfterAnOutage(t, 1000)
+	require.Less(t, failed, sent/10)
+}
+
+// writesAfterAnOutage has 1,200 writers keep a distant member busy, which is cut off once.
+func writesAfterAnOutage(t *testing.T, cacheEntries int) (sent, failed int64) {
+	var calls, failures atomic.Int64
+	const deadline = 5 * time.Second
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		w.CacheEntries = cacheEntries
+		e := w.Open()
+		cut := time.Now().Add(deadline)
+		healed := cut.Add(1900 * time.Millisecond)
+		w.Gates[0].Set(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			delay := 200 * time.Millisecond
+			if time.Now().After(cut) {
+				delay += max(time.Until(healed), 0)
+			}
+			if syncutil.Pause(ctx, delay) != nil {
+				return nil, ctx.Err()
+			}
+			return do()
+		})
+		var writers sync.WaitGroup
+		for i := range 1200 {
+			writers.Go(func() {
+				for time.Since(healed) < 3*deadline {
+					afterOutage := time.Now().After(healed)
+					ctx, cancel := context.WithTimeout(t.Context(), deadline)
+					if _, err := e.Writes.Do(ctx, putOwnKey(i)); err != nil && afterOutage {
+						failures.Add(1)
+					}
+					calls.Add(1)
+					cancel()
+				}
+			})
+		}
+		writers.Wait()
+	})
+	return calls.Load(), failures.Load()
 }
