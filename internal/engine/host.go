@@ -9,15 +9,23 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/admin/reshard"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // NewMover returns a mover for one call, which runs in this process.
 func (p *Process) NewMover() *reshard.Mover {
-	return &reshard.Mover{Host: host{p}, Logger: p.logger, OnWritten: p.Metrics.Copied, OnFreeze: p.Metrics.Freeze}
+	return &reshard.Mover{
+		Host:         host{p},
+		Logger:       p.logger,
+		SpaceReserve: p.cfg.SpaceReserve,
+		OnWritten:    p.Metrics.Copied,
+		OnFreeze:     p.Metrics.Freeze,
+	}
 }
 
 // host implements reshard.Host.
@@ -79,6 +87,9 @@ func (h host) wrap(ctx context.Context, conn *directory.Conn) *reshard.Member {
 		MaxTxnOps: conn.MaxTxnOps(ctx, h.timeout, h.cfg.MaxTxnOps),
 		Status:    conn.Status,
 		Alarms:    conn.Alarms,
+		NewReserve: func(stopper *syncutil.Stopper) *member.Reserve { //nolint:contextcheck // the stopper has the context
+			return h.newReserve(conn, stopper)
+		},
 	}
 	m.KV = conn.KV()
 	return m

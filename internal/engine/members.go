@@ -43,7 +43,7 @@ func (e *Engine) openTopology(ctx context.Context, t *format.TopologyRecord) (er
 	for i, name := range e.id.Names {
 		cfg := e.memberConfig(e.clusters[name], i, member.NewStrays(ring, other, i))
 		cfg.KV, cfg.Epoch = e.guards[i].KV(cfg.KV, e.unchecked[i]), func() int64 { return e.Clock.Epoch() }
-		cfg.Reserve = e.newReserve(e.clusters[name]) //nolint:contextcheck // it outlives the call
+		cfg.Reserve = e.Process.newReserve(e.clusters[name], e.Stopper) //nolint:contextcheck // it outlives the call
 		cfg.OnRevision = func(member int, rev int64) {
 			e.inDoubt.Reached(member, rev)
 			e.guards[member].Reached(rev)

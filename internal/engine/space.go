@@ -7,20 +7,22 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// newReserve starts to measure a member's space. It returns nil if no reserve is set.
-func (e *Engine) newReserve(conn *directory.Conn) *member.Reserve {
-	if e.Process.cfg.SpaceReserve == 0 {
+// newReserve measures a member's space until stopper stops. It returns nil if no reserve
+// is set.
+func (p *Process) newReserve(conn *directory.Conn, stopper *syncutil.Stopper) *member.Reserve {
+	if p.cfg.SpaceReserve == 0 {
 		return nil
 	}
 	return member.NewReserve(member.ReserveConfig{
-		Percent: e.Process.cfg.SpaceReserve,
+		Percent: p.cfg.SpaceReserve,
 		Survey:  conn.Survey,
 		Leases:  conn.Lease(),
-		Stopper: e.Stopper,
-		Timeout: e.Process.timeout,
-		Logger:  e.Process.logger.With(zap.String("member", conn.Name)),
+		Stopper: stopper,
+		Timeout: p.timeout,
+		Logger:  p.logger.With(zap.String("member", conn.Name)),
 	})
 }
 

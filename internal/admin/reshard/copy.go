@@ -37,6 +37,12 @@ func (m *Mover) copyAndSwitch(ctx context.Context, v *View) error {
 	if err != nil {
 		return err
 	}
+	measuring := syncutil.NewStopper(ctx)
+	defer measuring.Wait()
+	defer measuring.Stop(context.Canceled)
+	for _, w := range mv.targets {
+		w.reserve = w.NewReserve(measuring)
+	}
 	m.progress.begin(PhaseCopying, from.Keys)
 	if err := mv.pass(ctx, from); err != nil {
 		return err

@@ -193,6 +193,11 @@ func (w *writer) apply(ctx context.Context, edits []edit) (again []stray, writte
 	for len(edits) > 0 && err == nil {
 		_, fitting := w.pack(edits)
 		err = wire.Halve(edits[:len(fitting)], func(part []edit) error {
+			endCharge, err := w.takeCredit(ctx, part)
+			if err != nil {
+				return err
+			}
+			defer endCharge()
 			groups, groupOf := w.pack(part)
 			resp, err := w.commit(ctx, []*pb.Compare{unlocked()}, groups)
 			applied := func(i int) bool { return resp != nil && resp.Responses[groupOf[i]].GetResponseTxn().GetSucceeded() }

@@ -10,9 +10,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // The ways in which a move ends early or does not begin.
@@ -67,6 +69,8 @@ type Member struct {
 	Status    func(ctx context.Context) (*pb.StatusResponse, error)
 	// Alarms returns the member's alarms as errors.
 	Alarms func(ctx context.Context) error
+	// NewReserve measures the member until a Stopper stops. It returns nil if no reserve is set.
+	NewReserve func(*syncutil.Stopper) *member.Reserve
 
 	etcdID uint64 // its etcd cluster ID; only preflight sets it
 }
@@ -86,6 +90,7 @@ type Mover struct {
 	Host   Host
 	Logger *zap.Logger
 
+	SpaceReserve   int            // in percent of a member's quota
 	BytesPerSecond int64          // 0 means no limit
 	OnProgress     func(Progress) // may be nil
 

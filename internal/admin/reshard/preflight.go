@@ -5,19 +5,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -243,51 +239,4 @@ func checkMember(ctx context.Context, v *View, m *Member) error {
 			"so run `metaetcd member reclaim`, or raise its --quota-backend-bytes and disarm the alarm", err)
 	}
 	return err
-}
-
-// space has the bytes that members have left below their quotas, by name. It lacks
-// the members that have no quota, or do not report it.
-type space map[string]int64
-
-// freeSpace asks the members that receive keys for their space, and warns of
-// those that do not tell.
-func (m *Mover) freeSpace(ctx context.Context, members map[string]*Member, flows flows) space {
-	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
-	defer cancel()
-	var mu sync.Mutex
-	free, names := space{}, slices.Collect(maps.Keys(members))
-	_ = syncutil.FanOutAll(len(names), func(i int) error {
-		needs := flows.spaceOn(names[i])
-		if needs == 0 {
-			return nil
-		}
-		st, err := members[names[i]].Status(ctx) // the etcd user may lack the permission
-		switch quota := wire.Quota(st); {
-		case quota == 0:
-			m.Logger.Warn("a member does not report its quota; make sure that it has space for its copies",
-				zap.String("member", names[i]), zap.Int64("bytes", needs), zap.Error(err))
-		case quota > 0:
-			mu.Lock()
-			defer mu.Unlock()
-			free[names[i]] = quota - st.DbSizeInUse
-		}
-		return nil
-	})
-	return free
-}
-
-// spaceOn returns the space that a member's copies take.
-func (f flows) spaceOn(name string) int64 {
-	return spaceFactor * f.sum(func(r route) bool { return r.to == name && r.from != name }).Bytes
-}
-
-// check rejects a move whose copies would exceed a target's quota.
-func (s space) check(flows flows) error {
-	for _, name := range slices.Sorted(maps.Keys(s)) {
-		if needs := flows.spaceOn(name); needs > s[name] {
-			return fmt.Errorf("%w: its copies need about %d bytes, and %d are free: raise its --quota-backend-bytes, or give it fewer keys",
-				wire.WithMember(name, rpctypes.ErrGRPCNoSpace), needs, max(s[name], 0))
-		}
-	}
-	return nil
 }

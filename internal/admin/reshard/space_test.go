@@ -2,8 +2,10 @@ package reshard_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +18,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -94,6 +97,42 @@ func TestTheSpaceCheckKnowsEachVersionsQuota(t *testing.T) {
 			}
 			warnings := logs.FilterMessageSnippet("does not report its quota").FilterField(zap.String("member", "birch"))
 			require.Equal(t, c.warned, warnings.Len() == 1, c)
+		})
+	}
+}
+
+// The target is down to its reserve before the move, or once the move has begun.
+func TestAMoveLeavesTheReserveAlone(t *testing.T) {
+	const quota = 1_000_000
+	for refusal, early := range map[string]bool{"its copies need about": true, "down to its space reserve": false} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFleet(t, layout("ash"))
+			n, err := f.tryOpen(network(t), func(cfg *metaetcd.Config) { cfg.SpaceReserve = 10 })
+			require.NoError(t, err)
+			n.fill(20)
+			target := f.etcd("birch")
+			var freed atomic.Bool
+			birch := metaetcd.Member{Name: "birch", Client: f.dialWith(target, func(_, reply any, invoke func() error) error {
+				err := invoke()
+				if st, ok := reply.(*pb.StatusResponse); ok {
+					st.DbSizeQuota = quota
+					if !freed.Load() && (early || len(target.Keys()) > 0) {
+						st.DbSizeInUse = 0.91 * quota
+					}
+				}
+				return err
+			})}
+			hasCopies := func() bool {
+				return slices.ContainsFunc(target.Keys(), func(key string) bool { return key >= format.FirstUserKey })
+			}
+			err = n.AddMember(f.bounded(), birch, metaetcd.Rebalance{})
+			require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+			require.ErrorContains(t, err, refusal)
+			require.False(t, hasCopies())
+
+			freed.Store(true)
+			require.NoError(t, n.AddMember(f.bounded(), birch, metaetcd.Rebalance{}))
+			require.True(t, hasCopies())
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -33,7 +34,8 @@ type writer struct {
 	chunks chunker
 	reads  wire.Scan // of values that may be large
 
-	compactor *compactor // nil unless the member is joining and keys are copied again
+	reserve   *member.Reserve // nil unless one is set and keys are copied
+	compactor *compactor      // nil unless the member is joining and keys are copied again
 }
 
 // joining reports whether no process uses the member yet.
