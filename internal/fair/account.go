@@ -21,12 +21,14 @@ type group struct {
 	holdTime time.Duration
 }
 
-// released records that a request has held its share for some time.
+// released records that a request has held its share for some time. The average rises
+// faster than it falls, because a request that expires releases its share early.
 func (g *group) released(after time.Duration) {
-	if g.holdTime == 0 {
-		g.holdTime = after
+	if after > g.holdTime {
+		g.holdTime += (after - g.holdTime) / 2
+	} else {
+		g.holdTime -= (g.holdTime - after) / 16
 	}
-	g.holdTime += (after - g.holdTime) / 8
 }
 
 // isLate reports whether a waiter would probably expire before it has finished, even if
