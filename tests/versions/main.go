@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -38,18 +39,19 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	binaries, err := buildServers(ctx, dir)
-	if err != nil {
-		return err
-	}
+	known := slices.Concat(minors, oldestPatches)
 	failed := 0
 	for versions := range strings.FieldsSeq(*of) {
 		var list []string
-		for minor := range strings.SplitSeq(versions, ",") {
-			if binaries[minor] == "" {
-				return fmt.Errorf("etcd %q is not among %v", minor, minors)
+		for version := range strings.SplitSeq(versions, ",") {
+			if !slices.Contains(known, version) {
+				return fmt.Errorf("etcd %q is not among %v", version, known)
 			}
-			list = append(list, binaries[minor])
+			binaries, err := buildServers(ctx, dir, []string{version})
+			if err != nil {
+				return err
+			}
+			list = append(list, binaries[version])
 		}
 		if err := os.Setenv("METAETCDTEST_ETCD", strings.Join(list, string(filepath.ListSeparator))); err != nil {
 			return err

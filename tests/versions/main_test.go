@@ -18,3 +18,8 @@ func TestSuitesOnAMixtureOfVersions(t *testing.T) {
 	tier.Set(t, tier.Versions)
 	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors, ",")}))
 }
+
+func TestSuitesOnTheOldestPatchReleases(t *testing.T) {
+	tier.Set(t, tier.Versions)
+	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(oldestPatches, ",")}))
+}

@@ -40,7 +40,7 @@ const snapshotCount = 5
 func TestUpgrade(t *testing.T) {
 	tier.Set(t, tier.CI)
 	dir := t.TempDir()
-	binaries, err := buildServers(t.Context(), dir)
+	binaries, err := buildServers(t.Context(), dir, minors)
 	require.NoError(t, err)
 	var paths []string // one binary per cluster, replaced by the upgrade
 	for i := range 4 {
