@@ -327,7 +327,7 @@ func (b *fixture) listPast() {
 	}
 	fresh := b.open()
 	b.join(fresh, "fresh")
-	from, to := b.run.Base(), b.run.Returned()
+	from, to := b.run.KeepHistory(), b.run.Returned()
 	var g errgroup.Group
 	g.SetLimit(8)
 	for rev := from; rev <= to; rev += max((to-from)/pastLists, 1) {

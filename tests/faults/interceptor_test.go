@@ -7,9 +7,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"go.uber.org/zap"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
@@ -20,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -157,7 +157,7 @@ func (w *interceptor) open(ctx context.Context, s servers, lg *zap.Logger, metri
 		}
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: name, Client: cli})
 	}
-	return metaetcd.New(ctx, cfg)
+	return metaetcd.New(ctx, clienttest.AsShipped(cfg))
 }
 
 // dial opens an etcd client that reconnects quickly.

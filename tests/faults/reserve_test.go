@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -152,6 +153,27 @@ func TestReserveOutlastsARunaway(t *testing.T) {
 func TestReserveOutlastsARunawayAsDeployed(t *testing.T) {
 	tier.Set(t, tier.Long)
 	newRunaway(t, 2, 64<<20, 10, deployed()...).degrade().cleanUpWithinTheReserve()
+}
+
+// Each guarded write leaves a proof on the member of the leader's key.
+func TestGuardedWritesLeaveRoomForDeletes(t *testing.T) {
+	tier.Set(t, tier.Long)
+	placement := metaetcdtest.WithPlacement(
+		metaetcd.Rule{Prefix: "junk/", Members: []string{"member-0"}},
+		metaetcd.Rule{Prefix: "work/", Members: []string{"member-1"}},
+	)
+	r := newRunaway(t, 2, 16<<20, 10, placement)
+	cli := r.clients[0]
+	leads := clientv3.Compare(clientv3.CreateRevision("junk/leader"), "=", clienttest.Put(t, cli, "junk/leader", ""))
+	r.fill(3, 64<<10)
+	var err error
+	for err == nil {
+		_, err = cli.Txn(requestContext(t)).If(leads).Then(clientv3.OpPut("work/item", "v")).Commit()
+	}
+	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
+	r.requireAlarms(false)
+	_, err = cli.Delete(requestContext(t), "junk/", clientv3.WithPrefix())
+	require.NoError(t, err)
 }
 
 // The junk is in the last batch of the compaction, and by then the processes have stopped

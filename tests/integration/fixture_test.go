@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
 
@@ -75,7 +75,7 @@ func (b *fixture) open(cfg metaetcd.Config) *metaetcd.Client {
 	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
 	cfg.ProgressInterval = progressInterval
-	cli, err := metaetcd.New(ctx, cfg)
+	cli, err := metaetcd.New(ctx, clienttest.AsShipped(cfg))
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() { require.NoError(b.t, cli.Close()) })
 	return cli
@@ -134,12 +134,12 @@ func (b *fixture) outOfOrder() int {
 	b.t.Helper()
 	late := 0
 	for _, m := range b.cluster.Members {
-		late += b.outOfOrderOn(m.DirectClient(b.t))
+		late += b.outOfOrderOn(m.DirectClient(b.t), 1)
 	}
 	return late
 }
 
-func (b *fixture) outOfOrderOn(member *clientv3.Client) int {
+func (b *fixture) outOfOrderOn(member *clientv3.Client, from int64) int {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.t.Context(), workload.Timeout)
 	defer cancel()
@@ -149,7 +149,10 @@ func (b *fixture) outOfOrderOn(member *clientv3.Client) int {
 	// Watch the reserved records too, so that the member's last revision
 	// appears.
 	late, highest := 0, int64(0)
-	for resp := range member.Watch(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(1)) {
+	for resp := range member.Watch(ctx, "\x00", clientv3.WithFromKey(), clientv3.WithRev(from)) {
+		if resp.CompactRevision > 0 {
+			return b.outOfOrderOn(member, resp.CompactRevision)
+		}
 		require.NoError(b.t, resp.Err())
 		for _, ev := range resp.Events {
 			if ev.Kv.ModRevision >= last {

@@ -44,6 +44,7 @@ func (b *fixture) work(load workload.Load, d time.Duration, writes int64) *workl
 		p.Work(load)
 	}
 	b.load(d, writes)
+	from = max(from, b.run.KeepHistory())
 	b.readPast(from, b.run.Returned(), pastReads/4) // The load is still running.
 	for _, p := range b.processes {
 		p.StopWorkers()

@@ -13,12 +13,12 @@ import (
 
 	"github.com/anishathalye/porcupine"
 	"github.com/stretchr/testify/require"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 )
 
 const (
@@ -50,7 +50,7 @@ func open(t *testing.T, sharding metaetcd.Sharding) (*metaetcdtest.Cluster, []*m
 		if i == 0 {
 			cfg = cluster.Config()
 		}
-		cli, err := metaetcd.New(ctx, cfg)
+		cli, err := metaetcd.New(ctx, clienttest.AsShipped(cfg))
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, cli.Close()) })
 		clients = append(clients, cli)

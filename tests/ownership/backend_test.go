@@ -20,6 +20,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/clockaudit"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -79,7 +80,7 @@ func embedded(t *testing.T, scenario func(w *world)) {
 		next, cfg.Metrics, cfg.Canary = nil, metrics, canary(t)
 		ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 		defer cancel()
-		cli, err := metaetcd.New(ctx, cfg)
+		cli, err := metaetcd.New(ctx, clienttest.AsShipped(cfg))
 		require.NoError(t, err)
 		return cli, func() { _ = cli.Close() }
 	}

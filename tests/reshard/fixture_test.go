@@ -52,7 +52,10 @@ func newFixture(t *testing.T, members, segments int, opts ...metaetcdtest.Option
 	opts = append(opts, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments, Slots: slots}))
 	f := &fixture{t: t, Cluster: clockaudit.Follow(t, metaetcdtest.New(t, members, opts...))}
 	for range 3 {
-		f.processes = append(f.processes, f.Client(t))
+		cli, err := metaetcd.New(f.bounded(), clienttest.AsShipped(f.Config()))
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, cli.Close()) })
+		f.processes = append(f.processes, cli)
 	}
 	return f
 }
@@ -176,7 +179,8 @@ func (f *fixture) pastRevisions() (revs []int64) {
 			revs = append(revs, rev-1, rev)
 		}
 	}
-	revs = slices.DeleteFunc(revs, func(rev int64) bool { return rev < f.run.Base() || rev > f.run.Returned() })
+	oldest := f.run.KeepHistory()
+	revs = slices.DeleteFunc(revs, func(rev int64) bool { return rev < oldest || rev > f.run.Returned() })
 	slices.Sort(revs)
 	return slices.Compact(revs)
 }

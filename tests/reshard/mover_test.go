@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
@@ -51,7 +52,7 @@ func (f *fixture) newMover(members []*metaetcdtest.Node) *mover {
 	}
 	engine.Tune(&cfg, mode.Tuning())
 	var err error
-	m.Client, err = metaetcd.New(f.bounded(), cfg)
+	m.Client, err = metaetcd.New(f.bounded(), clienttest.AsShipped(cfg))
 	require.NoError(f.t, err)
 	return m
 }

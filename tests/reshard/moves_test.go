@@ -33,6 +33,7 @@ func TestGrowToFourAndShrinkToTwo(t *testing.T) {
 	}
 	data, p, r := f.fill(90, 600<<10), f.processes, metaetcd.Rebalance{}
 	f.startLoad(5)
+	f.run.KeepHistory() // of every layout
 	f.whileListing(data, func(ctx context.Context) error { return p[0].AddMember(ctx, f.member(all[1]), r) })
 	f.whileListing(data, func(ctx context.Context) error { return p[1].Reshard(ctx, f.layout(all...), r) })
 	require.Equal(t, all, f.inState(metaetcd.MemberActive))
@@ -73,6 +74,7 @@ func TestFromSegmentsToRules(t *testing.T) {
 	}
 	data := f.fill(90, 100<<10)
 	f.startLoad(5)
+	f.run.KeepHistory() // of every layout
 	f.whileListing(data, func(ctx context.Context) error {
 		return f.processes[0].Reshard(ctx, to, metaetcd.Rebalance{BytesPerSecond: 500 << 10})
 	})

@@ -5,17 +5,21 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 	_ "unsafe" // for go:linkname
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // window is large enough that gRPC's flow control adds no round trips.
@@ -39,6 +43,15 @@ func TestMain(m *testing.M) {
 type etcd struct {
 	*embed.Etcd
 	pipe *bufconn.Listener
+	// commitTrips is how many round trips its disk adds to each transaction that writes.
+	commitTrips atomic.Int64
+}
+
+func (e *etcd) delayCommit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	if txn, ok := req.(*pb.TxnRequest); ok && etcdfake.Writes(txn) {
+		time.Sleep(time.Duration(e.commitTrips.Load()) * roundTrip)
+	}
+	return handle(ctx, req)
 }
 
 func startEtcd(t *testing.T, name string) *etcd {
@@ -52,7 +65,7 @@ func startEtcd(t *testing.T, name string) *etcd {
 	require.NoError(t, err)
 	<-started.Server.ReadyNotify()
 	e := &etcd{Etcd: started, pipe: bufconn.Listen(1 << 16)}
-	server := v3rpc.Server(e.Server, nil, nil, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window))
+	server := v3rpc.Server(e.Server, nil, e.delayCommit, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window))
 	go func() { _ = server.Serve(e.pipe) }()
 	t.Cleanup(func() {
 		server.Stop()

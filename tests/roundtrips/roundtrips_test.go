@@ -34,7 +34,7 @@ var operations = []struct {
 	{"guarded by a value, 64 workers", guardedPuts(byValue), cost{7, 0.6}},
 	{"write to two members", twoMembers, cost{3, 4}},
 	{"guarded write to two members, 16 workers", guardedPairs, cost{10, 2}},
-	{"put of one hot key, 16 workers", hotKey, cost{32, unlimited}}, // Each write may wait for its own stamp.
+	{"put of one hot key, 16 workers", hotKey, cost{20, unlimited}},
 	{"mutex: lock", lock, cost{3, 1}},
 	{"mutex: hand-over", handOver, cost{4, 1}},
 	{"election: who leads", whoLeads, cost{1, 0}},

@@ -19,19 +19,20 @@ import (
 
 // world is three processes on a meta cluster, or three clients of a plain etcd.
 type world struct {
-	t       *testing.T
-	ctx     context.Context
-	p       [3]*clientv3.Client
-	meta    *metaetcd.Client // nil for a plain etcd
-	members []*etcd
-	random  *rand.Rand
-	serial  atomic.Int64
+	t           *testing.T
+	ctx         context.Context
+	p           [3]*clientv3.Client
+	meta        *metaetcd.Client // nil for a plain etcd
+	coordinator *etcd
+	members     []*etcd
+	random      *rand.Rand
+	serial      atomic.Int64
 }
 
 func newWorld(t *testing.T, members int) *world { return newDistantWorld(t, members, roundTrip) }
 
 // newDistantWorld has another round trip than the one in which costs are counted.
-func newDistantWorld(t *testing.T, members int, roundTrip time.Duration) *world {
+func newDistantWorld(t *testing.T, members int, roundTrip time.Duration, adjust ...func(*metaetcd.Config)) *world {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
@@ -46,11 +47,14 @@ func newDistantWorld(t *testing.T, members int, roundTrip time.Duration) *world 
 		}
 		return w
 	}
-	coordinator := startEtcd(t, "coordinator")
+	w.coordinator = startEtcd(t, "coordinator")
 	for i := range w.p {
-		cfg := metaetcd.Config{Coordinator: coordinator.dial(t, roundTrip, w.random)}
+		cfg := metaetcd.Config{Coordinator: w.coordinator.dial(t, roundTrip, w.random)}
 		for _, m := range w.members {
 			cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(t, roundTrip, w.random)})
+		}
+		for _, f := range adjust {
+			f(&cfg)
 		}
 		c, err := metaetcd.New(ctx, cfg)
 		require.NoError(t, err)

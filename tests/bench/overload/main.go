@@ -27,6 +27,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"sync"
 	"text/tabwriter"
 	"time"
 
@@ -144,20 +145,33 @@ func (o *options) measure(ctx context.Context, l load, start func(*site, context
 	if err := l.prepare(ctx, quiet); err != nil {
 		return r, err
 	}
+	before, err := medianPut(ctx, quiet)
+	if err != nil {
+		return r, err
+	}
+	thaw := func() error { return nil }
 	if l.hangs && s.serve != nil {
 		if err := s.etcds[1].Freeze(); err != nil {
 			return r, err
 		}
-		s.cleanup = append(s.cleanup, s.etcds[1].Thaw)
+		thaw = s.etcds[1].Thaw
+		s.cleanup = append(s.cleanup, thaw)
 	}
 	noisy, err := rig.Spawn(roleNoisy, noisyConfig{Load: l.name, Login: threehosts.Login{Endpoints: []string{s.endpoint}}})
 	if err != nil {
 		return r, err
 	}
-	s.cleanup = append(s.cleanup, noisy.Stop)
+	stopNoisy := sync.OnceValue(noisy.Stop)
+	s.cleanup = append(s.cleanup, stopNoisy)
 	if r.p99, err = l.probe.p99(ctx, quiet, o.length, probeRate); err != nil {
 		return r, err
 	}
 	r.etcds, r.serve, err = s.peakMemory()
+	if err = errors.Join(err, stopNoisy(), thaw()); err != nil || s.serve == nil {
+		return r, err
+	}
+	time.Sleep(recovery)
+	after, err := medianPut(ctx, quiet)
+	o.sheet.Add(l.name+": median put 2 s later × before", after.Seconds()/before.Seconds(), floor.AtMost(2))
 	return r, err
 }

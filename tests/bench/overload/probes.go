@@ -69,8 +69,17 @@ func onSchedule(n int, within time.Duration, f func(i int, due time.Time) error)
 	return calls.Wait
 }
 
-// p99 fails if any of the quiet client's requests does.
 func (p probe) p99(ctx context.Context, cli *clientv3.Client, length time.Duration, rate float64) (time.Duration, error) {
+	return p.percentile(ctx, 99, cli, length, rate)
+}
+
+// medianPut measures the quiet client before and after a load.
+func medianPut(ctx context.Context, cli *clientv3.Client) (time.Duration, error) {
+	return putProbe.percentile(ctx, 50, cli, time.Second, probeRate)
+}
+
+// percentile fails if any of the quiet client's requests does.
+func (p probe) percentile(ctx context.Context, nth int, cli *clientv3.Client, length time.Duration, rate float64) (time.Duration, error) {
 	took := make([]time.Duration, int(length.Seconds()*rate))
 	wait := onSchedule(len(took), length, func(i int, due time.Time) error {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -83,5 +92,5 @@ func (p probe) p99(ctx context.Context, cli *clientv3.Client, length time.Durati
 		return 0, fmt.Errorf("the quiet client's %s: %w", p.name, err)
 	}
 	slices.Sort(took)
-	return took[(len(took)-1)*99/100], nil
+	return took[(len(took)-1)*nth/100], nil
 }

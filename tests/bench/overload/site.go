@@ -19,7 +19,10 @@ import (
 // hungPrefix is on the second member, and all other keys are on the first.
 const hungPrefix = "/hung/"
 
+// configFile has the shipped reserve, and compacts soon enough to do so during a run.
 const configFile = `
+space-reserve: 10
+auto-compaction-retention: 3s
 coordinator: {endpoints: ["http://%s"]}
 members:
   - {name: ash, endpoints: ["http://%s"]}

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -37,4 +38,12 @@ func Ring[M interface{ Name() string }](t testing.TB, members []M, slots int, po
 	r, err := keyspace.NewRing(names, slots, policy)
 	require.NoError(t, err)
 	return r
+}
+
+// AsShipped adds the settings of the files in deploy. No test lasts until their first
+// compaction, so package workload compacts too.
+func AsShipped(cfg metaetcd.Config) metaetcd.Config {
+	cfg.SpaceReserve = 10
+	cfg.AutoCompaction = metaetcd.AutoCompaction{Period: time.Hour}
+	return cfg
 }

@@ -22,13 +22,14 @@ type Address struct{ Name, Endpoint string }
 
 // Target is what a benchmark talks to: one plain etcd, or a meta cluster.
 type Target struct {
-	Members     []Address
-	Coordinator string // its endpoint; empty: the only member is a plain etcd
-	MaxTxnOps   uint   // of the members; 0: etcd's default
-	Sharding    metaetcd.Sharding
-	Placement   []metaetcd.Rule
-	Bare        bool  // a meta cluster is opened without the library; see bare
-	LogBytes    int64 // of the meta cluster's client; 0: the default
+	Members      []Address
+	Coordinator  string // its endpoint; empty: the only member is a plain etcd
+	MaxTxnOps    uint   // of the members; 0: etcd's default
+	Sharding     metaetcd.Sharding
+	Placement    []metaetcd.Rule
+	Bare         bool  // a meta cluster is opened without the library; see bare
+	LogBytes     int64 // of the meta cluster's client; 0: the default
+	SpaceReserve int   // of the meta cluster's client
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
 	Received *atomic.Int64         `json:"-"` // if set, counts the bytes received from the servers
@@ -68,6 +69,7 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 		return s, s.openBare(ctx, t)
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
+	cfg.SpaceReserve = t.SpaceReserve
 	engine.Tune(&cfg, mode.Tuning())
 	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		return clientv3.New(ClientConfig(m.Endpoints[0], slices.Clone(t.Options)...))

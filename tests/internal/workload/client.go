@@ -82,6 +82,7 @@ func (c *Client) call(ctx context.Context, what string, effects []Effect, reques
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)() //nolint:contextcheck // the client's end ends the call as well
+	defer c.run.compaction.keep()()
 	floor := c.run.returned.Load()
 	span := Span{Begin: time.Now()}
 	a, err := request(ctx)

@@ -11,7 +11,8 @@
 // Keys belong to groups, which are prefixes that end with a slash. Most writes
 // touch one group, so they stay on one member if keys are sharded by their
 // first segment. Key pairs and bank accounts can be on any member. Every value
-// is unique, so each event can be matched with its request.
+// is unique, so each event can be matched with its request. While workers run, the
+// older half of the history is compacted several times a second.
 //
 // The checks are the guarantees of a single etcd:
 //   - Watches are Ordered, Unique, Atomic, Reliable, Resumable and

@@ -35,6 +35,8 @@ type Run struct {
 	serial   atomic.Int64 // makes values unique
 	returned atomic.Int64 // the highest revision returned to any client
 
+	compaction compaction
+
 	mu      sync.Mutex
 	h       History
 	clients []*Client
@@ -51,11 +53,14 @@ func Start(t testing.TB, s Store) *Run {
 	}
 	r := &Run{t: t, random: seed.Rand(t), h: History{Base: resp.Header.Revision, First: resp.Kvs}}
 	r.recordReturned(resp.Header.Revision)
+	r.compaction.advance(r.Base())
+	t.Cleanup(func() { r.KeepHistory() })
 	return r
 }
 
 // Join adds a process and starts recording its watch of all keys.
 func (r *Run) Join(name string, s Store) *Client {
+	defer r.compaction.keep()()
 	c := &Client{Name: name, run: r, store: s}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.workCtx, c.stopWork = context.WithCancel(c.ctx)
@@ -82,6 +87,8 @@ func (r *Run) Value(client string) string { return fmt.Sprintf("%s#%d", client, 
 // then reads the final state and watches part of the history again.
 func (r *Run) Finish() *History {
 	r.t.Helper()
+	oldest := r.KeepHistory()
+	r.t.Logf("%d compactions", r.compaction.done)
 	clients := r.present()
 	for _, c := range clients {
 		c.stopWork()
@@ -99,7 +106,7 @@ func (r *Run) Finish() *History {
 	for _, c := range live {
 		_ = c.List(ctx, 0)
 		_ = c.List(ctx, rev)
-		again := c.watch(&Stream{Client: c.Name, From: (r.h.Base + rev) / 2, Resumed: true})
+		again := c.watch(&Stream{Client: c.Name, From: max((r.h.Base+rev)/2, oldest+1), Resumed: true})
 		for _, w := range append(c.watches(), again) {
 			w.await(ctx, rev)
 		}

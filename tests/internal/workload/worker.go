@@ -42,6 +42,7 @@ func (c *Client) Work(l Load) { c.Burst(l) }
 // Burst is like Work, but the workers also stop when pause is called. pause
 // waits for requests in flight.
 func (c *Client) Burst(l Load) (pause func()) {
+	c.run.startCompacting()
 	working, stop := context.WithCancel(c.workCtx)
 	var these sync.WaitGroup
 	start := func(pace time.Duration, request func(ctx context.Context)) {
@@ -73,7 +74,9 @@ func (c *Client) Burst(l Load) (pause func()) {
 
 func (c *Client) loop(working context.Context, pace time.Duration, request func(ctx context.Context)) {
 	for working.Err() == nil {
+		release := c.run.compaction.keep()
 		request(c.ctx) //nolint:contextcheck // a request in flight must complete
+		release()
 		select {
 		case <-time.After(seed.N(c.run.t, 2*pace+1)):
 		case <-working.Done():
@@ -138,9 +141,9 @@ func (c *Client) list(ctx context.Context) {
 	}
 }
 
-// past returns a random revision of the run.
+// past returns a random revision of the run that is not compacted.
 func (c *Client) past() int64 {
-	base := c.run.Base()
+	base := c.run.oldest()
 	return base + c.run.random.Int64N(c.run.returned.Load()-base+1)
 }
 
