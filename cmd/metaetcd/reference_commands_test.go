@@ -86,12 +86,14 @@ Every destructive command takes ~--yes~. Without it, standard input decides:
 
 | Standard input | The command |
 | --- | --- |
-| A pipe or file whose next line is ~y~ or ~yes~ | Proceeds |
-| One whose next line is ~n~ or ~no~ | Writes nothing, and exits with 1 |
+| A pipe or file that holds nothing but ~y~ or ~yes~ | Proceeds |
+| One that holds nothing but answers, of which one is ~n~ or ~no~ | Writes nothing, and exits with 1 |
 | Nothing, or a pipe that stays silent for 3 s | Proceeds with a warning |
-| Anything else, such as the rest of a script | Leaves it unread, and proceeds with a warning |
+| Anything else, such as a list or the rest of a script | Proceeds with a warning |
 
-Only Linux can leave a pipe unread. Elsewhere, any piped line other than yes counts as no.
+The input stays unread. Of a pipe, the command sees only what is left, so a last line ~no~ counts.
+macOS cannot look into a pipe. There, the command ignores one with over three bytes, such as that of
+~yes n~. It reads a shorter one, and stops at any word but yes.
 
 On a terminal, these commands ask first: ~node force~, ~node forget~, ~node set-aside~,
 ~member replace~, ~member reclaim~ and ~certificates replace-authority now~. The others proceed.

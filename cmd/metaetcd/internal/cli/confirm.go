@@ -50,7 +50,8 @@ func (c *Confirmation) Ask(ctx context.Context, question string) error {
 	return nil
 }
 
-// CheckPiped obeys an answer from a pipe or a file. If there is none, it warns
+// CheckPiped obeys a pipe or a file that holds nothing but an answer. Any other
+// input belongs to the calling script, as in `while read …; done <list`, so it warns
 // and returns nil. It never prompts, so it suits the commands that scripts
 // already run unattended on a terminal. A command that may read data from
 // standard input does that first.
@@ -58,13 +59,16 @@ func (c *Confirmation) CheckPiped(ctx context.Context) error {
 	if c.yes || c.hasTerminal() {
 		return nil
 	}
-	switch answer := pipedAnswer(ctx, c.cmd.InOrStdin()); {
-	case ctx.Err() != nil:
+	input, consumed := peek(ctx, c.cmd.InOrStdin())
+	answered, agreed := parseAnswer(input)
+	switch {
+	case ctx.Err() != nil, answered && !agreed:
 		return ErrDeclined
-	case answer == "":
+	case answered:
+	case consumed && strings.TrimSpace(input) != "":
+		return fmt.Errorf("%w: standard input was read, but is neither yes nor no; give --yes in scripts", ErrDeclined)
+	default:
 		fmt.Fprintln(c.cmd.ErrOrStderr(), "warning: no answer on standard input, so proceeding unconfirmed; give --yes in scripts")
-	case !isWord(answer, "y", "yes"):
-		return ErrDeclined
 	}
 	return nil
 }
@@ -74,43 +78,41 @@ func (c *Confirmation) hasTerminal() bool {
 	return ok && IsTerminal(f)
 }
 
-// pipedAnswer returns the next line, or "" if there is none. Where the system can
-// peek, it leaves a line that is no answer unread: in `ssh HOST sh <script`, that
-// is the script's next command.
-func pipedAnswer(ctx context.Context, in io.Reader) string {
-	waiting, cancel := context.WithTimeout(ctx, answerTimeout)
-	defer cancel()
-	next, err := peek(waiting, in)
-	if err != nil {
-		return readLine(waiting, in)
+// parseAnswer reports whether input has nothing but answers, and whether all of
+// them are yes. There may be many, as from yes(1).
+func parseAnswer(input string) (answered, agreed bool) {
+	words := strings.Fields(input)
+	if len(input) == maxAnswerBytes && len(words) > 0 {
+		words = words[:len(words)-1] // it may be cut off
 	}
-	line := strings.SplitAfter(string(next), "\n")[0]
-	if !isWord(line, "y", "yes", "n", "no") {
-		return ""
+	only := func(answers ...string) bool {
+		return len(words) > 0 && !slices.ContainsFunc(words, func(w string) bool { return !isWord(w, answers...) })
 	}
-	_, _ = io.CopyN(io.Discard, in, int64(len(line))) // the next command gets the next answer
-	return line
+	return only("y", "yes", "n", "no"), only("y", "yes")
 }
 
-// maxAnswerBytes limits how much of a line is read.
+// maxAnswerBytes limits how much of the input is looked at.
 const maxAnswerBytes = 256
 
-// peek returns the next bytes of in without consuming them. It returns none at
-// the end of the input, or if ctx ends first.
-func peek(ctx context.Context, in io.Reader) ([]byte, error) {
+// peek returns the first bytes of in, and whether it had to consume them. For a
+// file, they include what the calling script has already read.
+func peek(ctx context.Context, in io.Reader) (input string, consumed bool) {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	defer cancel()
 	f, ok := in.(*os.File)
 	if !ok {
-		return nil, errors.ErrUnsupported
+		return readLine(ctx, in), true
 	}
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return peekStream(ctx, f)
+	if info, err := f.Stat(); err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
+		return peekStream(ctx, f, tee)
 	}
-	offset, err := f.Seek(0, io.SeekCurrent)
-	if err != nil {
-		return nil, err
-	}
-	return io.ReadAll(io.NewSectionReader(f, offset, maxAnswerBytes))
+	head := make([]byte, maxAnswerBytes)
+	n, _ := f.ReadAt(head, 0) // an unreadable input has no answer
+	return string(head[:n]), false
 }
+
+// teeFunc copies the next bytes of a pipe to head, and consumes nothing.
+type teeFunc func(fd int, head []byte) (int, error)
 
 // readLine reads a line, and nothing beyond it. It returns "" if ctx ends first.
 func readLine(ctx context.Context, in io.Reader) string {

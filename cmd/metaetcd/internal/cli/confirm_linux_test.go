@@ -76,17 +76,21 @@ func openInput(t *testing.T, kind string) (r, w *os.File) {
 func TestPipedAnswers(t *testing.T) {
 	for _, kind := range []string{"pipe", "socket", "file"} {
 		for _, row := range []struct {
-			input, left string
-			want        error
-			warns       bool
+			input string
+			want  error
+			warns bool
 		}{
 			{input: "n\n", want: cli.ErrDeclined},
 			{input: "No", want: cli.ErrDeclined},
-			{input: "no\r\ny\n", left: "y\n", want: cli.ErrDeclined},
-			{input: "y\nn\n", left: "n\n"},
+			{input: "y\r\nno\r\n", want: cli.ErrDeclined},
+			{input: strings.Repeat("no\n", 100), want: cli.ErrDeclined},
+			{input: "y\n"},
+			{input: strings.Repeat("yes\r\n", 100)},
 			{input: "", warns: true},
-			{input: "nice the next command\n", left: "nice the next command\n", warns: true},
-			{input: "\x00\x00data", left: "\x00\x00data", warns: true},
+			{input: "no\nse\n", warns: true},
+			{input: "y\nz\n", warns: true},
+			{input: "nice the next command\n", warns: true},
+			{input: "\x00\x00data", warns: true},
 		} {
 			r, w := openInput(t, kind)
 			_, err := w.WriteString(row.input)
@@ -99,9 +103,24 @@ func TestPipedAnswers(t *testing.T) {
 			require.Equal(t, row.warns, strings.Contains(out.String(), "--yes"), "%s %q", kind, row.input)
 			left, err := io.ReadAll(r)
 			require.NoError(t, err)
-			require.Equal(t, row.left, string(left), kind)
+			require.Equal(t, row.input, string(left), kind)
 		}
 	}
+}
+
+func TestLastLineOfAListIsNoAnswer(t *testing.T) {
+	r, w := openInput(t, "file")
+	_, err := w.WriteString("dk\nno\n")
+	require.NoError(t, err)
+	_, err = io.CopyN(io.Discard, r, int64(len("dk\n")))
+	require.NoError(t, err)
+	c, _ := confirmation(t, r)
+	require.NoError(t, c.CheckPiped(t.Context()))
+}
+
+func TestSwallowedLineIsAnError(t *testing.T) {
+	c, _ := confirmation(t, strings.NewReader("dk\n"))
+	require.ErrorContains(t, c.CheckPiped(t.Context()), "neither yes nor no")
 }
 
 func TestInputThatStaysOpen(t *testing.T) {
@@ -114,6 +133,8 @@ func TestInputThatStaysOpen(t *testing.T) {
 
 			time.AfterFunc(2*time.Second, func() { _, _ = w.WriteString("n\n") })
 			require.Equal(t, cli.ErrDeclined, c.Ask(t.Context(), "Continue?"), "a late answer counts")
+			time.AfterFunc(2*time.Second, func() { _, _ = w.WriteString("o\n") })
+			require.NoError(t, c.Ask(t.Context(), "Continue?"), "it was the start of a list")
 
 			interrupted, cancel := context.WithCancel(t.Context())
 			time.AfterFunc(time.Second, cancel)

@@ -1,11 +1,13 @@
-//go:build !linux
+//go:build !unix
 
 package cli
 
 import (
 	"context"
-	"errors"
 	"os"
 )
 
-func peekStream(context.Context, *os.File) ([]byte, error) { return nil, errors.ErrUnsupported }
+// peekStream cannot look at a stream here, so it consumes a line.
+func peekStream(ctx context.Context, f *os.File, _ teeFunc) (input string, consumed bool) {
+	return readLine(ctx, f), true
+}
