@@ -77,20 +77,32 @@ func outcomeOf(req any, err error) (outcome, reason string) {
 	if !ok {
 		return "unknown", status.Code(err).String()
 	}
-	switch req.(type) {
-	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest: // They are checked again after their put.
-		return "unknown", known.Error()
-	}
-	switch known.Code() {
-	case codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated,
-		codes.FailedPrecondition, codes.ResourceExhausted:
+	if isRefusal(req, err, known.Code()) {
 		return "refused", known.Error()
-	case codes.OutOfRange: // The reads of a write may be compacted after it has committed.
-		if _, ok := req.(*pb.CompactionRequest); ok {
-			return "refused", known.Error()
-		}
 	}
 	return "unknown", known.Error()
+}
+
+// isRefusal reports whether one of etcd's errors proves that req has changed nothing.
+// A request of several steps may fail after its first: a revocation deletes the keys
+// on the other members before it reports a full one.
+func isRefusal(req any, err error, code codes.Code) bool {
+	invalid := slices.Contains([]codes.Code{
+		codes.InvalidArgument, codes.NotFound, codes.PermissionDenied, codes.Unauthenticated, codes.FailedPrecondition,
+	}, code)
+	switch req.(type) {
+	case *v3lockpb.LockRequest, *v3electionpb.CampaignRequest: // They are checked again after their put.
+		return false
+	case *pb.LeaseRevokeRequest:
+		return isDenial(err) || code == codes.NotFound
+	case *pb.CompactionRequest:
+		return invalid || code == codes.OutOfRange
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest,
+		*v3lockpb.UnlockRequest, *v3electionpb.ProclaimRequest, *v3electionpb.ResignRequest:
+		// These are atomic. But their reads may be compacted after they have committed.
+		return invalid || code == codes.ResourceExhausted
+	}
+	return invalid
 }
 
 // Unary is the interceptor of unary calls.

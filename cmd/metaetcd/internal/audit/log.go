@@ -38,8 +38,8 @@ type Log struct {
 	logger  *zap.Logger
 	dropped prometheus.Counter
 
-	lines   chan []byte
-	waiting atomic.Int64 // bytes in lines
+	lines   chan *record
+	waiting atomic.Int64 // the size of lines
 	closing chan struct{}
 	closed  chan struct{}
 
@@ -57,7 +57,7 @@ func New(out io.Writer, metrics prometheus.Registerer, lg *zap.Logger) *Log {
 			Name: "metaetcd_audit_dropped_total",
 			Help: "Lines that are missing from the audit log, because its output was too slow or failed.",
 		}),
-		lines:   make(chan []byte, maxLines),
+		lines:   make(chan *record, maxLines),
 		closing: make(chan struct{}),
 		closed:  make(chan struct{}),
 	}
@@ -76,17 +76,17 @@ func (l *Log) Close() {
 	}
 }
 
+// add queues a record of any size, unless the queue is full. It waits unencoded,
+// because JSON's escapes can make a key six times as long.
 func (l *Log) add(r *record) {
-	line, _ := json.Marshal(r) // it has only strings and numbers
-	line = append(line, '\n')
-	if l.waiting.Add(int64(len(line))) <= maxBytes {
+	if before := l.waiting.Add(r.size) - r.size; before < maxBytes {
 		select {
-		case l.lines <- line:
+		case l.lines <- r:
 			return
 		default:
 		}
 	}
-	l.waiting.Add(-int64(len(line)))
+	l.waiting.Add(-r.size)
 	l.dropped.Inc()
 }
 
@@ -94,17 +94,28 @@ func (l *Log) run() {
 	defer close(l.closed)
 	for {
 		select {
-		case batch := <-l.lines:
-			for len(batch) < batchBytes && len(l.lines) > 0 {
-				batch = append(batch, <-l.lines...)
-			}
-			l.write(batch)
-			l.waiting.Add(-int64(len(batch)))
+		case first := <-l.lines:
+			l.write(l.batchFrom(first))
 		case <-l.closing:
 			if len(l.lines) == 0 {
 				return
 			}
 		}
+	}
+}
+
+// batchFrom encodes a record, and some of those that wait behind it.
+func (l *Log) batchFrom(r *record) []byte {
+	var batch bytes.Buffer
+	encoder := json.NewEncoder(&batch)
+	encoder.SetEscapeHTML(false)
+	for {
+		_ = encoder.Encode(r) // it has only strings and numbers
+		l.waiting.Add(-r.size)
+		if batch.Len() >= batchBytes || len(l.lines) == 0 {
+			return batch.Bytes()
+		}
+		r = <-l.lines
 	}
 }
 

@@ -61,6 +61,11 @@ func TestLines(t *testing.T) {
 		{txn, nil, status.Error(codes.Unknown, "secret"), `"unknown","error":"Unknown",` + both},
 		{txn, nil, rpctypes.ErrGRPCTimeout, `"unknown","error":"etcdserver: request timed out",` + both},
 		{txn, nil, rpctypes.ErrGRPCNoSpace, `"refused","error":"etcdserver: mvcc: database space exceeded",` + both},
+		{&pb.LeaseRevokeRequest{}, nil, rpctypes.ErrGRPCNoSpace, `"unknown","error":"etcdserver: mvcc: database space exceeded"}`},
+		{&pb.CompactionRequest{}, nil, rpctypes.ErrGRPCNoSpace, `"unknown","error":"etcdserver: mvcc: database space exceeded"}`},
+		{&pb.AuthEnableRequest{}, nil, rpctypes.ErrGRPCNoSpace, `"unknown","error":"etcdserver: mvcc: database space exceeded"}`},
+		{&pb.LeaseRevokeRequest{}, nil, denied, `"refused","error":"etcdserver: permission denied"}`},
+		{&pb.LeaseRevokeRequest{}, nil, rpctypes.ErrGRPCLeaseNotFound, `"refused","error":"etcdserver: requested lease not found"}`},
 		{&pb.RangeRequest{}, nil, rpctypes.ErrGRPCCompacted, ""},
 		{request.Only(request.Get("a")), nil, denied, `"refused","error":"etcdserver: permission denied","target":{"key":"a"}}`},
 		{&v3electionpb.CampaignRequest{}, nil, denied, `"unknown","error":"etcdserver: permission denied"}`},
@@ -80,6 +85,23 @@ func TestLines(t *testing.T) {
 		_, got, _ := strings.Cut(strings.TrimSpace(out.String()), `"outcome":`)
 		require.Equal(t, c.want, got)
 		require.NotContains(t, out.String(), "revision")
+	}
+}
+
+// Neither a large transaction nor the put after it goes without a line.
+func TestLargeTransactions(t *testing.T) {
+	for _, letter := range []string{"<", "\x01"} {
+		txn := &pb.TxnRequest{}
+		for range 350 {
+			txn.Success = append(txn.Success, request.Set(strings.Repeat(letter, maxText), nil))
+		}
+		var out bytes.Buffer
+		call, dropped := open(t, &out)
+		call.end(txn, &pb.TxnResponse{Succeeded: true}, nil)
+		call.end(&pb.PutRequest{}, nil, nil)
+		call.log.Close()
+		require.Zero(t, dropped())
+		require.Equal(t, 351, bytes.Count(out.Bytes(), []byte(`"op":"put"`)))
 	}
 }
 
@@ -103,7 +125,7 @@ func TestBlockedOutputDelaysNothing(t *testing.T) {
 		call.log.Close()
 		close(unblocked)
 		<-call.log.closed
-		require.LessOrEqual(t, out.Len(), maxBytes)
+		require.LessOrEqual(t, out.Len(), maxBytes+2*batchBytes)
 		require.Equal(t, lines, dropped()+strings.Count(out.String(), "\n"))
 	})
 }

@@ -16,6 +16,8 @@ const (
 	// maxAttempted limits the changes of a request that has failed, which anyone
 	// can send.
 	maxAttempted = 256
+	// textOverhead is about what a record takes for each key or name, besides its bytes.
+	textOverhead = 64
 )
 
 // record is one line.
@@ -31,6 +33,8 @@ type record struct {
 	Target   target   `json:"target,omitzero"`
 	// Truncated is set if a key, a name or the list of changes is cut off.
 	Truncated bool `json:"truncated,omitempty"`
+
+	size int64 // the memory of its keys and names
 }
 
 // keys is a key or a range. JSON has no strings that are not UTF-8, so those have
@@ -222,11 +226,13 @@ func (r *record) keys(key, end []byte) (k keys) {
 	return k
 }
 
+// clip returns what the record keeps of a key or name, and counts it.
 func (r *record) clip(text []byte) []byte {
 	if len(text) > maxText {
 		r.Truncated = true
-		return text[:maxText]
+		text = text[:maxText]
 	}
+	r.size += textOverhead + int64(len(text))
 	return text
 }
 
@@ -234,7 +240,7 @@ func textOrBytes(b []byte) (string, []byte) {
 	if utf8.Valid(b) {
 		return string(b), nil
 	}
-	return "", b
+	return "", slices.Clone(b) // b may be the start of a much longer key
 }
 
 // leaseName returns a lease's ID as etcdctl prints it.

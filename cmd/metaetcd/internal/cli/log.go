@@ -20,7 +20,7 @@ type Log struct {
 	rotate   bool
 	rotation string
 
-	files []io.Closer
+	files []*logFile
 }
 
 // AddLogFlags adds etcd's logging flags.
@@ -77,28 +77,25 @@ func (l *Log) Open(flag, target string, stderr io.Writer) (io.Writer, error) {
 	case "stdout":
 		return os.Stdout, nil
 	}
-	file, err := os.OpenFile(target, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o640)
-	if err != nil {
+	file := &logFile{path: target}
+	if l.rotate {
+		file.rotating = &lumberjack.Logger{}
+		if err := json.Unmarshal([]byte(l.rotation), file.rotating); err != nil {
+			return nil, Usagef("--log-rotation-config-json: %w", err)
+		}
+		file.rotating.Filename = target
+	}
+	if err := file.open(); err != nil {
 		return nil, Usagef("--%s: %w", flag, err)
 	}
-	if !l.rotate {
-		l.files = append(l.files, file)
-		return file, nil
-	}
-	_ = file.Close() // lumberjack would report a wrong path only at the first write
-	rotating := &lumberjack.Logger{}
-	if err := json.Unmarshal([]byte(l.rotation), rotating); err != nil {
-		return nil, Usagef("--log-rotation-config-json: %w", err)
-	}
-	rotating.Filename = target
-	l.files = append(l.files, rotating)
-	return rotating, nil
+	l.files = append(l.files, file)
+	return file, nil
 }
 
 // Close closes the log files.
 func (l *Log) Close() {
 	for _, file := range l.files {
-		_ = file.Close()
+		file.Close()
 	}
 	l.files = nil
 }

@@ -2,6 +2,7 @@ package cli_test
 
 import (
 	"bytes"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -47,4 +48,39 @@ func TestLogOutputs(t *testing.T) {
 	require.ErrorContains(t, write("", "--log-outputs="+filepath.Join(dir, "none", "log")), "--log-outputs: ")
 	require.ErrorContains(t, write("", "--enable-log-rotation"), "needs a file")
 	require.ErrorContains(t, write("", "--log-outputs="+file, "--enable-log-rotation", "--log-rotation-config-json={"), "--log-rotation-config-json: ")
+}
+
+func TestLogFollowsLogrotate(t *testing.T) {
+	for _, rotation := range []string{"--enable-log-rotation=false", "--enable-log-rotation"} {
+		fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+		l := cli.AddLogFlags(fs, zap.InfoLevel, "json")
+		require.NoError(t, fs.Parse([]string{rotation}))
+		path := filepath.Join(t.TempDir(), "log")
+		w, err := l.Open("audit-log-path", path, nil)
+		require.NoError(t, err)
+		t.Cleanup(l.Close)
+		requireWritten := func(line string) {
+			_, err := io.WriteString(w, line)
+			require.NoError(t, err)
+			text, err := os.ReadFile(path)
+			require.NoError(t, err)
+			require.Equal(t, line, string(text))
+		}
+		requireWritten("first")
+		require.NoError(t, os.Rename(path, path+".1"))
+		requireWritten("nocreate")
+		require.NoError(t, os.Remove(path))
+		require.NoError(t, os.WriteFile(path, nil, 0o600))
+		requireWritten("create")
+		require.NoError(t, os.Truncate(path, 0))
+		requireWritten("copytruncate")
+
+		require.NoError(t, os.Rename(path, path+".1"))
+		require.NoError(t, os.Mkdir(path, 0o700))
+		n, err := io.WriteString(w, "counts as dropped")
+		require.Error(t, err)
+		require.Zero(t, n)
+		require.NoError(t, os.Remove(path))
+		requireWritten("recovered")
+	}
 }
