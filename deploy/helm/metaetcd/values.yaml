@@ -60,10 +60,9 @@ serve:
   service:
     type: ClusterIP
     annotations: {}
-  # The budgets for requests, lists and streams follow the memory limit. That and
-  # the request are 1Gi, unless you set either.
+  # If you set a memory limit, the budgets for requests, lists and streams follow it.
   resources:
-    requests: {cpu: 100m}
+    requests: {cpu: 100m} # memory: 1Gi, or a lower limit
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -99,7 +98,7 @@ backup:
   caSecret: ""
   flags: {}
   resources:
-    requests: {cpu: 100m, memory: 512Mi}
+    requests: {cpu: 100m} # memory: 512Mi, or a lower limit
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -122,7 +121,7 @@ import:
   # Such as follow, to-time or bump-revision: see docs/operations/import.md.
   flags: {}
   resources:
-    requests: {cpu: 100m, memory: 512Mi}
+    requests: {cpu: 100m} # memory: 512Mi, or a lower limit
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""

@@ -195,6 +195,27 @@ func TestDefaultsKeepTheQuorumAndTheData(t *testing.T) {
 	require.Contains(t, errs, "a new CA would lock out")
 }
 
+// The chart sets no limit, and its requests fit any limit that the values set.
+func TestMemory(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for resources, want := range map[string][]string{ // request/limit of serve and the backup
+		"{}":                             {"1Gi/0", "512Mi/0"},
+		"{requests: {memory: 2Gi}}":      {"2Gi/0", "2Gi/0"},
+		"{limits: {memory: 300Mi}}":      {"300Mi/300Mi", "300Mi/300Mi"},
+		"{limits: {memory: 0.75Gi}}":     {"768Mi/768Mi", "512Mi/768Mi"},
+		"{limits: {memory: 8000000000}}": {"1Gi/8G", "512Mi/8G"},
+		"null":                           {"0/0", "0/0"},
+	} {
+		r := render(t, "certificates: {source: cert-manager}\nserve: {resources: "+resources+"}\nbackup: {enabled: true, resources: "+resources+"}")
+		var got []string
+		for _, d := range decode[appsv1.Deployment](t, r["Deployment"]) {
+			has := d.Spec.Template.Spec.Containers[0].Resources
+			got = append(got, has.Requests.Memory().String()+"/"+has.Limits.Memory().String())
+		}
+		require.ElementsMatch(t, want, got, resources)
+	}
+}
+
 func TestCoordinatorOnAVolume(t *testing.T) {
 	tier.Set(t, tier.CI)
 	coordinator := func(values string) appsv1.StatefulSetSpec {

@@ -58,12 +58,28 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
-{{/* Takes the same. */}}
+{{/* Takes a quantity of memory, such as 1.5Gi. */}}
+{{- define "metaetcd.memoryBytes" -}}
+{{- $unit := regexFind "[kKMGTP]i?$" (toString .) }}
+{{- mulf (toString . | trimSuffix $unit) (include "metaetcd.bytes" (print "1" $unit)) | int64 }}
+{{- end }}
+
+{{/*
+Takes the root, a default for the memory request or "", and the component's values.
+Kubernetes rejects a request above the limit, so a lower limit replaces the default.
+*/}}
 {{- define "metaetcd.container" -}}
-{{- $root := first . -}}
+{{- $root := first . }}
+{{- $request := index . 1 }}
+{{- $resources := (last .).resources | default dict | deepCopy }}
+{{- if and $request $resources.requests (not (hasKey $resources.requests "memory")) }}
+  {{- $limit := ($resources.limits).memory | default $request }}
+  {{- $lower := lt (include "metaetcd.memoryBytes" $limit | int64) (include "metaetcd.memoryBytes" $request | int64) }}
+  {{- $_ := set $resources.requests "memory" (ternary $limit $request $lower) }}
+{{- end -}}
 image: {{ printf "%s:%s" $root.Values.image.repository ($root.Values.image.tag | default $root.Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
-resources: {{ toJson ((last .).resources | default dict) }}
+resources: {{ toJson $resources }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

@@ -22,7 +22,7 @@ spec:
       {{- include "metaetcd.pod" (list . $backup) | nindent 6 }}
       containers:
         - name: backup
-          {{- include "metaetcd.container" (list . $backup) | nindent 10 }}
+          {{- include "metaetcd.container" (list . "512Mi" $backup) | nindent 10 }}
           args:
             - backup
             - run

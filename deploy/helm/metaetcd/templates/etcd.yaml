@@ -60,7 +60,7 @@ spec:
             matchLabels: {{- $labels | nindent 14 }}
       containers:
         - name: node
-          {{- include "metaetcd.container" (list $ .) | nindent 10 }}
+          {{- include "metaetcd.container" (list $ "" .) | nindent 10 }}
           args:
             - node
             - --config=/etc/metaetcd/metaetcd.yaml

@@ -51,6 +51,6 @@ spec:
             {{- end }}
       containers:
         - name: guard
-          {{- include "metaetcd.container" (list . .Values.serve) | nindent 10 }}
+          {{- include "metaetcd.container" (list . "256Mi" .Values.serve) | nindent 10 }}
           args: [version]
 {{- end }}

@@ -38,7 +38,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: import
-          {{- include "metaetcd.container" (list . $import) | nindent 10 }}
+          {{- include "metaetcd.container" (list . "512Mi" $import) | nindent 10 }}
           args:
             - import
             {{- include "metaetcd.flags" (mergeOverwrite $flags ($import.flags | default dict)) | indent 12 }}

@@ -40,12 +40,7 @@ spec:
             matchLabels: {{- $labels | nindent 14 }}
       containers:
         - name: serve
-          {{- $serve := deepCopy .Values.serve }}
-          {{- if not (or (($serve.resources).requests).memory (($serve.resources).limits).memory) }}
-          {{- $memory := dict "memory" "1Gi" }}
-          {{- $serve = mergeOverwrite $serve (dict "resources" (dict "requests" $memory "limits" $memory)) }}
-          {{- end }}
-          {{- include "metaetcd.container" (list . $serve) | nindent 10 }}
+          {{- include "metaetcd.container" (list . "1Gi" .Values.serve) | nindent 10 }}
           args:
             - serve
             - --listen-client-urls=https://0.0.0.0:2379

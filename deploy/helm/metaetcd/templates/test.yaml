@@ -10,7 +10,7 @@ spec:
   restartPolicy: Never
   containers:
     - name: probe
-      {{- include "metaetcd.container" (list . dict) | nindent 6 }}
+      {{- include "metaetcd.container" (list . "" dict) | nindent 6 }}
       args:
         - probe
         - https://{{ include "metaetcd.serveHost" . }}:2379
