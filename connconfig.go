@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 
@@ -22,7 +23,8 @@ type ConnConfig struct {
 
 	// Coordinator is the cluster that allocates revisions. Its Name is ignored.
 	Coordinator ClusterConfig
-	// Members are the clusters that store keys.
+	// Members are the clusters that store keys. Log them with fmt.Sprint or
+	// zap.Stringers, which hide their passwords; see [Credentials].
 	Members []ClusterConfig
 	// Credentials apply to every cluster, except where it has its own.
 	Credentials Credentials
@@ -56,6 +58,11 @@ type ClusterConfig struct {
 // The client reads the files again for each connection or login, so they can be
 // rotated. If that fails, it logs a warning and uses what it last read. Relative
 // paths are resolved once, when the client connects.
+//
+// fmt, slog and zap show no password for Credentials, a [ClusterConfig] or a
+// [ConnConfig]. JSON and YAML keep it, so that a program can store its configuration.
+// Loggers encode other types as JSON, so never give them a slice, map or struct that
+// contains a Password. A PasswordFile is safe everywhere.
 type Credentials struct {
 	// CAFile has the CA certificates that verify the servers. The default is the
 	// system's.
@@ -67,21 +74,42 @@ type Credentials struct {
 
 	// Username is the etcd user to log in as. It needs PasswordFile or Password.
 	Username string
-	// PasswordFile has the user's password as its only line.
+	// PasswordFile has the user's password as its only line, in UTF-8, or in UTF-16
+	// with a byte order mark.
 	PasswordFile string
 	// Password, if set, is used instead of PasswordFile. It needs Username in the
 	// same Credentials.
 	Password string
 }
 
-// String describes c without its password and keys, so that it can be logged.
+// String describes c without its password and keys.
 func (c Credentials) String() string {
+	name, _, _ := strings.Cut(c.Username, ":") // in case it is NAME:PASSWORD, as in the file
 	return fmt.Sprintf("{CAFile:%q CertFile:%q KeyFile:%q TLS:%t Username:%q PasswordFile:%q Password:%t}",
-		c.CAFile, c.CertFile, c.KeyFile, c.TLS != nil, c.Username, c.PasswordFile, c.Password != "")
+		c.CAFile, c.CertFile, c.KeyFile, c.TLS != nil, name, c.PasswordFile, c.Password != "")
 }
 
 // GoString is String for the verb %#v.
 func (c Credentials) GoString() string { return "metaetcd.Credentials" + c.String() }
+
+// LogValue is String for package slog.
+func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String()) }
+
+// String describes c without its password and keys.
+func (c ClusterConfig) String() string {
+	return fmt.Sprintf("{Name:%s Endpoints:%v Credentials:%v}", c.Name, c.Endpoints, c.Credentials)
+}
+
+// LogValue is String for package slog.
+func (c ClusterConfig) LogValue() slog.Value { return slog.StringValue(c.String()) }
+
+// String describes cc without its passwords and keys.
+func (cc ConnConfig) String() string {
+	return fmt.Sprintf("{Config:%+v Coordinator:%v Members:%v Credentials:%v}", cc.Config, cc.Coordinator, cc.Members, cc.Credentials)
+}
+
+// LogValue is String for package slog.
+func (cc ConnConfig) LogValue() slog.Value { return slog.StringValue(cc.String()) }
 
 // ReadConfig reads the configuration file of [Connect], and makes the paths in it
 // absolute. It opens no other file and contacts no cluster. The file may lack what

@@ -1,23 +1,61 @@
 package metaetcd_test
 
 import (
+	"bytes"
 	"crypto/tls"
+	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"github.com/metaetcd/metaetcd"
 )
 
-func TestPrintingAConnConfigShowsNoPassword(t *testing.T) {
-	cfg, err := metaetcd.ParseConfig([]byte("user: alice:secret\nmembers: [{name: ash, user: 'bob:secret'}]"))
+const withPasswords = "user: bob:secret\nmembers: [{name: ash, endpoints: ['ash:2379'], user: 'bob:secret'}]"
+
+func TestLogsShowNoPassword(t *testing.T) {
+	cfg, err := metaetcd.ParseConfig([]byte(withPasswords))
 	require.NoError(t, err)
-	text := fmt.Sprintf("%v %+[1]v %#[1]v", cfg)
-	require.Contains(t, text, "bob")
-	require.NotContains(t, text, "secret")
+	for _, value := range []any{
+		cfg, *cfg, cfg.Credentials, &cfg.Credentials, cfg.Members[0], &cfg.Members[0], fmt.Sprint(cfg.Members),
+		metaetcd.Credentials{Username: "bob:secret"},
+		[]metaetcd.Member{{Name: "bob", Client: &clientv3.Client{Password: "secret"}}},
+	} {
+		var out bytes.Buffer
+		fmt.Fprintf(&out, "%v %+[1]v %#[1]v\n", value)
+		slog.New(slog.NewJSONHandler(&out, nil)).Info("", "value", value)
+		slog.New(slog.NewTextHandler(&out, nil)).Info("", "value", value)
+		core := zapcore.NewCore(zapcore.NewJSONEncoder(zapcore.EncoderConfig{}), zapcore.AddSync(&out), zap.InfoLevel)
+		zap.New(core).Info("", zap.Any("value", value))
+		for line := range strings.Lines(out.String()) {
+			assert.Contains(t, line, "bob")
+			assert.NotContains(t, line, "secret")
+		}
+	}
+}
+
+func TestStoredConfigurationKeepsItsPasswords(t *testing.T) {
+	cfg, err := metaetcd.ParseConfig([]byte(withPasswords))
+	require.NoError(t, err)
+	type own struct {
+		metaetcd.Credentials
+		Members []metaetcd.ClusterConfig
+	}
+	want := own{cfg.Credentials, cfg.Members}
+	text, err := json.Marshal(want) //nolint:staticcheck // TLS has functions, but is nil
+	require.NoError(t, err)
+	var got own
+	require.NoError(t, json.Unmarshal(text, &got))
+	require.Equal(t, want, got)
 }
 
 func mustReadConfig(t *testing.T, file string) *metaetcd.ConnConfig {

@@ -20,7 +20,9 @@ type Member struct {
 	// metaetcd uses the client's gRPC connection, with its interceptors. A client
 	// without one, as from v3client.New, is an [ErrConfig]. So is one whose KV,
 	// Watcher or Lease is wrapped, as by package namespace.
-	Client *clientv3.Client
+	//
+	// Encoders and loggers omit it, because it exports its password.
+	Client *clientv3.Client `json:"-" yaml:"-"`
 }
 
 // Sharding decides which member a key lives on if no [Rule] covers it.

@@ -52,6 +52,7 @@ func entryPoints(files []*ast.File) (entries []string) {
 			fn, ok := decl.(*ast.FuncDecl)
 			switch {
 			case !ok || !fn.Name.IsExported():
+			case slices.Contains([]string{"String", "GoString", "LogValue"}, fn.Name.Name): // fmt and slog call them
 			case fn.Recv == nil:
 				entries = append(entries, fn.Name.Name)
 			default:
