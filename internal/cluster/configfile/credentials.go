@@ -1,6 +1,7 @@
 package configfile
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"errors"
@@ -8,6 +9,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // Credentials authenticate a client and a cluster to each other.
@@ -60,6 +65,8 @@ var (
 func (c Credentials) checkUser() error {
 	name, password, hasPassword := strings.Cut(c.User, ":")
 	switch {
+	case !utf8.ValidString(c.User): // gRPC could not encode the login
+		return errors.New("the user or the password is not UTF-8")
 	case hasPassword && (name == "" || password == ""):
 		return errUserForm
 	case hasPassword && c.PasswordFile != "":
@@ -95,6 +102,10 @@ func readPassword(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "", fmt.Errorf("the password-file cannot be read: %w", errors.Unwrap(err))
+	}
+	text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+	if err != nil || !utf8.Valid(text) || bytes.ContainsRune(text, 0) {
+		return "", errors.New("the password-file is neither UTF-8, nor UTF-16 with a byte order mark: save it as UTF-8")
 	}
 	password := strings.TrimRight(string(text), "\r\n")
 	if password == "" || strings.Contains(password, "\n") {

@@ -138,6 +138,7 @@ func TestS3Settings(t *testing.T) {
 		{"s3://bucket", "AWS_ENDPOINT_URL_S3", "http://key:secret@127.0.0.1:1", "must be like https://HOST"},
 		{"s3://bucket", "AWS_CA_BUNDLE", text, "has no certificate"},
 		{"s3://bucket", "AWS_CONFIG_FILE", text, "is not in the format"},
+		{"s3://bucket", "AWS_SHARED_CREDENTIALS_FILE", tempFile(t, "\xff\xfe[\x00"), "save it as UTF-8"},
 		{"s3://bucket", "AWS_S3_SSE", "yes", "must be AES256 or aws:kms"},
 		{"s3://bucket", "AWS_S3_ADDRESSING_STYLE", "host", "must be auto, path or virtual"},
 	} {

@@ -96,6 +96,9 @@ func (s *settings) readProfile() error {
 		} else if err != nil {
 			return err
 		}
+		if slices.Contains(text, 0) {
+			return fmt.Errorf("%s seems to be UTF-16: save it as UTF-8", path)
+		}
 		// A command line needs its quotes, and may have # and ; in its words.
 		options := ini.LoadOptions{AllowNestedValues: true, PreserveSurroundedQuote: true, SpaceBeforeInlineComment: true}
 		file, err := ini.LoadSources(options, text)
