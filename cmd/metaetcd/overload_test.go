@@ -27,7 +27,7 @@ import (
 func TestLimits(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
-	const maxRequests = 3 // one flow's share of four
+	const maxRequests = 4
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	server := startServing(t, append([]string{
 		"serve", "--listen-client-urls=http://127.0.0.1:0", "--max-request-bytes=4096", "--max-concurrent-requests=4", "--max-queued-requests=0",

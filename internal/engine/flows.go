@@ -5,6 +5,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
 // Meter implements fair.Process.
@@ -12,12 +13,14 @@ func (p *Process) Meter(limit string) *fair.Meter { return p.limits.Meter(limit)
 
 // AnyDown implements fair.Process.
 func (p *Process) AnyDown(members fair.Members) bool {
-	for i, m := range p.Now().Members {
+	e := p.Now()
+	for i, m := range e.Members {
 		if members&fair.MembersOf(i) != 0 && !m.Up() {
 			return true
 		}
 	}
-	return false
+	held, _ := e.Clock.Held()
+	return members&fair.Serializable == 0 && !held && e.Clock.NoLeader()
 }
 
 // MembersOf implements fair.Process.
@@ -26,10 +29,12 @@ func (p *Process) MembersOf(req proto.Message) fair.Members {
 	switch r := req.(type) {
 	case *pb.PutRequest:
 		return e.membersOfRange(r.Key, nil)
-	case keyRange:
-		return e.membersOfRange(r.GetKey(), r.GetRangeEnd())
+	case *pb.DeleteRangeRequest:
+		return e.membersOfRange(r.Key, r.RangeEnd)
+	case *pb.RangeRequest:
+		return e.membersOfRange(r.GetKey(), r.GetRangeEnd()) | markIf(r.GetSerializable())
 	case *pb.TxnRequest:
-		return e.membersOfTxn(r)
+		return e.membersOfTxn(r) | markIf((&translate.Plan{Req: r}).Serializable())
 	case *pb.CompactionRequest, *pb.LeaseRevokeRequest:
 		return fair.AnyMembers
 	case *pb.LeaseTimeToLiveRequest:
@@ -40,10 +45,11 @@ func (p *Process) MembersOf(req proto.Message) fair.Members {
 	return 0
 }
 
-// keyRange is a request to read or delete a range.
-type keyRange interface {
-	GetKey() []byte
-	GetRangeEnd() []byte
+func markIf(serializable bool) fair.Members {
+	if serializable {
+		return fair.Serializable
+	}
+	return 0
 }
 
 func (e *Engine) membersOfRange(key, end []byte) fair.Members {

@@ -40,9 +40,10 @@ func (g *group) isLate(w *waiter, now time.Time) bool {
 
 // account is a flow that holds something or waits.
 type account struct {
-	group  *group
-	client Client
-	held   int64
+	group    *group
+	client   Client
+	held     int64
+	borrowed int64 // the part of held that is a loan; see NewLimit
 
 	timely, late list.List // of *waiter, oldest first
 	position     int       // in the group's line, or notInLine

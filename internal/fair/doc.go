@@ -10,6 +10,8 @@
 //   - Flows never hold more than the total.
 //   - One flow leaves a quarter to the others. All flows that need the same
 //     members leave a sixteenth.
+//   - With [NewLimit], they may borrow those parts, and the two rules above do not
+//     count loans. So one flow holds the total at most, and all a quarter more.
 //   - Of the flows that wait, the one that holds least goes first. Equal ones
 //     take turns.
 //   - Smaller requests do not starve a large one.

@@ -36,26 +36,32 @@ func (c Client) label() string {
 	return strings.ToValidUTF8(c.String(), "\uFFFD")
 }
 
-// Members is a set of members. Those whose indexes differ by 64 count as one.
+// Members is a set of members, with two marks. Members whose indexes differ by
+// memberBits count as one.
 type Members uint64
+
+const memberBits = 62
 
 const (
 	// AnyMembers stands for members that are not known yet.
 	AnyMembers = ^Members(0)
 	// FurtherMembers marks a set that may be incomplete, which keeps its flow apart.
 	FurtherMembers = Members(1 << 63)
+	// Serializable marks reads that do not need the coordinator. That keeps them
+	// apart from the requests that wait for it.
+	Serializable = Members(1 << 62)
 )
 
 // MembersOf returns the set of the members with these indexes.
 func MembersOf(indexes ...int) (set Members) {
 	for _, i := range indexes {
-		set |= 1 << (i % 64)
+		set |= 1 << (i % memberBits)
 	}
 	return set
 }
 
 // Len returns the number of members.
-func (m Members) Len() int { return bits.OnesCount64(uint64(m)) }
+func (m Members) Len() int { return bits.OnesCount64(uint64(m &^ (FurtherMembers | Serializable))) }
 
 // Flow is the requests of one client that need the same members.
 type Flow struct {

@@ -10,10 +10,12 @@ import (
 // for concurrent use.
 type Shares struct {
 	total int64
+	leave int64 // what one flow must leave free
 	meter *Meter
 
 	mu      sync.Mutex
 	used    int64
+	lent    int64 // the part of used that flows have borrowed
 	passing int64 // the part of used that has passed a larger request
 	waiting int
 	turns   uint64 // counts the times that an account has joined a line
@@ -22,6 +24,13 @@ type Shares struct {
 
 // NewShares returns a semaphore of that size. meter may be nil.
 func NewShares(total int64, meter *Meter) *Shares {
+	return &Shares{total: total, leave: total / 4, meter: meter, groups: map[Members]*group{}}
+}
+
+// NewLimit is NewShares for a limit that an operator sets, and that a lone client
+// must be able to reach. A flow may borrow the reserve while that is free. A loan
+// cannot be recalled, so other flows are admitted as if it had not been made.
+func NewLimit(total int64, meter *Meter) *Shares {
 	return &Shares{total: total, meter: meter, groups: map[Members]*group{}}
 }
 
@@ -80,16 +89,17 @@ func (s *Shares) reserve() int64 { return s.total / 4 }
 
 // TryAcquire takes n if that needs no wait.
 func (s *Shares) TryAcquire(f Flow, n int64) (Share, bool) {
-	return s.TryAcquireLeaving(f, n, s.reserve())
+	return s.TryAcquireLeaving(f, n, s.leave)
 }
 
-// TryAcquireLeaving is TryAcquire with another reserve than a quarter.
-func (s *Shares) TryAcquireLeaving(f Flow, n, reserve int64) (Share, bool) {
+// TryAcquireLeaving is TryAcquire for a request that must leave that much free,
+// unless its flow holds little.
+func (s *Shares) TryAcquireLeaving(f Flow, n, leave int64) (Share, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a := s.accountOf(f)
 	defer s.update(a)
-	return s.takeAtOnce(a, n, reserve)
+	return s.takeAtOnce(a, n, leave)
 }
 
 // Refused reports to the meter that a request has failed for lack of a share.
@@ -100,7 +110,7 @@ func (s *Shares) Refused(f Flow) { s.meter.refuse(f.Client, s) }
 func (s *Shares) Acquire(ctx context.Context, f Flow, n int64) (Share, error) {
 	s.mu.Lock()
 	a := s.accountOf(f)
-	if share, ok := s.takeAtOnce(a, n, s.reserve()); ok {
+	if share, ok := s.takeAtOnce(a, n, s.leave); ok {
 		s.update(a)
 		s.mu.Unlock()
 		return share, nil
@@ -138,25 +148,36 @@ func (s *Shares) cancel(a *account, w *waiter) {
 }
 
 // takeAtOnce serves a request that has just arrived, unless it must wait.
-func (s *Shares) takeAtOnce(a *account, n, reserve int64) (Share, bool) {
+func (s *Shares) takeAtOnce(a *account, n, leave int64) (Share, bool) {
 	if n == 0 {
 		return Share{}, true
 	}
 	passing := n < s.starved()
-	if a.next() != nil || !s.fits(a, n, reserve, passing) {
+	if a.next() != nil || !s.fits(a, n, leave, passing) {
 		return Share{}, false
 	}
 	s.add(a, n, passing)
 	return Share{from: s, account: a, n: n, passing: passing, granted: time.Now()}, true
 }
 
-// fits reports whether an account may take n now. Within the reserve, it may hold
-// a quarter of what stays free, so each flow that is stuck leaves most to the next.
-func (s *Shares) fits(a *account, n, reserve int64, passing bool) bool {
-	free := s.total - s.used - n
+// fits reports whether an account may take n now.
+func (s *Shares) fits(a *account, n, leave int64, passing bool) bool {
+	if passing && s.passing+n > s.total/8 {
+		return false
+	}
+	return s.total-s.used-n >= leave || s.isFair(a, n, max(leave, s.reserve()))
+}
+
+// free returns what would be free without loans.
+func (s *Shares) free() int64 { return s.total - (s.used - s.lent) }
+
+// isFair reports whether an account may take n without a loan. Within the reserve, it may
+// hold a quarter of what stays free, so each flow that is stuck leaves most to the next.
+func (s *Shares) isFair(a *account, n, reserve int64) bool {
+	free := s.free() - n
 	holdsLittle := func(held int64) bool { return held == 0 || held+n <= free/4 }
 	switch {
-	case free < 0, passing && s.passing+n > s.total/8:
+	case free < 0:
 		return false
 	case free >= reserve:
 		return true
@@ -197,7 +218,7 @@ func (s *Shares) grant() {
 				continue
 			}
 			a := g.line[0]
-			if n := a.next().n; s.fits(a, n, s.reserve(), n < starved) && (best == nil || a.before(best)) {
+			if n := a.next().n; s.fits(a, n, s.leave, n < starved) && (best == nil || a.before(best)) {
 				best = a
 			}
 		}
@@ -215,7 +236,17 @@ func (s *Shares) grant() {
 	}
 }
 
+// add changes what an account holds. It borrows what it takes of the reserve beyond
+// its fair share, and repays that first.
 func (s *Shares) add(a *account, n int64, passing bool) {
+	var loan int64
+	if n < 0 {
+		loan = -min(-n, a.borrowed)
+	} else if !s.isFair(a, n, s.reserve()) {
+		loan = min(n, s.reserve()-(s.free()-n))
+	}
+	s.lent += loan
+	a.borrowed += loan
 	s.used += n
 	a.held += n
 	a.group.held += n

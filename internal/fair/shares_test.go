@@ -69,6 +69,40 @@ func TestStuckFlowsLeaveRoom(t *testing.T) {
 	require.Greater(t, len(fill(s, flow(0, 1))), 15, "the same client on another member")
 }
 
+func TestOneFlowReachesALimit(t *testing.T) {
+	s := NewLimit(8000, nil)
+	hog := fill(s, flow(0, 0))
+	require.Len(t, hog, 8000)
+	require.Len(t, fill(s, flow(1, 0)), 400, "as much as without the loan")
+	for i := range 2000 {
+		hog[i].Release()
+	}
+	for user := range 5000 {
+		s.TryAcquire(flow(2+user), 1)
+	}
+	require.EqualValues(t, 8000, s.Used(), "the loan is repaid")
+}
+
+func TestLoansAreBounded(t *testing.T) {
+	const total = 64
+	random, s := seed.Rand(t), NewLimit(total, nil)
+	var shares [30]Share
+	for range 20_000 {
+		share := &shares[random.IntN(len(shares))]
+		share.Release()
+		n, free := 1+random.Int64N(total)>>random.IntN(6), total-s.Used()
+		var ok bool
+		*share, ok = s.TryAcquire(flow(random.IntN(3), random.IntN(2)), n)
+		require.True(t, ok || n > free)
+		require.True(t, !ok || share.account.held <= total)
+		require.LessOrEqual(t, s.Used(), int64(total+total/4))
+	}
+	for i := range shares {
+		shares[i].Release()
+	}
+	require.Zero(t, s.lent)
+}
+
 func TestBusyFlowsGetEqualShares(t *testing.T) {
 	for _, total := range []int64{1, 2, 40} {
 		synctest.Test(t, func(t *testing.T) {

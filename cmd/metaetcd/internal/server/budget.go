@@ -57,7 +57,8 @@ type listBudget struct {
 	largeReads *fair.Keyed[fair.Members]
 }
 
-// listID is a hash of what a list reads. A collision costs only time.
+// listID is a hash of what a list reads, and of the clusters that it waits for. A
+// collision costs only time.
 type listID uint64
 
 func newListBudget(total int64, library fair.Process, to *recipients, lg *zap.Logger) *listBudget {
@@ -66,7 +67,7 @@ func newListBudget(total int64, library fair.Process, to *recipients, lg *zap.Lo
 	return &listBudget{
 		library: library,
 		total:   total,
-		large:   newSendBudget(fair.NewShares(total, library.Meter("list-bytes")), 0, to, lg),
+		large:   newSendBudget(fair.NewLimit(total, library.Meter("list-bytes")), 0, to, lg),
 		small:   newSendBudget(fair.NewShares(small, library.Meter("small-list-bytes")), 0, to, lg),
 		seed:    maphash.MakeSeed(),
 		needs:   needs,
@@ -85,7 +86,8 @@ func (b *listBudget) unary(
 	if !ok || !isList(list) {
 		return handler(ctx, req)
 	}
-	id, flow := b.idOf(list), fair.FlowOf(ctx, b.library.MembersOf(list))
+	flow := fair.FlowOf(ctx, b.library.MembersOf(list))
+	id := b.idOf(list) + listID(flow.Members)
 	needed, known := b.needs.Get(id)
 	if !known || needed > smallList {
 		turn, err := b.reading.Acquire(ctx, id, flow, 1)
@@ -170,7 +172,7 @@ func (b *listBudget) awaitTurn(ctx context.Context, a *allowance) (err error) {
 // yieldInterval is how often a large list checks whether it is stuck.
 const yieldInterval = time.Second
 
-// yieldIfStuck makes a list start over as a small one if a member that it needs is
+// yieldIfStuck makes a list start over as a small one if a cluster that it needs is
 // down while other lists wait for the budget.
 func (b *listBudget) yieldIfStuck(ctx context.Context, a *allowance) {
 	for b.large.bytes.Waiting() == 0 || !b.library.AnyDown(a.flow.Members) {

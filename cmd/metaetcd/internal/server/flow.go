@@ -101,7 +101,8 @@ const headBytes = 4 << 10
 
 // membersOfHead returns the members of the keys in the first bytes of an encoded
 // request. Keys precede their values, so the requests for a hung member can wait
-// unread while the same client's other requests pass them.
+// unread while the same client's other requests pass them. JSON and compressed
+// requests have no such head, so those of one client are one flow until they are read.
 func membersOfHead(library fair.Process, kind protoreflect.MessageDescriptor, head []byte) (members fair.Members) {
 	for {
 		number, wireType, n := protowire.ConsumeTag(head)
@@ -114,12 +115,16 @@ func membersOfHead(library fair.Process, kind protoreflect.MessageDescriptor, he
 			return members
 		}
 		head = head[n:]
+		field := kind.Fields().ByNumber(number)
 		if wireType != protowire.BytesType {
+			if field != nil && field.Name() == "serializable" && length != 0 {
+				members |= fair.Serializable
+			}
 			continue
 		}
 		content := head[:min(length, uint64(len(head)))]
 		head = head[len(content):]
-		switch field := kind.Fields().ByNumber(number); {
+		switch {
 		case field == nil:
 		case field.Message() != nil:
 			members |= membersOfHead(library, field.Message(), content)

@@ -66,7 +66,7 @@ func TestLeakedStreamsLeaveRoomForOtherClients(t *testing.T) {
 		return err
 	}
 	first, second := dial(t, url), dial(t, url)
-	for range 12 {
+	for range 16 {
 		require.NoError(t, open(first, "bob"))
 	}
 	require.ErrorIs(t, open(second, "bob"), rpctypes.ErrGRPCRequestTooManyRequests, "a user's connections share")
@@ -87,6 +87,11 @@ func TestMembersOfHead(t *testing.T) {
 	}
 	require.Equal(t, fair.MembersOf(0, 1), of(encoded[:100]))
 	require.Equal(t, fair.MembersOf(0), of(encoded[:20]))
+	read := etcdrequest.Get("k")
+	read.GetRequestRange().Serializable = true
+	encoded, err = proto.Marshal(etcdrequest.Only(read))
+	require.NoError(t, err)
+	require.Equal(t, fair.MembersOf(0)|fair.Serializable, of(encoded))
 	require.Zero(t, of([]byte("\x0a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\x1a\x09cut")))
 }
 
@@ -246,7 +251,7 @@ func TestOnlyDefaultsFollowTheMemory(t *testing.T) {
 	require.EqualValues(t, 512*mib, o.responseBudget)
 	require.EqualValues(t, 32*mib, o.FitTo(256*mib, zap.NewNop()))
 	require.Equal(t, []int64{32 * mib, 32 * mib}, []int64{o.requestBudget, o.responseBudget})
-	require.Equal(t, []int{4096, 4096, 200_000}, []int{o.maxRequests, o.maxQueued, o.maxOpenStreams})
+	require.Equal(t, []int{5000, 6553, 200_000}, []int{o.maxRequests, o.maxQueued, o.maxOpenStreams})
 	o.FitTo(0, zap.NewNop())
 	require.NoError(t, o.check())
 }

@@ -74,7 +74,7 @@ func intakeOf(total int64, meter *fair.Meter) *intake {
 	return &intake{
 		total:     total,
 		turnBytes: turnBytes,
-		budget:    fair.NewShares(total, meter),
+		budget:    fair.NewLimit(total, meter),
 		turns:     fair.NewShares(turnBytes, meter),
 		arriving:  fair.NewKeyed[lane](turnBytes/4, meter),
 	}
@@ -99,7 +99,7 @@ func (in *intake) admit(ctx context.Context, conn *clientConn, members fair.Memb
 		in = in.guests
 	}
 	t := &ticket{intake: in, flow: fair.FlowOf(ctx, members), conn: conn, interrupt: interrupt}
-	reserve := in.total / 8
+	var reserve int64
 	if size > window {
 		if err := t.awaitTurn(ctx, size); err != nil {
 			t.release()

@@ -38,13 +38,13 @@ func newLimits(o *Options, library fair.Process, anonymous func(context.Context)
 	return &limits{
 		library:  library,
 		maxBytes: o.maxRequestBytes,
-		running:  fair.NewShares(int64(o.maxRequests), library.Meter("concurrent-requests")),
-		admitted: fair.NewShares(admitted, library.Meter("queued-requests")),
-		streams:  fair.NewShares(int64(o.maxOpenStreams), library.Meter("open-streams")),
-		others:   fair.NewShares(admitted, library.Meter("other-requests")),
+		running:  fair.NewLimit(int64(o.maxRequests), library.Meter("concurrent-requests")),
+		admitted: fair.NewLimit(admitted, library.Meter("queued-requests")),
+		streams:  fair.NewLimit(int64(o.maxOpenStreams), library.Meter("open-streams")),
+		others:   fair.NewLimit(admitted, library.Meter("other-requests")),
 
 		anonymous:        anonymous,
-		anonymousStreams: fair.NewShares(int64(min(o.maxOpenStreams, maxAnonymousStreams)), library.Meter("anonymous-streams")),
+		anonymousStreams: fair.NewLimit(int64(min(o.maxOpenStreams, maxAnonymousStreams)), library.Meter("anonymous-streams")),
 	}
 }
 

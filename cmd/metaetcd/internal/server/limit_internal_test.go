@@ -28,8 +28,8 @@ func TestRequestQueue(t *testing.T) {
 		flags                   string
 		sent, running, rejected int
 	}{
-		{"", 6000, 3750, 0},
-		{"--max-concurrent-requests=2 --max-queued-requests=3", 9, 2, 5},
+		{"", 6000, 5000, 0},
+		{"--max-concurrent-requests=2 --max-queued-requests=3", 9, 2, 4},
 	} {
 		o := parse(t, strings.Fields(c.flags)...)
 		synctest.Test(t, func(t *testing.T) {

@@ -4,8 +4,9 @@ import "go.uber.org/zap"
 
 const (
 	// bytesPerCall is the memory that each queued request and each open stream may
-	// count on. They take less, which leaves room for the budgets and for garbage.
-	bytesPerCall = 64 << 10
+	// count on. A watch stream takes about 32 KiB. A larger margin would reject
+	// clients that fit.
+	bytesPerCall = 40 << 10
 	// minMemory is the least that the defaults assume.
 	minMemory = 64 << 20
 	// defaultLogBytes is the default of metaetcd.Config.LogBytes.

@@ -40,7 +40,7 @@ type streamBudget struct {
 }
 
 func newStreamBudget(total int64, ranges rangeStreams, library fair.Process, to *recipients, lg *zap.Logger) streamBudget {
-	return streamBudget{newSendBudget(fair.NewShares(total, library.Meter("stream-bytes")), stallTimeout, to, lg), total, ranges}
+	return streamBudget{newSendBudget(fair.NewLimit(total, library.Meter("stream-bytes")), stallTimeout, to, lg), total, ranges}
 }
 
 func (b streamBudget) stream(
