@@ -48,7 +48,7 @@ test-race: ## the quick tests of the library and the server, with the race detec
 
 .PHONY: test-releases
 test-releases: RUN = ^tests/releases
-test-releases: ## API, flags, metrics and data of every release (needs the git history)
+test-releases: ## API, flags, metrics, behavior and data of every release (needs the git history)
 	@$(TIERS) ci releases
 
 .PHONY: nightly

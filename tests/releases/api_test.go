@@ -47,6 +47,15 @@ var (
 // TestAPI fails if apidiff finds an incompatible change in a public package.
 func TestAPI(t *testing.T) {
 	tier.Set(t, tier.CI)
+	testAPI(t, release.First, release.Second, release.Sixth, release.Seventh)
+}
+
+func TestEarlierAPI(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	testAPI(t, release.Third, release.Fourth, release.Fifth)
+}
+
+func testAPI(t *testing.T, commits ...release.Commit) {
 	dir := t.TempDir()
 	install := exec.CommandContext(t.Context(), "go", "install", "-ldflags=-s -w", apidiffModule)
 	install.Env = append(install.Environ(), "GOBIN="+dir)
@@ -57,14 +66,8 @@ func TestAPI(t *testing.T) {
 	public := []string{library, library + "/metaetcdtest", library + "/kube"}
 	list := []string{"-export", "-f={{.ImportPath}} {{.Export}}"}
 	today := exportData(t, exec.CommandContext(t.Context(), "go", slices.Concat([]string{"list"}, list, public)...))
-	for commit, packages := range map[release.Commit][]string{
-		release.First:  public[:2],
-		release.Second: public[:2],
-		release.Third:  public,
-		release.Fourth: public,
-		release.Fifth:  public,
-		release.Sixth:  public,
-	} {
+	for _, commit := range commits {
+		packages := public[:1+len(releasedModules[commit])]
 		released := exportData(t, release.Export(t, commit).Go(t, "list", slices.Concat(list, packages)...))
 		for _, pkg := range packages {
 			apidiff := exec.CommandContext(t.Context(), filepath.Join(dir, "apidiff"), "-incompatible", released[pkg], today[pkg])

@@ -19,28 +19,10 @@ func TestCommand(t *testing.T) {
 	tier.Set(t, tier.CI)
 	today := buildCommand(t)
 	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
-	fourth, fifth := release.Export(t, release.Fourth).Command(t), release.Export(t, release.Fifth).Command(t)
-	sixth := release.Export(t, release.Sixth).Command(t)
-	t.Run("Flags", func(t *testing.T) {
-		got := commandLines(t, today)
-		for _, released := range []string{second, third, fourth, fifth, sixth} {
-			want := commandLines(t, released)
-			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
-			requireAll(t, want, got)
-		}
-	})
+	sixth, seventh := release.Export(t, release.Sixth).Command(t), release.Export(t, release.Seventh).Command(t)
+	testNames(t, today, second, third, sixth, seventh)
 	t.Run("Auth", func(t *testing.T) { testAuthExcludesTheRelease(t, second) })
 	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
-	t.Run("Metrics", func(t *testing.T) {
-		got := newSite(t, 0).servedMetrics(today)
-		for _, released := range []string{second, third, fourth, fifth, sixth} {
-			want := newSite(t, 0).servedMetrics(released)
-			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
-			// These have a sample only if a write happened to be retried, or a mark to be late.
-			want = slices.DeleteFunc(want, regexp.MustCompile(` metaetcd_(conflicts_total|member_lateness_seconds) `).MatchString)
-			requireAll(t, want, got)
-		}
-	})
 	t.Run("0.3", func(t *testing.T) {
 		both := commands{today: today, released: third}
 		t.Run("ReadBackRules", both.testReadBackRules)
@@ -49,14 +31,40 @@ func TestCommand(t *testing.T) {
 		t.Run("UsersSideBySide", both.testUsersSideBySide)
 		t.Run("Cut", both.testCutExcludesTheRelease)
 	})
-	t.Run("0.5", commands{today: today, released: fifth}.testSharedData)
 	t.Run("0.6", commands{today: today, released: sixth}.testSharedData)
+	t.Run("0.7", commands{today: today, released: seventh}.testSharedData)
 }
 
 // TestEarlierCommand covers the releases for which TestCommand has no time.
 func TestEarlierCommand(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	t.Run("0.4", commands{today: buildCommand(t), released: release.Export(t, release.Fourth).Command(t)}.testSharedData)
+	today := buildCommand(t)
+	fourth, fifth := release.Export(t, release.Fourth).Command(t), release.Export(t, release.Fifth).Command(t)
+	testNames(t, today, fourth, fifth)
+	t.Run("0.4", commands{today: today, released: fourth}.testSharedData)
+	t.Run("0.5", commands{today: today, released: fifth}.testSharedData)
+}
+
+// testNames checks that today's command has the flags and metrics of released ones.
+func testNames(t *testing.T, today string, releases ...string) {
+	t.Run("Flags", func(t *testing.T) {
+		got := commandLines(t, today)
+		for _, released := range releases {
+			want := commandLines(t, released)
+			require.Subset(t, want, []string{"snapshot save --coordinator", "check -w"}, "the help was not parsed")
+			requireAll(t, want, got)
+		}
+	})
+	t.Run("Metrics", func(t *testing.T) {
+		got := newSite(t, 0).servedMetrics(today)
+		for _, released := range releases {
+			want := newSite(t, 0).servedMetrics(released)
+			require.Contains(t, want, "# TYPE metaetcd_request_duration_seconds histogram")
+			// These have a sample only if a write happened to be retried, or a mark to be late.
+			want = slices.DeleteFunc(want, regexp.MustCompile(` metaetcd_(conflicts_total|member_lateness_seconds) `).MatchString)
+			requireAll(t, want, got)
+		}
+	})
 }
 
 // testSharedData is for releases that read all of today's formats.

@@ -22,13 +22,23 @@ type binaries struct {
 	proxies map[release.Commit]string
 }
 
+func buildBinaries(t *testing.T, commits ...release.Commit) binaries {
+	b := binaries{today: buildCommand(t), proxies: map[release.Commit]string{}}
+	for _, commit := range commits {
+		b.proxies[commit] = release.Export(t, commit).Program(t, "testdata/proxy")
+	}
+	return b
+}
+
+func TestEarlierLibraryMetrics(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	buildBinaries(t, release.Third, release.Fourth, release.Fifth).testLibraryMetrics(t)
+}
+
 // TestData links the programs once for all tests that need them.
 func TestData(t *testing.T) {
 	tier.Set(t, tier.CI)
-	b := binaries{today: buildCommand(t), proxies: map[release.Commit]string{}}
-	for _, commit := range []release.Commit{release.First, release.Second, release.Third, release.Fourth, release.Fifth, release.Sixth} {
-		b.proxies[commit] = release.Export(t, commit).Program(t, "testdata/proxy")
-	}
+	b := buildBinaries(t, release.First, release.Second, release.Sixth, release.Seventh)
 	t.Run("ReadBack", b.testReadBack)
 	t.Run("UpgradeKilledAtEveryStep", b.testUpgradeKilledAtEveryStep)
 	t.Run("UpgradeBesideRunningProcess", b.testUpgradeWithRunningProcess)

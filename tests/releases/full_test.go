@@ -72,7 +72,13 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 // released one is not disturbed by the stamps that today's has left on the coordinator.
 func TestAllMembersFullBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	today, released := buildCommand(t), release.Export(t, release.Sixth).Command(t)
+	for _, commit := range []release.Commit{release.Sixth, release.Seventh} {
+		t.Run(commit.String(), func(t *testing.T) { testAllMembersFull(t, commit) })
+	}
+}
+
+func testAllMembersFull(t *testing.T, commit release.Commit) {
+	today, released := buildCommand(t), release.Export(t, commit).Command(t)
 	s := newSite(t, 0)
 	current := s.Client(t)
 	old := s.serve(s.command(released, "serve"))
@@ -91,6 +97,10 @@ func TestAllMembersFullBesideTheRelease(t *testing.T) {
 		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	}
 	require.Contains(t, succeeds(t, s.command(today, "snapshot", "save", filepath.Join(t.TempDir(), "saved.db"))), ": 1 key")
+	if commit != release.Sixth { // each needs the stamp that the other has abandoned
+		require.Len(t, get(s.ctx, t, old, "/", clientv3.WithPrefix()), 1)
+		require.Len(t, get(s.ctx, t, current, "/", clientv3.WithPrefix()), 1)
+	}
 
 	setAlarms(pb.AlarmRequest_DEACTIVATE)
 	for _, writer := range []clientv3.KV{old, current, s.serve(s.command(released, "serve"))} {

@@ -1,7 +1,7 @@
 package releases_test
 
 import (
-	"bufio"
+	"io"
 	"net/http"
 	"regexp"
 	"testing"
@@ -57,18 +57,17 @@ func (s *site) servedMetrics(binary string) (types []string) {
 	_, err := server.Put(s.ctx, "key", "value")
 	require.NoError(t, err)
 
+	return regexp.MustCompile(`(?m)^# TYPE (metaetcd|etcd|grpc)_.*`).FindAllString(s.scrape(server), -1)
+}
+
+// scrape returns a server's /metrics.
+func (s *site) scrape(server *process) string {
 	req, err := http.NewRequestWithContext(s.ctx, http.MethodGet, server.Endpoints()[0]+"/metrics", nil)
-	require.NoError(t, err)
+	require.NoError(s.t, err)
 	resp, err := http.DefaultClient.Do(req)
-	require.NoError(t, err)
+	require.NoError(s.t, err)
 	defer func() { _ = resp.Body.Close() }()
-	own := regexp.MustCompile(`^# TYPE (metaetcd|etcd|grpc)_`)
-	lines := bufio.NewScanner(resp.Body)
-	for lines.Scan() {
-		if own.Match(lines.Bytes()) {
-			types = append(types, lines.Text())
-		}
-	}
-	require.NoError(t, lines.Err())
-	return types
+	text, err := io.ReadAll(resp.Body)
+	require.NoError(s.t, err)
+	return string(text)
 }

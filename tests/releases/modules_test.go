@@ -12,18 +12,19 @@ import (
 // A program may upgrade the library and keep its other modules. These are the ones
 // that each release has.
 var releasedModules = map[release.Commit][]string{
-	release.First:  {"metaetcdtest"},
-	release.Second: {"metaetcdtest"},
-	release.Third:  {"metaetcdtest", "kube"},
-	release.Fourth: {"metaetcdtest", "kube"},
-	release.Fifth:  {"metaetcdtest", "kube"},
-	release.Sixth:  {"metaetcdtest", "kube"},
+	release.First:   {"metaetcdtest"},
+	release.Second:  {"metaetcdtest"},
+	release.Third:   {"metaetcdtest", "kube"},
+	release.Fourth:  {"metaetcdtest", "kube"},
+	release.Fifth:   {"metaetcdtest", "kube"},
+	release.Sixth:   {"metaetcdtest", "kube"},
+	release.Seventh: {"metaetcdtest", "kube"},
 }
 
 // Earlier releases use no internal name that 0.5 does not.
 func TestReleasedModulesCompile(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for _, commit := range []release.Commit{release.Fifth, release.Sixth} {
+	for _, commit := range []release.Commit{release.Fifth, release.Sixth, release.Seventh} {
 		t.Run(commit.String(), func(t *testing.T) {
 			succeeds(t, release.Export(t, commit).GoOnToday(t, releasedModules[commit], "build"))
 		})

@@ -42,6 +42,8 @@ const (
 	Fifth Commit = "721148b3b13780075cdb162eacbb3731433fa5d4"
 	// Sixth is release 0.6. It also stores a closed revision on the coordinator.
 	Sixth Commit = "6f55d3d4f8124fc525ceee95c7826d2fc6be0d9f"
+	// Seventh is release 0.7. It also stores abandoned stamps on the coordinator.
+	Seventh Commit = "55000ca45095b12ce9370c52d0e5071c815c5147"
 )
 
 // String returns the short hash.

@@ -1,0 +1,172 @@
+package releases_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// behaviors are what the command of a release does, and users may rely on.
+var behaviors = map[release.Commit]map[string]func(s *site, binary string){
+	release.Sixth: {
+		"OneClientGetsAllOfALimit":     (*site).oneClientGetsAllOfALimit,
+		"StreamsThatFitIntoMemory":     (*site).streamsThatFitIntoMemory,
+		"SerializableListsNeedNoClock": (*site).serializableListsNeedNoClock,
+		"LoopOverAListKeepsItsInput":   (*site).loopOverAListKeepsItsInput,
+	},
+	release.Seventh: {
+		"LimitIsForAllClients":   (*site).limitIsForAllClients,
+		"LeakedStreamsLeaveRoom": (*site).leakedStreamsLeaveRoom,
+		"PipedNoIsObeyed":        (*site).pipedNoIsObeyed,
+	},
+}
+
+func TestBehavior(t *testing.T) {
+	tier.Set(t, tier.CI)
+	today := buildCommand(t)
+	for commit := range behaviors {
+		testBehaviors(t, commit, today)
+	}
+}
+
+// TestBehaviorWasReleased is the control of TestBehavior.
+func TestBehaviorWasReleased(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	for commit := range behaviors {
+		testBehaviors(t, commit, release.Export(t, commit).Command(t))
+	}
+}
+
+func testBehaviors(t *testing.T, of release.Commit, binary string) {
+	for name, check := range behaviors[of] {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			check(newSite(t, 0), binary)
+		})
+	}
+}
+
+// openStreams opens up to n watch streams on a new connection, and counts them.
+func (s *site) openStreams(server *process, n int) int {
+	client := pb.NewWatchClient(dial(s.t, server.Endpoints()[0]).ActiveConnection())
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}
+	for opened := range n {
+		stream, err := client.Watch(s.ctx)
+		require.NoError(s.t, err)
+		_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // Recv returns the error
+		if _, err := stream.Recv(); err != nil {
+			require.ErrorIs(s.t, err, rpctypes.ErrGRPCRequestTooManyRequests)
+			return opened
+		}
+	}
+	return n
+}
+
+func (s *site) oneClientGetsAllOfALimit(binary string) {
+	server := s.serve(s.command(binary, "serve", "--max-open-streams=100"))
+	require.Equal(s.t, 100, s.openStreams(server, 200))
+}
+
+func (s *site) limitIsForAllClients(binary string) {
+	server := s.serve(s.command(binary, "serve", "--max-open-streams=16"))
+	opened := 0
+	for range 20 {
+		opened += s.openStreams(server, 1)
+	}
+	require.Equal(s.t, 16, opened)
+}
+
+func (s *site) leakedStreamsLeaveRoom(binary string) {
+	server := s.serve(s.command(binary, "serve", "--max-open-streams=100"))
+	require.Less(s.t, s.openStreams(server, 200), 200)
+	require.Equal(s.t, 5, s.openStreams(server, 5))
+}
+
+func (s *site) streamsThatFitIntoMemory(binary string) {
+	cmd := s.command(binary, "serve")
+	cmd.Env = append(cmd.Environ(), "GOMEMLIMIT=115MiB")
+	require.Equal(s.t, 2000, s.openStreams(s.serve(cmd), 2000))
+}
+
+func (s *site) serializableListsNeedNoClock(binary string) { s.listBesideWaitingLists(binary) }
+
+// The lists that wait for the coordinator use up each limit.
+func TestSerializableListsPassFullLimits(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	for _, limit := range []string{"--max-concurrent-requests=8", "--max-inflight-response-bytes=1000000"} {
+		newSite(t, 0).listBesideWaitingLists(buildCommand(t), limit)
+	}
+}
+
+func (s *site) listBesideWaitingLists(binary string, flags ...string) {
+	const keys, waiting = 8, 20
+	t, server := s.t, s.serve(s.command(binary, "serve", flags...))
+	for i := range keys {
+		_, err := server.Put(s.ctx, fmt.Sprint("/", i), strings.Repeat("v", 100<<10))
+		require.NoError(t, err)
+	}
+	require.Len(t, get(s.ctx, t, server, "/", clientv3.WithPrefix()), keys)
+	s.Coordinator.Cut()
+	defer s.Coordinator.Heal()
+	for range waiting {
+		go func() { _, _ = server.Get(s.ctx, "/", clientv3.WithPrefix()) }()
+	}
+	started := fmt.Sprintf(`grpc_server_started_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"} %d`, 1+waiting)
+	require.Eventually(t, func() bool { return strings.Contains(s.scrape(server), started) }, testTimeout, 10*time.Millisecond)
+
+	ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
+	defer cancel()
+	list := clientv3.OpGet("/", clientv3.WithPrefix(), clientv3.WithSerializable())
+	resp, err := server.Do(ctx, list)
+	require.NoError(t, err)
+	require.Len(t, resp.Get().Kvs, keys)
+	_, err = server.Txn(ctx).Then(list).Commit()
+	require.NoError(t, err)
+}
+
+// restoreCommand returns a destructive command that has a key to restore.
+func (s *site) restoreCommand(binary string) *exec.Cmd {
+	c, saved := s.Client(s.t), filepath.Join(s.t.TempDir(), "saved.db")
+	_, err := c.Put(s.ctx, "/k", "v")
+	require.NoError(s.t, err)
+	succeeds(s.t, s.command(binary, "snapshot", "save", saved))
+	_, err = c.Delete(s.ctx, "/k")
+	require.NoError(s.t, err)
+	return s.command(binary, "backup", "restore", saved, "--prefix=/", "--overwrite")
+}
+
+func (s *site) loopOverAListKeepsItsInput(binary string) {
+	const list = "no\nse\n"
+	r, w, err := os.Pipe()
+	require.NoError(s.t, err)
+	defer func() { _ = r.Close() }()
+	_, err = w.WriteString(list)
+	require.NoError(s.t, err)
+	require.NoError(s.t, w.Close())
+	cmd := s.restoreCommand(binary)
+	cmd.Stdin = r
+	succeeds(s.t, cmd)
+	left, err := io.ReadAll(r)
+	require.NoError(s.t, err)
+	require.Equal(s.t, list, string(left))
+}
+
+func (s *site) pipedNoIsObeyed(binary string) {
+	cmd := s.restoreCommand(binary)
+	cmd.Stdin = strings.NewReader("no\n")
+	fails(s.t, cmd, "not confirmed")
+}
