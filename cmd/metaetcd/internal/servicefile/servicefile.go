@@ -11,10 +11,12 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 )
 
-// Write replaces a file atomically, or creates it with mode, and any missing
-// directories.
+// Write replaces a file atomically and durably, or creates it with mode, and any
+// missing directories.
 func Write(path string, text []byte, mode fs.FileMode) error {
 	if err := MkdirAll(filepath.Dir(path)); err != nil {
 		return err
@@ -25,47 +27,24 @@ func Write(path string, text []byte, mode fs.FileMode) error {
 // WritePrivate is Write for a file that the service must not get, such as a
 // CA's key. What it creates belongs to the caller.
 func WritePrivate(path string, text []byte, mode fs.FileMode) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	if err := durable.MkdirAll(filepath.Dir(path)); err != nil {
 		return err
 	}
 	return write(path, text, mode, func(string) error { return nil })
 }
 
 func write(path string, text []byte, mode fs.FileMode, ownNew func(path string) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	if old, missing := os.Stat(path); missing == nil {
-		err = errors.Join(err, f.Chmod(old.Mode()), copyOwner(f.Name(), old))
-	} else {
-		err = errors.Join(err, f.Chmod(mode), ownNew(f.Name()))
-	}
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	return nil
+	return durable.Replace(path, func(f *os.File) error {
+		_, err := f.Write(text)
+		if old, missing := os.Stat(path); missing == nil {
+			return errors.Join(err, f.Chmod(old.Mode()), copyOwner(f.Name(), old))
+		}
+		return errors.Join(err, f.Chmod(mode), ownNew(f.Name()))
+	})
 }
 
 // MkdirAll creates a directory and its missing parents, with mode 0700.
-func MkdirAll(dir string) error {
-	dir = filepath.Clean(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-		return err
-	}
-	if err := MkdirAll(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return InheritOwner(dir)
-}
+func MkdirAll(dir string) error { return durable.MkdirAllFunc(dir, InheritOwner) }
 
 // InheritOwner gives a file to the owner of its directory. It does nothing where
 // root cannot change owners, as in a container without CAP_CHOWN or on NFS.

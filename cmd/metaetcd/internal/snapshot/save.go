@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -59,16 +59,11 @@ func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err er
 // finish turns the file of s into the snapshot at path, tells out, and closes s. The
 // rename is atomic, even if another process saves to the same path.
 func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error {
-	err := s.appendChecksum(ctx, out)
-	if err == nil {
-		fmt.Fprintln(out, "syncing the file to disk")
-		err = s.file.Sync()
+	if err := s.appendChecksum(ctx, out); err != nil {
+		return errors.Join(err, s.Close())
 	}
-	if err = errors.Join(err, s.file.Close()); err == nil {
-		err = os.Rename(s.file.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(s.file.Name())
+	fmt.Fprintln(out, "syncing the file to disk")
+	if err := durable.Commit(s.file, path); err != nil {
 		return err
 	}
 	fmt.Fprintf(out, "Snapshot saved at %s: %d keys at revision %d, %s\n",

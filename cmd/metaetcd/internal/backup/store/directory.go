@@ -8,21 +8,18 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"time"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
 // directory is a Store. Only their owner can read what it creates.
 type directory string
 
-const (
-	partPattern = ".metaetcd-*.part"
-	// abandonedAfter is how long a Put may go without writing before List takes
-	// its process for dead.
-	abandonedAfter = 10 * time.Minute
-)
+// abandonedAfter is how long a Put may go without writing before List takes
+// its process for dead.
+const abandonedAfter = 10 * time.Minute
 
 // String implements Store.
 func (d directory) String() string { return string(d) }
@@ -63,7 +60,7 @@ func (d directory) listOne(ctx context.Context, name string, visit func(File)) e
 			return err
 		}
 		for _, info := range some {
-			part, _ := filepath.Match(partPattern, info.Name())
+			part, _ := filepath.Match(durable.TempPattern, info.Name())
 			visit(File{
 				Name:      name + "/" + info.Name(),
 				Size:      info.Size(),
@@ -79,39 +76,16 @@ func (d directory) Open(_ context.Context, name string) (io.ReadCloser, error) {
 	return os.Open(d.path(name))
 }
 
-// Put implements Store.
-func (d directory) Put(_ context.Context, name string, content *io.SectionReader) error {
-	dir := filepath.Dir(d.path(name))
-	if err := makeSubdirectory(dir); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(dir, partPattern)
-	if err != nil {
-		return err
-	}
-	if _, err = io.Copy(f, io.NewSectionReader(content, 0, content.Size())); err == nil {
-		err = errors.Join(servicefile.InheritOwner(f.Name()), f.Sync())
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), d.path(name))
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-		return err
-	}
-	return syncDirectory(dir)
-}
-
-// makeSubdirectory creates a missing directory for the store's owner, so that the
+// Put implements Store. What it creates belongs to the store's owner, so that the
 // service can continue a backup to which root has written.
-func makeSubdirectory(dir string) error {
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+func (d directory) Put(_ context.Context, name string, content *io.SectionReader) error {
+	if err := servicefile.MkdirAll(filepath.Dir(d.path(name))); err != nil {
 		return err
 	}
-	if err := makeDirectory(dir); err != nil {
-		return err
-	}
-	return servicefile.InheritOwner(dir)
+	return durable.Replace(d.path(name), func(f *os.File) error {
+		_, err := io.Copy(f, io.NewSectionReader(content, 0, content.Size()))
+		return errors.Join(err, servicefile.InheritOwner(f.Name()))
+	})
 }
 
 // Delete implements Store.
@@ -121,30 +95,4 @@ func (d directory) Delete(_ context.Context, name string) error {
 	}
 	_ = os.Remove(filepath.Dir(d.path(name))) // succeeds once it is empty
 	return nil
-}
-
-// makeDirectory creates a directory and its parents durably.
-func makeDirectory(dir string) error {
-	dir = filepath.Clean(dir)
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-		return err
-	}
-	if err := makeDirectory(filepath.Dir(dir)); err != nil {
-		return err
-	}
-	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	return syncDirectory(filepath.Dir(dir))
-}
-
-func syncDirectory(dir string) error {
-	if runtime.GOOS == "windows" { // it cannot sync a directory
-		return nil
-	}
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

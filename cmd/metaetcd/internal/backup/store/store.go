@@ -14,6 +14,7 @@ import (
 	"syscall"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
@@ -73,7 +74,7 @@ func Open(location string) (Store, error) {
 func Create(location string) (Store, error) {
 	s, err := Open(location)
 	if dir, ok := s.(directory); ok {
-		err = makeDirectory(string(dir))
+		err = durable.MkdirAll(string(dir))
 	}
 	return s, err
 }

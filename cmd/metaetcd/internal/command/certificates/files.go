@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
@@ -112,7 +113,7 @@ func (c *changes) copy(from, to string, mode fs.FileMode) {
 }
 
 func (c *changes) remove(path string) {
-	c.steps = append(c.steps, func() error { return unlessMissing(os.Remove(path)) })
+	c.steps = append(c.steps, func() error { return durable.Remove(path) })
 }
 
 // apply makes the changes in their order.

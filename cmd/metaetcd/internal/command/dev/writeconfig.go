@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
@@ -55,14 +56,8 @@ func (c *command) writeConfig(running *etcds) error {
 	if err != nil {
 		return err
 	}
-	temp, err := os.CreateTemp(filepath.Dir(c.output), ".metaetcd-dev-")
-	if err != nil {
+	return durable.Replace(c.output, func(f *os.File) error {
+		_, err := f.WriteString(header + string(text))
 		return err
-	}
-	defer func() { _ = os.Remove(temp.Name()) }() // it is gone after the rename
-	_, err = temp.WriteString(header + string(text))
-	if err := errors.Join(err, temp.Close()); err != nil {
-		return err
-	}
-	return os.Rename(temp.Name(), c.output)
+	})
 }

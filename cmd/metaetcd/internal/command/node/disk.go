@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
-	"go.etcd.io/etcd/pkg/v3/ioutil"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
 // The names of the node's own files. docs/operations/node.md describes them.
@@ -154,14 +156,14 @@ func isUnmounted(dir string) bool {
 func (d disk) prepare(has data) error {
 	if !fileutil.Exist(d.home()) {
 		// An empty home would look like a disk that is not mounted.
-		if err := os.MkdirAll(filepath.Join(d.own(".new"), "data"), 0o700); err != nil {
+		if err := durable.MkdirAll(filepath.Join(d.own(".new"), "data")); err != nil {
 			return err
 		}
-		if err := os.Rename(d.own(".new"), d.home()); err != nil {
+		if err := durable.Rename(d.own(".new"), d.home()); err != nil {
 			return err
 		}
 	}
-	if err := os.MkdirAll(has.dir, 0o700); err != nil {
+	if err := durable.MkdirAll(has.dir); err != nil {
 		return err
 	}
 	if has.starting {
@@ -169,16 +171,16 @@ func (d disk) prepare(has data) error {
 			return err
 		}
 	}
-	return errors.Join(has.endAlone(), os.WriteFile(filepath.Join(has.dir, newMarker), nil, 0o600))
+	return errors.Join(has.endAlone(), servicefile.WritePrivate(filepath.Join(has.dir, newMarker), nil, 0o600))
 }
 
 // settle removes the marker of prepare, once there is a log.
-func (has data) settle() error { return os.RemoveAll(filepath.Join(has.dir, newMarker)) }
+func (has data) settle() error { return durable.Remove(filepath.Join(has.dir, newMarker)) }
 
 // markAlone records that the server runs as the only voter. If the operator has allowed
 // that, peer is its address, which keeps a clone from inheriting the permission.
 func (has data) markAlone(peer string) error {
-	return ioutil.WriteAndSyncFile(filepath.Join(has.dir, aloneMarker), []byte(peer), 0o600)
+	return servicefile.WritePrivate(filepath.Join(has.dir, aloneMarker), []byte(peer), 0o600)
 }
 
 func (has data) readAlone(peer string) (ranAlone, allowed bool, err error) {
@@ -191,27 +193,14 @@ func (has data) readAlone(peer string) (ranAlone, allowed bool, err error) {
 
 // endAlone removes the marker for good: one that returned after a power failure would
 // keep a permission that has ended.
-func (has data) endAlone() error { return removeDurably(filepath.Join(has.dir, aloneMarker)) }
-
-func removeDurably(path string) error {
-	if err := os.Remove(path); errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	dir, err := fileutil.OpenDir(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
-}
+func (has data) endAlone() error { return durable.Remove(filepath.Join(has.dir, aloneMarker)) }
 
 // moveAside renames the data, and returns its new path. It stays in etcd's
 // directory, which may be a mount point.
 func (has data) moveAside() (string, error) {
 	for when := time.Now().UTC(); ; when = when.Add(time.Second) {
 		if to := filepath.Join(has.dir, asidePrefix+when.Format(asideTime)); !fileutil.Exist(to) {
-			return to, os.Rename(has.member(), to)
+			return to, durable.Rename(has.member(), to)
 		}
 	}
 }
@@ -236,7 +225,7 @@ func bringBack(aside string) error {
 	if err := errors.Join(has.endAlone(), has.settle()); err != nil {
 		return err
 	}
-	return os.Rename(aside, has.member())
+	return durable.Rename(aside, has.member())
 }
 
 // discard deletes the data. It renames it first, so that a crash leaves no part.
@@ -245,7 +234,7 @@ func (has data) discard() error {
 	if err := os.RemoveAll(trash); err != nil {
 		return err
 	}
-	if err := os.Rename(has.member(), trash); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := durable.Rename(has.member(), trash); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return os.RemoveAll(trash)

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
@@ -17,14 +18,10 @@ func (has data) identity() string { return fmt.Sprintf("%x %x\n", has.clusterID,
 // order replaces any earlier order, without inheriting its owner and mode: the
 // node may have been unable to read that one.
 func (d disk) order(has data) error {
-	next := d.own(".force.new")
-	if err := os.RemoveAll(next); err != nil {
-		return err
-	}
-	if err := servicefile.Write(next, []byte(has.identity()), 0o644); err != nil {
-		return err
-	}
-	return os.Rename(next, d.own(".force"))
+	return durable.Replace(d.own(".force"), func(f *os.File) error {
+		_, err := f.WriteString(has.identity())
+		return errors.Join(err, f.Chmod(0o644), servicefile.InheritOwner(f.Name()))
+	})
 }
 
 // ordered returns the identity in the order, or "" if there is none.
@@ -38,4 +35,4 @@ func (d disk) ordered() (string, error) {
 
 // dropOrder removes the order for good: one that returned after a power failure
 // could force a cluster that has grown since.
-func (d disk) dropOrder() error { return removeDurably(d.own(".force")) }
+func (d disk) dropOrder() error { return durable.Remove(d.own(".force")) }

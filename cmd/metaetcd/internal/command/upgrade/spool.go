@@ -19,6 +19,8 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 )
 
 // The spool is a bbolt file: it sorts the events, commits atomically, and is
@@ -134,12 +136,7 @@ func (s *spool) reset() error {
 // seal marks the spool as complete. It syncs the directory first, so that the
 // file survives a power failure.
 func (s *spool) seal() error {
-	dir, err := os.Open(filepath.Dir(s.path))
-	if err != nil {
-		return err
-	}
-	_ = dir.Sync() // not every system can sync a directory
-	if err := dir.Close(); err != nil {
+	if err := durable.SyncDir(filepath.Dir(s.path)); err != nil {
 		return err
 	}
 	s.Sealed = true
