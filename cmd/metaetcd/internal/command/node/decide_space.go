@@ -2,6 +2,7 @@ package node
 
 import (
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -14,6 +15,9 @@ import (
 // turns by reading the same order from the servers' statuses.
 
 const (
+	// turnTime is how long a server may let its turn go by before the next one gets it. Its
+	// node may lack the room, or be of release 0.6, which leaves the job to the leader's.
+	turnTime = 30 * time.Second
 	// minFree is the least that is worth a defragmentation far from the quota.
 	minFree = 100_000_000
 	// Above crowdedPercent of the quota, it is worth crowdedFreePercent of the file.
@@ -27,6 +31,8 @@ type databases struct {
 	whole    bool                 // all listed servers are voters that have caught up
 	room     room                 // to defragment our own
 	resting  bool                 // our own has been defragmented within restTime
+	failing  bool                 // that has failed, and may not be tried again yet
+	idle     time.Duration        // for which the cluster has been settled, with the same queue
 }
 
 // decideSpace returns the next step. It is run if there is nothing to do, and wait if our
@@ -35,7 +41,7 @@ func decideSpace(d databases) decision {
 	own := d.statuses[d.self]
 	// The leader's node speaks for the cluster.
 	full := isLeader(own) && space.HasAlarm(own)
-	settled := d.whole && !slices.ContainsFunc(d.statuses, d.isUnsettled)
+	settled := d.isSettled()
 	switch {
 	case !settled && full:
 		return because(run, "the cluster is full, and a server is away or being defragmented").advise("if that lasts, %s", space.Remedy)
@@ -51,6 +57,8 @@ func decideSpace(d databases) decision {
 		return decision{action: run}
 	case !d.room.suffices():
 		return because(wait, "no room to defragment: %s", d.room).advise("free or enlarge the disk")
+	case isLeader(own) && d.failing: // Otherwise the leadership would go round with the turns.
+		return decision{action: run}
 	case isLeader(own) && len(d.statuses) > 1:
 		successor := d.statuses[(d.self+1)%len(d.statuses)]
 		return decision{action: handOver, target: successor.Header.GetMemberId(), why: "the leader is to be defragmented"}
@@ -59,6 +67,10 @@ func decideSpace(d databases) decision {
 }
 
 func isLeader(st *pb.StatusResponse) bool { return st.Leader == st.Header.GetMemberId() }
+
+func (d databases) isSettled() bool {
+	return d.whole && !slices.ContainsFunc(d.statuses, d.isUnsettled)
+}
 
 // isUnsettled reports whether a server is silent, as one is while it is defragmented, or
 // follows another leader than ours, or has an error other than NOSPACE.
@@ -69,12 +81,28 @@ func (d databases) isUnsettled(st *pb.StatusResponse) bool {
 	return slices.ContainsFunc(st.Errors, func(text string) bool { return !space.IsAlarm(text) })
 }
 
-// next returns the server whose turn it is, or -1. The leader comes last.
-func (d databases) next() int {
-	if i := slices.IndexFunc(d.statuses, func(st *pb.StatusResponse) bool { return d.isDue(st) && !isLeader(st) }); i >= 0 {
-		return i
+// queue returns the servers that are due, in the order of their turns. The leader comes last.
+func (d databases) queue() []int {
+	var followers, leader []int
+	for i, st := range d.statuses {
+		switch {
+		case st == nil || !d.isDue(st):
+		case isLeader(st):
+			leader = append(leader, i)
+		default:
+			followers = append(followers, i)
+		}
 	}
-	return slices.IndexFunc(d.statuses, d.isDue)
+	return append(followers, leader...)
+}
+
+// next returns the server whose turn it is, or -1.
+func (d databases) next() int {
+	queue := d.queue()
+	if len(queue) == 0 {
+		return -1
+	}
+	return queue[int(d.idle/turnTime)%len(queue)]
 }
 
 // isDue reports whether a server is worth defragmenting. It serves nothing meanwhile, so

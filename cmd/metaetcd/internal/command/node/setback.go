@@ -22,7 +22,7 @@ type pace struct{ shortest, longest time.Duration }
 
 // try runs do, unless the action has failed too recently. It then returns that error again.
 func (b *setback) try(a action, p pace, do func() error) error {
-	if a == b.action && time.Now().Before(b.notBefore) {
+	if b.pauses(a) {
 		return b.err
 	}
 	err := do()
@@ -32,6 +32,9 @@ func (b *setback) try(a action, p pace, do func() error) error {
 	}
 	return err
 }
+
+// pauses reports whether an action has failed too recently to be tried.
+func (b *setback) pauses(a action) bool { return a == b.action && time.Now().Before(b.notBefore) }
 
 // note records the outcome of an action, or the reason why it cannot be tried.
 func (b *setback) note(a action, err error) {

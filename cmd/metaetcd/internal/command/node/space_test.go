@@ -37,7 +37,11 @@ func TestDecideSpace(t *testing.T) {
 		away    = func(d *databases) { d.statuses[2] = nil }
 		voting  = func(d *databases) { d.statuses[2].Leader = 3 }
 		broken  = func(d *databases) { d.statuses[2].Errors = []string{"memberID:3 alarm:CORRUPT"} }
+		failing = func(d *databases) { d.failing = true }
 	)
+	after := func(turns time.Duration) func(*databases) {
+		return func(d *databases) { d.idle = turns * turnTime }
+	}
 	// A server is IN-USE/SIZE, and ours begins with a *.
 	for _, row := range []struct {
 		name, servers string
@@ -51,6 +55,11 @@ func TestDecideSpace(t *testing.T) {
 		{"the second follower waits", "50/160 50/160 *50/160", false, usual, run, ""},
 		{"so does the leader", "*50/160 50/50 50/160", false, usual, run, ""},
 		{"which then hands over", "*50/160 50/50 50/50", false, usual, handOver, ""},
+		{"unless it could not use that", "*50/160 50/50 50/50", false, failing, run, ""},
+		{"an unused turn passes on", "50/160 50/160 *50/160", false, after(1), defragment, ""},
+		{"and is over for the first", "50/160 *50/160 50/160", false, after(1), run, ""},
+		{"it reaches the leader", "*50/160 50/160 50/160", false, after(2), handOver, ""},
+		{"and comes back", "50/160 *50/160 50/160", false, after(3), defragment, ""},
 		{"near the quota, a little is enough", "900/900 *930/960 900/900", false, usual, defragment, ""},
 		{"once an hour", "900/900 *930/960 900/900", false, resting, run, ""},
 		{"unless it is full", "900/900 *930/990 900/900", true, resting, defragment, ""},

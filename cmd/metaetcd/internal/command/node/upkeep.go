@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,7 +39,8 @@ var upkeepPaces = map[action]pace{
 type upkeep struct {
 	server       *server
 	last         action // of the previous look
-	due          streak
+	queue        []int  // likewise
+	due, idle    streak
 	defragmented time.Time
 	setback      setback
 	journal      journal
@@ -62,11 +64,14 @@ func (u *upkeep) step(ctx context.Context) {
 		defer s.defragmenting.Unlock()
 	}
 	now, answers := s.lookAtDatabases(ctx)
+	now.idle = u.idle.update(answers && now.isSettled() && slices.Equal(now.queue(), u.queue))
+	u.queue = now.queue()
 	if !answers {
 		u.last = run
 		return
 	}
 	now.resting = time.Since(u.defragmented) < restTime
+	now.failing = u.setback.pauses(defragment)
 	d := decideSpace(now)
 	confirmed := d.action == u.last
 	u.last = d.action
@@ -86,7 +91,7 @@ func (u *upkeep) step(ctx context.Context) {
 		d = u.act(ctx, d, own)
 	case overdue:
 		d = because(run, "cannot defragment: this server has been waiting for its turn for hours").
-			advise("check that the other hosts are up, have room, and run this release")
+			advise("check that the other hosts are up, and that their servers have no other alarm")
 		u.setback.note(defragment, errors.New(d.why))
 	case !now.isDue(own):
 		u.setback.end()
