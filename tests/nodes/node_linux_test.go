@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -36,9 +36,10 @@ func TestOneHost(t *testing.T) {
 	require.Equal(t, http.StatusOK, code)
 	_, metrics := h.get("/metrics/ash")
 	require.Contains(t, metrics, "\netcd_server_quota_backend_bytes 3e+09\n")
-	command, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", h.etcdProcess("ash")))
-	require.NoError(t, err)
-	require.Contains(t, string(command), "--listen-client-http-urls=unixs://", "gRPC would go through net/http")
+	socket := filepath.Join(h.dir, ".node", "ash.http")
+	port := fmt.Sprint(h.ip, ":", clientPorts["ash"])
+	require.Equal(t, etcdRoutes, h.servedRoutes("tcp", port), "as in release 0.6")
+	require.Equal(t, etcdRoutes, h.servedRoutes("unix", socket), "as in release 0.7")
 	_, metrics = h.get("/metrics")
 	require.Contains(t, metrics, "metaetcd_certificate_expiry_timestamp_seconds{")
 	require.Contains(t, w.fail(h.flags("node")...), "another node runs on")
@@ -49,6 +50,7 @@ func TestOneHost(t *testing.T) {
 	old := h.status("coordinator").Header.ClusterId
 	h.crash()
 	h.wipe("coordinator")
+	w.write(w.config(), w.file(h)+"etcd-grpc-only: true\n")
 	h.start("--serve", "--", "--listen-client-urls", url)
 	w.await("a new coordinator", func() bool { return h.actions("replace_coordinator", "coordinator") == 1 })
 	require.NotEqual(t, old, h.status("coordinator").Header.ClusterId, "each founding has a new cluster ID")
@@ -56,7 +58,36 @@ func TestOneHost(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first.Header.Revision, second.PrevKv.ModRevision)
 	require.Greater(t, second.Header.Revision, first.Header.Revision)
+	require.Empty(t, h.servedRoutes("tcp", port), "gRPC would go through net/http")
+	require.Equal(t, etcdRoutes, h.servedRoutes("unix", socket))
 	h.stop()
+}
+
+var etcdRoutes = []string{"/health", "/livez", "/metrics", "/readyz", "/version"}
+
+// servedRoutes returns those of etcdRoutes that succeed at an address of one of the host's etcds.
+func (h *host) servedRoutes(network, address string) (served []string) {
+	files := h.credentials(asProcess)
+	config, err := transport.TLSInfo{CertFile: files.Cert, KeyFile: files.Key, TrustedCAFile: files.CACert}.ClientConfig()
+	require.NoError(h, err)
+	config.NextProtos = nil
+	client := http.Client{Timeout: longWait, Transport: &http.Transport{
+		TLSClientConfig: config, DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, network, address)
+		},
+	}}
+	for _, route := range etcdRoutes {
+		resp, err := client.Get("https://" + h.name + route)
+		if err != nil {
+			continue
+		}
+		require.NoError(h, resp.Body.Close())
+		if resp.StatusCode == http.StatusOK {
+			served = append(served, route)
+		}
+	}
+	return served
 }
 
 func TestHostIsReplaced(t *testing.T) {
@@ -104,6 +135,7 @@ func TestBadInputStartsNothing(t *testing.T) {
 		{w.file(h, h), "", "two endpoints name"},
 		{w.file(stranger), "--host=" + stranger.name, "does not fit a server on " + stranger.name},
 		{strings.ReplaceAll(good, "metaetcd/clusters", "metaetcd/users"), "", "incompatible key usage"},
+		{good + "etcd-grpc-only: mostly", "", "want true or false"},
 		{good + "etcd-flags: {quota-bytes: 1}", "", "flag provided but not defined: -quota-bytes"},
 		{good + "etcd-flags: {heartbeat-interval: soon}", "", "invalid value"},
 		{good + "etcd-flags: {force-new-cluster: true}", "", "line 13, column 14: etcd-flags: only the node may set force-new-cluster"},

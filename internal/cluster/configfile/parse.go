@@ -32,6 +32,12 @@ func (f *File) parse(text []byte) error {
 	known["spares"] = each(f.memberTo(&f.Spares))
 	known["serve"] = flagsTo(&f.Serve)
 	known["etcd-flags"] = flagsTo(&f.EtcdFlags)
+	known["etcd-grpc-only"] = optional(func(e entry) error {
+		if e.value.Decode(&f.EtcdGRPCOnly) != nil {
+			return e.errorf("want true or false")
+		}
+		return nil
+	})
 	for _, s := range Settings() {
 		known[s.Name] = optional(func(e entry) error { return f.parseSetting(s, e) })
 	}

@@ -91,7 +91,6 @@ func (s *server) startEtcd(has data, flags ...string) {
 	s.closePlaceholder()
 	if s.httpSocket != "" {
 		_ = os.MkdirAll(filepath.Dir(s.httpSocket), 0o700) // A temporary directory may have been cleaned up.
-		flags = append(flags, "--listen-client-http-urls="+socketURL("unixs", s.httpSocket))
 	}
 	s.etcd.start(s.etcdCommand(has, flags...))
 }

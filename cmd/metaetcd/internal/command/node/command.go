@@ -82,10 +82,11 @@ func (f *siteFlags) site() (*site, error) {
 
 type nodeFlags struct {
 	siteFlags
-	etcd   string
-	serve  bool
-	probes []string
-	log    *cli.Log
+	etcd     string
+	grpcOnly bool
+	serve    bool
+	probes   []string
+	log      *cli.Log
 }
 
 // Command returns `metaetcd node` and its subcommands.
@@ -116,6 +117,7 @@ flags that follow --.`,
 	fs := cmd.Flags()
 	f.add(fs)
 	fs.StringVar(&f.etcd, "etcd", "", "`file` of the etcd to run, 3.6 or later (default: the one built into this command)")
+	fs.BoolVar(&f.grpcOnly, "etcd-grpc-only", false, "serve no HTTP on the etcd servers' TLS client ports, which makes gRPC faster")
 	fs.BoolVar(&f.serve, "serve", false, "run metaetcd serve too, with the flags that follow --")
 	fs.StringSliceVar(&f.probes, "listen-metrics-urls", nil,
 		"http `URLs` that serve /livez, /readyz, /metrics, and each etcd's /metrics/NAME")
@@ -168,6 +170,7 @@ func (f *nodeFlags) newNode(ctx context.Context, serveArgs []string, output io.W
 		return nil, err
 	}
 	n := &node{site: site, program: []string{self, etcdWord}, metrics: newMetrics(), output: output}
+	n.grpcOnly = f.grpcOnly || site.file.EtcdGRPCOnly
 	if f.etcd != "" {
 		n.program = []string{f.etcd}
 	}

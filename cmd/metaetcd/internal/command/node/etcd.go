@@ -154,8 +154,8 @@ func (s *server) etcdCommand(has data, more ...string) []string {
 	me := s.address()
 	return slices.Concat(s.program, []string{
 		"--name=" + me.host, "--data-dir=" + has.dir,
-		"--listen-client-urls=" + s.listenURL(me.client), "--advertise-client-urls=" + me.client,
+		"--advertise-client-urls=" + me.client,
 		"--listen-peer-urls=" + s.listenURL(me.peer), "--initial-advertise-peer-urls=" + me.peer,
 		"--initial-cluster=" + me.host + "=" + me.peer, "--initial-cluster-state=existing",
-	}, s.settings, more)
+	}, s.clientListeners(), s.settings, more)
 }

@@ -30,6 +30,7 @@ type node struct {
 	metrics metrics
 	output  io.Writer // of the children
 
+	grpcOnly    bool   // the client port of a server that has an httpSocket serves no HTTP
 	serveSocket string // where serve answers probes; set by run
 
 	defragmenting sync.Mutex // held for one server at a time, since they may share a disk

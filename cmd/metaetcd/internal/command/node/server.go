@@ -27,7 +27,7 @@ type server struct {
 	disk     disk
 	settings []string // for etcd
 	lg       *zap.Logger
-	// httpSocket is where etcd serves HTTP, or "" for its client port. run sets it.
+	// httpSocket is a Unix socket on which etcd serves HTTP, or "". run sets it.
 	httpSocket string
 
 	published  atomic.Pointer[health]

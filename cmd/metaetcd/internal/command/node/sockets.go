@@ -61,11 +61,24 @@ func socketTransport(path string) *http.Transport {
 	}
 }
 
-// separatesHTTP reports whether the server's client port should serve only gRPC. On a
-// TLS port that serves both, etcd passes gRPC through net/http, which is much slower.
-// But the gateway's clients need HTTP there, and not every etcd checks a revocation list
-// on a port without it.
-func (s *server) separatesHTTP() bool {
+// clientListeners returns the flags that say where etcd listens for clients. On a TLS port
+// that serves HTTP too, etcd passes gRPC through net/http, which is much slower.
+func (s *server) clientListeners() []string {
+	port := "--listen-client-urls=" + s.listenURL(s.address().client)
+	switch socket := socketURL("unixs", s.httpSocket); {
+	case s.httpSocket == "":
+		return []string{port}
+	case s.grpcOnly:
+		return []string{port, "--listen-client-http-urls=" + socket}
+	default:
+		return []string{port + "," + socket}
+	}
+}
+
+// canSeparateHTTP reports whether the server's client port could serve only gRPC. The
+// gateway's clients need HTTP there, and not every etcd checks a revocation list on a port
+// without it.
+func (s *server) canSeparateHTTP() bool {
 	gateway, _ := strconv.ParseBool(s.setting("enable-grpc-gateway"))
 	return s.Secure() && !gateway && s.setting("client-crl-file") == ""
 }
@@ -73,12 +86,12 @@ func (s *server) separatesHTTP() bool {
 // placeHTTPSocket sets httpSocket if the server should have one. Unlike a port, a
 // socket cannot collide with anything that the host already runs.
 func (s *server) placeHTTPSocket() (cleanUp func()) {
-	if !s.separatesHTTP() {
+	if !s.canSeparateHTTP() {
 		return func() {}
 	}
 	path, cleanUp, err := s.placeSocket(s.name + ".http")
 	if err != nil {
-		s.lg.Warn("etcd serves gRPC and HTTP on one port, which is slower", zap.Error(err))
+		s.lg.Warn("etcd serves HTTP only on its client port", zap.Error(err))
 		return func() {}
 	}
 	s.httpSocket = path

@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
-func TestWhichServersSeparateHTTP(t *testing.T) {
+func TestWhichServersCanSeparateHTTP(t *testing.T) {
 	tooLong := filepath.Join(t.TempDir(), strings.Repeat("x", 200))
 	require.NoError(t, os.Mkdir(tooLong, 0o700))
 	separates := func(endpoint string, flags ...string) bool {
