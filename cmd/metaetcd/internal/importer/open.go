@@ -31,7 +31,7 @@ func AddBackupFlags(fs *pflag.FlagSet) *BackupFlags {
 	fs.BoolVar(&f.SkipHashCheck, "skip-hash-check", false,
 		"accept a file whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.tempDir, "temp-dir", "",
-		"`directory` for temporary files: the keys to load, and a copy of a compressed or unchecked snapshot (default: the system's)")
+		"`directory` for temporary files: the keys to load, or a copy of a compressed or unchecked snapshot (default: the system's)")
 	f.moment = backup.AddPointFlags(fs)
 	return f
 }

@@ -13,7 +13,6 @@ import (
 	"os"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
@@ -53,21 +52,14 @@ func Assemble(
 	if err := space.Require(dir, a.table.end.offset); err != nil {
 		return nil, fmt.Errorf("temporary space: %w", err)
 	}
-	f, err := os.CreateTemp(dir, "metaetcd-restored-*")
-	if err != nil {
+	if err := a.table.create(dir); err != nil {
 		return nil, err
 	}
-	_ = os.Remove(f.Name()) // so that a killed process leaves nothing
-	a.table.file = f
-	r := &Restored{table: a.table, kv: clientv3.NewKVFromKVClient(a.table, nil), leases: map[clientv3.LeaseID]Lease{}}
 	if err := a.fill(history); err != nil {
-		_ = r.Close()
+		_ = a.table.close()
 		return nil, err
 	}
-	for _, l := range leases(a.attached) {
-		r.leases[clientv3.LeaseID(l.ID)] = l
-	}
-	return r, nil
+	return newRestored(a.table, leases(a.attached)), nil
 }
 
 // assembly is the state of Assemble.
@@ -112,22 +104,8 @@ func (a *assembly) index(history History) error {
 
 func (a *assembly) placeAll(ctx context.Context) error {
 	defer a.writes.close()
-	var key []byte
-	var last write // of key, so far
-	err := a.writes.each(func(nextKey, encoded []byte) (err error) {
-		switch next := decodeWrite(encoded); {
-		case !bytes.Equal(nextKey, key):
-			err = a.place(key, last)
-			key, last = nextKey, next
-		case next.sequence > last.sequence:
-			last = next
-		}
-		return cmp.Or(err, ctx.Err())
-	})
-	if err != nil {
-		return err
-	}
-	return a.place(key, last)
+	isLater := func(a, b []byte) bool { return bytes.Compare(a, b) > 0 }
+	return a.writes.eachLatest(ctx, isLater, func(key, encoded []byte) error { return a.place(key, decodeWrite(encoded)) })
 }
 
 // place appends a key's last write to the table, unless that is a delete.
@@ -138,7 +116,7 @@ func (a *assembly) place(key []byte, last write) error {
 	if last.lease != 0 {
 		a.attached[last.lease]++
 	}
-	offset := a.table.reserve(key, last.bytes)
+	offset := a.table.reserve(key, last.bytes, last.bytes)
 	return a.places.add(last.encode(), binary.BigEndian.AppendUint64(nil, uint64(offset)))
 }
 

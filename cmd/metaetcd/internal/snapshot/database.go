@@ -19,8 +19,9 @@ import (
 )
 
 // restoreDatabase reads an etcd's database. It does not use etcd's storage layer,
-// which would index every key in memory. Errors call the file name.
-func restoreDatabase(ctx context.Context, tx *bolt.Tx, name string, opts RestoreOptions) (*Restored, error) {
+// which would index every key in memory. copied is the same database if that is a
+// temporary copy, and otherwise nil. Errors call the file name.
+func restoreDatabase(ctx context.Context, tx *bolt.Tx, copied *inPlace, name string, opts RestoreOptions) (*Restored, error) {
 	auth, authErr := readAuth(tx)
 	granted, leaseErr := decodeBucket[leasepb.Lease](tx, schema.Lease, inValue)
 	alarms, alarmErr := decodeBucket[pb.AlarmMember](tx, schema.Alarm, inKey)
@@ -30,22 +31,33 @@ func restoreDatabase(ctx context.Context, tx *bolt.Tx, name string, opts Restore
 	revision := readRevision(tx)
 	metaCluster := readOrigin(tx, revision)
 
-	progress := cli.NewLateProgress(opts.Out, "revisions read, in two passes", 2*int64(tx.Bucket(schema.Key.Name()).Stats().KeyN))
+	what, total := "revisions read", int64(tx.Bucket(schema.Key.Name()).Stats().KeyN)
+	if copied == nil {
+		what, total = what+", in two passes", 2*total
+	}
+	progress := cli.NewLateProgress(opts.Out, what, total)
 	defer progress.Done()
-	history := func(visit func(*mvccpb.KeyValue, bool) error) error {
+	chosen := func(visit func([]byte, *mvccpb.KeyValue) error) error {
 		return verifyBuckets(ctx, tx, name, func(revision []byte, kv *mvccpb.KeyValue) error {
 			progress.Add(1)
 			if !opts.Keys.Has(metaCluster, kv.Key) {
 				return nil
 			}
-			return visit(kv, mvcc.IsTombstone(revision))
+			return visit(revision, kv)
 		})
 	}
 	orphans := 0
-	r, err := Assemble(ctx, history, revision, opts.TempDir, func(attached map[int64]int) (leases []Lease) {
+	leases := func(attached map[int64]int) (leases []Lease) {
 		leases, orphans = restartedLeases(granted, attached)
 		return leases
-	})
+	}
+	var r *Restored
+	var err error
+	if copied != nil {
+		r, err = copied.assemble(ctx, chosen, revision, opts.TempDir, leases)
+	} else {
+		r, err = Assemble(ctx, historyOf(chosen), revision, opts.TempDir, leases)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -54,6 +66,12 @@ func restoreDatabase(ctx context.Context, tx *bolt.Tx, name string, opts Restore
 	r.Alarms = alarms
 	r.Orphans = orphans
 	return r, nil
+}
+
+func historyOf(all revisions) History {
+	return func(visit func(*mvccpb.KeyValue, bool) error) error {
+		return all(func(revision []byte, kv *mvccpb.KeyValue) error { return visit(kv, mvcc.IsTombstone(revision)) })
+	}
 }
 
 // readRevision returns the revision at which etcd would start: that of the last

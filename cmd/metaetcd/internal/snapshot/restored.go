@@ -53,6 +53,14 @@ type Restored struct {
 	leases map[clientv3.LeaseID]Lease
 }
 
+func newRestored(t *table, leases []Lease) *Restored {
+	r := &Restored{table: t, kv: clientv3.NewKVFromKVClient(t, nil), leases: map[clientv3.LeaseID]Lease{}}
+	for _, l := range leases {
+		r.leases[clientv3.LeaseID(l.ID)] = l
+	}
+	return r
+}
+
 // Warn prints what a copy of the snapshot's keys does not carry over as it is.
 func (r *Restored) Warn(out io.Writer) {
 	for _, a := range r.Alarms {
@@ -65,28 +73,33 @@ func (r *Restored) Warn(out io.Writer) {
 
 // Restore opens a snapshot, or with SkipHashCheck a server's snap/db. It does
 // not change that file. The chosen keys take their size in temporary space. A
-// packed or unchecked file is first copied there too.
+// packed or unchecked file is copied there instead, and takes up to a quarter more.
 func Restore(ctx context.Context, path string, opts RestoreOptions) (r *Restored, err error) {
+	var copied *inPlace
 	err = withDatabase(ctx, path, opts, func(database string, sha []byte) error {
 		return viewDatabase(database, path, func(tx *bolt.Tx) (err error) {
 			if database != path {
+				db, err := bolt.Open(database, 0o400, &bolt.Options{ReadOnly: true})
+				if err != nil {
+					return err
+				}
+				copied = &inPlace{db: db, path: database}
 				_ = os.Remove(database) // so that a killed process leaves nothing
 			}
-			if r, err = restoreDatabase(ctx, tx, path, opts); err == nil {
+			if r, err = restoreDatabase(ctx, tx, copied, path, opts); err == nil {
 				r.Sum = hex.EncodeToString(sha[:8])
 			}
 			return err
 		})
 	})
+	if copied != nil && err != nil {
+		copied.close()
+	}
 	return r, err
 }
 
-// Close removes the temporary file.
-func (r *Restored) Close() error {
-	err := r.table.file.Close()
-	_ = os.Remove(r.table.file.Name()) // for systems that cannot unlink an open file
-	return err
-}
+// Close removes the temporary files.
+func (r *Restored) Close() error { return r.table.close() }
 
 // Pairs yields the user keys in order.
 func (r *Restored) Pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {

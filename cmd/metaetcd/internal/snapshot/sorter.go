@@ -3,7 +3,9 @@ package snapshot
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"container/heap"
+	"context"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -16,6 +18,8 @@ import (
 type sorter struct {
 	dir    string
 	budget int // bytes of records in memory
+	// keyOf, if not nil, finds a record's key from its value. The files then omit the keys.
+	keyOf func(value []byte) ([]byte, error)
 
 	recs []rec
 	size int
@@ -45,6 +49,11 @@ func (s *sorter) sort() {
 // spill writes the records in memory to a file.
 func (s *sorter) spill() error {
 	s.sort()
+	if s.keyOf != nil {
+		for i := range s.recs {
+			s.recs[i].key = nil
+		}
+	}
 	var lengths [8]byte
 	var size int64
 	for _, r := range s.recs {
@@ -76,7 +85,7 @@ func (s *sorter) each(f func(key, value []byte) error) error {
 	s.sort()
 	all := runs{{memory: s.recs}}
 	for _, file := range s.runs {
-		all = append(all, &run{file: bufio.NewReaderSize(file, 32<<10)})
+		all = append(all, &run{file: bufio.NewReaderSize(file, 32<<10), keyOf: s.keyOf})
 	}
 	var open runs
 	for _, r := range all {
@@ -108,6 +117,26 @@ func (s *sorter) each(f func(key, value []byte) error) error {
 	return nil
 }
 
+// eachLatest is each, but passes only the latest value of each key. No value may be empty.
+func (s *sorter) eachLatest(ctx context.Context, isLater func(a, b []byte) bool, f func(key, value []byte) error) error {
+	var latest rec
+	err := s.each(func(key, value []byte) (err error) {
+		switch {
+		case latest.value == nil:
+		case !bytes.Equal(key, latest.key):
+			err = f(latest.key, latest.value)
+		case !isLater(value, latest.value):
+			return ctx.Err()
+		}
+		latest = rec{key, value}
+		return cmp.Or(err, ctx.Err())
+	})
+	if err != nil || latest.value == nil {
+		return err
+	}
+	return f(latest.key, latest.value)
+}
+
 func (s *sorter) close() {
 	for _, f := range s.runs {
 		f.close()
@@ -121,6 +150,7 @@ type run struct {
 	memory     []rec
 	file       *bufio.Reader // nil if the run is in memory
 	valueBytes uint32        // that follow the key in file
+	keyOf      func(value []byte) ([]byte, error)
 }
 
 // next advances to the next record and reports whether there is one. The caller must
@@ -144,12 +174,17 @@ func (r *run) next() (bool, error) {
 	r.key = make([]byte, binary.BigEndian.Uint32(lengths[:4]))
 	r.valueBytes = binary.BigEndian.Uint32(lengths[4:])
 	_, err := io.ReadFull(r.file, r.key)
+	if err == nil && r.keyOf != nil {
+		if err = r.readValue(); err == nil {
+			r.key, err = r.keyOf(r.value)
+		}
+	}
 	return err == nil, err
 }
 
 // readValue completes the current record.
 func (r *run) readValue() error {
-	if r.file == nil {
+	if r.file == nil || r.value != nil {
 		return nil
 	}
 	r.value = make([]byte, r.valueBytes)

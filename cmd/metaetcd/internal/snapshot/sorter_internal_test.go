@@ -17,6 +17,9 @@ func TestSorter(t *testing.T) {
 		keys := rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 9), 0, 200).Draw(t, "keys")
 		s := sorter{dir: dir, budget: rapid.IntRange(1, 10_000).Draw(t, "budget")}
 		defer s.close()
+		if rapid.Bool().Draw(t, "without keys") {
+			s.keyOf = func(value []byte) ([]byte, error) { return value[len("of "):], nil }
+		}
 		for _, k := range keys {
 			require.NoError(t, s.add(k, append([]byte("of "), k...)))
 		}

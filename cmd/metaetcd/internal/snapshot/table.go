@@ -27,9 +27,13 @@ type table struct {
 	revision int64
 	blocks   []block
 	end      block // without a key
+	filled   int64 // the bytes of the last block's pairs
+
+	// database, if not nil, has the pairs. Those in file then have only a reference as their value.
+	database *inPlace
 }
 
-// block locates a pair. A table has one for every blockBytes.
+// block locates a pair. A table has one for every blockBytes of pairs.
 type block struct {
 	key    []byte
 	offset int64
@@ -38,20 +42,44 @@ type block struct {
 
 const blockBytes = 256 << 10
 
-// reserve makes room for a pair behind the others, and returns its offset.
-func (t *table) reserve(key []byte, size int64) (offset int64) {
-	offset = t.end.offset
-	if len(t.blocks) == 0 || offset-t.blocks[len(t.blocks)-1].offset >= blockBytes {
-		t.blocks = append(t.blocks, block{key, offset, t.end.index})
+// create creates the table's file in dir.
+func (t *table) create(dir string) (err error) {
+	if t.file, err = os.CreateTemp(dir, "metaetcd-restored-*"); err == nil {
+		_ = os.Remove(t.file.Name()) // so that a killed process leaves nothing
 	}
+	return err
+}
+
+func (t *table) close() error {
+	if t.database != nil {
+		t.database.close()
+	}
+	err := t.file.Close()
+	_ = os.Remove(t.file.Name()) // for systems that cannot unlink an open file
+	return err
+}
+
+// reserve makes room for size bytes behind the others, which stand for a pair of
+// pairBytes, and returns their offset.
+func (t *table) reserve(key []byte, size, pairBytes int64) (offset int64) {
+	offset = t.end.offset
+	if len(t.blocks) == 0 || t.filled >= blockBytes {
+		t.blocks = append(t.blocks, block{key, offset, t.end.index})
+		t.filled = 0
+	}
+	t.filled += pairBytes
 	t.end.offset += size
 	t.end.index++
 	return offset
 }
 
-func readPair(in *bufio.Reader) (*mvccpb.KeyValue, error) {
+func (t *table) readPair(in *bufio.Reader) (*mvccpb.KeyValue, error) {
 	kv := &mvccpb.KeyValue{}
-	return kv, protodelim.UnmarshalOptions{MaxSize: -1}.UnmarshalFrom(in, kv)
+	err := protodelim.UnmarshalOptions{MaxSize: -1}.UnmarshalFrom(in, kv)
+	if err == nil && t.database != nil {
+		kv, _, err = t.database.load(kv.Value)
+	}
+	return kv, err
 }
 
 // userPairs yields the user keys of all blocks. order returns the i-th block to read.
@@ -63,7 +91,7 @@ func (t *table) userPairs(ctx context.Context, order func(i int) int) iter.Seq2[
 			start, end := bounds[order(i)], bounds[order(i)+1]
 			in.Reset(io.NewSectionReader(t.file, start.offset, end.offset-start.offset))
 			for range end.index - start.index {
-				kv, err := readPair(in)
+				kv, err := t.readPair(in)
 				if err := cmp.Or(err, ctx.Err()); err != nil {
 					yield(nil, err)
 					return
@@ -86,7 +114,7 @@ func (t *table) scan(key []byte, visit func(*mvccpb.KeyValue) bool) (before int6
 	in := bufio.NewReaderSize(io.NewSectionReader(t.file, start.offset, t.end.offset-start.offset), blockBytes)
 	before = start.index
 	for range t.end.index - start.index {
-		kv, err := readPair(in)
+		kv, err := t.readPair(in)
 		if err != nil {
 			return 0, err
 		}

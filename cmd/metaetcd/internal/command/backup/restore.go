@@ -58,7 +58,7 @@ TTL. The command is safe to repeat.`,
 	fs.BoolVar(&f.skipHashCheck, "skip-hash-check", false,
 		"accept a snapshot whose checksum is missing or wrong, such as member/snap/db of a data directory")
 	fs.StringVar(&f.opts.TempDir, "temp-dir", "",
-		"`directory` for temporary files: the size of the chosen keys, and a compressed snapshot's copy (default: the system's)")
+		"`directory` for temporary files: the size of the chosen keys, or a compressed snapshot's copy (default: the system's)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args[0], cmd.OutOrStdout()) }
 	return cmd
 }
