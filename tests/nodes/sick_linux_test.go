@@ -181,3 +181,33 @@ func TestBadServeSectionIsNotReady(t *testing.T) {
 		}
 	})
 }
+
+// etcd refuses to force a server whose log ends before its database. The order must not
+// outlast the return of the other hosts.
+func TestForceOnALogThatHasGoneBack(t *testing.T) {
+	tier.Set(t, tier.Nodes)
+	isolate(t, func(w *world) {
+		l, h := w.running(), w.hosts[2]
+		log, old := h.etcdFile("ash", "member", "wal"), w.path("old-log")
+		h.stop()
+		script(t, `cp --archive --sparse=always "$1" "$2"`, log, old)
+		h.start()
+		w.awaitWhole()
+		l.survive("the force fails", func() {
+			l.awaitWrites()
+			each(w.hosts, (*host).crash)
+			script(t, `rm -r "$1"; mv "$2" "$1"`, log, old)
+			h.start()
+			h.awaitLogOf("ash", "no quorum")
+			force := w.spawn("force", h.flags(w.program, "node", "force", "ash", "--yes")...)
+			h.awaitLogOf("ash", "cannot be forced on this data .adjusted commit index")
+			force.kill()
+		}, func() {
+			each(w.without(h), start)
+			h.awaitLogOf("ash", "it has run alone")
+			h.stop()
+			w.succeed(h.flags("node", "set-aside", "ash", "--yes")...)
+			h.start()
+		})
+	})
+}

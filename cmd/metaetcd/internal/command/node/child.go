@@ -64,6 +64,7 @@ var fatalLine = regexp.MustCompile(`^(panic: |\{"level":"(panic|fatal)"|\S+\t(pa
 // like a full disk, would remain after the data was given up.
 var damageWords = regexp.MustCompile(strings.Join([]string{
 	`tocommit\(\d+\) is out of range`,               // the log has gone back
+	`adjusted commit index \d+ exceeds`,             // the log is older than the database, which only a forced etcd checks
 	`crc mismatch`, `max entry size limit exceeded`, // the log
 	`snapshot file doesn't exist`, `failed to find database snapshot`, // the database is older than the log
 	`invalid database`, `checksum error`, `file size too small`, `freepages: failed`,

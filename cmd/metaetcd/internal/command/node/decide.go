@@ -45,6 +45,9 @@ func decide(s situation) decision {
 	case s.faults.certificate != nil:
 		d.why = fmt.Sprintf("the node could not restart with its TLS files (%v)", s.faults.certificate)
 		return d.stuckUntil("check the certificate's files, and that the node's user can read them")
+	case d.action == force && s.etcd.damage != "":
+		d.why = fmt.Sprintf("etcd cannot be forced on this data (%s)", s.etcd.damage)
+		return d.stuckUntil("start the other hosts, force another survivor with --anyway, or restore the member from a backup")
 	case s.etcd.exits >= maxExits && !slices.Contains([]action{wait, moveAside, discard}, d.action):
 		d.why = "etcd keeps exiting"
 		return d.stuckUntil("remove the cause that its lines in the log name; if that is the data, run %s", s.command("set-aside"))

@@ -248,6 +248,7 @@ var decideRows = []decideRow{
 	{"two have left the file", x1, "*x 1a 2y 3z", member, "run", "counts on [https://y:2 https://z:2]"},
 	{"all are there", x1, "*x 1a 2b 3c, x 1a 2b 3c, x 1a 2b 3c", member, "run", "election"},
 	{"it is forced", x1, "*x 1a 2b 3c, silent, silent", ordered, "force", ""},
+	{"which damage may prevent", x1, "*x- 1a 2b 3c, silent, silent", both(ordered, corrupt), "force!", "another survivor"},
 	{"even at a new address", x1, "*x- 1p 2q 3r, silent, silent", ordered, "force", ""},
 	{"a quorum is never forced", x1, "*x 1a 2b 3c, x! 1a 2b 3c, silent", ordered, "run", ""},
 	{"but a force is finished", x1, "*x- 1a 2b 3c, " + others, both(ordered, allowed), "force", ""},

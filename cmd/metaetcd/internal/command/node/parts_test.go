@@ -66,6 +66,7 @@ func TestLastWords(t *testing.T) {
 		`{"level":"panic","msg":"failed to open database","error":"invalid database"}`:     "invalid database",
 		`{"level":"fatal","msg":"failed to read WAL","error":"walpb: crc mismatch"}`:       "crc mismatch",
 		"2030-01-01T00:00:00Z\tfatal\tfailed to read WAL: crc mismatch":                    "crc mismatch",
+		`{"level":"fatal","error":"adjusted commit index 9 exceeds the last WAL entry"}`:   "adjusted commit index 9 exceeds",
 		`panic: tocommit(9) is out of range [lastIndex(7)]`:                                "tocommit(9) is out of range",
 		`{"level":"fatal","msg":"failed to save","error":"no space left on device"}`:       "",
 		`{"level":"panic","msg":"failed to open database","error":"permission denied"}`:    "",
