@@ -129,6 +129,9 @@ func (s *server) standIn(now situation, started bool) (err error) {
 	}
 	s.stored = stored{}
 	if now.data.kind == hasLog {
+		if err := now.data.installReceived(s.lg); err != nil {
+			return err
+		}
 		s.stored = now.data.readStored()
 	}
 	s.placeholder, err = s.newPlaceholder(says, now.data)

@@ -1,0 +1,43 @@
+package node
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
+)
+
+// receivedSuffix follows the raft index in the name of a database that the leader has sent.
+const receivedSuffix = ".snap.db"
+
+// installReceived finishes the installation of a database that the leader has sent. etcd
+// must be down.
+//
+// etcd renames that file over its database, but does not sync the directory, and then writes
+// the new raft index into the old database as it closes it. If a power failure undoes the
+// rename, etcd takes the old database for current. A new server then keeps crashing, and one
+// that had lagged would run without the writes that it had missed.
+//
+// The database of the log's last snapshot is always right, since etcd replays the log from there.
+func (has data) installReceived(lg *zap.Logger) error {
+	dir := filepath.Join(has.member(), "snap")
+	names, _ := namesIn(dir) // etcd reports a failure, and likewise a damaged log
+	if !slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, receivedSuffix) }) {
+		return nil
+	}
+	snapshots, _ := wal.ValidSnapshotEntries(zap.NewNop(), filepath.Dir(has.log))
+	if len(snapshots) == 0 {
+		return nil
+	}
+	name := fmt.Sprintf("%016x%s", snapshots[len(snapshots)-1].GetIndex(), receivedSuffix)
+	if !slices.Contains(names, name) {
+		return nil
+	}
+	lg.Info("installing the database that etcd had received", zap.String("file", name))
+	return durable.Rename(filepath.Join(dir, name), filepath.Join(dir, "db"))
+}
