@@ -45,6 +45,7 @@ type data struct {
 	// Data with a log has these.
 	log                 string // its last file
 	clusterID, memberID uint64
+	unused              bool // the server is new, and has committed nothing yet
 
 	// Data that has lost its log keeps these.
 	ranAlone bool // it has started as the only voter of several listed servers, and may have writes of its own
@@ -80,7 +81,7 @@ func (d disk) read() data {
 	return has
 }
 
-// find tells from the names of the files what kind of data there is.
+// find tells what kind of data there is.
 func (d disk) find() (data, error) {
 	has := data{dir: filepath.Join(d.home(), "data")}
 	inHome, err := namesIn(d.home())
@@ -106,6 +107,7 @@ func (d disk) find() (data, error) {
 	case len(logs) > 0:
 		has.kind = hasLog
 		has.log = filepath.Join(logDir, slices.Max(logs))
+		has.unused = slices.Contains(inDir, newMarker) && lacksCommit(has.log)
 	case slices.Contains(inDir, newMarker):
 		has.starting = true
 	case slices.Contains(inDir, "member"):
@@ -174,7 +176,7 @@ func (d disk) prepare(has data) error {
 	return errors.Join(has.endAlone(), servicefile.WritePrivate(filepath.Join(has.dir, newMarker), nil, 0o600))
 }
 
-// settle removes the marker of prepare, once there is a log.
+// settle removes the marker of prepare, once the log has a commit.
 func (has data) settle() error { return durable.Remove(filepath.Join(has.dir, newMarker)) }
 
 // markAlone records that the server runs as the only voter. If the operator has allowed

@@ -48,7 +48,10 @@ func TestDisk(t *testing.T) {
 
 	createLog(t, dir, 9)
 	log := d.read().log
-	require.Equal(t, data{kind: hasLog, dir: dir, log: log, clusterID: 7, memberID: 9}, d.read())
+	require.Equal(t, data{kind: hasLog, dir: dir, log: log, clusterID: 7, memberID: 9, unused: true}, d.read())
+	require.NoError(t, d.read().discard())
+	createLog(t, dir, 9, 1)
+	require.False(t, d.read().unused)
 	require.NoError(t, os.Truncate(log, 0))
 	require.Equal(t, noLog, d.read().kind, "a broken log is not an empty disk, even beside the marker")
 	require.NoError(t, d.read().settle())
@@ -68,6 +71,7 @@ func TestDisk(t *testing.T) {
 	createLog(t, d.home(), 9)
 	require.Equal(t, hasLog, d.read().kind)
 	require.Equal(t, d.home(), d.read().dir)
+	require.False(t, d.read().unused, "only the marker proves that a server is new")
 }
 
 func TestCloneDoesNotInheritThePermission(t *testing.T) {

@@ -82,7 +82,7 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 	now.unready = s.unready.update(!own.quorum)
 
 	// The node's own files go once they have served.
-	if has.kind == hasLog {
+	if has.kind == hasLog && !has.unused {
 		err = errors.Join(err, has.settle())
 	}
 	if has.ranAlone && own.quorum && len(own.members.voters()) > 1 {
@@ -100,6 +100,9 @@ func (s *server) observe(ctx context.Context) (situation, error) {
 func (s *server) readDisk() (has data, started bool) {
 	started = s.etcd.running() // first, so that an etcd that is down has written all that it will
 	has = s.disk.read()
+	if has.unused && !started { // A cluster's first server would never learn that it is a voter.
+		has = data{dir: has.dir, starting: true}
+	}
 	if has.isGone() {
 		s.etcd.stop(0)
 		started = false

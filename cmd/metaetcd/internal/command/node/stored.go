@@ -2,7 +2,9 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -117,4 +119,12 @@ func commitIn(path string) (index uint64) {
 		return true
 	})
 	return index
+}
+
+// lacksCommit reports whether a file of the log can be read to its end, and commits nothing.
+func lacksCommit(path string) bool {
+	err := scanLog(path, func(record *walpb.Record) bool {
+		return record.GetType() != wal.StateType || wal.MustUnmarshalState(record.Data).GetCommit() == 0
+	})
+	return errors.Is(err, io.EOF)
 }
