@@ -132,6 +132,7 @@ func (s *server) standIn(now situation, started bool) (err error) {
 	}
 	s.stored = stored{}
 	if now.data.kind == hasLog {
+		now.data.removeCopies()
 		if err := now.data.installReceived(s.lg); err != nil {
 			return err
 		}

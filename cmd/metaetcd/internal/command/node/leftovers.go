@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,11 +13,12 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 )
 
+// This file deals with what a crash leaves beside etcd's database. etcd must be down.
+
 // receivedSuffix follows the raft index in the name of a database that the leader has sent.
 const receivedSuffix = ".snap.db"
 
-// installReceived finishes the installation of a database that the leader has sent. etcd
-// must be down.
+// installReceived finishes the installation of a database that the leader has sent.
 //
 // etcd renames that file over its database, but does not sync the directory, and then writes
 // the new raft index into the old database as it closes it. If a power failure undoes the
@@ -40,4 +42,16 @@ func (has data) installReceived(lg *zap.Logger) error {
 	}
 	lg.Info("installing the database that etcd had received", zap.String("file", name))
 	return durable.Rename(filepath.Join(dir, name), filepath.Join(dir, "db"))
+}
+
+// removeCopies removes the copies of interrupted defragmentations. etcd 3.7 keeps them for
+// ever, and each may be as large as the database.
+func (has data) removeCopies() {
+	dir := filepath.Join(has.member(), "snap")
+	names, _ := namesIn(dir)
+	for _, name := range names {
+		if strings.HasPrefix(name, "db.tmp") {
+			_ = os.Remove(filepath.Join(dir, name)) // It costs only space.
+		}
+	}
 }
