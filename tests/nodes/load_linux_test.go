@@ -48,6 +48,7 @@ type load struct {
 	resumed       time.Time // the end of the last pause
 	majoritySince time.Time // zero while the test keeps most hosts away
 	waited        waits
+	latencies     [2][]time.Duration // of each writer's successes since sample has begun
 }
 
 // running starts the nodes and a load.
@@ -130,7 +131,9 @@ func (l *load) keepWriting(ctx context.Context, writer int, client *clientv3.Cli
 		key, floor := fmt.Sprint(loadPrefix, l.next), l.highest
 		l.mu.Unlock()
 		once, cancel := context.WithTimeout(ctx, 10*time.Second)
+		began := time.Now()
 		resp, err := client.Put(once, key, "")
+		latency := time.Since(began)
 		cancel()
 		l.mu.Lock()
 		if err != nil {
@@ -142,6 +145,7 @@ func (l *load) keepWriting(ctx context.Context, writer int, client *clientv3.Cli
 			}
 			l.acked[key], l.highest = revision, max(l.highest, revision)
 			l.written[writer]++
+			l.latencies[writer] = append(l.latencies[writer], latency)
 			l.noteWait(writer)
 		}
 		l.mu.Unlock()
@@ -218,6 +222,24 @@ func (l *load) awaitWrites() {
 		now := l.counts()
 		return now[0] > before[0]+10 && now[1] > before[1]+10
 	})
+}
+
+// sample watches the next writes. It returns how many have failed, and the slower writer's
+// upper quartile of latency. The median could miss one slow member of two.
+func (l *load) sample() (failed int, latency time.Duration) {
+	l.Helper()
+	l.mu.Lock()
+	l.latencies = [2][]time.Duration{}
+	failedBefore := l.waited.failed
+	l.mu.Unlock()
+	l.awaitWrites()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, all := range l.latencies {
+		slices.Sort(all)
+		latency = max(latency, all[len(all)*3/4])
+	}
+	return l.waited.failed - failedBefore, latency
 }
 
 // survive runs a fault and its remedy, and checks that the clusters become whole, and

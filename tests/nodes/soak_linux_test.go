@@ -1,16 +1,24 @@
 package nodes
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -50,6 +58,7 @@ type soak struct {
 
 func newSoak(w *world) *soak {
 	s := &soak{random: seed.Rand(w), twins: map[*host]*host{}, faults: map[string]int{}, cut: map[*host]bool{}}
+	w.more = w.shippedSettings()
 	all := w.hosts
 	for _, h := range all {
 		h.underUnit()
@@ -68,8 +77,41 @@ func newSoak(w *world) *soak {
 	return s
 }
 
+// shippedSettings returns lines of three-hosts.yaml. Only the retention is shorter, because
+// nothing would be compacted before the test ends.
+func (w *world) shippedSettings() string {
+	text, err := os.ReadFile(filepath.Join(top, "deploy", "systemd", "three-hosts.yaml"))
+	require.NoError(w, err)
+	lines := regexp.MustCompile(`(?m)^(space-reserve|auto-compaction-retention|etcd-grpc-only): .*\n`).FindAllString(string(text), -1)
+	require.Len(w, lines, 3)
+	return strings.Replace(strings.Join(lines, ""), "retention: 1h", "retention: 20s", 1)
+}
+
+const (
+	// After a round, latency must come within slowdown times its first value. The worlds
+	// share a machine, so it has recoveryTime to show that.
+	slowdown     = 3
+	recoveryTime = 30 * time.Second
+)
+
+// requireRecovery checks that no write fails any more, and that latency is back to usual.
+func (s *soak) requireRecovery(usual time.Duration) {
+	for began := time.Now(); ; {
+		failed, latency := s.sample()
+		s.Logf("afterwards: %d requests failed, at %.1f times the first latency", failed, float64(latency)/float64(usual))
+		if failed == 0 && latency <= slowdown*usual {
+			return
+		}
+		require.Less(s, time.Since(began), recoveryTime, "errors or latency have not returned to what they were")
+	}
+}
+
 func (s *soak) run(length time.Duration) {
 	var longest, longestWithMajority time.Duration
+	s.awaitWrites()
+	failed, usual := s.sample()
+	require.Zero(s, failed, "writes fail before any fault")
+	written := slices.Max(slices.Collect(maps.Values(s.acknowledgedKeys())))
 	began, rounds := time.Now(), 0
 	for ; time.Since(began) < length; rounds++ {
 		s.survive(fmt.Sprint("round ", rounds), s.injectFaults, s.endFaults)
@@ -77,7 +119,14 @@ func (s *soak) run(length time.Duration) {
 		s.Logf("of that, %.1f s while most hosts were intact and connected", waits.longestWithMajority.Seconds())
 		longest = max(longest, waits.longest)
 		longestWithMajority = max(longestWithMajority, waits.longestWithMajority)
+		s.requireRecovery(usual)
 	}
+	s.await("a compaction", func() bool {
+		ctx, cancel := context.WithTimeout(s.Context(), longWait)
+		defer cancel()
+		_, err := s.clients[0].Get(ctx, loadPrefix, clientv3.WithRev(written))
+		return errors.Is(err, rpctypes.ErrCompacted)
+	})
 	s.Logf("%d rounds in %.1f minutes, with %d acknowledged writes", rounds, time.Since(began).Minutes(), s.acknowledged())
 	for _, name := range slices.Sorted(maps.Keys(s.faults)) {
 		s.Logf("%3d times: %s", s.faults[name], name)

@@ -45,6 +45,7 @@ type world struct {
 	clusters  []string
 	hosts     []*host // those in the file
 	machines  []*host // all
+	more      string  // the end of each configuration file
 
 	// lab is nil unless the hosts run Debian. Then each has its own copy of the shipped
 	// configuration file, and its node runs serve.
@@ -106,7 +107,7 @@ serve:
   trusted-ca-file: pki/metaetcd/users/ca.crt
   cert-file: pki/metaetcd/users/tls.crt
   key-file: pki/metaetcd/users/tls.key
-`
+` + w.more
 }
 
 // configure writes the file for w.hosts and more, and issues its certificates.
