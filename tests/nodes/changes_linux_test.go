@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"context"
 	"crypto/tls"
 	"fmt"
 	"os"
@@ -12,9 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
 	"go.etcd.io/etcd/client/pkg/v3/transport"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
@@ -150,28 +147,6 @@ func TestRenewalAndDefragmentation(t *testing.T) {
 			}
 		})
 
-		ctx, cancel := context.WithTimeout(t.Context(), 2*longWait)
-		defer cancel()
-		var last *clientv3.PutResponse
-		for range 110 {
-			var err error
-			last, err = l.clients[0].Put(ctx, "/large", strings.Repeat("x", 1<<20))
-			require.NoError(t, err)
-		}
-		largest := func() (size int64) {
-			for _, name := range w.clusters[1:] {
-				each(w.hosts, func(h *host) { size = max(size, h.status(name).DbSize) })
-			}
-			return size
-		}
-		require.Greater(t, largest(), int64(100<<20))
-		l.survive("all three servers are defragmented", nothing, func() {
-			_, err := l.clients[0].Compact(ctx, last.Header.Revision)
-			require.NoError(t, err)
-			w.await("small databases", func() bool {
-				l.awaitWrites()
-				return largest() < 20<<20
-			})
-		})
+		l.survive("all three servers are defragmented", l.fragment, func() { w.awaitDefragmented(w.hosts...) })
 	})
 }

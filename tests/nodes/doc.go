@@ -2,8 +2,8 @@
 // processes write.
 //
 // Most tests give each host a network namespace, and need Linux with unshare, nsenter
-// and ip. They log how long writes had to wait, and assert no time. With
-// `-logs DIRECTORY`, the logs of all processes stay there.
+// and ip. They log how long writes had to wait, and only the soak compares latencies. With
+// `-logs DIRECTORY`, the logs of all processes stay there. The power cuts need root.
 //
 // The manual's pages are tests too. They run on the Debian hosts of tests/internal/hosts,
 // with the real package. page_linux_test.go types the commands of their console blocks

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"net/http"
@@ -26,9 +27,12 @@ type host struct {
 	dir    string
 	prefix []string // runs a program on it
 
+	drive *drive // holds dir, if the test cuts its power
+
 	// These apply to each start of its node.
-	unit      []string // runs the node with the mounts of a unit
-	nodeFlags []string
+	unit        []string // runs the node with the mounts of a unit
+	nodeProgram string   // replaces the world's
+	nodeFlags   []string
 
 	// These are nil unless it runs Debian.
 	system   *hosts.Host
@@ -65,7 +69,8 @@ func (h *host) start(flags ...string) {
 	}
 	h.plug("master switch")
 	probes := fmt.Sprintf("--listen-metrics-urls=http://%s:%d", h.ip, probePort)
-	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, h.flags(h.program, "node", probes), h.nodeFlags, flags)...)
+	node := h.flags(cmp.Or(h.nodeProgram, h.program), "node", probes)
+	h.process = h.spawn(h.id, slices.Concat(h.prefix, h.unit, node, h.nodeFlags, flags)...)
 }
 
 func (h *host) plug(how string) {
@@ -100,6 +105,9 @@ func (h *host) powerOff() {
 		return
 	}
 	h.crash()
+	if h.drive != nil {
+		h.drive.cut()
+	}
 	require.NoError(h, os.RemoveAll(h.etcdFile("coordinator")))
 }
 

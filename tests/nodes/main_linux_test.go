@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -110,9 +111,21 @@ func isolate(t *testing.T, test func(*world)) {
 }
 
 // isolateNow is isolate without waiting for a turn.
-func isolateNow(t *testing.T, test func(*world)) {
+func isolateNow(t *testing.T, test func(*world)) { inNamespaces(t, test, "--map-root-user") }
+
+// isolateAsRoot is isolate for a test that mounts disk images, which a user namespace forbids.
+func isolateAsRoot(t *testing.T, test func(*world)) {
+	if os.Geteuid() != 0 {
+		tier.Missing(t, "only root can mount a disk image")
+	}
+	tier.Tool(t, "mkfs.ext4")
+	t.Parallel()
+	inNamespaces(t, test)
+}
+
+func inNamespaces(t *testing.T, test func(*world), unshareFlags ...string) {
 	if !isIsolated() {
-		runAgainInNamespaces(t)
+		runAgainInNamespaces(t, unshareFlags)
 		return
 	}
 	require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
@@ -124,15 +137,15 @@ func isolateNow(t *testing.T, test func(*world)) {
 	test(newWorld(t, "192.0.2", true, 3, []string{"ash", "birch"}))
 }
 
-func runAgainInNamespaces(t *testing.T) {
+func runAgainInNamespaces(t *testing.T, unshareFlags []string) {
 	tier.Tool(t, "ip")
 	tier.Tool(t, "nsenter")
 	currentCommand(t)
 	self, err := os.Executable()
 	require.NoError(t, err)
 	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	args := []string{"--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run=" + only}
-	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"), append(args, inheritedFlags()...)...)
+	args := []string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run=" + only}
+	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"), slices.Concat(unshareFlags, args, inheritedFlags())...)
 	// The temporary directory is the parent's, so that it goes even if the child is killed.
 	temporary, err := os.MkdirTemp("", "world")
 	require.NoError(t, err)

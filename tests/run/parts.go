@@ -101,6 +101,7 @@ var parts = []part{
 	{name: "pairs", nightly: true, tier: tier.Pairs},
 	{name: "nodes", nightly: true, tier: tier.Nodes, alone: true},
 	{name: "nodechanges", nightly: true, tier: tier.NodeChanges, alone: true},
+	{name: "powercuts", nightly: true, tier: tier.PowerCuts, alone: true},
 	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
 	{name: "hosts", nightly: true, tier: tier.Hosts, make: "debian-base", alone: true},
 	{name: "runbooks", nightly: true, tier: tier.Runbooks, make: "debian-base", alone: true},

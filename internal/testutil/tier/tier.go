@@ -39,6 +39,8 @@ const (
 	Nodes Tier = "nodes"
 	// NodeChanges holds the nodes' planned changes.
 	NodeChanges Tier = "nodechanges"
+	// PowerCuts holds the nodes and the commands on disks that lose unsynced writes.
+	PowerCuts Tier = "powercuts"
 	// Hosts holds the package, its units and the manual's procedures on Debian hosts.
 	Hosts Tier = "hosts"
 	// Soak holds the nodes under random faults.

@@ -1,0 +1,81 @@
+package nodes
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// These tests run the command of release 0.6 beside the current one.
+
+func sixthCommand(t *testing.T) string {
+	return program("metaetcd-0.6", func(path string) {
+		script(t, `cp "$1" "$2"`, release.Export(t, release.Sixth).Command(t), path)
+	})
+}
+
+// A node of 0.6 defragments only while its server leads. Here it follows, and has the first turn.
+func TestNodesBesideOneOfTheSixthRelease(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
+	sixth := sixthCommand(t)
+	isolate(t, func(w *world) {
+		w.clusters = w.clusters[:2]
+		w.configure("")
+		old := w.hosts[0]
+		old.nodeProgram = sixth
+		l := w.running()
+		for _, h := range w.hosts {
+			for _, name := range w.clusters {
+				require.Equal(t, etcdRoutes, h.servedRoutes("tcp", fmt.Sprint(h.ip, ":", clientPorts[name])), "%s on %s", name, h.id)
+			}
+		}
+		_, err := w.leader("ash").etcd("ash").MoveLeader(t.Context(), w.hosts[1].status("ash").Header.MemberId)
+		require.NoError(t, err)
+		l.survive("the others are defragmented", l.fragment, func() { w.awaitDefragmented(w.without(old)...) })
+		require.Zero(t, old.actions("defragment", "ash"), "the old node has led, so the test shows nothing")
+	})
+}
+
+func TestGzipSnapshotNeedsLittleTemporarySpace(t *testing.T) {
+	tier.Set(t, tier.NodeChanges)
+	sixth := sixthCommand(t)
+	// The small ones are too many to be sorted in memory.
+	for name, size := range map[string]struct{ keys, valueBytes int }{"large": {500, 50_000}, "small": {300_000, 1}} {
+		t.Run(name, func(t *testing.T) {
+			isolate(t, func(w *world) {
+				w.hosts = w.hosts[:1]
+				w.clusters = w.clusters[:2]
+				w.configure("")
+				l, h := w.running(), w.hosts[0]
+				const prefix = "/registry/example.com/widgets/a-namespace-with-a-long-name/a-widget-"
+				l.putMany(prefix, size.keys, size.valueBytes)
+				l.end()
+				file, temp := w.path("snapshot.db"), w.spareDir()
+				w.succeed("snapshot", "save", file, "--config", w.config())
+				info, err := os.Stat(file)
+				require.NoError(t, err)
+				script(t, `gzip --fast "$1"; mount -t tmpfs -o size=$3 tmpfs "$2"`, file, temp, fmt.Sprint(info.Size()*5/4))
+				defer script(t, `umount "$1"`, temp)
+
+				h.stop()
+				h.wipe(w.clusters...)
+				h.start()
+				w.awaitWhole()
+				args := []string{"import", "--from", file + ".gz", "--temp-dir", temp, "--config", w.config()}
+				script(t, `"$@" --dry-run`, append([]string{sixth}, args...)...)
+				w.succeed(args...)
+				l.begin()
+				require.Empty(t, l.lost())
+				resp, err := l.clients[0].Get(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
+				require.NoError(t, err)
+				require.EqualValues(t, size.keys, resp.Count)
+			})
+		})
+	}
+}
