@@ -73,7 +73,7 @@ func (s *Scan) Page(ctx context.Context, maxBytes int) context.Context {
 	return context.WithValue(ctx, scanPageKey{}, &scanPage{s, maxBytes})
 }
 
-// Unlimited is Page for a response of any size.
+// Unlimited returns the context for reading single keys in bulk. It only affects hedging.
 func (s *Scan) Unlimited(ctx context.Context) context.Context { return s.Page(ctx, math.MaxInt32) }
 
 // scanPageOf returns nil unless ctx comes from Scan.Page.

@@ -26,7 +26,7 @@ const (
 	// be scouted. Counting a key is much cheaper than sending it.
 	scoutRatio = 16
 	// A scout reads the keys of scoutAhead requests at once, and at most
-	// maxScoutKeys. It gets fewer from a server that would load their values.
+	// maxScoutKeys. etcd may load their values although it does not send them.
 	scoutAhead   = 64
 	maxScoutKeys = 1 << 15
 )
