@@ -79,6 +79,11 @@ func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (cl
 	return a.clock, true, nil
 }
 
+// reached returns the highest value that this process has seen an epoch's clock at.
+func (c *Clock) reached(in *epochState) int64 {
+	return max(in.reached.Load(), c.hold.lastCounted(in.rec.Epoch))
+}
+
 // discardRestored discards a clock that is below a stamp which had been seen before.
 func (c *Clock) discardRestored(ctx context.Context, in *epochState, clock, seen int64) error {
 	return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
@@ -112,7 +117,7 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 		Send: func(ctx context.Context) (allocResult, error) {
 			// Read this before sending: other processes commit higher stamps
 			// while the request is in flight.
-			highest := max(c.cfg.Highest(), in.reached.Load())
+			highest := max(c.cfg.Highest(), c.reached(in))
 			start := time.Now()
 			clock, found, err := c.sendAllocation(ctx, in, k)
 			if err == nil && found == nil {

@@ -20,7 +20,7 @@ type epochState struct {
 	rec       epochRecord
 	raw       []byte
 	sameEpoch []*pb.Compare // holds while the epoch lasts
-	// reached is the highest value that this process has seen the epoch's clock at. It
+	// reached is the highest value that the coordinator has returned in the epoch. It
 	// reveals a restored clock even if no member has recorded the stamps, as when all are full.
 	reached *syncutil.Watermark
 

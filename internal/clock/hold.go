@@ -69,6 +69,17 @@ func (h *hold) count(k int64) (clock, epoch int64, held bool) {
 	return h.clock, h.epoch, true
 }
 
+// lastCounted returns the highest stamp of this process's holds in an epoch, or 0. A
+// shared clock is never below it.
+func (h *hold) lastCounted(epoch int64) int64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.epoch != epoch {
+		return 0
+	}
+	return h.clock
+}
+
 // used returns the number of calls served and the hold's epoch. held is false
 // if the hold has ended.
 func (h *hold) used() (uses, epoch int64, held bool) {

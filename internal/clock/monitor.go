@@ -36,12 +36,12 @@ func (c *Clock) poll(ctx context.Context) error {
 	if in == nil || c.hold.current() != nil {
 		return nil
 	}
-	reached := in.reached.Load()
+	reached := c.reached(in)
 	found, err := c.readRecords(ctx)
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(found.epochRaw, in.raw) && !found.damaged {
+	if bytes.Equal(found.epochRaw, in.raw) && !found.damaged && !found.ownership.Held {
 		if found.clock() < reached {
 			return c.discardRestored(ctx, in, found.clock(), reached)
 		}

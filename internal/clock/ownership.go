@@ -174,8 +174,7 @@ func (c *Clock) acquire() error {
 	case err != nil:
 		return err
 	case found.ownership.Nonce == mine.Nonce && found.clock() < highest:
-		return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
-			zap.Int64("clock", found.clock()), zap.Int64("highest_stamp_seen", highest))
+		return c.discardRestored(ctx, in, found.clock(), highest)
 	}
 	return c.follow(ctx, in, found)
 }

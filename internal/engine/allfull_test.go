@@ -245,18 +245,18 @@ func TestRestoredCoordinatorIsNoticedWhileAllMembersAreFull(t *testing.T) {
 		t.Run(next, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newFullCluster(t)
+				saved := c.Coordinator.Save()
 				if strings.HasSuffix(next, "holds the clock") {
 					for held := false; !held; held, _ = c.writer.Clock.Held() {
-						require.NoError(t, c.put(2, "v"))
+						c.requireValues(c.writer, "v", "v", "v")
 						time.Sleep(20 * time.Millisecond)
 					}
 				}
 				c.setAllFull(true)
-				saved := c.Coordinator.Save()
 				require.ErrorIs(t, c.put(0, "refused"), rpctypes.ErrGRPCNoSpace)
 				c.Coordinator.Restore(saved)
 				writer := c.writer
-				if next == "a new process" {
+				if next != "the same process" {
 					time.Sleep(2 * time.Second)
 				}
 				c.setAllFull(false)
