@@ -110,7 +110,8 @@ func TestOutOfSpace(t *testing.T) {
 			cfg.QuotaBackendBytes = quota.Load()
 		}
 	}))
-	running, member, group := b.processes[0].meta, b.cluster.Members[0].DirectClient(t), b.groups[0][0]
+	// This client has no reserve, which would keep the member from filling up.
+	running, member, group := b.cluster.Client(t), b.cluster.Members[0].DirectClient(t), b.groups[0][0]
 	key := func(i int) string { return fmt.Sprint(group, "k", i) }
 	value := strings.Repeat("v", 256<<10)
 	fill := func(keys int) (last int64) {

@@ -38,10 +38,10 @@ func (q *writeQueue) latencies() latencies {
 }
 
 // MuchSlower reports whether one member has lately committed much more slowly than
-// another. It returns false if either has not been measured.
+// another. It returns false if either has not been measured lately.
 func (p *Pipeline) MuchSlower(member, than int) bool {
 	slow, quick := p.queues[member].latencies(), p.queues[than].latencies()
 	atLeast := slices.Min(slow.last[:])
-	measured := !quick.at.IsZero() && time.Since(slow.at) < min(slowFor*atLeast, maxSlowFor)
+	measured := max(time.Since(slow.at), time.Since(quick.at)) < min(slowFor*atLeast, maxSlowFor)
 	return measured && atLeast >= max(slowFactor*slices.Max(quick.last[:]), minSlow)
 }

@@ -82,6 +82,8 @@ type batchKey struct {
 
 	guarded                bool // instead of the above, they compare keys of guardSlot
 	guardMember, guardSlot int
+
+	primary int // may be AnyPrimary
 }
 
 // batcherFor returns the batcher for a key.
@@ -220,9 +222,7 @@ func (b *txnBatcher) flush() {
 func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
-	if b.guarded {
-		x.decideOn(b.guardMember)
-	}
+	x.decideOn(b.primary)
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}

@@ -24,11 +24,24 @@ import (
 // outcome cannot be determined. If ctx ends, the transaction winds down in the
 // background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
+	return r.RunWithPrimary(ctx, plan, AnyPrimary)
+}
+
+// AnyPrimary leaves the choice of the primary to the Runner.
+const AnyPrimary = -1
+
+// RunWithPrimary is like Run, but has one of the plan's members decide the transaction,
+// unless it is large. If another member hangs, no lock then stays on that one.
+func (r *Runner) RunWithPrimary(ctx context.Context, plan *translate.Plan, primary int) (*pb.TxnResponse, error) {
+	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps), primary: primary}
+	if batch.large { // Whole members must be reserved in order.
+		batch.primary = AnyPrimary
+	}
 	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
 	x := r.newTwoPhaseTxn(plan, simple)
+	x.decideOn(batch.primary)
 	if simple && r.mayBatch(plan, batch.large) {
-		if guard, found := r.contendedGuard(plan); found && !batch.large {
+		if guard, found := r.contendedGuard(plan, primary); found && !batch.large {
 			batch = guard
 		}
 		var a txnResult

@@ -14,7 +14,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
-	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
@@ -43,7 +42,7 @@ type spaceNeed struct {
 
 // checkSpace fails with etcd's ErrNoSpace if a member's reserve has no room for the
 // transaction. As on a full etcd, puts count on every branch. A transaction that is
-// refused here takes no turn and no credit, so a runaway writer does not delay those
+// refused here takes no place and no credit, so a runaway writer does not delay those
 // that clean up.
 func (t *transaction) checkSpace(ctx context.Context) error {
 	w := t.writer
@@ -113,7 +112,7 @@ func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 
 // charge takes credit for a need, which it checks again whenever the level has risen.
 func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
-	flow := fair.FlowOf(ctx, fair.MembersOf(t.whole.Members...))
+	flow := t.flow(ctx)
 	for {
 		charged, err := need.member.Reserve.Charge(ctx, flow, need.size, need.level)
 		if charged || err != nil {

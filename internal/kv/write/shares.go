@@ -45,6 +45,9 @@ type writtenKey struct {
 	members fair.Members
 }
 
+// underLocks is the member in the queueOf of transactions that take locks.
+const underLocks = -1
+
 type queueOf struct {
 	member  int
 	members fair.Members
@@ -99,14 +102,18 @@ func (ts *turns) release() {
 	ts.keys = nil
 }
 
+func (t *transaction) flow(ctx context.Context) fair.Flow {
+	return fair.FlowOf(ctx, fair.MembersOf(t.whole.Members...))
+}
+
 // awaitTurns waits until the operation's keys and its flow have room in the queue. The
 // caller must release the turns, also after an error.
-func (t *transaction) awaitTurns(ctx context.Context, op *commit.Op) (err error) {
+func (t *transaction) awaitTurns(ctx context.Context, op *commit.Op) error {
 	if t.turns.held() || t.plan.Exclusive() { // The latter has its turn from awaitRangeTurn.
 		return nil
 	}
 	s := &t.writer.shares
-	flow := fair.FlowOf(ctx, fair.MembersOf(t.whole.Members...))
+	flow := t.flow(ctx)
 	waited := false
 	for _, hash := range s.appendWritten(make([]uint64, 0, 1), op) {
 		key, err := s.keys.Acquire(ctx, writtenKey{hash, flow.Members}, flow, 1)
@@ -120,9 +127,15 @@ func (t *transaction) awaitTurns(ctx context.Context, op *commit.Op) (err error)
 		return errNoWrite // It has lost to an earlier write, and needs no stamp to learn that.
 	}
 	op.HotKey = waited && t.plan.Blind()
+	return t.awaitPlace(ctx, t.member.Index)
+}
+
+// awaitPlace waits until the transaction's flow has room in a member's queue.
+func (t *transaction) awaitPlace(ctx context.Context, member int) (err error) {
+	flow := t.flow(ctx)
 	// With an eighth at most, even the largest write fits beside another flow's backlog.
-	size := min(max(op.Size, queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
-	t.turns.place, err = s.queues.Acquire(ctx, queueOf{t.member.Index, flow.Members}, flow, int64(size))
+	size := min(max(t.plan.Size(), queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
+	t.turns.place, err = t.writer.shares.queues.Acquire(ctx, queueOf{member, flow.Members}, flow, int64(size))
 	return err
 }
 
