@@ -10,11 +10,14 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/server/v3/embed"
-	"go.uber.org/zap"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 )
 
 // startTimeout is how long an embedded etcd may take to be ready.
 const startTimeout = 30 * time.Second
+
+// Each etcd preallocates two segments of its write-ahead log, by default of 64 MB.
+func init() { wal.SegmentSizeBytes = 4 << 20 }
 
 // embedded runs a meta cluster's etcds in this process, on loopback and without
 // TLS, for experiments.
@@ -66,7 +69,7 @@ func (e *embedded) start(dir, name string) (string, error) {
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = []url.URL{any}, []url.URL{any}
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = []url.URL{any}, []url.URL{any}
 	cfg.InitialCluster = name + "=" + any.String()
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.LogLevel = "panic" // only what ends the process
 	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return "", fmt.Errorf("start etcd %s: %w", name, err)

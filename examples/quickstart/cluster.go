@@ -28,17 +28,18 @@ func startCluster() (_ *cluster, err error) {
 			err = errors.Join(err, c.remove())
 		}
 	}()
-	if c.coordinator, err = newServer("coordinator", memoryDir()); err != nil {
+	if c.coordinator, err = newServer("coordinator"); err != nil {
 		return nil, err
 	}
+	c.coordinator.noFsync = true // its data can be rebuilt
 	for _, name := range []string{"ash", "birch", "cedar"} {
-		m, err := newServer(name, "")
+		m, err := newServer(name)
 		if err != nil {
 			return nil, err
 		}
 		c.members = append(c.members, m)
 	}
-	if c.plain, err = newServer("plain", ""); err != nil {
+	if c.plain, err = newServer("plain"); err != nil {
 		return nil, err
 	}
 	if err := each(c.servers(), (*server).start); err != nil {
@@ -56,17 +57,6 @@ func (c *cluster) writeFile() error {
 	}
 	c.file = filepath.Join(c.coordinator.dir, "metaetcd.yaml")
 	return os.WriteFile(c.file, text.Bytes(), 0o600)
-}
-
-const sharedMemory = "/dev/shm"
-
-// memoryDir returns a directory in memory, if there is one. That is safe for
-// the coordinator, whose data can be rebuilt.
-func memoryDir() string {
-	if info, err := os.Stat(sharedMemory); err == nil && info.IsDir() {
-		return sharedMemory
-	}
-	return ""
 }
 
 func (c *cluster) servers() []*server {

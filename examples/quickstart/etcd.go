@@ -11,28 +11,30 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
 )
 
 // startTimeout is how long an etcd may take to be ready.
 const startTimeout = time.Minute
 
-// dirPrefix is the prefix of the servers' directory names.
-const dirPrefix = "metaetcd-quickstart-"
+// Each etcd preallocates two segments of its write-ahead log, by default of 64 MB.
+func init() { wal.SegmentSizeBytes = 4 << 20 }
 
 // server is an embedded single-node etcd. After a restart it keeps its address
 // and, even without its data, its cluster ID, which etcd derives from the
 // configuration.
 type server struct {
-	name string
-	dir  string
-	addr url.URL // for clients; the port is chosen at the first start
-	etcd *embed.Etcd
+	name    string
+	dir     string
+	addr    url.URL // for clients; the port is chosen at the first start
+	noFsync bool
+	etcd    *embed.Etcd
 }
 
-// newServer prepares a server that keeps its data below parent.
-func newServer(name, parent string) (*server, error) {
-	dir, err := os.MkdirTemp(parent, dirPrefix)
+// newServer prepares a server that keeps its data under TMPDIR.
+func newServer(name string) (*server, error) {
+	dir, err := os.MkdirTemp("", "metaetcd-quickstart-")
 	return &server{name: name, dir: dir, addr: url.URL{Scheme: "http", Host: "127.0.0.1:0"}}, err
 }
 
@@ -47,7 +49,8 @@ func (s *server) start() error {
 	cfg.InitialCluster = s.name + "=" + peer.String()
 	cfg.InitialClusterToken = s.name
 	cfg.EnableGRPCGateway = false // the gateway makes etcd wait for clients on shutdown
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.UnsafeNoFsync = s.noFsync
+	cfg.LogLevel = "panic" // only what ends the process
 	etcd, err := embed.StartEtcd(cfg)
 	if err != nil {
 		return fmt.Errorf("start etcd %s: %w", s.name, err)

@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"os"
-	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,29 +13,17 @@ import (
 	"go.uber.org/goleak"
 )
 
-const (
-	waitTimeout = 2 * time.Minute
-	slice       = 50 * time.Millisecond
-)
+const slice = 50 * time.Millisecond
 
 // requireNothingLeft fails the test if a tour leaks a directory or a goroutine.
 func requireNothingLeft(t *testing.T) {
 	t.Helper()
 	temporary := t.TempDir()
 	t.Setenv("TMPDIR", temporary)
-	inMemory := func() []string {
-		dirs, err := filepath.Glob(filepath.Join(sharedMemory, dirPrefix+"*"))
-		require.NoError(t, err)
-		return dirs
-	}
-	before := inMemory()
 	t.Cleanup(func() {
 		left, err := os.ReadDir(temporary)
 		require.NoError(t, err)
 		require.Empty(t, left)
-		require.Eventually(t, func() bool { // another process may be running a tour
-			return !slices.ContainsFunc(inMemory(), func(dir string) bool { return !slices.Contains(before, dir) })
-		}, waitTimeout, 10*time.Millisecond, "left in %s", sharedMemory)
 		goleak.VerifyNone(t)
 	})
 }
