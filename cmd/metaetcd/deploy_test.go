@@ -249,7 +249,8 @@ func TestDeployment(t *testing.T) {
 // startEtcd starts a server, which is stopped when the test ends.
 func startEtcd(t *testing.T, cfg *embed.Config) *embed.Etcd {
 	t.Helper()
-	cfg.ZapLoggerBuilder, cfg.UnsafeNoFsync = embed.NewZapLoggerBuilder(zap.NewNop()), true
+	cfg.LogLevel = "panic" // only what ends the process
+	cfg.UnsafeNoFsync = true
 	etcd, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
 	t.Cleanup(etcd.Close)

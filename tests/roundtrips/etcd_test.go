@@ -60,7 +60,7 @@ func startEtcd(t *testing.T, name string) *etcd {
 	cfg.InitialCluster = cfg.InitialClusterFromName(name)
 	cfg.ListenClientUrls, cfg.ListenPeerUrls = nil, nil // the advertised addresses are only names
 	cfg.UnsafeNoFsync = true
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.LogLevel = "panic" // only what ends the process
 	started, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
 	<-started.Server.ReadyNotify()

@@ -13,7 +13,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/embed"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
 
@@ -70,7 +69,7 @@ func Embed(cfg ServerConfig) (*Server, error) {
 	if cfg.CommitDelay > 0 {
 		ec.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainUnaryInterceptor(delayWrites(cfg.CommitDelay))}
 	}
-	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	ec.LogLevel = "panic" // only what ends the process
 
 	etcd, err := embed.StartEtcd(ec)
 	if err != nil {
