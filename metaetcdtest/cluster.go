@@ -2,8 +2,8 @@ package metaetcdtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"testing"
@@ -33,9 +33,9 @@ type Cluster struct {
 	// meta cluster begins with, and do not change; see [Cluster.Spare].
 	Members []*Node
 
-	t    testing.TB
+	t    owner
 	opts *options
-	dir  string // for the data of spares
+	dir  string // has a directory for each node
 	logs logCounter
 
 	mu     sync.Mutex
@@ -44,30 +44,49 @@ type Cluster struct {
 
 // New starts a coordinator and the given number of members, at least one, and
 // waits up to a minute for them to be ready. They are stopped and removed when
-// the test ends. The coordinator keeps its data in /dev/shm if that exists, and
-// the members in t.TempDir.
+// the test ends. They keep their data in t.TempDir.
 func New(t testing.TB, members int, opts ...Option) *Cluster {
 	t.Helper()
+	c, err := startCluster(t, t.TempDir(), members, opts)
+	if err != nil {
+		t.Fatalf("metaetcdtest: %v", err)
+	}
+	return c
+}
+
+// startCluster leaves it to t's cleanups to stop the servers, also after an error.
+func startCluster(t owner, dir string, members int, opts []Option) (*Cluster, error) {
 	if members < 1 {
-		t.Fatalf("metaetcdtest: need at least one member, got %d", members)
+		return nil, fmt.Errorf("need at least one member, got %d", members)
 	}
 	o := newOptions(append([]Option{binariesFromEnv, securityFromEnv}, opts...))
-	c := &Cluster{
-		t:           t,
-		opts:        o,
-		dir:         t.TempDir(),
-		Coordinator: newNode(t, "coordinator", o.coordinators, memoryDir(t), true, o),
+	coordinator, err := newNode(t, "coordinator", o.coordinators, dir, true, o)
+	if err != nil {
+		return nil, err
 	}
-	for i := range members {
-		c.Members = append(c.Members, newNode(t, fmt.Sprintf("member-%d", i), o.servers, t.TempDir(), o.noFsync, o))
-	}
+	c := &Cluster{t: t, opts: o, dir: dir, Coordinator: coordinator}
 	t.Cleanup(func() { c.logs.report(t) })
 	t.Cleanup(func() { closeNodes(c.Nodes()) })
-	startNodes(t, c.Nodes())
+	for range members {
+		n, err := c.nextMember()
+		if err != nil {
+			return nil, err
+		}
+		c.Members = append(c.Members, n)
+	}
+	if err := startNodes(c.Nodes()); err != nil {
+		return nil, err
+	}
 	if stable.SlowTestMode() {
 		c.Members[0].Delay(slowMember)
 	}
-	return c
+	return c, nil
+}
+
+// nextMember returns a stopped node with the first unused name of a member.
+func (c *Cluster) nextMember() (*Node, error) {
+	name := fmt.Sprintf("member-%d", len(c.Nodes())-1)
+	return newNode(c.t, name, c.opts.servers, c.dir, c.opts.noFsync, c.opts)
 }
 
 // Plain starts an ordinary etcd for tests and benchmarks to compare against. It
@@ -77,9 +96,12 @@ func New(t testing.TB, members int, opts ...Option) *Cluster {
 func Plain(t testing.TB, opts ...Option) *Node {
 	t.Helper()
 	o := newOptions(opts)
-	n := newNode(t, "plain", o.servers, t.TempDir(), o.noFsync, o)
-	t.Cleanup(func() { closeNodes([]*Node{n}) })
-	startNodes(t, []*Node{n})
+	n, err := newNode(t, "plain", o.servers, t.TempDir(), o.noFsync, o)
+	if err != nil {
+		t.Fatalf("metaetcdtest: %v", err)
+	}
+	t.Cleanup(n.close)
+	n.Start()
 	return n
 }
 
@@ -87,23 +109,15 @@ func Plain(t testing.TB, opts ...Option) *Node {
 // has the next name after theirs. Every Config can dial it, also an earlier one.
 func (c *Cluster) Spare() *Node {
 	c.t.Helper()
-	n := newNode(c.t, fmt.Sprintf("member-%d", len(c.Nodes())-1), c.opts.servers, c.spareDir(), c.opts.noFsync, c.opts)
-	c.mu.Lock()
-	c.spares = append(c.spares, n)
-	c.mu.Unlock()
-	startNodes(c.t, []*Node{n})
-	return n
-}
-
-// spareDir returns a new directory that is removed only after all nodes have
-// stopped.
-func (c *Cluster) spareDir() string {
-	c.t.Helper()
-	dir, err := os.MkdirTemp(c.dir, "spare")
+	n, err := c.nextMember()
 	if err != nil {
 		c.t.Fatalf("metaetcdtest: %v", err)
 	}
-	return dir
+	c.mu.Lock()
+	c.spares = append(c.spares, n)
+	c.mu.Unlock()
+	n.Start()
+	return n
 }
 
 // Nodes returns a new slice with the coordinator, the members and the spares.
@@ -135,7 +149,7 @@ func (c *Cluster) DirectConfig() metaetcd.Config {
 
 func proxied(*Node) []grpc.DialOption { return nil }
 
-func (c *Cluster) config(t testing.TB, via func(*Node) []grpc.DialOption) metaetcd.Config {
+func (c *Cluster) config(t owner, via func(*Node) []grpc.DialOption) metaetcd.Config {
 	t.Helper()
 	cfg := metaetcd.Config{
 		Coordinator: c.Coordinator.dial(t, processUser, via(c.Coordinator)...),
@@ -184,19 +198,18 @@ func (c *Cluster) Client(t testing.TB) *metaetcd.Client {
 }
 
 // startNodes starts all nodes at once.
-func startNodes(t testing.TB, nodes []*Node) {
-	t.Helper()
+func startNodes(nodes []*Node) error {
 	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		wg.Go(func() { errs[i] = n.start() })
+		wg.Go(func() {
+			if err := n.start(); err != nil {
+				errs[i] = fmt.Errorf("start %s: %w", n.name, err)
+			}
+		})
 	}
 	wg.Wait()
-	for i, err := range errs {
-		if err != nil {
-			t.Fatalf("metaetcdtest: start %s: %v", nodes[i].Name(), err)
-		}
-	}
+	return errors.Join(errs...)
 }
 
 // closeNodes stops all nodes at once and releases their addresses.

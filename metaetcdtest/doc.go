@@ -27,4 +27,15 @@
 //
 // To run other versions of etcd, see [WithEtcdBinaries]. To kill or freeze
 // servers, see [WithProcesses]. For TLS and etcd's auth, see [WithSecurity].
+// To share one cluster among the tests of a package, see [Start].
+//
+// # Disk space
+//
+// All files are under TMPDIR. Each embedded server preallocates 122 MiB for its
+// write-ahead log, which etcd can change only for the whole process. If the
+// environment variable METAETCDTEST_SMALL_WAL is not empty when the process
+// starts, every etcd in it preallocates 8 MiB, including your own. This line at
+// the start of TestMain does the same:
+//
+//	wal.SegmentSizeBytes = 4 << 20 // go.etcd.io/etcd/server/v3/storage/wal
 package metaetcdtest

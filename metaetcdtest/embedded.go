@@ -1,8 +1,34 @@
 package metaetcdtest
 
 import (
+	"os"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 )
+
+// smallWALSegment replaces etcd's 64 MB. A server preallocates two segments.
+const smallWALSegment = 4 << 20
+
+// The size applies to the user's own etcds too, so the user must ask for it.
+// Running servers read it without a lock, so it cannot be set later.
+func init() {
+	if os.Getenv("METAETCDTEST_SMALL_WAL") != "" {
+		wal.SegmentSizeBytes = smallWALSegment
+	}
+}
+
+// printingFatalErrors returns a logger that writes to lg, and also prints why a
+// server panics or exits. lg may drop that, or buffer it until the test ends.
+func printingFatalErrors(lg *zap.Logger, server string) *zap.Logger {
+	encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
+	encoder.AddString("etcd", server)
+	stderr := zapcore.NewCore(encoder, os.Stderr, zap.PanicLevel)
+	return lg.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core { return zapcore.NewTee(stderr, core) }))
+}
 
 // instance is a running etcd server.
 type instance interface {

@@ -35,7 +35,7 @@ func (n *Node) AddLearner() {
 func (n *Node) announceLearner(s *server) error {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	cli := n.DirectClient(n.t)
+	cli := n.dial(n.t, rootUser, n.direct()...)
 	defer func() { _ = cli.Close() }()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

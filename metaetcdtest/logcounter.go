@@ -4,7 +4,6 @@ import (
 	"io"
 	"os"
 	"sync/atomic"
-	"testing"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -38,7 +37,7 @@ func (c *logCounter) logger(lg *zap.Logger) *zap.Logger {
 	return lg.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core { return zapcore.NewTee(core, counting) }))
 }
 
-func (c *logCounter) report(t testing.TB) {
+func (c *logCounter) report(t owner) {
 	if n := c.holds.Load(); n > 0 {
 		t.Logf("metaetcdtest: holds of the clock: %d", n)
 	}

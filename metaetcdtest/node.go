@@ -28,7 +28,7 @@ import (
 // others may be called from any goroutine. A fault injected into a stopped
 // server takes effect when it restarts.
 type Node struct {
-	t       testing.TB
+	t       owner
 	name    string
 	dir     string
 	servers []*server
@@ -41,12 +41,16 @@ type Node struct {
 	hasUsers    bool
 }
 
-func newNode(t testing.TB, name string, servers int, dir string, noFsync bool, o *options) *Node {
-	t.Helper()
+// newNode returns a stopped node with a new directory in parent.
+func newNode(t owner, name string, servers int, parent string, noFsync bool, o *options) (*Node, error) {
+	dir, err := os.MkdirTemp(parent, "node")
+	if err != nil {
+		return nil, err
+	}
 	n := &Node{t: t, name: name, dir: dir, noFsync: noFsync, opts: o}
 	if o.secure {
 		if err := n.issueCertificates(); err != nil {
-			t.Fatalf("metaetcdtest: %s: %v", name, err)
+			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
 	binary := o.nextBinary()
@@ -54,24 +58,12 @@ func newNode(t testing.TB, name string, servers int, dir string, noFsync bool, o
 		s, err := newServer(fmt.Sprintf("%s-%d", name, i), dir)
 		if err != nil {
 			n.close()
-			t.Fatalf("metaetcdtest: %s: %v", name, err)
+			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		s.binary = binary
 		n.servers = append(n.servers, s)
 	}
-	return n
-}
-
-// memoryDir returns a temporary directory, in memory if the system supports
-// that.
-func memoryDir(t testing.TB) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "metaetcdtest-")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return dir
+	return n, nil
 }
 
 // Name returns the node's name in the meta cluster's configuration, or "plain"
@@ -121,7 +113,7 @@ func (n *Node) direct() []grpc.DialOption {
 }
 
 // dial opens a client that is closed when t ends.
-func (n *Node) dial(t testing.TB, user string, opts ...grpc.DialOption) *clientv3.Client {
+func (n *Node) dial(t owner, user string, opts ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
 	cli, err := n.newClient(user, opts...)
 	if err != nil {

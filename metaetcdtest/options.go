@@ -123,7 +123,8 @@ func (o *options) nextBinary() string {
 }
 
 // WithLogger makes the embedded etcd servers, the etcd clients and the metaetcd
-// clients log to lg. By default they are silent.
+// clients log to lg. By default they are silent. A server's fatal error is
+// printed to standard error in either case.
 func WithLogger(lg *zap.Logger) Option {
 	return func(o *options) { o.logger = lg }
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"os"
 	"os/exec"
 	"strconv"
 	"strings"
@@ -72,7 +73,12 @@ func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (inst
 		return nil, errors.Join(err, cli.Close())
 	}
 	go func() {
-		p.failed <- fmt.Errorf("%s: %w\n%s", binary, p.cmd.Wait(), last)
+		err := p.cmd.Wait()
+		err = fmt.Errorf("%s: %w\n%s", binary, err, last)
+		if p.cmd.ProcessState.ExitCode() > 0 { // nobody reads failed once the server is ready
+			fmt.Fprintf(os.Stderr, "metaetcdtest: %s: %v\n", cfg.Name, err)
+		}
+		p.failed <- err
 		close(p.gone)
 	}()
 	go p.waitReady()

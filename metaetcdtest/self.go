@@ -12,6 +12,7 @@ import (
 
 	etcdflags "go.etcd.io/etcd/pkg/v3/flags"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 )
 
 // serveEnv marks a test binary that WithProcesses started as a server.
@@ -47,7 +48,8 @@ func serve(args []string) error {
 	} {
 		*urls = etcdflags.UniqueURLsFromFlag(fs, name)
 	}
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(printingFatalErrors(zap.NewNop(), cfg.Name))
+	wal.SegmentSizeBytes = smallWALSegment // this process has no other etcd
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, syscall.SIGTERM)
 	etcd, err := embed.StartEtcd(cfg)

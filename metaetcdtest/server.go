@@ -23,8 +23,7 @@ const (
 	// startTimeout limits the wait for a server to be ready, including
 	// elections.
 	startTimeout = 60 * time.Second
-	// quotaBytes keeps a runaway test from filling the disk or, for the
-	// coordinator, the memory.
+	// quotaBytes keeps a runaway test from filling the disk.
 	quotaBytes = 2 << 30
 	// bcryptCost is the lowest cost that etcd accepts. With the default, a
 	// login takes seconds under the race detector.
@@ -88,7 +87,7 @@ func (s *server) config(cluster []*server, noFsync bool, lg *zap.Logger) *embed.
 	cfg.QuotaBackendBytes = quotaBytes
 	cfg.UnsafeNoFsync = noFsync
 	cfg.BcryptCost = bcryptCost
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(lg)
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(printingFatalErrors(lg, s.name))
 	return cfg
 }
 

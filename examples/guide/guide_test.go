@@ -2,6 +2,7 @@ package guide
 
 import (
 	"context"
+	"log"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -13,12 +14,28 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
+
+var shared *metaetcdtest.Cluster
+
+func TestMain(m *testing.M) {
+	wal.SegmentSizeBytes = 4 << 20 // optional: saves disk space
+	cluster, stop, err := metaetcdtest.Start(3, metaetcdtest.WithUnsafeNoFsync())
+	if err != nil {
+		log.Fatal(err)
+	}
+	shared = cluster
+	m.Run()
+	if err := stop(); err != nil {
+		log.Fatal(err)
+	}
+}
 
 func TestPublishWhileAMemberIsDown(t *testing.T) {
 	cluster := metaetcdtest.New(t, 3, metaetcdtest.WithSecurity(), metaetcdtest.WithPlacement(
@@ -45,7 +62,7 @@ func connect(t *testing.T, cluster *metaetcdtest.Cluster, adjust ...func(*metaet
 }
 
 func TestGreetAndOpen(t *testing.T) {
-	t.Chdir(filepath.Dir(newCluster(t).ConfigFile(t)))
+	t.Chdir(filepath.Dir(shared.ConfigFile(t)))
 	require.NoError(t, Greet(t.Context()))
 
 	metrics := prometheus.NewRegistry()
@@ -70,7 +87,7 @@ func TestOpenWithSecrets(t *testing.T) {
 }
 
 func TestPublishNoticesALostLock(t *testing.T) {
-	c := connect(t, newCluster(t), KeepAnHour)
+	c := connect(t, shared, KeepAnHour)
 	require.ErrorContains(t, Publish(t.Context(), c, func() string {
 		_, err := c.Delete(t.Context(), "/locks/", clientv3.WithPrefix())
 		require.NoError(t, err)
