@@ -7,12 +7,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
+
+// dev would otherwise set this while the etcds of other tests read it.
+func init() { wal.SegmentSizeBytes = 4 << 20 }
 
 // `metaetcd dev` keeps its data in a directory that it locks.
 func TestDev(t *testing.T) {
@@ -33,7 +37,8 @@ func TestDev(t *testing.T) {
 	require.Equal(t, 1, o.code)
 	require.Contains(t, o.stderr, "holds a meta cluster with a different number of members")
 
-	second := startServing(t, dev("--members=2")...)
+	// envtest passes these flags.
+	second := startServing(t, dev("--members=2", "--listen-peer-urls=http://localhost:0", "--unsafe-no-fsync=true")...)
 	got, err := dial(t, second.url).Get(t.Context(), "/kept")
 	require.NoError(t, err)
 	require.Equal(t, "yes", string(got.Kvs[0].Value))

@@ -29,6 +29,7 @@ type command struct {
 	members    int
 	settings   *connect.Settings
 	dir        string
+	noFsync    bool
 	output     string // see writeConfig
 	server     *server.Options
 	log        *cli.Log
@@ -66,6 +67,8 @@ the file. It never overwrites a file that it did not write.`,
 	cmd.Flags().StringVar(&c.dir, "data-dir", "",
 		"`directory` to keep the data in between runs (default: a temporary one)")
 	cmd.Flags().StringVar(&c.output, "write-config", "", "`file` to write the configuration to, for metaetcd.Connect and --config")
+	cmd.Flags().BoolVar(&c.noFsync, "unsafe-no-fsync", false, "do not sync --data-dir; a crash of the machine may then corrupt it")
+	cmd.Flags().String("listen-peer-urls", "", "`URLs` that are ignored, for programs that start dev as an etcd, such as envtest")
 	c.settings = connect.AddSettings(cmd.Flags())
 	c.settings.AddServingFlags()
 	c.server, c.log = server.AddFlags(cmd.Flags()), cli.AddLogFlags(cmd.Flags(), zap.WarnLevel, "console")
@@ -134,7 +137,7 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 		return err
 	}
 	defer func() { err = errors.Join(err, release()) }()
-	etcds, err := startAll(ctx, dir, names, memberLimits(cfg), c.dir == "", lg)
+	etcds, err := startAll(ctx, dir, names, memberLimits(cfg), c.noFsync || c.dir == "", lg)
 	defer func() { etcds.stop() }()
 	if err != nil {
 		return err
@@ -197,11 +200,12 @@ type etcds struct {
 }
 
 func startAll(
-	ctx context.Context, dir string, members []string, ofMembers limits, temporary bool, lg *zap.Logger,
+	ctx context.Context, dir string, members []string, ofMembers limits, noFsync bool, lg *zap.Logger,
 ) (*etcds, error) {
+	shrinkWAL()
 	all := &etcds{}
 	start := func(name string, l limits) (*clientv3.Client, error) {
-		e, err := startEtcd(ctx, name, filepath.Join(dir, name), l, temporary, lg)
+		e, err := startEtcd(ctx, name, filepath.Join(dir, name), l, noFsync, lg)
 		if err != nil {
 			return nil, fmt.Errorf("the etcd of %s: %w", name, err)
 		}

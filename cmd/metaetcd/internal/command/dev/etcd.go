@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/storage"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
@@ -35,9 +36,19 @@ func memberLimits(cfg metaetcd.Config) limits {
 	return limits{txnOps: cfg.MemberTxnOps, quota: storage.DefaultQuotaBytes * 100 / int64(100-cfg.SpaceReserve)}
 }
 
+// shrinkWAL makes each etcd preallocate 8 MiB instead of 122. The setting is
+// process-wide, so it is not made in init, where it would reach the etcds of
+// `metaetcd node`. A process that already runs etcds must have made it earlier.
+func shrinkWAL() {
+	const segment = 4 << 20
+	if wal.SegmentSizeBytes > segment {
+		wal.SegmentSizeBytes = segment
+	}
+}
+
 // startEtcd starts a server and waits until it is ready.
 func startEtcd(
-	ctx context.Context, name, dir string, l limits, temporary bool, lg *zap.Logger,
+	ctx context.Context, name, dir string, l limits, noFsync bool, lg *zap.Logger,
 ) (_ *etcd, err error) {
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"} // any free port, for clients and peers
 	cfg := embed.NewConfig()
@@ -48,7 +59,7 @@ func startEtcd(
 	cfg.InitialClusterToken = name // gives each cluster its own ID
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, uint(l.txnOps))
 	cfg.QuotaBackendBytes = l.quota
-	cfg.UnsafeNoFsync = temporary
+	cfg.UnsafeNoFsync = noFsync
 	cfg.EnableGRPCGateway = false
 	// etcd logs errors during a normal shutdown
 	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(lg.Named(name).WithOptions(zap.IncreaseLevel(zap.DPanicLevel)))
