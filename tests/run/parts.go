@@ -49,7 +49,7 @@ var quickRace = part{name: "race", nightly: true, tier: tier.Quick, flags: race,
 
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
-	{name: "quick", tier: tier.Quick},
+	{name: "quick", tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
 	{name: "ci", tier: tier.CI},
 
 	// The usual tests again, at their long sizes.
@@ -108,6 +108,7 @@ var parts = []part{
 	{name: "space", nightly: true, tier: tier.Space, make: "debian-base", alone: true},
 	{name: "releases", nightly: true, tier: tier.Releases},
 	{name: "install", nightly: true, tier: tier.Install},
+	{name: "container", nightly: true, tier: tier.Container},
 	{name: "robustness", nightly: true, tier: tier.Robustness},
 	{name: "etcdsuite", nightly: true, tier: tier.EtcdSuite, alone: true},
 	{name: "versions", nightly: true, tier: tier.Versions, alone: true, holds: func(t test) bool {

@@ -53,6 +53,8 @@ const (
 	Releases Tier = "releases"
 	// Install holds what a user does outside the checkout.
 	Install Tier = "install"
+	// Container holds what a newcomer runs, under the limits of a container.
+	Container Tier = "container"
 	// Robustness holds etcd's robustness traffic and model.
 	Robustness Tier = "robustness"
 	// EtcdSuite holds etcd's integration tests.
