@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"math"
 	"os"
+	"runtime/debug"
 	"strings"
 	"testing"
 
@@ -16,6 +18,12 @@ import (
 var binaries string
 
 func TestMain(m *testing.M) {
+	// In a container, serve would fit its limits to the cgroup's, and log that.
+	if err := os.Setenv("GOMEMLIMIT", "off"); err != nil {
+		panic(err)
+	}
+	debug.SetMemoryLimit(math.MaxInt64) // the runtime has read the variable already
+
 	var err error
 	if binaries, err = os.MkdirTemp("", "metaetcd-binaries-"); err != nil {
 		panic(err)
