@@ -52,8 +52,8 @@ func Settings() []Setting {
 			return &c.retention
 		},
 			"`history` to keep: a duration or a number of hours, or in revision mode a number of revisions (default 0: no automatic compaction)"),
-		setting("space-reserve", "int", parseReserve, func(c *config) *int { return &c.SpaceReserve },
-			"`percentage` of each member's quota that puts leave free, so that deletes keep working (default 0: no reserve)"),
+		common(setting("space-reserve", "int", parseReserve, func(c *config) *int { return &c.SpaceReserve },
+			"`percentage` of each member's quota that puts leave free, so that deletes keep working (default 0: no reserve)")),
 		duration("member-timeout", func(c *config) *time.Duration { return &c.MemberTimeout },
 			"how long to wait for a member's response to a write before reading the outcome from its log (default 2s)"),
 		duration("away-timeout", func(c *config) *time.Duration { return &c.AwayTimeout },

@@ -200,7 +200,7 @@ func (j *job) prepare(ctx context.Context, fill opener) (err error) {
 		return err
 	}
 	j.filling.NeedsAuth = j.authEnabled
-	j.target = newTarget(importClaim{j.filling}, j.filling.Ring, clients)
+	j.target = newTarget(importClaim{j.filling}, j.filling.Ring, clients, cfg.SpaceReserve)
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -43,6 +44,7 @@ func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time
 			continue
 		}
 		l.name, l.quota = t.names[i], t.readQuota(ctx, i, timeout)
+		l.reserved = member.ReservedBytes(l.quota, t.reservePercent)
 		loads = append(loads, l)
 		err := l.check()
 		if err == nil && l.keys > 0 {

@@ -34,7 +34,8 @@ type Part struct {
 // name. It checks the etcds' quotas and that they accept the largest pairs, each
 // within timeout, and writes nothing. Progress goes to out.
 func (b *Backup) Part(
-	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, timeout time.Duration, out io.Writer,
+	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client,
+	reservePercent int, timeout time.Duration, out io.Writer,
 ) (*Part, error) {
 	// A meta cluster has no such keys, so its backup has none.
 	reserved, err := b.Source.Get(ctx, "\x00", clientv3.WithRange(format.FirstUserKey), clientv3.WithCountOnly())
@@ -48,7 +49,7 @@ func (b *Backup) Part(
 		Revision: reserved.Header.Revision,
 		Keys:     map[string]int64{},
 		backup:   b,
-		target:   newTarget(claim, ring, clients),
+		target:   newTarget(claim, ring, clients, reservePercent),
 	}
 	loads, err := p.target.checkSizes(ctx, reported(p.pairs(ctx), out, "keys measured", 0), timeout)
 	for _, l := range loads {
@@ -79,6 +80,8 @@ func (p *Part) pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 // compares the two sides afterwards. Keys keep their revisions, versions and
 // leases. The leases' records are left to the caller. Progress goes to out.
 func (p *Part) Load(ctx context.Context, out io.Writer) error {
+	stop := p.target.measure(ctx)
+	defer stop()
 	var total int64
 	for _, n := range p.Keys {
 		total += n
@@ -86,6 +89,9 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 	progress := cli.NewProgress(out, "keys loaded", total)
 	err := p.target.apply(ctx, creations(counted(p.pairs(ctx), progress)))
 	progress.Done()
+	if errors.Is(err, errReserve) {
+		return fmt.Errorf("%w; wipe the new etcd first, or this attempt stays in its history", err)
+	}
 	if err != nil {
 		return err
 	}

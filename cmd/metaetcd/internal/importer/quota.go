@@ -34,6 +34,7 @@ type load struct {
 	keys, bytes int64
 	space       int64  // see spaceOf
 	quota       int64  // as wire.Quota returns it
+	reserved    int64  // the part of quota that must stay free
 	largest     change // by the size of its request
 	largestSize int
 }
@@ -46,15 +47,20 @@ func (t *target) readQuota(ctx context.Context, member int, timeout time.Duratio
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	st, _ := t.statuses[member](ctx) // the etcd user may lack the permission
+	st, _ := wire.Status(t.clients[member])(ctx) // the etcd user may lack the permission
 	return wire.Quota(st)
 }
 
 // check fails only if the keys cannot fit. Those of an etcd that is nearly full
-// must be able to return to one with the same quota.
+// must be able to return to one with the same quota, unless a reserve is set.
 func (l load) check() error {
-	if l.quota <= 0 || l.bytes < l.quota {
+	if l.quota <= 0 || l.bytes < l.quota-l.reserved {
 		return nil
+	}
+	if l.bytes < l.quota {
+		return fmt.Errorf("member %s is to get %s, and has %s outside its space reserve: "+
+			"restart it with a larger --quota-backend-bytes, lower --space-reserve, or give it fewer keys",
+			l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota-l.reserved)))
 	}
 	return fmt.Errorf("member %s is to get %s, and its quota is %s: "+
 		"restart it with --quota-backend-bytes=%d or more, or give it fewer keys",
@@ -72,7 +78,7 @@ func (j *job) describeLoads(loads []load) {
 			quota = "(it has no quota)"
 		}
 		j.printf("member %s: %d keys, %s %s", l.name, l.keys, humanize.Bytes(uint64(l.bytes)), quota)
-		if l.bytes < l.quota && l.space > l.quota/100*crowdedPercent {
+		if l.bytes < l.quota && l.space > min(l.quota/100*crowdedPercent, l.quota-l.reserved) {
 			j.printf("warning: member %s may become full, because its database will take about %s", l.name, humanize.Bytes(uint64(l.space)))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/scan"
@@ -39,23 +40,26 @@ func (c importClaim) Renew(int) *pb.TxnRequest { return c.Import.Renew() }
 type target struct {
 	claim   Claim
 	ring    *keyspace.Ring
-	names   []string       // of the ring's members
-	members []pb.KVClient  // nil for a member that is not being filled
-	writers []*bulk.Writer // the same, guarded by the `import` record
+	names   []string           // of the ring's members
+	members []pb.KVClient      // nil for a member that is not being filled
+	writers []*bulk.Writer     // the same, guarded by the `import` record
+	clients []*clientv3.Client // the same
 
-	statuses []func(context.Context) (*pb.StatusResponse, error) // the same
+	reservePercent int
+	reserves       map[int]*member.Reserve // measure sets them
 }
 
 // newTarget returns a target for the members that clients has, by name.
-func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client) *target {
-	t := &target{claim: claim, ring: ring, names: ring.Names()}
+func newTarget(claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client, reservePercent int) *target {
+	t := &target{claim: claim, ring: ring, names: ring.Names(), reservePercent: reservePercent}
 	n := len(t.names)
 	t.members, t.writers = make([]pb.KVClient, n), make([]*bulk.Writer, n)
-	t.statuses = make([]func(context.Context) (*pb.StatusResponse, error), n)
+	t.clients = make([]*clientv3.Client, n)
 	for i, name := range t.names {
 		if client := clients[name]; client != nil {
 			t.members[i] = claim.KV(i)
-			t.writers[i], t.statuses[i] = t.newWriter(i), wire.Status(client)
+			t.writers[i] = t.newWriter(i)
+			t.clients[i] = client
 		}
 	}
 	return t
@@ -158,6 +162,11 @@ func (t *target) newWriter(member int) *bulk.Writer {
 
 // write retries a batch until the member acknowledges it.
 func (t *target) write(ctx context.Context, member int, changes []change) error {
+	endCharge, err := t.takeCredit(ctx, member, changes)
+	if err != nil {
+		return err
+	}
+	defer endCharge()
 	failed := false // so some of the changes may be applied already
 	return wire.Halve(changes, func(part []change) error {
 		err := bulk.Again.Do(ctx, func(ctx context.Context) error {

@@ -326,7 +326,7 @@ func (r *replacement) selectKeys(ctx context.Context, backup *importer.Backup) (
 			loaded[name] = r.targets[name]
 		}
 	}
-	r.part, err = backup.Part(ctx, r.protocol, r.protocol.Ring, loaded, r.dialed.Timeout(), r.side)
+	r.part, err = backup.Part(ctx, r.protocol, r.protocol.Ring, loaded, r.dialed.SpaceReserve(), r.dialed.Timeout(), r.side)
 	switch {
 	case errors.Is(err, importer.ErrOwnSnapshot):
 		return fmt.Errorf("%w: if it is the member's own, restore it with `etcdutl snapshot restore`, and use --as-is", err)

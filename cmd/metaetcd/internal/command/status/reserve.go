@@ -36,7 +36,7 @@ var refused = map[member.SpaceLevel]string{
 
 // checkReserve sets the space level of the members' servers, and adds the warnings
 // about the reserve. The largest reserve counts, because backups and commands are
-// processes too, and have none.
+// processes too, and may have none.
 func (s *Status) checkReserve(processes []roster.Process) {
 	percent := 0
 	for _, p := range processes {
