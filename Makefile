@@ -143,7 +143,7 @@ sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 	@cd tests/sim && go run . $(or $(SIM),-n 2000 -x 30 -maxloss 2)
 	@$(if $(SIM),,cd tests/sim && go run ./reshard)
 
-# docs/performance.md describes the benchmarks. Those in tests/bench need no
+# tests/bench/README.md describes the benchmarks. Those in tests/bench need no
 # target of their own; bench-NAME and NAME's variable, as in FLEET=-help, work too.
 BENCHMARKS := away backup capacity fleet neighbour overload processes reshard resume scale serve
 NAMES := $(BENCHMARKS) before kube kubernetes

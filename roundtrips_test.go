@@ -88,7 +88,7 @@ func carry(to, from net.Conn) {
 
 // The count includes the handshake of HTTP/2, but not those of TCP and TLS.
 func TestRoundTripsOfConnect(t *testing.T) {
-	const limit = 29 // docs/performance.md lists them
+	const limit = 29 // docs/performance.md has the count
 	for _, size := range []struct{ members, servers int }{{1, 1}, {8, 1}, {1, 3}, {8, 3}, {3, 5}} {
 		t.Run(fmt.Sprintf("members=%d,servers=%d", size.members, size.servers), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
