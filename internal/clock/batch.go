@@ -242,7 +242,7 @@ func (c *Clock) probe(ctx context.Context, writable bool) (*records, error) {
 // awaitCoordinator repeats probe until it succeeds, fails permanently or ctx
 // ends.
 func (c *Clock) awaitCoordinator(ctx context.Context, writable bool) error {
-	return retryTransient.Do(ctx, func(ctx context.Context) error {
+	return unlessPermanent.Do(ctx, func(ctx context.Context) error {
 		_, err := c.probe(ctx, writable)
 		return err
 	})

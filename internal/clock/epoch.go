@@ -82,12 +82,12 @@ func (c *Clock) Sync(ctx context.Context) (epoch int64, err error) {
 	return c.Epoch(), err
 }
 
-// whileOpen retries an attempt like retryTransient, and returns ErrClosed if the
+// whileOpen retries an attempt like unlessPermanent, and returns ErrClosed if the
 // clock is closed first.
 func (c *Clock) whileOpen(ctx context.Context, attempt func(context.Context) error) error {
 	ctx, cancel := c.stopper.WithContext(ctx)
 	defer cancel()
-	switch err := retryTransient.Do(ctx, attempt); {
+	switch err := unlessPermanent.Do(ctx, attempt); {
 	case err == nil || permanent(err):
 		return err
 	case c.stopper.Stopped():

@@ -49,8 +49,8 @@ func (e *ForeignCoordinatorError) Error() string {
 	return fmt.Sprintf("metaetcd: the coordinator serves another meta cluster: %x", e.Cluster)
 }
 
-// retryTransient retries every error that is not permanent.
-var retryTransient = syncutil.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
+// unlessPermanent retries every error that is not permanent.
+var unlessPermanent = syncutil.RetryPolicy{Retryable: func(err error) bool { return !permanent(err) }}
 
 // permanent reports whether retrying cannot fix err.
 func permanent(err error) bool {

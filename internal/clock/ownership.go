@@ -347,7 +347,7 @@ func (c *Clock) release(acquired *records) error {
 		return nil // the epoch has ended
 	}
 	next := ownershipRecord{Nonce: rand.Text(), Ahead: acquired.ownership.Ahead + counted}
-	return retryTransient.Do(ctx, func(ctx context.Context) error {
+	return unlessPermanent.Do(ctx, func(ctx context.Context) error {
 		// Retrying after a lost response is safe: other processes replace the
 		// record only by ending the epoch.
 		in := c.epoch.Load() // Load this first: a late response says nothing about a later epoch.

@@ -132,7 +132,7 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 			p.memberRevs[i] = m.Cut.Start
 			continue
 		}
-		p.memberRevs[i], err = member.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
+		p.memberRevs[i], err = wire.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
 			return f.Lo(ctx, i, rev-1)
 		})
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) && rev == c.Feeds.Compacted.Load() {

@@ -70,7 +70,7 @@ func isLarge(ctx context.Context, m *member.Member, deleted []keyspace.Range, at
 	reads, ctx := errgroup.WithContext(ctx)
 	reads.SetLimit(maxSizeReads)
 	read := func(req *pb.RangeRequest) (*pb.RangeResponse, error) {
-		return member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) { return m.RangeAt(ctx, req) })
+		return wire.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) { return m.RangeAt(ctx, req) })
 	}
 	var size atomic.Int64
 	for _, keys := range deleted {

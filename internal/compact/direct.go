@@ -87,7 +87,7 @@ func (d *Direct) plan(ctx context.Context, t format.TopologyRecord, timeout time
 	// 1. Read how far each member has come. The plan discards nothing later, so the
 	// checks that follow cover all that it does discard.
 	d.keepWithin(ctx, timeout, func(ctx context.Context, m *directMember) (err error) {
-		m.records, err = member.RetryTransient(ctx, m.ReadRecords)
+		m.records, err = wire.RetryTransient(ctx, m.ReadRecords)
 		return err
 	})
 

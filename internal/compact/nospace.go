@@ -11,7 +11,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -68,7 +67,7 @@ func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (p plan, err
 			p.damaged[i] = err
 			continue
 		}
-		r, err := member.RetryTransient(ctx, m.ReadRecords)
+		r, err := wire.RetryTransient(ctx, m.ReadRecords)
 		if err != nil {
 			return p, err
 		}

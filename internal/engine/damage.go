@@ -32,12 +32,7 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 		monitor.Guard(m.Number).Attach(conn.PlainKV(), conn.Forget)
 	}
 	if e.Process.Now() == nil {
-		_, err := member.RetryTransient(ctx, func(ctx context.Context) (struct{}, error) {
-			ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
-			defer cancel()
-			return struct{}{}, monitor.Load(ctx)
-		})
-		if err != nil {
+		if err := wire.WhileTransient.WithAttemptTimeout(e.Process.timeout).Do(ctx, monitor.Load); err != nil {
 			return err
 		}
 		for _, name := range id.Names { // not earlier: the checks must know all witnesses
@@ -98,7 +93,7 @@ func (e *Engine) recheckDamaged() {
 
 // witnessJoining implements reshard.View.Witness.
 func (e *Engine) witnessJoining(ctx context.Context, name string, rev int64) error {
-	policy := syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: e.Process.timeout}
+	policy := wire.WhileTransient.WithAttemptTimeout(e.Process.timeout)
 	return policy.Do(ctx, func(ctx context.Context) error {
 		return damage.Joining(ctx, e.coordinator().PlainKV(), e.id.ClusterID, e.record.NumberOf(name), rev)
 	})

@@ -45,7 +45,7 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	conn := e.clusters[name]
 	own, whichever := conn.PlainKV(), conn.Only(nil).PlainKV()
 	for {
-		err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(ctx, func(ctx context.Context) error {
+		err := wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
 			kv := own
 			if e.Process.Now() == nil && e.guards[i].Damage() == nil {
 				kv = whichever

@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/admin/reshard"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -37,7 +37,7 @@ func (s *Subject) Describe(ctx context.Context) (d Description, err error) {
 	if d.State().Stage != "" {
 		d.Move = s.latestMove(ctx)
 	}
-	d.Processes, err = member.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
+	d.Processes, err = wire.RetryTransient(ctx, func(ctx context.Context) ([]registry.Process, error) {
 		return registry.List(ctx, s.coordinator().PlainKV())
 	})
 	return d, err

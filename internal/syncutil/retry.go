@@ -12,8 +12,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// RetryPolicy says which failures Retry repeats. Each package declares its
-// policies as named variables next to the function that classifies its errors.
+// RetryPolicy says which failures Retry repeats. The policies for
+// requests to an etcd are in package wire. A caller declares its own only if it
+// retries for a reason of its own.
 type RetryPolicy struct {
 	// Retryable reports whether an attempt that failed with err is repeated.
 	Retryable func(err error) bool
@@ -21,6 +22,12 @@ type RetryPolicy struct {
 	AttemptTimeout time.Duration
 	// MaxDelay limits the delay between attempts. Zero means Backoff's limit.
 	MaxDelay time.Duration
+}
+
+// WithAttemptTimeout returns p with a limit on each attempt.
+func (p RetryPolicy) WithAttemptTimeout(timeout time.Duration) RetryPolicy {
+	p.AttemptTimeout = timeout
+	return p
 }
 
 // Retry calls attempt, with backoff, until it succeeds or fails with an error

@@ -19,7 +19,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/scan"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -32,7 +31,7 @@ const (
 )
 
 // Persist repeats an idempotent step while a cluster is unavailable.
-var Persist = syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: RequestTimeout}
+var Persist = wire.WhileTransient.WithAttemptTimeout(RequestTimeout)
 
 // Etcd is one cluster. Its methods are safe for concurrent use, and their errors name it.
 type Etcd struct {
@@ -49,7 +48,7 @@ func (e Etcd) Do(ctx context.Context, step func(context.Context) error) error {
 	}
 	within, cancel := context.WithTimeout(ctx, e.Patience)
 	defer cancel()
-	err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(within, step)
+	err := wire.WhileTransient.Do(within, step)
 	if err != nil && within.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("no response within %v: %w", e.Patience, err)
 	}

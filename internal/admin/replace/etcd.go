@@ -2,7 +2,6 @@ package replace
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -14,17 +13,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // silenceTimeout is how long an etcd that may be switched off gets to respond.
 const silenceTimeout = 2 * time.Second
-
-// unlessRefused is bulk.Persist, but gives up on an address that leads to another etcd.
-var unlessRefused = syncutil.RetryPolicy{
-	Retryable:      func(err error) bool { return wire.IsTransient(err) && !errors.As(err, new(*wire.RefusedError)) },
-	AttemptTimeout: bulk.RequestTimeout,
-}
 
 // etcd is a survivor or a target.
 type etcd struct {

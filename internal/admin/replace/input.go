@@ -44,7 +44,7 @@ func (r *Replacement) checkWitnesses(ctx context.Context) (damage.Witnesses, err
 			survivors[m.Name] = m.KV
 		}
 	}
-	seen, err := syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient}, func(ctx context.Context) (damage.Witnesses, error) {
+	seen, err := wire.RetryTransient(ctx, func(ctx context.Context) (damage.Witnesses, error) {
 		return damage.Check(ctx, r.newest, r.coordinator, survivors)
 	})
 	if d, ok := errors.AsType[*damage.Error](err); ok {
@@ -61,7 +61,7 @@ func (r *Replacement) checkRepairable(ctx context.Context, target *etcd, s holdi
 	}
 	d, err := seen.Judge(ctx, target.client, r.newest, target.Name)
 	switch {
-	case errors.As(err, new(*wire.RefusedError)): // It is a predecessor of the member.
+	case wire.IsRefused(err): // It is a predecessor of the member.
 		return nil
 	case d.Lasting() && d.Deletes:
 		return invalid(target.Name, "%s; taking it as it is loses the deleted keys for good: "+

@@ -250,7 +250,7 @@ func (r *Replacement) search(ctx context.Context, standing clock.Standing, held 
 
 // awaitSurvey repeats the survey while a cluster is unavailable.
 func (r *Replacement) awaitSurvey(ctx context.Context) (*view, error) {
-	v, err := syncutil.Retry(ctx, unlessRefused, r.survey)
+	v, err := syncutil.Retry(ctx, wire.UnlessRefused.WithAttemptTimeout(bulk.RequestTimeout), r.survey)
 	failed, named := errors.AsType[*wire.Error](err)
 	if !named || failed.Member == "" || r.targets[failed.Member] != nil || !wire.IsTransient(err) {
 		return v, err

@@ -150,7 +150,7 @@ func (g *Guard) Observe(err error) {
 	}
 	if d := refusedFor(err); d != nil {
 		g.update(func() { g.refused, g.seen.Missed = d, g.seen.Missed.later(d.missed) })
-	} else if errors.As(err, new(*wire.RefusedError)) && !errors.As(err, new(*Error)) {
+	} else if wire.IsRefused(err) && !errors.As(err, new(*Error)) {
 		g.update(func() { g.refused = nil }) // The address leads to another member now.
 	}
 }

@@ -57,18 +57,10 @@ func (c *Conn) Member() topology.Member {
 	}
 }
 
-// persist repeats a read while a cluster is unavailable.
-var persist = syncutil.RetryPolicy{Retryable: wire.IsTransient}
-
-// unlessRefused is persist, but gives up on an address that leads to another etcd.
-var unlessRefused = syncutil.RetryPolicy{Retryable: func(err error) bool { return wire.IsTransient(err) && !isRefusal(err) }}
-
-func isRefusal(err error) bool { return errors.As(err, new(*wire.RefusedError)) }
-
 // Probe returns the header of a response from a server with the connection's
 // identity. It waits for one until ctx ends, unless the address leads to another etcd.
 func (c *Conn) Probe(ctx context.Context) (*pb.ResponseHeader, error) {
-	resp, err := syncutil.Retry(ctx, unlessRefused, func(ctx context.Context) (*pb.RangeResponse, error) {
+	resp, err := syncutil.Retry(ctx, wire.UnlessRefused, func(ctx context.Context) (*pb.RangeResponse, error) {
 		req := &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true}
 		if c.id != nil {
 			req = c.id.Probe()
@@ -82,7 +74,7 @@ func (c *Conn) Probe(ctx context.Context) (*pb.ResponseHeader, error) {
 // that has, or ErrNoTopology. It waits for a response until ctx ends.
 func (c *Conn) Topology(ctx context.Context) (t format.TopologyRecord, err error) {
 	kv := c.Only(nil).PlainKV()
-	resp, err := syncutil.Retry(ctx, persist, func(ctx context.Context) (*pb.RangeResponse, error) {
+	resp, err := wire.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 		return kv.Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology)})
 	})
 	switch {

@@ -268,7 +268,7 @@ func (d *Directory) findCoordinator(ctx context.Context, t format.TopologyRecord
 	if wrong, ok := errors.AsType[*clock.WrongCoordinatorError](why.recorded); ok {
 		return nil, topology.WrongCoordinator(t, fmt.Sprintf("%x at %q", wrong.Got, p.recorded))
 	}
-	if why.undialed != nil && (leaving || isRefusal(why.configured)) {
+	if why.undialed != nil && (leaving || wire.IsRefused(why.configured)) {
 		return nil, topology.WrongCoordinator(t, fmt.Sprintf("no client for %q: %v", p.recorded, why.undialed))
 	}
 	return conn, cmp.Or(why.recorded, why.configured)

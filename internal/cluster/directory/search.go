@@ -10,6 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -115,7 +116,7 @@ func (d *Directory) afterAll(ctx context.Context, s Search, failure error) (form
 // returns ErrNoTopology if the layout has never changed.
 func (c *Conn) copied(ctx context.Context) (format.TopologyRecord, error) {
 	kv := c.Only(nil).PlainKV()
-	stored, err := syncutil.Retry(ctx, persist, func(ctx context.Context) ([]byte, error) { return clock.ReadLayout(ctx, kv) })
+	stored, err := wire.RetryTransient(ctx, func(ctx context.Context) ([]byte, error) { return clock.ReadLayout(ctx, kv) })
 	switch {
 	case err != nil:
 		return format.TopologyRecord{}, err

@@ -48,9 +48,9 @@ func (m *Member) RaiseCompacted(ctx context.Context, rev int64) error {
 		attempts++
 		return m.Txn(ctx, req)
 	}
-	resp, err := RetryTransient(ctx, raise)
+	resp, err := wire.RetryTransient(ctx, raise)
 	if status.Code(err) == codes.Unknown { // sent, but the outcome is unknown
-		resp, err = RetryTransient(ctx, raise)
+		resp, err = wire.RetryTransient(ctx, raise)
 	}
 	if err != nil || resp.Succeeded {
 		return err
@@ -101,7 +101,7 @@ func ReadCompacted(ctx context.Context, members []*Member, found func(rev int64)
 // the home member is full, a compaction may be recorded nowhere, so the bound is
 // math.MaxInt64.
 func CompactedBound(ctx context.Context, home *Member, members []*Member) (int64, error) {
-	r, err := RetryTransient(ctx, home.ReadRecords)
+	r, err := wire.RetryTransient(ctx, home.ReadRecords)
 	if err != nil {
 		return 0, err
 	}
@@ -139,9 +139,9 @@ func (m *Member) LastRevisionUpTo(ctx context.Context, stamp, newest int64) (int
 // member is unavailable, until ctx ends. It succeeds if the member is already
 // compacted further.
 func (m *Member) Compact(ctx context.Context, rev int64, physical bool) error {
-	at, err := RetryTransient(ctx, func(ctx context.Context) (int64, error) { return m.safeCompactRevision(ctx, rev) })
+	at, err := wire.RetryTransient(ctx, func(ctx context.Context) (int64, error) { return m.safeCompactRevision(ctx, rev) })
 	if err == nil {
-		_, err = RetryTransient(ctx, func(ctx context.Context) (*pb.CompactionResponse, error) {
+		_, err = wire.RetryTransient(ctx, func(ctx context.Context) (*pb.CompactionResponse, error) {
 			resp, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: at, Physical: physical})
 			m.OnRequest(m.Index, "compact", err)
 			return resp, err

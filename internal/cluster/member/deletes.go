@@ -5,6 +5,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/history"
@@ -18,7 +19,7 @@ const scanRevisions = 16
 // DeletesAfter returns the keys of the deletes that closely follow a member revision,
 // before any stamp above rev, and the member revision of the last one.
 func (m *Member) DeletesAfter(ctx context.Context, after, rev int64) (deleted []keyspace.Range, last int64, err error) {
-	newest, err := RetryTransient(ctx, m.Revision)
+	newest, err := wire.RetryTransient(ctx, m.Revision)
 	if err != nil {
 		return nil, 0, err
 	}

@@ -6,7 +6,7 @@
 // # Invariants
 //
 //   - [Member.Send] sends a write once per call. A caller that knows a request
-//     to be idempotent retries it with [RetryTransient] or [RetryRead].
+//     to be idempotent retries it with [wire.RetryTransient] or [RetryRead].
 //   - A read is either linearizable, or names a member revision that this
 //     process has seen. Any server may serve the latter; if it lags, the read
 //     is repeated linearizably. The exception is a serializable

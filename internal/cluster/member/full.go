@@ -12,7 +12,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // refusalLasts is how long a member counts as full after it has refused a write.
@@ -47,7 +46,7 @@ func (m *Member) StillFull(ctx context.Context) error {
 	}
 	trying, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
-	err := syncutil.RetryPolicy{Retryable: wire.IsTransient}.Do(trying, m.tryPut)
+	err := wire.WhileTransient.Do(trying, m.tryPut)
 	switch {
 	case err == nil:
 		m.refused.CompareAndSwap(refused, nil)

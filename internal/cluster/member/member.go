@@ -131,10 +131,3 @@ func RetryRead[T any](ctx context.Context, stopper *syncutil.Stopper, read func(
 	}}
 	return syncutil.Retry(ctx, policy, func(context.Context) (T, error) { return read() })
 }
-
-// RetryTransient retries an idempotent request after transient errors, such as
-// an outage or a leader election. If ctx ends first, the error wraps the
-// member's last one.
-func RetryTransient[T any](ctx context.Context, request func(ctx context.Context) (T, error)) (T, error) {
-	return syncutil.Retry(ctx, syncutil.RetryPolicy{Retryable: wire.IsTransient}, request)
-}

@@ -145,7 +145,7 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 	default:
 		view, err = inspectMember(ctx, m.only(id).KV)
 		// The etcd that a member was replaced with may have its predecessor's address.
-		if errors.As(err, new(*wire.RefusedError)) && o.serving == 0 && id.Run == "" {
+		if wire.IsRefused(err) && o.serving == 0 && id.Run == "" {
 			view, err = inspectMember(ctx, m.only(nil).KV)
 		}
 		if view.topo == nil && view.importing != nil && id.Run != "" && view.importing.Run == id.Run {

@@ -7,7 +7,8 @@
 // (hedge.go), splits reads whose responses are too large (chunked.go), avoids
 // servers that hang (servers.go), lack a leader (learner.go) or are wrong
 // (gate.go), receives watch streams (stream.go), and asks each server on its
-// own (askall.go). It limits the pages of scans (scan.go).
+// own (askall.go). It limits the pages of scans (scan.go), and has the policies
+// by which callers repeat requests (retry.go).
 //
 // # Invariants
 //

@@ -52,6 +52,9 @@ type RefusedError struct {
 	Final bool
 }
 
+// IsRefused reports whether err wraps a *RefusedError.
+func IsRefused(err error) bool { return errors.As(err, new(*RefusedError)) }
+
 func (e *RefusedError) Error() string { return cmp.Or(e.Endpoint, "it") + " " + e.Finding }
 
 // Unwrap returns the cause.

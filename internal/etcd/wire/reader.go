@@ -3,8 +3,6 @@ package wire
 import (
 	"context"
 	"slices"
-	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -26,15 +24,6 @@ func ForReading(cli *clientv3.Client) {
 	cli.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(c), cli, 0)
 	cli.Auth = clientv3.NewAuthFromAuthClient(pb.NewAuthClient(c), cli)
 	cli.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(c), cli)
-}
-
-// throughAnElection returns the policy for one read. It gives up NoLeaderAfter
-// after the first failure, so that the user learns of a lost quorum.
-func throughAnElection() syncutil.RetryPolicy {
-	firstFailure := sync.OnceValue(time.Now)
-	return syncutil.RetryPolicy{Retryable: func(err error) bool {
-		return IsTransient(err) && time.Since(firstFailure()) < NoLeaderAfter
-	}}
 }
 
 // readingConn asks for a leader in every call. Without that, a server that is cut

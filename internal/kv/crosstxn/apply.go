@@ -163,7 +163,7 @@ func sendIfNeeded(ctx context.Context, m *member.Member, req *pb.TxnRequest) (*p
 // error from a member, ctx or the log.
 func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) error {
 	err := r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
-		decided, err := member.RetryTransient(ctx, m.ReadDecided)
+		decided, err := wire.RetryTransient(ctx, m.ReadDecided)
 		if err != nil {
 			return err
 		}
@@ -186,7 +186,7 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 		return err
 	}
 	return r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
-		rev, err := member.RetryTransient(ctx, m.Revision)
+		rev, err := wire.RetryTransient(ctx, m.Revision)
 		if err != nil {
 			return wire.WithMember(m.Name, err)
 		}
@@ -197,7 +197,7 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 // removeUnlessFull removes decisions from their primary. It leaves them on a full
 // one, where they hold up nothing, for a later feed or sweep.
 func (r *Runner) removeUnlessFull(ctx context.Context, m *member.Member, ids []format.TxnID) error {
-	policy := syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: r.cfg.Timeout}
+	policy := wire.WhileTransient.WithAttemptTimeout(r.cfg.Timeout)
 	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
 		err := policy.Do(ctx, func(ctx context.Context) error {
 			_, err := m.Txn(ctx, removeDecisions(chunk))

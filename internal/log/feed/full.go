@@ -65,7 +65,7 @@ func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now i
 			return false, ctx.Err()
 		}
 	}
-	rev, err := member.RetryTransient(ctx, m.Revision)
+	rev, err := wire.RetryTransient(ctx, m.Revision)
 	if err != nil {
 		return false, err
 	}

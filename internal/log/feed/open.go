@@ -154,7 +154,7 @@ func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
 }
 
 func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
-	r, err := member.RetryTransient(ctx, func(ctx context.Context) (member.Records, error) {
+	r, err := wire.RetryTransient(ctx, func(ctx context.Context) (member.Records, error) {
 		asked := time.Now()
 		r, err := m.ReadRecordsAndLocks(damage.RecordsOnly(ctx))
 		if err == nil {
@@ -383,7 +383,7 @@ type fenceFunc func(ctx context.Context, m *member.Member, epoch, now int64) (in
 // fence raises a member's fence to a clock reading, and waits until its stream
 // delivers the fence. It has no effect if the member is in another epoch.
 func (f *Feed) fence(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
-	r, err := member.RetryTransient(ctx, func(ctx context.Context) (member.Raised, error) {
+	r, err := wire.RetryTransient(ctx, func(ctx context.Context) (member.Raised, error) {
 		ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
 		defer cancel()
 		return m.Raise(ctx, epoch, now)

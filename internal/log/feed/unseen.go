@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -57,7 +58,7 @@ func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.U
 	}
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(asks, f.cfg.MaxTxnOps) {
-		resp, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
+		resp, err := wire.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
 			return m.Txn(ctx, &pb.TxnRequest{Success: some})
 		})
 		if err != nil {

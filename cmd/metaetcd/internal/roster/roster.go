@@ -14,7 +14,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
@@ -62,7 +61,7 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	listing, cancel := context.WithTimeout(ctx, clusters.Timeout())
 	defer cancel()
 	kv := wire.KV(clusters.Coordinator)
-	records, err := member.RetryTransient(listing, func(ctx context.Context) ([]registry.Process, error) {
+	records, err := wire.RetryTransient(listing, func(ctx context.Context) ([]registry.Process, error) {
 		return registry.List(ctx, kv)
 	})
 	for _, p := range records {

@@ -2,7 +2,6 @@ package survey
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -43,7 +42,7 @@ func Damaged(
 		if m := members[i]; t.Layout().Number(m.Name) != 0 {
 			found[i], err = seen.Judge(ctx, m.Client, t, m.Name)
 		}
-		if errors.As(err, new(*wire.RefusedError)) {
+		if wire.IsRefused(err) {
 			return nil
 		}
 		return err

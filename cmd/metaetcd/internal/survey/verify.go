@@ -87,7 +87,7 @@ func KV(ctx context.Context, cli *clientv3.Client, id wire.Identity) pb.KVClient
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	kv := wire.KVOf(cli, id)
-	if _, err := kv.Range(ctx, id.Probe()); errors.As(err, new(*wire.RefusedError)) {
+	if _, err := kv.Range(ctx, id.Probe()); wire.IsRefused(err) {
 		return wire.KV(cli)
 	}
 	return kv

@@ -14,8 +14,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/scan"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -47,7 +47,7 @@ func readPage(
 ) (*pb.RangeResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	page, err := member.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
+	page, err := wire.RetryTransient(ctx, func(ctx context.Context) (*pb.RangeResponse, error) {
 		return kv.Range(ctx, req)
 	})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {

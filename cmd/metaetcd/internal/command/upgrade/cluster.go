@@ -17,7 +17,7 @@ const scanPage = 1000
 
 // retryTransient repeats requests across leader elections and reconnects. Every
 // request of an upgrade is safe to repeat.
-var retryTransient = syncutil.RetryPolicy{Retryable: wire.IsTransient}
+var retryTransient = wire.WhileTransient
 
 // cluster is one etcd cluster, which must respond to each request in time.
 type cluster struct {

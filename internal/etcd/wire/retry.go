@@ -1,0 +1,33 @@
+package wire
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// These are the retry policies for requests that are safe to repeat. They wait
+// until the context ends. Add WithAttemptTimeout where a server that hangs would
+// otherwise keep one attempt for that long.
+var (
+	// WhileTransient waits out an outage, an overload or a leader election.
+	WhileTransient = syncutil.RetryPolicy{Retryable: IsTransient}
+	// UnlessRefused does too, but gives up on an address that leads to another etcd.
+	UnlessRefused = syncutil.RetryPolicy{Retryable: func(err error) bool { return IsTransient(err) && !IsRefused(err) }}
+)
+
+// throughAnElection returns the policy for one read. It gives up NoLeaderAfter
+// after the first failure, so that the user learns of a lost quorum.
+func throughAnElection() syncutil.RetryPolicy {
+	firstFailure := sync.OnceValue(time.Now)
+	return syncutil.RetryPolicy{Retryable: func(err error) bool {
+		return IsTransient(err) && time.Since(firstFailure()) < NoLeaderAfter
+	}}
+}
+
+// RetryTransient is syncutil.Retry with the policy WhileTransient.
+func RetryTransient[T any](ctx context.Context, attempt func(context.Context) (T, error)) (T, error) {
+	return syncutil.Retry(ctx, WhileTransient, attempt)
+}
