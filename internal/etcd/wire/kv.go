@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -14,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // KV returns the KV service of cli's cluster, with raw gRPC requests and
@@ -151,9 +153,32 @@ const (
 // counts such attempts of all reads, with this one.
 func mayHedge(ctx context.Context, cli *clientv3.Client, in proto.Message, attempt, copies int32) bool {
 	if page := scanPageOf(ctx); page != nil {
-		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli)
+		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli, in)
 	}
-	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, !isLinearizable(in))
+	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, in, minSuspectDelay)
+}
+
+// someHang reports whether another server might serve a late read sooner. It sends two
+// trivial reads for each endpoint. Some must find a server that hangs or is cut off, and
+// some must be served within the timeout. If none is, the cluster is overloaded or has
+// no leader. The rejection of a learner or of an overloaded server counts as neither.
+func someHang(ctx context.Context, cli *clientv3.Client, late proto.Message, timeout time.Duration) bool {
+	asking, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	kv := pb.NewKVClient(cli.ActiveConnection())
+	var hung, served atomic.Bool
+	_ = syncutil.FanOutAll(2*len(cli.Endpoints()), func(int) error {
+		ping := pingRequest()
+		ping.Serializable = !isLinearizable(late)
+		switch _, err := kv.Range(asking, ping); {
+		case asking.Err() != nil, status.Code(err) == codes.DeadlineExceeded, isNoLeader(err):
+			hung.Store(true)
+		case !IsTransient(err) && !rejectedByServer(err): // The user need not be permitted to read that key.
+			served.Store(true)
+		}
+		return nil
+	})
+	return hung.Load() && served.Load() && ctx.Err() == nil
 }
 
 // errNoHungServer ends an attempt that was not sent. The caller sees it only if

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
@@ -202,6 +203,52 @@ func TestOverloadDoesNotMultiplyScans(t *testing.T) {
 		}))
 		require.LessOrEqual(t, scans.Load(), int32(lists+lists/10))
 	})
+}
+
+// Lists and the pages of scans take the same evidence of a hung server.
+func TestLargeReadsAreHedgedOnlyIfAnotherServerIsFaster(t *testing.T) {
+	silent := errors.New("no response")
+	for name, c := range map[string]struct {
+		pings  [2]error // the results of trivial reads, in turn
+		hedged bool
+	}{
+		"one hangs":                   {[2]error{silent, nil}, true},
+		"one is cut off":              {[2]error{rpctypes.ErrGRPCNoLeader, nil}, true},
+		"one hangs, no permission":    {[2]error{silent, rpctypes.ErrGRPCPermissionDenied}, true},
+		"all are slow":                {[2]error{silent, silent}, false},
+		"one is a learner":            {[2]error{rpctypes.ErrGRPCNotSupportedForLearner, nil}, false},
+		"all but a learner are slow":  {[2]error{rpctypes.ErrGRPCNotSupportedForLearner, silent}, false},
+		"one is slow, one overloaded": {[2]error{silent, rpctypes.ErrGRPCRequestTooManyRequests}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var pings, copies atomic.Int32
+				cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					if len(req.(*pb.RangeRequest).RangeEnd) > 0 {
+						copies.Add(1)
+						_ = syncutil.Pause(ctx, 10*time.Second)
+						return do()
+					}
+					result := c.pings[pings.Add(1)%2]
+					if errors.Is(result, silent) {
+						<-ctx.Done()
+						return nil, ctx.Err()
+					}
+					return &pb.RangeResponse{}, result
+				})
+				require.NoError(t, err)
+				defer stop()
+				cli.SetEndpoints("http://fake", "http://other")
+				send := func(ctx context.Context) int32 {
+					_, err := wire.KV(cli).Range(ctx, &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+					require.NoError(t, err)
+					return copies.Swap(0)
+				}
+				require.Equal(t, c.hedged, send(t.Context()) > 2, "a list")
+				require.Equal(t, c.hedged, send(new(wire.Scan).Unlimited(t.Context())) > 1, "a page")
+			})
+		})
+	}
 }
 
 // Every third request reaches a server that hangs, so more scans are late than are hedged blindly.

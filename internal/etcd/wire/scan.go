@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 const (
@@ -28,7 +27,7 @@ const (
 // Scan marks the requests of one scan; see package scan. The zero value is ready to use.
 //
 // A page is usually late because it is large, and a copy would load another server. So
-// pages are hedged only after a server has failed to respond to a trivial read.
+// pages are hedged only after someHang has found a hung server.
 type Scan struct{ sawHungServer atomic.Pointer[time.Time] }
 
 const (
@@ -42,17 +41,10 @@ func (s *Scan) suspectsServer() bool {
 	return at != nil && time.Since(*at) < hungFor
 }
 
-// findsHungServer asks all servers. An error, such as a learner's, is a response too.
-func (s *Scan) findsHungServer(ctx context.Context, cli *clientv3.Client) bool {
+// findsHungServer calls someHang, and remembers a server that it has found.
+func (s *Scan) findsHungServer(ctx context.Context, cli *clientv3.Client, late proto.Message) bool {
 	began := time.Now()
-	asking, cancel := context.WithTimeout(ctx, hungAfter)
-	defer cancel()
-	kv := pb.NewKVClient(cli.ActiveConnection())
-	_ = syncutil.FanOutAll(2*len(cli.Endpoints()), func(int) error {
-		_, err := kv.Range(asking, pingRequest())
-		return err
-	})
-	if ctx.Err() != nil || time.Since(began) < hungAfter {
+	if !someHang(ctx, cli, late, hungAfter) {
 		return false
 	}
 	s.sawHungServer.Store(&began)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -130,24 +129,4 @@ func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, t
 	}
 	reads.Wait()
 	return responded.Load()
-}
-
-// someHang sends two quick reads for each endpoint of cli, and reports whether only
-// some of them succeed. If none does, the cluster is overloaded or has no leader, and no
-// other server would be faster.
-func someHang(ctx context.Context, cli *clientv3.Client, serializable bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, minSuspectDelay)
-	defer cancel()
-	kv, pings := pb.NewKVClient(cli.ActiveConnection()), 2*len(cli.Endpoints())
-	var responses atomic.Int32
-	err := syncutil.FanOutAll(pings, func(int) error {
-		ping := pingRequest()
-		ping.Serializable = serializable
-		_, err := kv.Range(ctx, ping)
-		if err == nil {
-			responses.Add(1)
-		}
-		return err
-	})
-	return err != nil && responses.Load() > 0
 }
