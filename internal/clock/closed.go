@@ -27,7 +27,7 @@ func (c *Clock) RecordClosed(ctx context.Context, rev int64) error {
 	in, key := c.epoch.Load(), []byte(keyClosed)
 	raise := &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueAbove(key, in.closedValue(rev)), request.ValueBelow(key, in.closedValue(math.MaxInt64))},
-		Failure: []*pb.RequestOp{put(keyClosed, in.closedValue(rev))},
+		Failure: []*pb.RequestOp{request.Set(keyClosed, in.closedValue(rev))},
 	}
 	_, err := c.exchange(ctx, &pb.TxnRequest{Compare: in.sameEpoch, Success: []*pb.RequestOp{request.Txn(raise)}})
 	return err

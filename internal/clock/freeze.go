@@ -66,7 +66,7 @@ func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
 func endClock(epoch int64) []*pb.RequestOp {
 	// etcd rejects a transaction that puts a key within a range that it deletes.
 	return []*pb.RequestOp{
-		deleteRecords(clockPrefix, keyRevoked), put(keyRevoked, encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
+		deleteRecords(clockPrefix, keyRevoked), request.Set(keyRevoked, encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
 	}
 }
 

@@ -65,7 +65,7 @@ func (c *Clock) RecordAbandoned(ctx context.Context, epoch int64, stamps []int64
 	_, err := c.exchangeHedged(ctx, &pb.TxnRequest{Compare: in.sameEpoch, Success: []*pb.RequestOp{
 		deleteRecords(abandonedPrefix, in.abandonedKey(fenced+1)),
 		deleteRecords(in.abandonedKey(math.MaxInt64), abandonedEnd),
-		put(in.abandonedKey(highest)+rand.Text(), marks),
+		request.Set(in.abandonedKey(highest)+rand.Text(), marks),
 	}})
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -267,7 +268,7 @@ const (
 func (c *Clock) requestClock(ctx context.Context, in *epochState) error {
 	found, err := recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
 		Compare: in.sameOwner,
-		Success: []*pb.RequestOp{put(keyWanted, []byte(in.ownership.Nonce)), readRecords},
+		Success: []*pb.RequestOp{request.Set(keyWanted, []byte(in.ownership.Nonce)), readRecords},
 		Failure: []*pb.RequestOp{readRecords},
 	}))
 	if err != nil {

@@ -192,7 +192,7 @@ func swapFence(ctx context.Context, m Member, from, to fence) (fence, error) {
 func swapRequest(from, to fence) *pb.TxnRequest {
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{valueIs(format.KeyFence, from.raw)},
-		Success: []*pb.RequestOp{put(format.KeyFence, format.Pair(to.epoch, to.f))},
+		Success: []*pb.RequestOp{request.Set(format.KeyFence, format.Pair(to.epoch, to.f))},
 		Failure: []*pb.RequestOp{readFenceOp},
 	}
 }

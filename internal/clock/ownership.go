@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -184,7 +185,7 @@ func (c *Clock) acquire() error {
 func (c *Clock) changeOwner(ctx context.Context, in *epochState, to ownershipRecord) (*records, error) {
 	return recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
 		Compare: in.sameOwner,
-		Success: []*pb.RequestOp{put(keyOwnership, to.encode()), readRecords},
+		Success: []*pb.RequestOp{request.Set(keyOwnership, to.encode()), readRecords},
 		Failure: []*pb.RequestOp{readRecords},
 	}))
 }

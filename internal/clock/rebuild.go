@@ -123,7 +123,7 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 // one, and returns the coordinator's records.
 func (c *Clock) nameIncarnation(ctx context.Context) (*records, error) {
 	mine := incarnationRecord{Nonce: rand.Text(), Cluster: c.cfg.ClusterID}
-	found, _, err := c.createOnly(ctx, keyIncarnation, nil, put(keyIncarnation, mine.encode()))
+	found, _, err := c.createOnly(ctx, keyIncarnation, nil, request.Set(keyIncarnation, mine.encode()))
 	return found, err
 }
 
@@ -137,7 +137,7 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 		return 0, err
 	}
 	found, _, err := c.createOnly(ctx, keyClaim, []*pb.Compare{valueIs(keyIncarnation, incarnation)},
-		put(keyClaim, encodeClaim(format.NextEpoch(highest))))
+		request.Set(keyClaim, encodeClaim(format.NextEpoch(highest))))
 	if err != nil {
 		return 0, err
 	}
@@ -168,12 +168,12 @@ func (c *Clock) create(
 	ctx context.Context, incarnation []byte, rec epochRecord,
 ) (found *records, created bool, err error) {
 	ops := []*pb.RequestOp{
-		put(keyEpoch, rec.encode()),
-		put(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()),
+		request.Set(keyEpoch, rec.encode()),
+		request.Set(keyOwnership, ownershipRecord{Nonce: rand.Text()}.encode()),
 		deleteRecords(keyRevoked, keyRevoked+"\x00"),
 	}
 	if c.cfg.Layout.Record != nil {
-		ops = append(ops, put(keyLayout, c.cfg.Layout.Record))
+		ops = append(ops, request.Set(keyLayout, c.cfg.Layout.Record))
 	}
 	for _, key := range digitKeys {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: key}))

@@ -242,23 +242,16 @@ var digitPuts = func() (ops [digits]*pb.RequestOp) {
 	return ops
 }()
 
-func put(key string, value []byte) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: []byte(key), Value: value})
-}
-
 func valueIs(key string, value []byte) *pb.Compare { return request.ValueIs([]byte(key), value) }
 
 func absent(key string) *pb.Compare { return request.Absent([]byte(key), nil) }
 
 // readIfWritable returns a transaction that only runs read, but fails if etcd
-// has no space for the record at key. A full etcd rejects any transaction that
-// contains a put, even in a branch that is not taken.
+// has no space for the record at key.
 func readIfWritable(key string, read *pb.RequestOp) *pb.TxnRequest {
-	return &pb.TxnRequest{
-		Compare: []*pb.Compare{absent(key), valueIs(key, nil)}, // never both true
-		Success: []*pb.RequestOp{put(key, make([]byte, 128))},  // longer than any record
-		Failure: []*pb.RequestOp{read},
-	}
+	txn := request.TrialPut(key)
+	txn.Failure = []*pb.RequestOp{read}
+	return txn
 }
 
 // readDigits and readRecords are the last operations of the clock's

@@ -147,9 +147,9 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 		deleteRecords(clockPrefix, keyRevoked),
 		s.recordEnd(from),
 		deleteRecords(keyRevoked+"\x00", keyIncarnation),
-		put(keyIncarnation, incarnation),
+		request.Set(keyIncarnation, incarnation),
 		deleteRecords(keyIncarnation+"\x00", clockEnd),
-		put(keyFrozen, []byte(s.note)),
+		request.Set(keyFrozen, []byte(s.note)),
 	}}
 	if from != nil {
 		was := from.found
@@ -179,9 +179,9 @@ func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
 	}
 	switch {
 	case len(s.Intent) > 0:
-		return put(keyRevoked, fmt.Appendf(encodeClaim(ended), "%s%s", intentMark, s.Intent))
+		return request.Set(keyRevoked, fmt.Appendf(encodeClaim(ended), "%s%s", intentMark, s.Intent))
 	case ended > 0:
-		return put(keyRevoked, encodeClaim(ended))
+		return request.Set(keyRevoked, encodeClaim(ended))
 	}
 	return deleteRecords(keyRevoked, "")
 }
@@ -213,7 +213,7 @@ func (s *Suspension) KeepAlive(ctx context.Context) {
 	ctx, s.stop = context.WithCancel(ctx)
 	s.renewing.Go(func() {
 		for n := 0; syncutil.Pause(ctx, renewInterval) == nil; n++ {
-			s.onNote(ctx, put(keyFrozen, fmt.Appendf(nil, "%s %d", s.note, n)))
+			s.onNote(ctx, request.Set(keyFrozen, fmt.Appendf(nil, "%s %d", s.note, n)))
 		}
 	})
 }

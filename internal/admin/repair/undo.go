@@ -222,12 +222,12 @@ func (s *site) step(key []byte, want, has *mvccpb.KeyValue) []*pb.RequestOp {
 		if has != nil && has.Lease == 0 && bytes.Equal(has.Value, value) {
 			return nil
 		}
-		return []*pb.RequestOp{put(key, value)}
+		return []*pb.RequestOp{request.Set(key, value)}
 	case has == nil:
 		h, value := normalized(want)
-		ops := []*pb.RequestOp{put(key, h.Value(value))}
+		ops := []*pb.RequestOp{request.Set(key, h.Value(value))}
 		if h.Lease != 0 {
-			ops = append(ops, put(format.AttachedKey(h.Lease, key), nil))
+			ops = append(ops, request.Set(format.AttachedKey(h.Lease, key), nil))
 		}
 		return ops
 	case isOurs(has):
@@ -257,5 +257,3 @@ func leaseOf(kv *mvccpb.KeyValue) int64 {
 	h, _ := normalized(kv)
 	return h.Lease
 }
-
-func put(key, value []byte) *pb.RequestOp { return request.Put(&pb.PutRequest{Key: key, Value: value}) }

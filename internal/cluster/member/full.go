@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -58,11 +57,7 @@ func (m *Member) StillFull(ctx context.Context) error {
 
 // tryPut sends a put on a branch that is never taken.
 func (m *Member) tryPut(ctx context.Context) error {
-	key := []byte(format.KeyFence)
-	_, err := m.Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key, Value: format.Pair(0, 0)})},
-	})
+	_, err := m.Txn(ctx, request.TrialPut(format.KeyFence))
 	return err
 }
 

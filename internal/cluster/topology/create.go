@@ -133,7 +133,7 @@ func (o *opener) createMember(ctx context.Context, i int) (again bool, err error
 	}
 	topo := o.want
 	topo.Member = o.names[i]
-	return o.createRecords(ctx, i, put([]byte(format.KeyTopology), topo.Encode()))
+	return o.createRecords(ctx, i, request.Set(format.KeyTopology, topo.Encode()))
 }
 
 // dropEarlierHistory is dropHistory for a member that has its clock record. An
@@ -168,10 +168,6 @@ func (o *opener) createRecords(ctx context.Context, i int, ops ...*pb.RequestOp)
 
 func createOnly(key, value []byte) *pb.RequestOp {
 	return request.Create(&pb.PutRequest{Key: key, Value: value})
-}
-
-func put(key, value []byte) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: key, Value: value})
 }
 
 // randomID returns a random nonzero ID.

@@ -105,7 +105,7 @@ func (f *Import) claim(ctx context.Context, v *view) (again bool, err error) {
 			now = request.ValueIs([]byte(format.KeyImport), m.importing.Encode())
 		}
 		f.o.guard = []*pb.Compare{request.Absent([]byte(format.KeyTopology), nil), now}
-		if again, err = f.o.createRecords(ctx, i, put([]byte(format.KeyImport), f.rec.Encode())); again || err != nil {
+		if again, err = f.o.createRecords(ctx, i, request.Set(format.KeyImport, f.rec.Encode())); again || err != nil {
 			return again, wire.WithMember(f.o.names[i], err)
 		}
 	}
@@ -170,7 +170,7 @@ func (f *Import) Guard() []*pb.Compare {
 // unchanged. Earlier writes that also compare the record's revision are
 // rejected from then on.
 func (f *Import) Renew() *pb.TxnRequest {
-	return &pb.TxnRequest{Compare: f.Guard(), Success: []*pb.RequestOp{put([]byte(format.KeyImport), f.rec.Encode())}}
+	return &pb.TxnRequest{Compare: f.Guard(), Success: []*pb.RequestOp{request.Set(format.KeyImport, f.rec.Encode())}}
 }
 
 // Complete turns the members into a meta cluster whose clock starts at
@@ -193,7 +193,7 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 				continue
 			}
 			f.o.guard = f.Guard()
-			if rejected, err := f.o.createRecords(ctx, i, put([]byte(format.KeyImport), sealed.Encode())); rejected || err != nil {
+			if rejected, err := f.o.createRecords(ctx, i, request.Set(format.KeyImport, sealed.Encode())); rejected || err != nil {
 				return false, takenOver(f.o.names[i], rejected, err)
 			}
 		}

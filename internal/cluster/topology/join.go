@@ -106,11 +106,11 @@ func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	joined, m := m.only(IdentityByName(t, m.Name)), m.only(etcdIdentity(t.State().EtcdIDs[m.Name]))
 	create := &pb.TxnRequest{
 		Compare: []*pb.Compare{request.Absent(anyKey, anyKey)},
-		Success: []*pb.RequestOp{put([]byte(format.KeyTopology), t.Encode())},
+		Success: []*pb.RequestOp{request.Set(format.KeyTopology, t.Encode())},
 	}
 	for _, key := range memberRecords() {
 		value, _ := initialValue(format.KindOf(key), 1)
-		create.Success = append(create.Success, put(key, value))
+		create.Success = append(create.Success, request.Set(key, value))
 	}
 	for {
 		c, err := inspectCandidate(ctx, m)

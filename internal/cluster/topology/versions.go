@@ -170,11 +170,11 @@ func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool,
 			request.ValueIs(fenced.Key, fenced.Value),
 		},
 		Success: []*pb.RequestOp{
-			put([]byte(format.KeyTopology), t.Encode()),
-			put(fenced.Key, format.Pair(epoch, max(fence, state.First))),
+			request.Set(format.KeyTopology, t.Encode()),
+			request.Set(fenced.Key, format.Pair(epoch, max(fence, state.First))),
 			request.Txn(&pb.TxnRequest{
 				Compare: []*pb.Compare{request.ValueBelow([]byte(format.KeyCompacted), compacted)},
-				Success: []*pb.RequestOp{put([]byte(format.KeyCompacted), compacted)},
+				Success: []*pb.RequestOp{request.Set(format.KeyCompacted, compacted)},
 			}),
 		},
 	})

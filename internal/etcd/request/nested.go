@@ -22,6 +22,16 @@ func yieldOps(txn *pb.TxnRequest, yield func(*pb.RequestOp) bool) bool {
 	return true
 }
 
+// Writes reports whether a transaction may change anything.
+func Writes(t *pb.TxnRequest) bool {
+	for op := range AllOps(t) {
+		if op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil {
+			return true
+		}
+	}
+	return false
+}
+
 // Nesting returns a transaction without compares that runs nested transactions. If one
 // of them has a put, a full etcd refuses it. Some releases, such as 3.6.8 and 3.7.0, charge
 // their quota only for puts at the top level, so it has one on the branch that is never taken.

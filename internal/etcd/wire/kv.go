@@ -72,7 +72,7 @@ func (k *kv) rangeWhole(ctx context.Context, in *pb.RangeRequest, opts ...grpc.C
 
 func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	opts = append(slices.Clip(opts), k.opts...)
-	if !writes(in) {
+	if !request.Writes(in) {
 		resp, err := read(ctx, k.cli, &k.lists, in, func(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 			return k.KVClient.Txn(ctx, in, slices.Clone(opts)...)
 		})
@@ -206,16 +206,6 @@ func isLinearizable(in proto.Message) bool {
 		return slices.ContainsFunc(slices.Concat(r.Success, r.Failure), func(op *pb.RequestOp) bool {
 			return isLinearizable(op.GetRequestRange())
 		})
-	}
-	return false
-}
-
-// writes reports whether a transaction may change anything.
-func writes(t *pb.TxnRequest) bool {
-	for op := range request.AllOps(t) {
-		if op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil {
-			return true
-		}
 	}
 	return false
 }

@@ -8,6 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 // panicsOnCancel reports whether a server of this version can crash when a
@@ -80,7 +82,7 @@ const neverWritten = "\x00\x00"
 
 // Txn implements pb.KVClient.
 func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if writes(in) {
+	if request.Writes(in) {
 		return g.KVClient.Txn(ctx, in, opts...)
 	}
 	version, err := g.leastVersion(ctx)

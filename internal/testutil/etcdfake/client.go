@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 )
 
@@ -135,16 +136,7 @@ func Writes(req proto.Message) bool {
 	case *pb.RangeRequest, *pb.CompactionRequest:
 		return false
 	case *pb.TxnRequest:
-		return anyWrites(r.Success) || anyWrites(r.Failure)
+		return request.Writes(r)
 	}
 	return true
-}
-
-func anyWrites(ops []*pb.RequestOp) bool {
-	for _, op := range ops {
-		if t := op.GetRequestTxn(); t != nil && Writes(t) || t == nil && op.GetRequestRange() == nil {
-			return true
-		}
-	}
-	return false
 }

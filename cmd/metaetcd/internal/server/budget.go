@@ -14,6 +14,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	etcdrequest "github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -215,14 +216,7 @@ func isList(req any) bool {
 	case *pb.RangeRequest:
 		return len(r.RangeEnd) > 0 && !r.CountOnly
 	case *pb.TxnRequest:
-		return onlyReads(r)
+		return !etcdrequest.Writes(r)
 	}
 	return false
-}
-
-func onlyReads(txn *pb.TxnRequest) bool {
-	mayWrite := func(op *pb.RequestOp) bool {
-		return op.GetRequestRange() == nil && (op.GetRequestTxn() == nil || !onlyReads(op.GetRequestTxn()))
-	}
-	return !slices.ContainsFunc(txn.Success, mayWrite) && !slices.ContainsFunc(txn.Failure, mayWrite)
 }

@@ -79,11 +79,7 @@ func Settle(ctx context.Context, server pb.KVClient) error {
 // TryPut returns the error with which a cluster refuses puts, or nil. It writes no key.
 // If a file has outgrown its quota, it raises the alarm, as the next write would.
 func TryPut(ctx context.Context, cluster *clientv3.Client) error {
-	key := []byte(format.KeyFence)
-	_, err := wire.KV(cluster).Txn(clientv3.WithRequireLeader(ctx), &pb.TxnRequest{
-		Compare: []*pb.Compare{request.Absent(key, nil), request.ValueIs(key, nil)}, // never both
-		Success: []*pb.RequestOp{request.Put(&pb.PutRequest{Key: key})},
-	})
+	_, err := wire.KV(cluster).Txn(clientv3.WithRequireLeader(ctx), request.TrialPut(format.KeyFence))
 	return err
 }
 

@@ -80,10 +80,6 @@ func (c cluster) scan(ctx context.Context, prefix string, f func(key, value []by
 
 func prefixEnd(prefix string) []byte { return keyspace.PrefixEnd([]byte(prefix)) }
 
-func put(key, value []byte) *pb.RequestOp {
-	return request.Put(&pb.PutRequest{Key: key, Value: value})
-}
-
 func deleteKey(key []byte) *pb.RequestOp { return request.Delete(&pb.DeleteRangeRequest{Key: key}) }
 
 func deletePrefix(prefix string) *pb.RequestOp {

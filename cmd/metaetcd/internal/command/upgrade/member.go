@@ -102,9 +102,9 @@ func (m *member) freeze(ctx context.Context, spool string) error {
 				request.ValueIs([]byte(format.KeyFence), values[1]),
 			},
 			Success: []*pb.RequestOp{
-				put([]byte(format.KeyTopology), marked),
-				put([]byte(format.KeyFence), slices.Concat([]byte(frozenFence), values[1])),
-				put([]byte(keyProgress), start.encode()),
+				request.Set(format.KeyTopology, marked),
+				request.Set(format.KeyFence, slices.Concat([]byte(frozenFence), values[1])),
+				request.Set(keyProgress, start.encode()),
 			},
 		})
 		if err != nil {
@@ -128,7 +128,7 @@ func (m *member) advance(ctx context.Context, next progress, ops []*pb.RequestOp
 	key := []byte(keyProgress)
 	resp, err := m.txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueIs(key, m.progress.encode())},
-		Success: append(nest(ops), put(key, next.encode())),
+		Success: append(nest(ops), request.Set(key, next.encode())),
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key})},
 	})
 	if err != nil {
@@ -170,7 +170,7 @@ func (m *member) publish(ctx context.Context, t format.TopologyRecord) error {
 	key := []byte(format.KeyTopology)
 	resp, err := m.txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueIs([]byte(keyProgress), m.progress.encode())},
-		Success: []*pb.RequestOp{put(key, t.Encode()), deleteKey([]byte(keyProgress))},
+		Success: []*pb.RequestOp{request.Set(key, t.Encode()), deleteKey([]byte(keyProgress))},
 		Failure: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{request.ValueIs(key, t.Encode())}})},
 	})
 	if err == nil && !resp.Succeeded && !resp.Responses[0].GetResponseTxn().Succeeded {

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -24,7 +25,7 @@ func TestStepTakesEffectOnce(t *testing.T) {
 	require.NoError(t, err)
 	var full step
 	for i := range maxStepOps {
-		full.ops = append(full.ops, put(fmt.Appendf(nil, "key/%d", i), nil))
+		full.ops = append(full.ops, request.Set(fmt.Appendf(nil, "key/%d", i), nil))
 	}
 	run := func(from progress) error {
 		m := &member{cluster: cluster{wire.KV(c), time.Minute}, progress: from}

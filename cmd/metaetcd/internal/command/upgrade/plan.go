@@ -8,6 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
@@ -105,7 +106,7 @@ func plan(ctx context.Context, s *spool, places *keyspace.Ring, sources []source
 		planners[i].rewind(src, places.SlotsOf(i))
 	}
 	if compacted != sources[0].compacted {
-		planners[0].write(put([]byte(format.KeyCompacted), format.Number(compacted)))
+		planners[0].write(request.Set(format.KeyCompacted, format.Number(compacted)))
 	}
 	err := s.eachStamp(ctx, 0, base, func(events []event) error {
 		for _, e := range events {
@@ -187,13 +188,13 @@ func split(events []event) (parts []*part) {
 func (p *planner) rewind(src source, slots []int) {
 	p.emit(step{compact: true, ops: []*pb.RequestOp{
 		deletePrefix(oldMarkPrefix), deletePrefix(oldTxnPrefix), deletePrefix(oldHeldPrefix), deletePrefix(oldAttachedPrefix),
-		deleteKey([]byte(oldKeyClock)), put([]byte(format.KeyLock), nil),
+		deleteKey([]byte(oldKeyClock)), request.Set(format.KeyLock, nil),
 	}})
 	for _, slot := range slots {
-		p.write(put(format.SlotKey(slot), format.Number(0)))
+		p.write(request.Set(format.SlotKey(slot), format.Number(0)))
 	}
 	for _, entry := range src.attached {
-		p.write(put(entry, nil))
+		p.write(request.Set(entry, nil))
 	}
 	for _, key := range src.changed {
 		p.write(deleteKey([]byte(key)))
@@ -249,14 +250,14 @@ func (p *planner) flush() {
 func (p *planner) records(highest int64, entries []format.Mark) []*pb.RequestOp {
 	clock := format.ClockRecord{Epoch: p.epoch, Highest: highest, Closed: p.closed}
 	return []*pb.RequestOp{
-		put([]byte(format.KeyManifest), format.EncodeManifest(entries...)),
-		put([]byte(format.KeyClock), clock.Value()),
+		request.Set(format.KeyManifest, format.EncodeManifest(entries...)),
+		request.Set(format.KeyClock, clock.Value()),
 		p.fence(highest),
 	}
 }
 
 func (p *planner) fence(stamp int64) *pb.RequestOp {
-	return put([]byte(format.KeyFence), format.Pair(p.epoch, stamp))
+	return request.Set(format.KeyFence, format.Pair(p.epoch, stamp))
 }
 
 func (p *planner) emit(s step) {

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 // The spool is a bbolt file: it sorts the events, commits atomically, and is
@@ -71,7 +72,7 @@ func (e event) op() *pb.RequestOp {
 	if e.deletes() {
 		return deleteKey(e.key)
 	}
-	return put(e.key, e.value)
+	return request.Set(e.key, e.value)
 }
 
 // openSpool opens the spool of a meta cluster. It changes no other kind of file.
