@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Alarm implements pb.MaintenanceServer. It covers the alarms of all clusters,
@@ -31,7 +32,7 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 	h := s.Header(ctx)
 	resp := &pb.AlarmResponse{Header: h}
 	var problems []string
-	for _, found := range OnEach(s.Clusters(), func(c Cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
+	for _, found := range syncutil.OnEach(s.Clusters(), func(c Cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
 		resp.Alarms, problems = append(resp.Alarms, found.alarms...), append(problems, found.problems...)
 	}
 	if len(problems) > 0 {

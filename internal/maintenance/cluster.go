@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -48,17 +47,6 @@ func (c Cluster) Problem(endpoint string, err error) string {
 // keeps clientv3 from retrying, which would end in a timeout that names nothing.
 func Incomplete(what string, problems []string) error {
 	return status.Errorf(codes.FailedPrecondition, "metaetcd: %s: %s", what, strings.Join(problems, "; "))
-}
-
-// OnEach calls f for all clusters at once, and returns the results in their order.
-func OnEach[T any](clusters []Cluster, f func(Cluster) T) []T {
-	results := make([]T, len(clusters))
-	var calls sync.WaitGroup
-	for i, c := range clusters {
-		calls.Go(func() { results[i] = f(c) })
-	}
-	calls.Wait()
-	return results
 }
 
 // HasLeader reports whether any of a cluster's servers has a leader.

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Service implements parts of etcd's Maintenance and Cluster services. It is safe
@@ -64,7 +65,7 @@ func (s *Service) hasLeader(ctx context.Context) bool {
 func anyHasLeader(ctx context.Context, clusters []Cluster) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	found := OnEach(clusters, func(c Cluster) bool {
+	found := syncutil.OnEach(clusters, func(c Cluster) bool {
 		hasLeader := HasLeader(c.Survey(ctx, wire.Briefly))
 		if hasLeader {
 			cancel()

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Status implements pb.MaintenanceServer. Sizes are summed over the members.
@@ -21,7 +22,7 @@ import (
 // the watch cache.
 func (s *Service) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	clusters := s.Clusters()
-	found := OnEach(clusters, func(c Cluster) clusterStatus { return c.status(ctx) })
+	found := syncutil.OnEach(clusters, func(c Cluster) clusterStatus { return c.status(ctx) })
 	if err := s.Err(); err != nil {
 		return nil, err
 	}

@@ -2,6 +2,7 @@ package syncutil
 
 import (
 	"context"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -31,4 +32,15 @@ func FanOutAll(n int, f func(i int) error) error {
 		g.Go(func() error { return f(i) })
 	}
 	return g.Wait()
+}
+
+// OnEach calls f for all items at once, and returns the results in their order.
+func OnEach[E, T any](items []E, f func(E) T) []T {
+	results := make([]T, len(items))
+	var calls sync.WaitGroup
+	for i, item := range items {
+		calls.Go(func() { results[i] = f(item) })
+	}
+	calls.Wait()
+	return results
 }

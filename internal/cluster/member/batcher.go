@@ -2,10 +2,8 @@ package member
 
 import (
 	"context"
-	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -33,13 +31,7 @@ type readBatcher = syncutil.Batcher[*pb.RangeRequest, *pb.RangeResponse]
 // repeated linearizably. Repeating each read by itself would take as many
 // sequential requests.
 func (m *Member) newPointReads() *readBatcher {
-	return m.newReadBatcher(m.RangeAt, func(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
-		resps, err := m.readBatch(ctx, reqs, false)
-		if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
-			resps, err = m.readBatch(ctx, reqs, true)
-		}
-		return resps, err
-	})
+	return m.newReadBatcher(m.RangeAt, m.RangesAt)
 }
 
 // newLinearizableReads returns a batcher for linearizable single-key reads.

@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -63,26 +62,11 @@ func (m *Member) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.R
 		resp, err := m.RangeAt(ctx, reqs[0])
 		return []*pb.RangeResponse{resp}, err
 	}
-	txn := &pb.TxnRequest{}
-	for _, r := range reqs {
-		r.Serializable = true
-		txn.Success = append(txn.Success, request.Range(r))
-	}
-	resp, err := m.Txn(ctx, txn)
+	resps, err := m.readBatch(ctx, reqs, false)
 	if errors.Is(err, rpctypes.ErrGRPCFutureRev) { // the server lags
-		for _, r := range reqs {
-			r.Serializable = false
-		}
-		resp, err = m.Txn(ctx, txn)
+		return m.readBatch(ctx, reqs, true)
 	}
-	if err != nil {
-		return nil, err
-	}
-	resps := make([]*pb.RangeResponse, len(reqs))
-	for i := range resps {
-		resps[i] = resp.Responses[i].GetResponseRange()
-	}
-	return resps, nil
+	return resps, err
 }
 
 // Revision reads the member's current revision linearizably. As with Send, only

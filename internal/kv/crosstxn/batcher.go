@@ -31,7 +31,7 @@ const (
 	minCooldown, maxCooldown = 1, 64
 )
 
-// txnBatcher groups simple transactions that span the same members and arrive
+// planBatcher groups simple transactions that span the same members and arrive
 // while others are in flight. It (1) locks their keys, one request per member,
 // (2) evaluates each, and (3) commits them in one request to the primary. Each
 // gets its own revision and response. On a conflict, each retries alone. Every
@@ -48,7 +48,7 @@ const (
 //
 // So do transactions that compare a contended key, such as a leader's. They would
 // wait for each other's lock on it, so they share a batcher whatever their members.
-type txnBatcher struct {
+type planBatcher struct {
 	r *Runner
 	batchKey
 	serial   bool // it runs one batch at a time
@@ -87,17 +87,17 @@ type batchKey struct {
 }
 
 // batcherFor returns the batcher for a key.
-func (r *Runner) batcherFor(key batchKey) *txnBatcher {
+func (r *Runner) batcherFor(key batchKey) *planBatcher {
 	b, ok := r.batchers.Load(key)
 	if !ok {
-		b, _ = r.batchers.LoadOrStore(key, &txnBatcher{
+		b, _ = r.batchers.LoadOrStore(key, &planBatcher{
 			r:        r,
 			batchKey: key,
 			serial:   key.large || key.guarded,
 			cooldown: syncutil.NewCooldown(minCooldown, maxCooldown),
 		})
 	}
-	return b.(*txnBatcher)
+	return b.(*planBatcher)
 }
 
 // newBatch returns an empty batch of small or of large transactions.
@@ -119,7 +119,7 @@ func (t *queuedTxn) busy(r *Runner) bool {
 // submit runs a transaction in a batch and returns its result. If notify is not
 // nil, the caller must instead run the transaction itself, and call notify
 // after the first attempt.
-func (b *txnBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnResult, notify func()) {
+func (b *planBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnResult, notify func()) {
 	t := &queuedTxn{ctx: ctx, plan: plan, result: make(chan txnResult, 1), runAlone: make(chan func(), 1)}
 	b.mu.Lock()
 	switch {
@@ -160,14 +160,14 @@ func (b *txnBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnRes
 }
 
 // active reports whether a batch is running.
-func (b *txnBatcher) active() bool {
+func (b *planBatcher) active() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.inFlight > 0
 }
 
 // batchDone records the end of a batch and starts the next one.
-func (b *txnBatcher) batchDone() {
+func (b *planBatcher) batchDone() {
 	b.mu.Lock()
 	b.inFlight--
 	b.mu.Unlock()
@@ -175,7 +175,7 @@ func (b *txnBatcher) batchDone() {
 }
 
 // flush starts a batch with as many waiting transactions as fit.
-func (b *txnBatcher) flush() {
+func (b *planBatcher) flush() {
 	batch := b.r.newBatch(b.large)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -219,7 +219,7 @@ func (b *txnBatcher) flush() {
 }
 
 // runBatch commits a batch. Transactions that it does not commit run alone.
-func (b *txnBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
+func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
 	x.decideOn(b.primary)

@@ -25,7 +25,7 @@ import (
 type Runner struct {
 	cfg      Config
 	latches  *syncutil.Latches
-	batchers sync.Map // *txnBatcher by batchKey
+	batchers sync.Map // *planBatcher by batchKey
 	cleaner  *decisionCleaner
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.

@@ -1,8 +1,6 @@
 package translate
 
 import (
-	"errors"
-
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -13,8 +11,7 @@ import (
 )
 
 // ErrReservedKey rejects a request for a single key that begins with byte 0x00.
-// A gRPC service can return it unchanged, and ClientErrorFromStatus recovers it
-// on the client.
+// A gRPC service can return it unchanged.
 var ErrReservedKey error = ClientError{
 	codes.InvalidArgument, "metaetcd: key is reserved: names that begin with byte 0x00 are metaetcd's own",
 }
@@ -34,20 +31,6 @@ func (e ClientError) Code() codes.Code { return e.code }
 
 // GRPCStatus returns the status that a gRPC server sends for the error.
 func (e ClientError) GRPCStatus() *status.Status { return status.New(e.code, e.desc) }
-
-// ClientErrorFromStatus converts the gRPC status error of ErrReservedKey back
-// to ErrReservedKey, as rpctypes.Error does for etcd's errors. It returns any
-// other error unchanged. In-process callers do not need it.
-func ClientErrorFromStatus(err error) error {
-	var remote interface{ GRPCStatus() *status.Status }
-	if errors.As(err, &remote) {
-		s := remote.GRPCStatus()
-		if e := (ClientError{s.Code(), s.Message()}); errors.Is(e, ErrReservedKey) {
-			return e
-		}
-	}
-	return err
-}
 
 // reserved returns ErrReservedKey if key and end name a single reserved key.
 func reserved(key, end []byte) error {

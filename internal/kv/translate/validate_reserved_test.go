@@ -3,7 +3,6 @@ package translate
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"testing"
 
@@ -13,7 +12,6 @@ import (
 	"pgregory.net/rapid"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -30,24 +28,6 @@ func TestErrReservedKey(t *testing.T) {
 	require.Equal(t, err.Error(), status.Convert(err).Message())
 
 	require.Equal(t, ErrReservedKey, clientv3.ContextError(context.Background(), err), "clientv3 passes it on untouched")
-}
-
-func TestFromStatus(t *testing.T) {
-	sent := status.FromProto(status.Convert(ErrReservedKey).Proto()).Err() // as a gRPC client receives it
-	require.NotErrorIs(t, sent, ErrReservedKey)
-	require.ErrorIs(t, ClientErrorFromStatus(sent), ErrReservedKey)
-	require.ErrorIs(t, ClientErrorFromStatus(fmt.Errorf("wrapped: %w", sent)), ErrReservedKey)
-	require.Equal(t, ErrReservedKey, ClientErrorFromStatus(ErrReservedKey))
-
-	for _, other := range []error{
-		nil,
-		errors.New(ErrReservedKey.Error()),
-		status.Error(codes.Internal, ErrReservedKey.Error()),
-		status.Error(codes.InvalidArgument, "else"),
-		rpctypes.ErrGRPCEmptyKey,
-	} {
-		require.Equal(t, other, ClientErrorFromStatus(other))
-	}
 }
 
 func TestClip(t *testing.T) {

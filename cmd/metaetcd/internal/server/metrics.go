@@ -10,6 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/maintenance"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // etcdMetrics exports those of etcd's metrics that mean the same for a meta
@@ -57,7 +58,7 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 	clusters, led := m.clusters(), int64(1)
 	var members []maintenance.Space
 	recent := func(c maintenance.Cluster) []wire.Reply[wire.Report] { return c.Servers.Recent(m.ctx) }
-	for i, replies := range maintenance.OnEach(clusters, recent) {
+	for i, replies := range syncutil.OnEach(clusters, recent) {
 		if !maintenance.HasLeader(replies) {
 			led = 0
 		}

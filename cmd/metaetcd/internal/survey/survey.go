@@ -97,13 +97,7 @@ func runs(s Server) bool { return s.Denied != "" || !wire.IsTransient(s.Err) }
 
 // each calls f for all clusters concurrently, and joins the results in their order.
 func each[T any](clusters []Cluster, f func(Cluster) []T) []T {
-	results := make([][]T, len(clusters))
-	var wg sync.WaitGroup
-	for i, c := range clusters {
-		wg.Go(func() { results[i] = f(c) })
-	}
-	wg.Wait()
-	return slices.Concat(results...)
+	return slices.Concat(syncutil.OnEach(clusters, f)...)
 }
 
 func (c Cluster) ask(ctx context.Context) (all []Server) {

@@ -43,7 +43,7 @@ func TestErrorSaysWhetherTheClusterIsClosed(t *testing.T) {
 				})
 				_, err := s.Client(nil).Compact(t.Context(), &pb.CompactionRequest{Revision: s.Revision()})
 				require.NoError(t, err)
-				u := &upgrade{members: []*member{{cluster: cluster{kv, time.Minute}, name: "m", phase: c.phase, rev: s.Revision(), rawTopology: topology}}}
+				u := &upgrade{members: []*member{{cluster: newCluster("m", kv, time.Minute), phase: c.phase, rev: s.Revision(), rawTopology: topology}}}
 
 				err = u.run(t.Context(), filepath.Join(t.TempDir(), "spool"), io.Discard)
 				require.ErrorIs(t, err, broken)

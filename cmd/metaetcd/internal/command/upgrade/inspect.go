@@ -19,12 +19,12 @@ import (
 // inspect reads each member's phase and checks that the clusters form exactly
 // one meta cluster. It writes nothing.
 func inspect(ctx context.Context, clusters *connect.Clusters) (*upgrade, error) {
-	u := &upgrade{coordinator: cluster{wire.KV(clusters.Coordinator), clusters.Timeout()}}
+	u := &upgrade{coordinator: newCluster("", wire.KV(clusters.Coordinator), clusters.Timeout())}
 	var names []string
 	for i, m := range clusters.Members {
 		names = append(names, m.Name)
 		u.members = append(u.members, &member{
-			cluster: cluster{wire.KV(m.Client), clusters.Timeout()}, client: m.Client, name: m.Name, index: i,
+			cluster: newCluster(m.Name, wire.KV(m.Client), clusters.Timeout()), client: m.Client, index: i,
 		})
 	}
 	if err := u.each(ctx, func(ctx context.Context, m *member) error { return m.inspect(ctx) }); err != nil {
@@ -84,16 +84,16 @@ func (u *upgrade) checkMember(m *member, names []string) error {
 	}
 	slices.Sort(recorded)
 	want := u.topology
-	want.Member = m.name
+	want.Member = m.Name
 	switch {
 	case m.phase == empty:
 		return errors.New("it holds no meta cluster: check its URLs")
-	case m.topology.Member != m.name:
+	case m.topology.Member != m.Name:
 		return fmt.Errorf("its URLs lead to the member %s", m.topology.Member)
 	case !slices.Equal(recorded, names):
 		return fmt.Errorf("the meta cluster has the members %v, but %v were given", recorded, names)
 	case !bytes.Equal(m.topology.Encode(), want.Encode()):
-		return fmt.Errorf("it belongs to another meta cluster than the member %s", u.members[0].name)
+		return fmt.Errorf("it belongs to another meta cluster than the member %s", u.members[0].Name)
 	}
 	return nil
 }
@@ -110,9 +110,9 @@ func checkSharding(given metaetcd.Sharding, t format.TopologyRecord) error {
 }
 
 func (u *upgrade) checkCoordinator(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, u.coordinator.timeout)
+	ctx, cancel := context.WithTimeout(ctx, u.coordinator.Patience)
 	defer cancel()
-	found, err := clock.Inspect(ctx, u.coordinator.kv, u.topology.ClusterID)
+	found, err := clock.Inspect(ctx, u.coordinator.KV, u.topology.ClusterID)
 	if err == nil && found.EtcdID != u.topology.CoordinatorID {
 		err = fmt.Errorf("the coordinator is the etcd cluster %x, but the members have recorded %x",
 			found.EtcdID, u.topology.CoordinatorID)

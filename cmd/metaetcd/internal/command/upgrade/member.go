@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -56,7 +57,6 @@ func parseProgress(b []byte) (p progress, err error) {
 type member struct {
 	cluster
 	client *clientv3.Client
-	name   string
 	index  int
 
 	phase       phase
@@ -96,7 +96,7 @@ func (m *member) freeze(ctx context.Context, spool string) error {
 		if _, _, err := format.ParsePair(values[1]); err != nil {
 			return fmt.Errorf("fence: %w", err)
 		}
-		_, err = m.txn(ctx, &pb.TxnRequest{
+		_, err = m.Txn(ctx, &pb.TxnRequest{
 			Compare: []*pb.Compare{
 				request.ValueIs([]byte(format.KeyTopology), m.rawTopology),
 				request.ValueIs([]byte(format.KeyFence), values[1]),
@@ -126,7 +126,7 @@ func (m *member) runStep(ctx context.Context, s step) error {
 // advance runs ops and changes the progress record in one transaction.
 func (m *member) advance(ctx context.Context, next progress, ops []*pb.RequestOp) error {
 	key := []byte(keyProgress)
-	resp, err := m.txn(ctx, &pb.TxnRequest{
+	resp, err := m.Txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueIs(key, m.progress.encode())},
 		Success: append(nest(ops), request.Set(key, next.encode())),
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: key})},
@@ -148,15 +148,15 @@ func (m *member) advance(ctx context.Context, next progress, ops []*pb.RequestOp
 // compact drops the member's history before the previous step. It waits until
 // the space is free, which may take longer than other requests are given.
 func (m *member) compact(ctx context.Context) error {
-	found, err := m.read(ctx, &pb.RangeRequest{Key: []byte(keyProgress)})
+	found, err := m.Range(ctx, &pb.RangeRequest{Key: []byte(keyProgress)})
 	if err != nil {
 		return err
 	}
 	if len(found.Kvs) == 0 || !bytes.Equal(found.Kvs[0].Value, m.progress.encode()) {
 		return nil // the step is done, or the member is taken over: advance finds out
 	}
-	err = retryTransient.Do(ctx, func(ctx context.Context) error {
-		_, err := m.kv.Compact(ctx, &pb.CompactionRequest{Revision: found.Kvs[0].ModRevision, Physical: true})
+	err = wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
+		_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: found.Kvs[0].ModRevision, Physical: true})
 		return err
 	})
 	if errors.Is(err, rpctypes.ErrGRPCCompacted) {
@@ -168,7 +168,7 @@ func (m *member) compact(ctx context.Context) error {
 // publish replaces the topology record and removes the progress record.
 func (m *member) publish(ctx context.Context, t format.TopologyRecord) error {
 	key := []byte(format.KeyTopology)
-	resp, err := m.txn(ctx, &pb.TxnRequest{
+	resp, err := m.Txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueIs([]byte(keyProgress), m.progress.encode())},
 		Success: []*pb.RequestOp{request.Set(key, t.Encode()), deleteKey([]byte(keyProgress))},
 		Failure: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: []*pb.Compare{request.ValueIs(key, t.Encode())}})},

@@ -28,7 +28,7 @@ func TestStepTakesEffectOnce(t *testing.T) {
 		full.ops = append(full.ops, request.Set(fmt.Appendf(nil, "key/%d", i), nil))
 	}
 	run := func(from progress) error {
-		m := &member{cluster: cluster{wire.KV(c), time.Minute}, progress: from}
+		m := &member{cluster: newCluster("m", wire.KV(c), time.Minute), progress: from}
 		return m.runStep(ctx, full)
 	}
 

@@ -58,7 +58,7 @@ func newReader(
 	r := &reader{member: m, ring: places, out: s.writer(), progress: progress, keys: map[string]keyState{}, pos: m.rev}
 	for from := int64(1); ; {
 		mid := from + (r.pos-from)/2
-		found, err := m.read(ctx, &pb.RangeRequest{Key: []byte(oldKeyClock), Revision: mid})
+		found, err := m.Range(ctx, &pb.RangeRequest{Key: []byte(oldKeyClock), Revision: mid})
 		switch {
 		case errors.Is(err, rpctypes.ErrGRPCCompacted) && from < r.pos:
 			from = mid + 1
@@ -80,7 +80,7 @@ func (r *reader) readTo(ctx context.Context, rev int64) error {
 	if r.pos >= rev {
 		return nil
 	}
-	past := history.NewMember(r.kv, pb.NewWatchClient(r.client.ActiveConnection()), nil)
+	past := history.NewMember(r.KV, pb.NewWatchClient(r.client.ActiveConnection()), nil)
 	return past.Watch(ctx, r.pos+1, true, func(next mergedlog.MemberRevision) (bool, error) {
 		if err := r.copyRevision(next.Events); err != nil {
 			return false, fmt.Errorf("member revision %d: %w", next.Rev, err)

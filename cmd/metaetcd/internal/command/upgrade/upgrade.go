@@ -63,7 +63,7 @@ func (u *upgrade) count(p phase) (n int) {
 // each calls f for all members concurrently. Its error names the member.
 func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) error) error {
 	return syncutil.FanOut(ctx, len(u.members), func(ctx context.Context, i int) error {
-		return wire.WithMember(u.members[i].name, f(ctx, u.members[i]))
+		return wire.WithMember(u.members[i].Name, f(ctx, u.members[i]))
 	})
 }
 
@@ -72,7 +72,7 @@ func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) err
 func (u *upgrade) inOrder(f func(*member) error) error {
 	for _, m := range u.members {
 		if err := f(m); err != nil {
-			return wire.WithMember(m.name, err)
+			return wire.WithMember(m.Name, err)
 		}
 	}
 	return nil
@@ -196,8 +196,8 @@ func (u *upgrade) applyDecisions(ctx context.Context, primary *member) error {
 			return err
 		}
 		for index, part := range parts {
-			if _, err := u.members[index].txn(ctx, part); err != nil {
-				return fmt.Errorf("applying a decided transaction on %s: %w", u.members[index].name, err)
+			if _, err := u.members[index].Txn(ctx, part); err != nil {
+				return fmt.Errorf("applying a decided transaction: %w", err)
 			}
 		}
 		return nil
@@ -210,17 +210,17 @@ func (u *upgrade) rewrite(ctx context.Context, s *spool, side io.Writer) error {
 		return err
 	}
 	if u.count(current) == 0 {
-		if _, err := u.coordinator.txn(ctx, request.Only(deletePrefix(oldClockPrefix))); err != nil {
-			return wire.WithMember("", err)
+		if _, err := u.coordinator.Txn(ctx, request.Only(deletePrefix(oldClockPrefix))); err != nil {
+			return err
 		}
 		// Without witnesses, the next clock would skip revisions for fear of a rollback.
 		seen := damage.Witnesses{}
 		for _, m := range u.topology.Members {
 			seen[m.Number] = damage.Witness{Epoch: 1}
 		}
-		within, cancel := context.WithTimeout(ctx, u.coordinator.timeout)
+		within, cancel := context.WithTimeout(ctx, u.coordinator.Patience)
 		defer cancel()
-		if err := seen.Store(within, u.topology, u.coordinator.kv); err != nil {
+		if err := seen.Store(within, u.topology, u.coordinator.KV); err != nil {
 			return err
 		}
 	}
@@ -229,7 +229,7 @@ func (u *upgrade) rewrite(ctx context.Context, s *spool, side io.Writer) error {
 			return nil
 		}
 		t := u.topology
-		t.Member = m.name
+		t.Member = m.Name
 		return m.publish(ctx, t)
 	})
 }
