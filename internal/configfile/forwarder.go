@@ -6,7 +6,6 @@ package configfile
 
 import (
 	"context"
-	"errors"
 	"io"
 
 	"go.uber.org/zap"
@@ -47,11 +46,7 @@ func (f *File) Connect(ctx context.Context, lg *zap.Logger) (*Clusters, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := fromfile.Config(f.File, dialed.Config)
-	if err != nil {
-		return nil, errors.Join(err, dialed.Close())
-	}
-	return &Clusters{cfg, dialed}, nil
+	return &Clusters{fromfile.Config(dialed.Config), dialed}, nil
 }
 
 // SplitList splits texts at commas.

@@ -3,10 +3,6 @@
 package fromfile
 
 import (
-	"context"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
@@ -17,39 +13,10 @@ func Settings(f *configfile.File) (metaetcd.Config, error) {
 	if err != nil {
 		return metaetcd.Config{}, err
 	}
-	return Config(f, c)
+	return Config(c), nil
 }
 
-// Config returns the settings of f, with the placement and the clients of c.
-func Config(f *configfile.File, c configfile.Config) (metaetcd.Config, error) {
-	// ParseConfig is the one place that maps each setting to its field.
-	text, err := f.OnlySettings().Marshal()
-	if err != nil {
-		return metaetcd.Config{}, err
-	}
-	parsed, err := metaetcd.ParseConfig(text)
-	if err != nil {
-		return metaetcd.Config{}, err
-	}
-	cfg := parsed.Config
-	policy := c.Placement.Policy
-	cfg.Sharding = metaetcd.Sharding{Segments: policy.Segments, Separator: policy.Separator, Slots: c.Placement.Slots}
-	for _, r := range c.Placement.Rules {
-		cfg.Placement = append(cfg.Placement, metaetcd.Rule(r))
-	}
-	cfg.Coordinator, cfg.Members = c.Coordinator, Members(c)
-	if c.Dial != nil {
-		cfg.Dial = func(ctx context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-			return c.Dial(ctx, m.Name, m.Endpoints)
-		}
-	}
-	return cfg, nil
-}
-
-// Members returns the members of c.
-func Members(c configfile.Config) (members []metaetcd.Member) {
-	for _, m := range c.Members {
-		members = append(members, metaetcd.Member(m))
-	}
-	return members
+// Config converts c as metaetcd.Connect does.
+func Config(c configfile.Config) metaetcd.Config {
+	return configfile.ToPublic.(func(configfile.Config) metaetcd.Config)(c)
 }

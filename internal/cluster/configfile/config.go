@@ -35,6 +35,11 @@ type Config struct {
 	Canary           bool
 }
 
+// ToPublic is that conversion, a func(Config) metaetcd.Config. This package cannot
+// name the type. The root package sets it, so that package fromfile can call it
+// although it is not part of the API.
+var ToPublic any
+
 // DialFunc returns a client for the endpoints that the topology records for a
 // member. The coordinator's name is empty.
 type DialFunc func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)

@@ -36,8 +36,7 @@ space-reserve: 12
 	connected, err := mustRead(t, text).Connect(t.Context(), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, connected.Close()) }()
-	cfg, err := fromfile.Config(mustRead(t, text), connected.Config)
-	require.NoError(t, err)
+	cfg := fromfile.Config(connected.Config)
 	require.NotNil(t, cfg.Dial)
 	cfg.Dial = nil // functions cannot be compared
 	require.Equal(t, metaetcd.Config{

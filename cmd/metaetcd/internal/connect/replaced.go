@@ -60,7 +60,7 @@ func (c *Clusters) CompareEndpoints(member string, endpoints []string) (lacks, h
 	if member == "" {
 		listed = c.dialed.Config.Coordinator.Endpoints()
 	}
-	for _, m := range fromfile.Members(c.dialed.Config) {
+	for _, m := range fromfile.Config(c.dialed.Config).Members {
 		if member != "" && m.Name == member {
 			listed = m.Client.Endpoints()
 		}
