@@ -22,7 +22,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -117,7 +116,7 @@ func (w *moving) purging(t *testing.T) {
 			_, err = cli.Delete(t.Context(), "/k/2", clientv3.WithPrefix())
 			require.NoError(t, err)
 		})
-		snap, err := snapshot.Take(t.Context(), source, authstore.Of(cli), t.TempDir())
+		snap, err := snapshot.Take(t.Context(), source, metaservice.AuthOf(cli), t.TempDir())
 		require.NoError(t, err)
 		out, err := os.Create(file)
 		require.NoError(t, err)

@@ -95,21 +95,6 @@ func New(cfg Config) *Store {
 // pauses all requests briefly, and needs all clusters. Later ones change nothing.
 func (s *Store) ExcludeOldReleases(ctx context.Context) error { return s.cfg.ExcludeOldReleases(ctx) }
 
-// Handle is embedded in metaetcd.Client. It lets the command reach the client's
-// Store without adding to the public API.
-type Handle struct{ store *Store }
-
-// NewHandle returns a Handle for s.
-func NewHandle(s *Store) Handle { return Handle{s} }
-
-func (h Handle) authStore() *Store { return h.store }
-
-// Holder is a type that embeds a Handle, such as *metaetcd.Client.
-type Holder interface{ authStore() *Store }
-
-// Of returns the Store of a client. It stops with the client.
-func Of(client Holder) *Store { return client.authStore() }
-
 // persist repeats an attempt while a member is unavailable or in a freeze.
 var persist = syncutil.RetryPolicy{
 	Retryable:      func(err error) bool { return wire.IsTransient(err) || errors.Is(err, member.ErrFrozen) },

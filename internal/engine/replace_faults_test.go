@@ -21,9 +21,9 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/admin/replace"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
@@ -214,7 +214,7 @@ func TestLostMemberReturnsDuringItsReplacement(t *testing.T) {
 				if !frozen {
 					last := s.put(c, "a/k", "returned")
 					other := p.open()
-					require.NoError(t, authstore.Of(other).ExcludeOldReleases(s.within(time.Minute))) // a freeze
+					require.NoError(t, service.AuthOf(other).ExcludeOldReleases(s.within(time.Minute))) // a freeze
 					s.requireValue(other, "a/k", "returned")
 					require.Less(t, s.put(other, "a/k", "v"), last+1000)
 					return
@@ -400,7 +400,7 @@ func TestReplaceAfterTheHolderHasDied(t *testing.T) {
 func TestReplaceKeepsTheUsers(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		p := s.newPair("ours", 1)
-		store := authstore.Of(p.open())
+		store := service.AuthOf(p.open())
 		require.NoError(t, store.ExcludeOldReleases(s.within(time.Minute)))
 		_, err := store.Swap(s.within(time.Minute), 0, []byte("users"))
 		require.NoError(t, err)
@@ -468,7 +468,7 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 			onSite(t, func(t *testing.T, s *site) {
 				p := s.newPair("ours", 1)
 				first := p.open()
-				require.NoError(t, authstore.Of(first).ExcludeOldReleases(s.within(time.Minute)))
+				require.NoError(t, service.AuthOf(first).ExcludeOldReleases(s.within(time.Minute)))
 				require.NoError(t, first.Close())
 				p.lose("a")
 				replacement := s.start(7, "new")

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -23,13 +23,13 @@ func testAuthExcludesTheRelease(t *testing.T, released string) {
 	watch := old.Watch(s.ctx, "key", clientv3.WithCreatedNotify())
 	require.True(t, (<-watch).Created)
 
-	_, err := authstore.Of(today).Swap(s.ctx, 0, []byte("users"))
+	_, err := service.AuthOf(today).Swap(s.ctx, 0, []byte("users"))
 	require.NoError(t, err)
 	_, err = old.Put(s.ctx, "key", "public")
 	require.NoError(t, err)
 	require.Len(t, (<-watch).Events, 1)
 
-	require.NoError(t, authstore.Of(today).ExcludeOldReleases(s.ctx))
+	require.NoError(t, service.AuthOf(today).ExcludeOldReleases(s.ctx))
 	_, err = today.Put(s.ctx, "key", "private")
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(s.ctx, 300*time.Millisecond)

@@ -16,20 +16,20 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // changeAuth stores the generation after old, with its number as the value.
 func (n *node) changeAuth(old int64) bool {
-	ok, err := authstore.Of(n).Swap(n.f.bounded(), old, strconv.AppendInt(nil, old+1, 10))
+	ok, err := service.AuthOf(n).Swap(n.f.bounded(), old, strconv.AppendInt(nil, old+1, 10))
 	return assert.NoError(n.f.t, err) && assert.True(n.f.t, ok)
 }
 
 func (n *node) loadAuth() int64 {
-	generation, value, err := authstore.Of(n).Load(n.f.bounded(), 0)
+	generation, value, err := service.AuthOf(n).Load(n.f.bounded(), 0)
 	if assert.NoError(n.f.t, err) && generation > 0 {
 		assert.Equal(n.f.t, strconv.FormatInt(generation, 10), string(value))
 	}
@@ -147,10 +147,10 @@ func TestExcludeOldReleases(t *testing.T) {
 		load := f.startLoad(first, second)
 		var calls sync.WaitGroup
 		for _, n := range []*node{first, second} {
-			calls.Go(func() { assert.NoError(t, authstore.Of(n).ExcludeOldReleases(f.bounded())) })
+			calls.Go(func() { assert.NoError(t, service.AuthOf(n).ExcludeOldReleases(f.bounded())) })
 		}
 		calls.Wait()
-		require.NoError(t, authstore.Of(f.open()).ExcludeOldReleases(f.bounded()))
+		require.NoError(t, service.AuthOf(f.open()).ExcludeOldReleases(f.bounded()))
 		for _, name := range []string{"a", "b"} {
 			stored, err := format.ParseTopology(f.etcd(name).Get(format.KeyTopology))
 			require.NoError(t, err)

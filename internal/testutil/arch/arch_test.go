@@ -78,9 +78,9 @@ var layers = []layer{
 		"lease log/feed log/history log/mergedlog log/watch observe"},
 	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
 		"etcd/wire log/history log/mergedlog"},
-	{name: "service", imports: "clock engine kv/read kv/translate lease log/watch maintenance"},
+	{name: "service", imports: "authstore clock engine kv/read kv/translate lease log/watch maintenance"},
 	{name: "cluster/configfile", imports: "cluster/directory cluster/topology etcd/wire"},
-	{name: "", imports: "admin/replace admin/reshard authstore bridge clock cluster/directory cluster/member " +
+	{name: "", imports: "admin/replace admin/reshard bridge clock cluster/directory cluster/member " +
 		"cluster/topology cluster/configfile engine etcd/wire kv/commit kv/translate observe service"},
 	{name: "fromfile", imports: "cluster/configfile"},
 

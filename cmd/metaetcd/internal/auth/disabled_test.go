@@ -15,8 +15,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -25,7 +25,7 @@ var histories = map[string]func(p *process){
 	"new": func(p *process) { p.addUsers() },
 	"moved": func(p *process) {
 		p.addUsers()
-		require.NoError(p.t, authstore.Of(p.meta).ExcludeOldReleases(p.t.Context())) // a new version, as in a move
+		require.NoError(p.t, service.AuthOf(p.meta).ExcludeOldReleases(p.t.Context())) // a new version, as in a move
 	},
 	"disabled again": func(p *process) {
 		p.enable()

@@ -14,8 +14,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
 // passes runs only the check of a request.
@@ -30,7 +30,7 @@ func TestChecksWaitForAChangeOfTheTopology(t *testing.T) {
 			onSite(t, func(t *testing.T, s *site) {
 				p, other := s.start(), s.start()
 				time.AfterFunc(pause, p.cut(s.coordinator))
-				require.NoError(t, authstore.Of(other.meta).ExcludeOldReleases(t.Context())) // a new version, as in a move
+				require.NoError(t, service.AuthOf(other.meta).ExcludeOldReleases(t.Context())) // a new version, as in a move
 				time.Sleep(time.Second)
 				err := p.passes(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Serializable: true})
 				require.Equal(t, want, status.Code(err), err)

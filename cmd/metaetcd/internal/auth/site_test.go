@@ -22,8 +22,8 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -126,15 +126,15 @@ func (s *site) start(args ...string) *process {
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = p.meta.Close() })
 	p.meta.Register(p)
-	service, err := options(s.t, args...).New(s.t.Context(), auth.Config{
-		Storage: authstore.Of(p.meta),
-		Leases:  authstore.Of(p.meta),
+	started, err := options(s.t, args...).New(s.t.Context(), auth.Config{
+		Storage: service.AuthOf(p.meta),
+		Leases:  service.AuthOf(p.meta),
 		Logger:  zap.NewNop(),
 		Header:  func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} },
 	})
 	require.NoError(s.t, err)
-	s.t.Cleanup(service.Close)
-	p.server = server{service, s.t}
+	s.t.Cleanup(started.Close)
+	p.server = server{started, s.t}
 	return p
 }
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
-	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
 // observer records the changes of leases and users, which no watch shows. What
@@ -51,7 +51,7 @@ func (o *observer) notePut(kv *mvccpb.KeyValue) {
 // addUsers records the users and roles if they have changed. It leaves out the
 // key of the tokens, so a backup cannot be used to forge one.
 func (o *observer) addUsers(ctx context.Context, to *records) error {
-	generation, value, err := authstore.Of(o.meta).Load(ctx, o.generation)
+	generation, value, err := service.AuthOf(o.meta).Load(ctx, o.generation)
 	if err != nil {
 		return fmt.Errorf("reading the users and roles: %w", err)
 	}

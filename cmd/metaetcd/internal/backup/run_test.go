@@ -18,7 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
-	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -32,9 +32,9 @@ func setUsers(t *testing.T, cli *metaetcd.Client, names ...string) []byte {
 	}
 	encoded, err := state.Encode()
 	require.NoError(t, err)
-	generation, _, err := authstore.Of(cli).Load(t.Context(), 0)
+	generation, _, err := service.AuthOf(cli).Load(t.Context(), 0)
 	require.NoError(t, err)
-	swapped, err := authstore.Of(cli).Swap(t.Context(), generation, encoded)
+	swapped, err := service.AuthOf(cli).Swap(t.Context(), generation, encoded)
 	require.NoError(t, err)
 	require.True(t, swapped)
 	return state.TokenKey

@@ -20,8 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/importer"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -125,7 +125,7 @@ func TestImportOfUsersAndRoles(t *testing.T) {
 		out, err := importFile(t, cluster, url, "--from-user=app:app-secret", "--skip-auth")
 		require.NoError(t, err, out)
 		require.Contains(t, out, "will not ask for a login")
-		generation, _, err := authstore.Of(cluster.Client(t)).Load(t.Context(), 0)
+		generation, _, err := service.AuthOf(cluster.Client(t)).Load(t.Context(), 0)
 		require.NoError(t, err)
 		require.Zero(t, generation)
 	})

@@ -28,9 +28,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/authstore"
-	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/maintenance"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -81,8 +80,8 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	}
 	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
 	s.auth, err = o.auth.New(ctx, auth.Config{
-		Storage:          authstore.Of(cfg.Meta),
-		Leases:           authstore.Of(cfg.Meta),
+		Storage:          service.AuthOf(cfg.Meta),
+		Leases:           service.AuthOf(cfg.Meta),
 		Header:           headers.now,
 		CertificateLogin: o.tls.ClientCertAuth,
 		Logger:           cfg.Logger,
@@ -106,7 +105,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 		stream:     s.auth.Stream,
 		anonymous:  s.auth.Anonymous,
 		user:       s.auth.User,
-		library:    fair.ProcessOf(cfg.Meta),
+		library:    service.ProcessOf(cfg.Meta),
 		monitoring: monitoring(probes, cfg.Metrics, cfg.Logger),
 	})
 	if err != nil {

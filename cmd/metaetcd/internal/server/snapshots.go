@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/service"
 )
 
@@ -64,7 +63,7 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 // Snapshot implements pb.MaintenanceServer. It streams the whole meta cluster
 // at one revision, as the snapshot of a single etcd.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, out grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	snap, err := snapshot.Take(out.Context(), s.cluster(), authstore.Of(s.meta), "")
+	snap, err := snapshot.Take(out.Context(), s.cluster(), service.AuthOf(s.meta), "")
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -31,9 +31,9 @@ func TestSnapshotKeepsUsersAndRoles(t *testing.T) {
 	}
 	encoded, err := state.Encode()
 	require.NoError(t, err)
-	_, err = authstore.Of(cli).Swap(ctx, 0, encoded)
+	_, err = service.AuthOf(cli).Swap(ctx, 0, encoded)
 	require.NoError(t, err)
-	snap, err := snapshot.Take(ctx, cli, authstore.Of(cli), t.TempDir())
+	snap, err := snapshot.Take(ctx, cli, service.AuthOf(cli), t.TempDir())
 	require.NoError(t, err)
 	file := save(t, snap)
 	require.NoError(t, snap.Close())
@@ -55,8 +55,8 @@ func TestSnapshotKeepsUsersAndRoles(t *testing.T) {
 	require.NoError(t, err)
 	require.NotContains(t, string(content), string(state.TokenKey))
 
-	_, err = authstore.Of(cli).Swap(ctx, 1, []byte("\xff"))
+	_, err = service.AuthOf(cli).Swap(ctx, 1, []byte("\xff"))
 	require.NoError(t, err)
-	_, err = snapshot.Take(ctx, cli, authstore.Of(cli), t.TempDir())
+	_, err = snapshot.Take(ctx, cli, service.AuthOf(cli), t.TempDir())
 	require.ErrorContains(t, err, "users and roles", "a snapshot must not leave out what it cannot read")
 }

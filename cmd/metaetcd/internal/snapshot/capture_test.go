@@ -17,7 +17,6 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
@@ -129,7 +128,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 	}
 	writing := afterEachPage(cli, w.write)
 	take := func(t *testing.T, from snapshot.Cluster) *snapshot.Snapshot {
-		snap, err := snapshot.Take(ctx, from, authstore.Of(cli), t.TempDir())
+		snap, err := snapshot.Take(ctx, from, service.AuthOf(cli), t.TempDir())
 		require.NoError(t, err)
 		return snap
 	}

@@ -2,7 +2,7 @@
 // snapshot format, while clients write and compact. `etcdutl snapshot restore`
 // turns the file into a plain etcd. `metaetcd import` reads it with Restore.
 //
-//	snap, err := snapshot.Take(ctx, client, authstore.Of(client), dir) // reads everything
+//	snap, err := snapshot.Take(ctx, client, service.AuthOf(client), dir) // reads everything
 //	defer snap.Close()
 //	_, err = snap.WriteTo(w) // the database, then its SHA-256
 //

@@ -22,7 +22,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -55,7 +55,7 @@ func TestSnapshotBecomesAPlainEtcd(t *testing.T) {
 
 	stop := write(t, cli)
 	began := time.Now()
-	snap, err := snapshot.Take(ctx, expiring{cli}, authstore.Of(cli), t.TempDir())
+	snap, err := snapshot.Take(ctx, expiring{cli}, service.AuthOf(cli), t.TempDir())
 	require.NoError(t, err)
 	took := time.Since(began)
 	t.Logf("%d keys in %v, with %.0f concurrent writes per second", snap.Keys, took, float64(stop())/took.Seconds())

@@ -8,8 +8,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/check"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -22,7 +22,7 @@ func TestMembersThatDisagreeOnUsersAreFound(t *testing.T) {
 	}
 	cli, target := cluster.Client(t), cluster.Config()
 	for old := range int64(2) {
-		_, err := authstore.Of(cli).Swap(t.Context(), old, state(1))
+		_, err := service.AuthOf(cli).Swap(t.Context(), old, state(1))
 		require.NoError(t, err)
 	}
 	require.NoError(t, cli.Close())

@@ -21,7 +21,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
-	"github.com/metaetcd/metaetcd/internal/authstore"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
@@ -79,7 +78,7 @@ func save(ctx context.Context, flags *connect.Flags, path string, out, side io.W
 	if err := snapshot.CheckSpace(ctx, meta.Client, dir); err != nil {
 		fmt.Fprintln(side, "warning:", err)
 	}
-	err = snapshot.Save(ctx, from, timeoutAuth{authstore.Of(meta), timeout}, path, out)
+	err = snapshot.Save(ctx, from, timeoutAuth{service.AuthOf(meta), timeout}, path, out)
 	return meta.TimedOut(ctx, "saving the snapshot", err)
 }
 

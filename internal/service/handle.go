@@ -1,0 +1,61 @@
+package service
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/authstore"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/read"
+)
+
+// Handle is embedded in metaetcd.Client. It lets the command reach what is not part
+// of the public API, so it has no exported field or method.
+type Handle struct {
+	process *engine.Process
+	auth    *authstore.Store
+	errs    Errors
+}
+
+// NewHandle returns the Handle of a process.
+func NewHandle(p *engine.Process, errs Errors) Handle { return Handle{p, p.NewAuthStore(), errs} }
+
+func (h Handle) handle() Handle { return h }
+
+// Holder is a type that embeds a Handle, such as *metaetcd.Client.
+type Holder interface{ handle() Handle }
+
+// AuthOf returns the store of a client's users and roles. It stops with the client.
+func AuthOf(client Holder) *authstore.Store { return client.handle().auth }
+
+// ProcessOf returns a client's process, by which a server divides its limits.
+func ProcessOf(client Holder) fair.Process { return client.handle().process }
+
+// Scanner reads all keys of a meta cluster; see read.NewScan. Its errors are those of
+// clientv3.
+type Scanner func(ctx context.Context, revision int64, visit read.Visitor) error
+
+func (s Scanner) scanner() Scanner { return s }
+
+// Scannable is a type that embeds a Handle, or a Scanner in its place.
+type Scannable interface{ scanner() Scanner }
+
+// ScannerOf returns the Scanner of a client.
+func ScannerOf(client Scannable) Scanner { return client.scanner() }
+
+// scanner returns a Scanner that passes the same checks as a range of all keys.
+func (h Handle) scanner() Scanner {
+	return func(ctx context.Context, revision int64, visit read.Visitor) error {
+		all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}}
+		scan := read.NewScan(revision, visit)
+		err := h.process.Serve(ctx, all, func(ctx context.Context, e *engine.Engine) error {
+			within, done := e.WithRangeTimeout(ctx, all.Key, all.RangeEnd)
+			return done(scan(within, e.Reads))
+		})
+		return clientv3.ContextError(ctx, h.errs.OfRequest(ctx, err))
+	}
+}
