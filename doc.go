@@ -119,7 +119,8 @@
 //     has undone it. etcd's authentication can [prevent direct writes].
 //  3. Give requests a deadline. A request that needs an unavailable cluster
 //     waits until its context ends or the Client is closed, unless it uses
-//     [clientv3.WithRequireLeader].
+//     [clientv3.WithRequireLeader]. Config.AwayTimeout also limits how long
+//     reads and watches wait for a member.
 //  4. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
 //     process.
 //  5. Drain the channels of watches and keep-alives, as with clientv3.

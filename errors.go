@@ -217,6 +217,9 @@ type WrongCoordinatorError struct {
 
 func (e *WrongCoordinatorError) Error() string { return (*clock.WrongCoordinatorError)(e).Error() }
 
+// Unwrap returns [ErrWrongCoordinator].
+func (e *WrongCoordinatorError) Unwrap() error { return ErrWrongCoordinator }
+
 // ForeignCoordinatorError reports that the coordinator has lost its data and
 // now serves another meta cluster or another application. Requests that need
 // the coordinator fail with it.
@@ -229,6 +232,9 @@ type ForeignCoordinatorError struct {
 }
 
 func (e *ForeignCoordinatorError) Error() string { return (*clock.ForeignCoordinatorError)(e).Error() }
+
+// Unwrap returns [ErrForeignCoordinator].
+func (e *ForeignCoordinatorError) Unwrap() error { return ErrForeignCoordinator }
 
 // namedError is a MemberError as the methods of Client return it. Its gRPC
 // status has a different text than etcd's. Otherwise clientv3 would replace it
@@ -244,7 +250,9 @@ func (e namedError) Unwrap() error { return e.MemberError }
 func (e namedError) As(target any) bool { return exportedError{e.Err}.As(target) }
 
 // Is implements the interface that errors.Is looks for.
-func (e namedError) Is(target error) bool { return e.ended != nil && target == e.ended }
+func (e namedError) Is(target error) bool {
+	return (e.ended != nil && target == e.ended) || exportedError{e.Err}.Is(target)
+}
 
 // GRPCStatus implements the interface that package status looks for.
 func (e namedError) GRPCStatus() *status.Status {
@@ -316,6 +324,17 @@ type exportedError struct{ error }
 
 // Unwrap returns the internal error.
 func (e exportedError) Unwrap() error { return e.error }
+
+// Is matches the clock's errors against the kinds that their public types wrap.
+func (e exportedError) Is(target error) bool {
+	switch target {
+	case ErrWrongCoordinator:
+		return e.As(new(*WrongCoordinatorError))
+	case ErrForeignCoordinator:
+		return e.As(new(*ForeignCoordinatorError))
+	}
+	return false
+}
 
 // As implements the interface that errors.As looks for.
 func (e exportedError) As(target any) bool {

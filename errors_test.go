@@ -108,6 +108,21 @@ func TestInternalErrorsMatchPublicTypes(t *testing.T) {
 	require.Equal(t, below[0], nameCluster(t.Context(), false, below[0]), "code written for etcd compares errors with ==")
 }
 
+// One errors.Is finds a wrong coordinator, whether New or a request reports it.
+func TestCoordinatorErrorsMatchTheirKinds(t *testing.T) {
+	for _, c := range []struct{ internal, public, kind, other error }{
+		{&clock.WrongCoordinatorError{}, &WrongCoordinatorError{}, ErrWrongCoordinator, ErrForeignCoordinator},
+		{&clock.ForeignCoordinatorError{}, &ForeignCoordinatorError{}, ErrForeignCoordinator, ErrWrongCoordinator},
+	} {
+		ofRequest := func(err error) error { return serviceErrors{nameClusters: true}.OfRequest(t.Context(), err) }
+		refused := wire.WithMember("", &wire.RefusedError{Cause: c.internal, Final: true})
+		for _, err := range []error{c.public, publicError(c.internal), ofRequest(c.internal), ofRequest(refused)} {
+			require.ErrorIs(t, err, c.kind)
+			require.NotErrorIs(t, err, c.other)
+		}
+	}
+}
+
 // As with etcd, a caller whose context ends while it waits for a cluster gets
 // the context's error.
 func TestCanceledWaitReturnsContextError(t *testing.T) {
