@@ -41,14 +41,14 @@ func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan erro
 // old ones are released.
 func TestAMemberIsReserved(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		_, err := w.start().Run(t.Context(), w.plan("old"))
+		_, err := w.start().Run(t.Context(), w.plan("old"), AnyPrimary)
 		require.NoError(t, err)
 		synctest.Wait()
 		other := w.start().locked(w.plan("other"), 1)
 		p := w.start()
 		ended := make(chan error, 1)
 		p.stopper.Spawn(func() {
-			_, err := p.Run(p.stopper.Context(), w.removal())
+			_, err := p.Run(p.stopper.Context(), w.removal(), AnyPrimary)
 			ended <- err
 		})
 		synctest.Wait()
@@ -75,7 +75,7 @@ func TestAMemberIsReserved(t *testing.T) {
 // reservation. It does not wait for a moment when no slot is locked.
 func TestAMemberIsReservedInTurn(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		_, err := w.start().Run(t.Context(), w.plan("old"))
+		_, err := w.start().Run(t.Context(), w.plan("old"), AnyPrimary)
 		require.NoError(t, err)
 		synctest.Wait()
 		other := w.start().locked(w.plan("other"), 0)
@@ -83,7 +83,7 @@ func TestAMemberIsReservedInTurn(t *testing.T) {
 		p := w.start()
 		ended := make(chan error, 1)
 		p.stopper.Spawn(func() {
-			_, err := p.Run(p.stopper.Context(), w.removal())
+			_, err := p.Run(p.stopper.Context(), w.removal(), AnyPrimary)
 			ended <- err
 		})
 		synctest.Wait()
@@ -244,7 +244,7 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 		require.Empty(t, w.locks())
 		require.Equal(t, []int{0, 0}, w.holders())
 
-		_, err := p.Run(t.Context(), w.leased("new", false))
+		_, err := p.Run(t.Context(), w.leased("new", false), AnyPrimary)
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Equal(t, []int{0, 0}, w.holders())
@@ -261,11 +261,11 @@ func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
 		p := w.start()
-		_, err := p.Run(t.Context(), w.leased("old", false))
+		_, err := p.Run(t.Context(), w.leased("old", false), AnyPrimary)
 		require.NoError(t, err)
 		synctest.Wait()
 		w.forget()
-		_, err = p.Run(t.Context(), w.leased("new", true))
+		_, err = p.Run(t.Context(), w.leased("new", true), AnyPrimary)
 		require.NoError(t, err)
 		synctest.Wait()
 		var holds []bool // for each request that locks the primary
@@ -309,7 +309,7 @@ func TestEndedLeaseTakesNoKeys(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60, Dead: true})
 		w.unstamped = rpctypes.ErrGRPCLeaseNotFound
-		_, err := w.start().Run(t.Context(), w.leased("never", false))
+		_, err := w.start().Run(t.Context(), w.leased("never", false), AnyPrimary)
 		require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		require.Empty(t, w.locks())
 		require.Equal(t, []int{0, 0}, w.holders())

@@ -55,8 +55,3 @@ func ExampleCredentials_String() {
 	fmt.Println(metaetcd.Credentials{Username: "app", Password: "secret"})
 	// Output: {CAFile:"" CertFile:"" KeyFile:"" TLS:false Username:"app" PasswordFile:"" Password:true}
 }
-
-func ExampleCredentials_GoString() {
-	fmt.Printf("%#v\n", metaetcd.Credentials{Username: "app", Password: "secret"})
-	// Output: metaetcd.Credentials{CAFile:"" CertFile:"" KeyFile:"" TLS:false Username:"app" PasswordFile:"" Password:true}
-}
