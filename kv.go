@@ -60,7 +60,9 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOpti
 // limits its operations, by default to 128 as in etcd.
 //
 // If all compares and writes are on one member, the transaction costs the same
-// as a Put. Otherwise it [locks the slots] of its keys.
+// as a Put. One that writes keys of one member and only compares a few keys of
+// others usually takes no locks either. Any other that writes [locks the slots] of
+// its keys.
 //
 // Errors are as in etcd. See [Client.Put] for what happens if ctx ends.
 //

@@ -129,6 +129,18 @@ func (e *Engine) clockLayout() clock.Layout {
 }
 
 // memberConfig returns the configuration of a member that is only read.
+//
+// A request to a member passes these wrappers of pb.KVClient, in order:
+//
+//  1. member.ownKV hides strays, if the member may have any.
+//  2. damage.gatedKV holds the request until the member is verified, and fails it
+//     while the member is damaged. The caller adds this one.
+//  3. tracing.tracedKV records a span, if tracing is on.
+//  4. wire.compactingKV sends a compaction to a server that responds.
+//  5. wire.kv hedges and splits reads, and sends a write once. A write that takes a
+//     detour around a hung server goes from here to a gated connection.
+//  6. wire.oldServerGuard changes reads that would harm an old server.
+//  7. wire.gatedKV admits only servers that have shown the member's identity.
 func (e *Engine) memberConfig(conn *directory.Conn, index int, strays *member.Strays) member.Config {
 	name := conn.Name
 	return member.Config{

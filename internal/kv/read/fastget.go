@@ -15,24 +15,23 @@ import (
 // writes to other keys in flight. It does not wait for those writes. It reads
 // at the last stamp allocated before the call, because nothing can still commit
 // on the key at or below that stamp. closed is the key's closed revision.
-// fastGet returns (nil, nil) if it does not apply, and the caller then takes
-// the general route.
+// fastGet returns errUseGeneralRoute if it does not apply.
 //
 // Without this route, a get waits for every write in flight. With it, the "get
 // and update" rows of tests/bench are 20 to 30% faster.
 func (r *Reader) fastGet(
-	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest, n clock.Count, closed int64,
+	ctx context.Context, f *feed.Feed, set readSet, req *pb.RangeRequest, n clock.Count, closed int64,
 ) (*pb.RangeResponse, error) {
 	// The clock was read first, so any write queued after this check gets a
 	// higher stamp.
 	unsure, quiet := r.cfg.Commit.Quiet(req.Key)
 	if !quiet || closed < max(n.Since, unsure) {
-		return nil, nil
+		return nil, errUseGeneralRoute
 	}
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
 	g, err := m.Inspect(ctx, req.Key, r.slotToRead(req.Key, closed))
 	if err != nil || g.Epoch != n.Epoch {
-		return nil, nil //nolint:nilerr // the general route waits for the member
+		return nil, errUseGeneralRoute // which waits for the member
 	}
 	// The member is still in the same epoch, so the hold was not revoked. Every
 	// write acknowledged before the call is therefore at or below n.Now.
@@ -40,7 +39,7 @@ func (r *Reader) fastGet(
 		r.cfg.Feeds.RecordReturned(n.Now)
 		return r.withHeader(resp, n.Now), nil
 	}
-	return r.readWhenClosed(ctx, f, ns, req, n.Now, n.Epoch)
+	return r.readWhenClosed(ctx, f, set, req, n.Now, n.Epoch)
 }
 
 // slotToRead returns the key's slot, or member.NoSlot if the get probably does

@@ -73,39 +73,39 @@ func (r *Reader) catchUp(ctx context.Context, known int64) error {
 	return syncutil.Pause(ctx, member.MaxReadRetryDelay)
 }
 
-// startClock begins to read the clock for a response that depends on ns.
-func (r *Reader) startClock(ctx context.Context, ns readSet) clock.Reading {
-	return r.cfg.Clock.StartReadOf(ctx, ns.members())
+// startClock begins to read the clock for a response that depends on the set.
+func (r *Reader) startClock(ctx context.Context, set readSet) clock.Reading {
+	return r.cfg.Clock.StartReadOf(ctx, set.members())
 }
 
 // linearize returns a revision that covers every write acknowledged before the
-// call, once it is closed for ns.
-func (r *Reader) linearize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
-	return r.linearizeFrom(ctx, f, ns, r.startClock(ctx, ns))
+// call, once it is closed for the set.
+func (r *Reader) linearize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
+	return r.linearizeFrom(ctx, f, set, r.startClock(ctx, set))
 }
 
 // linearizeFrom is like linearize, but covers the writes acknowledged before
 // reading was started.
-func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, ns readSet, reading clock.Reading) (int64, error) {
+func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, set readSet, reading clock.Reading) (int64, error) {
 	target, epoch, err := reading.Wait(ctx)
 	if err != nil {
 		return 0, err
 	}
-	return r.waitClosed(ctx, f, ns, target, epoch)
+	return r.waitClosed(ctx, f, set, target, epoch)
 }
 
 // waitClosed waits until target, a reading of the clock in epoch, is closed for
-// ns. It returns the revision to read at, and records it as returned.
-func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, target, epoch int64) (int64, error) {
-	if err := r.confirm(ctx, ns); err != nil {
+// the set. It returns the revision to read at, and records it as returned.
+func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, target, epoch int64) (int64, error) {
+	if err := r.confirm(ctx, set); err != nil {
 		return 0, err
 	}
 	for wait := minClockRecheck; ; wait = min(2*wait, maxClockRecheck) {
 		waiting, cancel := context.WithTimeout(ctx, wait)
-		err := r.await(waiting, f, ns, target, epoch)
+		err := r.await(waiting, f, set, target, epoch)
 		cancel()
 		if err == nil {
-			at := max(ns.closed(f), target) // an empty read set is closed at any revision
+			at := max(set.closed(f), target) // an empty read set is closed at any revision
 			r.cfg.Feeds.RecordReturned(at)
 			return at, nil
 		}
@@ -133,8 +133,8 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, ns readSet, targe
 
 // confirm makes sure that the clock was not read on a coordinator that has been
 // replaced. A response without keys does not depend on that, and needs no member.
-func (r *Reader) confirm(ctx context.Context, ns readSet) error {
-	if len(ns) == 0 {
+func (r *Reader) confirm(ctx context.Context, set readSet) error {
+	if len(set) == 0 {
 		return nil
 	}
 	return r.cfg.Clock.Confirm(ctx)
@@ -153,20 +153,20 @@ func (r *Reader) readRevision(
 		at, header, err := r.serializableRevision(ctx, f, req)
 		return readPoint{at: at}, header, err
 	}
-	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
-	if req.Revision > 0 && req.Revision <= ns.closed(f) {
-		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
+	set := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	if req.Revision > 0 && req.Revision <= set.closed(f) {
+		if err := r.checkRevision(ctx, f, set, req.Revision); err != nil {
 			return readPoint{}, nil, WrapIfRequested(err, true)
 		}
-		return readPoint{at: req.Revision}, r.startHeaderRevision(ctx, f, ns, req), nil
+		return readPoint{at: req.Revision}, r.startHeaderRevision(ctx, f, set, req), nil
 	}
-	w, err := r.linearize(ctx, f, ns)
+	w, err := r.linearize(ctx, f, set)
 	if err != nil {
 		return readPoint{}, nil, err
 	}
 	at := w
 	if req.Revision > 0 {
-		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
+		if err := r.checkRevision(ctx, f, set, req.Revision); err != nil {
 			return readPoint{}, nil, WrapIfRequested(err, true)
 		}
 		at = req.Revision
@@ -178,29 +178,29 @@ func (r *Reader) readRevision(
 // revision. The reading only determines the header, and whether the revision
 // has been compacted meanwhile.
 func (r *Reader) startHeaderRevision(
-	ctx context.Context, f *feed.Feed, ns readSet, req *pb.RangeRequest,
+	ctx context.Context, f *feed.Feed, set readSet, req *pb.RangeRequest,
 ) headerRevision {
-	reading := r.startClock(ctx, ns)
+	reading := r.startClock(ctx, set)
 	return func(ctx context.Context) (int64, error) {
-		w, err := r.linearizeFrom(ctx, f, ns, reading)
+		w, err := r.linearizeFrom(ctx, f, set, reading)
 		if err != nil {
 			return 0, err
 		}
-		return w, WrapIfRequested(r.checkRevision(ctx, f, ns, req.Revision), true)
+		return w, WrapIfRequested(r.checkRevision(ctx, f, set, req.Revision), true)
 	}
 }
 
 // checkRevision fails if rev is compacted or in the future. Otherwise it
-// returns once rev is closed for ns.
-func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, ns readSet, rev int64) error {
+// returns once rev is closed for the set.
+func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, set readSet, rev int64) error {
 	if rev < 0 || rev < r.cfg.Feeds.Compacted.Load() {
 		return rpctypes.ErrGRPCCompacted
 	}
-	if rev <= ns.closed(f) {
+	if rev <= set.closed(f) {
 		r.cfg.Feeds.RecordReturned(rev) // rev may be closed for this range only
 		return nil
 	}
-	w, err := r.linearize(ctx, f, ns)
+	w, err := r.linearize(ctx, f, set)
 	if err == nil && rev > w {
 		err = rpctypes.ErrGRPCFutureRev
 	}

@@ -16,14 +16,14 @@ import (
 func (r *Reader) serializableRevision(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest,
 ) (at int64, header headerRevision, err error) {
-	ns := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
+	set := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision <= 0 {
-		at, err = r.serialize(ctx, f, ns)
+		at, err = r.serialize(ctx, f, set)
 		return at, constant(at), err
 	}
 	known := r.cfg.Feeds.Known()
 	if req.Revision > known {
-		if err := r.checkRevision(ctx, f, ns, req.Revision); err != nil {
+		if err := r.checkRevision(ctx, f, set, req.Revision); err != nil {
 			return 0, nil, WrapIfRequested(err, true)
 		}
 		known = r.cfg.Feeds.Known()
@@ -31,7 +31,7 @@ func (r *Reader) serializableRevision(
 	if req.Revision < r.cfg.Feeds.Compacted.Load() {
 		return 0, nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 	}
-	return req.Revision, constant(known), r.waitKnown(ctx, f, ns, req.Revision)
+	return req.Revision, constant(known), r.waitKnown(ctx, f, set, req.Revision)
 }
 
 func constant(rev int64) headerRevision {
@@ -39,10 +39,10 @@ func constant(rev int64) headerRevision {
 }
 
 // serialize returns a revision that covers every revision returned before the
-// call and is closed for ns.
-func (r *Reader) serialize(ctx context.Context, f *feed.Feed, ns readSet) (int64, error) {
+// call and is closed for the set.
+func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
 	at := r.cfg.Feeds.Known()
-	if err := r.waitKnown(ctx, f, ns, at); err != nil {
+	if err := r.waitKnown(ctx, f, set, at); err != nil {
 		return 0, err
 	}
 	return max(at, f.Log.Closed()), nil

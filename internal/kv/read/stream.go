@@ -82,11 +82,11 @@ func (s *stream) pin(ctx context.Context, f *feed.Feed) (err error) {
 		s.readPoint, s.header, err = s.reader.readRevision(ctx, f, s.req)
 		return err
 	}
-	ns := s.reader.readSetOf(keyspace.RangeOf(s.req.Key, s.req.RangeEnd))
+	set := s.reader.readSetOf(keyspace.RangeOf(s.req.Key, s.req.RangeEnd))
 	if s.req.Revision > 0 {
-		s.header = s.reader.startHeaderRevision(ctx, f, ns, s.req)
+		s.header = s.reader.startHeaderRevision(ctx, f, set, s.req)
 	}
-	return s.reader.waitKnown(ctx, f, ns, s.at)
+	return s.reader.waitKnown(ctx, f, set, s.at)
 }
 
 // run sends what has not been sent yet.

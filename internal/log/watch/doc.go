@@ -1,6 +1,30 @@
 // Package watch implements etcd's Watch service on top of a merged log. See
 // docs/architecture/watches.md.
 //
+// # From the member to the channel
+//
+// Three packages have streams and watchers, and mean different things by them:
+//
+//	Package  A stream is                      A watcher is
+//	feed     a Watch call to one member       a range that the process watches there
+//	watch    a client's Watch call to a Hub   one watch of that client
+//	bridge   the client's end of that call    a clientv3.Watcher, with all its watches
+//
+// Creating a watch waits while a new topology replaces the engine, if it opens a
+// stream (engine.Process.Watch). Without a start revision, it also waits briefly
+// until the feed follows its range (Hub.create). Each event then takes these steps:
+//
+//  1. The member commits the write, and sends it to the process's feed.stream. That
+//     waits for a member that is unavailable, and resumes where it was.
+//  2. The feed appends the event to the merged log. It waits there until its revision
+//     is closed, which takes the outcome of every lower stamp that may concern the range.
+//  3. The hub's dispatcher queues it for each stream that has a matching watcher. A
+//     watcher that is behind gets it later, from the log or from the members' history.
+//  4. The stream's sender makes a response. For a remote client, it waits for gRPC's
+//     flow control.
+//  5. In the library, bridge.watchStream passes the response to the watch's
+//     subscription. It waits there, in memory, until the caller reads the channel.
+//
 // # Delivery
 //
 //	Source ── dispatcher ──┬── queue ── sender (stream 1) ── client
