@@ -22,6 +22,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/asproxy"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -40,10 +41,11 @@ func flooded(t *testing.T, flood func(ctx context.Context, connect func() *clien
 	require.NoError(t, err)
 	flags = append(flags, "--listen-client-urls=https://127.0.0.1:0", "--cert-file="+cert.CertFile, "--key-file="+cert.KeyFile)
 	url, peak := startChild(ctx, t, append(flagsOf(metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())), flags...))
+	secure := &tls.Config{InsecureSkipVerify: true}
 	connect := func() *clientv3.Client {
 		cli, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{url}, TLS: &tls.Config{InsecureSkipVerify: true}, Logger: zap.NewNop(),
-			DialOptions: []grpc.DialOption{grpc.WithStaticStreamWindowSize(1 << 16)},
+			Endpoints: []string{url}, TLS: secure, Logger: zap.NewNop(),
+			DialOptions: []grpc.DialOption{grpc.WithTransportCredentials(asproxy.TLS(secure)), grpc.WithStaticStreamWindowSize(1 << 16)},
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = cli.Close() })

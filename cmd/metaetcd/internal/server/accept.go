@@ -64,6 +64,8 @@ func (f *frontend) dispatch(raw *clientConn, p port, web *handover) {
 			f.logger.Warn("rejected a connection", zap.Stringer("client", raw.RemoteAddr()), zap.Error(err))
 		}
 		_ = raw.Close()
+	case onlyGRPC && p.role == grpcAndHTTP && p.tls != nil:
+		f.sniffedConns.give(conn)
 	case onlyGRPC:
 		f.grpcConns.give(conn)
 	default:

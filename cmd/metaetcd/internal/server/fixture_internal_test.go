@@ -28,6 +28,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/testutil/asproxy"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -195,16 +196,16 @@ func clientTLS(protocols ...string) *tls.Config {
 // HTTP/2, so with TLS its requests go through the HTTP server.
 func dial(t *testing.T, url string, protocols ...string) *grpc.ClientConn {
 	t.Helper()
-	return dialWith(t, url, protocols, grpc.WithStaticStreamWindowSize(1<<16))
+	return dialWith(t, url, asproxy.TLS(clientTLS(protocols...)), grpc.WithStaticStreamWindowSize(window))
 }
 
-// dialWith connects to a URL with gRPC, and offers protocols in addition to h2.
-func dialWith(t *testing.T, url string, protocols []string, opts ...grpc.DialOption) *grpc.ClientConn {
+// dialWith connects to a URL with gRPC. It uses secure if the URL has TLS.
+func dialWith(t *testing.T, url string, secure credentials.TransportCredentials, opts ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
 	scheme, target, _ := strings.Cut(url, "://")
 	creds := insecure.NewCredentials()
 	if strings.HasSuffix(scheme, "s") {
-		creds = credentials.NewTLS(clientTLS(protocols...))
+		creds = secure
 	}
 	if strings.HasPrefix(scheme, "unix") {
 		target = "unix:" + target

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 
 	grpcprom "github.com/grpc-ecosystem/go-grpc-middleware/providers/prometheus"
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,6 +15,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/audit"
@@ -23,12 +25,13 @@ import (
 // frontend accepts connections, enforces the limits, and routes requests to
 // gRPC services and HTTP endpoints.
 type frontend struct {
-	logger     *zap.Logger
-	ports      *Ports
-	maxStreams uint32 // of one connection
-	grpcConns  *handover
-	http       []*http.Server
-	serving    sync.WaitGroup
+	logger       *zap.Logger
+	ports        *Ports
+	maxStreams   uint32 // of one connection
+	grpcConns    *handover
+	sniffedConns *handover // of gRPC libraries, on a TLS port that also serves HTTP
+	http         []*http.Server
+	serving      sync.WaitGroup
 
 	running context.Context // ends when stop begins
 	drain   context.CancelFunc
@@ -40,10 +43,10 @@ type frontend struct {
 	handlers map[role]http.Handler
 	intake   *intake
 	audit    *audit.Log // may be nil
-	// direct has its own connections. behindHTTP gets its requests from the
-	// HTTP servers, and must outlive them: GracefulStop would abort those.
-	direct, behindHTTP *grpc.Server
-	gateway            *grpc.ClientConn // to behindHTTP
+	// direct and sniffed have their own connections. behindHTTP gets its requests from
+	// the HTTP servers, and must outlive them: GracefulStop would abort those.
+	direct, sniffed, behindHTTP *grpc.Server
+	gateway                     *grpc.ClientConn // to behindHTTP
 }
 
 // services is what a frontend serves.
@@ -62,11 +65,12 @@ func (o *Options) newFrontend(
 	ctx context.Context, ports *Ports, metrics prometheus.Gatherer, lg *zap.Logger,
 ) *frontend {
 	f := &frontend{
-		logger:     lg,
-		ports:      ports,
-		maxStreams: o.maxStreams,
-		grpcConns:  newHandover(),
-		started:    make(chan struct{}),
+		logger:       lg,
+		ports:        ports,
+		maxStreams:   o.maxStreams,
+		grpcConns:    newHandover(),
+		sniffedConns: newHandover(),
+		started:      make(chan struct{}),
 	}
 	ctx = context.WithoutCancel(ctx)
 	f.running, f.drain = context.WithCancel(ctx)
@@ -108,6 +112,7 @@ func (o *Options) serve(ctx context.Context, ports *Ports, cfg Config, what serv
 	f.newGRPCServers(o, cfg, clients, what)
 	// Serve returns only when stop has closed these listeners.
 	f.serving.Go(func() { _ = f.direct.Serve(f.grpcConns) })
+	f.serving.Go(func() { _ = f.sniffed.Serve(f.sniffedConns) })
 	f.serving.Go(func() { _ = f.behindHTTP.Serve(inside) })
 
 	endpoints := o.endpoints(api, what.monitoring)
@@ -152,9 +157,14 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, clients senders, what 
 		opts = append(opts, grpc.StatsHandler(otelgrpc.NewServerHandler(traceOptions(cfg.Tracing)...)))
 	}
 	f.behindHTTP = grpc.NewServer(opts...)
-	f.direct = grpc.NewServer(append(opts, grpc.MaxConcurrentStreams(o.maxStreams), grpc.Creds(handshaken{insecure.NewCredentials()}))...)
-	what.register(unreadRequests{f.direct})
-	what.register(unreadRequests{f.behindHTTP})
+	opts = append(opts, grpc.MaxConcurrentStreams(o.maxStreams), grpc.Creds(handshaken{insecure.NewCredentials()}))
+	f.direct = grpc.NewServer(opts...)
+	// etcd serves such connections through net/http, which lets a client ping at any time.
+	anyPings := keepalive.EnforcementPolicy{MinTime: time.Nanosecond, PermitWithoutStream: true}
+	f.sniffed = grpc.NewServer(append(opts, grpc.KeepaliveEnforcementPolicy(anyPings))...)
+	for _, server := range []*grpc.Server{f.direct, f.sniffed, f.behindHTTP} {
+		what.register(unreadRequests{server})
+	}
 	metrics.InitializeMetrics(f.direct)
 	cfg.Metrics.MustRegister(metrics)
 }
@@ -167,6 +177,7 @@ func (f *frontend) stop(ctx context.Context) {
 	var graceful sync.WaitGroup
 	if f.isStarted() {
 		graceful.Go(f.direct.GracefulStop)
+		graceful.Go(f.sniffed.GracefulStop)
 	}
 	for _, server := range f.http {
 		graceful.Go(func() { _ = server.Shutdown(ctx) })

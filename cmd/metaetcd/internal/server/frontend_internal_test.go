@@ -35,8 +35,13 @@ const h1, h2 = "http/1.1", "h2"
 func TestServesGRPCLibrariesDirectly(t *testing.T) {
 	calls := make(chan context.Context, 1)
 	url := start(t, &stub{put: func(ctx context.Context) { calls <- ctx }}, plainAndTLS(t)...).URLs()[1]
+	fixedWindows := []grpc.DialOption{grpc.WithInitialWindowSize(16 * mib), grpc.WithInitialConnWindowSize(16 * mib)}
 	for conn, direct := range map[*grpc.ClientConn]bool{
-		dialWith(t, url, nil): true, dialWith(t, url, []string{h1}): true, dial(t, url): false, dial(t, url, h1): false,
+		dialWith(t, url, credentials.NewTLS(clientTLS())):                  true,
+		dialWith(t, url, credentials.NewTLS(clientTLS(h1))):                true,
+		dialWith(t, url, credentials.NewTLS(clientTLS()), fixedWindows...): true,
+		dial(t, url):     false,
+		dial(t, url, h1): false,
 	} {
 		require.NoError(t, put(bounded(t), conn))
 		ctx := receive(t, calls)

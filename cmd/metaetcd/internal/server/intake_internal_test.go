@@ -24,6 +24,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/fair"
+	"github.com/metaetcd/metaetcd/internal/testutil/asproxy"
 )
 
 const mib = 1 << 20
@@ -233,7 +234,7 @@ func TestStalledRequestsAreRejected(t *testing.T) {
 	}
 	results := make(chan error, len(urls))
 	for _, url := range urls {
-		conn := dialWith(t, url, nil, grpc.WithStaticStreamWindowSize(window), grpc.WithContextDialer(stalling))
+		conn := dialWith(t, url, asproxy.TLS(clientTLS()), grpc.WithStaticStreamWindowSize(window), grpc.WithContextDialer(stalling))
 		go func() {
 			_, err := pb.NewKVClient(conn).Put(t.Context(), &pb.PutRequest{Value: make([]byte, mib)})
 			results <- err

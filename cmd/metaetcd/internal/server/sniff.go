@@ -2,7 +2,6 @@ package server
 
 import (
 	"bytes"
-	"errors"
 	"io"
 	"net"
 	"slices"
@@ -55,8 +54,7 @@ func (s *sniffer) isHTTP2() (bool, error) {
 // a put. A false result is always safe.
 //
 // The user agent of the first request decides, but a proxy would forward that
-// too. Proxies and HTTP libraries differ in that they change HTTP/2's settings,
-// at least to disable push.
+// too. So the connection's settings, which a proxy chooses, must fit as well.
 func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (bool, error) {
 	frames := http2.NewFramer(s.Conn, s.recording())
 	frames.SetMaxReadFrameSize(16 << 10) // the protocol's defaults
@@ -66,8 +64,15 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (boo
 	if err != nil {
 		return false, err
 	}
-	if settings, ok := first.(*http2.SettingsFrame); !ok || settings.ForeachSetting(isDefault) != nil {
-		return false, nil //nolint:nilerr // other settings mean another client
+	settings, ok := first.(*http2.SettingsFrame)
+	if !ok {
+		return false, nil
+	}
+	if _, ok := settings.Value(settingTrueBinaryMetadata); ok {
+		return true, nil
+	}
+	if !mayBeOfGRPC(settings) {
+		return false, nil
 	}
 	// gRPC sends no request before it has the server's settings, and until then
 	// prefers its other servers.
@@ -88,7 +93,7 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (boo
 			s.read.Truncate(before) // the next server has not sent those settings
 			acknowledged = true
 			_ = s.SetDeadline(time.Time{}) // a client may be idle for any time
-		} else if !decided {
+		} else if !decided && frame.Header().Type != http2.FrameWindowUpdate {
 			// Any other frame, such as a ping, may need a server's response.
 			request, ok := frame.(*http2.MetaHeadersFrame)
 			decided, library = true, ok && slices.ContainsFunc(request.Fields, namesGRPC)
@@ -97,11 +102,23 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (boo
 	return library, nil
 }
 
-func isDefault(s http2.Setting) error {
-	if s.ID != http2.SettingMaxHeaderListSize {
-		return errors.New("not a default of gRPC")
+// settingTrueBinaryMetadata is an extension of HTTP/2 that only gRPC's C core sends,
+// on which the libraries for C++, Python and Ruby build.
+const settingTrueBinaryMetadata http2.SettingID = 0xfe03
+
+// mayBeOfGRPC reports whether a client's settings are like those of gRPC for Java, which
+// allows the server no streams, or for Go and Node, which set only sizes. Proxies and
+// HTTP libraries disable push, and allow streams.
+func mayBeOfGRPC(settings *http2.SettingsFrame) bool {
+	if streams, ok := settings.Value(http2.SettingMaxConcurrentStreams); ok {
+		return streams == 0
 	}
-	return nil
+	for i := range settings.NumSettings() {
+		if id := settings.Setting(i).ID; id != http2.SettingInitialWindowSize && id != http2.SettingMaxHeaderListSize {
+			return false
+		}
+	}
+	return true
 }
 
 func namesGRPC(f hpack.HeaderField) bool {

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 )
 
 func startProbes(t *testing.T) (*Options, *Ports) {
@@ -39,7 +40,7 @@ func TestProbesWhileStarting(t *testing.T) {
 func TestEarlyClientsWaitForTheStart(t *testing.T) {
 	o, ports := startProbes(t)
 	ctx, urls, results := bounded(t), ports.URLs(), make(chan error, 4)
-	for _, conn := range []*grpc.ClientConn{dial(t, urls[0]), dial(t, urls[1]), dialWith(t, urls[1], nil)} {
+	for _, conn := range []*grpc.ClientConn{dial(t, urls[0]), dial(t, urls[1]), dialWith(t, urls[1], credentials.NewTLS(clientTLS()))} {
 		go func() { results <- put(ctx, conn) }()
 	}
 	overJSON := putters(t, urls)["JSON"]
