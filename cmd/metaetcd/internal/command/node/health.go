@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/metaetcd/metaetcd/internal/runbook"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // stallTime is how long a step may take. One that takes longer hangs on the disk, or on
@@ -48,10 +49,7 @@ func (s *server) publish(now situation, d decision) {
 		}
 	}
 	s.published.Store(h)
-	select {
-	case s.looked <- struct{}{}:
-	default:
-	}
+	syncutil.Wake(s.looked)
 }
 
 // stalled stands in for the decision of a step that does not end.

@@ -15,7 +15,7 @@ import (
 // it, and then only waits longer.
 type memory struct {
 	stored      stored
-	hadData     bool
+	lastData    data
 	answered    bool // the current etcd has
 	askedBefore bool // the last look needed the members
 
@@ -106,11 +106,11 @@ func (s *server) readDisk() (has data, started bool) {
 	if has.isGone() {
 		s.etcd.stop(0)
 		started = false
-		if s.hadData {
+		if s.lastData.kind != noData {
 			s.etcd.resetExits()
 		}
 	}
-	s.hadData = has.kind != noData
+	s.lastData = has
 	return has, started
 }
 

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"reflect"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	interval      = time.Second
 	quickInterval = interval / 4
 	quickTime     = 10 * time.Second
+	// calmInterval applies while all is well; see rest.
+	calmInterval = 10 * time.Second
 )
 
 // server is the node's server of one cluster.
@@ -50,20 +53,51 @@ func (s *server) address() address { return s.servers[s.self] }
 func (s *server) supervise(ctx context.Context) {
 	defer s.etcd.stop(stopTime)
 	defer s.closePlaceholder()
-	for {
+	for ctx.Err() == nil {
 		d := s.step(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		s.journal.note(s.lg, d)
-		pause := interval
-		if time.Since(s.journal.changed) < quickTime {
-			pause = quickInterval
-		}
-		if syncutil.Pause(ctx, pause) != nil {
-			return
+		switch {
+		case time.Since(s.journal.changed) < quickTime:
+			_ = syncutil.Pause(ctx, quickInterval)
+		case d.message() == "" && s.isWhole():
+			s.rest(ctx)
+		default:
+			_ = syncutil.Pause(ctx, interval)
 		}
 	}
+}
+
+// isWhole reports whether the last look found all listed servers voting, including ours.
+func (s *server) isWhole() bool {
+	h := s.health()
+	return h.ready && h.voters == len(s.servers)
+}
+
+// rest waits for calmInterval, or until something about our own server changes. No rule
+// acts on a voter that keeps its data, its quorum and its member list, so only the metrics
+// and the check of the certificates are late.
+func (s *server) rest(ctx context.Context) {
+	for range calmInterval / interval {
+		if syncutil.Pause(ctx, interval) != nil || !s.isUnchanged(ctx) {
+			return
+		}
+		syncutil.Wake(s.looked) // It may have become the leader.
+	}
+}
+
+// isUnchanged reports whether our own server is as the last look has found it. A slow
+// answer counts as a change, so that waiting for it does not delay the next look.
+func (s *server) isUnchanged(ctx context.Context) bool {
+	if order, err := s.disk.ordered(); err != nil || order != "" || s.disk.read() != s.lastData {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, quickInterval)
+	defer cancel()
+	own, err := s.askQuorum(ctx, s.address())
+	return err == nil && reflect.DeepEqual(own, s.published.Load().servers[s.self])
 }
 
 // step looks at the disk and the cluster, decides, and acts. If that fails, the result says why.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -118,20 +119,35 @@ func (u *upkeep) act(ctx context.Context, d decision, own *pb.StatusResponse) de
 	return decision{action: run}
 }
 
-// lookAtDatabases asks all servers at once. answers reports whether our own has.
+// lookAtDatabases asks our own server and, if that needs anything, the others. answers
+// reports whether our own has answered.
 func (s *server) lookAtDatabases(ctx context.Context) (now databases, answers bool) {
-	h := s.health()
-	if !h.ready {
+	if !s.health().ready {
 		return now, false
 	}
-	now = databases{statuses: make([]*pb.StatusResponse, len(s.servers)), self: s.self, whole: h.voters == len(s.servers)}
+	ctx, cancel := context.WithTimeout(ctx, s.probeTimeout)
+	defer cancel()
+	own, err := s.askStatus(ctx, s.address())
+	if err != nil {
+		return now, false
+	}
+	now = databases{statuses: make([]*pb.StatusResponse, len(s.servers)), self: s.self, whole: s.isWhole()}
+	now.statuses[s.self] = own
+	if !now.isDue(own) && !space.HasAlarm(own) {
+		return now, true
+	}
+	// A server may have begun to lag since supervise last asked it; see rest.
+	var voting sync.WaitGroup
+	voting.Go(func() { now.whole = now.whole && len(s.probe(ctx, s.self).largestQuorumGroup()) == len(s.servers) })
 	_ = syncutil.FanOutAll(len(s.servers), func(i int) (err error) {
-		now.statuses[i], err = s.askStatus(ctx, s.servers[i])
+		if i != s.self {
+			now.statuses[i], err = s.askStatus(ctx, s.servers[i])
+		}
 		return err
 	})
-	own := now.statuses[s.self]
-	now.room = roomToDefragment(own.GetDbSizeInUse(), len(s.local), s.disk.free())
-	return now, own != nil
+	voting.Wait()
+	now.room = roomToDefragment(own.DbSizeInUse, len(s.local), s.disk.free())
+	return now, true
 }
 
 func (s *server) settle(ctx context.Context) error {
