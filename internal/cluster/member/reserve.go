@@ -19,6 +19,8 @@ import (
 const (
 	// measureInterval is the time between readings, unless puts need one sooner.
 	measureInterval = time.Second
+	// idleInterval is added to that while nothing uses the readings; see rest.
+	idleInterval = 9 * time.Second
 	// sizeLag is how long a write takes to show in a server's size. etcd commits to its
 	// database every 100 ms.
 	sizeLag = 150 * time.Millisecond
@@ -47,6 +49,7 @@ type Reserve struct {
 	cfg      ReserveConfig
 	turn     *fair.Shares     // lets flows take turns at the credit
 	wanted   chan struct{}    // asks for an early reading
+	used     chan struct{}    // ends or prevents a rest
 	measured *notify.Notifier // fires after each reading, even a failed one
 	unknown  syncutil.Outage  // the servers do not report their quota
 
@@ -61,11 +64,19 @@ type spaceReading struct {
 	known  bool // some server has reported its quota
 	level  SpaceLevel
 	credit int64
+	// idleCredit is the credit of a member whose reserve is just untouched.
+	idleCredit int64
 }
 
 // NewReserve returns a Reserve, which measures the member until the Stopper stops.
 func NewReserve(cfg ReserveConfig) *Reserve {
-	r := &Reserve{cfg: cfg, turn: fair.NewShares(1, nil), wanted: make(chan struct{}, 1), measured: notify.NewNotifier()}
+	r := &Reserve{
+		cfg:      cfg,
+		turn:     fair.NewShares(1, nil),
+		wanted:   make(chan struct{}, 1),
+		used:     make(chan struct{}, 1),
+		measured: notify.NewNotifier(),
+	}
 	cfg.Stopper.Spawn(func() { r.run(cfg.Stopper.Context()) })
 	return r
 }
@@ -76,6 +87,7 @@ func (r *Reserve) Level() (level SpaceLevel, known bool) {
 	if r == nil {
 		return SpaceAvailable, false
 	}
+	syncutil.Wake(r.used)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.reading.level, r.reading.known
@@ -108,6 +120,7 @@ func (r *Reserve) Charge(ctx context.Context, flow fair.Flow, size int64, allowe
 // tryCharge is Charge without the wait. Any credit admits a put, or a large one might
 // never pass.
 func (r *Reserve) tryCharge(size int64, allowedAt SpaceLevel) (charged bool, level SpaceLevel) {
+	syncutil.Wake(r.used)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	charged = r.reading.level <= allowedAt && r.charged < r.reading.credit
@@ -131,12 +144,14 @@ func (r *Reserve) End(size int64) {
 func (r *Reserve) run(ctx context.Context) {
 	var included int64
 	for {
-		r.measure(ctx, included)
+		reading := r.measure(ctx, included)
 		select {
 		case <-r.wanted:
 		case <-time.After(measureInterval - sizeLag):
-			if level, _ := r.Level(); level != SpaceAvailable {
+			if reading.level != SpaceAvailable {
 				r.cfg.Stopper.Spawn(func() { r.refreshSizes(ctx) })
+			} else if reading.known {
+				r.rest(ctx)
 			}
 		case <-ctx.Done():
 		}
@@ -149,9 +164,27 @@ func (r *Reserve) run(ctx context.Context) {
 	}
 }
 
+// rest postpones the next reading until the last one is used, for up to idleInterval.
+// Other processes may fill the member meanwhile, so the credit drops to what is safe then.
+func (r *Reserve) rest(ctx context.Context) {
+	select {
+	case <-r.used:
+		return
+	default:
+	}
+	r.mu.Lock()
+	r.reading.credit = r.reading.idleCredit
+	r.mu.Unlock()
+	select {
+	case <-r.used:
+	case <-time.After(idleInterval):
+	case <-ctx.Done():
+	}
+}
+
 // measure takes a reading that includes so many of the charged bytes. If no server
 // with a leader responds, the last reading stays in force, with new credit.
-func (r *Reserve) measure(ctx context.Context, included int64) {
+func (r *Reserve) measure(ctx context.Context, included int64) spaceReading {
 	now, responded := r.read(ctx)
 	r.mu.Lock()
 	before := r.reading
@@ -166,12 +199,14 @@ func (r *Reserve) measure(ctx context.Context, included int64) {
 	if responded {
 		r.logChange(before, now)
 	}
+	return now
 }
 
 func (r *Reserve) read(ctx context.Context) (fullest spaceReading, responded bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 	defer cancel()
 	fullest.credit = math.MaxInt64
+	fullest.idleCredit = math.MaxInt64
 	for _, reply := range r.cfg.Survey(ctx, wire.Briefly) {
 		if !reply.Value.HasLeader { // A server that is cut off from its peers applies no compaction.
 			continue
@@ -182,6 +217,7 @@ func (r *Reserve) read(ctx context.Context) (fullest spaceReading, responded boo
 			fullest.known = true
 			fullest.level = max(fullest.level, SpaceLevelOf(st, r.cfg.Percent))
 			fullest.credit = min(fullest.credit, max((quota-st.DbSizeInUse)/creditShare, minCredit))
+			fullest.idleCredit = min(fullest.idleCredit, max(ReservedBytes(quota, r.cfg.Percent)/creditShare, minCredit))
 		}
 	}
 	return fullest, responded

@@ -33,12 +33,14 @@ const testQuota = 10_000_000
 // sizes is what a member's servers report: one has the bytes in use, one is off, one
 // is empty, and one is full but cut off from its peers.
 type sizes struct {
-	inUse  atomic.Int64
-	silent atomic.Bool // no server responds
-	hidden atomic.Bool // the user may not call Status
+	inUse   atomic.Int64
+	surveys atomic.Int64
+	silent  atomic.Bool // no server responds
+	hidden  atomic.Bool // the user may not call Status
 }
 
 func (s *sizes) survey(context.Context, time.Duration) []wire.Reply[wire.Report] {
+	s.surveys.Add(1)
 	off := wire.Reply[wire.Report]{Err: etcdfake.ErrLost}
 	using := func(bytes int64) wire.Reply[wire.Report] {
 		status := &pb.StatusResponse{DbSizeQuota: testQuota, DbSizeInUse: bytes}
@@ -58,7 +60,7 @@ func (s *sizes) survey(context.Context, time.Duration) []wire.Reply[wire.Report]
 // fill sets the space in use, and lets the process measure it.
 func (s *sizes) fill(percent int64) {
 	s.inUse.Store(testQuota / 100 * percent)
-	time.Sleep(2 * time.Second)
+	time.Sleep(11 * time.Second)
 }
 
 // reserveOn gives a member a reserve of 10%.
@@ -249,5 +251,27 @@ func TestReserveAndLeases(t *testing.T) {
 		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, id)
 		require.NoError(t, err)
 		require.Empty(t, fakemeta.Get(t, w.Engine, key).Kvs)
+	})
+}
+
+// An idle process reads the sizes rarely. If others have filled the member meanwhile, its
+// next burst takes only its share of the reserve.
+func TestIdleProcessMeasuresRarely(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		space := reserveOn(w, 0)
+		time.Sleep(time.Minute + 5*time.Second)
+		require.EqualValues(t, 7, space.surveys.Load())
+
+		space.inUse.Store(testQuota / 100 * 91)
+		const size = 1000
+		began := time.Now()
+		for put := 0; ; put += size {
+			require.LessOrEqual(t, put, testQuota/10/32+size)
+			if _, err := w.Writes.Do(t.Context(), kvtest.PutTxn(fmt.Sprint(put), strings.Repeat("v", size))); err != nil {
+				require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace)
+				break
+			}
+		}
+		require.Less(t, time.Since(began), time.Second)
 	})
 }
