@@ -21,14 +21,14 @@ type curves struct {
 	rates, latencies *chart.Chart
 }
 
-func (c *curves) row(test test, rounds []pair[*load.Result]) {
+func (c *curves) row(test test, sides pair[load.Rounds]) {
 	for s, name := range c.names {
-		if rounds[0][s] == nil {
+		if sides[s] == nil {
 			continue
 		}
 		n := float64(c.writers[test.name])
-		c.rates.Add(name, n, middle(rounds, side(s), (*load.Result).Rate))
-		c.latencies.Add(name, n, middle(rounds, side(s), func(r *load.Result) float64 { return r.Latency.Quantile(0.5).Seconds() * 1000 }))
+		c.rates.Add(name, n, sides[s].Rate())
+		c.latencies.Add(name, n, sides[s].Latency(0.5).Seconds()*1000)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"time"
 
 	"google.golang.org/grpc"
@@ -94,7 +93,7 @@ const leastEventLatency = 100 * time.Microsecond
 
 // results receives the measurements of a test.
 type results interface {
-	row(test test, rounds []pair[*load.Result])
+	row(test test, sides pair[load.Rounds])
 }
 
 // runComparisons prints the table.
@@ -194,29 +193,24 @@ func (o *options) servers(s side, layout rig.Layout) (*rig.Cluster, error) {
 	return layout.Meta(o.Members)
 }
 
-// runTest measures the sides in turn, after one warm-up round each. The order
-// alternates so that drift favors neither side.
-func runTest(ctx context.Context, o *options, t test, sides pair[*rig.Side]) ([]pair[*load.Result], error) {
-	var measure pair[round]
+// runTest measures the sides in turn.
+func runTest(ctx context.Context, o *options, t test, sides pair[*rig.Side]) (rounds pair[load.Rounds], err error) {
 	order := o.sidesRun()
-	for _, s := range order {
-		m, err := t.prepare(ctx, sides[s])
+	measure := make([]round, len(order))
+	for i, s := range order {
+		if measure[i], err = t.prepare(ctx, sides[s]); err != nil {
+			return rounds, fmt.Errorf("%s: %w", s, err)
+		}
+	}
+	measured, err := load.Alternate(len(order), o.Rounds, func(i int) (*load.Result, error) {
+		r, err := measure[i](ctx, o.Duration)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", s, err)
+			return nil, fmt.Errorf("%s: %w", order[i], err)
 		}
-		measure[s] = m
+		return r, nil
+	})
+	for i := range measured {
+		rounds[order[i]] = measured[i]
 	}
-	rounds := make([]pair[*load.Result], o.Rounds+1)
-	for i := range rounds {
-		for j := range order {
-			s := order[(i+j)%len(order)]
-			runtime.GC()
-			r, err := measure[s](ctx, o.Duration)
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", s, err)
-			}
-			rounds[i][s] = r
-		}
-	}
-	return rounds[1:], nil
+	return rounds, err
 }

@@ -44,7 +44,7 @@ func runLeases(ctx context.Context, o *options, out *table) error {
 			if err != nil {
 				return fmt.Errorf("%s: %s: %w", t.name, s, err)
 			}
-			fmt.Fprintf(out.w, "%-41s  %-5s  %s\n", t.name, s, line)
+			fmt.Printf("%-41s  %-5s  %s\n", t.name, s, line)
 		}
 	}
 	return nil

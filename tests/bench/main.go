@@ -62,7 +62,7 @@ func bench(ctx context.Context, args []string) (err error) {
 	if o.charts != "" {
 		return runCharts(ctx, o)
 	}
-	out := &table{w: os.Stdout, sheet: o.sheet}
+	out := &table{sheet: o.sheet}
 	for _, run := range []func(context.Context, *options, *table) error{runComparisons, runAllocations, runLogged, runClock, runLeases} {
 		if err := run(ctx, o, out); err != nil {
 			return err

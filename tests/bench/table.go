@@ -3,10 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"runtime"
-	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/version"
@@ -14,135 +12,56 @@ import (
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
-// table prints the comparison line by line.
+// table prints the comparison, and records its ratios.
 type table struct {
-	w      io.Writer
-	sheet  *floor.Sheet
-	titled bool
+	rig.Table
+	sheet *floor.Sheet
 }
 
-const (
-	titleFormat = "%-41s  %28s    %28s    %-8s %-13s %s\n"
-	rowFormat   = "%-41s  %s    %s    %-8s %-13s %s\n"
-	sideHeader  = "   per s     p50     p99  cpu"
-	sideFormat  = "%8s %7s %7s %4s"
-)
-
-// title prints the table header on the first call.
-func (t *table) title() {
-	if !t.titled {
-		fmt.Fprintf(t.w, titleFormat, "", "plain etcd          ", "meta cluster         ", "", "", "")
-		fmt.Fprintf(t.w, titleFormat, "", sideHeader, sideHeader, "ratio", "min … max", "of")
-		t.titled = true
+func (t *table) row(test test, sides pair[load.Rounds]) {
+	ratios := sides[meta].Ratios(sides[plain], test.compare.of)
+	if len(ratios) > 0 {
+		t.sheet.Add(test.name+", "+test.compare.name+" × one etcd", load.Median(ratios), test.floor)
 	}
-}
-
-func (t *table) row(test test, rounds []pair[*load.Result]) {
-	t.title()
-	var sides pair[string]
-	for _, s := range []side{plain, meta} {
-		sides[s] = sideColumns(rounds, s)
-	}
-	factor, spread, of := "", "", ""
-	if ratios := pairRatios(test.compare, rounds); len(ratios) > 0 {
-		factor = fmt.Sprintf("%.2f", median(ratios))
-		spread = fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1])
-		of = test.compare.name
-		t.sheet.Add(test.name+", "+of+" × one etcd", median(ratios), test.floor)
-	}
-	fmt.Fprintf(t.w, rowFormat, test.name, sides[plain], sides[meta], factor, spread, of)
+	t.Print(rig.Row{Name: test.name, Plain: rig.Columns(sides[plain]), Meta: rig.Columns(sides[meta]), Ratios: ratios, Of: test.compare.name})
 }
 
 func (t *table) allocRow(name string, f floor.Floor, order []side, results pair[allocation]) {
-	t.title()
 	var sides pair[string]
 	for _, s := range order {
 		sides[s] = fmt.Sprintf("%.0f objects, %.0f bytes", results[s].objects, results[s].bytes)
 	}
-	factor := ""
-	if len(order) == len(results) {
-		ratio := results[meta].objects / results[plain].objects
-		factor = fmt.Sprintf("%.2f", ratio)
-		t.sheet.Add(name+", × one etcd", ratio, f)
-	}
-	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
+	t.countRow(name, f, sides, results[meta].objects/results[plain].objects)
 }
 
 func (t *table) bytesRow(name string, f floor.Floor, order []side, bytes pair[float64]) {
-	t.title()
 	var sides pair[string]
 	for _, s := range order {
 		sides[s] = fmt.Sprintf("%.0f bytes", bytes[s])
 	}
-	factor := ""
-	if len(order) == len(bytes) {
-		factor = fmt.Sprintf("%.2f", bytes[meta]/bytes[plain])
-		t.sheet.Add(name+", × one etcd", bytes[meta]/bytes[plain], f)
+	t.countRow(name, f, sides, bytes[meta]/bytes[plain])
+}
+
+// countRow prints a count for each side that has run, and their ratio if both have.
+func (t *table) countRow(name string, f floor.Floor, sides pair[string], ratio float64) {
+	row := rig.Row{Name: name, Plain: sides[plain], Meta: sides[meta]}
+	if row.Plain != "" && row.Meta != "" {
+		row.Ratios = []float64{ratio}
+		t.sheet.Add(name+", × one etcd", ratio, f)
 	}
-	fmt.Fprintf(t.w, titleFormat, name, sides[plain], sides[meta], factor, "", "")
+	t.Print(row)
 }
 
 func (t *table) clockRow(name string, rounds []clockRound) {
-	t.title()
 	var stamps, allocations, costs []float64
 	for _, r := range rounds {
 		stamps, allocations, costs = append(stamps, r.stamps), append(allocations, r.allocations), append(costs, r.cost)
 	}
-	of := func(values []float64) float64 { return median(slices.Sorted(slices.Values(values))) }
-	fmt.Fprintf(t.w, "%-41s  %.0f stamps in %.0f allocations per s, each %s of the coordinator's processor time\n",
-		name, of(stamps), of(allocations), short(of(costs)))
-}
-
-// sideColumns formats a side's medians over all rounds.
-func sideColumns(rounds []pair[*load.Result], s side) string {
-	if rounds[0][s] == nil {
-		return fmt.Sprintf(sideFormat, "", "", "", "")
-	}
-	p50 := middle(rounds, s, func(r *load.Result) float64 { return float64(r.Latency.Quantile(0.5)) })
-	p99 := middle(rounds, s, func(r *load.Result) float64 { return float64(r.Latency.Quantile(0.99)) })
-	return fmt.Sprintf(sideFormat, fmt.Sprintf("%.0f", middle(rounds, s, (*load.Result).Rate)), short(p50), short(p99),
-		fmt.Sprintf("%.1f", middle(rounds, s, func(r *load.Result) float64 { return r.CPU })))
-}
-
-// middle returns a side's median over all rounds.
-func middle(rounds []pair[*load.Result], s side, of func(r *load.Result) float64) float64 {
-	var values []float64
-	for _, r := range rounds {
-		values = append(values, of(r[s]))
-	}
-	slices.Sort(values)
-	return median(values)
-}
-
-// pairRatios returns the sorted meta-to-plain ratios of all rounds, or none if
-// only one side ran.
-func pairRatios(compare ratio, rounds []pair[*load.Result]) []float64 {
-	var ratios []float64
-	for _, r := range rounds {
-		if r[plain] != nil && r[meta] != nil {
-			ratios = append(ratios, compare.of(r[meta])/compare.of(r[plain]))
-		}
-	}
-	slices.Sort(ratios)
-	return ratios
-}
-
-// median returns the median of sorted values.
-func median(sorted []float64) float64 {
-	n := len(sorted)
-	return (sorted[(n-1)/2] + sorted[n/2]) / 2
-}
-
-// short formats nanoseconds in at most seven characters.
-func short(ns float64) string {
-	switch d := time.Duration(ns); {
-	case d < 10*time.Millisecond:
-		return fmt.Sprintf("%dµs", d.Microseconds())
-	default:
-		return fmt.Sprintf("%.1fms", d.Seconds()*1000)
-	}
+	t.Print(rig.Row{Name: name, Plain: fmt.Sprintf("%.0f stamps in %.0f allocations per s, each %s of the coordinator's CPU time",
+		load.Median(stamps), load.Median(allocations), rig.Short(time.Duration(load.Median(costs))))})
 }
 
 // printMachine prints the hardware and the settings of the run.

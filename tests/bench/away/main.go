@@ -39,8 +39,7 @@ func parse(args []string) (*options, error) {
 	away := fs.String("away", "1,2,3", "numbers of unavailable members")
 	fs.IntVar(&o.members, "members", 4, "members of the meta cluster")
 	fs.DurationVar(&o.length, "for", 20*time.Second, "duration of the measurement before the outage, and of the outage")
-	fs.StringVar(&o.layout.Dir, "dir", "", "where members keep their data (default: the system's temporary directory)")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

@@ -10,12 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
@@ -29,21 +29,6 @@ type command struct {
 	peak int64 // resident bytes
 	// unmapped is the most resident bytes that were seen outside of mapped files.
 	unmapped int64
-}
-
-var (
-	highWaterMark = regexp.MustCompile(`VmHWM:\s*(\d+) kB`)
-	anonymous     = regexp.MustCompile(`RssAnon:\s*(\d+) kB`)
-)
-
-// bytesIn returns a field of a process's status, or 0 if the process has ended.
-func bytesIn(status []byte, field *regexp.Regexp) int64 {
-	m := field.FindSubmatch(status)
-	if m == nil {
-		return 0
-	}
-	kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
-	return kB << 10
 }
 
 // start runs a command against a meta cluster.
@@ -68,9 +53,9 @@ func (o *options) launch(ctx context.Context, args ...string) (*command, error) 
 	go func() {
 		defer close(c.done)
 		for { // the peak of getrusage would include that of this process
-			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.cmd.Process.Pid))
-			c.peak = max(c.peak, bytesIn(status, highWaterMark))
-			c.unmapped = max(c.unmapped, bytesIn(status, anonymous))
+			memory, _ := load.ProcessMemory(c.cmd.Process.Pid) // It may have ended.
+			c.peak = max(c.peak, memory.Peak)
+			c.unmapped = max(c.unmapped, memory.Anonymous)
 			select {
 			case err := <-ended:
 				if err != nil {

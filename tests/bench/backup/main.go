@@ -59,8 +59,7 @@ func parse(args []string) (*options, error) {
 	fs.DurationVar(&o.length, "for", 5*time.Second, "time of each measurement; age takes four times as long")
 	fs.DurationVar(&o.commit, "commit", 10*time.Millisecond, "time that a slow disk adds to each commit")
 	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and backups keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

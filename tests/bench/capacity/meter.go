@@ -10,9 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -180,17 +178,10 @@ func (s *site) command(ctx context.Context, r *result, stop <-chan struct{}, arg
 	})
 }
 
-var rssAnon = regexp.MustCompile(`RssAnon:\s*(\d+) kB`)
-
 // anonymousMemory returns 0 if the process has ended.
 func anonymousMemory(pid int) int64 {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	m := rssAnon.FindSubmatch(status)
-	if m == nil {
-		return 0
-	}
-	kB, _ := strconv.ParseInt(string(m[1]), 10, 64)
-	return kB << 10
+	memory, _ := load.ProcessMemory(pid)
+	return memory.Anonymous
 }
 
 // openFiles returns the space of the files that a process has open below dir.

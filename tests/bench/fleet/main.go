@@ -57,8 +57,7 @@ func parse(args []string) (*options, error) {
 	fs.Int64Var(&o.logBytes, "log-bytes", 0, "Config.LogBytes; 0: the default")
 	fs.StringVar(&o.side, "side", "", "measure only `plain` or meta")
 	fs.StringVar(&o.profiles, "profile", "", "write a CPU profile of each process on the meta cluster into this `directory`")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and the plain etcd keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

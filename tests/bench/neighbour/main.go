@@ -87,8 +87,7 @@ func parse(args []string) (*options, error) {
 	fs.DurationVar(&o.away, "away", 0, "round trip to the members")
 	fs.DurationVar(&o.warmup, "warmup", 5*time.Second, "time of trouble before the measurement")
 	fs.DurationVar(&o.length, "for", 20*time.Second, "time of each measurement")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and plain etcds keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

@@ -63,8 +63,7 @@ func parse(args []string) (*options, error) {
 	fs.Int64Var(&o.memory, "memory", 512, "memory limit of the server in MiB; 0: none")
 	fs.DurationVar(&o.commit, "commit", 0, "time that the members and the plain etcd add to each commit")
 	fs.DurationVar(&o.length, "for", 4*time.Second, "time of each measurement")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and plain etcds keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	measure "github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
@@ -135,17 +136,8 @@ func (s *site) peakMemory() (etcds, serve int64, err error) {
 
 // peakOf returns the most bytes that a process has had resident.
 func peakOf(pid int) (int64, error) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0, err
-	}
-	_, rest, alive := strings.Cut(string(status), "VmHWM:")
-	if !alive {
-		return 0, fmt.Errorf("process %d has ended", pid)
-	}
-	var kB int64
-	_, err = fmt.Sscan(rest, &kB)
-	return kB << 10, err
+	memory, err := measure.ProcessMemory(pid)
+	return memory.Peak, err
 }
 
 func (s *site) stop() error {

@@ -47,8 +47,7 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.size, "size", 1024, "bytes of a value")
 	fs.DurationVar(&o.warmup, "warmup", 2*time.Second, "duration of the warm-up")
 	fs.DurationVar(&o.duration, "round", 8*time.Second, "duration of the measurement for each row")
-	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
@@ -94,8 +93,8 @@ func compare(ctx context.Context, args []string) error {
 				o.sheet.Add(fmt.Sprintf("puts beside %d processes, × one etcd", n), r.Rate/plain, floorBeside(n))
 			}
 			fmt.Fprintf(out, "%d\t%s\t%.0f\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%.0f\t%.0f\t%.0f\t\n", n, side, r.Rate, ratio,
-				short(r.Puts.Quantile(0.5)), short(r.Puts.Quantile(0.99)), short(r.Events.Quantile(0.5)), short(r.Events.Quantile(0.99)),
-				short(r.Gets.Quantile(0.5)), short(r.Gets.Quantile(0.99)), r.Raises, r.Fenced, r.Received/1024)
+				rig.Short(r.Puts.Quantile(0.5)), rig.Short(r.Puts.Quantile(0.99)), rig.Short(r.Events.Quantile(0.5)), rig.Short(r.Events.Quantile(0.99)),
+				rig.Short(r.Gets.Quantile(0.5)), rig.Short(r.Gets.Quantile(0.99)), r.Raises, r.Fenced, r.Received/1024)
 			if err := out.Flush(); err != nil {
 				return err
 			}
@@ -111,12 +110,4 @@ func floorBeside(n int) floor.Floor {
 		return floor.AtLeast(0.3)
 	}
 	return floor.AtLeast(0.9)
-}
-
-// short formats a duration with about three digits.
-func short(d time.Duration) string {
-	if d < 10*time.Millisecond {
-		return d.Round(10 * time.Microsecond).String()
-	}
-	return d.Round(time.Millisecond).String()
 }

@@ -57,8 +57,7 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.leases, "leases", 0, "leases to grant before the moves")
 	fs.DurationVar(&o.distance, "distance", 0, "delay that is added to each request of the mover")
 	fs.BoolVar(&o.once, "once", false, "leave out the second move")
-	fs.StringVar(&o.layout.Dir, "dir", "", "where members keep their data (default: the system's temporary directory)")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

@@ -75,8 +75,7 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.size, "size", 1024, "value size in bytes during the outage")
 	fs.IntVar(&o.behind, "behind", 30_000, "events that watchers from the past must catch up on")
 	fs.IntVar(&o.revisions, "revisions", 300_000, "length of the history for reads at old revisions")
-	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}

@@ -3,10 +3,10 @@ package main
 import (
 	"os"
 	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/metaetcd/metaetcd/tests/internal/load"
 )
 
 // heap samples heap usage.
@@ -45,15 +45,6 @@ func (h *heap) stop() uint64 {
 // resident returns this process's peak resident memory in bytes, or 0 if the
 // system does not report it.
 func resident() int64 {
-	status, err := os.ReadFile("/proc/self/status")
-	if err != nil {
-		return 0
-	}
-	for line := range strings.SplitSeq(string(status), "\n") {
-		if rest, ok := strings.CutPrefix(line, "VmHWM:"); ok {
-			kib, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			return kib << 10
-		}
-	}
-	return 0
+	memory, _ := load.ProcessMemory(os.Getpid())
+	return memory.Peak
 }

@@ -58,8 +58,7 @@ func (o *options) flags() *flag.FlagSet {
 	fs.UintVar(&o.layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops, which limits the size of a batch; 0: etcd's default")
 	fs.DurationVar(&o.warmup, "warmup", o.warmup, "time for writing before the measurement")
 	fs.DurationVar(&o.duration, "duration", o.duration, "time of each measurement")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where members and the plain etcd keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	fs.StringVar(&o.chart, "chart", "", "draw the ratios into this `file`, as SVG")
 	fs.StringVar(&o.profiles, "profile", "", "write a CPU profile of one process of each run into this `directory`")
 	return fs

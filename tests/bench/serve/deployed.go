@@ -79,7 +79,7 @@ func leaseCycles(_ context.Context, clients []client) (load.Op, error) {
 }
 
 // byRow has the rounds of each of deployedRows.
-type byRow map[string][]*load.Result
+type byRow map[string]load.Rounds
 
 func (o *options) compareDeployed(ctx context.Context) (err error) {
 	h, err := threehosts.New(ctx, threehosts.Config{Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir})
@@ -161,9 +161,9 @@ func (o *options) reportDeployed(plain, library, serve byRow) {
 		if !o.run.MatchString(row.name) {
 			continue
 		}
-		report := func(title, setup string, rounds []*load.Result) {
+		report := func(title, setup string, rounds load.Rounds) {
 			toPlain := ratio(rounds, plain[row.name])
-			fmt.Printf(columns, title, setup, fmt.Sprintf("%.0f", median(rounds, (*load.Result).Rate)),
+			fmt.Printf(columns, title, setup, fmt.Sprintf("%.0f", rounds.Rate()),
 				latency(rounds, 0.5), latency(rounds, 0.99), fmt.Sprintf("%.2f", toPlain))
 		}
 		report(row.name, "plain etcd", plain[row.name])

@@ -174,14 +174,14 @@ func (o *options) measureLeases(ctx context.Context, s *protected, row leaseRow,
 	})
 	if err == nil {
 		seconds := func(r *load.Result) float64 { return r.Latency.Quantile(0.5).Seconds() }
-		o.reportLeases(row.name, median(results[0], seconds), median(results[1], seconds))
+		o.reportLeases(row.name, results[0].Median(seconds), results[1].Median(seconds))
 	}
 	return err
 }
 
 // measureRestarts times the first renewals on servers that have granted nothing.
 func (o *options) measureRestarts(ctx context.Context, s *protected, ids []clientv3.LeaseID) error {
-	results := map[string][]*load.Result{}
+	results := map[string]load.Rounds{}
 	for range o.rounds {
 		for _, name := range []string{"root", benchUser} {
 			elapsed, err := s.firstRenewals(ctx, name, ids)
@@ -192,7 +192,7 @@ func (o *options) measureRestarts(ctx context.Context, s *protected, ids []clien
 		}
 	}
 	seconds := func(r *load.Result) float64 { return r.Elapsed.Seconds() }
-	o.reportLeases(restartRow, median(results["root"], seconds), median(results[benchUser], seconds))
+	o.reportLeases(restartRow, results["root"].Median(seconds), results[benchUser].Median(seconds))
 	return nil
 }
 

@@ -19,7 +19,6 @@ import (
 	"os"
 	"regexp"
 	"runtime"
-	"slices"
 	"strings"
 	"time"
 
@@ -53,8 +52,7 @@ func parse(args []string) (o *options, err error) {
 	fs.IntVar(&o.members, "members", 3, "members of each meta cluster")
 	fs.IntVar(&o.rounds, "rounds", 5, "measured rounds of each row")
 	fs.DurationVar(&o.round, "round", time.Second, "length of a round")
-	fs.StringVar(&o.layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinators keep their data")
+	o.layout.Flags(fs)
 	fs.StringVar(&o.authToken, "auth-token", "simple", "--auth-token of the server with authentication")
 	fs.StringVar(&o.other, "other", "", "another metaetcd binary to compare, such as an earlier release")
 	fs.BoolVar(&o.deployed, "deployed", false, "compare the shipped three nodes with an etcd of three servers, over TLS")
@@ -157,7 +155,7 @@ func compare(ctx context.Context, args []string) (err error) {
 		name := row.name
 		for i, w := range setups {
 			to := func(setup int) string { return fmt.Sprintf("%.2f", ratio(results[i], results[setup])) }
-			fmt.Printf(format, name, w.name, fmt.Sprintf("%.0f", median(results[i], (*load.Result).Rate)),
+			fmt.Printf(format, name, w.name, fmt.Sprintf("%.0f", results[i].Rate()),
 				latency(results[i], 0.5), latency(results[i], 0.99), to(setupPlain), to(setupLibrary), to(setupServe))
 			name = ""
 		}
@@ -172,38 +170,17 @@ func compare(ctx context.Context, args []string) (err error) {
 
 // measure runs the named setups in turn, after one warm-up round each. op gets
 // the index of the setup.
-func (o *options) measure(ctx context.Context, setups []string, workers int, op load.Op) ([][]*load.Result, error) {
-	results := make([][]*load.Result, len(setups))
-	for round := range o.rounds + 1 {
-		for i := range setups {
-			at := (round + i) % len(setups)
-			r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, at) })
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", setups[at], err)
-			}
-			if round > 0 {
-				results[at] = append(results[at], r)
-			}
+func (o *options) measure(ctx context.Context, setups []string, workers int, op load.Op) ([]load.Rounds, error) {
+	return load.Alternate(len(setups), o.rounds, func(at int) (*load.Result, error) {
+		r, err := load.Run(ctx, workers, o.round, func(ctx context.Context, _ int) error { return op(ctx, at) })
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", setups[at], err)
 		}
-	}
-	return results, nil
+		return r, nil
+	})
 }
 
-func median(results []*load.Result, of func(*load.Result) float64) float64 {
-	values := make([]float64, len(results))
-	for i, r := range results {
-		values[i] = of(r)
-	}
-	slices.Sort(values)
-	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
-}
-
-func latency(results []*load.Result, q float64) string {
-	ns := median(results, func(r *load.Result) float64 { return float64(r.Latency.Quantile(q)) })
-	return time.Duration(ns).Round(10 * time.Microsecond).String()
-}
+func latency(rounds load.Rounds, q float64) string { return rig.Short(rounds.Latency(q)) }
 
 // ratio returns the ratio of the median rates.
-func ratio(of, to []*load.Result) float64 {
-	return median(of, (*load.Result).Rate) / median(to, (*load.Result).Rate)
-}
+func ratio(of, to load.Rounds) float64 { return of.Rate() / to.Rate() }

@@ -33,3 +33,25 @@ func ProcessTime(pid int) (time.Duration, error) {
 	}
 	return time.Duration(ticks) * time.Second / userHZ, nil
 }
+
+// Memory is the resident memory of a process, in bytes.
+type Memory struct {
+	Peak      int64 // the most that it has had
+	Anonymous int64 // what it has now, outside of mapped files
+}
+
+// ProcessMemory returns the memory of a process. It fails if that has ended.
+func ProcessMemory(pid int) (m Memory, err error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	if err != nil {
+		return m, err
+	}
+	for label, bytes := range map[string]*int64{"VmHWM:": &m.Peak, "RssAnon:": &m.Anonymous} {
+		_, kilobytes, _ := strings.Cut(string(status), label)
+		if _, err := fmt.Sscan(kilobytes, bytes); err != nil {
+			return Memory{}, fmt.Errorf("process %d has ended", pid)
+		}
+		*bytes <<= 10
+	}
+	return m, nil
+}

@@ -3,6 +3,7 @@ package rig
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -28,8 +29,13 @@ type Layout struct {
 	MaxTxnOps uint
 	Sharding  metaetcd.Sharding // of the meta cluster
 	Placement []metaetcd.Rule   // of the meta cluster
-	Bare      bool              // see Target
 	Moved     bool              // the meta cluster begins with one more member, which is removed
+}
+
+// Flags registers the flags for the directories.
+func (l *Layout) Flags(fs *flag.FlagSet) {
+	fs.StringVar(&l.Dir, "dir", os.TempDir(), "where members and plain etcds keep their data: a disk")
+	fs.StringVar(&l.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data: a tmpfs")
 }
 
 // Cluster is the set of running servers behind a target.
@@ -83,7 +89,7 @@ func MemberNames(members int) []string {
 }
 
 func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error) {
-	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Placement: l.Placement, Bare: l.Bare}}
+	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Placement: l.Placement}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Stop())

@@ -47,10 +47,8 @@ func (c *Comparison) Flags(fs *flag.FlagSet, round time.Duration) {
 	fs.StringVar(&c.run, "run", ".", "only benchmarks whose name this regular expression matches")
 	fs.StringVar(&c.Sides, "side", Both, "plain, meta or both")
 	fs.BoolVar(&c.Procs, "procs", false, "run each etcd in its own process")
-	fs.BoolVar(&c.Layout.Bare, "bare", false, "replace the library with sharding and batching only, as a baseline for gets, puts and swaps")
 	fs.BoolVar(&c.Layout.Moved, "moved", false, "measure a meta cluster from which a member has been removed")
-	fs.StringVar(&c.Layout.Dir, "dir", "", "where members and the plain etcd keep their data (default: the system's temporary directory)")
-	fs.StringVar(&c.Layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	c.Layout.Flags(fs)
 	fs.UintVar(&c.Layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops; 0: etcd's default")
 	c.Profiles.Flags(fs)
 }
@@ -65,9 +63,6 @@ func (c *Comparison) Parse(fs *flag.FlagSet, args []string) (err error) {
 	}
 	if c.Sides != Both && c.Sides != Plain && c.Sides != Meta {
 		return fmt.Errorf("no side %q", c.Sides)
-	}
-	if c.Layout.Bare && c.Layout.Moved {
-		return errors.New("-bare and -moved exclude each other")
 	}
 	c.Layout.Start = Embed
 	if c.Procs {

@@ -22,7 +22,6 @@ func TestClusters(t *testing.T) {
 		for kind, run := range map[string]func(Layout) (*Cluster, error){
 			"plain": Layout.Plain,
 			"meta":  func(l Layout) (*Cluster, error) { return l.Meta(2) },
-			"bare":  func(l Layout) (*Cluster, error) { l.Bare = true; return l.Meta(2) },
 		} {
 			t.Run(how+" "+kind, func(t *testing.T) {
 				layout := Layout{Start: start, Dir: t.TempDir(), CoordinatorDir: t.TempDir()}

@@ -27,7 +27,6 @@ type Target struct {
 	MaxTxnOps    uint   // of the members; 0: etcd's default
 	Sharding     metaetcd.Sharding
 	Placement    []metaetcd.Rule
-	Bare         bool  // a meta cluster is opened without the library; see bare
 	LogBytes     int64 // of the meta cluster's client; 0: the default
 	SpaceReserve int   // of the meta cluster's client
 
@@ -41,7 +40,7 @@ type Side struct {
 	clientv3.KV
 	clientv3.Watcher
 	clientv3.Lease
-	Meta  *metaetcd.Client // nil: a plain etcd, or bare members
+	Meta  *metaetcd.Client // nil: a plain etcd
 	Peers []string         // member names of the compared meta cluster; also set for a plain etcd
 
 	Others []*Side // further clients that act as other processes; closed separately
@@ -64,9 +63,6 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 		}
 		s.KV, s.Watcher, s.Lease = cli.KV, cli.Watcher, cli.Lease
 		return s, nil
-	}
-	if t.Bare {
-		return s, s.openBare(ctx, t)
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
 	cfg.SpaceReserve = t.SpaceReserve

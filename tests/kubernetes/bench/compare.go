@@ -2,11 +2,11 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 // test is one line of the table.
@@ -21,85 +21,30 @@ type test struct {
 // compare measures a test on both sides in turn, after a warm-up round, and
 // prints its row. A side may be nil.
 func compare(ctx context.Context, o *options, t test, plain, meta *side) error {
-	var results [2][]*load.Result
-	var ops [2]load.Op
-	for i, s := range []*side{plain, meta} {
-		if s == nil {
-			continue
-		}
+	sides := slices.DeleteFunc([]*side{plain, meta}, func(s *side) bool { return s == nil })
+	var ops []load.Op
+	for _, s := range sides {
 		op, done, err := t.prepare(ctx, s)
 		if err != nil {
 			return err
 		}
 		defer done()
-		ops[i] = op
+		ops = append(ops, op)
 	}
-	for round := range o.Rounds + 1 {
-		for i := range ops {
-			if ops[i] == nil {
-				continue
-			}
-			r, err := load.Run(ctx, t.workers, o.Duration, ops[i])
-			if err != nil {
-				return err
-			}
-			if round > 0 {
-				results[i] = append(results[i], r)
-			}
-		}
+	measured, err := load.Alternate(len(ops), o.Rounds, func(i int) (*load.Result, error) {
+		return load.Run(ctx, t.workers, o.Duration, ops[i])
+	})
+	if err != nil {
+		return err
 	}
-	row(o.sheet, t, results[0], results[1])
+	rounds := map[*side]load.Rounds{}
+	for i, s := range sides {
+		rounds[s] = measured[i]
+	}
+	ratios := rounds[meta].Ratios(rounds[plain], (*load.Result).Rate)
+	if len(ratios) > 0 {
+		o.sheet.Add(t.name+", × one etcd", load.Median(ratios), t.floor)
+	}
+	o.table.Print(rig.Row{Name: t.name, Plain: rig.Columns(rounds[plain]), Meta: rig.Columns(rounds[meta]), Ratios: ratios, Of: "rate"})
 	return nil
-}
-
-const (
-	titleFormat = "%-44s  %-24s  %-24s  %-6s %s\n"
-	sideTitle   = "  per s     p50      p99"
-	sideFormat  = "%7.0f %8s %8s"
-)
-
-func title() {
-	fmt.Printf(titleFormat, "", "plain etcd", "meta cluster", "", "")
-	fmt.Printf(titleFormat, "", sideTitle, sideTitle, "ratio", "min … max")
-}
-
-func row(sheet *floor.Sheet, t test, plain, meta []*load.Result) {
-	if len(plain) == 0 || len(meta) == 0 {
-		fmt.Printf(titleFormat, t.name, column(plain), column(meta), "", "")
-		return
-	}
-	var ratios []float64
-	for i := range plain {
-		ratios = append(ratios, meta[i].Rate()/plain[i].Rate())
-	}
-	slices.Sort(ratios)
-	sheet.Add(t.name+", × one etcd", median(ratios), t.floor)
-	fmt.Printf(titleFormat, t.name, column(plain), column(meta), fmt.Sprintf("%.2f", median(ratios)),
-		fmt.Sprintf("%.2f … %.2f", ratios[0], ratios[len(ratios)-1]))
-}
-
-// column formats the medians of a side's rounds, if any.
-func column(rounds []*load.Result) string {
-	if len(rounds) == 0 {
-		return ""
-	}
-	middle := func(of func(*load.Result) float64) float64 {
-		var values []float64
-		for _, r := range rounds {
-			values = append(values, of(r))
-		}
-		slices.Sort(values)
-		return median(values)
-	}
-	quantile := func(q float64) string {
-		ns := middle(func(r *load.Result) float64 { return float64(r.Latency.Quantile(q)) })
-		return fmt.Sprintf("%.2fms", ns/1e6)
-	}
-	return fmt.Sprintf(sideFormat, middle((*load.Result).Rate), quantile(0.5), quantile(0.99))
-}
-
-// median returns the median of sorted values.
-func median(sorted []float64) float64 {
-	n := len(sorted)
-	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }

@@ -32,6 +32,7 @@ type options struct {
 	rig.Comparison
 	pods  int
 	sheet *floor.Sheet
+	table rig.Table
 }
 
 func main() { rig.Main(nil, bench) }
@@ -79,7 +80,6 @@ func bench(ctx context.Context, args []string) (err error) {
 
 	fmt.Printf("%d processors, %s, etcd %s; %d members; %d pods of %d bytes; %d rounds of %s\n\n",
 		runtime.NumCPU(), runtime.Version(), version.Version, o.Members, o.pods, cmp.Or(plain, meta).podBytes(), o.Rounds, o.Duration)
-	title()
 	for _, t := range tests {
 		if !o.Run.MatchString(t.name) {
 			continue

@@ -73,8 +73,6 @@ func open(ctx context.Context, o *options, start func(rig.Layout) (*rig.Cluster,
 	s.closers = append(s.closers, cli.Close)
 	if opened.Meta != nil {
 		opened.Meta.Install(cli.Client)
-	} else if o.Layout.Bare {
-		cli.KV = opened.KV
 	}
 	if err := s.openStore(cli); err != nil {
 		return nil, err

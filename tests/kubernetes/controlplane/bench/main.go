@@ -74,8 +74,7 @@ func parse(args []string) (o *options, err error) {
 	fs.DurationVar(&o.light, "light", 3*time.Second, "time of the light load")
 	fs.DurationVar(&o.warmup, "warmup", 5*time.Second, "time of each heavy load before its measurement")
 	fs.DurationVar(&o.duration, "duration", 20*time.Second, "time of each measurement")
-	fs.StringVar(&o.layout.Dir, "dir", os.TempDir(), "where the etcds keep their data: a disk")
-	fs.StringVar(&o.layout.CoordinatorDir, "coordinator-dir", "/dev/shm", "where the coordinator keeps its data")
+	o.layout.Flags(fs)
 	fs.StringVar(&o.keepLogs, "logs", "", "keep the servers' output in this `directory`")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
