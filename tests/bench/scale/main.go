@@ -109,6 +109,12 @@ func scale(ctx context.Context, args []string) error {
 	}
 	var curves []curve
 	for _, o := range selected {
+		if o.deployed {
+			if err := o.measureDeployed(ctx, sheet); err != nil {
+				return fmt.Errorf("%s: %w", o.name, err)
+			}
+			continue
+		}
 		c, err := o.measure(ctx)
 		if err != nil {
 			return fmt.Errorf("%s: %w", o.name, err)

@@ -41,6 +41,18 @@ type Report struct {
 	P50, P99 time.Duration
 }
 
+// sum adds up the reports of several processes, and keeps the worst latencies.
+func sum(reports []Report) (total Report) {
+	for _, p := range reports {
+		total.Requests += p.Requests
+		total.Updates += p.Updates
+		total.Events += p.Events
+		total.P50 = max(total.P50, p.P50)
+		total.P99 = max(total.P99, p.P99)
+	}
+	return total
+}
+
 // processRole opens the store, and responds with the address at which it waits
 // for its window. So the load begins only when all processes have connected.
 func processRole(ctx context.Context, config []byte) (string, func() error, error) {

@@ -152,13 +152,7 @@ func (r *run) load(ctx context.Context, w Window) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	for _, p := range reports {
-		r.total.Requests += p.Requests
-		r.total.Updates += p.Updates
-		r.total.Events += p.Events
-		r.total.P50 = max(r.total.P50, p.P50)
-		r.total.P99 = max(r.total.P99, p.P99)
-	}
+	r.total = sum(reports)
 	return nil
 }
 

@@ -25,6 +25,8 @@ type series struct {
 	mixed   bool // the writers also get and list
 	guarded bool // each update also compares its process's leader key
 
+	deployed bool // the shipped three nodes are compared with an etcd of three servers
+
 	warmup, duration time.Duration
 
 	// floor returns that of the rate, as a multiple of one etcd's.
@@ -38,6 +40,10 @@ var allSeries = []series{
 	},
 	{
 		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, guarded: true,
+		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
+	},
+	{
+		name: "as deployed", members: []int{3}, disk: throttle.Limits{Bytes: 2 << 20}, writers: 64, deployed: true,
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
 	},
 	{

@@ -19,7 +19,6 @@ func TestFloors(t *testing.T) {
 	require.NoError(t, compare(t.Context(), nil))
 }
 
-// No request of any row may fail.
 func TestAsDeployed(t *testing.T) {
 	tier.Set(t, tier.BenchOne)
 	require.NoError(t, compare(t.Context(), []string{"-deployed"}))

@@ -54,14 +54,14 @@ func parse(args []string) (o *options, err error) {
 	fs.DurationVar(&o.round, "round", time.Second, "length of a round")
 	o.layout.Flags(fs)
 	fs.StringVar(&o.authToken, "auth-token", "simple", "--auth-token of the server with authentication")
-	fs.StringVar(&o.other, "other", "", "another metaetcd binary to compare, such as an earlier release")
+	fs.StringVar(&o.other, "other", "", "another metaetcd binary to compare, such as an earlier release; with -deployed, the nodes run it")
 	fs.BoolVar(&o.deployed, "deployed", false, "compare the shipped three nodes with an etcd of three servers, over TLS")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
 	o.sheet = floor.NewSheet(fs, "deployed")
-	if o.deployed && (o.members != 3 || o.other != "") {
-		return nil, errors.New("-deployed excludes -members and -other")
+	if o.deployed && o.members != 3 {
+		return nil, errors.New("-deployed excludes -members")
 	}
 	if o.members < 1 || o.rounds < 1 || o.round <= 0 {
 		return nil, errors.New("-members, -rounds and -round must be positive")

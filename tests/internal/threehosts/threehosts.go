@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -185,27 +184,6 @@ func (h *Hosts) while(ctx context.Context, args func(ip string) []string, use fu
 	}
 	err := use(ctx)
 	return errors.Join(err, context.Cause(ctx))
-}
-
-// Servers returns the process IDs of a cluster's servers, which are children of
-// the nodes. It needs Linux.
-func (h *Hosts) Servers(cluster string) (pids []int, err error) {
-	for i, node := range h.running {
-		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", node.Pid))
-		for _, list := range lists {
-			children, _ := os.ReadFile(list) // The thread may have ended.
-			for child := range strings.FieldsSeq(string(children)) {
-				args, _ := os.ReadFile("/proc/" + child + "/cmdline")
-				if pid, err := strconv.Atoi(child); err == nil && bytes.Contains(args, []byte(filepath.Join(h.IPs[i], cluster))) {
-					pids = append(pids, pid)
-				}
-			}
-		}
-	}
-	if len(pids) != len(h.IPs) {
-		return nil, fmt.Errorf("found %d servers of %s", len(pids), cluster)
-	}
-	return pids, nil
 }
 
 // Await repeats a check until it passes, for as long as servers may take to start.

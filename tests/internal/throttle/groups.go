@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -110,3 +111,6 @@ func (g *groups) Remove() error {
 	}
 	return errors.Join(errs...)
 }
+
+// Move puts a running process into the group with the given directory.
+func Move(pid int, dir string) error { return write(dir, "cgroup.procs", strconv.Itoa(pid)) }
