@@ -41,7 +41,7 @@ var guides = map[string]string{
 	"serve":           "operations/serve.md",
 	"snapshot":        "operations/backup.md",
 	"status":          "operations/monitor.md",
-	"upgrade":         "operations/upgrade.md",
+	"upgrade":         "operations/upgrade-older.md#from-01",
 }
 
 // commandPages returns a page for each command that can run, and their index, by
@@ -105,6 +105,12 @@ const clusterFlagsIntro = `
 Most commands take these. Usually ~--config metaetcd.yaml~ is the only one that you need.
 `
 
+const logFlagsIntro = `
+## Flags of the log
+
+A command's own page lists one of these only if its default differs.
+`
+
 // backticks writes them for each ~, since a raw string cannot have any.
 func backticks(text string) string { return strings.ReplaceAll(text, "~", "`") }
 
@@ -122,6 +128,8 @@ func indexPage(root *cobra.Command) string {
 	}
 	page.WriteString(backticks(clusterFlagsIntro))
 	page.WriteString(flagTable(clusterFlags()))
+	page.WriteString(logFlagsIntro)
+	page.WriteString(flagTable(logFlags()))
 	return page.String()
 }
 
@@ -145,7 +153,7 @@ func commandPage(cmd *cobra.Command) string {
 	if below := runnable(cmd)[1:]; len(below) > 0 {
 		page.WriteString("\n## Subcommands\n\n| Command | Purpose |\n| --- | --- |\n" + commandRows(below))
 	}
-	page.WriteString(flagSections(cmd))
+	page.WriteString(flagSection(cmd))
 	page.WriteString("\n## See also\n\n")
 	if guide := cmp.Or(guides[words(cmd)], guides[words(cmd.Parent())]); guide != "" {
 		fmt.Fprintf(&page, "* [The guide](../../%s), which shows the command in use\n", guide)
@@ -172,38 +180,54 @@ func unindent(text string) string { return strings.ReplaceAll("\n"+text, "\n  ",
 // escape keeps Markdown from interpreting a help text.
 var escape = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "[", `\[`).Replace
 
-// flagSections lists a command's own flags, and then those of its log. For the
-// flags that describe the meta cluster, it links to the index.
-func flagSections(cmd *cobra.Command) string {
+// flagSection lists a command's own flags, and links to those that it shares with others.
+func flagSection(cmd *cobra.Command) string {
 	own := visibleFlags(cmd.Flags())
-	shared := clusterFlags()
-	takesShared := !slices.ContainsFunc(shared, func(f *pflag.Flag) bool { return !hasSameFlag(own, f) })
-	if takesShared {
-		own = slices.DeleteFunc(own, func(f *pflag.Flag) bool { return hasSameFlag(shared, f) })
+	if len(own) == 0 {
+		return ""
 	}
-	logFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	cli.AddLogFlags(logFlags, zap.InfoLevel, "json")
-	var plain, logging []*pflag.Flag
-	for _, f := range own {
-		if logFlags.Lookup(f.Name) != nil {
-			logging = append(logging, f)
-		} else {
-			plain = append(plain, f)
+	var links strings.Builder
+	link := func(shared []*pflag.Flag, text string) {
+		own = slices.DeleteFunc(own, func(f *pflag.Flag) bool { return hasSameFlag(shared, f) })
+		links.WriteString("\n" + text + "\n")
+	}
+	if !slices.ContainsFunc(clusterFlags(), func(f *pflag.Flag) bool { return !hasSameFlag(own, f) }) {
+		link(clusterFlags(), "The command takes `--config` and the other\n"+
+			"[flags that describe the meta cluster](README.md#flags-that-describe-the-meta-cluster).")
+	}
+	if len(lackedBy(cmd, logFlags())) == 0 {
+		link(logFlags(), "It also takes [the flags of the log](README.md#flags-of-the-log).")
+	}
+	if cmd.Name() == "dev" {
+		shared := serveFlags(cmd.Root())
+		link(shared, "It shares [the flags in the table of `serve`](serve.md#flags), except\n"+
+			strings.Join(lackedBy(cmd, shared), ",\n")+".")
+	}
+	return "\n## Flags\n" + flagTable(own) + links.String()
+}
+
+// lackedBy returns the names of those flags that cmd does not take, as Markdown.
+func lackedBy(cmd *cobra.Command, flags []*pflag.Flag) (names []string) {
+	for _, f := range flags {
+		if cmd.Flags().Lookup(f.Name) == nil {
+			names = append(names, "`--"+f.Name+"`")
 		}
 	}
+	return names
+}
 
-	var out strings.Builder
-	if len(plain) > 0 || takesShared {
-		out.WriteString("\n## Flags\n" + flagTable(plain))
-	}
-	if takesShared {
-		out.WriteString("\nThe command takes `--config` and the other\n" +
-			"[flags that describe the meta cluster](README.md#flags-that-describe-the-meta-cluster).\n")
-	}
-	if len(logging) > 0 {
-		out.WriteString("\n## Flags of the log\n" + flagTable(logging))
-	}
-	return out.String()
+// serveFlags returns the flags of serve, without those that describe the meta cluster.
+func serveFlags(root *cobra.Command) []*pflag.Flag {
+	commands := root.Commands()
+	serve := commands[slices.IndexFunc(commands, func(cmd *cobra.Command) bool { return cmd.Name() == "serve" })]
+	return slices.DeleteFunc(visibleFlags(serve.Flags()), func(f *pflag.Flag) bool { return hasSameFlag(clusterFlags(), f) })
+}
+
+// logFlags returns the flags of the log, with the defaults of most commands.
+func logFlags() []*pflag.Flag {
+	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
+	cli.AddLogFlags(fs, zap.WarnLevel, "console")
+	return visibleFlags(fs)
 }
 
 func clusterFlags() []*pflag.Flag {
