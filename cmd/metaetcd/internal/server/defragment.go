@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -80,21 +82,38 @@ func (d *defragmenter) run(ctx context.Context, p *pass) {
 	d.next = nil
 	d.mu.Unlock()
 	for _, c := range d.clusters() {
-		for _, r := range c.Survey(ctx, wire.Patiently) {
-			if err := d.one(ctx, c, r); err != nil {
-				d.logger.Warn("skipped a server in defragmenting",
-					zap.Stringer("cluster", c), zap.String("endpoint", r.Endpoint), zap.Error(err))
-				p.skipped = append(p.skipped, c.Problem(r.Endpoint, err))
-			}
+		p.skipped = append(p.skipped, d.cluster(ctx, c)...)
+	}
+}
+
+var errAfterFailure = errors.New("not tried after that failure, to keep the quorum")
+
+// cluster defragments a cluster's available servers until one fails; see
+// space.LeaderLast. It returns why it has skipped the others.
+func (d *defragmenter) cluster(ctx context.Context, c maintenance.Cluster) (skipped []string) {
+	failed := false
+	for _, r := range space.LeaderLast(c.Survey(ctx, wire.Patiently)) {
+		var err error
+		switch {
+		case r.Err != nil:
+			err = r.Err
+		case failed:
+			err = errAfterFailure
+		default:
+			err = d.one(ctx, c, r)
+			failed = err != nil
+		}
+		if err != nil {
+			d.logger.Warn("skipped a server in defragmenting",
+				zap.Stringer("cluster", c), zap.String("endpoint", r.Endpoint), zap.Error(err))
+			skipped = append(skipped, c.Problem(r.Endpoint, err))
 		}
 	}
+	return skipped
 }
 
 // one defragments the server that has sent a report, if that is due.
 func (d *defragmenter) one(ctx context.Context, c maintenance.Cluster, r wire.Reply[wire.Report]) error {
-	if r.Err != nil {
-		return r.Err
-	}
 	if _, done := d.unreported.Load(r.Endpoint); done && isCompact(r.Value.Status) {
 		return nil
 	}

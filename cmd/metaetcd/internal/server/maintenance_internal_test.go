@@ -28,6 +28,8 @@ import (
 type slowEtcd struct {
 	pb.UnimplementedMaintenanceServer
 	hangs        atomic.Bool
+	leads        atomic.Bool
+	diskFull     atomic.Bool
 	free         atomic.Int64 // of 1,000 bytes
 	defragmented atomic.Int32
 	busy         *sync.Mutex // shared by all servers
@@ -37,10 +39,17 @@ func (e *slowEtcd) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusR
 	if e.hangs.Load() {
 		<-ctx.Done()
 	}
-	return &pb.StatusResponse{DbSize: 1000, DbSizeInUse: 1000 - e.free.Load()}, ctx.Err()
+	st := &pb.StatusResponse{DbSize: 1000, DbSizeInUse: 1000 - e.free.Load(), Leader: 1}
+	if e.leads.Load() {
+		st.Header = &pb.ResponseHeader{MemberId: st.Leader}
+	}
+	return st, ctx.Err()
 }
 
 func (e *slowEtcd) Defragment(context.Context, *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
+	if e.diskFull.Load() {
+		return nil, status.Error(codes.Unknown, "no space left on device")
+	}
 	if !e.busy.TryLock() {
 		return nil, status.Error(codes.Internal, "another server is being defragmented")
 	}
@@ -104,6 +113,16 @@ func TestDefragmentNamesTheServerThatItSkips(t *testing.T) {
 		require.ErrorContains(t, err, "member ash: http://1: the server does not respond")
 		require.Equal(t, codes.FailedPrecondition, status.Code(err), "clientv3 would repeat it all for Unavailable")
 		require.Equal(t, []int32{1, 0, 1, 1}, counts())
+	})
+}
+
+func TestDefragmentSparesTheLeaderAfterAFailure(t *testing.T) {
+	withDefragmenter(t, func(t *testing.T, etcds []*slowEtcd, within func(time.Duration) error, counts func() []int32) {
+		etcds[0].leads.Store(true)
+		etcds[2].diskFull.Store(true)
+		err := within(time.Hour)
+		require.ErrorContains(t, err, "http://2: no space left on device; member ash: http://0: not tried")
+		require.Equal(t, []int32{0, 1, 0, 1}, counts(), "birch has a quorum of its own")
 	})
 }
 

@@ -124,3 +124,20 @@ func CheckMembers(ctx context.Context, members []metaetcd.Member) error {
 	}
 	return err
 }
+
+// LeaderLast returns a cluster's servers in the order for defragmenting them. The
+// leader's turn stalls all writes, so it comes once the followers have succeeded.
+//
+// The caller must stop at a server that fails. The next would probably fail alike,
+// and two failed servers can cost the quorum.
+func LeaderLast(servers []wire.Reply[wire.Report]) []wire.Reply[wire.Report] {
+	var followers, leaders []wire.Reply[wire.Report]
+	for _, s := range servers {
+		if st := s.Value.Status; st.GetLeader() != 0 && st.Leader == st.Header.GetMemberId() {
+			leaders = append(leaders, s)
+		} else {
+			followers = append(followers, s)
+		}
+	}
+	return append(followers, leaders...)
+}

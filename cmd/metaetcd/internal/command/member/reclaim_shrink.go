@@ -27,8 +27,7 @@ import (
 // This file has what `metaetcd member reclaim` does with one cluster after the compaction.
 
 // shrink defragments a cluster's servers in turn, and disarms its alarm unless a file is
-// still over its quota. It stops at a server that fails, since the next would probably
-// fail alike, and two failed servers can cost the quorum.
+// still over its quota. It stops at a server that fails; see space.LeaderLast.
 func (r *reclaimer) shrink(ctx context.Context, conn *directory.Conn) (*Database, error) {
 	cluster := survey.Cluster{Member: conn.Name}
 	voters, err := r.voters(ctx, conn)
@@ -91,11 +90,8 @@ func (r *reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []
 			why = "it belongs to another etcd cluster"
 		case !server.Value.Votes():
 			why = "it is a learner, or has no leader"
-		case st.Leader == st.Header.GetMemberId():
-			voters = append(voters, server)
-			continue
 		default:
-			voters = slices.Insert(voters, 0, server)
+			voters = append(voters, server)
 			continue
 		}
 		fmt.Fprintf(r.side, "warning: %s: skipped %s (%s); if the alarm returns with that server, run this command again\n",
@@ -104,7 +100,7 @@ func (r *reclaimer) voters(ctx context.Context, conn *directory.Conn) (voters []
 	if len(voters) == 0 {
 		return nil, errors.New("none of its servers can be defragmented")
 	}
-	return voters, nil
+	return space.LeaderLast(voters), nil
 }
 
 // awaitIdle surveys a cluster once none of its servers is connected but silent, as one is
