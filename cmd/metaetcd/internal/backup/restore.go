@@ -57,7 +57,7 @@ func (c *Catalog) RestoreKeys(
 // countedStore reports what is read from a store.
 type countedStore struct {
 	store.Store
-	progress *cli.LateProgress
+	progress *cli.Progress
 }
 
 // Open implements store.Store.

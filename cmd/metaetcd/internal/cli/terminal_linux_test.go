@@ -97,11 +97,10 @@ func TestProgressEndsWithItsCount(t *testing.T) {
 
 func TestStepsHaveABarEachOnATerminal(t *testing.T) {
 	shown := onTerminal(t, func(w io.Writer) {
-		steps := cli.NewSteps(w, "keys")
-		steps.Update("copying", 0, 4)
-		steps.Update("copying", 1, 4)
-		steps.Update("purging", 0, 4)
-		steps.Complete()
+		cli.NewStep(w, "copying", "keys", 1, 4).Done()
+		purging := cli.NewStep(w, "purging", "keys", 0, 4)
+		purging.Set(4)
+		purging.Done()
 	})
-	require.Regexp(t, `\rcopying: 1 of 4 keys, \w+ left \[.*\] 25.00% *\n.*\rpurging: 4 of 4 keys \[.*\] 100.00% *\n$`, shown)
+	require.Regexp(t, `\rcopying: 1 of 4 keys \[.*\] 25.00% *\n.*\rpurging: 4 of 4 keys \[.*\] 100.00% *\n$`, shown)
 }

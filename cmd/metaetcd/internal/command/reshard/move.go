@@ -26,7 +26,7 @@ func (s *session) move(ctx context.Context, to metaetcd.Layout, carryOut func(me
 	}
 	p := newProgress(s.side)
 	err := carryOut(metaetcd.Rebalance{BytesPerSecond: int64(s.rate), OnProgress: p.update})
-	p.steps.End()
+	p.endStep(false)
 	if err != nil {
 		return s.stopped(ctx, to, err)
 	}

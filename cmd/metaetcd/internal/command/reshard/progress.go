@@ -22,36 +22,46 @@ const stuckAfter = 15 * time.Second
 
 // progress prints the progress of a move.
 type progress struct {
-	out   io.Writer
-	steps *cli.Steps
+	out  io.Writer
+	step *cli.Progress // nil between the passes
 
 	last    metaetcd.Progress
 	since   time.Time // when last.Phase began
 	advised bool
 }
 
-func newProgress(out io.Writer) *progress {
-	return &progress{out: out, steps: cli.NewSteps(out, "keys")}
-}
+func newProgress(out io.Writer) *progress { return &progress{out: out} }
 
 func (p *progress) update(now metaetcd.Progress) {
 	if now.Phase != p.last.Phase {
 		p.since = time.Now()
-		if now.Phase == metaetcd.PhaseCopying || now.Phase == metaetcd.PhaseChecking {
-			p.steps.End() // the move starts over
-		} else {
-			p.steps.Complete()
-		}
+		startsOver := now.Phase == metaetcd.PhaseCopying || now.Phase == metaetcd.PhaseChecking
+		p.endStep(!startsOver)
 	}
 	switch pass := passes[now.Phase]; {
+	case p.step != nil:
+		p.step.SetTotal(now.TotalKeys)
+		p.step.Set(now.Keys)
 	case pass != "":
-		p.steps.Update(pass, now.Keys, now.TotalKeys)
+		p.step = cli.NewStep(p.out, pass, "keys", now.Keys, now.TotalKeys)
 	case now.Phase == metaetcd.PhaseSwitching:
 		p.waiting(now.WaitingFor)
 	case now.Phase == metaetcd.PhaseChecking && p.last.Phase == "":
 		fmt.Fprintln(p.out, "checking the members")
 	}
 	p.last = now
+}
+
+// endStep ends the report of the current pass, if there is one.
+func (p *progress) endStep(complete bool) {
+	if p.step == nil {
+		return
+	}
+	if complete {
+		p.step.Set(p.last.TotalKeys)
+	}
+	p.step.Done()
+	p.step = nil
 }
 
 // waiting names each process once for as long as the switch waits for it.

@@ -15,14 +15,14 @@ import (
 func TestStepsPrintTheTimeLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		steps := cli.NewSteps(&out, "keys")
-		for done := int64(500); done <= 620; done += 10 {
-			steps.Update("copying", done, 1000)
-			time.Sleep(time.Second)
-		}
-		steps.Update("purging", 0, 7)
-		steps.Complete()
-		steps.End()
+		copying := cli.NewStep(&out, "copying", "keys", 500, 1000)
+		copying.Set(600)
+		time.Sleep(13 * time.Second)
+		copying.Set(620)
+		copying.Done()
+		purging := cli.NewStep(&out, "purging", "keys", 0, 7)
+		purging.Set(7)
+		purging.Done()
 		require.Equal(t, `copying: 500 of 1000 keys
 copying: 600 of 1000 keys, 40s left
 copying: 620 of 1000 keys, 41s left
@@ -35,12 +35,9 @@ purging: 7 of 7 keys
 func TestStepsSayThatACompleteCountIsNoHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out strings.Builder
-		steps := cli.NewSteps(&out, "keys")
-		for range 15 {
-			steps.Update("purging", 7, 7)
-			time.Sleep(time.Second)
-		}
-		steps.Complete()
+		step := cli.NewStep(&out, "purging", "keys", 7, 7)
+		time.Sleep(15 * time.Second)
+		step.Done()
 		require.Equal(t, "purging: 7 of 7 keys\npurging: 7 of 7 keys, finishing\n", out.String())
 	})
 }
@@ -53,6 +50,23 @@ func TestProgressSaysThatACompleteCountIsNoHang(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		progress.Done()
 		require.Equal(t, "keys read: 7 of 7, finishing\nkeys read: 7 of 7\n", out.String())
+	})
+}
+
+func TestLateProgressShowsOnlyLongWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		work := func(step time.Duration) string {
+			var out strings.Builder
+			p := cli.NewByteProgress(&out, "read", 4e6)
+			for range 4 {
+				time.Sleep(step)
+				p.Add(1e6)
+			}
+			p.Done()
+			return out.String()
+		}
+		require.Empty(t, work(time.Second))
+		require.Equal(t, "MB read: 2 of 4, 16s left\nMB read: 4 of 4\n", work(6*time.Second))
 	})
 }
 
