@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,11 +15,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 )
 
-// This file compares three nodes with an etcd of three servers, both over TLS. One runs
-// after the other, because twelve idle servers would slow the plain etcd.
+// This file compares three nodes with an etcd of three servers, both over TLS. Their
+// rounds alternate, because a machine's speed drifts. Each side is charged the CPU time of
+// its own processes, but the idle nodes take some of the cores from the plain etcd.
 
 // client is one program's client. There is one for each host.
 type client interface {
@@ -96,73 +97,73 @@ func leaseCycles(_ context.Context, clients []client) (load.Op, error) {
 	}, nil
 }
 
-// byRow has the rounds of each of deployedRows. Their CPU is that of the hosts and the clients.
-type byRow map[string]load.Rounds
-
-// portResults is what was measured at the users' port, of the plain etcd or of serve.
-type portResults struct {
-	idleCores                    float64
-	fixedWindows, defaultWindows byRow
-}
+// route is a way in which clients reach the nodes.
+type route string
 
 const (
-	idleRow = "idle"
+	viaServe          route = "serve"
+	viaDefaultWindows route = "serve, default windows"
+	viaLibrary        route = "library"
+)
+
+const (
+	deployedFormat = "%-26s  %-23s %7s %8s %8s %8s %8s %8s %9s\n"
 	// settleTime lets the nodes finish the quick polls that follow their start.
 	settleTime = 15 * time.Second
 	idleTime   = 20 * time.Second
 )
 
 func (o *options) compareDeployed(ctx context.Context) (err error) {
-	h, err := threehosts.New(ctx, threehosts.Config{Binary: o.other, Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir})
-	if err != nil {
+	var plain, nodes *threehosts.Hosts
+	cfg := threehosts.Config{Binary: o.other, Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir}
+	if plain, err = threehosts.New(ctx, cfg); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, h.Remove()) }()
-	rows := slices.DeleteFunc(slices.Clone(deployedRows), func(r deployedRow) bool { return !o.run.MatchString(r.name) })
-	var plain, serve portResults
-	var library byRow
-	err = h.WithEtcd(ctx, func(ctx context.Context) (err error) {
-		plain, err = o.measurePort(ctx, h, rows)
+	defer func() { err = errors.Join(err, plain.Remove()) }()
+	if nodes, err = threehosts.New(ctx, cfg); err != nil {
 		return err
+	}
+	defer func() { err = errors.Join(err, nodes.Remove()) }()
+	return plain.WithEtcd(ctx, func(ctx context.Context) error {
+		return nodes.WithNodes(ctx, func(ctx context.Context) error { return o.compareHosts(ctx, plain, nodes) })
 	})
-	if err != nil {
-		return fmt.Errorf("plain etcd: %w", err)
-	}
-	err = h.WithNodes(ctx, func(ctx context.Context) (err error) {
-		if serve, err = o.measurePort(ctx, h, rows); err != nil {
+}
+
+func (o *options) compareHosts(ctx context.Context, plain, nodes *threehosts.Hosts) error {
+	fmt.Printf("three hosts, TLS, %d-byte values, %d rounds of %s\n\n", valueSize, o.rounds, o.round)
+	if o.run.MatchString("idle") {
+		if err := o.compareIdle(ctx, plain, nodes); err != nil {
 			return err
 		}
-		library, err = o.measureDeployed(ctx, h, rows, func(ip string) (client, error) { return metaetcd.Connect(ctx, h.ConfigFile(ip)) })
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("nodes: %w", err)
 	}
-	o.reportDeployed(rows, plain, serve, library)
+	fmt.Printf(deployedFormat, "", "", "etcd:", "", "", "", "nodes:", "× etcd:", "")
+	fmt.Printf(deployedFormat, "", "", "per s", "p50", "p99", "CPU each", "p50", "per s", "CPU each")
+	for _, via := range []route{viaServe, viaDefaultWindows, viaLibrary} {
+		if err := o.compareRoute(ctx, plain, nodes, via); err != nil {
+			return fmt.Errorf("%s: %w", via, err)
+		}
+	}
 	return o.sheet.Judge(os.Stdout)
 }
 
-func (o *options) measurePort(ctx context.Context, h *threehosts.Hosts, rows []deployedRow) (r portResults, err error) {
-	if o.run.MatchString(idleRow) {
-		if err := syncutil.Pause(ctx, settleTime); err != nil {
-			return r, err
-		}
-		if r.idleCores, err = coresDuring(h, func() error { return syncutil.Pause(ctx, idleTime) }); err != nil {
-			return r, err
-		}
+func (o *options) compareIdle(ctx context.Context, plain, nodes *threehosts.Hosts) error {
+	if err := syncutil.Pause(ctx, settleTime); err != nil {
+		return err
 	}
-	r.fixedWindows, err = o.measureDeployed(ctx, h, rows, func(ip string) (client, error) { return h.Login("user", ip).Dial() })
-	if err != nil {
-		return r, err
-	}
-	repeated := slices.DeleteFunc(slices.Clone(rows), func(r deployedRow) bool { return !r.bothWindows })
-	r.defaultWindows, err = o.measureDeployed(ctx, h, repeated, func(ip string) (client, error) {
-		return h.Login("user", ip).Dial(grpc.EmptyDialOption{})
+	var ofNodes float64
+	ofPlain, err := coresDuring(plain, func() (err error) {
+		ofNodes, err = coresDuring(nodes, func() error { return syncutil.Pause(ctx, idleTime) })
+		return err
 	})
-	return r, err
+	if err != nil {
+		return err
+	}
+	fmt.Printf("When idle, the plain etcd takes %.3f cores, and the nodes %.3f.\n\n", ofPlain, ofNodes)
+	o.sheet.Add("idle: CPU × etcd's", ofNodes/ofPlain, floor.AtMost(6.5))
+	return nil
 }
 
-// coresDuring returns how many cores the hosts and the clients use while f runs.
+// coresDuring returns how many cores the hosts and this process use while f runs.
 func coresDuring(h *threehosts.Hosts, f func() error) (float64, error) {
 	before, err := h.CPUTime()
 	if err != nil {
@@ -177,80 +178,100 @@ func coresDuring(h *threehosts.Hosts, f func() error) (float64, error) {
 	return (after - before).Seconds() / elapsed.Seconds(), err
 }
 
-// measureDeployed runs rows through a new client for each host.
-func (o *options) measureDeployed(
-	ctx context.Context, h *threehosts.Hosts, rows []deployedRow, dial func(ip string) (client, error),
-) (byRow, error) {
-	var clients []client
-	for _, ip := range h.IPs {
-		c, err := dial(ip)
+// deployedSide is the plain etcd or the nodes, with a client for each host.
+type deployedSide struct {
+	hosts   *threehosts.Hosts
+	clients []client
+}
+
+// connect creates the clients, and writes the keys. Call close even if it fails.
+func (s *deployedSide) connect(ctx context.Context, via route) (err error) {
+	for _, ip := range s.hosts.IPs {
+		var c client
+		switch via {
+		case viaServe:
+			c, err = s.hosts.Login("user", ip).Dial()
+		case viaDefaultWindows:
+			c, err = s.hosts.Login("user", ip).Dial(grpc.EmptyDialOption{})
+		case viaLibrary:
+			c, err = metaetcd.Connect(ctx, s.hosts.ConfigFile(ip))
+		}
 		if err != nil {
-			return nil, err
+			return err
 		}
-		defer func() { _ = c.Close() }()
+		s.clients = append(s.clients, c)
 		if err := threehosts.Await(ctx, func(ctx context.Context) error { return get(ctx, c) }); err != nil {
-			return nil, err
+			return err
 		}
-		clients = append(clients, c)
 	}
-	if err := loadKeys(ctx, clients[0]); err != nil {
+	if last, err := s.clients[0].Get(ctx, key(keyCount-1)); err != nil || last.Count > 0 {
+		return err
+	}
+	return loadKeys(ctx, s.clients[0])
+}
+
+func (s *deployedSide) close() {
+	for _, c := range s.clients {
+		_ = c.Close()
+	}
+}
+
+// measure runs one round. The result's CPU is that of the side's hosts and the clients.
+func (s *deployedSide) measure(ctx context.Context, row deployedRow, round time.Duration) (r *load.Result, err error) {
+	op, err := row.prepare(ctx, s.clients)
+	if err != nil {
 		return nil, err
 	}
-	results := byRow{}
-	for _, row := range rows {
-		op, err := row.prepare(ctx, clients)
+	cores, err := coresDuring(s.hosts, func() (err error) {
+		r, err = load.Run(ctx, row.workers, max(round, row.minRound), op)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.CPU = cores
+	return r, nil
+}
+
+// compareRoute runs the rows through new clients.
+func (o *options) compareRoute(ctx context.Context, plain, nodes *threehosts.Hosts, via route) error {
+	sides := []*deployedSide{{hosts: plain}, {hosts: nodes}}
+	for _, s := range sides {
+		defer s.close()
+		own := via
+		if s.hosts == plain && via == viaLibrary {
+			own = viaServe // The plain etcd has serve's port.
+		}
+		if err := s.connect(ctx, own); err != nil {
+			return err
+		}
+	}
+	for _, row := range deployedRows {
+		if !o.run.MatchString(row.name+", "+string(via)) || (via == viaDefaultWindows && !row.bothWindows) {
+			continue
+		}
+		rounds, err := load.Alternate(len(sides), o.rounds, func(i int) (*load.Result, error) { return sides[i].measure(ctx, row, o.round) })
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", row.name, err)
+			return fmt.Errorf("%s: %w", row.name, err)
 		}
-		for round := range o.rounds + 1 {
-			var r *load.Result
-			cores, err := coresDuring(h, func() (err error) {
-				r, err = load.Run(ctx, row.workers, max(o.round, row.minRound), op)
-				return err
-			})
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", row.name, err)
-			}
-			r.CPU = cores
-			if round > 0 { // The first warms up.
-				results[row.name] = append(results[row.name], r)
-			}
-		}
+		o.reportDeployed(row, via, rounds[0], rounds[1])
 	}
-	return results, nil
+	return nil
 }
 
-// cpuOfEach returns the CPU time of an operation, in seconds.
-func cpuOfEach(rounds load.Rounds) float64 {
-	return rounds.Median(func(r *load.Result) float64 { return r.CPU / r.Rate() })
-}
+// cpuOfEach returns the CPU time of an operation, in nanoseconds.
+func cpuOfEach(r *load.Result) float64 { return 1e9 * r.CPU / r.Rate() }
 
-func (o *options) reportDeployed(rows []deployedRow, plain, serve portResults, library byRow) {
-	const columns = "%-26s  %-28s %8s %8s %8s %8s %8s %11s\n"
-	fmt.Printf("three hosts, TLS, %d-byte values, %d rounds of %s\n\n", valueSize, o.rounds, o.round)
-	fmt.Printf(columns, "", "", "per s", "p50", "p99", "CPU each", "× plain", "CPU × plain")
-	for _, row := range rows {
-		title := row.name
-		report := func(setup string, measured, base byRow, rateFloor, cpuFloor floor.Floor) {
-			rounds := measured[row.name]
-			rate, cpu := ratio(rounds, base[row.name]), cpuOfEach(rounds)/cpuOfEach(base[row.name])
-			fmt.Printf(columns, title, setup, fmt.Sprintf("%.0f", rounds.Rate()), latency(rounds, 0.5), latency(rounds, 0.99),
-				fmt.Sprintf("%.0fµs", 1e6*cpuOfEach(rounds)), fmt.Sprintf("%.2f", rate), fmt.Sprintf("%.2f", cpu))
-			o.sheet.Add(row.name+", "+setup+": throughput × etcd's", rate, rateFloor)
-			o.sheet.Add(row.name+", "+setup+": CPU × etcd's", cpu, cpuFloor)
-			title = ""
-		}
-		var none floor.Floor
-		report("plain etcd", plain.fixedWindows, plain.fixedWindows, none, none)
-		report("library", library, plain.fixedWindows, row.libraryRate, row.libraryCPU)
-		report("serve", serve.fixedWindows, plain.fixedWindows, none, row.serveCPU)
-		if row.bothWindows {
-			report("plain etcd, default windows", plain.defaultWindows, plain.defaultWindows, none, none)
-			report("serve, default windows", serve.defaultWindows, plain.defaultWindows, none, row.serveCPU)
-		}
-	}
-	if o.run.MatchString(idleRow) {
-		fmt.Printf("\nWhen idle, the plain etcd takes %.3f cores, and the nodes %.3f.\n", plain.idleCores, serve.idleCores)
-		o.sheet.Add("idle: CPU × etcd's", serve.idleCores/plain.idleCores, floor.AtMost(6.5))
+func (o *options) reportDeployed(row deployedRow, via route, plain, nodes load.Rounds) {
+	rate := load.Median(nodes.Ratios(plain, (*load.Result).Rate))
+	cpu := load.Median(nodes.Ratios(plain, cpuOfEach))
+	fmt.Printf(deployedFormat, row.name, via, fmt.Sprintf("%.0f", plain.Rate()), latency(plain, 0.5), latency(plain, 0.99),
+		rig.Short(time.Duration(plain.Median(cpuOfEach))), latency(nodes, 0.5), fmt.Sprintf("%.2f", rate), fmt.Sprintf("%.2f", cpu))
+	name := fmt.Sprintf("%s, %s: ", row.name, via)
+	if via == viaLibrary {
+		o.sheet.Add(name+"throughput × etcd's", rate, row.libraryRate)
+		o.sheet.Add(name+"CPU × etcd's", cpu, row.libraryCPU)
+	} else {
+		o.sheet.Add(name+"CPU × etcd's", cpu, row.serveCPU)
 	}
 }
