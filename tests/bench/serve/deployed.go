@@ -110,7 +110,7 @@ const (
 	deployedFormat = "%-26s  %-23s %7s %8s %8s %8s %8s %8s %9s\n"
 	// settleTime lets the nodes finish the quick polls that follow their start.
 	settleTime = 15 * time.Second
-	idleTime   = 20 * time.Second
+	idleTime   = 30 * time.Second // one period of their slowest poll
 )
 
 func (o *options) compareDeployed(ctx context.Context) (err error) {

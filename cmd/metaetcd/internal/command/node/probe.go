@@ -181,12 +181,17 @@ func (c *cluster) askPeer(ctx context.Context, client *http.Client, at address) 
 
 // askQuorum reads the member list linearizably.
 func (c *cluster) askQuorum(ctx context.Context, at address) (answer, error) {
+	return c.askMemberList(ctx, at, true)
+}
+
+// askMemberList reads the member list of a server that has a leader.
+func (c *cluster) askMemberList(ctx context.Context, at address, linearizable bool) (answer, error) {
 	list := pb.NewClusterClient(c.clients[at].ActiveConnection()).MemberList // clientv3's would retry until ctx ends
-	resp, err := list(clientv3.WithRequireLeader(ctx), &pb.MemberListRequest{Linearizable: true})
+	resp, err := list(clientv3.WithRequireLeader(ctx), &pb.MemberListRequest{Linearizable: linearizable})
 	if err != nil {
 		return answer{}, err
 	}
-	a := answer{address: at, state: running, quorum: true, clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId()}
+	a := answer{address: at, state: running, quorum: linearizable, clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId()}
 	for _, m := range resp.Members {
 		a.members = append(a.members, raftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
 	}

@@ -18,8 +18,9 @@ const (
 	interval      = time.Second
 	quickInterval = interval / 4
 	quickTime     = 10 * time.Second
-	// calmInterval applies while all is well; see rest.
-	calmInterval = 10 * time.Second
+	// calmInterval applies while all is well; see rest. Each such look costs TLS handshakes,
+	// because etcd closes idle connections to its peer port.
+	calmInterval = 30 * time.Second
 )
 
 // server is the node's server of one cluster.
@@ -96,8 +97,10 @@ func (s *server) isUnchanged(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quickInterval)
 	defer cancel()
-	own, err := s.askQuorum(ctx, s.address())
-	return err == nil && reflect.DeepEqual(own, s.published.Load().servers[s.self])
+	// A linearizable read wakes all servers, but shows a quorum loss up to an election timeout
+	// sooner. That matters only for the coordinator, which the nodes replace by themselves.
+	own, err := s.askMemberList(ctx, s.address(), s.name == coordinatorName)
+	return err == nil && reflect.DeepEqual(own.members, s.published.Load().servers[s.self].members)
 }
 
 // step looks at the disk and the cluster, decides, and acts. If that fails, the result says why.
