@@ -1,23 +1,19 @@
 package nodes
 
 import (
-	"bytes"
 	"cmp"
 	"flag"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"slices"
-	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/isolated"
 	"github.com/metaetcd/metaetcd/tests/internal/served"
 	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
@@ -111,7 +107,7 @@ func isolate(t *testing.T, test func(*world)) {
 }
 
 // isolateNow is isolate without waiting for a turn.
-func isolateNow(t *testing.T, test func(*world)) { inNamespaces(t, test, "--map-root-user") }
+func isolateNow(t *testing.T, test func(*world)) { inNamespaces(t, test, 1) }
 
 // isolateAsRoot is isolate for a test that mounts disk images, which a user namespace forbids.
 func isolateAsRoot(t *testing.T, test func(*world)) {
@@ -120,42 +116,32 @@ func isolateAsRoot(t *testing.T, test func(*world)) {
 	}
 	tier.Tool(t, "mkfs.ext4")
 	t.Parallel()
-	inNamespaces(t, test)
+	inNamespaces(t, test, 0)
 }
 
-func inNamespaces(t *testing.T, test func(*world), unshareFlags ...string) {
-	if !isIsolated() {
-		runAgainInNamespaces(t, unshareFlags)
+// inNamespaces runs a test in its world. For users, see isolated.Config.
+func inNamespaces(t *testing.T, test func(*world), users int) {
+	if !isolated.Inside() {
+		runAgainInNamespaces(t, users)
 		return
 	}
-	require.Equal(t, 1, os.Getpid(), "%s is set outside the namespaces", isolatedEnv)
-	script(t, `mount -t tmpfs tmpfs /run
-		echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts
+	isolated.SetUp(t)
+	script(t, `echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts
 		echo nameserver 127.0.0.1 >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf
 		ip link add name switch address 02:00:00:00:00:01 type bridge
-		ip link set lo up; ip address add 192.0.2.100/24 dev switch; ip link set switch up`)
+		ip address add 192.0.2.100/24 dev switch; ip link set switch up`)
 	test(newWorld(t, "192.0.2", true, 3, []string{"ash", "birch"}))
 }
 
-func runAgainInNamespaces(t *testing.T, unshareFlags []string) {
-	tier.Tool(t, "ip")
+func runAgainInNamespaces(t *testing.T, users int) {
 	tier.Tool(t, "nsenter")
 	currentCommand(t)
-	self, err := os.Executable()
-	require.NoError(t, err)
-	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	args := []string{"--net", "--mount", "--pid", "--mount-proc", "--kill-child", self, "-test.v", "-test.run=" + only}
-	cmd := exec.CommandContext(t.Context(), tier.Tool(t, "unshare"), slices.Concat(unshareFlags, args, inheritedFlags())...)
 	// The temporary directory is the parent's, so that it goes even if the child is killed.
 	temporary, err := os.MkdirTemp("", "world")
 	require.NoError(t, err)
 	defer func() { _ = os.RemoveAll(temporary) }()
-	cmd.Env = append(os.Environ(), isolatedEnv+"="+programDir, "TMPDIR="+temporary)
-	var output bytes.Buffer
-	cmd.Stdout = io.MultiWriter(t.Output(), &output)
-	cmd.Stderr = cmd.Stdout
-	require.NoError(t, cmd.Run())
-	require.Contains(t, output.String(), fmt.Sprintf("--- PASS: %s (", t.Name()))
+	env := []string{isolatedEnv + "=" + programDir, "TMPDIR=" + temporary}
+	isolated.Start(t, isolated.Config{Users: users, Flags: inheritedFlags(), Env: env})
 }
 
 // inheritedFlags returns the flags for a test's own process.

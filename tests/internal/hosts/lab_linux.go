@@ -1,22 +1,19 @@
 package hosts
 
 import (
-	"bytes"
 	_ "embed"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/isolated"
 )
 
 // Tree names a Debian tree of scripts/debian.sh.
@@ -99,17 +96,10 @@ func Run(t *testing.T, config Config, test func(*Lab)) {
 }
 
 func runInLab(t *testing.T, config Config, dir string) {
-	self, err := os.Executable()
-	require.NoError(t, err)
-	only := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
-	cmd := exec.Command("bash", append([]string{"-c", labScript, "lab.sh", self, "-test.v", "-test.run=" + only}, config.Flags...)...)
+	cmd := exec.Command("bash", append([]string{"-c", labScript, "lab.sh"}, isolated.Argv(t, config.Flags)...)...)
 	cmd.Env = slices.Concat(os.Environ(), config.Env, []string{dirEnv + "=" + dir, "TMPDIR=" + filepath.Join(dir, "tmp")})
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
-	var output bytes.Buffer
-	cmd.Stdout = io.MultiWriter(t.Output(), &output)
-	cmd.Stderr = cmd.Stdout
-	require.NoError(t, cmd.Run())
-	require.Contains(t, output.String(), fmt.Sprintf("--- PASS: %s (", t.Name()))
+	isolated.RequirePass(t, cmd)
 }
 
 // script runs shell commands in the test's own namespaces.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/isolated"
 )
 
 // An API server with the definitions of cert-manager and of the Prometheus
@@ -39,7 +40,7 @@ const crdsEnv = "METAETCD_TEST_CRDS"
 // the Prometheus operator. They come from those projects' Go modules.
 func downloadCRDs(t *testing.T) (paths []string) {
 	t.Helper()
-	if os.Getenv(isolatedEnv) != "" {
+	if isolated.Inside() {
 		return filepath.SplitList(os.Getenv(crdsEnv))
 	}
 	for module, files := range map[string][]string{
