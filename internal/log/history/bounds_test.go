@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // countingMember counts a member's clock reads, manifest reads and watches.
@@ -40,7 +41,7 @@ func (c *countingMember) Manifests(ctx context.Context, from, to int64) ([]merge
 func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	p := directed(t, 1, puts(2000), puts(50))
 	m := &countingMember{member: p.members[0]}
-	cfg := Config{Log: p.log, Members: []Member{m}, SlotOf: testSlot, Compacted: p.Compacted}
+	cfg := Config{Log: p.log, Members: []Member{m}, SlotOf: logmodel.SlotOf, Compacted: p.Compacted}
 	p.h = New(cfg)
 	probes := 2 * bits.Len(uint(m.rev()))
 	began := p.log.Began(0)
@@ -67,15 +68,15 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 // The keys that a range delete removed are read from the preceding revision.
 func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 	p := directed(t, 1, func(w *historyModel) {
-		for i, change := range []func(c *change){
-			func(c *change) { c.put(keyName(0, 0), 2); c.put(keyName(0, 1), 2) },
-			func(c *change) { c.put(keyName(0, 2), 4); w.inFlight = []int64{3} },
-			func(c *change) { c.delRange(0, 1, 3); w.inFlight = nil },
+		for i, change := range []func(c *logmodel.Txn){
+			func(c *logmodel.Txn) { c.Put(logmodel.Key(0, 0), 2); c.Put(logmodel.Key(0, 1), 2) },
+			func(c *logmodel.Txn) { c.Put(logmodel.Key(0, 2), 4); w.InFlight = []logmodel.Allocation{{Stamp: 3}} },
+			func(c *logmodel.Txn) { c.DelRange(0, 1, 3); w.InFlight = nil },
 		} {
-			w.clock = int64(i + 2)
-			c := w.members[0].begin()
+			w.Clock = int64(i + 2)
+			c := w.members[0].Begin()
 			change(c)
-			c.commit()
+			c.Commit()
 		}
 	}, puts(5))
 	m := &countingMember{member: p.members[0]}
@@ -90,9 +91,9 @@ func TestARangeDeleteInATailNeedsNoWatch(t *testing.T) {
 func TestTailEndIsCached(t *testing.T) {
 	read := func(bound int64) (first, second *countingMember) {
 		p := directed(t, 1, func(w *historyModel) {
-			w.inFlight = []int64{1}
+			w.InFlight = []logmodel.Allocation{{Stamp: 1}}
 			puts(500)(w)
-			w.inFlight = nil
+			w.InFlight = nil
 		}, puts(5))
 		p.h.manifestBound = bound
 		for _, m := range []**countingMember{&first, &second} {
@@ -116,29 +117,29 @@ func TestTailEndIsCached(t *testing.T) {
 func TestCachedTailEndExcludesLockedKeys(t *testing.T) {
 	p := directed(t, 2, func(*historyModel) {}, puts(5))
 	m, ctx := p.members[0], t.Context()
-	commit := func(c *change) {
-		c.commit()
-		require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(c.rev, true)}))
+	commit := func(c *logmodel.Txn) {
+		c.Commit()
+		require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(m.rev(), true)}))
 	}
-	locked, free := keyName(0, 0), keyName(0, 2)
-	part := p.clock + 1
-	p.inFlight, p.clock = []int64{part}, part+2
+	locked, free := logmodel.Key(0, 0), logmodel.Key(0, 2)
+	part := p.Clock + 1
+	p.InFlight, p.Clock = []logmodel.Allocation{{Stamp: part}}, part+2
 
-	c := m.begin()
-	c.hold(testSlot([]byte(locked)), format.Holder{ID: format.NewTxnID(), Primary: 2})
+	c := m.Begin()
+	c.Hold(logmodel.SlotOf([]byte(locked)), format.Holder{ID: format.NewTxnID(), Primary: 2})
 	commit(c)
-	c = m.begin()
-	c.put(free, part+2)
+	c = m.Begin()
+	c.Put(free, part+2)
 	commit(c)
-	c = m.begin()
-	c.raise(part + 2)
+	c = m.Begin()
+	c.Fence(0, part+2)
 	commit(c)
 	q := query{kind: querySnapshot, key: []byte(free), end: []byte(free + "\x00"), from: part + 1, member: 1}
 	require.NoError(t, p.checkQuery(ctx, q))
 
-	c = m.begin()
-	c.put(locked, part)
-	c.slot(testSlot([]byte(locked)), part)
+	c = m.Begin()
+	c.Put(locked, part)
+	c.Slot(logmodel.SlotOf([]byte(locked)), part)
 	commit(c)
 	q.key, q.end = []byte{0}, []byte{0}
 	require.NoError(t, p.checkQuery(ctx, q))

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
-	"math"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -14,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 var errPastTheEnd = errors.New("watched for a revision that does not exist")
@@ -50,30 +49,27 @@ func (m *member) Clock(ctx context.Context, rev int64) (format.ClockRecord, erro
 	if c := m.serve(); rev < c {
 		return format.ClockRecord{}, &MemberCompactedError{}
 	}
-	return m.clocks[rev], nil
+	return m.At(rev).Clock, nil
 }
 
-// changesOf returns the revision of each slot's last change, up to rev, whose
-// events are evs.
-func (m *member) changesOf(rev int64, evs []*mvccpb.Event) map[int]int64 {
-	changed := maps.Clone(m.keyStates[rev-1].changed)
-	if changed == nil {
-		changed = map[int]int64{}
+// lastChange returns the last revision, up to rev, that has changed a slot's clock, the
+// fence or the member lock. It is 0 if none has since the member's creation.
+func (m *member) lastChange(slot int, rev int64) int64 {
+	changes := func(ev *mvccpb.Event) bool {
+		kind := format.KindOf(ev.Kv.Key)
+		return kind == format.KindFence || kind == format.KindLock || (kind == format.KindSlot && format.SlotOf(ev.Kv.Key) == slot)
 	}
-	for _, ev := range evs {
-		switch format.KindOf(ev.Kv.Key) {
-		case format.KindSlot:
-			changed[format.SlotOf(ev.Kv.Key)] = rev
-		case format.KindFence, format.KindLock:
-			changed[mergedlog.WholeMember] = rev
+	for ; rev > m.origin; rev-- {
+		if slices.ContainsFunc(m.At(rev).Events, changes) {
+			return rev
 		}
 	}
-	return changed
+	return 0
 }
 
 // Point implements Member.
 func (m *member) Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyValue, error) {
-	s, err := m.State(ctx, rev, key, testSlot(key))
+	s, err := m.State(ctx, rev, key, logmodel.SlotOf(key))
 	return proto.CloneOf(s.Kv), err // the caller may modify it
 }
 
@@ -85,7 +81,7 @@ func (m *member) Range(ctx context.Context, rev int64, keys keyspace.Range) (kvs
 	if c := m.serve(); rev < c {
 		return nil, &MemberCompactedError{}
 	}
-	for key, kv := range m.keyStates[rev].keys {
+	for key, kv := range m.At(rev).Keys {
 		if keys.Contains([]byte(key)) {
 			kvs = append(kvs, proto.CloneOf(kv))
 		}
@@ -101,9 +97,13 @@ func (m *member) State(ctx context.Context, rev int64, key []byte, slot int) (Ke
 	if c := m.serve(); rev < c {
 		return KeyState{}, &MemberCompactedError{}
 	}
-	at := m.keyStates[rev]
-	clock := at.slots[slot]
-	return KeyState{Kv: at.keys[string(key)], Slot: clock, Fence: at.fence, Clock: m.clocks[rev].Highest, Locked: at.whole || clock == math.MaxInt64, Changed: max(at.changed[slot], at.changed[mergedlog.WholeMember])}, nil
+	at := m.At(rev)
+	_, slotLocked := at.Locks[slot]
+	_, memberLocked := at.Locks[mergedlog.WholeMember]
+	return KeyState{
+		Kv: at.Keys[string(key)], Slot: at.Slots[slot], Fence: at.After.Fence, Clock: at.After.Clock,
+		Locked: slotLocked || memberLocked, Changed: m.lastChange(slot, rev),
+	}, nil
 }
 
 // Manifests implements Member.
@@ -116,7 +116,7 @@ func (m *member) Manifests(ctx context.Context, from, to int64) (revs []mergedlo
 			return nil, &MemberCompactedError{}
 		}
 		r := m.deliverable(rev, false)
-		r.Events = slices.DeleteFunc(r.Events, func(ev *mvccpb.Event) bool { return format.KindOf(ev.Kv.Key) != format.KindManifest })
+		r.Events = slices.DeleteFunc(r.Events, func(ev *mvccpb.Event) bool { return !isManifest(ev) })
 		if len(r.Events) > 0 {
 			revs = append(revs, r)
 		}
@@ -134,9 +134,13 @@ func (m *member) Change(ctx context.Context, rev int64, key []byte) (r mergedlog
 	}
 	r.Rev = rev
 	for _, ev := range m.deliverable(rev, false).Events {
-		if bytes.Equal(ev.Kv.Key, key) || format.KindOf(ev.Kv.Key) == format.KindManifest {
+		if bytes.Equal(ev.Kv.Key, key) || isManifest(ev) {
 			r.Events = append(r.Events, ev)
 		}
 	}
 	return r, nil
+}
+
+func isManifest(ev *mvccpb.Event) bool {
+	return keyspace.RangeOf(format.ManifestRange()).Contains(ev.Kv.Key)
 }

@@ -1,7 +1,6 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -13,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // directed returns a process whose history the caller scripts. The log starts
@@ -20,8 +20,8 @@ import (
 func directed(t *testing.T, members int, past, present func(w *historyModel)) *process {
 	p := &process{historyModel: newHistoryModel(nil, members), full: true}
 	past(p.historyModel)
-	p.log = mergedlog.New(mergedlog.Config{Members: members, SlotOf: testSlot, MaxBytes: 1})
-	start, at := p.clock, make([]int64, members)
+	p.log = mergedlog.New(mergedlog.Config{Members: members, SlotOf: logmodel.SlotOf, MaxBytes: 1})
+	start, at := p.Clock, make([]int64, members)
 	deliver := func() {
 		for i, m := range p.members {
 			for ; at[i] < m.rev(); at[i]++ {
@@ -29,7 +29,7 @@ func directed(t *testing.T, members int, past, present func(w *historyModel)) *p
 			}
 		}
 	}
-	cfg := Config{Log: p.log, SlotOf: testSlot, Compacted: p.Compacted}
+	cfg := Config{Log: p.log, SlotOf: logmodel.SlotOf, Compacted: p.Compacted}
 	for i, m := range p.members {
 		p.log.Open(i, m.state(), m.held()...)
 		at[i] = m.rev()
@@ -40,11 +40,10 @@ func directed(t *testing.T, members int, past, present func(w *historyModel)) *p
 	require.NoError(t, p.log.Start(start))
 	present(p.historyModel)
 	for _, m := range p.members {
-		m.raise(p.clock)
+		m.raise(p.Clock)
 	}
 	deliver()
 	p.h = newHistory(cfg, 1, 1<<10)
-	slices.SortStableFunc(p.committed, func(a, b committedEvent) int { return cmp.Compare(a.stamp, b.stamp) })
 	return p
 }
 
@@ -55,20 +54,20 @@ func puts(n int) func(w *historyModel) {
 	return func(w *historyModel) {
 		last := len(w.members) - 1
 		for range n {
-			for i, stamp := range []int64{w.clock + 2, w.clock + 1} {
-				c := w.members[last].begin()
-				c.put(keyName(last, 2*i), stamp)
-				c.commit()
+			for i, stamp := range []int64{w.Clock + 2, w.Clock + 1} {
+				c := w.members[last].Begin()
+				c.Put(logmodel.Key(last, 2*i), stamp)
+				c.Commit()
 			}
-			w.clock += 2
+			w.Clock += 2
 			for _, m := range w.members[:last] {
-				w.clock++
-				c := m.begin()
-				c.mark(w.clock, format.MarkAbandoned)
-				c.commit()
+				w.Clock++
+				c := m.Begin()
+				c.Mark(w.Clock, format.MarkAbandoned)
+				c.Commit()
 			}
-			w.members[last].raise(w.clock - 1)
-			w.members[last].raise(w.clock)
+			w.members[last].raise(w.Clock - 1)
+			w.members[last].raise(w.Clock)
 		}
 	}
 }
@@ -78,10 +77,10 @@ var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 // A replay is unaffected by compaction of revisions that it has passed.
 func TestReplayOutlivesCompaction(t *testing.T) {
 	p := directed(t, 2, func(w *historyModel) {
-		w.clock++
-		c := w.members[0].begin()
-		c.put(keyName(0, 0), w.clock)
-		c.commit()
+		w.Clock++
+		c := w.members[0].Begin()
+		c.Put(logmodel.Key(0, 0), w.Clock)
+		c.Commit()
 		puts(20)(w)
 	}, puts(20))
 	var got []int64
@@ -123,11 +122,11 @@ func TestCompactedByRecord(t *testing.T) {
 // The base of a member without new events advances with the member, as its
 // compaction point does.
 func TestQuietMember(t *testing.T) {
-	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
+	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.Clock += 10 }, func(*historyModel) {})
 	ctx, m := context.Background(), p.members[0]
 	q := query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: p.log.Began(0) - 2, member: 1}
 	require.NoError(t, p.checkQuery(ctx, q))
-	rev := m.raise(p.clock + 5)
+	rev := m.raise(p.Clock + 5)
 	require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(rev, true)}))
 	p.compact(compaction{rev: q.from + 1, silent: true})
 	require.Equal(t, rev, m.compacted)
@@ -137,9 +136,9 @@ func TestQuietMember(t *testing.T) {
 // Another process may compact an idle member beyond this process's stream
 // position. No events are lost.
 func TestCompactedAheadOfTheStream(t *testing.T) {
-	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.clock += 10 }, func(*historyModel) {})
+	p := directed(t, 1, func(w *historyModel) { puts(3)(w); w.Clock += 10 }, func(*historyModel) {})
 	began := p.log.Began(0)
-	p.members[0].raise(p.clock + 5)
+	p.members[0].raise(p.Clock + 5)
 	p.compact(compaction{rev: began - 2, silent: true})
 	require.Greater(t, p.members[0].compacted, p.log.Position(0).Rev)
 	require.NoError(t, p.checkQuery(t.Context(), query{kind: queryReplay, key: []byte{0}, end: []byte{0}, from: began - 1, to: began}))
@@ -196,7 +195,7 @@ func TestFailures(t *testing.T) {
 	boom := errors.New("boom")
 	for calls := range 40 {
 		p.h = New(Config{
-			Log: p.log, Members: []Member{&failingMember{p.members[0], calls, boom}}, SlotOf: testSlot, Compacted: p.Compacted,
+			Log: p.log, Members: []Member{&failingMember{p.members[0], calls, boom}}, SlotOf: logmodel.SlotOf, Compacted: p.Compacted,
 		})
 		q := query{kind: calls % 3, key: []byte{0}, end: []byte{0}, from: 5, to: p.log.Closed(), member: 1}
 		if q.kind == queryLo {
@@ -262,24 +261,24 @@ func (a *pointReadCounter) Watch(ctx context.Context, from int64, prevKV bool, f
 // however long the history is.
 func TestOneKeyIsFoundByPointReads(t *testing.T) {
 	const revisions = 5000
-	hot, cold := keyName(0, 0), keyName(0, 2)
+	hot, cold := logmodel.Key(0, 0), logmodel.Key(0, 2)
 	p := directed(t, 1, func(w *historyModel) {
 		for i := range revisions {
-			w.clock++
-			c := w.members[0].begin()
+			w.Clock++
+			c := w.members[0].Begin()
 			switch key := hot; {
 			case i%1000 == 500:
-				c.put(cold, w.clock)
+				c.Put(cold, w.Clock)
 			case i%7 == 6:
-				c.del(key, w.clock)
-				c.slot(testSlot([]byte(key)), w.clock)
+				c.Del(key, w.Clock)
+				c.Slot(logmodel.SlotOf([]byte(key)), w.Clock)
 			default:
-				c.put(key, w.clock)
+				c.Put(key, w.Clock)
 			}
-			c.commit()
+			c.Commit()
 		}
 	}, func(*historyModel) {})
-	for _, key := range []string{hot, cold, keyName(0, 3)} {
+	for _, key := range []string{hot, cold, logmodel.Key(0, 3)} {
 		for r := int64(2); r < revisions; r += 97 {
 			a := &pointReadCounter{member: p.members[0]}
 			p.h.members[0].Member = a
@@ -297,45 +296,43 @@ func TestOneKeyIsFoundByPointReads(t *testing.T) {
 func TestLocksHideAKey(t *testing.T) {
 	for name, held := range map[string]int{"a short lock": 10, "a long one": 10 * maxSteps} {
 		t.Run(name, func(t *testing.T) {
-			key := keyName(0, 0)
-			slot := testSlot([]byte(key))
+			key := logmodel.Key(0, 0)
+			slot := logmodel.SlotOf([]byte(key))
 			var before, deleted, after int64
 			p := directed(t, 1, func(w *historyModel) {
 				m := w.members[0]
 				write := func(of int, n int) {
 					for range n {
-						w.clock++
-						c := m.begin()
-						c.put(keyName(0, of), w.clock)
-						c.commit()
+						w.Clock++
+						c := m.Begin()
+						c.Put(logmodel.Key(0, of), w.Clock)
+						c.Commit()
 					}
 				}
 				write(0, 5)
 				write(2, held)
-				before = w.clock
-				c := m.begin()
+				before = w.Clock
+				c := m.Begin()
 				holder := format.Holder{ID: format.NewTxnID()}
-				c.hold(slot, holder)
-				c.commit()
+				c.Hold(slot, holder)
+				c.Commit()
 				write(2, held)
-				w.clock++
-				deleted = w.clock
-				c = m.begin() // the first of two parts
-				c.del(key, deleted)
-				c.hold(slot, holder.At(1))
-				c.mark(deleted, format.MarkPart)
-				c.part = &format.Part{Counts: []format.PartCount{{Member: 1, Parts: 2}}}
-				w.inFlight = []int64{deleted} // the other part
-				c.commit()
+				w.Clock++
+				deleted = w.Clock
+				c = m.Begin() // the first of two parts
+				c.SetPart(deleted, format.Part{Counts: []format.PartCount{{Member: 1, Parts: 2}}})
+				c.Del(key, deleted)
+				c.Hold(slot, holder.At(1))
+				w.InFlight = []logmodel.Allocation{{Stamp: deleted}} // the other part
+				c.Commit()
 				write(2, held)
-				after = w.clock
-				c = m.begin()
-				c.put(keyName(0, 1), deleted)
-				c.slot(slot, deleted)
-				c.mark(deleted, format.MarkPart)
-				c.part = &format.Part{Index: 1, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
-				w.inFlight = nil
-				c.commit()
+				after = w.Clock
+				c = m.Begin()
+				c.SetPart(deleted, format.Part{Index: 1, Counts: []format.PartCount{{Member: 1, Parts: 2}}})
+				c.Put(logmodel.Key(0, 1), deleted)
+				c.Slot(slot, deleted)
+				w.InFlight = nil
+				c.Commit()
 				write(2, held)
 			}, func(*historyModel) {})
 			for _, r := range []int64{before, before + 1, deleted - 1, deleted, deleted + 1, after, after + 1} {

@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // TestFill parses partially streamed revisions and checks that Fill reads the
@@ -21,7 +22,7 @@ func TestFill(t *testing.T) {
 		p := newProcess(t, true)
 		q := p.randomQuery()
 		keys, whole := keyspace.SetOf(keyspace.RangeOf(q.key, q.end)), keyspace.Set{}
-		if p.draw(2) == 0 {
+		if p.Draw(2) == 0 {
 			o := p.randomQuery()
 			whole = keyspace.SetOf(keyspace.RangeOf(o.key, o.end))
 		}
@@ -35,7 +36,7 @@ func TestFill(t *testing.T) {
 				r.Events = slices.DeleteFunc(r.Events, func(ev *mvccpb.Event) bool {
 					return format.KindOf(ev.Kv.Key) == format.KindUser && !whole.Contains(ev.Kv.Key)
 				})
-				evs, _, err := mergedlog.NewParser(m.id).Parse(&r)
+				evs, _, err := mergedlog.NewParser(m.ID).Parse(&r)
 				require.NoError(t, err)
 				for i := range evs {
 					shown = append(shown, &evs[i])
@@ -53,7 +54,7 @@ func TestFill(t *testing.T) {
 }
 
 func textsOf(t *rapid.T, m *member, r mergedlog.MemberRevision, keys keyspace.Set) (out []string) {
-	evs, _, err := mergedlog.NewParser(m.id).Parse(&r)
+	evs, _, err := mergedlog.NewParser(m.ID).Parse(&r)
 	require.NoError(t, err)
 	for i := range evs {
 		if e := &evs[i]; keys.Contains(e.Kv.Key) {
@@ -88,7 +89,7 @@ func TestFillIsOvertakenByCompaction(t *testing.T) {
 		p.mu.Lock()
 		m.compacted = m.rev()
 		p.mu.Unlock()
-		key := []byte(keyName(0, 0))
+		key := []byte(logmodel.Key(0, 0))
 		e := &mergedlog.Event{
 			Rev: 2, MemberRev: m.rev() - 1, Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key},
 			Unread: &format.Name{Touch: format.TouchDelete, Key: key},

@@ -18,6 +18,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -35,11 +36,11 @@ func newProcess(t *rapid.T, full bool) *process {
 	p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members")), full: full}
 	steps := func(label string, max int) {
 		for range rapid.IntRange(0, max).Draw(t, label) {
-			p.step()
+			p.Step()
 		}
 	}
 	steps("past", 60)
-	p.log = mergedlog.New(mergedlog.Config{Members: len(p.members), SlotOf: testSlot, MaxBytes: 1})
+	p.log = mergedlog.New(mergedlog.Config{Members: len(p.members), SlotOf: logmodel.SlotOf, MaxBytes: 1})
 	at := make([]int64, len(p.members))
 	for i, m := range p.members {
 		p.log.Open(i, m.state(), m.held()...)
@@ -48,16 +49,16 @@ func newProcess(t *rapid.T, full bool) *process {
 		steps("opening", 4)
 	}
 	deliver := func(m *member, upTo int64) {
-		for ; at[m.id] < upTo; at[m.id]++ {
-			require.NoError(t, p.log.Append(m.id, []mergedlog.MemberRevision{m.deliverable(at[m.id]+1, true)}))
+		for ; at[m.ID] < upTo; at[m.ID]++ {
+			require.NoError(t, p.log.Append(m.ID, []mergedlog.MemberRevision{m.deliverable(at[m.ID]+1, true)}))
 		}
 	}
 	fence := func() int64 {
-		p.finish()
-		c := p.clock
+		p.FinishDecided(p.Clock)
+		c := p.Clock
 		for _, m := range p.members {
 			rev := m.raise(c)
-			p.log.FenceHolds(m.id, 0, c, rev)
+			p.log.FenceHolds(m.ID, 0, c, rev)
 			deliver(m, rev)
 			steps("starting", 3)
 		}
@@ -65,9 +66,9 @@ func newProcess(t *rapid.T, full bool) *process {
 	}
 	require.NoError(t, p.log.Start(fence()))
 	for range rapid.IntRange(0, 40).Draw(t, "present") {
-		p.step()
-		m := p.members[p.draw(len(p.members))]
-		deliver(m, min(m.rev(), at[m.id]+int64(p.draw(4))))
+		p.Step()
+		m := p.members[p.Draw(len(p.members))]
+		deliver(m, min(m.rev(), at[m.ID]+int64(p.Draw(4))))
 	}
 	if full {
 		for range 3 {
@@ -77,14 +78,14 @@ func newProcess(t *rapid.T, full bool) *process {
 			deliver(m, m.rev())
 		}
 	}
-	cfg := Config{Log: p.log, SlotOf: testSlot, Compacted: p.Compacted}
+	cfg := Config{Log: p.log, SlotOf: logmodel.SlotOf, Compacted: p.Compacted}
 	for _, m := range p.members {
 		cfg.Members = append(cfg.Members, m)
 	}
 	if rapid.Bool().Draw(t, "members of") {
 		cfg.MembersOf = func(key, end []byte) (ids []int) {
 			for id := range p.members {
-				if len(end) > 0 || testSlot(key)/100 == id {
+				if len(end) > 0 || logmodel.SlotOf(key)/100 == id {
 					ids = append(ids, id)
 				}
 			}
@@ -97,7 +98,6 @@ func newProcess(t *rapid.T, full bool) *process {
 	if rapid.Bool().Draw(t, "outages") {
 		p.h.manifestBound = 3
 	}
-	slices.SortStableFunc(p.committed, byStamp)
 	return p
 }
 
@@ -117,9 +117,9 @@ const (
 )
 
 func (p *process) randomQuery() query {
-	at := func() []byte { return []byte(keyName(p.draw(len(p.members)), p.draw(keysPerMember))) }
-	q := query{kind: p.draw(4), key: at(), member: p.draw(len(p.members))}
-	switch p.draw(4) {
+	at := func() []byte { return []byte(logmodel.Key(p.Draw(len(p.members)), p.Draw(logmodel.KeysPerMember))) }
+	q := query{kind: p.Draw(4), key: at(), member: p.Draw(len(p.members))}
+	switch p.Draw(4) {
 	case 0:
 		q.key, q.end = []byte{0}, []byte{0}
 	case 1:
@@ -131,8 +131,8 @@ func (p *process) randomQuery() query {
 		q.key, q.end = at(), nil
 	}
 	closed := int(p.log.Closed())
-	q.from = int64(p.draw(closed + 1))
-	q.to = q.from + int64(p.draw(closed+1-int(q.from)))
+	q.from = int64(p.Draw(closed + 1))
+	q.to = q.from + int64(p.Draw(closed+1-int(q.from)))
 	return q
 }
 
@@ -163,9 +163,10 @@ func (p *process) userCompacted() int64 {
 }
 
 func (p *process) checkReplay(ctx context.Context, q query) error {
-	var want []committedEvent
-	for _, l := range p.committed {
-		if l.stamp >= q.from && l.stamp <= q.to && keyspace.RangeOf(q.key, q.end).Contains([]byte(l.key)) {
+	var want []logmodel.Event
+	for _, l := range p.InOrder() {
+		isOpen := l.Member < len(p.members)
+		if isOpen && l.Stamp >= q.from && l.Stamp <= q.to && keyspace.RangeOf(q.key, q.end).Contains(l.Kv.Key) {
 			want = append(want, l)
 		}
 	}
@@ -189,12 +190,12 @@ func (p *process) checkReplay(ctx context.Context, q query) error {
 	err := replay(ctx, q.key, q.end, q.from, q.to, func(evs []*mergedlog.Event) error {
 		called = true
 		n := 0
-		for n < len(want) && want[n].stamp == want[0].stamp {
+		for n < len(want) && want[n].Stamp == want[0].Stamp {
 			n++
 		}
 		for i, e := range evs {
 			got := eventText(e.Type == mvccpb.Event_DELETE, e.Kv, e.PrevKv)
-			if len(evs) != n || got != want[i].text || e.Rev != want[i].stamp || e.Member != want[i].member {
+			if len(evs) != n || got != eventText(want[i].Del, want[i].Kv, want[i].Prev) || e.Rev != want[i].Stamp || e.Member != want[i].Member {
 				wrong = fmt.Errorf("got %d events, %s, want %v", len(evs), got, want[:n])
 				return wrong
 			}
@@ -240,9 +241,9 @@ func (p *process) checkSnapshot(ctx context.Context, q query) error {
 		if snaps[i].Lo < m.serve() {
 			return p.mayBeCompacted(rpctypes.ErrGRPCCompacted, r) // reading the base would fail
 		}
-		got := maps.Clone(m.states[snaps[i].Lo])
-		if got == nil {
-			got = map[string]string{}
+		got := map[string]string{}
+		for key, kv := range m.At(snaps[i].Lo).Keys {
+			got[key] = kvString(logmodel.UserView(kv))
 		}
 		outside := func(key string, _ string) bool { return !keyspace.RangeOf(q.key, q.end).Contains([]byte(key)) }
 		maps.DeleteFunc(got, outside)
@@ -257,13 +258,13 @@ func (p *process) checkSnapshot(ctx context.Context, q query) error {
 			}
 		}
 		want := map[string]string{}
-		for _, l := range p.committed {
+		for _, l := range p.InOrder() {
 			switch {
-			case l.stamp > r || l.member != id || outside(l.key, ""):
-			case l.value == "":
-				delete(want, l.key)
+			case l.Stamp > r || l.Member != id || outside(string(l.Kv.Key), ""):
+			case l.Del:
+				delete(want, string(l.Kv.Key))
 			default:
-				want[l.key] = l.value
+				want[string(l.Kv.Key)] = kvString(l.Kv)
 			}
 		}
 		if !maps.Equal(got, want) {
@@ -291,8 +292,8 @@ func (p *process) checkLo(ctx context.Context, q query) error {
 
 // events reports whether (after, upTo] holds a user event.
 func (m *member) events(after, upTo int64) bool {
-	for _, evs := range m.revs[after+1 : upTo+1] {
-		for _, ev := range evs {
+	for _, r := range m.History[after:upTo] {
+		for _, ev := range r.Events {
 			if ev.Kv.Key[0] != 0 {
 				return true
 			}
@@ -334,10 +335,10 @@ func TestModel(t *testing.T) {
 }
 
 func (p *process) planCompactions() {
-	n := rapid.IntRange(1, 3).Draw(p.t, "compactions")
+	n := rapid.IntRange(1, 3).Draw(p.T, "compactions")
 	for range n {
 		p.plan = append(p.plan, compaction{
-			tick: p.draw(150), rev: 1 + int64(p.draw(int(p.log.Closed()))), silent: p.draw(2) == 0, forget: p.draw(2) == 0,
+			tick: p.Draw(150), rev: 1 + int64(p.Draw(int(p.log.Closed()))), silent: p.Draw(2) == 0, forget: p.Draw(2) == 0,
 		})
 	}
 	slices.SortFunc(p.plan, func(a, b compaction) int { return cmp.Compare(a.tick, b.tick) })
@@ -351,8 +352,8 @@ func TestCompaction(t *testing.T) {
 		p.planCompactions()
 		for range 12 {
 			q := p.randomQuery()
-			if p.draw(2) == 0 { // at the compaction boundary
-				q.from = max(p.userCompacted()-1+int64(p.draw(2)), 0)
+			if p.Draw(2) == 0 { // at the compaction boundary
+				q.from = max(p.userCompacted()-1+int64(p.Draw(2)), 0)
 				q.to = max(q.to, q.from)
 			}
 			require.NoError(t, p.checkQuery(context.Background(), q))

@@ -2,7 +2,6 @@ package history
 
 import (
 	"errors"
-	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // A transaction that puts and deletes a key takes two revisions. The log may
@@ -19,40 +19,39 @@ import (
 func TestTheIndexWaitsForLockedKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &process{historyModel: newHistoryModel(nil, 2)}
-		p.log = mergedlog.New(mergedlog.Config{Members: 2, SlotOf: testSlot})
-		m, key, slot := p.members[0], keyName(0, 0), testSlot([]byte(keyName(0, 0)))
+		p.log = mergedlog.New(mergedlog.Config{Members: 2, SlotOf: logmodel.SlotOf})
+		m, key, slot := p.members[0], logmodel.Key(0, 0), logmodel.SlotOf([]byte(logmodel.Key(0, 0)))
 		p.log.Open(0, m.state())
-		commit := func(do func(c *change)) {
-			c := m.begin()
+		commit := func(do func(c *logmodel.Txn)) {
+			c := m.Begin()
 			do(c)
-			c.commit()
-			require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(c.rev, true)}))
+			c.Commit()
+			require.NoError(t, p.log.Append(0, []mergedlog.MemberRevision{m.deliverable(m.rev(), true)}))
 		}
-		part := func(i int, do func(c *change)) {
-			commit(func(c *change) {
-				c.part = &format.Part{Index: i, Counts: []format.PartCount{{Member: 1, Parts: 2}}}
+		part := func(i int, do func(c *logmodel.Txn)) {
+			commit(func(c *logmodel.Txn) {
+				c.SetPart(4, format.Part{Index: i, Counts: []format.PartCount{{Member: 1, Parts: 2}}})
 				do(c)
-				c.mark(4, format.MarkPart)
 			})
 		}
-		part(0, func(c *change) {
-			c.put(key, 4)
-			c.hold(slot, format.Holder{ID: format.NewTxnID(), Primary: 1, Round: 1})
+		part(0, func(c *logmodel.Txn) {
+			c.Put(key, 4)
+			c.Hold(slot, format.Holder{ID: format.NewTxnID(), Primary: 1, Round: 1})
 		})
-		commit(func(c *change) { c.put(keyName(0, 2), 5) })
-		commit(func(c *change) { c.raise(5) })
+		commit(func(c *logmodel.Txn) { c.Put(logmodel.Key(0, 2), 5) })
+		commit(func(c *logmodel.Txn) { c.Fence(0, 5) })
 		require.NoError(t, p.log.Begin(0, 5))
 		p.h = New(Config{
-			Log: p.log, Members: []Member{m, p.members[1]}, SlotOf: testSlot, Compacted: p.Compacted, MembersOf: func(_, _ []byte) []int { return []int{0} },
+			Log: p.log, Members: []Member{m, p.members[1]}, SlotOf: logmodel.SlotOf, Compacted: p.Compacted, MembersOf: func(_, _ []byte) []int { return []int{0} },
 		})
 		replayed := make(chan error, 1)
 		go func() {
 			replayed <- p.h.Replay(t.Context(), everything, 2, 3, func([]*mergedlog.Event) error { return nil })
 		}()
 		synctest.Wait()
-		part(1, func(c *change) {
-			c.del(key, 4)
-			c.slot(slot, 4)
+		part(1, func(c *logmodel.Txn) {
+			c.Del(key, 4)
+			c.Slot(slot, 4)
 		})
 		require.NoError(t, <-replayed)
 		require.NoError(t, p.checkQuery(t.Context(), query{kind: querySnapshot, key: []byte{0}, end: []byte{0}, from: 4, member: 1}))
@@ -65,33 +64,33 @@ func TestModelWithOngoingWrites(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := &process{historyModel: newHistoryModel(t, rapid.IntRange(1, 3).Draw(t, "members"))}
 		steps := func(limit int) {
-			for range p.draw(limit + 1) {
-				p.step()
+			for range p.Draw(limit + 1) {
+				p.Step()
 			}
 		}
 		steps(40)
-		p.log = mergedlog.New(mergedlog.Config{Members: len(p.members), SlotOf: testSlot, MaxBytes: 1})
+		p.log = mergedlog.New(mergedlog.Config{Members: len(p.members), SlotOf: logmodel.SlotOf, MaxBytes: 1})
 		at := make([]int64, len(p.members))
 		deliver := func(m *member, upTo int64) {
-			for ; at[m.id] < upTo; at[m.id]++ {
-				require.NoError(t, p.log.Append(m.id, []mergedlog.MemberRevision{m.deliverable(at[m.id]+1, true)}))
+			for ; at[m.ID] < upTo; at[m.ID]++ {
+				require.NoError(t, p.log.Append(m.ID, []mergedlog.MemberRevision{m.deliverable(at[m.ID]+1, true)}))
 			}
 		}
 		fence := func(ms []*member) int64 {
-			c := p.clock
+			c := p.Clock
 			for _, m := range ms {
 				rev := m.raise(c)
-				p.log.FenceHolds(m.id, 0, c, rev)
+				p.log.FenceHolds(m.ID, 0, c, rev)
 				deliver(m, rev)
 				steps(3)
 			}
 			return c
 		}
 		exists := p.members[:0]
-		cfg := Config{Log: p.log, SlotOf: testSlot, Compacted: p.Compacted, MembersOf: func(key, end []byte) (ids []int) {
+		cfg := Config{Log: p.log, SlotOf: logmodel.SlotOf, Compacted: p.Compacted, MembersOf: func(key, end []byte) (ids []int) {
 			for _, m := range exists {
-				if len(end) > 0 || testSlot(key)/100 == m.id {
-					ids = append(ids, m.id)
+				if len(end) > 0 || logmodel.SlotOf(key)/100 == m.ID {
+					ids = append(ids, m.ID)
 				}
 			}
 			return ids
@@ -103,39 +102,39 @@ func TestModelWithOngoingWrites(t *testing.T) {
 		if rapid.Bool().Draw(t, "outages") {
 			p.h.manifestBound = 3
 		}
-		compacts := p.draw(2) == 0
+		compacts := p.Draw(2) == 0
 		begin := func(n int) {
 			late := p.members[len(exists):n]
 			for _, m := range late {
-				p.log.Open(m.id, m.state(), m.held()...)
-				at[m.id] = m.rev()
+				p.log.Open(m.ID, m.state(), m.held()...)
+				at[m.ID] = m.rev()
 				m.onCompact = p.log.SetCompacted
 				steps(4)
 			}
 			c := fence(late)
 			for _, m := range late {
-				require.NoError(t, p.log.Begin(m.id, c))
+				require.NoError(t, p.log.Begin(m.ID, c))
 			}
 			exists = p.members[:n]
 		}
 		goOn := func() {
 			for range 10 {
 				steps(3)
-				m := exists[p.draw(len(exists))]
-				deliver(m, min(m.rev(), at[m.id]+int64(p.draw(6))))
-				if p.draw(4) == 0 {
+				m := exists[p.Draw(len(exists))]
+				deliver(m, min(m.rev(), at[m.ID]+int64(p.Draw(6))))
+				if p.Draw(4) == 0 {
 					fence(exists)
 				}
-				if compacts && p.draw(8) == 0 {
-					p.plan = []compaction{{tick: p.tick + p.draw(30), rev: p.knownClosed(), silent: p.draw(2) == 0, forget: p.draw(2) == 0}}
+				if compacts && p.Draw(8) == 0 {
+					p.plan = []compaction{{tick: p.tick + p.Draw(30), rev: p.KnownClosed(), silent: p.Draw(2) == 0, forget: p.Draw(2) == 0}}
 				}
 				p.checkOpenMembers(t, exists, deliver)
 			}
 		}
-		begin(1 + p.draw(len(p.members)))
+		begin(1 + p.Draw(len(p.members)))
 		goOn()
 		begin(len(p.members))
-		p.finish()
+		p.FinishDecided(p.Clock)
 		require.NoError(t, p.log.Start(fence(exists)))
 		goOn()
 	})
@@ -144,15 +143,6 @@ func TestModelWithOngoingWrites(t *testing.T) {
 // checkOpenMembers checks a random query at a revision that is closed on the
 // open members.
 func (p *process) checkOpenMembers(t *rapid.T, exists []*member, deliver func(m *member, upTo int64)) {
-	all := p.committed
-	defer func() { p.committed = all }()
-	p.committed = nil
-	for _, l := range all {
-		if l.member < len(exists) {
-			p.committed = append(p.committed, l)
-		}
-	}
-	slices.SortStableFunc(p.committed, byStamp)
 	allMembers := p.members
 	defer func() { p.members = allMembers }()
 	p.members = exists
@@ -164,7 +154,7 @@ func (p *process) checkOpenMembers(t *rapid.T, exists []*member, deliver func(m 
 	}
 	var ids []int
 	for _, m := range exists {
-		ids = append(ids, m.id)
+		ids = append(ids, m.ID)
 	}
 	key, end := []byte{0}, []byte{0}
 	if q.kind == querySnapshot {
@@ -176,8 +166,8 @@ func (p *process) checkOpenMembers(t *rapid.T, exists []*member, deliver func(m 
 		}
 	}
 	closed := p.log.ClosedFor(ids, key, end)
-	q.from = int64(p.draw(int(closed) + 1))
-	q.to = q.from + int64(p.draw(int(closed-q.from)+1))
+	q.from = int64(p.Draw(int(closed) + 1))
+	q.to = q.from + int64(p.Draw(int(closed-q.from)+1))
 	err := p.checkQuery(t.Context(), q)
 	if q.kind == querySnapshot && errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		// the streams lag, so wait for them and retry as a reader does

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -23,9 +24,9 @@ type scopedReader struct {
 
 // checkMonotonic checks that no key's closed revision decreases.
 func (c *scopedReader) checkMonotonic() {
-	for i := range c.w.members {
-		for k := range keysPerMember {
-			key := c.w.key(i, k)
+	for i := range c.w.Members {
+		for k := range logmodel.KeysPerMember {
+			key := logmodel.Key(i, k)
 			closed := c.log.ClosedFor([]int{i}, []byte(key), nil)
 			require.GreaterOrEqual(c.t, closed, c.lastClosed[key], "%q was closed", key)
 			c.lastClosed[key] = closed
@@ -43,14 +44,14 @@ type scopedRead struct {
 // read reads each member, and one of its keys, at every revision above W that
 // is closed for that range.
 func (c *scopedReader) read() {
-	for i := range c.w.members {
-		key := []byte(c.w.key(i, c.w.draw(keysPerMember)))
+	for i := range c.w.Members {
+		key := []byte(logmodel.Key(i, c.w.Draw(logmodel.KeysPerMember)))
 		for _, end := range [][]byte{nil, {0}} {
 			if end != nil {
 				key = end
 			}
 			closed := c.log.ClosedFor([]int{i}, key, end)
-			if len(c.w.members[i].heldAt(c.at[i].Rev)) == 0 && c.log.Began(i) > 0 {
+			if len(c.w.Members[i].At(c.at[i].Rev).Locks) == 0 && c.log.Began(i) > 0 {
 				require.GreaterOrEqual(c.t, closed, c.at[i].Fence, "a fence and no locks on member %d", i)
 			}
 			for r := max(c.closed+1, c.log.Began(i)); r <= closed; r++ {
@@ -83,14 +84,14 @@ func (c *scopedReader) state(member int, s MemberSnapshot, key, end []byte) map[
 
 // begin calls Log.Begin for some members and reads them before the log starts.
 func (c *scopedReader) begin() {
-	for i, wm := range c.w.members {
-		if c.w.claimed >= 0 || c.w.draw(2) == 0 {
+	for i, wm := range c.w.Members {
+		if c.w.Rebuilding() || c.w.Draw(2) == 0 {
 			continue
 		}
-		now := c.w.clock
+		now := c.w.Clock
 		c.raiseFence(i, now)
 		c.deliver(i, 1<<30)
-		require.Equal(c.t, wm.state.Rev, c.at[i].Rev)
+		require.Equal(c.t, wm.State.Rev, c.at[i].Rev)
 		if c.at[i].Fence < now {
 			require.ErrorIs(c.t, c.log.Begin(i, now), ErrNotFenced)
 			continue
@@ -98,9 +99,9 @@ func (c *scopedReader) begin() {
 		require.NoError(c.t, c.log.Begin(i, now))
 		require.Equal(c.t, now, c.log.Began(i))
 	}
-	for range c.w.draw(30) {
-		if c.w.step(); c.w.draw(3) == 0 {
-			c.deliver(c.w.draw(len(c.w.members)), 3)
+	for range c.w.Draw(30) {
+		if c.w.Step(); c.w.Draw(3) == 0 {
+			c.deliver(c.w.Draw(len(c.w.Members)), 3)
 		}
 		c.read()
 	}
@@ -114,7 +115,7 @@ func (c *scopedReader) follow(f *follower) {
 		f.from = f.next
 		f.got = nil
 	}
-	evs, next, err := c.log.SinceFor(f.members, f.key, f.end, f.next, c.w.draw(4))
+	evs, next, err := c.log.SinceFor(f.members, f.key, f.end, f.next, c.w.Draw(4))
 	if errors.Is(err, ErrEvicted) {
 		require.True(c.t, c.tight)
 		f.next, f.got = c.closed+1, nil
@@ -140,8 +141,8 @@ type follower struct {
 func (c *scopedReader) checkFollower(f *follower) {
 	var want []string
 	for _, e := range c.released() {
-		if e.stamp >= f.from && e.stamp < f.next && inRange(e.kv.Key, f.key, f.end) && slices.Contains(f.members, modelSlot(e.kv.Key)/100) {
-			want = append(want, e.String())
+		if e.Stamp >= f.from && e.Stamp < f.next && inRange(e.Kv.Key, f.key, f.end) && slices.Contains(f.members, logmodel.SlotOf(e.Kv.Key)/100) {
+			want = append(want, modelString(e))
 		}
 	}
 	require.Equal(c.t, want, f.got, "[%d, %d) of [%q, %q) on %v", f.from, f.next, f.key, f.end, f.members)
@@ -153,7 +154,7 @@ func (c *scopedReader) check() {
 	for _, x := range c.reads {
 		want := c.stateAt(x.rev)
 		maps.DeleteFunc(want, func(k, _ string) bool {
-			return modelSlot([]byte(k))/100 != x.member || !inRange([]byte(k), x.key, x.end)
+			return logmodel.SlotOf([]byte(k))/100 != x.member || !inRange([]byte(k), x.key, x.end)
 		})
 		require.Equal(c.t, want, x.state, "member %d alone at %d, [%q, %q)", x.member, x.rev, x.key, x.end)
 	}
@@ -161,20 +162,18 @@ func (c *scopedReader) check() {
 
 // finish closes all stamps.
 func (c *scopedReader) finish() {
-	for c.w.claimed >= 0 {
-		c.w.rebuild()
+	c.w.FinishRebuild()
+	for i := range c.w.Members {
+		c.raiseFence(i, c.w.Clock)
 	}
-	for i := range c.w.members {
-		c.raiseFence(i, c.w.clock)
-	}
-	for i := range c.w.members {
+	for i := range c.w.Members {
 		c.deliver(i, 1<<30)
 	}
-	c.w.finishDecided(c.w.clock)
-	for i := range c.w.members {
+	c.w.FinishDecided(c.w.Clock)
+	for i := range c.w.Members {
 		c.deliver(i, 1<<30)
 	}
-	require.Equal(c.t, c.w.clock, c.closed)
+	require.Equal(c.t, c.w.Clock, c.closed)
 }
 
 // The state of a range never changes at a revision that is closed for it.
@@ -182,29 +181,29 @@ func TestClosedForModel(t *testing.T) {
 	tier.Set(t, tier.CI)
 	rapid.Check(t, func(t *rapid.T) {
 		c := &scopedReader{model: newModel(t), lastClosed: map[string]int64{}}
-		for i := range c.w.members {
+		for i := range c.w.Members {
 			c.open(i)
-			for range c.w.draw(4) {
-				c.w.step()
+			for range c.w.Draw(4) {
+				c.w.Step()
 			}
 		}
 		c.begin()
 		c.startUp()
 		var followers []*follower
-		for i := range c.w.members {
-			followers = append(followers, &follower{members: []int{i}, key: []byte(c.w.key(i, c.w.draw(keysPerMember)))},
+		for i := range c.w.Members {
+			followers = append(followers, &follower{members: []int{i}, key: []byte(logmodel.Key(i, c.w.Draw(logmodel.KeysPerMember)))},
 				&follower{members: []int{i}, key: []byte{0}, end: []byte{0}})
 		}
-		if n := len(c.w.members); n > 2 {
+		if n := len(c.w.Members); n > 2 {
 			followers = append(followers, &follower{members: []int{0, n - 1}, key: []byte{0}, end: []byte{0}})
 		}
 		for range rapid.SampledFrom([]int{20, 80, 300}).Draw(t, "steps") {
 			c.step()
 			c.checkMonotonic()
-			if c.w.draw(4) == 0 {
+			if c.w.Draw(4) == 0 {
 				c.read()
 			}
-			c.follow(followers[c.w.draw(len(followers))])
+			c.follow(followers[c.w.Draw(len(followers))])
 		}
 		c.finish()
 		c.check()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 func (m *model) checkSince() {
@@ -24,10 +25,10 @@ func (m *model) checkSince() {
 		_, _, err := m.log.Since(from-1, 0)
 		require.ErrorIs(m.t, err, ErrEvicted)
 	}
-	for len(want) > 0 && want[0].stamp < from {
+	for len(want) > 0 && want[0].Stamp < from {
 		want = want[1:]
 	}
-	batch := m.w.draw(6)
+	batch := m.w.Draw(6)
 	for from <= m.closed {
 		evs, next, err := m.log.Since(from, batch)
 		require.NoError(m.t, err)
@@ -37,11 +38,11 @@ func (m *model) checkSince() {
 		}
 		for _, e := range m.fill(evs, []byte{0}, []byte{0}) {
 			require.NotEmpty(m.t, want)
-			require.Equal(m.t, want[0].String(), eventString(e))
+			require.Equal(m.t, modelString(want[0]), eventString(e))
 			want = want[1:]
 		}
 		if len(want) > 0 {
-			require.GreaterOrEqual(m.t, want[0].stamp, next, "stamp split or skipped")
+			require.GreaterOrEqual(m.t, want[0].Stamp, next, "stamp split or skipped")
 		}
 		from = next
 	}
@@ -51,7 +52,7 @@ func (m *model) checkSince() {
 
 // checkSnapshot reads the range at r as a reader would.
 func (m *model) checkSnapshot(r int64, key, end []byte) {
-	ids := make([]int, len(m.w.members))
+	ids := make([]int, len(m.w.Members))
 	for i := range ids {
 		ids[i] = i
 	}
@@ -82,7 +83,7 @@ func (m *model) checkSnapshot(r int64, key, end []byte) {
 // checkUnchanged asks whether a range has changed since from. The log may fail to
 // prove that it has not only if it has evicted events or has an unread one there.
 func (m *model) checkUnchanged(from int64, key, end []byte) {
-	ids := make([]int, len(m.w.members))
+	ids := make([]int, len(m.w.Members))
 	for i := range ids {
 		ids[i] = i
 	}
@@ -90,8 +91,8 @@ func (m *model) checkUnchanged(from int64, key, end []byte) {
 	require.False(m.t, m.log.Unchanged(ids, key, end, closed, closed+1), "that revision is not closed")
 	require.False(m.t, m.log.Unchanged(ids, key, end, m.start-1, closed), "that revision precedes the log")
 	for _, to := range []int64{min(from+1, closed), min(from+4, closed), closed} {
-		written := slices.ContainsFunc(m.w.committed, func(e modelEvent) bool {
-			return from < e.stamp && e.stamp <= to && inRange(e.kv.Key, key, end)
+		written := slices.ContainsFunc(m.w.Committed, func(e logmodel.Event) bool {
+			return from < e.Stamp && e.Stamp <= to && inRange(e.Kv.Key, key, end)
 		})
 		if m.log.Unchanged(ids, key, end, from, to) {
 			require.False(m.t, written, "[%q, %q) was written in (%d, %d]", key, end, from, to)
@@ -108,7 +109,7 @@ func (m *model) checkUnchanged(from int64, key, end []byte) {
 // checkLo reads the state at r from the members' histories between lo and hi.
 func (m *model) checkLo(r int64) {
 	got := map[string]string{}
-	for i, wm := range m.w.members {
+	for i, wm := range m.w.Members {
 		lo, hi, ok := m.log.Lo(i, r)
 		if !ok {
 			require.Less(m.t, r, m.compacted-1)
@@ -118,14 +119,14 @@ func (m *model) checkLo(r int64) {
 		require.LessOrEqual(m.t, lo, hi)
 		require.LessOrEqual(m.t, hi, m.at[i].Rev)
 		state := m.base(i, lo)
-		for _, rev := range wm.history[lo:hi] {
-			for _, e := range rev.evs {
+		for _, rev := range wm.History[lo:hi] {
+			for _, e := range rev.UserEvents {
 				switch {
-				case e.stamp > r:
-				case e.del:
-					delete(state, string(e.kv.Key))
+				case e.Stamp > r:
+				case e.Del:
+					delete(state, string(e.Kv.Key))
 				default:
-					state[string(e.kv.Key)] = kvString(e.kv)
+					state[string(e.Kv.Key)] = kvString(e.Kv)
 				}
 			}
 		}
@@ -140,17 +141,17 @@ func (m *model) checkOutcomes() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	for _, d := range m.inDoubt {
-		got, err := m.log.cfg.InDoubt.Outcome(ctx, d.member, d.epoch, d.stamp)
+		got, err := m.log.cfg.InDoubt.Outcome(ctx, d.member, d.Epoch, d.Stamp)
 		want, ok := m.outcome(d)
 		if !ok {
-			require.ErrorIs(m.t, err, context.Canceled, "stamp %d", d.stamp)
+			require.ErrorIs(m.t, err, context.Canceled, "stamp %d", d.Stamp)
 			continue
 		}
 		require.NoError(m.t, err)
 		if want.Kind == Dead {
 			got.Rev = 0
 		}
-		require.Equal(m.t, want, got, "stamp %d of epoch %d on member %d", d.stamp, d.epoch, d.member)
+		require.Equal(m.t, want, got, "stamp %d of epoch %d on member %d", d.Stamp, d.Epoch, d.member)
 	}
 }
 
@@ -167,23 +168,23 @@ func (m *model) checkState() {
 	wantBlocked := false
 	var fenced uint64
 	pending := 0
-	for i, wm := range m.w.members {
+	for i, wm := range m.w.Members {
 		var ordered int64
-		for _, r := range wm.history[m.opened[i]:m.at[i].Rev] {
-			for _, e := range r.evs {
-				if e.stamp > m.closed && !m.partial(e.stamp) {
+		for _, r := range wm.History[m.opened[i]:m.at[i].Rev] {
+			for _, e := range r.UserEvents {
+				if e.Stamp > m.closed && !m.partial(e.Stamp) {
 					wantBlocked = true
 					pending++
 				}
 			}
-			for _, mk := range r.marks {
-				if _, whole := r.locks[WholeMember]; mk.kind == format.MarkFenced && !whole && mk.stamp > ordered {
+			for _, mk := range r.Marks {
+				if _, whole := r.Locks[WholeMember]; mk.Kind == format.MarkFenced && !whole && mk.Stamp > ordered {
 					fenced++
 				}
 			}
-			for _, mk := range r.marks {
-				if r.after.Fence > r.before.Fence && (mk.kind == format.MarkExclusive || mk.kind == format.MarkPart) {
-					ordered = r.after.Fence
+			for _, mk := range r.Marks {
+				if r.After.Fence > r.Before.Fence && (mk.Kind == format.MarkExclusive || mk.Kind == format.MarkPart) {
+					ordered = r.After.Fence
 				}
 			}
 		}
@@ -206,8 +207,8 @@ func (m *model) checkState() {
 	require.Equal(m.t, len(m.locksSeen()), m.log.Locked())
 }
 
-func (e modelEvent) String() string {
-	return fmt.Sprintf("del=%v rev=%d native=%d %s", e.del, e.stamp, e.rev, kvString(e.kv))
+func modelString(e logmodel.Event) string {
+	return fmt.Sprintf("del=%v rev=%d native=%d %s", e.Del, e.Stamp, e.Rev, kvString(e.Kv))
 }
 
 func eventString(e *Event) string {

@@ -2,7 +2,7 @@ package mergedlog
 
 import (
 	"bytes"
-	"cmp"
+	"fmt"
 	"maps"
 	"slices"
 	"testing"
@@ -10,19 +10,21 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // model is a naive log that recomputes everything from the full history.
 type model struct {
 	t      *rapid.T
-	w      *logModel
+	w      *logmodel.Cluster
 	log    *Log
 	tight  bool // the log may have evicted events
 	scoped bool // the log sees only some user keys
 
 	opened    []int64 // member revision; -1: not open
 	at        []MemberState
-	raises    []raiseReply
+	raises    []logmodel.Raised
 	seen      map[int64]bool
 	parts     map[int64][]bool // delivered, by stamp
 	start     int64
@@ -33,7 +35,7 @@ type model struct {
 
 type inDoubtStamp struct {
 	member int
-	allocatedStamp
+	logmodel.Allocation
 }
 
 func newModel(t *rapid.T) *model {
@@ -41,16 +43,16 @@ func newModel(t *rapid.T) *model {
 	maxBytes := rapid.SampledFrom([]int64{0, 3 * perEvent, 12 * perEvent}).Draw(t, "bytes")
 	n := rapid.IntRange(1, 4).Draw(t, "members")
 	m := &model{
-		t: t, w: newLogModel(t, n), tight: maxBytes > 0, scoped: rapid.Bool().Draw(t, "scoped"), seen: map[int64]bool{}, parts: map[int64][]bool{},
-		log: newLog(Config{Members: n, SlotOf: modelSlot, MaxBytes: maxBytes}, bound),
+		t: t, w: logmodel.New(t, logmodel.Config{Members: n}), tight: maxBytes > 0, scoped: rapid.Bool().Draw(t, "scoped"), seen: map[int64]bool{}, parts: map[int64][]bool{},
+		log: newLog(Config{Members: n, SlotOf: logmodel.SlotOf, MaxBytes: maxBytes}, bound),
 		at:  make([]MemberState, n), opened: make([]int64, n),
 	}
 	for i := range n {
 		m.opened[i] = -1
 	}
-	m.w.onSend = func(member int, f allocatedStamp, _ *pb.TxnRequest) {
-		if m.opened[member] >= 0 && m.w.draw(3) == 0 {
-			m.log.cfg.InDoubt.Track(member, f.epoch, Sent{Stamp: f.stamp})
+	m.w.OnSend = func(member int, f logmodel.Allocation, _ *pb.TxnRequest) {
+		if m.opened[member] >= 0 && m.w.Draw(3) == 0 {
+			m.log.cfg.InDoubt.Track(member, f.Epoch, Sent{Stamp: f.Stamp})
 			m.inDoubt = append(m.inDoubt, inDoubtStamp{member, f})
 		}
 	}
@@ -58,49 +60,49 @@ func newModel(t *rapid.T) *model {
 }
 
 func (m *model) open(i int) {
-	s := m.w.members[i].state
+	s := MemberState(m.w.Members[i].State)
 	m.opened[i], m.at[i] = s.Rev, s
-	m.log.Open(i, s, m.w.members[i].held()...)
+	m.log.Open(i, s, heldOn(m.w.Members[i])...)
 }
 
 // deliver appends up to n of the member's revisions to the log.
 func (m *model) deliver(i, n int) {
-	wm := m.w.members[i]
+	wm := m.w.Members[i]
 	var revs []MemberRevision
-	for ; n > 0 && m.at[i].Rev < wm.state.Rev; n-- {
-		r := wm.history[m.at[i].Rev]
-		for _, mk := range r.marks {
-			m.seen[mk.stamp] = true
+	for ; n > 0 && m.at[i].Rev < wm.State.Rev; n-- {
+		r := wm.History[m.at[i].Rev]
+		for _, mk := range r.Marks {
+			m.seen[mk.Stamp] = true
 		}
-		m.notePart(r.part)
-		fence := max(m.at[i].Fence, r.after.Fence)
-		m.at[i] = r.after
+		m.notePart(r.Part)
+		fence := max(m.at[i].Fence, r.After.Fence)
+		m.at[i] = MemberState(r.After)
 		m.at[i].Fence = fence
 		m.noteRaises()
-		revs = append(revs, m.scope(wm.deliverable(r.after.Rev)))
+		revs = append(revs, m.scope(deliverable(wm, r.After.Rev)))
 	}
 	require.NoError(m.t, m.log.Append(i, revs))
 	m.advance()
 }
 
 func (m *model) noteRaises() {
-	m.raises = slices.DeleteFunc(m.raises, func(r raiseReply) bool {
-		at := &m.at[r.member]
-		if m.opened[r.member] < 0 || at.Rev < r.rev {
+	m.raises = slices.DeleteFunc(m.raises, func(r logmodel.Raised) bool {
+		at := &m.at[r.Member]
+		if m.opened[r.Member] < 0 || at.Rev < r.Rev {
 			return false
 		}
-		if at.Epoch == r.epoch {
-			at.Fence = max(at.Fence, r.fence)
+		if at.Epoch == r.Epoch {
+			at.Fence = max(at.Fence, r.Fence)
 		}
 		return true
 	})
 }
 
 func (m *model) raiseFence(i int, fence int64) {
-	if r, ok := m.w.raise(m.w.members[i], m.w.epoch, fence); ok {
+	if r, ok := m.w.Raise(m.w.Members[i], m.w.Epoch, fence); ok {
 		m.raises = append(m.raises, r)
 		m.noteRaises()
-		m.log.FenceHolds(r.member, r.epoch, r.fence, r.rev)
+		m.log.FenceHolds(r.Member, r.Epoch, r.Fence, r.Rev)
 		m.advance()
 	}
 }
@@ -127,28 +129,26 @@ func (m *model) advance() {
 // startUp follows the steps of a starting process.
 func (m *model) startUp() {
 	for m.start == 0 {
-		for m.w.claimed >= 0 {
-			m.w.rebuild()
-		}
-		c := m.w.clock
-		for i := range m.w.members {
+		m.w.FinishRebuild()
+		c := m.w.Clock
+		for i := range m.w.Members {
 			m.raiseFence(i, c)
-			for range m.w.draw(3) {
-				m.w.step()
+			for range m.w.Draw(3) {
+				m.w.Step()
 			}
 		}
-		for i := range m.w.members {
-			if m.w.draw(4) > 0 {
+		for i := range m.w.Members {
+			if m.w.Draw(4) > 0 {
 				m.deliver(i, 1000)
 			}
 		}
 		if m.minFence() >= c {
-			m.w.finishDecided(c)
-			for i := range m.w.members {
+			m.w.FinishDecided(c)
+			for i := range m.w.Members {
 				m.deliver(i, 1<<30)
 			}
-			for i, wm := range m.w.members {
-				require.Equal(m.t, wm.state.Rev, m.at[i].Rev)
+			for i, wm := range m.w.Members {
+				require.Equal(m.t, wm.State.Rev, m.at[i].Rev)
 			}
 		}
 		err := m.log.Start(c)
@@ -165,33 +165,25 @@ func (m *model) startUp() {
 
 // released returns the events that Since must return: those in (start, closed],
 // ordered by stamp and then by commit order.
-func (m *model) released() (evs []modelEvent) {
-	for _, e := range m.w.committed {
-		if e.stamp > m.start && e.stamp <= m.closed {
+func (m *model) released() (evs []logmodel.Event) {
+	for _, e := range m.w.InOrder() {
+		if e.Stamp > m.start && e.Stamp <= m.closed {
 			evs = append(evs, e)
 		}
 	}
-	slices.SortStableFunc(evs, func(a, b modelEvent) int {
-		if a.stamp == b.stamp && a.crossMember {
-			return cmp.Or(a.order-b.order, bytes.Compare(a.kv.Key, b.kv.Key))
-		}
-		return int(a.stamp - b.stamp)
-	})
 	return evs
 }
 
 // stateAt replays all committed events up to r.
 func (m *model) stateAt(r int64) map[string]string {
-	evs := slices.Clone(m.w.committed)
-	slices.SortStableFunc(evs, func(a, b modelEvent) int { return int(a.stamp - b.stamp) })
 	state := map[string]string{}
-	for _, e := range evs {
+	for _, e := range m.w.InOrder() {
 		switch {
-		case e.stamp > r:
-		case e.del:
-			delete(state, string(e.kv.Key))
+		case e.Stamp > r:
+		case e.Del:
+			delete(state, string(e.Kv.Key))
 		default:
-			state[string(e.kv.Key)] = kvString(e.kv)
+			state[string(e.Kv.Key)] = kvString(e.Kv)
 		}
 	}
 	return state
@@ -199,15 +191,17 @@ func (m *model) stateAt(r int64) map[string]string {
 
 func (m *model) base(member int, rev int64) map[string]string {
 	state := map[string]string{}
-	for key, kv := range m.w.members[member].states[rev] {
-		state[key] = kvString(userView(kv))
+	for key, kv := range m.w.Members[member].At(rev).Keys {
+		state[key] = kvString(logmodel.UserView(kv))
 	}
 	return state
 }
 
 func (m *model) randomRange() (key, end []byte) {
-	at := func() []byte { return []byte(m.w.key(m.w.draw(len(m.w.members)), m.w.draw(keysPerMember))) }
-	switch m.w.draw(4) {
+	at := func() []byte {
+		return []byte(logmodel.Key(m.w.Draw(len(m.w.Members)), m.w.Draw(logmodel.KeysPerMember)))
+	}
+	switch m.w.Draw(4) {
 	case 0:
 		return []byte{0}, []byte{0}
 	case 1:
@@ -230,36 +224,36 @@ func inRange(k, key, end []byte) bool {
 
 func (m *model) outcome(d inDoubtStamp) (Outcome, bool) {
 	at := m.at[d.member]
-	for _, r := range m.w.members[d.member].history[m.opened[d.member]:at.Rev] {
-		for _, mk := range r.marks {
-			if mk.stamp == d.stamp && r.before.Epoch == d.epoch {
-				o := Outcome{Kind: Rejected, Reason: mk.kind, Rev: r.after.Rev}
-				if mk.kind.Committed() {
+	for _, r := range m.w.Members[d.member].History[m.opened[d.member]:at.Rev] {
+		for _, mk := range r.Marks {
+			if mk.Stamp == d.Stamp && r.Before.Epoch == d.Epoch {
+				o := Outcome{Kind: Rejected, Reason: mk.Kind, Rev: r.After.Rev}
+				if mk.Kind.Committed() {
 					o.Kind = Committed
 				}
 				return o, true
 			}
 		}
 	}
-	return Outcome{Kind: Dead}, at.Fence >= d.stamp || at.Epoch > d.epoch
+	return Outcome{Kind: Dead}, at.Fence >= d.Stamp || at.Epoch > d.Epoch
 }
 
 func (m *model) step() {
-	i := m.w.draw(len(m.w.members))
+	i := m.w.Draw(len(m.w.Members))
 	advanced, was := m.log.Advanced(), m.closed
-	switch x := m.w.draw(20); {
+	switch x := m.w.Draw(20); {
 	case x < 10:
-		m.w.step()
+		m.w.Step()
 	case x < 17:
-		m.deliver(i, 1+m.w.draw(4))
+		m.deliver(i, 1+m.w.Draw(4))
 	case x < 18:
-		m.raiseFence(i, 1+int64(m.w.draw(int(m.w.clock))))
+		m.raiseFence(i, 1+int64(m.w.Draw(int(m.w.Clock))))
 	case x < 19:
-		for i := range m.w.members {
-			m.raiseFence(i, m.w.clock)
+		for i := range m.w.Members {
+			m.raiseFence(i, m.w.Clock)
 		}
-	case m.w.draw(5) == 0:
-		r := m.start + int64(m.w.draw(int(m.closed-m.start+1)))
+	case m.w.Draw(5) == 0:
+		r := m.start + int64(m.w.Draw(int(m.closed-m.start+1)))
 		m.log.SetCompacted(r)
 		if r > m.start {
 			m.compacted = max(m.compacted, r)
@@ -280,12 +274,12 @@ func TestModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newModel(t)
 		for range rapid.SampledFrom([]int{0, 10, 40}).Draw(t, "history") {
-			m.w.step()
+			m.w.Step()
 		}
-		for i := range m.w.members {
+		for i := range m.w.Members {
 			m.open(i)
-			for range m.w.draw(4) {
-				m.w.step()
+			for range m.w.Draw(4) {
+				m.w.Step()
 			}
 		}
 		m.startUp()
@@ -295,21 +289,67 @@ func TestModel(t *testing.T) {
 				m.checkAll()
 			}
 		}
-		for m.w.claimed >= 0 {
-			m.w.rebuild()
+		m.w.FinishRebuild()
+		for i := range m.w.Members {
+			m.raiseFence(i, m.w.Clock)
 		}
-		for i := range m.w.members {
-			m.raiseFence(i, m.w.clock)
-		}
-		for i := range m.w.members {
+		for i := range m.w.Members {
 			m.deliver(i, 1<<30)
 		}
-		m.w.finishDecided(m.w.clock)
-		for i := range m.w.members {
+		m.w.FinishDecided(m.w.Clock)
+		for i := range m.w.Members {
 			m.deliver(i, 1<<30)
 		}
-		require.Equal(t, m.w.clock, m.closed, "everything is fenced, so everything is closed")
+		require.Equal(t, m.w.Clock, m.closed, "everything is fenced, so everything is closed")
 		m.checkState()
 		m.checkAll()
 	})
+}
+
+func lockStrings(ls []Lock) (out []string) {
+	for _, l := range ls {
+		out = append(out, fmt.Sprintf("%d/%d by %x of %d in round %d held=%v", l.Member, l.Slot, l.ID, l.Primary, l.Round, l.Held))
+	}
+	slices.Sort(out)
+	return out
+}
+
+// locksSeen returns the locks held at the streams' positions.
+func (m *model) locksSeen() (out []Lock) {
+	for i, wm := range m.w.Members {
+		for slot, h := range wm.At(m.at[i].Rev).Locks {
+			out = append(out, Lock{Member: i, Slot: slot, Held: true, Holder: h})
+		}
+	}
+	return out
+}
+
+// partial reports whether some but not all parts of a stamp were delivered.
+func (m *model) partial(stamp int64) bool {
+	p := m.parts[stamp]
+	return p != nil && slices.Contains(p, false)
+}
+
+// notePart records that a part was delivered.
+func (m *model) notePart(p *logmodel.Part) {
+	if p == nil {
+		return
+	}
+	if m.parts[p.Stamp] == nil {
+		m.parts[p.Stamp] = make([]bool, p.Total())
+	}
+	m.parts[p.Stamp][p.Index] = true
+}
+
+// deliverable returns a copy of a member revision that a log may modify.
+func deliverable(m *logmodel.Member, rev int64) MemberRevision {
+	return MemberRevision{Rev: rev, Events: m.EventsAt(rev)}
+}
+
+// heldOn returns a member's current locks.
+func heldOn(m *logmodel.Member) (out []Lock) {
+	for slot, h := range m.At(m.State.Rev).Locks {
+		out = append(out, Lock{Member: m.ID, Slot: slot, Held: true, Holder: h})
+	}
+	return out
 }

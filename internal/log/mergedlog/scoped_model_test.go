@@ -12,11 +12,11 @@ import (
 // scope drops some of a revision's events, as the stream of a process that
 // follows only some keys does.
 func (m *model) scope(r MemberRevision) MemberRevision {
-	if !m.scoped || m.w.draw(4) == 0 {
+	if !m.scoped || m.w.Draw(4) == 0 {
 		return r
 	}
 	var ranges []keyspace.Range
-	for range m.w.draw(3) {
+	for range m.w.Draw(3) {
 		key, end := m.randomRange()
 		ranges = append(ranges, keyspace.RangeOf(key, end))
 	}
@@ -27,7 +27,7 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 		case format.KindOf(ev.Kv.Key) == format.KindUser:
 			if r.Covered.Contains(ev.Kv.Key) {
 				users = append(users, ev)
-				if m.w.draw(4) == 0 { // delivered by two watchers
+				if m.w.Draw(4) == 0 { // delivered by two watchers
 					users = append(users, ev)
 				}
 			}
@@ -35,7 +35,7 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 			records = append(records, ev)
 		}
 	}
-	if m.w.draw(2) == 0 {
+	if m.w.Draw(2) == 0 {
 		slices.Reverse(users)
 	}
 	r.Events = append(records, users...)
@@ -72,7 +72,7 @@ func (m *model) fill(evs []*Event, key, end []byte) (out []*Event) {
 				stamp = append(stamp, shown[at]...)
 				continue
 			}
-			r := m.w.members[at.member].deliverable(at.rev)
+			r := deliverable(m.w.Members[at.member], at.rev)
 			all, _, err := NewParser(at.member).Parse(&r)
 			require.NoError(m.t, err)
 			for i := range all {

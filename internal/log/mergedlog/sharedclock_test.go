@@ -8,6 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // A batch raises a shared slot clock even if the delete with the highest stamp
@@ -17,10 +18,10 @@ func TestSharedSlotClockDoesNotProveCommit(t *testing.T) {
 	slot := format.SlotKey(0)
 	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: slot}}}}}
 	outcome := func(slotClock int64) (Outcome, error) {
-		d := NewInDoubtWrites(1, modelSlot)
+		d := NewInDoubtWrites(1, logmodel.SlotOf)
 		d.Reached(0, 5)
 		d.Track(0, epoch, Sent{Stamp: stamp, Txn: txn, SharesClock: true})
-		log := New(Config{Members: 1, SlotOf: modelSlot, InDoubt: d})
+		log := New(Config{Members: 1, SlotOf: logmodel.SlotOf, InDoubt: d})
 		log.Open(0, MemberState{Rev: compacted, Epoch: epoch, Fence: 100})
 		d.ObserveState(0, compacted, []*mvccpb.KeyValue{
 			{Key: []byte(format.KeyFence), Value: format.Pair(epoch, 5)},

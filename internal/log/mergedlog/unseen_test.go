@@ -9,6 +9,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
 )
 
 // The state of a compacted member may still prove the outcome of a stamp that
@@ -16,7 +17,7 @@ import (
 func TestOutcomeAfterCompaction(t *testing.T) {
 	const epoch, stamp = 1, 8
 	const key = "k0/0"
-	slot := format.SlotKey(modelSlot([]byte(key)))
+	slot := format.SlotKey(logmodel.SlotOf([]byte(key)))
 	puts := func(keys ...[]byte) *pb.TxnRequest {
 		txn := &pb.TxnRequest{}
 		for _, k := range keys {
@@ -70,10 +71,10 @@ func TestOutcomeAfterCompaction(t *testing.T) {
 		"a new epoch, which it has not seen": {puts([]byte(key)), []*mvccpb.KeyValue{fence(epoch+1, 5), clock(stamp - 1)}, Outcome{Kind: Dead, Rev: 20}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := NewInDoubtWrites(1, modelSlot)
+			d := NewInDoubtWrites(1, logmodel.SlotOf)
 			d.Reached(0, 5)
 			d.Track(0, epoch, Sent{Stamp: stamp, Txn: c.txn})
-			log := New(Config{Members: 1, SlotOf: modelSlot, InDoubt: d})
+			log := New(Config{Members: 1, SlotOf: logmodel.SlotOf, InDoubt: d})
 			log.Open(0, MemberState{Rev: 30, Epoch: epoch, Fence: 100})
 			ctx, cancel := testContext()
 			defer cancel()

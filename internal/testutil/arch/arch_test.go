@@ -89,6 +89,7 @@ var layers = []layer{
 	{name: "testutil/seed", imports: "testutil/tier", pure: true},
 	{name: "testutil/port", pure: true},
 	{name: "testutil/kvtest", pure: true},
+	{name: "testutil/logmodel", imports: "testutil/kvtest", pure: true},
 	{name: "testutil/etcdfake", imports: "kv/translate testutil/kvtest testutil/seed"},
 	{name: "testutil/mode", imports: "clock engine"},
 	{name: "testutil/fakemeta", imports: "engine testutil/etcdfake testutil/kvtest testutil/mode"},
