@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -41,6 +42,7 @@ type entry struct {
 	// confirmed means that rec is live, and that its sentinel was seen after it;
 	// see Lessor.Confirm.
 	confirmed bool
+	since     time.Time // when the grant appeared on the member; zero if it was loaded
 }
 
 // NewCache returns an empty cache.
@@ -167,6 +169,10 @@ func (b *Cache) setLocked(p *memberRecords, id int64, e entry, present bool) {
 	}
 	if present {
 		e.confirmed = old.confirmed && old.mod == e.mod && old.rec == e.rec
+		e.since = old.since
+		if old.rec.Grant != e.rec.Grant {
+			e.since = time.Now()
+		}
 		p.entries[id] = e
 	} else {
 		delete(p.entries, id)
@@ -227,6 +233,30 @@ func (b *Cache) Live(id int64) (format.LeaseRecord, bool) {
 		}
 	}
 	return format.LeaseRecord{}, false
+}
+
+// liveEverywhere returns each member's record of a grant, if all have a live one.
+func (b *Cache) liveEverywhere(g grant) (recs []*format.LeaseRecord, ok bool) {
+	for i := range b.members {
+		rec, _ := b.Get(i, g.id)
+		if rec.Grant != g.grant || rec.Dead {
+			return nil, false
+		}
+		recs = append(recs, &rec)
+	}
+	return recs, true
+}
+
+// knownSince returns when a grant's first record appeared, or the zero time if
+// one was loaded.
+func (b *Cache) knownSince(g grant) time.Time {
+	first := time.Now()
+	for i := range b.members {
+		if e, _ := b.entry(i, g.id); e.rec.Grant == g.grant && e.since.Before(first) {
+			first = e.since
+		}
+	}
+	return first
 }
 
 // mayHave returns the members that have a cached record of a lease, or whose

@@ -15,8 +15,8 @@
 // A member has no etcd leases, so it never deletes a key by itself. When the
 // sentinel expires or is revoked, a process reaps the lease: it marks every
 // record dead, deletes the attached keys with stamped transactions, and removes
-// the records (reap.go, reaper.go, slots.go). Concurrent calls share their writes
-// of records (group.go).
+// the records (reap.go, mark.go, reaper.go, slots.go). [Call.Revoke] lists the
+// steps. Concurrent calls share their writes of records (group.go).
 //
 // Invariants:
 //
@@ -26,10 +26,12 @@
 //     the sentinel was seen. A rebuild raises the members to a new epoch before
 //     it reads the records, so it restores every sentinel that is needed.
 //     Their timers follow once the clock exists (restore.go).
-//   - A record is marked dead only in an epoch in which the grant had no
-//     sentinel, or if another of its records is already dead. No record is
-//     removed until all are dead, so one dead record proves that the lease has
-//     ended.
+//   - A live record is marked dead or removed only in an epoch in which the grant
+//     had no sentinel, or if another of its records is already dead.
+//   - A dead record is removed, and the end of a lease is reported, only after
+//     every member was seen without a live record in that epoch. So a rebuild
+//     restores no lease that has lost a key, or whose end a call has reported,
+//     except from a late record.
 //   - A record is removed only when its member has no entries of the lease. A
 //     dead record gains no entries.
 //   - A key is attached under a record only if the process has seen the

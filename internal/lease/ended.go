@@ -24,15 +24,15 @@ type endedGrant struct {
 	reaping    atomic.Bool // this process has begun, so it does not yield
 }
 
-// note returns the times of a grant, which count from the first call.
-func (e *endedGrants) note(g grant) *endedGrant {
+// note returns the times of a grant, which count from the first call and its delay.
+func (e *endedGrants) note(g grant, delay time.Duration) *endedGrant {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.grants == nil {
 		e.grants = map[grant]*endedGrant{}
 	}
 	if e.grants[g] == nil {
-		at := time.Now().Add(reapDelay + rand.N(reapDelay))
+		at := time.Now().Add(delay + reapDelay + rand.N(reapDelay))
 		e.grants[g] = &endedGrant{reapAt: at, takeOverAt: at.Add(yieldDelay + rand.N(yieldDelay))}
 	}
 	return e.grants[g]

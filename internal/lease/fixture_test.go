@@ -228,8 +228,26 @@ func (l *Lessor) Grant(ctx context.Context, id, ttl int64) (int64, int64, error)
 
 // Revoke is a Call that needs no other Lessor.
 func (l *Lessor) Revoke(ctx context.Context, id int64) (Revocation, error) {
-	return new(Call).Revoke(ctx, l, id)
+	var log emptyLog
+	_, err := new(Call).Revoke(ctx, l, &log, id)
+	return log.asked, err
 }
+
+// emptyLog is a Log that records what it is asked to search.
+type emptyLog struct{ asked Revocation }
+
+func (*emptyLog) StartHeader(context.Context) func(context.Context) *pb.ResponseHeader {
+	return func(context.Context) *pb.ResponseHeader { return &pb.ResponseHeader{} }
+}
+
+func (e *emptyLog) BeginLeaseSearch(_, _ int64) Search { return e }
+
+func (e *emptyLog) LeaseEnd(_ context.Context, revoked Revocation) (int64, error) {
+	e.asked = revoked
+	return revoked.Rev, nil
+}
+
+func (*emptyLog) Close() {}
 
 type txnFunc func(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error)
 

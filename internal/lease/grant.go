@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -13,7 +12,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -27,7 +25,19 @@ const maxTTL = 9_000_000_000
 type Call struct {
 	id, grant int64
 	began     time.Time
+	before    *pb.ResponseHeader // of a Revoke: covers the earlier writes, and none of its deletes
 }
+
+// The ids that Grant generates lie in [firstGenerated, firstGenerated+generatedIDs).
+const firstGenerated, generatedIDs = 0x6d6 << 52, 1 << 52
+
+// isGenerated reports whether an id is one that Grant may generate.
+//
+// Callers reuse the ids that they choose, also while a member is down. Dead records
+// on the other members then show that this one may still have the earlier grant.
+// A generated id is hardly ever reused, so its reap keeps no such records, and a
+// caller that does choose it needs every member.
+func isGenerated(id int64) bool { return id >= firstGenerated && id < firstGenerated+generatedIDs }
 
 // Grant creates a lease, with a random id if id is 0. It returns the id and the
 // TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
@@ -47,10 +57,12 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 			if err := l.checkAnyReserve(); err != nil {
 				return 0, 0, err
 			}
-			*c = Call{id: cmp.Or(id, 1+rand.Int64N(1<<62)), grant: newGrant(), began: time.Now()}
+			*c = Call{id: cmp.Or(id, firstGenerated+rand.Int64N(generatedIDs)), grant: newGrant(), began: time.Now()}
 		}
 		var need required
-		if id != 0 {
+		if isGenerated(id) {
+			need = required{members: l.allMembers}
+		} else if id != 0 {
 			need = required{members: l.cache.mayHave(id), late: true}
 		}
 		need.newGrant = true
@@ -87,8 +99,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 		l.stopper.Spawn(func() { _, _ = l.stopTimer(l.stopper.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
 	case errors.Is(err, errGone):
 		l.puts.withdraw(id) // Other grants must not wait for the reap.
-		_, err := l.reap(ctx, grant{id, g})
-		if err != nil && !errors.Is(err, errAlive) && !errors.Is(err, errHeld) && !errors.Is(err, wire.ErrUnavailable) {
+		if _, err := l.tryReap(ctx, grant{id, g}, reapAll); err != nil {
 			return 0, err
 		}
 	}
@@ -155,7 +166,10 @@ func (l *Lessor) establish(
 			return err
 		}
 		// The older grant has ended, or this one could not have a sentinel.
-		if _, err := l.reapAndWait(ctx, grant{id, old.Grant}); err != nil && !errors.Is(err, errAlive) {
+		err = l.untilDone(ctx, func(ctx context.Context, epoch int64, guard []*pb.Compare) (outcome, error) {
+			return l.reapIfEnded(ctx, epoch, guard, grant{id, old.Grant}, reapAll)
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -165,149 +179,45 @@ func (l *Lessor) establish(
 // all their keys are gone. It ensures that the other leases have a record on
 // the given members.
 func (l *Lessor) Dead(ctx context.Context, ids []int64, members []int) ([]int64, error) {
-	ctx, cancel := l.stopper.WithContext(ctx)
-	defer cancel()
 	var dead []int64
 	for _, id := range ids {
-		rec, alive, err := l.sentinel(ctx, id)
+		var alive bool
+		err := l.untilDone(ctx, func(ctx context.Context, epoch int64, guard []*pb.Compare) (outcome, error) {
+			s, exists, err := l.sentinelIn(ctx, guard, id)
+			if exists {
+				err = l.establish(ctx, id, s.LeaseRecord, l.checkSentinel, required{members: members})
+				alive = err == nil || errors.Is(err, errExists)
+			}
+			switch {
+			case alive:
+				return outcome{}, nil
+			case err != nil && !errors.Is(err, errGone):
+				return outcome{}, err
+			}
+			return l.clear(ctx, epoch, guard, id)
+		})
 		if err != nil {
 			return nil, err
 		}
-		if alive {
-			err = l.establish(ctx, id, rec, l.checkSentinel, required{members: members})
-			if alive = err == nil || errors.Is(err, errExists); alive {
-				continue
-			}
-			if !errors.Is(err, errGone) {
-				return nil, err
-			}
+		if !alive {
+			dead = append(dead, id)
 		}
-		if err := l.clear(ctx, id); err != nil {
-			return nil, err
-		}
-		dead = append(dead, id)
 	}
 	return dead, nil
 }
 
-// clear reaps the remains of a lease that was seen without a sentinel.
-func (l *Lessor) clear(ctx context.Context, id int64) error {
-	recs, err := l.readRecords(ctx, id, 0, l.allMembers)
-	if err != nil {
-		return err
-	}
-	var done []int64
-	for _, rec := range recs {
-		if rec == nil || slices.Contains(done, rec.Grant) {
-			continue
+// lookUp reads a lease's sentinel. If there is none, it returns once all the
+// lease's keys are gone, so the caller may report that the lease has ended.
+func (l *Lessor) lookUp(ctx context.Context, id int64) (_ format.LeaseRecord, alive bool, err error) {
+	var s sentinel
+	err = l.untilDone(ctx, func(ctx context.Context, epoch int64, guard []*pb.Compare) (_ outcome, err error) {
+		s, alive, err = l.sentinelIn(ctx, guard, id)
+		if alive || err != nil {
+			return outcome{}, err
 		}
-		done = append(done, rec.Grant)
-		if _, err := l.reapAndWait(ctx, grant{id, rec.Grant}); err != nil && !errors.Is(err, errAlive) {
-			// errAlive means that it was granted since
-			return err
-		}
-	}
-	return nil
-}
-
-// currentGrant returns the record of a live lease from the cache, or else from
-// its sentinel.
-func (l *Lessor) currentGrant(ctx context.Context, id int64) (format.LeaseRecord, bool, error) {
-	if rec, ok := l.cache.Live(id); ok {
-		return rec, true, nil
-	}
-	return l.sentinel(ctx, id)
-}
-
-// Revocation tells at which revision the keys of a revoked lease were deleted.
-type Revocation struct {
-	Grant int64
-	Rev   int64 // of the call's last delete, or 0
-
-	// Another reaper or a writer may have taken keys from the lease above Rev. Only
-	// the log can tell. Both maps have, by member, the highest revision at which that
-	// can have happened there.
-	//
-	// KeylessSince has the members on which the lease had no key when the call marked
-	// it dead. Unsettled has those for which the call knows no limit.
-	KeylessSince, Unsettled map[int]int64
-}
-
-// revocation tells what the reaps of a call leave open.
-func (l *Lessor) revocation(g grant, r reapResult) Revocation {
-	revoked := Revocation{Grant: g.grant, Rev: r.rev, KeylessSince: map[int]int64{}, Unsettled: map[int]int64{}}
-	for _, i := range l.allMembers {
-		since, keyless := r.keylessSince[i]
-		switch {
-		case slices.Contains(r.settled, i):
-		case keyless:
-			revoked.KeylessSince[i] = since
-		default:
-			revoked.Unsettled[i] = math.MaxInt64
-		}
-	}
-	return revoked
-}
-
-// Revoke ends a lease, and returns once its keys are deleted. It returns
-// rpctypes.ErrGRPCLeaseNotFound if there is no such lease.
-func (c *Call) Revoke(ctx context.Context, l *Lessor, id int64) (Revocation, error) {
-	ctx, cancel := l.stopper.WithContext(ctx)
-	defer cancel()
-	l.marks.announce(id)
-	defer l.marks.withdraw(id)
-	l.removals.announce(id)
-	defer l.removals.withdraw(id)
-	if c.grant != 0 { // Its timer may have been stopped.
-		return l.finishRevoke(ctx, grant{id, c.grant})
-	}
-	// Read the sentinel, not the cache, which may be stale. stopTimer counts a
-	// timer that is missing on a retry as revoked, so the timer must have been
-	// running before.
-	rec, alive, err := l.sentinel(ctx, id)
-	for err == nil && alive {
-		var stopped bool
-		if err = l.adoptSentinel(ctx, id, rec); err == nil {
-			c.grant = rec.Grant
-			stopped, err = l.stopTimer(ctx, rec.Grant)
-		}
-		if err != nil && !errors.Is(err, errGone) {
-			return Revocation{}, err
-		}
-		if stopped {
-			return l.finishRevoke(ctx, grant{id, rec.Grant})
-		}
-		c.grant = 0
-		if err := l.restoreTimer(ctx, id); err != nil {
-			return Revocation{}, err
-		}
-		rec, alive, err = l.sentinel(ctx, id)
-	}
-	if err == nil {
-		err = l.clear(ctx, id)
-	}
-	if err == nil {
-		err = rpctypes.ErrGRPCLeaseNotFound
-	}
-	return Revocation{}, err
-}
-
-// finishRevoke reaps a grant whose timer was revoked.
-func (l *Lessor) finishRevoke(ctx context.Context, g grant) (Revocation, error) {
-	for {
-		r, err := l.reapAndWait(ctx, g)
-		if !errors.Is(err, errAlive) {
-			return l.revocation(g, r), err
-		}
-		// Either a shared reap saw the sentinel before the revocation, or a
-		// rebuild has restored the sentinel since.
-		if err := l.restoreTimer(ctx, g.id); err != nil {
-			return Revocation{}, err
-		}
-		if _, err := l.stopTimer(ctx, g.grant); err != nil {
-			return Revocation{}, err
-		}
-	}
+		return l.clear(ctx, epoch, guard, id)
+	})
+	return s.LeaseRecord, alive, err
 }
 
 // TimeToLive returns a lease's remaining and granted TTL in seconds and, if
@@ -316,7 +226,10 @@ func (l *Lessor) finishRevoke(ctx context.Context, g grant) (Revocation, error) 
 func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left, ttl int64, keys [][]byte, err error) {
 	ctx, cancel := l.stopper.WithContext(ctx)
 	defer cancel()
-	rec, alive, err := l.currentGrant(ctx, id)
+	rec, alive := l.cache.Live(id)
+	if !alive {
+		rec, alive, err = l.lookUp(ctx, id)
+	}
 	for retry := (syncutil.Backoff{}); err == nil && alive; {
 		resp, err := l.activeTimer(ctx, id, rec)
 		if err != nil {
@@ -331,16 +244,13 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 		if err := l.restoreTimer(ctx, id); err != nil {
 			return 0, 0, nil, err
 		}
-		if rec, alive, err = l.sentinel(ctx, id); err != nil {
+		if rec, alive, err = l.lookUp(ctx, id); err != nil {
 			return 0, 0, nil, err
 		}
 		if alive && !retry.Wait(ctx) {
 			// the timer has expired, but the coordinator has not revoked it yet
 			return 0, 0, nil, ctx.Err()
 		}
-	}
-	if err == nil {
-		err = l.clear(ctx, id)
 	}
 	return -1, 0, nil, err
 }
@@ -349,7 +259,7 @@ func (l *Lessor) TimeToLive(ctx context.Context, id int64, withKeys bool) (left,
 func (l *Lessor) keys(ctx context.Context, id int64) ([][]byte, error) {
 	parts := make([][]Attached, len(l.cfg.Members))
 	err := syncutil.FanOutAll(len(l.cfg.Members), func(i int) (err error) {
-		parts[i], _, err = l.attached(ctx, i, id, nil)
+		parts[i], _, err = l.attached(ctx, i, id, nil, nil)
 		return err
 	})
 	if errors.Is(err, errMoved) { // a member is in a later epoch

@@ -55,7 +55,7 @@ func (l *Lessor) readHolders(ctx context.Context, guard []*pb.Compare, holders [
 		return errEpoch
 	}
 	for i := range holders {
-		rec, _, err := sentinelFrom(resp.Responses[2*i].GetResponseRange())
+		rec, _, err := parseRecord(resp.Responses[2*i].GetResponseRange())
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -105,15 +106,18 @@ func TestImportedLeasesExpireUnlessRenewed(t *testing.T) {
 	require.Equal(t, 2, w.records(1))
 }
 
-func TestImportedLeasesAreRevoked(t *testing.T) {
+func TestImportedLeasesAreRevoked(t *testing.T) { synctest.Test(t, testImportedLeasesAreRevoked) }
+
+func testImportedLeasesAreRevoked(t *testing.T) {
 	w, l := importLeases(t, 2)
 	w.attach(0, "k", 1)
 	_, err := l.Revoke(t.Context(), 1)
 	require.NoError(t, err)
 	require.Nil(t, w.members[0].Get("k"))
-	require.Zero(t, w.records(1))
 	_, err = l.Revoke(t.Context(), 1)
 	require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
+	synctest.Wait()
+	require.Zero(t, w.records(1))
 	require.Equal(t, 1, w.sentinels())
 }
 

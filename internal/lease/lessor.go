@@ -85,7 +85,7 @@ type Lessor struct {
 
 	puts, marks, removals *groupCommit // of records
 
-	reaps singleflight.Group // reaps in progress, by grant
+	reaps singleflight.Group // reaps in progress, by grant and epoch
 	slots reapSlots          // for background reaps
 	ended *endedGrants       // shared with the predecessor
 
@@ -112,8 +112,6 @@ var (
 	errEpoch  = errors.New("the epoch has ended")
 	errGone   = errors.New("the lease has ended")
 	errExists = errors.New("the lease exists")
-	errAlive  = errors.New("the lease is alive")
-	errHeld   = errors.New("a transaction holds the lease")
 	errMoved  = errors.New("a record has changed")
 )
 
@@ -123,6 +121,9 @@ func New(cfg Config) *Lessor {
 	old := cfg.Predecessor
 	cfg.Predecessor = nil // Any copy of it would keep all earlier engines in memory.
 	cfg.MaxTxnOps = max(cfg.MaxTxnOps, 2)
+	if cfg.OnReaped == nil {
+		cfg.OnReaped = func() {}
+	}
 	l := &Lessor{
 		cfg: cfg, cache: NewCache(len(cfg.Members)), slots: newReapSlots(len(cfg.Members)),
 		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -40,13 +42,13 @@ func TestEntriesFitTheBudget(t *testing.T) {
 			entries = append(entries, Entry{Lease: id, Key: []byte{'k', i}})
 			put(format.AttachedKey(id, entries[i].Key), nil)
 		}
-		keys, stale, err := l.attached(t.Context(), 0, id, &dead)
+		keys, stale, err := l.attached(t.Context(), 0, id, &dead, nil)
 		require.NoError(t, err)
 		require.Empty(t, keys)
 		require.Len(t, stale, len(entries))
 		require.NoError(t, l.drop(t.Context(), 0, id, dead, stale[:100]))
 		require.NoError(t, l.Drop(t.Context(), 0, entries[100:]))
-		_, stale, err = l.attached(t.Context(), 0, id, &dead)
+		_, stale, err = l.attached(t.Context(), 0, id, &dead, nil)
 		require.NoError(t, err)
 		require.Empty(t, stale)
 		l.Close()
@@ -55,7 +57,9 @@ func TestEntriesFitTheBudget(t *testing.T) {
 
 // A lease can be revoked however large its keys and values are, even if the
 // client's message size limit is small.
-func TestSmallMessages(t *testing.T) {
+func TestSmallMessages(t *testing.T) { synctest.Test(t, testSmallMessages) }
+
+func testSmallMessages(t *testing.T) {
 	const maxBytes = 4 << 10
 	w := newLeaseHarness(t, 1)
 	l := w.open(nil, func(cfg *Config) {
@@ -63,7 +67,11 @@ func TestSmallMessages(t *testing.T) {
 		cfg.Members[0].KV = txnKV{txn: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 			resp, err := kv.Txn(ctx, req)
 			if proto.Size(resp) > maxBytes {
-				return nil, status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", proto.Size(resp), maxBytes)
+				err = status.Errorf(codes.ResourceExhausted, "grpc: received message larger than max (%d vs. %d)", proto.Size(resp), maxBytes)
+				if etcdfake.Writes(req) {
+					err = wire.ResponseTooLarge(err)
+				}
+				return nil, err
 			}
 			return resp, err
 		}}
@@ -77,5 +85,6 @@ func TestSmallMessages(t *testing.T) {
 	}
 	_, err = l.Revoke(t.Context(), 7)
 	require.NoError(t, err)
+	synctest.Wait()
 	require.Equal(t, []string{format.KeyFence}, w.members[0].Keys())
 }

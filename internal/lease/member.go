@@ -4,7 +4,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -65,14 +64,18 @@ func (l *Lessor) load(ctx context.Context, member int) error {
 	return l.cache.Load(member, resp.Header.Revision, resp.Responses[0].GetResponseRange().Kvs)
 }
 
-// ReadRecord reads a lease's record from a member and updates the cache.
+// ReadRecord reads a lease's record from a member and updates the cache. It
+// returns errEpoch if the guard fails.
 func (l *Lessor) ReadRecord(
-	ctx context.Context, member int, id int64,
+	ctx context.Context, member int, id int64, guard ...*pb.Compare,
 ) (rec format.LeaseRecord, exists bool, err error) {
 	resp, err := l.sendBatched(ctx, l.memberReads[member],
-		&pb.TxnRequest{Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
+		&pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
+	}
+	if !resp.Succeeded {
+		return rec, false, errEpoch
 	}
 	read := resp.Responses[0].GetResponseRange()
 	if rec, exists, err = parseRecord(read); err != nil {
@@ -101,10 +104,13 @@ func parseRecord(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err 
 // the member has no record of grant g (of any grant, if g is 0). It is also nil
 // if the member is unavailable and not in needed; the error is then
 // wire.ErrUnavailable.
-func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
+//
+// It returns errEpoch if a member has left the epoch. A rebuild may then have restored
+// the lease, so a record that was missing on another member may be back.
+func (l *Lessor) readRecords(ctx context.Context, epoch, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
 	recs := make([]*format.LeaseRecord, len(l.cfg.Members))
 	err := l.forAvailable(ctx, needed, func(ctx context.Context, i int) error {
-		rec, exists, err := l.ReadRecord(ctx, i, id)
+		rec, exists, err := l.ReadRecord(ctx, i, id, request.EpochBelow(epoch+1))
 		if exists && (g == 0 || rec.Grant == g) {
 			recs[i] = &rec
 		}
@@ -113,85 +119,9 @@ func (l *Lessor) readRecords(ctx context.Context, id, g int64, needed []int) ([]
 	return recs, err
 }
 
-// markDead marks the records of a grant dead. It returns errEpoch if a member
-// is in another epoch, and errHeld if a transaction holds the lease there. It
-// skips members without a record, and full members, whose element of recs it
-// sets to nil. It returns the members on which it found no entry as it marked the
-// record, with the highest stamp that had reached each.
-func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) (keylessSince map[int]int64, err error) {
-	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
-	held, heldEnd := format.HeldRange(id)
-	write, err := l.startWrite(ctx, l.marks, id, func(i int) *pb.TxnRequest {
-		if !isLive(recs[i]) {
-			return nil
-		}
-		return &pb.TxnRequest{
-			Compare: append([]*pb.Compare{request.ValueIs(key, recs[i].Encode()), request.Absent(held, heldEnd)}, guard...),
-			Success: []*pb.RequestOp{putOp(key, deadRecord(*recs[i]).Encode(), 0), countEntries(id), getOp([]byte(format.KeyClock), nil)},
-			Failure: ifHolds(guard, getOp(key, nil)),
-		}
-	})
-	if err != nil {
-		return nil, err
-	}
-	var mu sync.Mutex
-	keylessSince = map[int]int64{}
-	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		if !isLive(recs[i]) {
-			return nil
-		}
-		dead := deadRecord(*recs[i])
-		resp, err := l.finishWrite(ctx, write, i)
-		if wire.IsFull(err) {
-			recs[i] = nil
-		}
-		if err != nil {
-			return err
-		}
-		if resp.Succeeded {
-			l.cache.Learn(i, resp.Header.Revision, id, dead, true)
-			if resp.Responses[1].GetResponseRange().GetCount() > 0 {
-				return nil
-			}
-			highest, err := highestStamp(resp.Responses[2].GetResponseRange())
-			if err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				keylessSince[i] = highest
-			}
-			return err
-		}
-		t, err := nestedResponse(resp)
-		if err != nil {
-			return err
-		}
-		found, exists, err := parseRecord(t.Responses[0].GetResponseRange())
-		switch {
-		case err != nil:
-			return err
-		case exists && found == *recs[i]:
-			return errHeld
-		case exists && found == dead:
-			return nil
-		}
-		return errMoved
-	})
-	return keylessSince, err
-}
-
-// highestStamp parses the result of reading a member's clock record.
-func highestStamp(r *pb.RangeResponse) (int64, error) {
-	if len(r.GetKvs()) == 0 {
-		return 0, nil
-	}
-	clock, err := format.ParseClock(r.Kvs[0].Value)
-	return clock.Highest, err
-}
-
-// removeRecords removes a dead record from every member that has no entry of
-// the lease left, and reports whether it removed any. It returns errMoved if an
-// entry remains.
-func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseRecord) (removedAny bool, err error) {
+// removeRecords removes the dead records that markDead has found. It returns
+// errMoved if an entry of the lease remains.
+func (l *Lessor) removeRecords(ctx context.Context, id int64, marks []mark, dead format.LeaseRecord) error {
 	var removed atomic.Bool
 	key := format.LeaseKey(id)
 	entries, entriesEnd := format.AttachedRange(id)
@@ -200,19 +130,25 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 		// The entries of strays go with the record. They are needed for as long
 		// as their keys are attached on any member.
 		if err := l.checkDetached(ctx, id); err != nil {
-			return false, err
+			return err
 		}
 		remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: entries, RangeEnd: entriesEnd}))
 	} else {
 		guard = append(guard, request.Absent(entries, entriesEnd))
 	}
-	write, err := l.startWrite(ctx, l.removals, id, func(int) *pb.TxnRequest {
+	write, err := l.startWrite(ctx, l.removals, id, func(i int) *pb.TxnRequest {
+		if !marks[i].dead {
+			return nil
+		}
 		return &pb.TxnRequest{Compare: guard, Success: remove, Failure: []*pb.RequestOp{getOp(key, nil)}}
 	})
 	if err != nil {
-		return false, err
+		return err
 	}
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+		if !marks[i].dead {
+			return nil
+		}
 		resp, err := l.finishWrite(ctx, write, i)
 		if err != nil {
 			return err
@@ -228,7 +164,10 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, dead format.LeaseR
 		}
 		return err
 	})
-	return removed.Load(), err
+	if err == nil && removed.Load() {
+		l.cfg.OnReaped()
+	}
+	return err
 }
 
 // entryPageSize limits the entries that one request reads.
@@ -237,15 +176,19 @@ const entryPageSize = 5000
 // attached reads a member's entries of a lease. It returns the keys that are
 // still attached, and the stale entries of those that are not. If rec is set,
 // the member must have been seen with that record; every request compares it,
-// and attached returns errMoved if it has changed.
+// and attached returns errMoved if it has changed. A caller that has already read
+// all entries passes them as known.
 func (l *Lessor) attached(
-	ctx context.Context, member int, id int64, rec *format.LeaseRecord,
+	ctx context.Context, member int, id int64, rec *format.LeaseRecord, known *pb.RangeResponse,
 ) (keys []Attached, stale [][]byte, err error) {
 	guard := []*pb.Compare{l.unfrozen()}
 	if rec != nil {
 		guard = append(guard, request.ValueIs(format.LeaseKey(id), rec.Encode()))
 	}
 	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+		if known != nil {
+			return known, nil
+		}
 		txn := &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{request.Range(r)}}
 		resp, err := l.sendBatched(ctx, l.memberReads[member], txn)
 		if err != nil {

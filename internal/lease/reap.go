@@ -7,18 +7,26 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// reapMode says how much of a reap its caller needs.
+type reapMode int
+
+const (
+	reapAll     reapMode = iota // the keys and the records
+	reapKeys                    // the keys; the records may go in the background
+	reapIfFirst                 // like reapAll, but it yields if other processes have marked all dead records
 )
 
 // reapResult is this process's share of a reap.
 type reapResult struct {
+	outcome
 	rev int64 // revision of its last delete, or 0
 	// settled has the members on which the lease has lost no key above rev, because this
 	// process made the last delete.
@@ -26,12 +34,13 @@ type reapResult struct {
 	// keylessSince has the members on which the lease had no key when this process
 	// marked it dead, with the highest stamp that had reached each by then.
 	keylessSince map[int]int64
-	removedAny   bool // it removed a record
+	removing     bool // it removes the dead records in the background
 }
 
 // add adds the result of a later attempt, which other callers may share.
 func (r *reapResult) add(later reapResult) {
-	r.rev, r.removedAny = max(r.rev, later.rev), r.removedAny || later.removedAny
+	r.rev = max(r.rev, later.rev)
+	r.removing = later.removing
 	r.settled = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.settled, later.settled))))
 	if r.keylessSince == nil {
 		r.keylessSince = map[int]int64{}
@@ -39,38 +48,70 @@ func (r *reapResult) add(later reapResult) {
 	maps.Copy(r.keylessSince, later.keylessSince)
 }
 
-// reapAndWait is like reap, but waits for unavailable members and for
-// transactions that hold the lease. It fails if a member is full.
-func (l *Lessor) reapAndWait(ctx context.Context, g grant) (all reapResult, err error) {
-	for retry := (syncutil.Backoff{}); ; {
-		r, err := l.reap(ctx, g)
-		all.add(r)
-		if fullErr, ok := errors.AsType[fullError](err); ok {
-			return all, fullErr.error
+// clear makes one attempt to reap the remains of a lease that was seen without a
+// sentinel in the epoch. It waits for every member.
+func (l *Lessor) clear(ctx context.Context, epoch int64, guard []*pb.Compare, id int64) (outcome, error) {
+	recs, err := l.readRecords(ctx, epoch, id, 0, l.allMembers)
+	if err != nil {
+		return outcome{}, err
+	}
+	var done []int64
+	for _, rec := range recs {
+		if rec == nil || slices.Contains(done, rec.Grant) {
+			continue
 		}
-		held := errors.Is(err, errHeld)
-		if !held && !errors.Is(err, wire.ErrUnavailable) {
-			return all, err
-		}
-		if !retry.Wait(ctx) || !held && !l.awaitAllAvailable(ctx) {
-			return all, fmt.Errorf("%w (last error: %s)", ctx.Err(), err.Error())
+		done = append(done, rec.Grant)
+		out, err := l.reapIfEnded(ctx, epoch, guard, grant{id, rec.Grant}, reapAll) // It may be a later grant.
+		if err != nil || out.state != stateDone {
+			return out, err
 		}
 	}
+	return outcome{}, nil
 }
 
-// reap removes the keys and records of a grant that has ended. It returns
-// errAlive if the grant has not ended, errHeld if a transaction holds it, and
-// wire.ErrUnavailable if it was reaped only on the members that are available and have
-// space. Concurrent callers in this process share the work.
-func (l *Lessor) reap(ctx context.Context, g grant) (reapResult, error) {
+// tryReap is reapIfEnded in the current epoch.
+func (l *Lessor) tryReap(ctx context.Context, g grant, mode reapMode) (out outcome, err error) {
+	err = l.inEpoch(ctx, func(epoch int64, guard []*pb.Compare) error {
+		out, err = l.reapIfEnded(ctx, epoch, guard, g, mode)
+		return err
+	})
+	return out, err
+}
+
+// reapIfEnded makes one attempt to reap a grant, unless that is alive.
+func (l *Lessor) reapIfEnded(ctx context.Context, epoch int64, guard []*pb.Compare, g grant, mode reapMode) (outcome, error) {
+	s, _, err := l.sentinelIn(ctx, guard, g.id)
+	if err != nil {
+		return outcome{}, err
+	}
+	if s.Grant == g.grant { // A dead record overrules a coordinator that was rolled back.
+		recs, err := l.readRecords(ctx, epoch, g.id, g.grant, nil)
+		if failed(err) {
+			return outcome{}, err
+		}
+		if !slices.ContainsFunc(recs, func(r *format.LeaseRecord) bool { return r != nil && r.Dead }) {
+			return outcome{}, nil
+		}
+	}
+	r, err := l.reap(ctx, epoch, g, mode)
+	return r.outcome, err
+}
+
+// reap makes one attempt to remove the keys and records of a grant that is known
+// to have ended in the epoch. Concurrent callers in this process share it.
+func (l *Lessor) reap(ctx context.Context, epoch int64, g grant, mode reapMode) (reapResult, error) {
 	type result struct {
 		reapResult
 		err error
 	}
 	done := make(chan result, 1)
 	l.stopper.Spawn(func() { // the reap continues if its callers leave
-		r, err, _ := l.reaps.Do(strconv.FormatInt(g.grant, 16), func() (any, error) {
-			return l.reapWithRetry(tracing.Follow(l.stopper.Context(), ctx), g)
+		r, err, _ := l.reaps.Do(fmt.Sprint(g.grant, epoch), func() (any, error) {
+			r, err := l.reapSteps(tracing.Follow(l.stopper.Context(), ctx), epoch, g, mode)
+			if err != nil {
+				r.outcome, err = outcomeOf(err)
+			}
+			return r, err
 		})
 		done <- result{r.(reapResult), err}
 	})
@@ -82,93 +123,82 @@ func (l *Lessor) reap(ctx context.Context, g grant) (reapResult, error) {
 	}
 }
 
-func (l *Lessor) reapWithRetry(ctx context.Context, g grant) (all reapResult, err error) {
-	for retry := (syncutil.Backoff{}); ; {
-		r, err := l.reapOnce(ctx, g)
-		all.add(r)
-		switch {
-		case errors.Is(err, errEpoch):
-			if err := l.sync(ctx); err != nil {
-				return all, err
-			}
-		case errors.Is(err, errMoved):
-			if !retry.Wait(ctx) {
-				return all, ctx.Err()
-			}
-		default:
-			if err == nil && all.removedAny && l.cfg.OnReaped != nil {
-				l.cfg.OnReaped()
-			}
-			return all, err
-		}
+// reapSteps takes steps 3 to 5 of Call.Revoke. It returns errMoved if work
+// remains, and wire.ErrUnavailable if that is only on members which it has skipped.
+func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapMode) (r reapResult, err error) {
+	// markDead compares the cached records, but only a read shows that one is missing.
+	recs, cached := l.cache.liveEverywhere(g)
+	if !cached {
+		recs, err = l.readRecords(ctx, epoch, g.id, g.grant, nil)
 	}
-}
+	rec := cmp.Or(recs...)
+	if failed(err) || rec == nil {
+		return r, err
+	}
+	skipped := err
 
-// reapOnce makes one attempt to reap a grant. It returns errMoved if work
-// remains.
-func (l *Lessor) reapOnce(ctx context.Context, g grant) (r reapResult, err error) {
-	var unavailable error
-	deferUnavailable := func(err error) error {
-		if errors.Is(err, wire.ErrUnavailable) {
-			unavailable, err = err, nil
-		}
-		return err
-	}
-	epoch, guard := l.cfg.Clock.EpochGuard()
-	recs, err := l.readRecords(ctx, g.id, g.grant, nil)
-	if err = deferUnavailable(err); err != nil {
-		return r, err
-	}
-	known := slices.DeleteFunc(slices.Clone(recs), func(r *format.LeaseRecord) bool { return r == nil })
-	if len(known) == 0 {
-		return r, unavailable
-	}
-	if !slices.ContainsFunc(known, func(r *format.LeaseRecord) bool { return r.Dead }) {
-		if err := l.checkEnded(ctx, guard, g); err != nil {
-			return r, err
+	marks, err := l.markDead(ctx, epoch, g.id, recs)
+	r.keylessSince = map[int]int64{}
+	for i, m := range marks {
+		if m.keyless {
+			r.keylessSince[i] = m.highest
 		}
 	}
-	r.keylessSince, err = l.markDead(ctx, epoch, g.id, recs)
-	if err = deferUnavailable(err); err != nil {
+	if failed(err) {
 		return r, err
 	}
-	dead := deadRecord(*known[0])
-	deleted, err := l.deleteKeys(ctx, g.id, recs, dead, unavailable)
+	skipped = errors.Join(skipped, err)
+	if !slices.ContainsFunc(marks, mark.isDead) {
+		if skipped == nil && len(r.keylessSince) > 0 {
+			l.cfg.OnReaped()
+		}
+		return r, skipped
+	}
+	if mode == reapIfFirst && !slices.ContainsFunc(marks, func(m mark) bool { return m.dead && m.own }) {
+		r.outcome = outcome{stateTaken, errors.New("another process reaps the lease")}
+		return r, nil
+	}
+
+	dead := deadRecord(*rec)
+	deleted, err := l.deleteKeys(ctx, g.id, marks, dead, skipped)
 	r.add(deleted)
-	if err = deferUnavailable(err); err != nil || unavailable != nil {
-		return r, errors.Join(err, unavailable)
+	if failed(err) {
+		return r, err
+	}
+	if err != nil || skipped != nil {
+		return r, errors.Join(err, skipped)
 	}
 	if deleted.rev > 0 { // Its stamp is above those of the keys that were already gone.
 		r.settled = l.allMembers
 	}
-	r.removedAny, err = l.removeRecords(ctx, g.id, dead)
-	return r, err
-}
 
-// checkEnded returns nil if the coordinator has no sentinel of the grant,
-// errAlive if it has one, and errEpoch if the guard fails.
-func (l *Lessor) checkEnded(ctx context.Context, guard []*pb.Compare, g grant) error {
-	s, exists, err := l.sentinelIn(ctx, guard, g.id)
-	if err == nil && exists && s.Grant == g.grant {
-		err = errAlive
+	if mode != reapKeys || deleted.rev == 0 {
+		return r, l.removeRecords(ctx, g.id, marks, dead)
 	}
-	return err
+	// Each key was deleted or has changed, which detaches it from a dead lease.
+	r.removing = l.stopper.Spawn(func() {
+		defer l.removals.withdraw(g.id)
+		if err := l.removeRecords(ctx, g.id, marks, dead); err != nil {
+			l.takeOver(g) //nolint:contextcheck // the reap outlives the call
+		}
+	})
+	return r, nil
 }
 
-// deleteKeys deletes the keys attached to a lease whose records in recs are all
-// marked dead. skipped says why recs lacks a member, or is nil.
+// deleteKeys deletes a lease's keys on the members that have a dead record.
+// skipped says why marks lacks a member, or is nil.
 //
 // A lease's keys must go at one revision. So deleteKeys leaves out a member only in
 // an outage that lasts. After a shorter one, it returns errMoved and deletes nothing.
 func (l *Lessor) deleteKeys(
-	ctx context.Context, id int64, recs []*format.LeaseRecord, dead format.LeaseRecord, skipped error,
+	ctx context.Context, id int64, marks []mark, dead format.LeaseRecord, skipped error,
 ) (r reapResult, err error) {
-	parts := make([][]Attached, len(recs))
+	parts := make([][]Attached, len(marks))
 	unavailable := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		if recs[i] == nil {
+		if !marks[i].dead {
 			return nil
 		}
-		keys, stale, err := l.attached(ctx, i, id, &dead)
+		keys, stale, err := l.attached(ctx, i, id, &dead, marks[i].entries)
 		if err != nil {
 			return err
 		}
@@ -176,7 +206,7 @@ func (l *Lessor) deleteKeys(
 		return l.drop(ctx, i, id, dead, stale)
 	})
 	keys := slices.Concat(parts...)
-	if unavailable != nil && !errors.Is(unavailable, wire.ErrUnavailable) || len(keys) == 0 {
+	if failed(unavailable) || len(keys) == 0 {
 		return r, unavailable
 	}
 	if skipped = errors.Join(skipped, unavailable); skipped != nil && !l.outageLasts(skipped) {

@@ -22,10 +22,15 @@ import (
 const (
 	// reapDelay is how long a process waits before it reaps a lease whose
 	// sentinel is gone; jitter adds up to as much again. By then the revoking
-	// process, or the quickest one, has marked the lease dead. Marking takes
-	// three round trips. If it takes longer than this under load, all processes
-	// reap the same lease and their deletes conflict.
+	// process, or the quickest one, has marked the lease dead.
 	reapDelay = 100 * time.Millisecond
+	// revokedDelay is the most that is added for a lease that is too young to have
+	// expired. Under load, its revoker needs longer than reapDelay to mark it, and
+	// the attempts of all other processes would slow it further.
+	revokedDelay = 5 * time.Second
+	// recheckInterval is how often a process that leaves a lease to others looks
+	// into its cache, so that it keeps no goroutine for one that is gone.
+	recheckInterval = 2 * reapDelay
 	// yieldDelay is how long a process leaves a lease to another process that
 	// is reaping it.
 	yieldDelay = time.Second
@@ -63,11 +68,11 @@ func (l *Lessor) runReaper() {
 // epoch ends. A new incarnation of the coordinator has different revisions.
 func (l *Lessor) watchSentinels(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
-	changed, responses := l.cfg.Clock.EpochChanged(), make(chan *pb.WatchResponse)
+	changed, created := l.cfg.Clock.EpochChanged(), make(chan struct{}, 1)
 	var receiving sync.WaitGroup
 	defer receiving.Wait()
 	defer cancel(nil)
-	receiving.Go(func() { cancel(l.receiveDeletes(ctx, responses)) })
+	receiving.Go(func() { cancel(l.receiveDeletes(ctx, created)) })
 	again := time.NewTimer(reconcileInterval)
 	defer again.Stop()
 	soon, news := time.NewTimer(newRecordDelay), l.cache.appearedSignal
@@ -75,17 +80,10 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 	defer soon.Stop()
 	for {
 		select {
-		case resp := <-responses:
-			if resp.Created {
-				again.Reset(0) // catch up on earlier deletes
-				if l.watchOutage.End() {
-					l.cfg.Logger.Info("the coordinator's leases are watched again")
-				}
-			}
-			for _, ev := range resp.Events {
-				if rec, ok := l.cache.Live(sentinelOf(ev.Kv.Key)); ok {
-					l.schedule(grant{sentinelOf(ev.Kv.Key), rec.Grant}) //nolint:contextcheck // the reap outlives the call
-				}
+		case <-created:
+			again.Reset(0) // catch up on earlier deletes
+			if l.watchOutage.End() {
+				l.cfg.Logger.Info("the coordinator's leases are watched again")
 			}
 		case <-again.C:
 			if err := l.reconcile(ctx); err != nil {
@@ -110,9 +108,9 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 	}
 }
 
-// receiveDeletes watches the deletes of sentinels, and passes the responses on
-// until the stream fails.
-func (l *Lessor) receiveDeletes(ctx context.Context, responses chan<- *pb.WatchResponse) error {
+// receiveDeletes watches the deletes of sentinels, and schedules their reaps
+// until the stream fails. It signals created once the watch has begun.
+func (l *Lessor) receiveDeletes(ctx context.Context, created chan struct{}) error {
 	stream, err := l.cfg.Watch.Watch(clientv3.WithRequireLeader(ctx))
 	if err != nil {
 		return err
@@ -132,12 +130,26 @@ func (l *Lessor) receiveDeletes(ctx context.Context, responses chan<- *pb.WatchR
 		if resp.Canceled {
 			return fmt.Errorf("the watch was canceled: %s", cmp.Or(resp.CancelReason, "compacted"))
 		}
-		select {
-		case responses <- resp:
-		case <-ctx.Done():
-			return ctx.Err()
+		if resp.Created {
+			syncutil.Wake(created)
+		}
+		for _, ev := range resp.Events {
+			l.sentinelDeleted(sentinelOf(ev.Kv.Key)) //nolint:contextcheck // the reap outlives the call
 		}
 	}
+}
+
+// sentinelDeleted schedules the reap of a lease. One that ends in the first half
+// of its first TTL was revoked, and is left to its revoker for the rest of that half.
+func (l *Lessor) sentinelDeleted(id int64) {
+	rec, ok := l.cache.Live(id)
+	if !ok {
+		return
+	}
+	g := grant{id, rec.Grant}
+	halfTime := l.cache.knownSince(g).Add(time.Duration(rec.TTL) * time.Second / 2)
+	l.ended.note(g, min(max(time.Until(halfTime), 0), revokedDelay))
+	l.schedule(g)
 }
 
 // reconcile checks every grant that has a record.
@@ -206,55 +218,83 @@ func (l *Lessor) schedule(g grant) {
 	}
 }
 
-// ensureReaped returns when a grant is gone or turns out to be alive. It reaps
-// the grant after giving other processes a chance. A dead record acts as the
-// election: it shows that another process has begun.
-func (l *Lessor) ensureReaped(g grant) {
-	end := l.ended.note(g)
-	yielded, held := end.reaping.Load(), syncutil.Backoff{}
-	var last error
-	for wait := time.Until(end.reapAt); syncutil.Pause(l.stopper.Context(), wait) == nil; {
-		present, dead := l.cache.state(g)
-		if !present {
+// takeOver has a grant reaped without the wait for other processes, because they
+// leave it to this one.
+func (l *Lessor) takeOver(g grant) {
+	l.ended.note(g, 0).reaping.Store(true)
+	l.schedule(g)
+}
+
+// leaveToOthers waits for the given time, or until a grant is gone or this process
+// takes it over. It reports whether there is still something to reap.
+func (l *Lessor) leaveToOthers(g grant, end *endedGrant, wait time.Duration) bool {
+	for until := time.Now().Add(wait); !l.stopper.Stopped(); {
+		if present, _ := l.cache.state(g); !present {
 			l.ended.forget(g)
-			return
+			return false
 		}
-		if dead && !yielded {
-			yielded, wait = true, time.Until(end.takeOverAt)
+		if end.reaping.Load() || time.Until(until) <= 0 {
+			return true
+		}
+		_ = syncutil.Pause(l.stopper.Context(), min(time.Until(until), recheckInterval))
+	}
+	return false
+}
+
+// ensureReaped returns when a grant is gone or turns out to be alive. It reaps
+// the grant after giving other processes a chance. Marking a record dead is the
+// election: a process that finds only the marks of others yields, once.
+func (l *Lessor) ensureReaped(g grant) {
+	ctx := l.stopper.Context()
+	end := l.ended.note(g, 0)
+	mode := reapIfFirst
+	var busy syncutil.Backoff
+	var last error
+	for wait := time.Until(end.reapAt); l.leaveToOthers(g, end, wait); {
+		if end.reaping.Load() {
+			mode = reapAll
+		}
+		if _, dead := l.cache.state(g); dead && mode == reapIfFirst {
+			mode, wait = reapAll, time.Until(end.takeOverAt)
 			continue
 		}
-		slot, err := l.acquireSlot(l.stopper.Context(), g.id, last)
+		slot, err := l.acquireSlot(ctx, g.id, last)
 		if err != nil {
 			return
 		}
-		if present, dead = l.cache.state(g); !present || (dead && !yielded) { // Another process was quicker.
+		if present, dead := l.cache.state(g); !present || (dead && mode == reapIfFirst) { // Another process was quicker.
 			slot.Release(1)
-			yielded, wait = true, yieldDelay
+			mode, wait = reapAll, yieldDelay
 			continue
 		}
 		end.reaping.Store(true)
-		_, err = l.reap(l.stopper.Context(), g)
-		slot.Release(1)
-		last = err
-		if err == nil || errors.Is(err, errAlive) {
+		before := l.availability()
+		began := time.Now()
+		out, err := l.tryReap(ctx, g, mode)
+		slot.Release(1) // The waits below may last as long as an outage.
+		last = cmp.Or(err, out.cause)
+		switch {
+		case last == nil:
 			l.ended.forget(g)
 			if l.reapOutage.End() {
 				l.cfg.Logger.Info("leases are reaped again")
 			}
 			return
-		}
-		if errors.Is(err, errHeld) && held.Wait(l.stopper.Context()) {
-			// The hold may last as long as a member is unavailable, so wait
-			// without occupying a reap slot.
-			yielded, wait = true, 0
-			continue
-		}
-		if !l.stopper.Stopped() && l.reapOutage.Begin() {
-			l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(err))
-		}
-		wait = reapRetryDelay + rand.N(reapRetryDelay)
-		if errors.Is(err, wire.ErrUnavailable) {
-			l.awaitAllAvailable(l.stopper.Context()) // nothing more can be done until then
+		case out.state == stateTaken:
+			end.reaping.Store(false)
+			// The winner has up to four times as many requests left, which are as slow.
+			remaining := min(4*time.Since(began), revokedDelay)
+			mode, wait = reapAll, remaining+yieldDelay+rand.N(yieldDelay)
+		case out.state == stateBusy:
+			busy.Wait(ctx)
+		default:
+			if !l.stopper.Stopped() && l.reapOutage.Begin() {
+				l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(last))
+			}
+			if out.state == stateMemberDown {
+				l.awaitRecovery(ctx, before)
+			}
+			_ = syncutil.Pause(ctx, reapRetryDelay+rand.N(reapRetryDelay))
 		}
 	}
 }

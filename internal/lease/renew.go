@@ -94,12 +94,9 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 
 func (l *Lessor) renewByID(ctx context.Context, id int64) (int64, error) {
 	for {
-		rec, alive, err := l.sentinel(ctx, id)
-		if err != nil {
+		rec, alive, err := l.lookUp(ctx, id)
+		if err != nil || !alive {
 			return 0, err
-		}
-		if !alive {
-			return 0, l.clear(ctx, id)
 		}
 		var ttl int64
 		if err = l.adoptSentinel(ctx, id, rec); err == nil {

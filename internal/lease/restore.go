@@ -155,22 +155,14 @@ func (l *Lessor) restoreTimer(ctx context.Context, id int64) error {
 
 func (l *Lessor) restoreTimerIn(ctx context.Context, guard []*pb.Compare, id int64) error {
 	key := sentinelKey(id)
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
-		Compare: guard,
-		Success: []*pb.RequestOp{getOp(key, nil)},
-	})
-	if err != nil {
-		return err
-	}
-	found, err := parseSentinels(resp)
-	s, exists := found[id]
+	s, exists, err := l.sentinelIn(ctx, guard, id)
 	if !exists || s.timer != 0 {
 		return err
 	}
 	if _, err := l.startTimer(ctx, s.Grant, s.TTL); err != nil {
 		return err
 	}
-	resp, err = l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.ValueIs(key, s.Encode())}, guard...),
 		Success: []*pb.RequestOp{putOp(key, s.Encode(), s.Grant)},
 		Failure: ifHolds(guard),

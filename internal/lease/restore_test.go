@@ -59,7 +59,7 @@ func TestRequestsRestoreTheTimerOfTheirLease(t *testing.T) {
 	_, err = w.timers.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 1002, TTL: 60}) // not attached yet
 	require.NoError(t, err)
 	for _, id := range []int64{1, 2} {
-		_, err = new(Call).Revoke(t.Context(), l, id)
+		_, err = l.Revoke(t.Context(), id)
 		require.NoError(t, err)
 		require.Zero(t, w.records(id))
 	}

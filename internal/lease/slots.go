@@ -14,7 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file limits a process's background reaps. Each takes about ten round trips,
+// This file limits a process's background reaps. Each takes about six round trips,
 // and etcd ends up to 1,000 leases a second, so only hundreds of concurrent reaps keep
 // up with a burst. But a reap holds all its lease's keys in memory. So most slots are
 // only for leases with few keys, such as those of locks.

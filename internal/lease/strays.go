@@ -34,7 +34,7 @@ func (l *Lessor) ownEntries(i int, entries []*mvccpb.KeyValue) []*mvccpb.KeyValu
 // checkDetached returns errMoved if a key is attached to the lease on any member.
 func (l *Lessor) checkDetached(ctx context.Context, id int64) error {
 	return l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		keys, _, err := l.attached(ctx, i, id, nil)
+		keys, _, err := l.attached(ctx, i, id, nil, nil)
 		if err == nil && len(keys) > 0 {
 			err = errMoved
 		}

@@ -63,7 +63,8 @@ func (l *Lessor) timer(ctx context.Context, g int64) (*pb.LeaseTimeToLiveRespons
 	return callLease(ctx, l.cfg.Lease.LeaseTimeToLive, &pb.LeaseTimeToLiveRequest{ID: g})
 }
 
-// stopTimer revokes the timer of a grant. stopped is false if there was none.
+// stopTimer revokes the timer of a grant. stopped is false if there was none. One
+// that is missing on a retry counts as revoked, so the caller must have seen it run.
 func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err error) {
 	asked := 0
 	_, err = callLease(ctx, func(ctx context.Context, r *pb.LeaseRevokeRequest, _ ...grpc.CallOption) (*pb.LeaseRevokeResponse, error) {
@@ -96,7 +97,7 @@ func (l *Lessor) putSentinel(ctx context.Context, guard []*pb.Compare, id int64,
 	if err != nil {
 		return err
 	}
-	found, exists, err := sentinelFrom(t.Responses[0].GetResponseRange())
+	found, exists, err := parseRecord(t.Responses[0].GetResponseRange())
 	switch {
 	case err != nil:
 		return err
@@ -125,37 +126,26 @@ func (l *Lessor) checkSentinel(ctx context.Context, guard []*pb.Compare, id int6
 }
 
 // sentinelIn reads a lease's sentinel. It returns errEpoch if the guard fails.
-func (l *Lessor) sentinelIn(
-	ctx context.Context, guard []*pb.Compare, id int64,
-) (rec format.LeaseRecord, exists bool, err error) {
+func (l *Lessor) sentinelIn(ctx context.Context, guard []*pb.Compare, id int64) (s sentinel, exists bool, err error) {
 	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
 		Compare: guard,
 		Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)},
 	})
 	if err != nil {
-		return rec, false, err
+		return s, false, err
 	}
-	if !resp.Succeeded {
-		return rec, false, errEpoch
-	}
-	return sentinelFrom(resp.Responses[0].GetResponseRange())
-}
-
-func sentinelFrom(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err error) {
-	if len(r.GetKvs()) == 0 {
-		return rec, false, nil
-	}
-	rec, err = format.ParseLease(r.Kvs[0].Value)
-	return rec, err == nil, err
+	found, err := parseSentinels(resp)
+	s, exists = found[id]
+	return s, exists, err
 }
 
 // sentinel reads a lease's sentinel, which decides whether the lease is alive.
-func (l *Lessor) sentinel(ctx context.Context, id int64) (rec format.LeaseRecord, exists bool, err error) {
+func (l *Lessor) sentinel(ctx context.Context, id int64) (s sentinel, exists bool, err error) {
 	err = l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
-		rec, exists, err = l.sentinelIn(ctx, guard, id)
+		s, exists, err = l.sentinelIn(ctx, guard, id)
 		return err
 	})
-	return rec, exists, err
+	return s, exists, err
 }
 
 // Sentinels reads the sentinels of all live leases, by lease id. It needs no

@@ -45,20 +45,24 @@ func (l *Lessor) forAvailable(ctx context.Context, needed []int, f func(ctx cont
 			responded.Store(true)
 			return err
 		})
-		if err == nil {
-			err = cmp.Or(left...)
-		}
-		if responded.Load() {
+		full, anyFull := errors.AsType[fullError](errors.Join(left...))
+		switch {
+		case err != nil:
 			return err
+		case anyFull && responded.Load(): // It may get space while another stays down.
+			return full
+		case anyFull:
+			return full.error
 		}
-		if fullErr, ok := errors.AsType[fullError](errors.Join(left...)); ok {
-			return fullErr.error
-		}
-		if !retry.Wait(ctx) {
-			return err
+		if responded.Load() || !retry.Wait(ctx) {
+			return cmp.Or(left...)
 		}
 	}
 }
+
+// failed reports whether an error of forAvailable says more than that it has
+// skipped a member.
+func failed(err error) bool { return err != nil && !errors.Is(err, wire.ErrUnavailable) }
 
 // outageLasts reports whether it is useless to wait for the members that an
 // attempt has skipped: one is full, or has been unavailable for longer than it takes
@@ -67,16 +71,24 @@ func (l *Lessor) outageLasts(skipped error) bool {
 	return errors.As(skipped, new(fullError)) || slices.ContainsFunc(l.cfg.Members, (*member.Member).NoLeader)
 }
 
-// awaitAllAvailable waits until all members are available. It returns false if
-// ctx ends first.
-func (l *Lessor) awaitAllAvailable(ctx context.Context) bool {
-	down := func(m *member.Member) bool { return !m.Up() }
-	for retry := (syncutil.Backoff{}); slices.ContainsFunc(l.cfg.Members, down); {
-		if !retry.Wait(ctx) {
-			return false
+// availability returns each member's UpContext, which changes when it returns.
+func (l *Lessor) availability() []context.Context {
+	up := make([]context.Context, len(l.cfg.Members))
+	for i, m := range l.cfg.Members {
+		up[i] = m.UpContext()
+	}
+	return up
+}
+
+// awaitRecovery waits until a member has returned since availability was called,
+// none is down, or ctx ends.
+func (l *Lessor) awaitRecovery(ctx context.Context, before []context.Context) {
+	down := func(up context.Context) bool { return up.Err() != nil }
+	for retry := (syncutil.Backoff{}); slices.ContainsFunc(before, down); {
+		if !slices.Equal(before, l.availability()) || !retry.Wait(ctx) {
+			return
 		}
 	}
-	return true
 }
 
 // whileAvailable runs f. If one of the members becomes unavailable, it cancels

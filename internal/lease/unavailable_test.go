@@ -242,6 +242,7 @@ func TestReapWhileMemberIsUnavailable(t *testing.T) {
 
 		members[1].heal()
 		require.NoError(t, <-revoked)
+		synctest.Wait()
 		require.Nil(t, w.members[1].Get("b"))
 		require.Zero(t, w.records(7))
 	})

@@ -37,23 +37,8 @@ func (s *Lease) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (resp
 	ctx, request := s.Process.Begin(ctx, "LeaseRevoke")
 	defer func() { request.End(err) }()
 	var call lease.Call
-	var before *pb.ResponseHeader // covers the earlier writes, and none of the lease's deletes
 	err = s.Process.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error {
-		if before == nil {
-			before = e.Reads.StartHeader(ctx)(ctx)
-		}
-		search := e.Feeds.Revokes.Begin(r.ID, before.Revision)
-		defer e.Feeds.Revokes.End(search)
-		known := e.Feeds.Known() // It covers what earlier engines have deleted.
-		revoked, err := call.Revoke(ctx, e.Leases, r.ID)
-		if err != nil {
-			return err
-		}
-		since := before.Revision
-		if len(revoked.Unsettled) == 0 {
-			since = max(since, known)
-		}
-		rev, err := e.Reads.LeaseEnd(ctx, search, since, revoked)
+		rev, err := call.Revoke(ctx, e.Leases, e.Reads, r.ID)
 		if err == nil {
 			resp = &pb.LeaseRevokeResponse{Header: e.Feeds.HeaderAt(rev)}
 		}

@@ -19,15 +19,31 @@ func (w *world) grant(process int, ttl time.Duration) clientv3.LeaseID {
 	return resp.ID
 }
 
+func (w *world) leaseCycle(process int) {
+	id := w.grant(process, time.Minute)
+	w.put(process, w.key(), clientv3.WithLease(id))
+	_, err := w.p[process].Revoke(w.ctx, id)
+	w.must(err)
+}
+
 // leaseCycles spreads its workers over the processes, which cannot share commits.
 func leaseCycles(w *world) cost {
-	return w.together(32, tier.Size(64, 384), func(worker int) {
-		process := worker % len(w.p)
-		id := w.grant(process, time.Minute)
-		w.put(process, w.key(), clientv3.WithLease(id))
-		_, err := w.p[process].Revoke(w.ctx, id)
-		w.must(err)
-	})
+	return w.together(32, tier.Size(64, 384), func(worker int) { w.leaseCycle(worker % len(w.p)) })
+}
+
+// Unlike the limits of TestRoundTrips, that of the commits depends on the members.
+func TestALoneLeaseCycle(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for _, members := range tier.Size([]int{3}, []int{1, 3, 8}) {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t, members)
+			w.writeEverywhere()
+			got := w.alone(func() func() { return func() { w.leaseCycle(0) } })
+			t.Logf("on %d members: %.1f round trips, %g Raft entries", members, got.trips, got.commits)
+			assert.LessOrEqual(t, got.trips, 12.5)
+			assert.LessOrEqual(t, got.commits, float64(2*members+3))
+		})
+	}
 }
 
 // One client's 1,500 leases expire together. Another's locks of 3 s expire just before

@@ -38,7 +38,7 @@ var operations = []struct {
 	{"mutex: lock", lock, cost{3, 1}},
 	{"mutex: hand-over", handOver, cost{4, 1}},
 	{"election: who leads", whoLeads, cost{1, 0}},
-	{"lease: grant, put and revoke, 32 workers", leaseCycles, cost{28, 4}},
+	{"lease: grant, put and revoke, 32 workers", leaseCycles, cost{18, 4}},
 }
 
 func TestRoundTrips(t *testing.T) {

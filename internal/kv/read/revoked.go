@@ -9,6 +9,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
+// leaseSearch implements lease.Search.
+type leaseSearch struct {
+	reader *Reader
+	call   *feed.Revoke
+	before int64
+	known  int64 // covers what earlier engines have deleted
+}
+
+// BeginLeaseSearch prepares to search the revisions above before for the end of a
+// lease. The caller must close the search.
+func (r *Reader) BeginLeaseSearch(id, before int64) lease.Search {
+	return &leaseSearch{reader: r, call: r.cfg.Feeds.Revokes.Begin(id, before), before: before, known: r.cfg.Feeds.Known()}
+}
+
+func (s *leaseSearch) Close() { s.reader.cfg.Feeds.Revokes.End(s.call) }
+
 // LeaseEnd returns the revision at which a revoked lease lost its last key,
 // whichever process deleted it. If it had none left to delete, LeaseEnd returns a
 // revision at which it had none, and which is at least before. Neither is that of
@@ -17,7 +33,12 @@ import (
 // If a compaction has removed the answer, LeaseEnd fails as etcd does when it has
 // lost track of a request that may have been applied. Any other revision would
 // claim that the keys outlived writes that came after them.
-func (r *Reader) LeaseEnd(ctx context.Context, call *feed.Revoke, before int64, revoked lease.Revocation) (int64, error) {
+func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (int64, error) {
+	r := s.reader
+	before := s.before
+	if len(revoked.Unsettled) == 0 {
+		before = max(before, s.known)
+	}
 	rev, whole := revoked.Rev, true
 	// search raises rev to the last detachment on some members.
 	search := func(upTo map[int]int64) error {
@@ -25,7 +46,7 @@ func (r *Reader) LeaseEnd(ctx context.Context, call *feed.Revoke, before int64, 
 			if _, err := r.linearize(ctx, f, r.allKeys()); err != nil {
 				return err
 			}
-			found, all, err := f.LastDetached(ctx, call, revoked.Grant, max(before, rev)+1, upTo)
+			found, all, err := f.LastDetached(ctx, s.call, revoked.Grant, max(before, rev)+1, upTo)
 			if err == nil {
 				rev, whole = max(rev, found), all
 			}

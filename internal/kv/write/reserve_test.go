@@ -248,7 +248,7 @@ func TestReserveAndLeases(t *testing.T) {
 
 		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", id))
 		first.fill(99)
-		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, id)
+		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, w.Reads, id)
 		require.NoError(t, err)
 		require.Empty(t, fakemeta.Get(t, w.Engine, key).Kvs)
 	})

@@ -254,7 +254,7 @@ func TestMissingOrEndedLeases(t *testing.T) {
 		require.NoError(t, err)
 		fakemeta.Do(t, w.Engine, kvtest.LeasedPutTxn(key, "v", 7))
 		require.EqualValues(t, 7, w.get(key).Lease)
-		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, 7)
+		_, err = new(lease.Call).Revoke(t.Context(), w.Leases, w.Reads, 7)
 		require.NoError(t, err)
 		require.Nil(t, w.get(key))
 		require.Zero(t, w.stamps(rejected))

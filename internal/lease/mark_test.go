@@ -1,0 +1,141 @@
+package lease
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+)
+
+func TestMarkRemovesRecordsWithoutEntries(t *testing.T) {
+	for name, c := range map[string]struct {
+		id      int64
+		strays  *member.Strays
+		records int
+	}{
+		"a generated id":  {firstGenerated, nil, 1},
+		"not a chosen id": {7, nil, 3},
+		"not in a move":   {firstGenerated, &member.Strays{}, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newLeaseHarness(t, 3)
+			l := w.open(nil, func(cfg *Config) { cfg.Members[2].Strays = c.strays })
+			granting(t, l)(c.id)
+			w.attach(0, "k", c.id)
+			rec, _ := l.cache.Live(c.id)
+			_, err := l.markDead(t.Context(), epoch, c.id, []*format.LeaseRecord{&rec, &rec, &rec})
+			require.NoError(t, err)
+			require.Equal(t, c.records, w.records(c.id))
+			require.Equal(t, deadRecord(rec).Encode(), w.members[0].Get(string(format.LeaseKey(c.id))))
+		})
+	}
+}
+
+// The process has never seen the earlier grant, whose key is on a member that is down.
+func TestRegrantWaitsForAnUnseenGrant(t *testing.T) {
+	for _, id := range []int64{7, firstGenerated} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseHarness(t, 2)
+			members, flaky := flakyMembers(2)
+			first, second := w.open(nil, flaky), w.open(nil, flaky)
+			for i := range members {
+				require.NoError(t, second.Load(t.Context(), i))
+			}
+			granting(t, first)(id)
+			w.attach(1, "k", id)
+			members[1].hang()
+			members[1].markUnavailable()
+			time.AfterFunc(time.Second, first.Stop)
+			revoking(t, first, context.Canceled)(id)
+
+			time.AfterFunc(time.Minute, members[1].heal)
+			granting(t, second)(id)
+			require.Nil(t, w.members[1].Get("k"))
+		})
+	}
+}
+
+// rebuiltClock enters the next epoch when it syncs.
+type rebuiltClock struct {
+	Clock
+	rebuilds atomic.Int64
+}
+
+func (c *rebuiltClock) EpochGuard() (int64, []*pb.Compare) { return epoch + c.rebuilds.Load(), nil }
+
+func (c *rebuiltClock) Sync(context.Context) (int64, error) {
+	c.rebuilds.Store(1)
+	return epoch + 1, nil
+}
+
+// A call finds no sentinel. A rebuild restores that before the call reads the records.
+func TestARestoredLeaseIsNotReportedAsEnded(t *testing.T) {
+	w := newLeaseHarness(t, 1)
+	rec := liveRecord(1000, 60).Encode()
+	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), rec)
+	rebuild := sync.OnceFunc(func() {
+		etcdfake.Seed(t, w.members[0], format.KeyFence, format.Pair(epoch+1, 0))
+		etcdfake.Seed(t, w.coordinator, sentinelKey(7), rec)
+	})
+	l := w.open(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		rebuild()
+		return do()
+	}, func(cfg *Config) { cfg.Clock = &rebuiltClock{Clock: w} })
+	left, _, _, err := l.TimeToLive(t.Context(), 7, false)
+	require.NoError(t, err)
+	require.EqualValues(t, 60, left)
+}
+
+func TestAFullMemberIsReapedWhileAnotherStaysDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = firstGenerated
+		w := newLeaseHarness(t, 3)
+		members, flaky := flakyMembers(3)
+		var full atomic.Bool
+		l := w.open(nil, flaky, w.fullMember(&full))
+		granting(t, l)(id)
+		w.attach(2, "k", id)
+		members[0].hang()
+		members[0].markUnavailable()
+		full.Store(true)
+		before := w.members[2].Revision()
+		revoking(t, l, rpctypes.ErrGRPCNoSpace)(id)
+		time.Sleep(time.Minute)
+		require.Equal(t, before, w.members[2].Revision(), "a nested put has passed the quota")
+
+		full.Store(false)
+		time.Sleep(2 * reapRetryDelay)
+		require.Nil(t, w.members[2].Get("k"))
+	})
+}
+
+// A writer takes one of two keys just before the delete, which leaves a stale entry.
+func TestRecordsGoAfterAFailedRemoval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 1)
+		l := w.open(nil, func(cfg *Config) {
+			cfg.Delete = func(_ context.Context, keys []Attached) (int64, error) {
+				etcdfake.Seed(t, w.members[0], "b", format.Header{Stamp: 11, Create: 10}.Value(nil))
+				return 12, w.remove(keys[:1])
+			}
+		})
+		granting(t, l)(7)
+		w.attach(0, "a", 7)
+		w.attach(0, "b", 7)
+		revoking(t, l, nil)(7)
+		synctest.Wait()
+		require.Zero(t, w.records(7))
+		require.NotNil(t, w.members[0].Get("b"))
+	})
+}

@@ -1,0 +1,83 @@
+package releases_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// Today's process revokes two leases while a member is down, removes their records
+// where they have no keys, and dies. The coordinator loses its data. Release 0.7
+// must finish the lease that has lost a key, and restore the other whole.
+func TestReleaseFinishesARevoke(t *testing.T) {
+	tier.Set(t, tier.Releases)
+	today, released := buildCommand(t), release.Export(t, release.Seventh).Command(t)
+	var rules []metaetcd.Rule
+	for i := range 3 {
+		rules = append(rules, metaetcd.Rule{Prefix: fmt.Sprint(i, "/"), Members: []string{fmt.Sprint("member-", i)}})
+	}
+	s := newSite(t, 0, rules...)
+	require.NoError(t, s.Client(t).Close()) // stores the rules
+	revoker := s.serve(s.command(today, "serve"))
+	grant := func(keys ...string) clientv3.LeaseID {
+		granted, err := revoker.Grant(s.ctx, 600)
+		require.NoError(t, err)
+		for _, key := range keys {
+			_, err := revoker.Put(s.ctx, key, "v", clientv3.WithLease(granted.ID))
+			require.NoError(t, err)
+		}
+		return granted.ID
+	}
+	broken, whole := grant("0/broken", "2/broken"), grant("2/whole")
+
+	s.Members[2].Stop()
+	revoking, cancel := context.WithCancel(s.ctx)
+	defer cancel()
+	for _, id := range []clientv3.LeaseID{broken, whole} {
+		go func() {
+			_, _ = pb.NewLeaseClient(revoker.ActiveConnection()).LeaseRevoke(revoking, &pb.LeaseRevokeRequest{ID: int64(id)})
+		}()
+		s.awaitDelete(1, string(format.LeaseKey(int64(id))))
+	}
+	s.awaitDelete(0, string(format.LeaseKey(int64(whole))))
+	s.awaitDelete(0, "0/broken")
+	revoker.kill()
+	s.Coordinator.Stop()
+	s.Coordinator.Wipe()
+	s.Coordinator.Start()
+	s.Members[2].Start()
+
+	old := s.serve(s.command(released, "serve"))
+	_, err := old.Put(s.ctx, "1/broken", "v", clientv3.WithLease(broken))
+	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
+	require.Empty(t, get(s.ctx, t, old, "2/broken"))
+	_, err = old.Put(s.ctx, "1/whole", "v", clientv3.WithLease(whole))
+	require.NoError(t, err)
+	require.Len(t, get(s.ctx, t, old, "2/whole"), 1)
+
+	_, err = s.serve(s.command(today, "serve")).Revoke(s.ctx, whole)
+	require.NoError(t, err)
+	_, err = old.Put(s.ctx, "0/whole", "v", clientv3.WithLease(whole))
+	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
+	require.Empty(t, get(s.ctx, t, old, "1/whole"))
+	require.Empty(t, get(s.ctx, t, old, "2/whole"))
+	succeeds(t, s.command(released, "check"))
+}
+
+// awaitDelete waits until a member's history has a delete of a key.
+func (s *site) awaitDelete(member int, key string) {
+	ctx, cancel := context.WithCancel(s.ctx)
+	defer cancel()
+	deletes := s.Members[member].DirectClient(s.t).Watch(ctx, key, clientv3.WithRev(1), clientv3.WithFilterPut())
+	require.NotEmpty(s.t, (<-deletes).Events)
+}
