@@ -182,7 +182,7 @@ func (l *Lessor) Cache() *Cache { return l.cache }
 
 // retryTransient repeats a request until it gets a response or a definite
 // rejection.
-var retryTransient = syncutil.RetryPolicy{Retryable: wire.IsTransient, AttemptTimeout: requestTimeout}
+var retryTransient = wire.WhileTransient.WithAttemptTimeout(requestTimeout)
 
 // coordinator sends a transaction to the coordinator.
 func (l *Lessor) coordinator(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {

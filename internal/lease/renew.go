@@ -70,7 +70,7 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 		return
 	}
 	l.stopper.Spawn(func() {
-		ttl, err := syncutil.Retry(l.stopper.Context(), syncutil.RetryPolicy{Retryable: wire.IsTransient},
+		ttl, err := syncutil.Retry(l.stopper.Context(), wire.WhileTransient,
 			func(ctx context.Context) (int64, error) { return l.renewByID(ctx, id) })
 		switch {
 		case err == nil:
