@@ -3,9 +3,11 @@ package lease
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -29,11 +31,12 @@ func (m mark) isDead() bool { return m.dead }
 // transaction holds the lease there.
 func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) ([]mark, error) {
 	marks := make([]mark, len(recs))
+	removeEarly := l.removesEarly(id)
 	write, err := l.startWrite(ctx, l.marks, id, func(i int) *pb.TxnRequest {
 		if !isLive(recs[i]) {
 			return nil
 		}
-		return l.markRequest(epoch, id, *recs[i])
+		return markRequest(epoch, id, *recs[i], removeEarly)
 	})
 	if err != nil {
 		return marks, err
@@ -58,18 +61,25 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 	})
 }
 
-// markRequest returns a transaction that marks a live record dead, and reads the
-// first entries. If there are none, it removes the record instead, which stops
-// puts too, and saves one of the lease's three commits on that member.
+// removesEarly reports whether a record without entries is removed instead of
+// marked. That stops puts too, and saves one of the lease's three commits there.
 //
-// The record stays during a move, because a copy may still bring an entry. It also
-// stays if a caller has chosen the id; see isGenerated.
-func (l *Lessor) markRequest(epoch, id int64, live format.LeaseRecord) *pb.TxnRequest {
+// During a move, a copy may still bring an entry. A member that is down may be
+// restored from a backup, and dead records then show which of its leases have
+// ended; see Census. For the id, see isGenerated.
+func (l *Lessor) removesEarly(id int64) bool {
+	down := func(m *member.Member) bool { return !m.Up() }
+	return isGenerated(id) && !l.moving() && !slices.ContainsFunc(l.cfg.Members, down)
+}
+
+// markRequest returns a transaction that marks a live record dead, and reads the
+// first entries.
+func markRequest(epoch, id int64, live format.LeaseRecord, removeEarly bool) *pb.TxnRequest {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	entries, entriesEnd := format.AttachedRange(id)
 	putDead := putOp(key, deadRecord(live).Encode(), 0)
 	ifKeyless := putDead
-	if isGenerated(id) && !l.moving() {
+	if removeEarly {
 		ifKeyless = deleteOp(key)
 	}
 	return &pb.TxnRequest{

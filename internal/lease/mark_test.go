@@ -42,6 +42,23 @@ func TestMarkRemovesRecordsWithoutEntries(t *testing.T) {
 	}
 }
 
+func TestCensusKnowsALeaseThatEndedInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		members, flaky := flakyMembers(2)
+		l := w.open(nil, flaky)
+		granting(t, l)(firstGenerated)
+		rec, _ := l.cache.Live(firstGenerated)
+		members[1].hang()
+		members[1].markUnavailable()
+		time.AfterFunc(time.Second, l.Stop)
+		revoking(t, l, context.Canceled)(firstGenerated)
+		census, err := TakeCensus(t.Context(), w.coordinator.Client(nil), map[string]pb.KVClient{"m0": w.members[0].Client(nil)})
+		require.NoError(t, err)
+		require.True(t, census.Ended(firstGenerated, rec.Grant))
+	})
+}
+
 // The process has never seen the earlier grant, whose key is on a member that is down.
 func TestRegrantWaitsForAnUnseenGrant(t *testing.T) {
 	for _, id := range []int64{7, firstGenerated} {
@@ -55,7 +72,7 @@ func TestRegrantWaitsForAnUnseenGrant(t *testing.T) {
 			granting(t, first)(id)
 			w.attach(1, "k", id)
 			members[1].hang()
-			members[1].markUnavailable()
+			time.AfterFunc(time.Second/2, members[1].markUnavailable)
 			time.AfterFunc(time.Second, first.Stop)
 			revoking(t, first, context.Canceled)(id)
 

@@ -279,6 +279,7 @@ func (m *model) request(s modelState, p, i int) {
 		}
 		if member.record == recordLive {
 			*member = modelMember{epoch: member.epoch, record: recordDead, key: member.key}
+			assume(recordDead, false) // as when removesEarly is false
 			if !r.released && (!member.key || !m.has(ruleKeepEntries)) {
 				member.record = recordMissing
 			}

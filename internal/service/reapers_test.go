@@ -85,7 +85,7 @@ func TestOnlyAYoungLeaseIsLeftToItsRevoker(t *testing.T) {
 // they reap one that has expired.
 func TestOneOfNineProcessesReaps(t *testing.T) {
 	tier.Set(t, tier.CI)
-	const workers, rounds, leases = 16, 3, 16 * 3
+	const workers, rounds, leases = 32, 2, 32 * 2
 	for name, revoked := range map[string]bool{"revoked": true, "expired": false} {
 		t.Run(name, func(t *testing.T) {
 			fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {

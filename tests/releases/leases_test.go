@@ -3,12 +3,14 @@ package releases_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -16,7 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// Today's process revokes two leases while a member is down, removes their records
+// Today's process revokes two leases as a member fails, removes their records
 // where they have no keys, and dies. The coordinator loses its data. Release 0.7
 // must finish the lease that has lost a key, and restore the other whole.
 func TestReleaseFinishesARevoke(t *testing.T) {
@@ -40,7 +42,14 @@ func TestReleaseFinishesARevoke(t *testing.T) {
 	}
 	broken, whole := grant("0/broken", "2/broken"), grant("2/whole")
 
-	s.Members[2].Stop()
+	s.setInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		if kv, ok := info.Server.(pb.KVServer); ok && strings.Contains(fmt.Sprint(req), "~held/") { // a mark
+			if has, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("2/whole")}); err != nil || has.Count > 0 {
+				return nil, rpctypes.ErrGRPCTimeout
+			}
+		}
+		return handle(ctx, req)
+	})
 	revoking, cancel := context.WithCancel(s.ctx)
 	defer cancel()
 	for _, id := range []clientv3.LeaseID{broken, whole} {
@@ -50,6 +59,8 @@ func TestReleaseFinishesARevoke(t *testing.T) {
 		s.awaitDelete(1, string(format.LeaseKey(int64(id))))
 	}
 	s.awaitDelete(0, string(format.LeaseKey(int64(whole))))
+	s.Members[2].Stop()
+	s.intercept.Store(nil)
 	s.awaitDelete(0, "0/broken")
 	revoker.kill()
 	s.Coordinator.Stop()

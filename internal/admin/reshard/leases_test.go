@@ -75,6 +75,8 @@ func TestLeasesEndWhileMovesFollowEachOther(t *testing.T) {
 		f := newFleet(t, layout("ash", "birch"))
 		n := f.open()
 		id := n.putLeased("/key/", 4)
+		require.NoError(t, n.Close()) // It knows that the lease is young, and would wait longer.
+		n = f.open()
 		key := format.LeaseKey(int64(id))
 		rec, err := format.ParseLease(f.etcd("ash").Get(string(key)))
 		require.NoError(t, err)
