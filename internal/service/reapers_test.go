@@ -103,7 +103,6 @@ func TestOneOfNineProcessesReaps(t *testing.T) {
 				for _, g := range w.Gates {
 					g.Set(slow)
 				}
-				began := time.Now()
 				var running sync.WaitGroup
 				for worker := range workers {
 					running.Go(func() {
@@ -125,11 +124,8 @@ func TestOneOfNineProcessesReaps(t *testing.T) {
 				}
 				running.Wait()
 				time.Sleep(2 * time.Second) // includes the work that they leave behind
-				all := requests.Swap(0)
-				time.Sleep(time.Since(began))
-				idle := requests.Load() // The processes also poll, whether or not there are leases.
-				perKey, perLease := float64(deletes.Load())/leases, float64(all-idle)/leases
-				t.Logf("%.2f deletes per key, %.1f requests per lease (%d in all, %d when idle)", perKey, perLease, all, idle)
+				perKey, perLease := float64(deletes.Load())/leases, float64(requests.Load())/leases
+				t.Logf("%.2f deletes per key, %.1f requests of any kind per lease", perKey, perLease)
 				assert.GreaterOrEqual(t, perKey, 1.0)
 				assert.LessOrEqual(t, perKey, 1.2)
 				if revoked {

@@ -52,6 +52,8 @@ func TestALateCopyLeavesNoLeaseEntry(t *testing.T) {
 			}
 			_, err := n.Revoke(f.bounded(), id)
 			assert.NoError(t, err)
+			_, err = n.TimeToLive(f.bounded(), id) // waits until the records are gone too
+			assert.NoError(t, err)
 			_, err = n.Put(f.bounded(), "/key/other", "")
 			assert.NoError(t, err)
 			resp, doErr := do()
