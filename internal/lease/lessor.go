@@ -83,7 +83,8 @@ type Lessor struct {
 	valueReads  []*semaphore.Weighted // by member; see maxValueReads
 	allMembers  []int                 // indices of all members
 
-	puts, marks, removals *groupCommit // of records
+	puts, marks, removals *groupCommit        // of records
+	lateRemovals          *semaphore.Weighted // removals that follow the reply to a Revoke
 
 	reaps singleflight.Group // reaps in progress, by grant and epoch
 	slots reapSlots          // for background reaps
@@ -107,6 +108,14 @@ type Lessor struct {
 
 // requestTimeout limits one attempt of a request, which is then retried.
 const requestTimeout = 5 * time.Second
+
+const (
+	// maxLateRemovals limits the removals in the background. Further calls of Revoke
+	// wait for their own.
+	maxLateRemovals = 1024
+	// closeTimeout limits how long Close waits for them.
+	closeTimeout = 500 * time.Millisecond
+)
 
 var (
 	errEpoch  = errors.New("the epoch has ended")
@@ -139,10 +148,11 @@ func New(cfg Config) *Lessor {
 	})
 	for i, m := range cfg.Members {
 		l.allMembers = append(l.allMembers, i)
-		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Txn))
+		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Send)) // Unlike Txn, it works during Close.
 		l.memberReads = append(l.memberReads, l.newReadBatcher(m))
 		l.valueReads = append(l.valueReads, semaphore.NewWeighted(maxValueReads))
 	}
+	l.lateRemovals = semaphore.NewWeighted(maxLateRemovals)
 	l.puts = newGroupCommit(l.memberWrites)
 	l.marks = newGroupCommit(l.memberWrites)
 	l.removals = newGroupCommit(l.memberWrites)
@@ -171,8 +181,12 @@ func (l *Lessor) Run() {
 // It is idempotent.
 func (l *Lessor) Stop() { l.stopper.Stop(context.Canceled) }
 
-// Close stops the lessor and waits for its goroutines.
+// Close stops the lessor and waits for its goroutines. It first lets the removals
+// finish, or a program that exits after a Revoke would leave a record behind.
 func (l *Lessor) Close() {
+	ctx, cancel := context.WithTimeout(l.stopper.Context(), closeTimeout)
+	defer cancel()
+	_ = l.lateRemovals.Acquire(ctx, maxLateRemovals) // Reapers remove what is left.
 	l.Stop()
 	l.stopper.Wait()
 }

@@ -172,11 +172,15 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 		r.settled = l.allMembers
 	}
 
-	if mode != reapKeys || deleted.rev == 0 {
+	// A delete across members is acknowledged before its entries are gone, so the
+	// removal may need another attempt.
+	mayReply := mode == reapKeys && len(deleted.settled) == 1
+	if !mayReply || !l.lateRemovals.TryAcquire(1) {
 		return r, l.removeRecords(ctx, g.id, marks, dead)
 	}
 	// Each key was deleted or has changed, which detaches it from a dead lease.
 	r.removing = l.stopper.Spawn(func() {
+		defer l.lateRemovals.Release(1)
 		defer l.removals.withdraw(g.id)
 		if err := l.removeRecords(ctx, g.id, marks, dead); err != nil {
 			l.takeOver(g) //nolint:contextcheck // the reap outlives the call

@@ -37,7 +37,7 @@ type Search interface {
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
 //  5. Remove the dead records (removeRecords), again in a group. The call
-//     waits for that only if step 4 has deleted nothing.
+//     waits for that, unless step 4 has deleted keys on just one member.
 //  6. If another process may have deleted the last key, wait until the log has
 //     all members' writes, and search it (Search.LeaseEnd).
 //

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -79,6 +80,20 @@ func TestOnlyAYoungLeaseIsLeftToItsRevoker(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRevokeOfAProcessThatExitsLeavesNoRecord(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		id, _ := lock(t, w, w.Key(0, 0), time.Hour)
+		record := string(format.LeaseKey(id))
+		thaw := w.Gates[0].Freeze(func(proto.Message) bool { return w.Cluster.Members[0].Get(w.Key(0, 0)) == nil })
+		_, err := leasesOf(w).LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: id})
+		require.NoError(t, err)
+		require.NotNil(t, w.Cluster.Members[0].Get(record))
+		time.AfterFunc(100*time.Millisecond, thaw)
+		w.Close()
+		require.Nil(t, w.Cluster.Members[0].Get(record))
+	})
 }
 
 // Nine processes see each lease end. A request takes longer than they wait before
