@@ -36,7 +36,7 @@ const firstGenerated, generatedIDs = 0x6d6 << 52, 1 << 52
 // Callers reuse the ids that they choose, also while a member is down. Dead records
 // on the other members then show that this one may still have the earlier grant.
 // A generated id is hardly ever reused, so its reap keeps no such records, and a
-// caller that does choose it needs every member.
+// caller that does choose it needs a response from every member.
 func isGenerated(id int64) bool { return id >= firstGenerated && id < firstGenerated+generatedIDs }
 
 // Grant creates a lease, with a random id if id is 0. It returns the id and the
@@ -60,10 +60,8 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 			*c = Call{id: cmp.Or(id, firstGenerated+rand.Int64N(generatedIDs)), grant: newGrant(), began: time.Now()}
 		}
 		var need required
-		if isGenerated(id) {
-			need = required{members: l.allMembers}
-		} else if id != 0 {
-			need = required{members: l.cache.mayHave(id), late: true}
+		if id != 0 {
+			need = required{members: l.cache.mayHave(id), late: true, readSkipped: isGenerated(id)}
 		}
 		need.newGrant = true
 		actual, err := l.grant(ctx, *c, ttl, need)
