@@ -26,14 +26,18 @@ const (
 	reapDelay = 100 * time.Millisecond
 	// revokedDelay is the most that is added for a lease that is too young to have
 	// expired. Under load, its revoker needs longer than reapDelay to mark it, and
-	// the attempts of all other processes would slow it further.
-	revokedDelay = 5 * time.Second
+	// the attempts of all other processes would slow it further. Together with
+	// yieldDelay and the jitter, it stays below the 5 s after which the command check
+	// reports a lease.
+	revokedDelay = 2 * time.Second
 	// recheckInterval is how often a process that leaves a lease to others looks
 	// into its cache, so that it keeps no goroutine for one that is gone.
 	recheckInterval = 2 * reapDelay
 	// yieldDelay is how long a process leaves a lease to another process that
 	// is reaping it.
 	yieldDelay = time.Second
+	// slowYieldDelay is the most that is added to that if requests are slow.
+	slowYieldDelay = 5 * time.Second
 	// reconcileInterval is how often all records are compared with the
 	// sentinels, to catch ended leases that the watch missed.
 	reconcileInterval = 10 * time.Second
@@ -283,7 +287,7 @@ func (l *Lessor) ensureReaped(g grant) {
 		case out.state == stateTaken:
 			end.reaping.Store(false)
 			// The winner has up to four times as many requests left, which are as slow.
-			remaining := min(4*time.Since(began), revokedDelay)
+			remaining := min(4*time.Since(began), slowYieldDelay)
 			mode, wait = reapAll, remaining+yieldDelay+rand.N(yieldDelay)
 		case out.state == stateBusy:
 			busy.Wait(ctx)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -61,7 +62,7 @@ func TestOnlyAYoungLeaseIsLeftToItsRevoker(t *testing.T) {
 	}{
 		"expired":                 {ttl: 10 * time.Second, age: 10 * time.Second},
 		"expired after a restart": {ttl: 10 * time.Second, age: 9 * time.Second, restart: true},
-		"revoked":                 {ttl: time.Hour, age: time.Second, delay: 5 * time.Second},
+		"revoked":                 {ttl: time.Hour, age: time.Second, delay: 2 * time.Second},
 		"revoked, a short TTL":    {ttl: 4 * time.Second, age: time.Second, delay: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -80,6 +81,18 @@ func TestOnlyAYoungLeaseIsLeftToItsRevoker(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The command check reports an ended lease that stays unchanged for five seconds.
+func TestKeysGoSoonIfARevokerDiesAfterItsMark(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		id, endTimer := lock(t, w, w.Key(0, 0), time.Hour)
+		rec, _ := w.Leases.Cache().Live(id)
+		rec.Dead = true
+		endTimer()
+		etcdfake.Seed(t, w.Cluster.Members[0], format.LeaseKey(id), rec.Encode())
+		require.Less(t, untilGone(w, 0, w.Key(0, 0)), 4500*time.Millisecond)
+	})
 }
 
 func TestRevokeOfAProcessThatExitsLeavesNoRecord(t *testing.T) {
