@@ -17,7 +17,8 @@
 //  1. The member commits the write, and sends it to the process's feed.stream. That
 //     waits for a member that is unavailable, and resumes where it was.
 //  2. The feed appends the event to the merged log. It waits there until its revision
-//     is closed, which takes the outcome of every lower stamp that may concern the range.
+//     is closed, which takes the outcome of every lower stamp. Once a member is overdue,
+//     only the watcher's own members count (group.go).
 //  3. The hub's dispatcher queues it for each stream that has a matching watcher. A
 //     watcher that is behind gets it later, from the log or from the members' history.
 //  4. The stream's sender makes a response. For a remote client, it waits for gRPC's
