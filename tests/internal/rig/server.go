@@ -8,12 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/embed"
 	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
 const (
@@ -97,17 +98,10 @@ func delayWrites(d time.Duration) grpc.UnaryServerInterceptor {
 		case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest:
 			time.Sleep(d)
 		case *pb.TxnRequest:
-			if writes(r) {
+			if request.Writes(r) {
 				time.Sleep(d)
 			}
 		}
 		return handle(ctx, req)
 	}
-}
-
-// writes reports whether any branch of a transaction writes.
-func writes(txn *pb.TxnRequest) bool {
-	return slices.ContainsFunc(slices.Concat(txn.GetSuccess(), txn.GetFailure()), func(op *pb.RequestOp) bool {
-		return op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil || writes(op.GetRequestTxn())
-	})
 }
