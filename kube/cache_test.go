@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
@@ -78,20 +79,34 @@ func TestSpreadResource(t *testing.T) {
 			}, waitTimeout, pause)
 		}
 	})
-	t.Run("an object needs only its own member", func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-		defer cancel()
-		cluster.Members[0].Refuse()
-		defer cluster.Members[0].Heal()
-		require.NoError(t, create(ctx, jobs, "jobs", "b4", 0))
-		update := func(object runtime.Object, _ storage.ResponseMeta) (runtime.Object, *uint64, error) {
-			object.(*corev1.ConfigMap).Data = map[string]string{"state": "done"}
-			return object, nil, nil
-		}
-		require.NoError(t, jobs.GuaranteedUpdate(ctx, "/jobs/b4", &corev1.ConfigMap{}, false, nil, update, nil))
-		var job corev1.ConfigMap
-		require.NoError(t, jobs.Get(ctx, "/jobs/b4", storage.GetOptions{}, &job))
-		require.Equal(t, "done", job.Data["state"])
-		require.NoError(t, jobs.Delete(ctx, "/jobs/b4", &job, nil, storage.ValidateAllObjectFunc, nil, storage.DeleteOptions{}))
-	})
+	for i, name := range []string{"b4", "a4"} {
+		unavailable := cluster.Members[i]
+		t.Run("another member's object does not need "+unavailable.Name(), func(t *testing.T) {
+			require.Eventually(t, func() bool {
+				return jobs.GetList(t.Context(), "/jobs/", at(""), &corev1.ConfigMapList{}) == nil
+			}, waitTimeout, pause, "all members are available")
+			unavailable.Refuse()
+			defer unavailable.Heal()
+			useJob(t, jobs, name)
+		})
+	}
+}
+
+// useJob creates, updates, gets and deletes an object.
+func useJob(t *testing.T, jobs storage.Interface, name string) {
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
+	defer cancel()
+	key := "/jobs/" + name
+	require.NoError(t, create(ctx, jobs, "jobs", name, 0))
+	update := func(object runtime.Object, _ storage.ResponseMeta) (runtime.Object, *uint64, error) {
+		object.(*corev1.ConfigMap).Data = map[string]string{"state": "done"}
+		return object, nil, nil
+	}
+	require.NoError(t, jobs.GuaranteedUpdate(ctx, key, &corev1.ConfigMap{}, false, nil, update, nil))
+	var job corev1.ConfigMap
+	began := time.Now()
+	require.NoError(t, jobs.Get(ctx, key, storage.GetOptions{}, &job))
+	t.Logf("the get took %s", time.Since(began))
+	require.Equal(t, "done", job.Data["state"])
+	require.NoError(t, jobs.Delete(ctx, key, &job, nil, storage.ValidateAllObjectFunc, nil, storage.DeleteOptions{}))
 }

@@ -21,6 +21,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apiserver/pkg/registry/generic"
+	"k8s.io/apiserver/pkg/registry/generic/registry"
+	registryrest "k8s.io/apiserver/pkg/registry/rest"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/server/options"
 	"k8s.io/apiserver/pkg/storage"
@@ -145,14 +148,35 @@ func (s apiServer) resource(t *testing.T, name string) storage.Interface {
 	t.Helper()
 	opts, err := s.config.RESTOptionsGetter.GetRESTOptions(schema.GroupResource{Resource: name}, nil)
 	require.NoError(t, err)
-	store, destroy, err := opts.Decorator(opts.StorageConfig, "/"+name,
-		func(obj runtime.Object) (string, error) { return storage.NoNamespaceKeyFunc("/"+name+"/", obj) },
-		func() runtime.Object { return &corev1.ConfigMap{} }, func() runtime.Object { return &corev1.ConfigMapList{} },
-		storage.DefaultClusterScopedAttr, nil, nil)
-	require.NoError(t, err)
-	t.Cleanup(destroy)
-	return store
+	return newStorage(t, opts.StorageConfig, opts.Decorator)
 }
+
+// newStorage has a registry call the decorator, whose parameters differ between
+// versions of Kubernetes.
+func newStorage(t *testing.T, config *storagebackend.ConfigForResource, decorator generic.StorageDecorator) storage.Interface {
+	t.Helper()
+	resource := config.GroupResource
+	store := &registry.Store{
+		NewFunc:                   func() runtime.Object { return &corev1.ConfigMap{} },
+		NewListFunc:               func() runtime.Object { return &corev1.ConfigMapList{} },
+		DefaultQualifiedResource:  resource,
+		SingularQualifiedResource: resource,
+		TableConvertor:            registryrest.NewDefaultTableConvertor(resource),
+		CreateStrategy:            clusterScoped{},
+		DeleteStrategy:            clusterScoped{},
+	}
+	opts := generic.RESTOptions{StorageConfig: config, Decorator: decorator, ResourcePrefix: resource.Resource}
+	require.NoError(t, store.CompleteWithOptions(&generic.StoreOptions{RESTOptions: opts}))
+	t.Cleanup(store.Destroy)
+	return store.Storage.Storage
+}
+
+// clusterScoped is as much of a strategy as a registry needs to create its storage.
+type clusterScoped struct {
+	registryrest.RESTCreateStrategy
+}
+
+func (clusterScoped) NamespaceScoped() bool { return false }
 
 func create(ctx context.Context, store storage.Interface, resource, name string, ttl uint64) error {
 	return store.Create(ctx, "/"+resource+"/"+name, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, nil, ttl)

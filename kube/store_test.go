@@ -16,8 +16,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apiserver/pkg/registry/generic"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/feature"
@@ -121,11 +121,8 @@ func TestServer(t *testing.T) {
 		}
 	})
 
-	// kube-apiserver's endpoint reconciler creates its storage like this.
-	direct, destroy, err := factory.Create(*etcd.StorageConfig.ForResource(schema.GroupResource{Resource: "masterleases"}),
-		func() runtime.Object { return &corev1.ConfigMap{} }, func() runtime.Object { return &corev1.ConfigMapList{} }, "/masterleases")
-	require.NoError(t, err)
-	defer destroy()
+	// kube-apiserver's endpoint reconciler also gets its storage straight from the factory.
+	direct := newStorage(t, etcd.StorageConfig.ForResource(schema.GroupResource{Resource: "masterleases"}), generic.UndecoratedStorage)
 	t.Run("storage without a RESTOptionsGetter uses the meta cluster", func(t *testing.T) {
 		require.NoError(t, create(ctx, direct, "masterleases", "self", 60))
 		got, err := other.Get(ctx, "/registry/masterleases/self")
