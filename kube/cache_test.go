@@ -29,7 +29,6 @@ func TestSpreadResource(t *testing.T) {
 		metaetcd.Rule{Prefix: "/registry/jobs/b", Members: []string{"member-1"}},
 	))
 	other := cluster.Client(t) // another process
-	feature.DefaultFeatureSupportChecker = feature.NewDefaultFeatureSupportChecker()
 	etcd := newEtcdOptions()
 	store, err := kube.Open(t.Context(), cluster.Config(), etcd)
 	require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/version"
 	"k8s.io/apiserver/pkg/registry/generic"
 	"k8s.io/apiserver/pkg/server"
 	"k8s.io/apiserver/pkg/storage"
@@ -42,7 +43,6 @@ func TestServer(t *testing.T) {
 	))
 	other := cluster.Client(t) // another process
 	log := captureLog(t)
-	feature.DefaultFeatureSupportChecker = feature.NewDefaultFeatureSupportChecker()
 
 	var meta kube.Options
 	flags := pflag.NewFlagSet("test", pflag.ContinueOnError)
@@ -86,6 +86,16 @@ func TestServer(t *testing.T) {
 			`["rbac/bootstrap-roles" "with-timeout" "without-timeout"]`)
 		require.Regexp(t, `health\.go:\d+\] "the meta cluster is unhealthy".*member member-0`, log.String())
 	})
+	t.Run("its endpoint reports an etcd that supports progress requests", func(t *testing.T) {
+		// The server's own check is global, and another test may have satisfied it.
+		cli, err := (*kube.Hook)(etcd.StorageConfig.Transport)
+		require.NoError(t, err)
+		defer cli.Close()
+		require.Equal(t, etcd.StorageConfig.Transport.ServerList, cli.Endpoints())
+		status, err := cli.Status(ctx, cli.Endpoints()[0])
+		require.NoError(t, err)
+		require.True(t, version.MustParseSemantic(status.Version).AtLeast(version.MustParseSemantic("3.5.13")), status.Version)
+	})
 	t.Run("consistent lists come from the cache", func(t *testing.T) {
 		require.Eventually(t, func() bool {
 			return pods.ReadinessCheck() == nil && feature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress)
@@ -93,7 +103,7 @@ func TestServer(t *testing.T) {
 		for i := range 3 {
 			require.NoError(t, create(ctx, pods, "pods", fmt.Sprint("pod-", i), 0))
 			// Only a progress notification brings the cache to this revision.
-			put, err := other.Put(ctx, "/registry/pods", "outside the watched range")
+			put, err := other.Put(ctx, "/registry/priorityclasses/high", "outside the watched range")
 			require.NoError(t, err)
 			var list corev1.ConfigMapList
 			require.NoError(t, pods.GetList(ctx, "/pods/", storage.ListOptions{Recursive: true, Predicate: storage.Everything}, &list))
