@@ -26,7 +26,9 @@ var encryptedWith = regexp.MustCompile(`^k8s:enc:([a-z]+):v\d+:([^:]{1,253}):`)
 // which a tenant's prefix may precede.
 func (k *kubernetesObjects) add(kv *mvccpb.KeyValue) {
 	encryption := encryptedWith.FindSubmatch(kv.Value)
-	if encryption == nil && !bytes.HasPrefix(kv.Value, []byte("k8s\x00")) && !bytes.Contains(kv.Key, []byte("/registry/")) {
+	protobuf := bytes.HasPrefix(kv.Value, []byte("k8s\x00"))
+	compressed := bytes.HasPrefix(kv.Value, []byte("\x00k8s")) // from Kubernetes 1.38
+	if encryption == nil && !protobuf && !compressed && !bytes.Contains(kv.Key, []byte("/registry/")) {
 		return
 	}
 	k.all++
