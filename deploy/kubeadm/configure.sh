@@ -62,6 +62,9 @@ done
 version=$(kubeadm version --output=short) || die "install kubeadm first"
 values="s/@HOST1@/$1/g; s/@HOST2@/$2/g; s/@HOST3@/$3/g; s/@SELF@/$self/g; s/@ENDPOINT@/$endpoint/; s/@VERSION@/$version/
 s/@PATCH@/$patch/; s/@FIRST@/$first/; s/@EVENTS@/${events:-$first}/; s/@PODS@/${pods:-$first}/; s|@MEMBERS@|$entries|"
+# Only Kubernetes 1.38 and later know the feature gate in stock.yaml.
+minor=${version#v1.}
+[ "${minor%%.*}" -lt 38 ] || values="$values; /ConsistentGetFromCache/s/# //"
 
 # The Debian package installs an example at the same path.
 file=$folder/metaetcd.yaml

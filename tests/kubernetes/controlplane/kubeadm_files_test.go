@@ -23,7 +23,12 @@ const threeHosts = "192.0.2.1,192.0.2.2,192.0.2.3"
 // configure runs deploy/kubeadm/configure.sh with a stand-in for kubeadm.
 func configure(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	const script = `kubeadm() { echo v1.34.0; }; . "$0"`
+	return configureVersion(t, "v1.34.0", args...)
+}
+
+func configureVersion(t *testing.T, version string, args ...string) (string, error) {
+	t.Helper()
+	script := `kubeadm() { echo ` + version + `; }; . "$0"`
 	argv := append([]string{"-c", script, filepath.Join(top, "deploy", "kubeadm", "configure.sh")}, args...)
 	out, err := exec.CommandContext(t.Context(), "sh", argv...).CombinedOutput()
 	return string(out), err
@@ -71,6 +76,19 @@ func TestKubeadmFiles(t *testing.T) {
 	require.NoError(t, yaml.UnmarshalStrict([]byte(readFile(t, dir, "linked", "kube-apiserver.yaml")), &patch))
 	_, version, _ := strings.Cut(patch.Spec.Containers[0].Image, ":")
 	require.Contains(t, readFile(t, top, "cmd", "kube-apiserver", "go.mod"), "k8s.io/kubernetes "+version+"\n")
+}
+
+func TestKubeadmSetsOnlyKnownFeatureGates(t *testing.T) {
+	tier.Set(t, tier.CI)
+	off := []string{"--feature-gates=ConsistentGetFromCache=false"}
+	for version, want := range map[string][]string{"v1.34.0": nil, "v1.37.12": nil, "v1.38.0": off, "v1.40.0-rc.1": off} {
+		dir := t.TempDir()
+		out, err := configureVersion(t, version, dir, "lb", threeHosts, "192.0.2.1")
+		require.NoError(t, err, out)
+		var patch corev1.Pod
+		require.NoError(t, yaml.UnmarshalStrict([]byte(readFile(t, dir, "stock", "kube-apiserver.yaml")), &patch))
+		require.Equal(t, want, patch.Spec.Containers[0].Args, version)
+	}
 }
 
 func TestKubeadmWithAnyNumberOfMembers(t *testing.T) {
