@@ -29,6 +29,11 @@ func TestFloorsOfTheAdvice(t *testing.T) {
 	require.NoError(t, bench(t.Context(), append(build(t), "-advice")))
 }
 
+func TestFloorsOfLists(t *testing.T) {
+	tier.Set(t, tier.BenchKube)
+	require.NoError(t, bench(t.Context(), append(build(t), "-lists")))
+}
+
 // build returns the flags that name the binaries.
 func build(t *testing.T) []string {
 	t.Helper()

@@ -11,6 +11,7 @@
 // With -flood it instead saturates only the etcd that has the events, and measures
 // lease renewals beside that. With -advice it tests the verdicts of `metaetcd
 // placement` on three loads, and compares the layout that it advises with others.
+// With -lists it measures consistent lists of a quiet resource beside the light load.
 //
 // It needs Linux, root and cgroup v1 or v2.
 //
@@ -45,6 +46,7 @@ type options struct {
 	stock      bool
 	floods     bool
 	advises    bool
+	lists      bool
 	apiserver  string // the binary
 	stores     *regexp.Regexp
 	writers    int
@@ -66,6 +68,7 @@ func parse(args []string) (o *options, err error) {
 	fs.BoolVar(&o.stock, "stock", false, "use Kubernetes' own kube-apiserver, and metaetcd serve for the meta cluster")
 	fs.BoolVar(&o.floods, "flood", false, "measure lease renewals while events saturate their disk")
 	fs.BoolVar(&o.advises, "advice", false, "test the verdicts of metaetcd placement, and compare its layout with others")
+	fs.BoolVar(&o.lists, "lists", false, "measure consistent lists of a quiet resource beside writes to others")
 	run := fs.String("run", ".", "only stores whose name this regular expression matches")
 	fs.IntVar(&o.writers, "writers", 512, "concurrent writers over all API servers; half as many with mostly pods")
 	fs.IntVar(&o.namespaces, "namespaces", 128, "namespaces of pods and events")
@@ -79,15 +82,15 @@ func parse(args []string) (o *options, err error) {
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
 	}
-	o.sheet = floor.NewSheet(fs, "metaetcd", "linked", "kube-bin", "logs", "advice")
+	o.sheet = floor.NewSheet(fs, "metaetcd", "linked", "kube-bin", "logs", "advice", "lists")
 	if o.stores, err = regexp.Compile(*run); err != nil {
 		return nil, fmt.Errorf("-run: %w", err)
 	}
 	if o.writers < servers || o.namespaces < 1 || min(o.light, o.warmup, o.duration) <= 0 || min(o.limits.Bytes, o.limits.Operations) < 0 {
 		return nil, fmt.Errorf("-writers must be at least %d, -namespaces and times must be positive, and limits must not be negative", servers)
 	}
-	if o.floods && o.advises {
-		return nil, errors.New("-flood and -advice exclude each other")
+	if (o.floods && o.advises) || (o.lists && (o.floods || o.advises)) {
+		return nil, errors.New("-flood, -advice and -lists exclude each other")
 	}
 	if o.binaries.Metaetcd == "" || (o.binaries.Linked == "" && !o.stock) {
 		return nil, errors.New("needs binaries: run make bench NAME=kube")
@@ -116,6 +119,9 @@ func bench(ctx context.Context, args []string) error {
 	}
 	if o.advises {
 		return errors.Join(o.followAdvice(ctx, disks), o.sheet.Judge(os.Stdout))
+	}
+	if o.lists {
+		return errors.Join(o.compareLists(ctx, disks), o.sheet.Judge(os.Stdout))
 	}
 	o.printTitle()
 	var results []*result
