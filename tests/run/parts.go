@@ -79,6 +79,10 @@ var parts = []part{
 	{name: "race-faults", nightly: true, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && t.below("tests/faults")
 	}},
+	// Outside the workspace, the library gets the versions in its own go.mod.
+	{name: "lowest", nightly: true, tier: tier.Quick, env: []string{"GOWORK=off"}, holds: func(t test) bool {
+		return t.tier == tier.Quick && !t.isBenchmark() && t.pkg.library
+	}},
 	{
 		name: "secure", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
 		holds: usualIn("tests/reshard", "tests/conformance", "tests/limits"),
@@ -120,6 +124,7 @@ var parts = []part{
 	{name: "image", nightly: true, tier: tier.Image, make: "debian-tools", alone: true},
 	{name: "clients", nightly: true, tier: tier.Clients, make: "client-tools", alone: true},
 	{name: "kube-storage", nightly: true, tier: tier.KubeStorage, alone: true},
+	{name: "kube-versions", nightly: true, tier: tier.KubeVersions, alone: true},
 	kubeIntegration("kube-integration", "TestServerTestsEndAsOnEtcd"),
 	kubeIntegration("kube-controllers", "TestControllerTestsEndAsOnEtcd"),
 	kubeIntegration("kube-resources", "TestResourceTestsEndAsOnEtcd"),

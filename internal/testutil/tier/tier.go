@@ -71,6 +71,8 @@ const (
 	Clients Tier = "clients"
 	// KubeStorage holds the storage tests of k8s.io/apiserver.
 	KubeStorage Tier = "kubestorage"
+	// KubeVersions holds the runs on each supported version of Kubernetes.
+	KubeVersions Tier = "kubeversions"
 	// KubeIntegration holds Kubernetes' integration tests.
 	KubeIntegration Tier = "kubeintegration"
 	// Kube holds the tests on real control planes.

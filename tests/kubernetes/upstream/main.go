@@ -6,7 +6,7 @@
 //
 // It first runs this module's tests, which call the exported functions of
 // k8s.io/apiserver/pkg/storage/testing. It then runs all tests of the packages
-// etcd3 and cacher in a copy of k8s.io/apiserver, replacing the one file that
+// etcd3 and cacher in a copy of k8s.io/apiserver, replacing the package that
 // starts an etcd for a test.
 package main
 

@@ -11,7 +11,7 @@ import (
 const (
 	apiserverModule = "k8s.io/apiserver"
 	ownServer       = ownPackage + "/testserver"
-	serverFile      = "pkg/storage/etcd3/testserver/test_server.go"
+	serverDir       = "pkg/storage/etcd3/testserver"
 )
 
 // tree is a copy of k8s.io/apiserver in a workspace with this repository's modules.
@@ -19,8 +19,8 @@ type tree struct {
 	dir       string
 	apiserver string
 	workspace string // the go.work file
-	original  []byte // of serverFile
-	ours      []byte
+	original  string // the source of serverDir
+	ours      string // the directory of ownServer
 }
 
 func newTree(ctx context.Context) (_ *tree, err error) {
@@ -32,7 +32,7 @@ func newTree(ctx context.Context) (_ *tree, err error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &tree{}
+	t := &tree{original: filepath.Join(source, serverDir), ours: server}
 	if t.dir, err = os.MkdirTemp("", "metaetcd-upstream-"); err != nil {
 		return nil, err
 	}
@@ -45,12 +45,6 @@ func newTree(ctx context.Context) (_ *tree, err error) {
 	if err := os.CopyFS(t.apiserver, os.DirFS(source)); err != nil {
 		return nil, err
 	}
-	if t.original, err = os.ReadFile(filepath.Join(t.apiserver, serverFile)); err != nil {
-		return nil, err
-	}
-	if t.ours, err = os.ReadFile(filepath.Join(server, "testserver.go")); err != nil {
-		return nil, err
-	}
 	module := filepath.Dir(server)
 	root := filepath.Dir(filepath.Dir(module))
 	t.workspace, err = upstream.WriteWorkspace(t.dir, root, t.apiserver, module, filepath.Join(root, "metaetcdtest"), root)
@@ -58,11 +52,15 @@ func newTree(ctx context.Context) (_ *tree, err error) {
 }
 
 // substitute replaces etcd with the meta cluster. restore undoes it.
-func (t *tree) substitute() error { return t.write(t.ours) }
-func (t *tree) restore() error    { return t.write(t.original) }
+func (t *tree) substitute() error { return t.useServer(t.ours) }
+func (t *tree) restore() error    { return t.useServer(t.original) }
 
-func (t *tree) write(server []byte) error {
-	return os.WriteFile(filepath.Join(t.apiserver, serverFile), server, 0o600)
+func (t *tree) useServer(source string) error {
+	dir := filepath.Join(t.apiserver, serverDir)
+	if err := os.RemoveAll(dir); err != nil {
+		return err
+	}
+	return os.CopyFS(dir, os.DirFS(source))
 }
 
 func (t *tree) remove() { _ = os.RemoveAll(t.dir) }

@@ -1,0 +1,90 @@
+package versions
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// These are the rows of the table in docs/kubernetes/fork.md. The first release
+// of a minor version has the lowest requirements.
+var (
+	v134 = release{version: "v0.34.0"}
+	v135 = release{version: "v0.35.0"}
+	v136 = release{version: "v0.36.0"}
+	v137 = release{version: "v0.37.0"}
+	v138 = release{version: "v0.38.0", toolchain: "go1.27.3"}
+
+	releases = []release{v134, v135, v136, v137, v138}
+)
+
+// Before 1.37, Kubernetes has etcd's client 3.6, and 3.7 raises other modules.
+func TestAddingKubeKeepsVersions(t *testing.T) {
+	tier.Set(t, tier.KubeVersions)
+	for _, r := range releases {
+		t.Run(r.version, func(t *testing.T) {
+			c := newConsumer(t, r)
+			before := c.modules()
+			require.Equal(t, r.version, before[apiserver])
+			c.addKube()
+			after := c.modules()
+			for module, version := range before {
+				isKubernetes := strings.Contains(module, "k8s.io/") && module != "k8s.io/utils" // etcd requires that one too
+				if isKubernetes || r.version >= v137.version {
+					assert.Equal(t, version, after[module], module)
+				}
+			}
+		})
+	}
+}
+
+// The tests of package kube create, list and watch through an API server's
+// storage and watch cache, also during outages.
+func TestKube(t *testing.T) {
+	tier.Set(t, tier.KubeVersions)
+	for _, r := range releases {
+		t.Run(r.version, func(t *testing.T) {
+			c := newConsumer(t, r)
+			c.addKube()
+			c.test(repository+"/kube", findTests(t, filepath.Join(top, "kube"), ""))
+		})
+	}
+}
+
+// In 1.38, the cacher's tests of watches share the helper testWatch.
+const callsStorageTests = `storagetesting\.Run|correctness\.Run|testWatch\(`
+
+// TestStorage runs those tests of k8s.io/apiserver that call its exported storage
+// tests or, from 1.38, its storage model. Package upstream does more on 1.37.
+func TestStorage(t *testing.T) {
+	tier.Set(t, tier.KubeVersions)
+	for r, suites := range map[release][]string{
+		v136: {"etcd3", "cacher"},
+		v138: {"etcd3", "cacher", "cacher/delegator"},
+	} {
+		t.Run(r.version, func(t *testing.T) {
+			c := newConsumer(t, r)
+			c.addKube()
+			tree := t.TempDir()
+			require.NoError(t, os.CopyFS(tree, os.DirFS(c.goCommand("list", "-m", "-f", "{{.Dir}}", apiserver))))
+			c.goCommand("mod", "edit", "-replace="+apiserver+"="+tree)
+
+			// The copy's tests start a meta cluster instead of an etcd.
+			server := filepath.Join(tree, "pkg/storage/etcd3/testserver")
+			write(t, filepath.Join(server, "cluster.go"), read(t, "../testserver/cluster.go"))
+			write(t, filepath.Join(server, "test_server.go"), read(t, filepath.Join("testdata", r.version, "testserver.go")))
+			for _, suite := range suites {
+				t.Run(filepath.Base(suite), func(t *testing.T) {
+					dir := "/pkg/storage/" + suite
+					c.in(t).test(apiserver+dir, findTests(t, tree+dir, callsStorageTests))
+				})
+			}
+		})
+	}
+}
