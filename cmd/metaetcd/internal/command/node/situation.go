@@ -157,13 +157,18 @@ func (d decision) stuckUntil(format string, args ...any) decision {
 	return d.advise(format, args...)
 }
 
-// failed replaces the reason of a decision with the error of its action.
+// failed replaces the reason of a decision with the error of its action. A stuck one
+// keeps its reason too, since the remedy refers to that.
 func (d decision) failed(err error) decision {
 	verb := strings.ReplaceAll(string(d.action), "_", " ")
 	if d.action == found { // its name is a label of released metrics
 		verb = "bootstrap"
 	}
-	d.why = fmt.Sprintf("cannot %s: %v", verb, err)
+	failure := fmt.Sprintf("cannot %s: %v", verb, err)
+	if d.stuck {
+		failure += "; " + d.why
+	}
+	d.why = failure
 	return d
 }
 
