@@ -45,7 +45,7 @@ type deployedRow struct {
 var deployedRows = []deployedRow{
 	{name: "put, 1 writer", workers: 1, prepare: onAllClients(put), serveCPU: floor.AtMost(3.5)},
 	{
-		name: "put, 192 writers", workers: 192, prepare: onAllClients(put), bothWindows: true,
+		name: "put, 192 writers", workers: 192, prepare: onAllClients(put), minRound: 3 * time.Second, bothWindows: true,
 		libraryCPU: floor.AtMost(2.2), serveCPU: floor.AtMost(2.5),
 	},
 	{name: "guarded put, 64 workers", workers: 64, prepare: guardedPuts},
