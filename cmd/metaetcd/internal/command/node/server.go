@@ -85,6 +85,9 @@ func (s *server) rest(ctx context.Context) {
 		if syncutil.Pause(ctx, interval) != nil || !s.isUnchanged(ctx) {
 			return
 		}
+		renewed := *s.published.Load()
+		renewed.expires = time.Now().Add(stallTime)
+		s.published.Store(&renewed)
 		syncutil.Wake(s.looked) // It may have become the leader.
 	}
 }
