@@ -45,39 +45,28 @@ func (l *Lessor) newTxnBatcher(
 		}
 		return resp, nil
 	}
-	nest := func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
-		nested := make([]*pb.RequestOp, len(reqs))
-		for i, r := range reqs {
-			nested[i] = request.Txn(r)
-		}
-		resp, err := alone(ctx, request.Nesting(nested))
-		if err != nil {
-			return nil, err
-		}
-		resps := make([]*pb.TxnResponse, len(reqs))
-		for i := range resps {
-			resps[i] = resp.Responses[i].GetResponseTxn()
-			resps[i].Header = resp.Header
-		}
-		return resps, nil
-	}
 	return syncutil.NewBatcher(syncutil.BatcherConfig[*pb.TxnRequest, *pb.TxnResponse]{
 		Stopper:     l.stopper,
 		Timeout:     requestTimeout,
 		MaxInFlight: maxTxnsInFlight,
 		MaxCalls:    max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
-		SendOne: func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-			if req.Success[0].GetRequestTxn() == nil {
-				return alone(ctx, req)
+		SendOne:     alone,
+		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
+			nested := make([]*pb.RequestOp, len(reqs))
+			for i, r := range reqs {
+				nested[i] = request.Txn(r)
 			}
-			// Without request.Nesting, a full member may overlook the nested puts.
-			resps, err := nest(ctx, []*pb.TxnRequest{req})
+			resp, err := alone(ctx, request.Nesting(nested))
 			if err != nil {
 				return nil, err
 			}
-			return resps[0], nil
+			resps := make([]*pb.TxnResponse, len(reqs))
+			for i := range resps {
+				resps[i] = resp.Responses[i].GetResponseTxn()
+				resps[i].Header = resp.Header
+			}
+			return resps, nil
 		},
-		SendBatch:         nest,
 		ConcurrentRetries: true, // A full member rejects every batch.
 	})
 }

@@ -26,7 +26,7 @@
 //     the sentinel was seen. A rebuild raises the members to a new epoch before
 //     it reads the records, so it restores every sentinel that is needed.
 //     Their timers follow once the clock exists (restore.go).
-//   - A live record is marked dead or removed only in an epoch in which the grant
+//   - A live record is marked dead only in an epoch in which the grant
 //     had no sentinel, or if another of its records is already dead.
 //   - A dead record is removed, and the end of a lease is reported, only after
 //     every member was seen without a live record in that epoch. So a rebuild

@@ -40,11 +40,6 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 			etcdfake.Seed(t, s, key, dead.Encode())
 			var l *Lessor
 			batchWithRemoval := func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-				if len(req.Compare) == 0 { // It is a batch of one.
-					resp, err := l.cfg.Members[0].Txn(ctx, req.Success[0].GetRequestTxn())
-					nested := &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: resp}}
-					return &pb.TxnResponse{Header: resp.GetHeader(), Responses: []*pb.ResponseOp{nested}}, err
-				}
 				batch, err := s.Client(nil).Txn(ctx, kvtest.Txn(request.Txn(&pb.TxnRequest{Compare: req.Compare, Failure: req.Failure}), deleteOp(key)))
 				if err != nil {
 					return nil, err

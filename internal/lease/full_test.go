@@ -79,27 +79,6 @@ func TestLeasesWhileAMemberIsFull(t *testing.T) {
 	}
 }
 
-// A restore of keys from a backup grants their generated ids again.
-func TestRegrantSkipsAFullMemberWithoutAnOlderGrant(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const reaped, remaining = firstGenerated, firstGenerated + 1
-		w := newLeaseHarness(t, 2)
-		var full atomic.Bool
-		l := w.open(nil, w.fullMember(&full))
-		for i := range w.members {
-			require.NoError(t, l.Load(t.Context(), i))
-		}
-		etcdfake.Seed(t, w.members[1], format.LeaseKey(remaining), liveRecord(1000, 60).Encode())
-		w.attach(1, "k", remaining)
-		full.Store(true)
-
-		_, _, err := l.Grant(t.Context(), reaped, 60)
-		require.NoError(t, err)
-		_, _, err = l.Grant(t.Context(), remaining, 60)
-		require.ErrorIs(t, err, rpctypes.ErrGRPCNoSpace)
-	})
-}
-
 // The grant fails, as it does in etcd.
 func TestGrantFailsWhenAllMembersAreFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

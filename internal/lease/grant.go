@@ -28,17 +28,6 @@ type Call struct {
 	before    *pb.ResponseHeader // of a Revoke: covers the earlier writes, and none of its deletes
 }
 
-// The ids that Grant generates lie in [firstGenerated, firstGenerated+generatedIDs).
-const firstGenerated, generatedIDs = 0x6d6 << 52, 1 << 52
-
-// isGenerated reports whether an id is one that Grant may generate.
-//
-// Callers reuse the ids that they choose, also while a member is down. Dead records
-// on the other members then show that this one may still have the earlier grant.
-// A generated id is hardly ever reused, so its reap keeps no such records, and a
-// caller that does choose it needs a response from every member.
-func isGenerated(id int64) bool { return id >= firstGenerated && id < firstGenerated+generatedIDs }
-
 // Grant creates a lease, with a random id if id is 0. It returns the id and the
 // TTL that the coordinator chose, or etcd's ErrGRPCLeaseTTLTooLarge or
 // ErrGRPCLeaseExist.
@@ -57,11 +46,11 @@ func (c *Call) Grant(ctx context.Context, l *Lessor, id, ttl int64) (int64, int6
 			if err := l.checkAnyReserve(); err != nil {
 				return 0, 0, err
 			}
-			*c = Call{id: cmp.Or(id, firstGenerated+rand.Int64N(generatedIDs)), grant: newGrant(), began: time.Now()}
+			*c = Call{id: cmp.Or(id, 1+rand.Int64N(1<<62)), grant: newGrant(), began: time.Now()}
 		}
 		var need required
 		if id != 0 {
-			need = required{members: l.cache.mayHave(id), late: true, readSkipped: isGenerated(id)}
+			need = required{members: l.cache.mayHave(id), late: true}
 		}
 		need.newGrant = true
 		actual, err := l.grant(ctx, *c, ttl, need)

@@ -13,74 +13,69 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
-
-func TestMarkRemovesRecordsWithoutEntries(t *testing.T) {
-	for name, c := range map[string]struct {
-		id      int64
-		strays  *member.Strays
-		records int
-	}{
-		"a generated id":  {firstGenerated, nil, 1},
-		"not a chosen id": {7, nil, 3},
-		"not in a move":   {firstGenerated, &member.Strays{}, 3},
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := newLeaseHarness(t, 3)
-			l := w.open(nil, func(cfg *Config) { cfg.Members[2].Strays = c.strays })
-			granting(t, l)(c.id)
-			w.attach(0, "k", c.id)
-			rec, _ := l.cache.Live(c.id)
-			_, err := l.markDead(t.Context(), epoch, c.id, []*format.LeaseRecord{&rec, &rec, &rec})
-			require.NoError(t, err)
-			require.Equal(t, c.records, w.records(c.id))
-			require.Equal(t, deadRecord(rec).Encode(), w.members[0].Get(string(format.LeaseKey(c.id))))
-		})
-	}
-}
 
 func TestCensusKnowsALeaseThatEndedInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newLeaseHarness(t, 2)
 		members, flaky := flakyMembers(2)
 		l := w.open(nil, flaky)
-		granting(t, l)(firstGenerated)
-		rec, _ := l.cache.Live(firstGenerated)
+		granting(t, l)(7)
+		rec, _ := l.cache.Live(7)
 		members[1].hang()
 		members[1].markUnavailable()
 		time.AfterFunc(time.Second, l.Stop)
-		revoking(t, l, context.Canceled)(firstGenerated)
+		revoking(t, l, context.Canceled)(7)
 		census, err := TakeCensus(t.Context(), w.coordinator.Client(nil), map[string]pb.KVClient{"m0": w.members[0].Client(nil)})
 		require.NoError(t, err)
-		require.True(t, census.Ended(firstGenerated, rec.Grant))
+		require.True(t, census.Ended(7, rec.Grant))
 	})
 }
 
 // The process has never seen the earlier grant, whose key is on a member that is down.
 func TestRegrantWaitsForAnUnseenGrant(t *testing.T) {
-	for _, id := range []int64{7, firstGenerated} {
-		synctest.Test(t, func(t *testing.T) {
-			w := newLeaseHarness(t, 2)
-			members, flaky := flakyMembers(2)
-			first, second := w.open(nil, flaky), w.open(nil, flaky)
-			for i := range members {
-				require.NoError(t, second.Load(t.Context(), i))
-			}
-			granting(t, first)(id)
-			w.attach(1, "k", id)
-			members[1].hang()
-			time.AfterFunc(time.Second/2, members[1].markUnavailable)
-			time.AfterFunc(time.Second, first.Stop)
-			revoking(t, first, context.Canceled)(id)
+	const id = 7
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		members, flaky := flakyMembers(2)
+		first, second := w.open(nil, flaky), w.open(nil, flaky)
+		for i := range members {
+			require.NoError(t, second.Load(t.Context(), i))
+		}
+		granting(t, first)(id)
+		w.attach(1, "k", id)
+		members[1].hang()
+		time.AfterFunc(time.Second/2, members[1].markUnavailable)
+		time.AfterFunc(time.Second, first.Stop)
+		revoking(t, first, context.Canceled)(id)
 
-			time.AfterFunc(time.Minute, members[1].heal)
-			granting(t, second)(id)
-			require.Nil(t, w.members[1].Get("k"))
-		})
-	}
+		time.AfterFunc(time.Minute, members[1].heal)
+		granting(t, second)(id)
+		require.Nil(t, w.members[1].Get("k"))
+	})
+}
+
+// An id whose lease has been reaped needs no particular member, whoever chose it.
+func TestRegrantOfAGeneratedIDSkipsAMemberThatIsDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		members, flaky := flakyMembers(2)
+		l := w.open(nil, flaky)
+		for i := range members {
+			require.NoError(t, l.Load(t.Context(), i))
+		}
+		id, _, err := l.Grant(t.Context(), 0, 60)
+		require.NoError(t, err)
+		revoking(t, l, nil)(id)
+		members[1].hang()
+		members[1].markUnavailable()
+		soon, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, _, err = l.Grant(soon, id, 60)
+		require.NoError(t, err)
+	})
 }
 
 // rebuiltClock enters the next epoch when it syncs.
@@ -116,7 +111,7 @@ func TestARestoredLeaseIsNotReportedAsEnded(t *testing.T) {
 
 func TestAFullMemberIsReapedWhileAnotherStaysDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const id = firstGenerated
+		const id = 7
 		w := newLeaseHarness(t, 3)
 		members, flaky := flakyMembers(3)
 		var full atomic.Bool

@@ -23,7 +23,6 @@ const (
 	ruleReadMissing rule = "a record that the cache lacks is read"
 	ruleReadEpoch   rule = "a read of a record compares the epoch"
 	ruleMarkEpoch   rule = "a mark compares the epoch"
-	ruleKeepEntries rule = "a mark removes only a record without entries"
 	ruleKeepDead    rule = "a dead record stays while another may be live"
 	ruleReplyLast   rule = "a reply needs every member"
 	ruleConfirm     rule = "a put needs the sentinel after the record"
@@ -279,10 +278,6 @@ func (m *model) request(s modelState, p, i int) {
 		}
 		if member.record == recordLive {
 			*member = modelMember{epoch: member.epoch, record: recordDead, key: member.key}
-			assume(recordDead, false) // as when removesEarly is false
-			if !r.released && (!member.key || !m.has(ruleKeepEntries)) {
-				member.record = recordMissing
-			}
 		}
 		r.seen[i] = member.record
 	case r.step == stepDelete && r.seen[i] == recordDead:
@@ -335,7 +330,7 @@ func TestModelKeepsTheInvariants(t *testing.T) {
 func TestModelNeedsEveryRule(t *testing.T) {
 	tier.Set(t, tier.Long)
 	for _, r := range []rule{
-		ruleOwnTimer, ruleReadMissing, ruleReadEpoch, ruleMarkEpoch, ruleKeepEntries, ruleKeepDead, ruleReplyLast, ruleConfirm,
+		ruleOwnTimer, ruleReadMissing, ruleReadEpoch, ruleMarkEpoch, ruleKeepDead, ruleReplyLast, ruleConfirm,
 	} {
 		violation, _ := explore(r, false)
 		require.NotEmpty(t, violation, "the model needs no rule that %s", r)

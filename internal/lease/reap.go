@@ -149,12 +149,9 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 	}
 	skipped = errors.Join(skipped, err)
 	if !slices.ContainsFunc(marks, mark.isDead) {
-		if skipped == nil && len(r.keylessSince) > 0 {
-			l.cfg.OnReaped()
-		}
 		return r, skipped
 	}
-	if mode == reapIfFirst && !slices.ContainsFunc(marks, func(m mark) bool { return m.dead && m.own }) {
+	if mode == reapIfFirst && !slices.ContainsFunc(marks, func(m mark) bool { return m.own }) {
 		r.outcome = outcome{stateTaken, errors.New("another process reaps the lease")}
 		return r, nil
 	}

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -21,9 +22,6 @@ type required struct {
 	// late requires late members too. A caller that chose the lease's id needs
 	// that, because one of them may have an older grant that the cache lacks.
 	late bool
-	// readSkipped waits for a read of each member that is skipped, which a full one
-	// still serves. It may have the only record of an older grant; see isGenerated.
-	readSkipped bool
 	// newGrant also skips the members whose space reserves refuse leases.
 	newGrant bool
 }
@@ -92,22 +90,10 @@ func (l *Lessor) putRecords(
 			return wire.WithMember(l.cfg.Members[i].Name, ctx.Err())
 		}
 	})
-	if failed(err) {
-		return nil, err
+	if errors.Is(err, wire.ErrUnavailable) {
+		err = nil
 	}
-	for i := range found {
-		if found[i] != nil || !need.readSkipped {
-			continue
-		}
-		has, exists, err := l.ReadRecord(ctx, i, id, guard...)
-		if err != nil {
-			return nil, err
-		}
-		if exists {
-			found[i] = &entry{rec: has}
-		}
-	}
-	return found, nil
+	return found, err
 }
 
 // finishPut waits for the write of putRecords on a member, and returns the record

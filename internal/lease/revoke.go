@@ -24,20 +24,26 @@ type Search interface {
 
 // Revoke ends a lease. It returns once the keys are deleted, with the revision
 // at which the last one went. Each step waits for the clusters that it names,
-// and repeats its requests after transient errors.
+// and repeats its requests after transient errors. The package's comment defines
+// timer, sentinel and record. Like any request, it first waits while a new topology
+// replaces the engine.
 //
 //  1. Read the sentinel and the clock from the coordinator, at the same time.
+//     The latter waits up to a second for the feed and a member (Log.StartHeader).
 //     If there is no sentinel, reap what any member has left of the lease, and
 //     return rpctypes.ErrGRPCLeaseNotFound (clear).
 //  2. Revoke the timer on the coordinator, which deletes the sentinel. From
 //     here on, the reapers finish the work if the caller leaves or dies.
 //  3. Mark the record dead on every member, so that no key can be attached
-//     (markDead). This first waits up to maxGroupWait for concurrent calls.
+//     (markDead). This first reads the records that are not cached, and waits up
+//     to maxGroupWait for concurrent calls. It is repeated while a transaction
+//     holds the lease.
 //  4. Read the keys from their members, after a wait for one of maxValueReads
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
 //  5. Remove the dead records (removeRecords), again in a group. The call
-//     waits for that, unless step 4 has deleted keys on just one member.
+//     waits for that, unless step 4 has deleted keys on just one member and
+//     fewer than maxLateRemovals are running.
 //  6. If another process may have deleted the last key, wait until the log has
 //     all members' writes, and search it (Search.LeaseEnd).
 //
@@ -49,7 +55,8 @@ type Search interface {
 // still reach that member and attach a key. But the timer is revoked, and the
 // other members accept no more keys. Their keys go once the outage has lasted for
 // wire.NoLeaderAfter, and the rest when their own member returns. A full member
-// is skipped at once, and Revoke then fails with its error.
+// is skipped at once, and Revoke then fails with its error. The end of ctx ends
+// every wait, and with WithRequireLeader so does a member without a leader.
 func (c *Call) Revoke(ctx context.Context, l *Lessor, log Log, id int64) (rev int64, err error) {
 	c.id = id
 	r := &revoker{call: c, lessor: l, log: log, header: log.StartHeader(ctx)}

@@ -18,8 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
-// revokedLease is like the IDs that Grant generates, whose records go soonest.
-const revokedLease = 0x6d6<<52 + 7
+const revokedLease = 7
 
 // attach grants revokedLease and attaches keys.
 func attach(t *testing.T, w fakemeta.World, keys ...string) {
@@ -113,7 +112,7 @@ func stallAt(w fakemeta.World, matches func(req string) bool) (_ *engine.Engine,
 	return e, func() { stall(); thaw() }
 }
 
-func readsRecord(req string) bool { return strings.Contains(req, `"\x00lease/m`) }
+func readsRecord(req string) bool { return strings.Contains(req, `"\x00lease/\x00`) }
 
 func TestRevokeNamesTheDeletesOfAnotherProcess(t *testing.T) {
 	for name, step := range map[string]func(string) bool{

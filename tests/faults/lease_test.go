@@ -146,7 +146,7 @@ func TestReaperKilledAtEveryStep(t *testing.T) {
 }
 
 // maxSteps exceeds the number of requests and responses in a revocation.
-const maxSteps = 48
+const maxSteps = 52
 
 // stepsOfReaping returns every stride-th step, or all steps in a long run.
 func stepsOfReaping(t *testing.T, stride int) (steps []int) {

@@ -18,9 +18,9 @@ import (
 	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
-// Today's process revokes two leases as a member fails, removes their records
-// where they have no keys, and dies. The coordinator loses its data. Release 0.7
-// must finish the lease that has lost a key, and restore the other whole.
+// Today's process revokes two leases as a member fails, and dies. The coordinator loses
+// its data. Release 0.7 must finish both, although only one has lost a key, and must
+// learn of the next revoke.
 func TestReleaseFinishesARevoke(t *testing.T) {
 	tier.Set(t, tier.Releases)
 	today, released := buildCommand(t), release.Export(t, release.Seventh).Command(t)
@@ -40,7 +40,7 @@ func TestReleaseFinishesARevoke(t *testing.T) {
 		}
 		return granted.ID
 	}
-	broken, whole := grant("0/broken", "2/broken"), grant("2/whole")
+	broken, whole, kept := grant("0/broken", "2/broken"), grant("2/whole"), grant("2/kept")
 
 	s.setInterceptor(func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 		if kv, ok := info.Server.(pb.KVServer); ok && strings.Contains(fmt.Sprint(req), "~held/") { // a mark
@@ -56,12 +56,11 @@ func TestReleaseFinishesARevoke(t *testing.T) {
 		go func() {
 			_, _ = pb.NewLeaseClient(revoker.ActiveConnection()).LeaseRevoke(revoking, &pb.LeaseRevokeRequest{ID: int64(id)})
 		}()
-		s.awaitDelete(1, string(format.LeaseKey(int64(id))))
+		s.awaitEvents(0, string(format.LeaseKey(int64(id))), 2) // live, then dead
 	}
-	s.awaitDelete(0, string(format.LeaseKey(int64(whole))))
 	s.Members[2].Stop()
 	s.intercept.Store(nil)
-	s.awaitDelete(0, "0/broken")
+	s.awaitEvents(0, "0/broken", 2)
 	revoker.kill()
 	s.Coordinator.Stop()
 	s.Coordinator.Wipe()
@@ -73,22 +72,26 @@ func TestReleaseFinishesARevoke(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
 	require.Empty(t, get(s.ctx, t, old, "2/broken"))
 	_, err = old.Put(s.ctx, "1/whole", "v", clientv3.WithLease(whole))
-	require.NoError(t, err)
-	require.Len(t, get(s.ctx, t, old, "2/whole"), 1)
-
-	_, err = s.serve(s.command(today, "serve")).Revoke(s.ctx, whole)
-	require.NoError(t, err)
-	_, err = old.Put(s.ctx, "0/whole", "v", clientv3.WithLease(whole))
 	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
-	require.Empty(t, get(s.ctx, t, old, "1/whole"))
 	require.Empty(t, get(s.ctx, t, old, "2/whole"))
+	require.Len(t, get(s.ctx, t, old, "2/kept"), 1)
+
+	_, err = s.serve(s.command(today, "serve")).Revoke(s.ctx, kept)
+	require.NoError(t, err)
+	require.Empty(t, get(s.ctx, t, old, "2/kept"))
+	_, err = old.Put(s.ctx, "0/kept", "v", clientv3.WithLease(kept))
+	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
 	succeeds(t, s.command(released, "check"))
 }
 
-// awaitDelete waits until a member's history has a delete of a key.
-func (s *site) awaitDelete(member int, key string) {
+// awaitEvents waits until a member's history has so many events of a key.
+func (s *site) awaitEvents(member int, key string, count int) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
-	deletes := s.Members[member].DirectClient(s.t).Watch(ctx, key, clientv3.WithRev(1), clientv3.WithFilterPut())
-	require.NotEmpty(s.t, (<-deletes).Events)
+	history := s.Members[member].DirectClient(s.t).Watch(ctx, key, clientv3.WithRev(1))
+	for count > 0 {
+		events := (<-history).Events
+		require.NotEmpty(s.t, events)
+		count -= len(events)
+	}
 }
