@@ -80,7 +80,8 @@ func (s *Sheet) Add(name string, value float64, f Floor) {
 }
 
 // Judge prints each figure beside its floor. Under the default conditions, it
-// fails if a figure misses its floor, or if a whole run has no figure.
+// fails if a figure misses its floor, or a known miss its ceiling, or if a whole run
+// has no figure.
 func (s *Sheet) Judge(out io.Writer) error {
 	judged := len(s.changed) == 0
 	var missed []error
@@ -89,10 +90,18 @@ func (s *Sheet) Judge(out io.Writer) error {
 		fmt.Fprintln(w, "\nfigure\tmeasured\tfloor")
 	}
 	for _, f := range s.figures {
-		verdict := ""
-		if judged && !f.floor.holds(f.value) {
+		verdict, required := "", f.floor
+		known, isKnown := knownMisses[f.name]
+		if isKnown {
+			required.limit = known.ceiling
+		}
+		switch {
+		case !judged || f.floor.holds(f.value):
+		case required.holds(f.value):
+			verdict = fmt.Sprintf("  known miss, %s: %s", required, known.cause)
+		default:
 			verdict = "  MISSED"
-			missed = append(missed, fmt.Errorf("%s is %.4g, but must be %s", f.name, f.value, f.floor))
+			missed = append(missed, fmt.Errorf("%s is %.4g, but must be %s", f.name, f.value, required))
 		}
 		fmt.Fprintf(w, "%s\t%.2f\t%s%s\n", f.name, f.value, f.floor, verdict)
 	}

@@ -69,3 +69,16 @@ get, latency  1.25      at most 2
 		t.Errorf("got the error %v", err)
 	}
 }
+
+func TestKnownMissFailsOnlyBeyondItsCeiling(t *testing.T) {
+	knownMisses["figure"] = miss{3, "its cause"}
+	defer delete(knownMisses, "figure")
+	for value, want := range map[float64]string{2: "at most 2\n", 3: "known miss, at most 3: its cause\n", 3.1: "MISSED\n"} {
+		s := sheetOf(t)
+		s.Add("figure", value, AtMost(2))
+		var out strings.Builder
+		if err := s.Judge(&out); (err != nil) != (value > 3) || !strings.HasSuffix(out.String(), want) {
+			t.Errorf("%g: got the error %v, and%s", value, err, out.String())
+		}
+	}
+}
