@@ -97,7 +97,7 @@ func TestALoneCallWaitsForNoGroup(t *testing.T) {
 		revoking(t, l, rpctypes.ErrGRPCLeaseNotFound)(8)
 
 		require.Equal(t, 3*roundTrip, overlapping(1, granting(t, l)))
-		require.Equal(t, 4*roundTrip, overlapping(1, revoking(t, l, nil)))
+		require.Equal(t, 3*roundTrip, overlapping(1, revoking(t, l, nil)))
 	})
 }
 
@@ -116,7 +116,7 @@ func TestAStuckRevokeDelaysOneGroup(t *testing.T) {
 		time.Sleep(time.Second)
 		for _, delay := range []time.Duration{maxGroupWait, 0} {
 			granting(t, l)(1)
-			require.Equal(t, 4*roundTrip+delay, overlapping(1, revoking(t, l, nil)))
+			require.Equal(t, 3*roundTrip+delay, overlapping(1, revoking(t, l, nil)))
 		}
 		l.Close()
 		synctest.Wait()

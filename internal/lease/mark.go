@@ -3,6 +3,7 @@ package lease
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -23,6 +24,14 @@ type mark struct {
 }
 
 func (m mark) isDead() bool { return m.dead }
+
+// isFirst elects among the processes that mark a lease at the same time. This one goes
+// on if it has marked a member with keys, or all records.
+func isFirst(marks []mark) bool {
+	hasKeys := slices.ContainsFunc(marks, func(m mark) bool { return m.own && !m.keyless })
+	hasRivals := slices.ContainsFunc(marks, func(m mark) bool { return m.dead && !m.own })
+	return hasKeys || !hasRivals
+}
 
 // markDead makes sure that no more keys are attached under the given records of a
 // grant. It returns errEpoch if a member is in another epoch, and errMoved if a

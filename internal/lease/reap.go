@@ -21,7 +21,7 @@ type reapMode int
 const (
 	reapAll     reapMode = iota // the keys and the records
 	reapKeys                    // the keys; the records may go in the background
-	reapIfFirst                 // like reapAll, but it yields if other processes have marked all dead records
+	reapIfFirst                 // like reapAll, but it yields to another process; see isFirst
 )
 
 // reapResult is this process's share of a reap.
@@ -151,7 +151,7 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 	if !slices.ContainsFunc(marks, mark.isDead) {
 		return r, skipped
 	}
-	if mode == reapIfFirst && !slices.ContainsFunc(marks, func(m mark) bool { return m.own }) {
+	if mode == reapIfFirst && !isFirst(marks) {
 		r.outcome = outcome{stateTaken, errors.New("another process reaps the lease")}
 		return r, nil
 	}

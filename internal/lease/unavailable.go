@@ -75,7 +75,7 @@ func (l *Lessor) outageLasts(skipped error) bool {
 func (l *Lessor) availability() []context.Context {
 	up := make([]context.Context, len(l.cfg.Members))
 	for i, m := range l.cfg.Members {
-		up[i] = m.UpContext()
+		up[i] = m.UpContext() //nolint:fatcontext // none derives from another
 	}
 	return up
 }
