@@ -34,7 +34,7 @@ func (t *target) measure(ctx context.Context) (stop func()) {
 		}
 		servers := wire.ServersOf(client)
 		opened = append(opened, servers)
-		t.reserves[i] = member.NewReserve(member.ReserveConfig{
+		t.reserves[i] = member.NewReserve(member.ReserveConfig{ //nolint:contextcheck // it runs until the stopper stops
 			Percent: t.reservePercent,
 			Survey:  servers.Survey,
 			Leases:  pb.NewLeaseClient(client.ActiveConnection()),

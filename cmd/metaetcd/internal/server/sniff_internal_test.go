@@ -69,8 +69,12 @@ func writePut(t *testing.T, frames *http2.Framer) {
 	var headers bytes.Buffer
 	encoder := hpack.NewEncoder(&headers)
 	for _, field := range [][2]string{
-		{":method", "POST"}, {":scheme", "https"}, {":authority", "localhost"}, {":path", "/etcdserverpb.KV/Put"},
-		{"content-type", "application/grpc"}, {"user-agent", "grpc-test"},
+		{":method", "POST"},
+		{":scheme", "https"},
+		{":authority", "localhost"},
+		{":path", "/etcdserverpb.KV/Put"},
+		{"content-type", "application/grpc"},
+		{"user-agent", "grpc-test"},
 	} {
 		require.NoError(t, encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]}))
 	}
