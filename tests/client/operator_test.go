@@ -140,7 +140,7 @@ func TestForeignKeys(t *testing.T) {
 	unseen(clientv3.OpPut("z", "")) // beyond the keys that New checks
 	cli := open(t, cluster.Config())
 	var reported *metaetcd.ForeignKeyError
-	for range 3 { // Health checks a thousand keys per call.
+	for range 2500 / 64 { // Health checks up to 64 keys per call.
 		if err = cli.Health(within(t, waitTimeout)); err != nil {
 			break
 		}
