@@ -18,7 +18,6 @@ import (
 
 const (
 	module      = "go.etcd.io/etcd/tests/v3"
-	etcdModule  = "go.etcd.io/etcd/client/v3" // determines the version to test
 	cacheModule = "go.etcd.io/etcd/cache/v3"  // not on the module proxy; only cacheTests needs it
 	cacheTests  = "integration/cache_test.go"
 )
@@ -66,9 +65,10 @@ func New(ctx context.Context, meta bool) (_ *Tree, err error) {
 	return t, err
 }
 
-// download returns the module's folder in the module cache.
+// download returns the module's folder in the module cache. Its version is the one in
+// our go.mod, and may be older than that of the servers, which the workspace selects.
 func download(ctx context.Context) (string, error) {
-	version, err := upstream.Go(ctx, "", nil, "list", "-m", "-f", "{{.Version}}", etcdModule)
+	version, err := upstream.Go(ctx, "", nil, "list", "-m", "-f", "{{.Version}}", module)
 	if err != nil {
 		return "", err
 	}
