@@ -18,7 +18,7 @@ import (
 
 const (
 	module      = "go.etcd.io/etcd/tests/v3"
-	cacheModule = "go.etcd.io/etcd/cache/v3"  // not on the module proxy; only cacheTests needs it
+	cacheModule = "go.etcd.io/etcd/cache/v3" // not on the module proxy; only cacheTests needs it
 	cacheTests  = "integration/cache_test.go"
 )
 
