@@ -26,7 +26,10 @@ func (t *table) row(test test, sides pair[load.Rounds]) {
 	if len(ratios) > 0 {
 		t.sheet.Add(test.name+", "+test.compare.name+" × one etcd", load.Median(ratios), test.floor)
 	}
-	t.Print(rig.Row{Name: test.name, Plain: rig.Columns(sides[plain]), Meta: rig.Columns(sides[meta]), Ratios: ratios, Of: test.compare.name})
+	t.Print(rig.Row{
+		Name: test.name, Plain: rig.Columns(sides[plain]), Meta: rig.Columns(sides[meta]),
+		Ratios: ratios, Of: test.compare.name,
+	})
 }
 
 func (t *table) allocRow(name string, f floor.Floor, order []side, results pair[allocation]) {

@@ -93,7 +93,8 @@ func compare(ctx context.Context, args []string) error {
 				o.sheet.Add(fmt.Sprintf("puts beside %d processes, × one etcd", n), r.Rate/plain, floorBeside(n))
 			}
 			fmt.Fprintf(out, "%d\t%s\t%.0f\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%.0f\t%.0f\t%.0f\t\n", n, side, r.Rate, ratio,
-				rig.Short(r.Puts.Quantile(0.5)), rig.Short(r.Puts.Quantile(0.99)), rig.Short(r.Events.Quantile(0.5)), rig.Short(r.Events.Quantile(0.99)),
+				rig.Short(r.Puts.Quantile(0.5)), rig.Short(r.Puts.Quantile(0.99)),
+				rig.Short(r.Events.Quantile(0.5)), rig.Short(r.Events.Quantile(0.99)),
 				rig.Short(r.Gets.Quantile(0.5)), rig.Short(r.Gets.Quantile(0.99)), r.Raises, r.Fenced, r.Received/1024)
 			if err := out.Flush(); err != nil {
 				return err

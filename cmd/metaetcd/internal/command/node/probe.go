@@ -191,7 +191,10 @@ func (c *cluster) askMemberList(ctx context.Context, at address, linearizable bo
 	if err != nil {
 		return answer{}, err
 	}
-	a := answer{address: at, state: running, quorum: linearizable, clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId()}
+	a := answer{
+		address: at, state: running, quorum: linearizable,
+		clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId(),
+	}
 	for _, m := range resp.Members {
 		a.members = append(a.members, raftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
 	}
