@@ -16,7 +16,7 @@ TIERS = go run ./tests/run $(if $(RUN),-run '$(value RUN)') $(ARGS)
 LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/...
 
 # Collecting garbage less often saves the tools and the tests a fifth of their time.
-test test-all test-race test-integration test-releases test-sample nightly vet: export GOGC ?= 400
+test test-all test-race test-integration test-releases test-sample nightly weekly vet: export GOGC ?= 400
 
 .PHONY: help
 help: ## list the usual targets; with ALL=1, every one
@@ -51,9 +51,15 @@ test-releases: RUN = ^tests/releases
 test-releases: ## API, flags, metrics, behavior and data of every release (needs the git history)
 	@$(TIERS) ci releases
 
+JOURNAL = -journal bin/journal.json $(if $(RESUME),-resume)
+
 .PHONY: nightly
-nightly: ## the nightly tier, or some of its parts (PART=nodes RUN=Clone)
-	@$(TIERS) $(or $(PART),nightly)
+nightly: ## the parts of each night, or any others (PART=nodes RUN=Clone)
+	@$(TIERS) $(JOURNAL) $(or $(PART),nightly)
+
+.PHONY: weekly
+weekly: ## every test that CI does not run (RESUME=1 skips the parts that have passed)
+	@$(TIERS) $(JOURNAL) $(or $(PART),weekly)
 
 .PHONY: bin/metaetcd
 bin/metaetcd:

@@ -1,10 +1,13 @@
-# Runs every test that CI does not, with one job for each part of the nightly tier.
+# Runs the tests that CI does not, with one job for each part: some each night, and
+# all on Sundays, on request and before a release.
 name: Nightly
 
 on:
   schedule:
-    - cron: "17 2 * * *"
+    - cron: "17 2 * * 1-6"
+    - cron: "17 2 * * 0"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -22,8 +25,10 @@ jobs:
           cache-dependency-path: "**/go.sum"
       - id: list
         shell: bash
+        env:
+          PARTS: ${{ github.event.schedule == '17 2 * * 1-6' && 'nightly' || 'weekly' }}
         run: |
-          parts=$(go run ./tests/run -list nightly | cut -d' ' -f1 | uniq | jq --raw-input . | jq --slurp --compact-output .)
+          parts=$(go run ./tests/run -list "$PARTS" | cut -d' ' -f1 | uniq | jq --raw-input . | jq --slurp --compact-output .)
           echo "parts=$parts" >>"$GITHUB_OUTPUT"
 
   part:

@@ -11,8 +11,11 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
+  weekly:
+    uses: ./.github/workflows/nightly.yml
+
   release:
-    needs: test
+    needs: [test, weekly]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     permissions:

@@ -158,9 +158,9 @@ func (p *goPackage) read(path string) ([]test, error) {
 			continue
 		}
 		t := test{pkg: p, name: function.Name.Name, tier: tier.Quick}
-		if set, constant := declaredTier(function); set != nil {
+		if set, declared := declaredTier(function); set != nil {
 			understood[set] = true
-			t.tier = tier.Tier(strings.ToLower(constant))
+			t.tier = declared
 		}
 		tests = append(tests, t)
 	}
@@ -169,16 +169,16 @@ func (p *goPackage) read(path string) ([]test, error) {
 		case name == "Size" || name == "AtNight":
 			p.grows = true
 		case name == "Set" && !understood[node]:
-			return nil, fmt.Errorf("%s: tier.Set must be the first statement of a top-level test, and name a constant of package tier",
+			return nil, fmt.Errorf("%s: tier.Set must be the first statement of a top-level test, and name a constant in tier.Known",
 				positions.Position(node.Pos()))
 		}
 	}
 	return tests, nil
 }
 
-// declaredTier returns the expression tier.Set and the name of the constant
-// that it is given, if the function begins with such a call.
-func declaredTier(function *ast.FuncDecl) (set ast.Node, constant string) {
+// declaredTier returns the expression tier.Set and the tier that it is given,
+// if the function begins with such a call.
+func declaredTier(function *ast.FuncDecl) (set ast.Node, declared tier.Tier) {
 	if len(function.Body.List) == 0 {
 		return nil, ""
 	}
@@ -187,10 +187,15 @@ func declaredTier(function *ast.FuncDecl) (set ast.Node, constant string) {
 		return nil, ""
 	}
 	call, ok := statement.X.(*ast.CallExpr)
-	if !ok || nameInTier(call.Fun) != "Set" || len(call.Args) != 2 || nameInTier(call.Args[1]) == "" {
+	if !ok || nameInTier(call.Fun) != "Set" || len(call.Args) != 2 {
 		return nil, ""
 	}
-	return call.Fun, nameInTier(call.Args[1])
+	for _, known := range tier.Known {
+		if strings.EqualFold(nameInTier(call.Args[1]), strings.ReplaceAll(string(known), "-", "")) {
+			return call.Fun, known
+		}
+	}
+	return nil, ""
 }
 
 // nameInTier returns X if the node is the expression tier.X, and "" otherwise.

@@ -4,10 +4,12 @@
 //
 //	go run ./tests/run quick
 //	go run ./tests/run -run 'integration TestBank' slow
-//	go run ./tests/run -list nightly
+//	go run ./tests/run -list weekly
+//	go run ./tests/run -journal bin/journal.json -resume weekly
 //
-// Beside the names in parts.go, it takes nightly for all nightly parts, and
-// sample for the nightly tests that the commit's hash chooses.
+// Beside the names in parts.go, it takes nightly for the parts of each night,
+// weekly for all that CI does not run, long for those of that tier, and sample
+// for the tests that the commit's hash chooses.
 package main
 
 import (
@@ -53,6 +55,7 @@ type runner struct {
 type job struct {
 	part  part
 	tests []test
+	whole bool // they are all of its tests
 }
 
 func run(ctx context.Context, args []string, out io.Writer) error {
@@ -60,6 +63,8 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	fs := flag.NewFlagSet("run", flag.ContinueOnError)
 	only := fs.String("run", "", "only the tests whose directory and name, with a space between, match this `regexp`")
 	list := fs.Bool("list", false, "print the part, directory and name of each test, and run nothing")
+	journalFile := fs.String("journal", "", "record each part's result in this `file`, and end with a table of them")
+	resume := fs.Bool("resume", false, "skip the parts that have passed according to the journal")
 	// Tests on real servers spend much of their time waiting, so the default is
 	// above the number of cores that CI has.
 	fs.IntVar(&r.parallel, "p", 4, "how many packages are tested at once")
@@ -68,6 +73,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	fs.IntVar(&r.slowest, "slowest", 0, "name this many of the slowest tests")
 	if err := fs.Parse(args); err != nil {
 		return err
+	}
+	if *resume && *journalFile == "" {
+		return errors.New("-resume needs -journal")
 	}
 	filter, err := regexp.Compile(*only)
 	if err != nil {
@@ -80,13 +88,30 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	var failures []error
-	for _, j := range jobs {
-		if *list {
+	if *list {
+		for _, j := range jobs {
 			for _, t := range j.tests {
 				fmt.Fprintln(out, j.part.name, t)
 			}
-		} else if err := r.execute(ctx, j); err != nil {
+		}
+		return nil
+	}
+	if *journalFile == "" {
+		return runJobs(ctx, jobs, r.execute)
+	}
+	journal, err := openJournal(*journalFile, r.describeCommit(ctx))
+	if err != nil {
+		return err
+	}
+	err = journal.run(ctx, jobs, *resume, r.execute)
+	return errors.Join(err, journal.print(out, jobs))
+}
+
+// runJobs continues after a job that fails, but not after an interrupt.
+func runJobs(ctx context.Context, jobs []job, execute func(context.Context, job) error) error {
+	var failures []error
+	for _, j := range jobs {
+		if err := execute(ctx, j); err != nil {
 			failures = append(failures, fmt.Errorf("%s: %w", j.part.name, err))
 		}
 		if ctx.Err() != nil {
@@ -94,6 +119,15 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		}
 	}
 	return errors.Join(failures...)
+}
+
+// describeCommit returns the short hash of HEAD, marked if files have changed since.
+func (r *runner) describeCommit(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "git", "-C", r.root, "describe", "--always", "--dirty", "--exclude=*").Output()
+	if err != nil {
+		return "unknown" // as in a source archive
+	}
+	return strings.TrimSpace(string(out))
 }
 
 // findRoot returns the directory of the workspace.
@@ -118,10 +152,7 @@ func (r *runner) plan(ctx context.Context, names []string, filter *regexp.Regexp
 	var jobs []job
 	add := func(p part, tests []test) {
 		if tests = choose(tests, func(t test) bool { return filter.MatchString(t.String()) }); len(tests) > 0 {
-			if len(tests) < len(choose(all, p.has)) {
-				p.mustLog = ""
-			}
-			jobs = append(jobs, job{part: p, tests: tests})
+			jobs = append(jobs, job{part: p, tests: tests, whole: len(tests) == len(choose(all, p.has))})
 		}
 	}
 	for _, name := range names {
@@ -136,7 +167,7 @@ func (r *runner) plan(ctx context.Context, names []string, filter *regexp.Regexp
 		}
 		known := false
 		for _, p := range parts {
-			if p.name == name || p.nightly && name == "nightly" {
+			if p.isCalled(name) {
 				known = true
 				add(p, choose(all, p.has))
 			}
@@ -156,7 +187,7 @@ func choices() string {
 	for _, p := range parts {
 		names = append(names, p.name)
 	}
-	return "name nightly, sample, or any of: " + strings.Join(names, " ")
+	return "name nightly, weekly, long, sample, or any of: " + strings.Join(names, " ")
 }
 
 func (r *runner) execute(ctx context.Context, j job) error {
@@ -174,7 +205,9 @@ func (r *runner) execute(ctx context.Context, j job) error {
 		modules = appendNew(modules, t.pkg.module)
 	}
 	results := newResults(r.out, r.verbose || j.part.alone, j.tests)
-	results.awaited = j.part.mustLog
+	if j.whole {
+		results.awaited = j.part.mustLog
+	}
 	var failures []error
 	for _, module := range modules {
 		tests := choose(j.tests, func(t test) bool { return t.pkg.module == module })

@@ -7,10 +7,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
+// period says how often a part runs. A weekly run includes the nightly parts.
+type period int
+
+const (
+	change period = iota
+	night
+	week
+)
+
 // part is what one invocation runs.
 type part struct {
-	name    string
-	nightly bool
+	name  string
+	every period
+	// minutes is how long it takes on two cores with a warm cache, rounded up.
+	minutes int
 	// tier is the value of the switch while the part runs.
 	tier tier.Tier
 	// holds chooses the tests. If it is nil, they are those that name the tier.
@@ -33,6 +44,20 @@ type part struct {
 	sample int
 }
 
+// isCalled reports whether a name stands for the part, or for a group that has it.
+func (p part) isCalled(name string) bool {
+	switch name {
+	case "nightly":
+		return p.every == night
+	case "weekly":
+		return p.every != change
+	case string(tier.Long):
+		return p.tier == tier.Long
+	default:
+		return p.name == name
+	}
+}
+
 func (p part) has(t test) bool {
 	if p.holds != nil {
 		return p.holds(t)
@@ -45,117 +70,100 @@ func (p part) has(t test) bool {
 var race = []string{"-race", "-cpu=1"}
 
 // quickRace is the part of which CI runs a share for every commit.
-var quickRace = part{name: "race", nightly: true, tier: tier.Quick, flags: race, holds: isInRace}
+var quickRace = part{name: "race", every: night, tier: tier.Quick, flags: race, holds: isInRace}
 
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
-	{name: "quick", tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
-	{name: "ci", tier: tier.CI},
+	{name: "quick", every: change, tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
+	{name: "ci", every: change, tier: tier.CI},
 
 	// The usual tests again, at their long sizes.
-	{name: "long-library", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
-	{name: "long-mover", nightly: true, tier: tier.Long, holds: func(t test) bool {
+	{name: "long-library", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
+	{name: "long-mover", every: week, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(mover) && !stallsTheMover(t)
 	}},
-	{name: "long-stalls", nightly: true, tier: tier.Long, holds: stallsTheMover},
-	{name: "long-command", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
-	{name: "long-faults", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
-	{name: "long-histories", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
-	{name: "long-conformance", nightly: true, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
-	{name: "long-ownership", nightly: true, tier: tier.Long, holds: changesOwners},
-	{name: "long-suites", nightly: true, tier: tier.Long, holds: func(t test) bool {
+	{name: "long-stalls", every: week, tier: tier.Long, holds: stallsTheMover},
+	{name: "long-command", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
+	{name: "long-faults", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
+	{name: "long-histories", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
+	{name: "long-conformance", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
+	{name: "long-ownership", every: week, tier: tier.Long, holds: changesOwners},
+	{name: "long-suites", every: week, tier: tier.Long, holds: func(t test) bool {
 		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
 	}},
 
 	// The usual tests again, in other modes.
 	quickRace,
-	{name: "race-library", nightly: true, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
+	{name: "race-library", every: week, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
 		return isRaceable(t) && t.pkg.library && !isInRace(t)
 	}},
-	{name: "race-servers", nightly: true, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
+	{name: "race-servers", every: week, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && !isInRace(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/ownership")
 	}},
-	{name: "race-faults", nightly: true, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
+	{name: "race-faults", every: week, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && t.below("tests/faults")
 	}},
 	// Outside the workspace, the library gets the versions in its own go.mod.
-	{name: "lowest", nightly: true, tier: tier.Quick, env: []string{"GOWORK=off"}, holds: func(t test) bool {
+	{name: "lowest", every: night, tier: tier.Quick, env: []string{"GOWORK=off"}, holds: func(t test) bool {
 		return t.tier == tier.Quick && !t.isBenchmark() && t.pkg.library
 	}},
 	{
-		name: "secure", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
+		name: "secure", every: night, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
 		holds: usualIn("tests/reshard", "tests/conformance", "tests/limits"),
 	},
 	{
-		name: "canary", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1"}, sample: 4,
+		name: "canary", every: week, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1"}, sample: 4,
 		holds: usualIn(clockSuites...),
 	},
 	{
-		name: "held", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1", "METAETCDTEST_EAGER=1"}, sample: 4,
+		name: "held", every: night, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1", "METAETCDTEST_EAGER=1"}, sample: 4,
 		mustLog: "holds of the clock: ",
 		holds:   func(t test) bool { return usualIn(clockSuites...)(t) && !slices.Contains(needASharedClock, t.name) },
 	},
 	{
-		name: "slow", nightly: true, tier: tier.CI, env: []string{"METAETCDTEST_SLOW=1"}, sample: 4,
+		name: "slow", every: night, tier: tier.CI, env: []string{"METAETCDTEST_SLOW=1"}, sample: 4,
 		holds: usualIn("tests/faults", "tests/integration", "tests/linearizability"),
 	},
 
 	// Tests of their own.
-	{name: "pairs", nightly: true, tier: tier.Pairs},
-	{name: "nodes", nightly: true, tier: tier.Nodes, alone: true},
-	{name: "nodechanges", nightly: true, tier: tier.NodeChanges, alone: true},
-	{name: "powercuts", nightly: true, tier: tier.PowerCuts, alone: true},
-	{name: "soak", nightly: true, tier: tier.Soak, alone: true},
-	{name: "hosts", nightly: true, tier: tier.Hosts, make: "debian-base", alone: true},
-	{name: "runbooks", nightly: true, tier: tier.Runbooks, make: "debian-base", alone: true},
-	{name: "space", nightly: true, tier: tier.Space, make: "debian-base", alone: true},
-	{name: "releases", nightly: true, tier: tier.Releases},
-	{name: "install", nightly: true, tier: tier.Install},
-	{name: "container", nightly: true, tier: tier.Container},
-	{name: "robustness", nightly: true, tier: tier.Robustness},
-	{name: "etcdsuite", nightly: true, tier: tier.EtcdSuite, alone: true},
-	{name: "versions", nightly: true, tier: tier.Versions, alone: true, holds: func(t test) bool {
-		return t.tier == tier.Versions && !mixesVersions(t)
-	}},
-	{name: "versions-mixed", nightly: true, tier: tier.Versions, alone: true, holds: mixesVersions},
-	{name: "s3", nightly: true, tier: tier.S3},
-	{name: "prometheus", nightly: true, tier: tier.Prometheus, make: "debian-tools", alone: true},
-	{name: "image", nightly: true, tier: tier.Image, make: "debian-tools", alone: true},
-	{name: "clients", nightly: true, tier: tier.Clients, make: "client-tools", alone: true},
-	{name: "kube-storage", nightly: true, tier: tier.KubeStorage, alone: true},
-	{name: "kube-versions", nightly: true, tier: tier.KubeVersions, alone: true},
-	kubeIntegration("kube-integration", "TestServerTestsEndAsOnEtcd"),
-	kubeIntegration("kube-controllers", "TestControllerTestsEndAsOnEtcd"),
-	kubeIntegration("kube-resources", "TestResourceTestsEndAsOnEtcd"),
-	{name: "kube", nightly: true, tier: tier.Kube, make: "kube-binaries", alone: true},
-	{name: "kubeadm", nightly: true, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
-	{name: "chart", nightly: true, tier: tier.Chart, make: "kube-binaries", alone: true},
+	{name: "pairs", every: week, tier: tier.Pairs},
+	{name: "nodes", every: night, tier: tier.Nodes, alone: true},
+	{name: "nodechanges", every: week, tier: tier.NodeChanges, alone: true},
+	{name: "powercuts", every: week, tier: tier.PowerCuts, alone: true},
+	{name: "soak", every: week, tier: tier.Soak, alone: true},
+	{name: "hosts", every: week, tier: tier.Hosts, make: "debian-base", alone: true},
+	{name: "runbooks", every: week, tier: tier.Runbooks, make: "debian-base", alone: true},
+	{name: "space", every: week, tier: tier.Space, make: "debian-base", alone: true},
+	{name: "releases", every: night, tier: tier.Releases},
+	{name: "install", every: night, tier: tier.Install},
+	{name: "container", every: week, tier: tier.Container},
+	{name: "robustness", every: night, tier: tier.Robustness},
+	{name: "etcdsuite", every: night, tier: tier.EtcdSuite, alone: true},
+	{name: "versions", every: week, tier: tier.Versions, alone: true},
+	{name: "versions-mixed", every: week, tier: tier.VersionsMixed, alone: true},
+	{name: "s3", every: week, tier: tier.S3},
+	{name: "prometheus", every: week, tier: tier.Prometheus, make: "debian-tools", alone: true},
+	{name: "image", every: week, tier: tier.Image, make: "debian-tools", alone: true},
+	{name: "clients", every: week, tier: tier.Clients, make: "client-tools", alone: true},
+	{name: "kube-storage", every: night, tier: tier.KubeStorage, alone: true},
+	{name: "kube-versions", every: week, tier: tier.KubeVersions, alone: true},
+	{name: "kube-integration", every: week, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
+	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
+	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
+	{name: "kube", every: week, tier: tier.Kube, make: "kube-binaries", alone: true},
+	{name: "kubeadm", every: week, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
+	{name: "chart", every: week, tier: tier.Chart, make: "kube-binaries", alone: true},
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
-	{name: "bench-go", nightly: true, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
-	{name: "bench-one", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: func(t test) bool {
-		return t.tier == tier.BenchOne && !t.below(slices.Concat(moveBenchmarks, backupBenchmarks, capacityBenchmarks)...)
-	}},
-	{name: "bench-moves", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, moveBenchmarks...)},
-	{name: "bench-backup", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true, holds: in(tier.BenchOne, backupBenchmarks...)},
-	{
-		name: "bench-capacity", nightly: true, tier: tier.BenchOne, env: defaultGC, alone: true,
-		holds: in(tier.BenchOne, capacityBenchmarks...),
-	},
-	{name: "bench-scale", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true, holds: func(t test) bool {
-		return t.tier == tier.BenchScale && !t.below(overload)
-	}},
-	{name: "bench-overload", nightly: true, tier: tier.BenchScale, env: defaultGC, alone: true, holds: in(tier.BenchScale, overload)},
-	{name: "bench-kube", nightly: true, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
-}
-
-// kubeIntegration returns the part of one test, which runs some of Kubernetes'
-// integration tests. All of them take an hour.
-func kubeIntegration(name, testName string) part {
-	return part{name: name, nightly: true, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true, holds: func(t test) bool {
-		return t.tier == tier.KubeIntegration && t.name == testName
-	}}
+	{name: "bench-go", every: week, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
+	{name: "bench-one", every: week, tier: tier.BenchOne, env: defaultGC, alone: true},
+	{name: "bench-moves", every: week, tier: tier.BenchMoves, env: defaultGC, alone: true},
+	{name: "bench-backup", every: week, tier: tier.BenchBackup, env: defaultGC, alone: true},
+	{name: "bench-capacity", every: week, tier: tier.BenchCapacity, env: defaultGC, alone: true},
+	{name: "bench-scale", every: week, tier: tier.BenchScale, env: defaultGC, alone: true},
+	{name: "bench-overload", every: week, tier: tier.BenchOverload, env: defaultGC, alone: true},
+	{name: "bench-kube", every: week, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }
 
 // The benchmarks' floors assume Go's default for the garbage collector.
@@ -164,17 +172,10 @@ var defaultGC = []string{"GOGC=100"}
 // mover has two parts of its own, because it meets each fault at every step of a move.
 const mover = "internal/admin/reshard"
 
-// overload needs root, like the benchmarks of scale.
-const overload = "tests/bench/overload"
-
 // conformance fills a part with 200,000 requests.
 const conformance = "tests/conformance"
 
 var (
-	moveBenchmarks     = []string{"tests/bench/reshard", "tests/bench/resume"}
-	backupBenchmarks   = []string{"tests/bench/backup", "tests/bench/fleet"}
-	capacityBenchmarks = []string{"tests/bench/capacity"}
-
 	faultSuites   = []string{"tests/faults", "tests/reshard"}
 	historySuites = []string{"tests/linearizability", "tests/integration"}
 	// clockSuites are the suites whose processes may hold the clock.
@@ -192,11 +193,6 @@ func usualIn(dirs ...string) func(test) bool {
 	return func(t test) bool { return isUsual(t) && t.below(dirs...) }
 }
 
-// in chooses the tests of one tier in some directories.
-func in(named tier.Tier, dirs ...string) func(test) bool {
-	return func(t test) bool { return t.tier == named && t.below(dirs...) }
-}
-
 func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.grows }
 
 // changesOwners chooses a test that fills a part with ten minutes of real time, and twenty of simulated time.
@@ -205,10 +201,6 @@ func changesOwners(t test) bool {
 }
 
 func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
-
-func mixesVersions(t test) bool {
-	return t.tier == tier.Versions && t.name == "TestSuitesOnAMixtureOfVersions"
-}
 
 func isRaceable(t test) bool { return isUsual(t) && !strings.HasPrefix(t.name, "Example") }
 

@@ -111,6 +111,16 @@ func TestNoTestHasASwitchOrUnseededRandomnessOfItsOwn(t *testing.T) {
 	}
 }
 
+func TestPartsAndTiersHaveTheSameNames(t *testing.T) {
+	for _, known := range tier.Known {
+		assert.True(t, slices.ContainsFunc(parts, func(p part) bool { return p.isCalled(string(known)) }), "no part is called %s", known)
+	}
+	for _, p := range parts {
+		repeatsUsualTests := p.tier == tier.Quick || p.tier == tier.CI
+		assert.True(t, repeatsUsualTests || p.isCalled(string(p.tier)), "the part %s has the tier %s", p.name, p.tier)
+	}
+}
+
 func TestThePageNamesEveryPart(t *testing.T) {
 	page, err := os.ReadFile("../../docs/testing.md")
 	require.NoError(t, err)
@@ -183,6 +193,7 @@ func TestReadingATestFile(t *testing.T) {
 	for _, misplaced := range []string{
 		"func TestA(t *T) { t.Parallel(); tier.Set(t, tier.CI) }",
 		"func TestA(t *T) { tier.Set(t, chosen) }",
+		"func TestA(t *T) { tier.Set(t, tier.All) }",
 		"func helper(t *T) { tier.Set(t, tier.CI) }",
 	} {
 		_, _, err := read(misplaced)

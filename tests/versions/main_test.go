@@ -15,7 +15,7 @@ func TestSuitesOnEveryVersion(t *testing.T) {
 }
 
 func TestSuitesOnAMixtureOfVersions(t *testing.T) {
-	tier.Set(t, tier.Versions)
+	tier.Set(t, tier.VersionsMixed)
 	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors, ",")}))
 }
 

@@ -6,8 +6,10 @@
 package tier
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"testing"
 )
 
@@ -16,7 +18,7 @@ import (
 const Switch = "METAETCD_TIER"
 
 // Tier is the quick tier, CI's, or a group of nightly tests. Its value is the
-// name of its constant in lower case.
+// name of the runner's part, and of its constant but for case and hyphens.
 type Tier string
 
 const (
@@ -61,6 +63,8 @@ const (
 	EtcdSuite Tier = "etcdsuite"
 	// Versions holds the runs on each supported version of etcd.
 	Versions Tier = "versions"
+	// VersionsMixed holds the run on a mixture of those versions.
+	VersionsMixed Tier = "versions-mixed"
 	// S3 holds the backup to a real S3 server.
 	S3 Tier = "s3"
 	// Prometheus holds the alerts and the dashboard on a real Prometheus.
@@ -70,24 +74,44 @@ const (
 	// Clients holds Patroni, and the client libraries of other languages.
 	Clients Tier = "clients"
 	// KubeStorage holds the storage tests of k8s.io/apiserver.
-	KubeStorage Tier = "kubestorage"
+	KubeStorage Tier = "kube-storage"
 	// KubeVersions holds the runs on each supported version of Kubernetes.
-	KubeVersions Tier = "kubeversions"
-	// KubeIntegration holds Kubernetes' integration tests.
-	KubeIntegration Tier = "kubeintegration"
+	KubeVersions Tier = "kube-versions"
+	// KubeIntegration holds Kubernetes' integration tests of the API server.
+	KubeIntegration Tier = "kube-integration"
+	// KubeControllers holds Kubernetes' integration tests of controllers.
+	KubeControllers Tier = "kube-controllers"
+	// KubeResources holds Kubernetes' integration tests of resources.
+	KubeResources Tier = "kube-resources"
 	// Kube holds the tests on real control planes.
 	Kube Tier = "kube"
 	// Kubeadm holds the control planes that kubeadm sets up.
 	Kubeadm Tier = "kubeadm"
 	// Chart holds the Helm chart on a real control plane.
 	Chart Tier = "chart"
-	// BenchOne holds the benchmarks that need nothing but Go.
-	BenchOne Tier = "benchone"
-	// BenchScale holds the benchmarks that limit disks or processors.
-	BenchScale Tier = "benchscale"
+	// BenchOne holds the benchmarks of requests on shared cores.
+	BenchOne Tier = "bench-one"
+	// BenchMoves holds the benchmarks of moves, and of reading history.
+	BenchMoves Tier = "bench-moves"
+	// BenchBackup holds the benchmarks of backups, and of a fleet.
+	BenchBackup Tier = "bench-backup"
+	// BenchCapacity holds the benchmark of each command on 2 GB.
+	BenchCapacity Tier = "bench-capacity"
+	// BenchScale holds the benchmarks that limit disks or CPUs.
+	BenchScale Tier = "bench-scale"
+	// BenchOverload holds the benchmarks beside a noisy client.
+	BenchOverload Tier = "bench-overload"
 	// BenchKube holds the benchmarks of Kubernetes.
-	BenchKube Tier = "benchkube"
+	BenchKube Tier = "bench-kube"
 )
+
+// Known lists the tiers that a test can be in.
+var Known = []Tier{
+	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
+	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients,
+	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, Kubeadm, Chart,
+	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchOverload, BenchKube,
+}
 
 // Set puts a test into a tier, and skips it if that tier is not running. It must
 // be the first statement of a top-level test.
@@ -105,9 +129,19 @@ func (t Tier) runsIn(running Tier) bool {
 	return running == t || running == All
 }
 
+// named returns the value of the switch, which may be empty. It panics on an unknown
+// one, with which a run would skip the wanted tests, and pass.
+func named() Tier {
+	name := Tier(os.Getenv(Switch))
+	if name != "" && name != All && !slices.Contains(Known, name) {
+		panic(fmt.Sprintf("%s is %q, but must be %s or one of %s. For any other part, use make nightly PART=NAME", Switch, name, All, Known))
+	}
+	return name
+}
+
 func running() Tier {
-	if name := os.Getenv(Switch); name != "" {
-		return Tier(name)
+	if name := named(); name != "" {
+		return name
 	}
 	if testing.Short() {
 		return Quick
@@ -117,7 +151,7 @@ func running() Tier {
 
 // AtNight reports whether a group of the nightly tier is running.
 func AtNight() bool {
-	switch Tier(os.Getenv(Switch)) {
+	switch named() {
 	case "", Quick, CI, All:
 		return false
 	default:
@@ -148,7 +182,7 @@ func Tool(tb testing.TB, name string) string {
 // test fails in a tier, and is skipped under a plain go test.
 func Missing(tb testing.TB, what string) {
 	tb.Helper()
-	if os.Getenv(Switch) != "" {
+	if named() != "" {
 		tb.Fatal(what)
 	}
 	tb.Skip(what)

@@ -23,3 +23,9 @@ func TestWhatEachValueOfTheSwitchRuns(t *testing.T) {
 		require.Equal(t, row.long, Size(false, true), row.running)
 	}
 }
+
+func TestAnUnknownValueOfTheSwitchIsAnError(t *testing.T) {
+	t.Setenv(Switch, "node")
+	require.Panics(t, func() { Set(t, Nodes) })
+	require.Panics(t, func() { Size(1, 2) })
+}

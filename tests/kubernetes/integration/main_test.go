@@ -14,12 +14,12 @@ func TestServerTestsEndAsOnEtcd(t *testing.T) {
 }
 
 func TestControllerTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeIntegration)
+	tier.Set(t, tier.KubeControllers)
 	requireAsOnEtcd(t, controllerPackages)
 }
 
 func TestResourceTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeIntegration)
+	tier.Set(t, tier.KubeResources)
 	requireAsOnEtcd(t, resourcePackages)
 }
 
