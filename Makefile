@@ -124,6 +124,10 @@ tidy: ## go mod tidy in all modules, against the working tree
 pin: ## for maintainers: make the published modules require each other at HEAD
 	@scripts/modules.sh pin
 
+.PHONY: release
+release: ## for maintainers: check the pins and the changelog, and tag each module (VERSION=v0.8.0)
+	@scripts/release.sh "$$VERSION"
+
 .PHONY: dist
 dist: ## archives, Debian packages, the Helm chart and checksums in dist/ (PLATFORMS=linux/amd64 VERSION=v0.1.0)
 	@scripts/dist.sh

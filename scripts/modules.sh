@@ -4,6 +4,7 @@
 #   modules.sh tidy [-diff]  run go mod tidy in every module of go.work
 #   modules.sh pin           move the pins to HEAD, in a new commit
 #   modules.sh check         fail unless the pins of HEAD are current
+#   modules.sh list          print the directories of the published modules
 #
 # Other modules ignore a module's replace directives, and go install rejects
 # them. A published module therefore requires the others at a commit: its pins.
@@ -248,5 +249,6 @@ tidy) tidy_all ;;
 "tidy -diff") tidy_all -diff ;;
 pin) pin ;;
 check) check ;;
-*) die "usage: $0 tidy [-diff] | pin | check" ;;
+list) echo "$published" ;;
+*) die "usage: $0 tidy [-diff] | pin | check | list" ;;
 esac
