@@ -150,8 +150,12 @@ func (h *host) signalEtcd(cluster string, signal syscall.Signal) {
 }
 
 func (h *host) get(route string) (code int, body string) {
+	return httpGet(fmt.Sprintf("http://%s:%d%s", h.ip, probePort, route))
+}
+
+func httpGet(url string) (code int, body string) {
 	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.Get(fmt.Sprintf("http://%s:%d%s", h.ip, probePort, route))
+	resp, err := client.Get(url)
 	if err != nil {
 		return 0, ""
 	}

@@ -85,11 +85,19 @@ func (l *load) serverOf(ctx context.Context, writer int) string {
 	if l.lab != nil {
 		return "https://" + l.hosts[len(l.hosts)-1].name + ":2379"
 	}
-	url := fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+writer)
-	argv := []string{l.program, "serve", "--config", l.config(), "--listen-client-urls", url}
+	url := l.serveURL(writer)
+	argv := []string{l.program, "serve", "--config", l.config(), "--listen-client-urls", url, "--listen-metrics-urls", l.metricsURL(writer)}
 	log := l.openLog(fmt.Sprint("serve", writer))
 	l.tasks.Go(func() { keepRunning(ctx, argv, log) })
 	return url
+}
+
+func (l *load) serveURL(writer int) string {
+	return fmt.Sprintf("https://%s.100:%d", l.subnet, servePort+writer)
+}
+
+func (l *load) metricsURL(writer int) string {
+	return fmt.Sprintf("http://%s.100:%d", l.subnet, serveMetricsPort+writer)
 }
 
 // keepRunning restarts a program as its unit would. `serve` exits if it starts while

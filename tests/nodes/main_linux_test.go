@@ -146,7 +146,10 @@ func runAgainInNamespaces(t *testing.T, users int) {
 
 // inheritedFlags returns the flags for a test's own process.
 func inheritedFlags() []string {
-	return []string{"-logs=" + *logs, "-hold=" + *hold, "-patience=" + patience.String(), fmt.Sprint("-quota=", *runawayQuota)}
+	return []string{
+		"-logs=" + *logs, "-hold=" + *hold, "-patience=" + patience.String(), "-soak=" + soakLength.String(),
+		fmt.Sprint("-quota=", *runawayQuota),
+	}
 }
 
 func script(t *testing.T, text string, args ...string) {

@@ -3,6 +3,7 @@ package nodes
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -24,18 +25,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
+var soakLength = flag.Duration("soak", tier.Size(5*time.Minute, 15*time.Minute), "how long each meta cluster meets random faults")
+
 // The faults are those of the node's model, and etcds that hang. Most hosts keep their
 // disks, so the nodes must heal each one without a command, and lose nothing. At night,
-// four worlds add up to an hour.
+// two worlds run beside that of TestResourcesLevelOff.
 func TestRandomFaults(t *testing.T) {
 	tier.Set(t, tier.Soak)
 	t.Parallel()
 	var worlds sync.WaitGroup
 	defer worlds.Wait()
-	for i := range tier.Size(1, 4) {
+	for i := range tier.Size(1, 2) {
 		worlds.Go(func() {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
-				isolateNow(t, func(w *world) { newSoak(w).run(tier.Size(3*time.Minute, 15*time.Minute)) })
+				isolateNow(t, func(w *world) { newSoak(w).run(*soakLength, nothing) })
 			})
 		})
 	}
@@ -49,6 +52,7 @@ type soak struct {
 	images map[*host][]image
 	twins  map[*host]*host
 	faults map[string]int // how often each has happened
+	spared *host          // if not nil, no fault ends its processes, or those of the load
 
 	// The rest is about the current round.
 	victim  *host
@@ -106,7 +110,7 @@ func (s *soak) requireRecovery(usual time.Duration) {
 	}
 }
 
-func (s *soak) run(length time.Duration) {
+func (s *soak) run(length time.Duration, afterRound func()) {
 	var longest, longestWithMajority time.Duration
 	s.awaitWrites()
 	failed, usual := s.sample()
@@ -120,6 +124,7 @@ func (s *soak) run(length time.Duration) {
 		longest = max(longest, waits.longest)
 		longestWithMajority = max(longestWithMajority, waits.longestWithMajority)
 		s.requireRecovery(usual)
+		afterRound()
 	}
 	s.await("a compaction", func() bool {
 		ctx, cancel := context.WithTimeout(s.Context(), longWait)
@@ -138,7 +143,7 @@ func (s *soak) run(length time.Duration) {
 func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }
 
 func (s *soak) injectFaults() {
-	s.victim = pick(s.random, s.hosts)
+	s.victim = pick(s.random, s.without(s.spared))
 	if s.random.IntN(3) > 0 {
 		s.spoil(s.victim)
 	} else {
@@ -203,7 +208,7 @@ func (s *soak) spoil(h *host) {
 	case 2:
 		now := h.takeImage()
 		h.restore(pick(s.random, s.images[h]))
-		s.images[h] = append(s.images[h], now)
+		s.keepImage(h, now)
 		s.note(h, "it goes back to an image")
 	case 3:
 		h.restore(s.images[h][0])
@@ -215,6 +220,16 @@ func (s *soak) spoil(h *host) {
 	s.bringBack(h)
 }
 
+// keepImage keeps a host's first image and its latest, because all would fill the disk.
+func (s *soak) keepImage(h *host, latest image) {
+	const maxImages = 4
+	s.images[h] = append(s.images[h], latest)
+	if len(s.images[h]) > maxImages {
+		require.NoError(s, os.RemoveAll(string(s.images[h][1])))
+		s.images[h] = slices.Delete(s.images[h], 1, 2)
+	}
+}
+
 // disturb injects a fault that leaves the disks alone. A host that is away returns instead.
 func (s *soak) disturb(h *host) {
 	if !h.runs() || s.cut[h] {
@@ -222,7 +237,12 @@ func (s *soak) disturb(h *host) {
 		s.note(h, "it returns")
 		return
 	}
-	switch s.random.IntN(8) {
+	const cutOff, blackout = 4, 5
+	kind := s.random.IntN(8)
+	if h == s.spared || (s.spared != nil && kind == blackout) {
+		kind = cutOff
+	}
+	switch kind {
 	case 0:
 		h.terminate() // it may have started too recently to handle the signal
 		s.note(h, "the node stops")
@@ -237,11 +257,11 @@ func (s *soak) disturb(h *host) {
 		h.powerOff()
 		s.note(h, "it reboots")
 		s.bringBack(h)
-	case 4:
+	case cutOff:
 		h.unplug()
 		s.cut[h] = true
 		s.note(h, "it is cut off")
-	case 5:
+	case blackout:
 		s.end()
 		each(s.hosts, (*host).powerOff)
 		s.note(h, "the power fails everywhere, and returns here first")

@@ -31,6 +31,7 @@ const (
 	pollInterval = 300 * time.Millisecond
 
 	probePort, servePort = 2382, 12380
+	serveMetricsPort     = 12390
 )
 
 var clientPorts = map[string]int{"coordinator": 12400, "ash": 12410, "birch": 12420, "cedar": 12430}

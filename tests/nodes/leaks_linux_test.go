@@ -1,0 +1,149 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// One meta cluster meets random faults under a load whose data does not grow. A restart
+// would hide a leak, so one host is only ever cut off, and both serves keep running.
+func TestResourcesLevelOff(t *testing.T) {
+	tier.Set(t, tier.Soak)
+	isolate(t, func(w *world) {
+		s := newSoak(w)
+		s.spared = w.hosts[0]
+		churn, stopChurn := s.startChurn()
+		defer stopChurn()
+		used := usage{}
+		var completed int64
+		s.run(*soakLength, func() {
+			require.Greater(w, churn.completed.Load(), completed, "no cycle has succeeded in a whole round")
+			completed = churn.completed.Load()
+			s.deleteAcknowledged()
+			used.sample(s)
+		})
+		stopChurn()
+		w.Logf("%d of %d cycles have succeeded", churn.completed.Load(), churn.begun.Load())
+		used.assertLevel(w.T)
+		churn.awaitExpiry()
+	})
+}
+
+// deleteAcknowledged deletes the keys that the writers have written so far.
+func (l *load) deleteAcknowledged() {
+	ctx, cancel := context.WithTimeout(l.Context(), longWait)
+	defer cancel()
+	for keys := range slices.Chunk(slices.Collect(maps.Keys(l.acknowledgedKeys())), 16) {
+		var deletes []clientv3.Op
+		l.mu.Lock()
+		for _, key := range keys {
+			deletes = append(deletes, clientv3.OpDelete(key))
+			delete(l.acked, key)
+		}
+		l.mu.Unlock()
+		_, err := l.clients[0].Txn(ctx).Then(deletes...).Commit()
+		require.NoError(l, err)
+	}
+}
+
+// resource is something of which a process must not use more and more.
+type resource struct {
+	name   string
+	metric string
+	unit   float64
+	slack  float64 // growth that is too small to tell from noise, in that unit
+}
+
+var (
+	processResources = []resource{
+		{"resident MB", "process_resident_memory_bytes", 1e6, 16},
+		{"heap goal MB", "go_memstats_next_gc_bytes", 1e6, 8},
+		{"goroutines", "go_goroutines", 1, 10},
+		{"open files", "process_open_fds", 1, 5},
+	}
+	etcdResources = []resource{
+		{"database MB", "etcd_mvcc_db_total_size_in_bytes", 1e6, 4},
+		{"keys", "etcd_debugging_mvcc_keys_total", 1, 200},
+	}
+	// An etcd collects five snapshots and five segments of its log before it deletes any.
+	dataFiles = resource{name: "data files", slack: 10}
+	// startTime shows that all samples are of one process.
+	startTime = resource{"start", "process_start_time_seconds", 1, 5}
+)
+
+// usage has one sample for each round.
+type usage map[series][]float64
+
+type series struct {
+	process string
+	resource
+}
+
+func (u usage) sample(s *soak) {
+	node := fmt.Sprintf("http://%s:%d/metrics", s.spared.ip, probePort)
+	u.scrape(s.world, "node", node, processResources)
+	for writer := range s.clients {
+		u.scrape(s.world, fmt.Sprint("serve ", writer), s.metricsURL(writer)+"/metrics", processResources)
+	}
+	for _, name := range s.clusters {
+		u.scrape(s.world, name, node+"/"+name, slices.Concat(processResources, etcdResources))
+		files := 0.0
+		_ = filepath.WalkDir(filepath.Join(s.spared.dir, name), func(string, fs.DirEntry, error) error {
+			files++
+			return nil // etcd deletes files meanwhile
+		})
+		u.add(series{name, dataFiles}, files)
+	}
+}
+
+func (u usage) add(to series, value float64) { u[to] = append(u[to], value) }
+
+func (u usage) scrape(w *world, process, url string, resources []resource) {
+	code, text := httpGet(url)
+	require.Equal(w, http.StatusOK, code, url)
+	for _, r := range append(resources, startTime) {
+		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
+		line, _, _ := strings.Cut(rest, "\n")
+		value, err := strconv.ParseFloat(line, 64)
+		require.NoError(w, err, "%s of %s", r.metric, process)
+		u.add(series{process, r}, value/r.unit)
+	}
+}
+
+// assertLevel compares the last quarter of the run with the second, since caches fill in the first.
+func (u usage) assertLevel(t *testing.T) {
+	const maxGrowth = 1.25
+	byName := func(a, b series) int { return cmp.Compare(a.process+a.name, b.process+b.name) }
+	t.Log("the median of each quarter:")
+	for _, s := range slices.SortedFunc(maps.Keys(u), byName) {
+		samples := u[s]
+		if s.resource == startTime {
+			// A node replaces the coordinator after it has lost its quorum.
+			assert.True(t, s.process == "coordinator" || slices.Max(samples)-slices.Min(samples) <= s.slack, "%s has restarted", s.process)
+			continue
+		}
+		var medians [4]float64
+		require.GreaterOrEqual(t, len(samples), len(medians), "too few rounds")
+		for i := range medians {
+			quarter := slices.Sorted(slices.Values(samples[i*len(samples)/4 : (i+1)*len(samples)/4]))
+			medians[i] = quarter[len(quarter)/2]
+		}
+		t.Logf("%-12s %-13s %5.0f", s.process, s.name, medians)
+		assert.LessOrEqual(t, medians[3], maxGrowth*medians[1]+s.slack, "%s: %s", s.process, s.name)
+	}
+}
