@@ -2,10 +2,11 @@
 
 // Command capacity takes a meta cluster with Kubernetes-shaped data through
 // every operation whose work grows with the data, beside a writer and periodic
-// compactions. It does so twice: with a tenth of the keys, and with all. Each
-// etcd and each command runs in its own process.
+// compactions. A plain etcd then writes and lists the same keys. Each etcd and
+// each command runs in its own process.
 //
 //	make bench NAME=capacity
+//	make bench NAME=capacity BENCH='-deployed -run all/'
 //
 // With -state, the data stays, and the next run skips the steps that are done:
 //
@@ -15,13 +16,13 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
@@ -42,6 +43,10 @@ type options struct {
 	stateDir   string
 	spareDisk  float64 // in GB
 	maxMemory  float64 // in GB
+
+	deployed    bool
+	certificate rig.Certificate // if deployed
+	tls         *tls.Config     // of clients, if deployed
 }
 
 func main() { rig.Main(nil, measure) }
@@ -53,6 +58,7 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.keys, "keys", 480_000, "number of keys, whose mean size is 4.2 kB")
 	fs.IntVar(&o.perRequest, "keys-per-request", 1, "let the step load write up to this many keys in one transaction, which is faster")
 	fs.IntVar(&o.members, "members", 3, "number of members at first; each has a quota of 8 GiB")
+	fs.BoolVar(&o.deployed, "deployed", false, "use TLS, three servers per cluster and the shipped space reserve")
 	fs.DurationVar(&o.compaction, "compaction", 5*time.Minute, "time between compactions")
 	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
 	fs.StringVar(&o.dir, "dir", os.TempDir(), "where the data goes without -state: a disk")
@@ -85,6 +91,14 @@ func measure(ctx context.Context, args []string) (err error) {
 	if o.stateDir, err = filepath.Abs(o.stateDir); err != nil {
 		return err
 	}
+	if o.deployed {
+		if o.certificate, err = rig.NewCertificate(filepath.Join(o.stateDir, "pki")); err != nil {
+			return err
+		}
+		if o.tls, err = o.certificate.Info().ClientConfig(); err != nil {
+			return err
+		}
+	}
 	tenth, err := o.openSite("tenth", o.keys/10)
 	if err != nil {
 		return err
@@ -98,7 +112,7 @@ func measure(ctx context.Context, args []string) (err error) {
 			return err
 		}
 	}
-	if err := tenth.runSteps(ctx, slices.Concat(steps, smallSteps)); err != nil {
+	if err := tenth.runSteps(ctx, smallSteps); err != nil {
 		return err
 	}
 	if err := all.runSteps(ctx, steps); err != nil {

@@ -44,8 +44,7 @@ type result struct {
 	Compactions int
 
 	MemberBytes int64   // the keys and values of the replaced member
-	PageCost    float64 // the most bytes read for a page during the move, × those before
-	ListCost    float64 // the same for a whole paged list
+	ListCost    float64 // the most bytes read for a paged list during the move, × those before
 }
 
 // measured runs an operation, and records its cost. The servers must not change
@@ -77,8 +76,8 @@ func (s *site) measured(ctx context.Context, name string, operation func(context
 
 // record replaces the result of an earlier attempt, if there is one.
 func (s *site) record(r *result) {
-	for _, etcd := range s.Etcds {
-		r.Disk += diskUsage(etcd.Dir)
+	for _, server := range s.servers() {
+		r.Disk += diskUsage(server.Dir)
 	}
 	s.Results = append(slices.DeleteFunc(s.Results, func(old *result) bool { return old.Name == r.Name }), r)
 }

@@ -24,7 +24,24 @@ func (s *site) result(name string) *result {
 	return nil
 }
 
-func (s *site) cpuPerKey(r *result) float64 { return (r.CPU + r.ServerCPU).Seconds() / float64(s.Data) }
+func (r *result) allCPU() float64 { return (r.CPU + r.ServerCPU).Seconds() }
+
+// cpuLimits compares each step's CPU time with what a plain etcd takes to write, or
+// to list, all keys.
+var cpuLimits = []struct {
+	step, base string
+	atMost     float64
+}{
+	{"load", plainLoad, 1},
+	{"add", plainLoad, 1},
+	{"replace", plainLoad, 1},
+	{"restore", plainLoad, 1},
+	{"import", plainLoad, 1},
+	{"list", plainList, 1},
+	{"backup", plainList, 1},
+	{"check", plainList, 1},
+	{"save", plainList, 1},
+}
 
 // report prints the results of this run and the earlier ones, and judges them.
 func (o *options) report(out io.Writer, tenth, all *site) error {
@@ -38,13 +55,14 @@ func (o *options) report(out io.Writer, tenth, all *site) error {
 		}
 		o.sheet.Add(name+": growth of a server's live heap, MB", mb(r.HeapGrowth), floor.AtMost(512))
 		o.sheet.Add(name+": bytes read, × the data", float64(r.Read)/float64(all.Bytes), floor.AtMost(1.5))
-		if small := tenth.result(name); small != nil {
-			o.sheet.Add(name+": CPU per key, × that with a tenth", all.cpuPerKey(r)/tenth.cpuPerKey(small), floor.AtMost(1.3))
+	}
+	for _, limit := range cpuLimits {
+		if r, base := all.result(limit.step), all.result(limit.base); r != nil && base != nil {
+			o.sheet.Add(limit.step+": CPU per key, × "+limit.base, r.allCPU()/base.allCPU(), floor.AtMost(limit.atMost))
 		}
 	}
 	if r := all.result("add"); r != nil {
 		o.sheet.Add("add: bytes read for a paged list, × those before", r.ListCost, floor.AtMost(2))
-		o.sheet.Add("add: bytes read for a page, × those before", r.PageCost, floor.AtMost(2))
 	}
 	if r := all.result("replace"); r != nil {
 		o.sheet.Add("replace: temporary space, × the member", float64(r.Temp)/float64(r.MemberBytes), floor.AtMost(2))

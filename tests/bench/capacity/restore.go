@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
 )
@@ -56,21 +57,20 @@ func (s *site) importFile(ctx context.Context) error {
 
 // restoreWithEtcdutl destroys all etcds, and turns the snapshot into a plain one.
 func (s *site) restoreWithEtcdutl(ctx context.Context) error {
-	const name, peer = "plain", "http://127.0.0.1:0" // as the rig has it
-	if err := s.destroyAll(); err != nil {
+	if s.Bytes > maxPlainBytes {
+		fmt.Println("not measured: the data does not fit into one etcd")
+		return nil
+	}
+	if err := errors.Join(s.destroyAll(), s.plan(plainEtcd, "")); err != nil {
 		return err
 	}
-	s.plan(name, anyPort, "")
+	servers := s.Etcds[plainEtcd]
 	before, err := s.totals()
 	if err := errors.Join(err, s.saveState()); err != nil {
 		return err
 	}
 	begun := time.Now()
-	err = etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
-		SnapshotPath: s.path(snapshotFile), Name: name, OutputDataDir: s.Etcds[name].Dir,
-		PeerURLs: []string{peer}, InitialCluster: name + "=" + peer, InitialClusterToken: name,
-	})
-	if err != nil {
+	if err := syncutil.FanOutAll(len(servers), func(i int) error { return s.restoreServer(servers[i]) }); err != nil {
 		return err
 	}
 	if err := s.start(); err != nil {
@@ -82,9 +82,21 @@ func (s *site) restoreWithEtcdutl(ctx context.Context) error {
 	}
 	s.record(&result{
 		Name: "etcdutl", Wall: time.Since(begun), CPU: after.ownCPU - before.ownCPU,
-		ServerCPU: after.serverCPU, ServerMemory: anonymousMemory(s.running[name].PID),
+		ServerCPU: after.serverCPU, ServerMemory: anonymousMemory(s.running[servers[0].Name].PID),
 	})
 	return s.compare(ctx)
+}
+
+func (s *site) restoreServer(server rig.ServerConfig) error {
+	peer := "http://127.0.0.1:0" // as the rig has it
+	peers := server.Name + "=" + peer
+	if server.Replica != nil {
+		peer, peers = "https://"+server.Replica.Peer, server.Replica.Cluster
+	}
+	return etcdutl.NewV3(zap.NewNop()).Restore(etcdutl.RestoreConfig{
+		SnapshotPath: s.path(snapshotFile), Name: server.Name, OutputDataDir: server.Dir,
+		PeerURLs: []string{peer}, InitialCluster: peers, InitialClusterToken: plainEtcd,
+	})
 }
 
 // throttledName names the result of an import into members with slow disks.

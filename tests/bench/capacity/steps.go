@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -36,17 +37,26 @@ var (
 		{"save", "list", (*site).save},
 		{"etcdutl", "save", (*site).restoreWithEtcdutl},
 		{"import", "save", (*site).importFile},
+		{"plain", "", (*site).measurePlain},
 	}
-	// smallSteps run only with a tenth of the keys.
+	// smallSteps run with a tenth of the keys, because slow disks would take too long for all.
 	smallSteps = []step{
+		{"load", "", (*site).load},
+		{"list", "load", (*site).list},
+		{"save", "list", (*site).save},
 		{"throttled", "save", (*site).importThrottled},
-		{"plain", "", (*site).loadPlain},
 	}
 )
 
 const (
 	addedMember    = "member-added"
 	replacedMember = "member-2"
+
+	// These name the results of measurePlain.
+	plainLoad = "load, plain etcd"
+	plainList = "list, plain etcd"
+	// maxPlainBytes of data fit into one etcd's quota.
+	maxPlainBytes = 6e9
 )
 
 // usualRules give leases and events a member each, and spread pods by namespace.
@@ -73,15 +83,26 @@ func (s *site) load(ctx context.Context) error {
 	return s.inUse(ctx, "load", func(ctx context.Context, c *client, _ *result) error { return s.Data.fill(ctx, c.Side, s.perRequest) })
 }
 
-// loadPlain shows what the same puts cost one etcd.
-func (s *site) loadPlain(ctx context.Context) error {
-	if err := s.destroyAll(); err != nil {
+// measurePlain shows what it costs one etcd to write and to list the same keys.
+func (s *site) measurePlain(ctx context.Context) error {
+	if s.Bytes > maxPlainBytes {
+		fmt.Println("not measured: the data does not fit into one etcd")
+		return nil
+	}
+	if err := errors.Join(s.destroyAll(), s.plan(plainEtcd, "")); err != nil {
 		return err
 	}
-	s.plan("plain", anyPort, "")
 	err := s.withClient(ctx, func(c *client) error {
-		return s.measured(ctx, "load, plain etcd", func(ctx context.Context, _ *result) error {
-			return s.Data.fill(ctx, c.Side, s.perRequest)
+		err := s.measured(ctx, plainLoad, func(ctx context.Context, _ *result) error { return s.Data.fill(ctx, c.Side, s.perRequest) })
+		if err != nil {
+			return err
+		}
+		if _, err := s.Data.digest(ctx, c); err != nil { // fills the page cache, as in list
+			return err
+		}
+		return s.measured(ctx, plainList, func(ctx context.Context, _ *result) error {
+			_, err := s.Data.digest(ctx, c)
+			return err
 		})
 	})
 	if err != nil {
@@ -91,7 +112,7 @@ func (s *site) loadPlain(ctx context.Context) error {
 }
 
 // list lists everything twice. After a long load, the oldest pages may have left the
-// page cache, so only the second list has the same conditions at both sizes.
+// page cache, so only the second list has the same conditions as the plain etcd's.
 func (s *site) list(ctx context.Context) error {
 	all := func(ctx context.Context, c *client, _ *result) (err error) {
 		if s.Objects, err = s.Data.digest(ctx, c); err != nil {
@@ -164,7 +185,9 @@ func (s *site) awaitSnapshot(ctx context.Context) error {
 func (s *site) add(ctx context.Context) error {
 	const readInterval = 4 * time.Second
 	if _, begun := s.Etcds[addedMember]; !begun {
-		s.plan(addedMember, anyPort, "")
+		if err := s.plan(addedMember, ""); err != nil {
+			return err
+		}
 	}
 	return s.inUse(ctx, "add", func(ctx context.Context, c *client, r *result) error {
 		usualPage, usualList, err := c.listBytes(ctx)
@@ -174,13 +197,12 @@ func (s *site) add(ctx context.Context) error {
 		r.Read -= usualPage + usualList // They are not the move's.
 		read := func(ctx context.Context) error {
 			page, list, err := c.listBytes(ctx)
-			r.PageCost = max(r.PageCost, float64(page)/float64(usualPage))
 			r.ListCost = max(r.ListCost, float64(list)/float64(usualList))
 			r.Read -= page + list
 			return err
 		}
 		return beside(ctx, readInterval, read, func(ctx context.Context) error {
-			return s.command(ctx, r, nil, "member", "add", addedMember+"=http://"+s.Etcds[addedMember].Listen)
+			return s.command(ctx, r, nil, "member", "add", addedMember+"="+s.Etcds[addedMember].endpoints())
 		})
 	})
 }
@@ -224,14 +246,16 @@ func (s *site) replace(ctx context.Context) error {
 	})
 }
 
-// loseMember puts an empty etcd at the address of replacedMember.
+// loseMember puts an empty etcd at the addresses of replacedMember.
 func (s *site) loseMember() error {
-	address := s.Etcds[replacedMember].Listen
-	if err := s.destroy(replacedMember); err != nil {
+	lost := s.Etcds[replacedMember]
+	if err := errors.Join(s.destroy(replacedMember), s.plan(replacedMember, "")); err != nil {
 		return err
 	}
 	s.Replacing = true
-	s.plan(replacedMember, address, "")
+	for i, server := range lost {
+		s.Etcds[replacedMember][i].Listen = server.Listen
+	}
 	return s.start()
 }
 

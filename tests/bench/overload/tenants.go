@@ -88,7 +88,7 @@ func (o *options) reportTenants(plain, nodes outcomes) error {
 		case base.err != nil:
 			fmt.Printf("%s, plain etcd: %v\n", l.name, base.err)
 		default:
-			o.sheet.Add(l.name+": p99 × etcd", ours.p99.Seconds()/base.p99.Seconds(), l.p99)
+			o.sheet.Add("tenants, "+l.name+": p99 × etcd", ours.p99.Seconds()/base.p99.Seconds(), l.p99)
 		}
 	}
 	return errors.Join(append(errs, out.Flush())...)

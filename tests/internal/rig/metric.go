@@ -2,6 +2,7 @@ package rig
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -10,7 +11,7 @@ import (
 
 // Metric reads one of the server's metrics. The name includes the labels, as etcd prints them.
 func (s *Server) Metric(name string) (float64, error) {
-	endpoint := s.Endpoint
+	endpoint := cmp.Or(s.http, s.Endpoint)
 	if !strings.Contains(endpoint, "://") {
 		endpoint = "http://" + endpoint
 	}

@@ -154,5 +154,9 @@ func Process(cfg ServerConfig) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start etcd %s: %w", cfg.Name, err)
 	}
-	return &Server{Endpoint: child.Answer, PID: child.PID(), stop: child.Stop}, nil
+	s := &Server{Endpoint: child.Answer, PID: child.PID(), stop: child.Stop}
+	if cfg.Replica != nil {
+		s.http = cfg.Replica.HTTP
+	}
+	return s, nil
 }

@@ -22,7 +22,7 @@ const (
 	quotaBytes   = 8 << 30
 )
 
-// ServerConfig describes a single-node etcd.
+// ServerConfig describes an etcd server. By default, it is the only one of its cluster.
 type ServerConfig struct {
 	Name      string
 	Dir       string // the server's own data directory
@@ -34,13 +34,16 @@ type ServerConfig struct {
 	Cgroup string `json:",omitempty"`
 	// CommitDelay is added to each write, as by a slower disk.
 	CommitDelay time.Duration `json:",omitempty"`
+	// Replica makes it one of several servers, which must be started together.
+	Replica *Replica `json:",omitempty"`
 }
 
-// Server is a running single-node etcd with default settings: it syncs every
+// Server is a running etcd with default settings: it syncs every
 // write to disk.
 type Server struct {
 	Endpoint string // host:port for clients
 	PID      int    // 0 if the server runs in this process
+	http     string // the host:port of its metrics, if that is not Endpoint
 	stop     func() error
 }
 
@@ -71,6 +74,9 @@ func Embed(cfg ServerConfig) (*Server, error) {
 		ec.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainUnaryInterceptor(delayWrites(cfg.CommitDelay))}
 	}
 	ec.LogLevel = "panic" // only what ends the process
+	if cfg.Replica != nil {
+		cfg.Replica.configure(ec)
+	}
 
 	etcd, err := embed.StartEtcd(ec)
 	if err != nil {
@@ -85,10 +91,11 @@ func Embed(cfg ServerConfig) (*Server, error) {
 		etcd.Close()
 		return nil, fmt.Errorf("start etcd %s: not ready after %s", cfg.Name, startTimeout)
 	}
-	return &Server{
-		Endpoint: etcd.Clients[0].Addr().String(),
-		stop:     func() error { etcd.Close(); return nil },
-	}, nil
+	stop := func() error { etcd.Close(); return nil }
+	if cfg.Replica != nil { // etcd.Clients has both of its ports, in any order
+		return &Server{Endpoint: cfg.Listen, http: cfg.Replica.HTTP, stop: stop}, nil
+	}
+	return &Server{Endpoint: etcd.Clients[0].Addr().String(), stop: stop}, nil
 }
 
 // delayWrites returns an interceptor that holds back the requests that write.

@@ -2,8 +2,10 @@ package rig
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,7 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
-// Address is where one etcd serves.
+// Address is where one etcd serves. Commas separate the endpoints of several servers.
 type Address struct{ Name, Endpoint string }
 
 // Target is what a benchmark talks to: one plain etcd, or a meta cluster.
@@ -33,6 +35,7 @@ type Target struct {
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
 	Received *atomic.Int64         `json:"-"` // if set, counts the bytes received from the servers
 	Options  []grpc.DialOption     `json:"-"` // of the clients
+	TLS      *tls.Config           `json:"-"` // of the clients
 }
 
 // Side is an opened target.
@@ -68,7 +71,7 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	cfg.SpaceReserve = t.SpaceReserve
 	engine.Tune(&cfg, mode.Tuning())
 	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-		return clientv3.New(ClientConfig(m.Endpoints[0], slices.Clone(t.Options)...))
+		return clientv3.New(t.clientConfig(m.Endpoints))
 	}
 	if cfg.Coordinator, err = s.dial(ctx, t, t.Coordinator); err != nil {
 		return nil, err
@@ -89,12 +92,19 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	return s, nil
 }
 
-func (s *Side) dial(ctx context.Context, t Target, endpoint string) (*clientv3.Client, error) {
-	opts := slices.Clone(t.Options)
+func (t Target) clientConfig(endpoints []string) clientv3.Config {
+	cfg := ClientConfig(endpoints[0], slices.Clone(t.Options)...)
+	cfg.Endpoints = endpoints
+	cfg.TLS = t.TLS
+	return cfg
+}
+
+func (s *Side) dial(ctx context.Context, t Target, endpoints string) (*clientv3.Client, error) {
+	cfg := t.clientConfig(strings.Split(endpoints, ","))
 	if t.Received != nil {
-		opts = append(opts, grpc.WithStatsHandler(receivedBytes{t.Received}))
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithStatsHandler(receivedBytes{t.Received}))
 	}
-	cli, err := Dial(ctx, endpoint, opts...)
+	cli, err := connect(ctx, cfg)
 	if err == nil {
 		s.close = append(s.close, cli.Close)
 	}
@@ -116,11 +126,15 @@ func ClientConfig(endpoint string, opts ...grpc.DialOption) clientv3.Config {
 
 // Dial opens a client of one etcd and waits until it is connected.
 func Dial(ctx context.Context, endpoint string, opts ...grpc.DialOption) (*clientv3.Client, error) {
-	cli, err := clientv3.New(ClientConfig(endpoint, opts...))
+	return connect(ctx, ClientConfig(endpoint, opts...))
+}
+
+func connect(ctx context.Context, cfg clientv3.Config) (*clientv3.Client, error) {
+	cli, err := clientv3.New(cfg)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := cli.Status(ctx, endpoint); err != nil {
+	if _, err := cli.Status(ctx, cfg.Endpoints[0]); err != nil {
 		return nil, errors.Join(err, cli.Close())
 	}
 	return cli, nil
