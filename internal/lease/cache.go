@@ -235,6 +235,16 @@ func (b *Cache) Live(id int64) (format.LeaseRecord, bool) {
 	return format.LeaseRecord{}, false
 }
 
+// recordsOf returns the different records that the members have of a lease.
+func (b *Cache) recordsOf(id int64) (recs []format.LeaseRecord) {
+	for i := range b.members {
+		if rec, ok := b.Get(i, id); ok && !slices.Contains(recs, rec) {
+			recs = append(recs, rec)
+		}
+	}
+	return recs
+}
+
 // liveEverywhere returns each member's record of a grant, if all have a live one.
 func (b *Cache) liveEverywhere(g grant) (recs []*format.LeaseRecord, ok bool) {
 	for i := range b.members {

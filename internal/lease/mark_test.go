@@ -151,3 +151,21 @@ func TestRecordsGoAfterAFailedRemoval(t *testing.T) {
 		require.NotNil(t, w.members[0].Get("b"))
 	})
 }
+
+// A revoker dies after its marks, which reach another process before the sentinel's delete does.
+func TestAMarkedLeaseIsTakenOverPromptly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = 7
+		w := newLeaseHarness(t, 1)
+		l := w.open(nil)
+		w.follow(l)
+		granting(t, l)(id)
+		w.attach(0, "k", id)
+		rec, _ := l.cache.Live(id)
+		w.timers.expire(rec.Grant)
+		etcdfake.Seed(t, w.members[0], format.LeaseKey(id), deadRecord(rec).Encode())
+		l.sentinelDeleted(id)
+		time.Sleep(5 * time.Second)
+		require.Nil(t, w.members[0].Get("k"))
+	})
+}

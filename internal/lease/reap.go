@@ -221,6 +221,9 @@ func (l *Lessor) deleteKeys(
 	if r.rev > 0 {
 		r.settled = on
 	}
+	if len(on) > 1 && errors.Is(err, wire.ErrUnavailable) { // The other members still have their keys.
+		return r, errMoved
+	}
 	if len(on) == 1 || !wire.IsFull(err) {
 		return r, cmp.Or(err, unavailable)
 	}

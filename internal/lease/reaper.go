@@ -146,14 +146,12 @@ func (l *Lessor) receiveDeletes(ctx context.Context, created chan struct{}) erro
 // sentinelDeleted schedules the reap of a lease. One that ends in the first half
 // of its first TTL was revoked, and is left to its revoker for the rest of that half.
 func (l *Lessor) sentinelDeleted(id int64) {
-	rec, ok := l.cache.Live(id)
-	if !ok {
-		return
+	for _, rec := range l.cache.recordsOf(id) { // They are dead if the marks have arrived first.
+		g := grant{id, rec.Grant}
+		halfTime := l.cache.knownSince(g).Add(time.Duration(rec.TTL) * time.Second / 2)
+		l.ended.note(g, min(max(time.Until(halfTime), 0), revokedDelay))
+		l.schedule(g)
 	}
-	g := grant{id, rec.Grant}
-	halfTime := l.cache.knownSince(g).Add(time.Duration(rec.TTL) * time.Second / 2)
-	l.ended.note(g, min(max(time.Until(halfTime), 0), revokedDelay))
-	l.schedule(g)
 }
 
 // reconcile checks every grant that has a record.

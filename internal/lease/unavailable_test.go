@@ -332,3 +332,31 @@ func TestShortOutageDoesNotSplitAReap(t *testing.T) {
 		})
 	}
 }
+
+func TestKeysGoIfAnotherMemberFailsDuringTheirDelete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = 7
+		w := newLeaseHarness(t, 2)
+		members, flaky := flakyMembers(2)
+		l := w.open(nil, flaky, func(cfg *Config) {
+			cfg.Delete = func(ctx context.Context, keys []Attached) (int64, error) {
+				if len(keys) == 1 {
+					return 1, w.remove(keys)
+				}
+				members[1].hang()
+				members[1].markUnavailable()
+				<-ctx.Done()
+				return 0, ctx.Err()
+			}
+		})
+		granting(t, l)(id)
+		w.attach(0, "a", id)
+		w.attach(1, "b", id)
+		rec, _ := l.cache.Live(id)
+		w.timers.expire(rec.Grant)
+		l.sentinelDeleted(id)
+		time.Sleep(time.Minute)
+		require.Nil(t, w.members[0].Get("a"))
+		require.NotNil(t, w.members[1].Get("b"))
+	})
+}
