@@ -274,7 +274,9 @@ func (s *soak) disturb(h *host) {
 		}
 	case 7:
 		// A second hung etcd would take the quorum away, and so count as the test's outage.
-		if pid := h.etcdProcess(pick(s.random, s.clusters)); pid != 0 && h == s.victim {
+		// One that hangs before the node has heard from it needs the operator.
+		name := pick(s.random, s.clusters)
+		if pid := h.etcdProcess(name); pid != 0 && h == s.victim && h.gauge("server_ready", name) == 1 {
 			require.NoError(s, syscall.Kill(pid, syscall.SIGSTOP))
 			s.spoiled = true
 			s.note(h, "an etcd hangs")

@@ -34,6 +34,9 @@ const (
 // decide returns the next step for one server.
 func decide(s situation) decision {
 	d := s.next()
+	if s.isSlowToStart() {
+		d.why = cmp.Or(d.why, "etcd is starting")
+	}
 	switch {
 	case s.faults.order != nil:
 		d.why = fmt.Sprintf("cannot read the order of `node force` or `node init` (%v)", s.faults.order)
@@ -56,6 +59,12 @@ func decide(s situation) decision {
 		return d.stuckUntil("%s", cmp.Or(d.remedy, "check the disk and the network, and see `metaetcd node status` for the other servers"))
 	}
 	return d
+}
+
+// isSlowToStart reports whether etcd has not answered since it started. It may hang, or
+// load a large database. A restart would keep the latter from ever finishing.
+func (s situation) isSlowToStart() bool {
+	return s.etcd.started && s.own().state == silent && s.etcd.unresponsiveFor == 0 && s.unready >= hangTime
 }
 
 func (s situation) next() decision {

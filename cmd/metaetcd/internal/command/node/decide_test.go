@@ -82,6 +82,7 @@ func hung(s *situation)        { s.etcd = condition{started: true, unresponsiveF
 func notAsked(s *situation)    { s.verdict = verdict{} }
 func aWasEmpty(s *situation)   { s.servers[0].wasEmpty = true }
 func stalls(s *situation)      { s.etcd.started, s.stored.members = true, s.servers[1].members }
+func slow(s *situation)        { s.unready = hangTime }
 func late(s *situation)        { s.unready = lagTime }
 
 func calledBy(host string, clusterID uint64) adjustment {
@@ -149,6 +150,8 @@ var decideRows = []decideRow{
 	{"the coordinator has no log", data{kind: noLog}, "*silent, empty, empty", coordinator, "discard", ""},
 	{"etcd has no log yet", data{starting: true}, "*silent, x! 1a? 2b", started, "wait", "starting"},
 	{"and never gets one", data{starting: true}, "*silent, x! 1a? 2b", both(started, late), "wait!", "check the disk"},
+	{"etcd has never answered", x1, "*silent, " + others, both(started, slow), "run", "etcd is starting"},
+	{"and that lasts", x1, "*silent, " + others, both(started, late), "run!", "etcd is starting; check the disk"},
 	{"etcd hangs", x1, "*silent, " + others, hung, "restart", ""},
 	{"exits cost no data", x1, "*x- 1a 2b 3c, " + others, exiting, "run!", "keeps exiting"},
 	{"exits before there is a log", none, "*empty", exiting, "found!", "keeps exiting"},
