@@ -35,6 +35,25 @@ const (
 	maxReadsInFlight = 4
 )
 
+// queues has a batcher for each kind of request to each cluster.
+type queues struct {
+	coordinator *txnBatcher
+	// These are by member. Reads are batched separately from writes, because a read must
+	// show the state at its response's revision.
+	writes, reads []*txnBatcher
+}
+
+func (l *Lessor) newQueues() (q queues) {
+	q.coordinator = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+		return l.cfg.KV.Txn(ctx, req)
+	})
+	for _, m := range l.cfg.Members {
+		q.writes = append(q.writes, l.newTxnBatcher(m.Name, m.Send)) // Unlike Txn, it works during Close.
+		q.reads = append(q.reads, l.newReadBatcher(m))
+	}
+	return q
+}
+
 func (l *Lessor) newTxnBatcher(
 	cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error),
 ) *txnBatcher {

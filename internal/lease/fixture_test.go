@@ -36,7 +36,7 @@ type leaseHarness struct {
 
 func newLeaseHarness(t *testing.T, members int) *leaseHarness {
 	w := &leaseHarness{t: t, coordinator: etcdfake.New(100)}
-	w.timers = &timers{server: w.coordinator, ttl: map[int64]int64{}}
+	w.timers = &timers{server: w.coordinator, renewals: &fakeCoordinator{responding: true}, ttl: map[int64]int64{}}
 	etcdfake.Seed(t, w.coordinator, epochKey, []byte("5"))
 	for i := range members {
 		w.members = append(w.members, etcdfake.New(uint64(i+1)))
@@ -169,7 +169,8 @@ func (silentWatch) Watch(ctx context.Context, _ ...grpc.CallOption) (pb.Watch_Wa
 // timers fakes the coordinator's own etcd leases.
 type timers struct {
 	pb.LeaseClient
-	server *etcdfake.Server
+	server   *etcdfake.Server
+	renewals *fakeCoordinator
 
 	mu      sync.Mutex
 	ttl     map[int64]int64
@@ -211,6 +212,10 @@ func (l *timers) LeaseRevoke(_ context.Context, r *pb.LeaseRevokeRequest, _ ...g
 		return nil, rpctypes.ErrGRPCLeaseNotFound
 	}
 	return &pb.LeaseRevokeResponse{}, nil
+}
+
+func (l *timers) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+	return l.renewals.LeaseKeepAlive(ctx, opts...)
 }
 
 // expire removes a timer, as expiry or revocation does.

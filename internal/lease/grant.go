@@ -19,6 +19,10 @@ import (
 // maxTTL is etcd's largest TTL, in seconds.
 const maxTTL = 9_000_000_000
 
+// maxSpentTTL is the share of its TTL that a lease may lose while it is granted. If a
+// Grant is slow, the caller's next request will be too.
+const maxSpentTTL = 0.1
+
 // Call is one caller's Grant or Revoke. It remembers the grant that it has acted
 // on, so that another Lessor can finish the work after a change of the topology.
 // That one would otherwise report that the lease exists, or does not.
@@ -78,7 +82,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 	}
 	l.renew.of(g).started(g, began, ttl)
 	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, need)
-	if err == nil && time.Since(began) > time.Duration(ttl)*time.Second/2 {
+	if err == nil && time.Since(began).Seconds() > maxSpentTTL*float64(ttl) {
 		err = l.restart(ctx, g)
 	}
 	switch {

@@ -42,7 +42,8 @@ type group struct {
 
 // recordWrite is one step of one lease. Its slices are indexed by member.
 type recordWrite struct {
-	txns []*pb.TxnRequest
+	batchers []*txnBatcher
+	txns     []*pb.TxnRequest
 	// shared has the first attempts, which leave with the group. An element is nil
 	// if there is none, or once its response has been taken.
 	shared []atomic.Pointer[txnCall]
@@ -141,13 +142,14 @@ func (l *Lessor) startWrite(
 	ctx context.Context, step *groupCommit, id int64, txnFor func(member int) *pb.TxnRequest,
 ) (*recordWrite, error) {
 	w := &recordWrite{
-		txns:   make([]*pb.TxnRequest, len(l.cfg.Members)),
-		shared: make([]atomic.Pointer[txnCall], len(l.cfg.Members)),
+		batchers: step.batchers,
+		txns:     make([]*pb.TxnRequest, len(l.cfg.Members)),
+		shared:   make([]atomic.Pointer[txnCall], len(l.cfg.Members)),
 	}
 	for i, m := range l.cfg.Members {
 		w.txns[i] = txnFor(i)
 		if w.txns[i] != nil && m.Up() {
-			w.shared[i].Store(l.memberWrites[i].NewCall(ctx, w.txns[i]))
+			w.shared[i].Store(w.batchers[i].NewCall(ctx, w.txns[i]))
 		}
 	}
 	return w, step.join(ctx, id, w)
@@ -159,8 +161,8 @@ func (l *Lessor) finishWrite(ctx context.Context, w *recordWrite, member int) (*
 	defer cancel()
 	return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 		if call := w.shared[member].Swap(nil); call != nil {
-			return l.memberWrites[member].Wait(ctx, call)
+			return w.batchers[member].Wait(ctx, call)
 		}
-		return l.memberWrites[member].Do(ctx, w.txns[member])
+		return w.batchers[member].Do(ctx, w.txns[member])
 	})
 }

@@ -77,7 +77,7 @@ func (l *Lessor) WriteHolder(ctx context.Context, h Holder) error {
 		write = deleteOp(h.key())
 	}
 	sentinel := sentinelKey(h.Lease) // its value begins with the grant
-	_, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+	_, err := l.sendBatched(ctx, l.serving.coordinator, &pb.TxnRequest{
 		Compare: []*pb.Compare{
 			request.ValueAbove(sentinel, format.Number(h.Grant)),
 			request.ValueBelow(sentinel, format.Number(h.Grant+1)),

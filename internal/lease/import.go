@@ -176,7 +176,7 @@ func (l *Lessor) adoptSentinel(ctx context.Context, id int64, rec format.LeaseRe
 	}
 	key := sentinelKey(id)
 	for {
-		resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+		resp, err := l.sendBatched(ctx, l.serving.coordinator, &pb.TxnRequest{
 			Compare: []*pb.Compare{request.ValueIs(key, rec.Encode())},
 			Success: []*pb.RequestOp{putOp(key, rec.Encode(), rec.Grant)},
 		})

@@ -10,22 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
-
-// renewableTimers adds keep-alives to timers.
-type renewableTimers struct {
-	*timers
-	c *fakeCoordinator
-}
-
-func (r renewableTimers) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
-	return r.c.LeaseKeepAlive(ctx, opts...)
-}
 
 // owns is the ownership check of an import that still owns the members.
 func owns(context.Context) error { return nil }
@@ -56,9 +45,7 @@ func importLeases(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 		}
 	}
 	etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
-	l := w.open(nil, func(cfg *Config) {
-		cfg.Lease = renewableTimers{w.timers, &fakeCoordinator{responding: true}}
-	})
+	l := w.open(nil)
 	require.NoError(t, l.Restore(t.Context(), nil), "as with the first clock")
 	for i := range w.members {
 		require.NoError(t, l.Load(t.Context(), i))

@@ -75,13 +75,11 @@ type Lessor struct {
 
 	stopper *syncutil.Stopper // stopped by Close
 
-	coordinatorTxns *txnBatcher
-	memberWrites    []*txnBatcher // by member
-	// memberReads are batched separately from writes, because a read must show
-	// the state at its response's revision.
-	memberReads []*txnBatcher
-	valueReads  []*semaphore.Weighted // by member; see maxValueReads
-	allMembers  []int                 // indices of all members
+	// Hundreds of leases are reaped at once. That has its own queues, because a new
+	// lease's TTL would run out behind them.
+	serving, reaping queues
+	valueReads       []*semaphore.Weighted // by member; see maxValueReads
+	allMembers       []int                 // indices of all members
 
 	puts, marks, removals *groupCommit        // of records
 	lateRemovals          *semaphore.Weighted // removals that follow the reply to a Revoke
@@ -143,19 +141,16 @@ func New(cfg Config) *Lessor {
 	}
 	l.stopper = syncutil.NewStopper(context.Background())
 	l.renew = newRenewers(l.stopper, cfg)
-	l.coordinatorTxns = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-		return cfg.KV.Txn(ctx, req)
-	})
-	for i, m := range cfg.Members {
+	l.serving = l.newQueues()
+	l.reaping = l.newQueues()
+	for i := range cfg.Members {
 		l.allMembers = append(l.allMembers, i)
-		l.memberWrites = append(l.memberWrites, l.newTxnBatcher(m.Name, m.Send)) // Unlike Txn, it works during Close.
-		l.memberReads = append(l.memberReads, l.newReadBatcher(m))
 		l.valueReads = append(l.valueReads, semaphore.NewWeighted(maxValueReads))
 	}
 	l.lateRemovals = semaphore.NewWeighted(maxLateRemovals)
-	l.puts = newGroupCommit(l.memberWrites)
-	l.marks = newGroupCommit(l.memberWrites)
-	l.removals = newGroupCommit(l.memberWrites)
+	l.puts = newGroupCommit(l.serving.writes)
+	l.marks = newGroupCommit(l.reaping.writes)
+	l.removals = newGroupCommit(l.reaping.writes)
 	return l
 }
 

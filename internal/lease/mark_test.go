@@ -169,3 +169,32 @@ func TestAMarkedLeaseIsTakenOverPromptly(t *testing.T) {
 		require.Nil(t, w.members[0].Get("k"))
 	})
 }
+
+func TestGrantsDoNotQueueBehindReaps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 1)
+		var stalled atomic.Bool
+		l := w.open(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if stalled.Load() {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return do()
+		})
+		ids := []int64{1, 2, 3, 4}
+		for _, id := range ids {
+			granting(t, l)(id)
+		}
+		stalled.Store(true)
+		for _, id := range ids { // Their marks take all places in flight.
+			rec, _ := l.cache.Live(id)
+			w.timers.expire(rec.Grant)
+			l.takeOver(grant{id, rec.Grant})
+			synctest.Wait()
+		}
+		stalled.Store(false)
+		began := time.Now()
+		granting(t, l)(5)
+		require.Zero(t, time.Since(began))
+	})
+}

@@ -69,7 +69,7 @@ func (l *Lessor) load(ctx context.Context, member int) error {
 func (l *Lessor) ReadRecord(
 	ctx context.Context, member int, id int64, guard ...*pb.Compare,
 ) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.sendBatched(ctx, l.memberReads[member],
+	resp, err := l.sendBatched(ctx, l.serving.reads[member],
 		&pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
@@ -190,7 +190,7 @@ func (l *Lessor) attached(
 			return known, nil
 		}
 		txn := &pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{request.Range(r)}}
-		resp, err := l.sendBatched(ctx, l.memberReads[member], txn)
+		resp, err := l.sendBatched(ctx, l.reaping.reads[member], txn)
 		if err != nil {
 			return nil, err
 		}
@@ -279,7 +279,13 @@ func (l *Lessor) keysOf(
 		req.Success = append(req.Success,
 			request.Range(&pb.RangeRequest{Key: format.AttachedTo(e.Key), KeysOnly: keysOnly}))
 	}
-	resp, err := l.member(ctx, member, req)
+	var resp *pb.TxnResponse
+	var err error
+	if keysOnly && len(entries) == 1 { // as for a lock; a batched read has one range
+		resp, err = l.sendBatched(ctx, l.reaping.reads[member], req)
+	} else {
+		resp, err = l.member(ctx, member, req)
+	}
 	if half := len(entries) / 2; wire.TooLarge(err) && half > 0 {
 		found, err := l.keysOf(ctx, member, guard, entries[:half], keysOnly)
 		if err != nil {

@@ -145,7 +145,7 @@ func TestReaperEndsWithItsClock(t *testing.T) {
 // rejectingTimers rejects streams while reason is set, either when they are
 // opened or when they are read.
 type rejectingTimers struct {
-	renewableTimers
+	*timers
 	opens  bool
 	reason atomic.Pointer[error]
 }
@@ -153,7 +153,7 @@ type rejectingTimers struct {
 func (f *rejectingTimers) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
 	reason := f.reason.Load()
 	if reason == nil {
-		return f.renewableTimers.LeaseKeepAlive(ctx, opts...)
+		return f.timers.LeaseKeepAlive(ctx, opts...)
 	}
 	if f.opens {
 		return &rejectedStream{reason: *reason}, nil
@@ -176,7 +176,8 @@ func TestRejectedKeepAlives(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, c := newLeaseHarness(t, 1), &fakeCoordinator{responding: true}
-				f := &rejectingTimers{renewableTimers: renewableTimers{w.timers, c}, opens: opens}
+				w.timers.renewals = c
+				f := &rejectingTimers{timers: w.timers, opens: opens}
 				l := w.open(nil, func(cfg *Config) { cfg.Lease = f })
 				for id := range int64(3) {
 					_, _, err := l.Grant(t.Context(), 1+id, 3600)
@@ -248,8 +249,8 @@ func TestAbandonedKeepAlives(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, c := newLeaseHarness(t, 1), &fakeCoordinator{}
 		var down atomic.Bool
+		w.timers.renewals = c
 		l := w.open(nil, func(cfg *Config) {
-			cfg.Lease = renewableTimers{w.timers, c}
 			cfg.KV = w.coordinator.Client(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 				if down.Load() {
 					return nil, rpctypes.ErrGRPCTimeout

@@ -80,7 +80,7 @@ func (l *Lessor) tryReap(ctx context.Context, g grant, mode reapMode) (out outco
 
 // reapIfEnded makes one attempt to reap a grant, unless that is alive.
 func (l *Lessor) reapIfEnded(ctx context.Context, epoch int64, guard []*pb.Compare, g grant, mode reapMode) (outcome, error) {
-	s, _, err := l.sentinelIn(ctx, guard, g.id)
+	s, _, err := l.sentinelThrough(ctx, l.reaping, guard, g.id)
 	if err != nil {
 		return outcome{}, err
 	}

@@ -162,7 +162,7 @@ func (l *Lessor) restoreTimerIn(ctx context.Context, guard []*pb.Compare, id int
 	if _, err := l.startTimer(ctx, s.Grant, s.TTL); err != nil {
 		return err
 	}
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+	resp, err := l.sendBatched(ctx, l.serving.coordinator, &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.ValueIs(key, s.Encode())}, guard...),
 		Success: []*pb.RequestOp{putOp(key, s.Encode(), s.Grant)},
 		Failure: ifHolds(guard),

@@ -81,7 +81,7 @@ func (l *Lessor) isSmall(ctx context.Context, id int64) bool {
 func (l *Lessor) countKeys(ctx context.Context, id int64) (int64, error) {
 	var keys atomic.Int64
 	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		resp, err := l.sendBatched(ctx, l.memberReads[i], request.Only(countEntries(id)))
+		resp, err := l.sendBatched(ctx, l.reaping.reads[i], request.Only(countEntries(id)))
 		if err == nil {
 			keys.Add(resp.Responses[0].GetResponseRange().GetCount())
 		}

@@ -82,7 +82,7 @@ func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err erro
 // the guard fails, and errGone if the timer has expired.
 func (l *Lessor) putSentinel(ctx context.Context, guard []*pb.Compare, id int64, rec format.LeaseRecord) error {
 	key := sentinelKey(id)
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+	resp, err := l.sendBatched(ctx, l.serving.coordinator, &pb.TxnRequest{
 		Compare: append([]*pb.Compare{request.Absent(key, nil)}, guard...),
 		Success: []*pb.RequestOp{putOp(key, rec.Encode(), rec.Grant)},
 		Failure: ifHolds(guard, getOp(key, nil)),
@@ -127,7 +127,11 @@ func (l *Lessor) checkSentinel(ctx context.Context, guard []*pb.Compare, id int6
 
 // sentinelIn reads a lease's sentinel. It returns errEpoch if the guard fails.
 func (l *Lessor) sentinelIn(ctx context.Context, guard []*pb.Compare, id int64) (s sentinel, exists bool, err error) {
-	resp, err := l.sendBatched(ctx, l.coordinatorTxns, &pb.TxnRequest{
+	return l.sentinelThrough(ctx, l.serving, guard, id)
+}
+
+func (l *Lessor) sentinelThrough(ctx context.Context, q queues, guard []*pb.Compare, id int64) (s sentinel, exists bool, err error) {
+	resp, err := l.sendBatched(ctx, q.coordinator, &pb.TxnRequest{
 		Compare: guard,
 		Success: []*pb.RequestOp{getOp(sentinelKey(id), nil)},
 	})

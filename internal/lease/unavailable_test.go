@@ -360,3 +360,18 @@ func TestKeysGoIfAnotherMemberFailsDuringTheirDelete(t *testing.T) {
 		require.NotNil(t, w.members[1].Get("b"))
 	})
 }
+
+func TestASlowGrantRestartsItsTimer(t *testing.T) {
+	for delay, renewals := range map[time.Duration]int{500 * time.Millisecond: 0, 2 * time.Second: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseHarness(t, 1)
+			members, flaky := flakyMembers(1)
+			l := w.open(nil, flaky)
+			members[0].hang()
+			time.AfterFunc(delay, members[0].heal)
+			_, _, err := l.Grant(t.Context(), 0, 10)
+			require.NoError(t, err)
+			require.Len(t, w.timers.renewals.requested(), renewals)
+		})
+	}
+}
