@@ -9,9 +9,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-func TestSuitesOnEveryVersion(t *testing.T) {
+// CI runs the suites on the newest version, which metaetcdtest embeds.
+func TestSuitesOnOlderVersions(t *testing.T) {
 	tier.Set(t, tier.Versions)
-	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors, " ")}))
+	require.NoError(t, run(t.Context(), []string{"-v", "-of=" + strings.Join(minors[:len(minors)-1], " ")}))
 }
 
 func TestSuitesOnAMixtureOfVersions(t *testing.T) {

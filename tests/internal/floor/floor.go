@@ -87,7 +87,7 @@ func (s *Sheet) Judge(out io.Writer) error {
 	var missed []error
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(s.figures) > 0 {
-		fmt.Fprintln(w, "\nfigure\tmeasured\tfloor")
+		fmt.Fprintln(w, "\nfigure\tmeasured\tgoal")
 	}
 	for _, f := range s.figures {
 		verdict, required := "", f.floor
@@ -107,7 +107,7 @@ func (s *Sheet) Judge(out io.Writer) error {
 	}
 	switch {
 	case !judged:
-		fmt.Fprintf(w, "\nThe floors do not apply with %s.\n", strings.Join(s.changed, ", "))
+		fmt.Fprintf(w, "\nThe goals do not apply with %s.\n", strings.Join(s.changed, ", "))
 	case len(s.figures) == 0 && !s.selects:
 		missed = append(missed, errors.New("no figure that has a floor was measured"))
 	}

@@ -58,7 +58,7 @@ func TestFiguresStandBesideTheirFloors(t *testing.T) {
 	var out strings.Builder
 	err := s.Judge(&out)
 	const want = `
-figure        measured  floor
+figure        measured  goal
 put           0.50      at least 0.8  MISSED
 get, latency  1.25      at most 2
 `
