@@ -31,7 +31,12 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 			return err
 		},
 		"remove": func(l *Lessor) error {
-			return l.removeRecords(t.Context(), id, []mark{{dead: true}}, format.LeaseRecord{Grant: 2, TTL: 10, Dead: true})
+			dead := format.LeaseRecord{Grant: 2, TTL: 10, Dead: true}
+			removal, err := l.startRemoval(t.Context(), id, []mark{{dead: true}}, dead)
+			if err != nil {
+				return err
+			}
+			return l.finishRemoval(t.Context(), removal, id, dead)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

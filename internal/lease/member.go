@@ -119,10 +119,9 @@ func (l *Lessor) readRecords(ctx context.Context, epoch, id, g int64, needed []i
 	return recs, err
 }
 
-// removeRecords removes the dead records that markDead has found. It returns
-// errMoved if an entry of the lease remains.
-func (l *Lessor) removeRecords(ctx context.Context, id int64, marks []mark, dead format.LeaseRecord) error {
-	var removed atomic.Bool
+// startRemoval begins to remove the dead records that markDead has found. It waits
+// for its group, but for no write.
+func (l *Lessor) startRemoval(ctx context.Context, id int64, marks []mark, dead format.LeaseRecord) (*recordWrite, error) {
 	key := format.LeaseKey(id)
 	entries, entriesEnd := format.AttachedRange(id)
 	guard, remove := []*pb.Compare{request.ValueIs(key, dead.Encode()), l.unfrozen()}, []*pb.RequestOp{deleteOp(key)}
@@ -130,23 +129,26 @@ func (l *Lessor) removeRecords(ctx context.Context, id int64, marks []mark, dead
 		// The entries of strays go with the record. They are needed for as long
 		// as their keys are attached on any member.
 		if err := l.checkDetached(ctx, id); err != nil {
-			return err
+			return nil, err
 		}
 		remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: entries, RangeEnd: entriesEnd}))
 	} else {
 		guard = append(guard, request.Absent(entries, entriesEnd))
 	}
-	write, err := l.startWrite(ctx, l.removals, id, func(i int) *pb.TxnRequest {
+	return l.startWrite(ctx, l.removals, id, func(i int) *pb.TxnRequest {
 		if !marks[i].dead {
 			return nil
 		}
 		return &pb.TxnRequest{Compare: guard, Success: remove, Failure: []*pb.RequestOp{getOp(key, nil)}}
 	})
-	if err != nil {
-		return err
-	}
-	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		if !marks[i].dead {
+}
+
+// finishRemoval waits for the writes of startRemoval. It returns errMoved if an entry
+// of the lease remains.
+func (l *Lessor) finishRemoval(ctx context.Context, write *recordWrite, id int64, dead format.LeaseRecord) error {
+	var removed atomic.Bool
+	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+		if write.txns[i] == nil {
 			return nil
 		}
 		resp, err := l.finishWrite(ctx, write, i)

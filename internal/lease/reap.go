@@ -34,13 +34,11 @@ type reapResult struct {
 	// keylessSince has the members on which the lease had no key when this process
 	// marked it dead, with the highest stamp that had reached each by then.
 	keylessSince map[int]int64
-	removing     bool // it removes the dead records in the background
 }
 
 // add adds the result of a later attempt, which other callers may share.
 func (r *reapResult) add(later reapResult) {
 	r.rev = max(r.rev, later.rev)
-	r.removing = later.removing
 	r.settled = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.settled, later.settled))))
 	if r.keylessSince == nil {
 		r.keylessSince = map[int]int64{}
@@ -169,17 +167,21 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 		r.settled = l.allMembers
 	}
 
+	// The calls of one group reply together, so their next grants share commits too.
+	removal, err := l.startRemoval(ctx, g.id, marks, dead)
+	if err != nil {
+		return r, err
+	}
 	// A delete across members is acknowledged before its entries are gone, so the
 	// removal may need another attempt.
 	mayReply := mode == reapKeys && len(deleted.settled) == 1
 	if !mayReply || !l.lateRemovals.TryAcquire(1) {
-		return r, l.removeRecords(ctx, g.id, marks, dead)
+		return r, l.finishRemoval(ctx, removal, g.id, dead)
 	}
 	// Each key was deleted or has changed, which detaches it from a dead lease.
-	r.removing = l.stopper.Spawn(func() {
+	l.stopper.Spawn(func() {
 		defer l.lateRemovals.Release(1)
-		defer l.removals.withdraw(g.id)
-		if err := l.removeRecords(ctx, g.id, marks, dead); err != nil {
+		if err := l.finishRemoval(ctx, removal, g.id, dead); err != nil {
 			l.takeOver(g) //nolint:contextcheck // the reap outlives the call
 		}
 	})

@@ -41,8 +41,8 @@ type Search interface {
 //  4. Read the keys from their members, after a wait for one of maxValueReads
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
-//  5. Remove the dead records (removeRecords), again in a group. The call
-//     waits for that, unless step 4 has deleted keys on just one member and
+//  5. Remove the dead records (startRemoval), again in a group. The call
+//     waits for the commit too, unless step 4 has deleted keys on just one member and
 //     fewer than maxLateRemovals are running.
 //  6. If another process may have deleted the last key, wait until the log has
 //     all members' writes, and search it (Search.LeaseEnd).
@@ -64,9 +64,7 @@ func (c *Call) Revoke(ctx context.Context, l *Lessor, log Log, id int64) (rev in
 	l.removals.announce(id)
 	err = l.untilDone(ctx, r.attempt)
 	l.marks.withdraw(id)
-	if !r.reaped.removing {
-		l.removals.withdraw(id)
-	}
+	l.removals.withdraw(id)
 	if r.search != nil {
 		defer r.search.Close()
 	}
