@@ -73,6 +73,12 @@ func (t *Task) learnAbandoned() (stamps []int64) {
 		}
 	}
 	p.advance()
+	// A new clock may reuse an uncovered stamp, so this is the worst time to lose the coordinator.
+	uncovered := len(c.abandoned) > 0 && slices.Max(c.abandoned) > covered
+	if uncovered && w.Settings.loss > 0 && !w.faultFree && w.losses < w.maxLoss && w.coin(0.5) {
+		w.losses++
+		w.loseCoordinator()
+	}
 	return stamps
 }
 

@@ -32,6 +32,22 @@ func (w *World) fill(m *Member, until int) {
 	}
 }
 
+// mayFillBeforeBatch sometimes has a stamped batch refused, or delayed until its member's
+// disarm. The rules exist for those cases, which a fill at a random step seldom hits.
+func (t *Task) mayFillBeforeBatch(m *Member) {
+	w := t.w
+	if w.fills == 0 || w.faultFree || w.isFull(m) || len(w.procs) >= maxProcesses {
+		return
+	}
+	switch {
+	case w.coin(0.05):
+		w.fillAll()
+	case w.coin(0.1):
+		w.fill(m, w.step+w.rng.Intn(4000))
+		t.wait(false, func() bool { return !w.isFull(m) })
+	}
+}
+
 // isFull reports whether a member refuses fences.
 func (w *World) isFull(m *Member) bool { return m.fullUntil > w.step }
 

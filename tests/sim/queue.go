@@ -118,6 +118,7 @@ func (t *Task) sendBatch(member int, batch []*Queued) {
 	if len(b.ops) == 0 {
 		return
 	}
+	t.mayFillBeforeBatch(w.members[member])
 	r, ok := t.callMember(w.members[member], w.describe(t.p, member, b.ops), func() any {
 		if w.refusesWrites(w.members[member]) {
 			return refusal{}
