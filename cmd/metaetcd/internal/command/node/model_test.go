@@ -268,7 +268,8 @@ func (w *model) endFaults() (dead []*machine) {
 // reclaim is the operator who frees a full member, once the nodes have done what they can.
 func (w *model) reclaim() {
 	w.rest()
-	if w.within && w.count(func(h *machine) bool { return h.stuck || (h.votes() && h.cluster == w.recorded) }) == 0 {
+	quiet := w.count(func(h *machine) bool { return h.stuck || (h.votes() && h.cluster == w.recorded) }) == 0
+	if w.within && quiet && w.votingTwin() == nil {
 		w.fail(silentFull)
 	}
 	w.say("RECLAIM")
@@ -281,6 +282,19 @@ func (w *model) settle() {
 	if w.memberFull {
 		w.reclaim()
 	}
+	w.judge(allRun)
+}
+
+// votingTwin returns a twin that has joined while the listed machine was away, or nil.
+// That is a limit: the nodes cannot count its vote, so the operator must stop it.
+func (w *model) votingTwin() *machine {
+	if i := slices.IndexFunc(w.all, func(h *machine) bool { return h.twin && h.votes() }); i >= 0 {
+		return w.all[i]
+	}
+	return nil
+}
+
+func (w *model) judge(allRun bool) {
 	rests := w.rest()
 	w.late = true
 	for _, h := range w.all {
@@ -290,18 +304,22 @@ func (w *model) settle() {
 	serving := w.count(func(h *machine) bool {
 		return h.votes() && (!w.coordinator || h.cluster == w.recorded) && (!w.within || w.hasAllWrites(h))
 	})
-	// A limit: a twin that has joined while the listed machine was away is the operator's to stop.
-	twinVotes := slices.ContainsFunc(w.all, func(h *machine) bool { return h.twin && h.votes() })
+	twin := w.votingTwin()
 	switch {
 	case !rests:
 		w.fail(restless)
 	case w.count((*machine).leads) > 1 && !stuck:
 		w.fail(silentSplit)
+	case w.within && stuck && twin != nil:
+		w.say("STOP(%s)", twin.name)
+		twin.stop()
+		w.raft()
+		w.judge(allRun)
 	case w.within && serving == 0:
 		w.fail(notServing)
 	case allRun && serving < len(w.hosts) && !stuck:
 		w.fail(silentGap)
-	case w.within && allRun && serving < len(w.hosts) && !twinVotes:
+	case w.within && allRun && serving < len(w.hosts):
 		w.fail(notWhole)
 	}
 }
