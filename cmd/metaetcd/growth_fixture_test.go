@@ -89,10 +89,11 @@ func (m *meter) during(f func()) work {
 	return m.total
 }
 
-// awaitIdle waits until the servers count next to nothing for a while.
+// awaitIdle waits until the servers do next to nothing for a while.
 func (m *meter) awaitIdle() {
 	for busy := true; busy; {
-		busy = m.during(func() { time.Sleep(300 * time.Millisecond) }).counted > 100
+		w := m.during(func() { time.Sleep(300 * time.Millisecond) })
+		busy = w.counted > 100 || w.requests > 100
 	}
 }
 
@@ -186,6 +187,7 @@ func newSizedStore(t *testing.T, n int, plain bool) *sizedStore {
 			}
 		}()
 	}
+	s.meter.awaitIdle() // The watchers on the members follow those of the client.
 	return s
 }
 
