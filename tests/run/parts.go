@@ -20,7 +20,7 @@ const (
 type part struct {
 	name  string
 	every period
-	// minutes is how long it takes on two cores with a warm cache, rounded up.
+	// minutes is how long it takes on two cores with a warm cache, rounded up, or 0 if unknown.
 	minutes int
 	// tier is the value of the switch while the part runs.
 	tier tier.Tier
@@ -74,8 +74,8 @@ var quickRace = part{name: "race", every: night, tier: tier.Quick, flags: race, 
 
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
-	{name: "quick", every: change, tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
-	{name: "ci", every: change, tier: tier.CI},
+	{name: "quick", every: change, minutes: 4, tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
+	{name: "ci", every: change, minutes: 10, tier: tier.CI},
 
 	// The usual tests again, at their long sizes.
 	{name: "long-library", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
@@ -83,12 +83,12 @@ var parts = []part{
 		return isLong(t) && t.below(mover) && !stallsTheMover(t)
 	}},
 	{name: "long-stalls", every: week, tier: tier.Long, holds: stallsTheMover},
-	{name: "long-command", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
-	{name: "long-faults", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
+	{name: "long-command", every: week, minutes: 23, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
+	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
 	{name: "long-histories", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
 	{name: "long-conformance", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
 	{name: "long-ownership", every: week, tier: tier.Long, holds: changesOwners},
-	{name: "long-suites", every: week, tier: tier.Long, holds: func(t test) bool {
+	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
 		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
 	}},
@@ -105,7 +105,7 @@ var parts = []part{
 		return isRaceable(t) && t.below("tests/faults")
 	}},
 	// Outside the workspace, the library gets the versions in its own go.mod.
-	{name: "lowest", every: night, tier: tier.Quick, env: []string{"GOWORK=off"}, holds: func(t test) bool {
+	{name: "lowest", every: night, minutes: 4, tier: tier.Quick, env: []string{"GOWORK=off"}, holds: func(t test) bool {
 		return t.tier == tier.Quick && !t.isBenchmark() && t.pkg.library
 	}},
 	{
@@ -128,12 +128,12 @@ var parts = []part{
 
 	// Tests of their own.
 	{name: "pairs", every: week, tier: tier.Pairs},
-	{name: "nodes", every: night, tier: tier.Nodes, alone: true},
+	{name: "nodes", every: night, minutes: 14, tier: tier.Nodes, alone: true},
 	{name: "nodechanges", every: week, tier: tier.NodeChanges, alone: true},
 	{name: "powercuts", every: week, tier: tier.PowerCuts, alone: true},
-	{name: "soak", every: week, tier: tier.Soak, alone: true},
-	{name: "hosts", every: week, tier: tier.Hosts, make: "debian-base", alone: true},
-	{name: "runbooks", every: week, tier: tier.Runbooks, make: "debian-base", alone: true},
+	{name: "soak", every: week, minutes: 18, tier: tier.Soak, alone: true},
+	{name: "hosts", every: week, minutes: 12, tier: tier.Hosts, make: "debian-base", alone: true},
+	{name: "runbooks", every: week, minutes: 13, tier: tier.Runbooks, make: "debian-base", alone: true},
 	{name: "space", every: week, tier: tier.Space, make: "debian-base", alone: true},
 	{name: "releases", every: night, tier: tier.Releases},
 	{name: "install", every: night, tier: tier.Install},
@@ -160,7 +160,7 @@ var parts = []part{
 	{name: "bench-one", every: week, tier: tier.BenchOne, env: defaultGC, alone: true},
 	{name: "bench-moves", every: week, tier: tier.BenchMoves, env: defaultGC, alone: true},
 	{name: "bench-backup", every: week, tier: tier.BenchBackup, env: defaultGC, alone: true},
-	{name: "bench-capacity", every: week, tier: tier.BenchCapacity, env: defaultGC, alone: true},
+	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
 	{name: "bench-scale", every: week, tier: tier.BenchScale, env: defaultGC, alone: true},
 	{name: "bench-overload", every: week, tier: tier.BenchOverload, env: defaultGC, alone: true},
 	{name: "bench-kube", every: week, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},

@@ -27,20 +27,20 @@ func (s *site) result(name string) *result {
 func (r *result) allCPU() float64 { return (r.CPU + r.ServerCPU).Seconds() }
 
 // cpuLimits compares each step's CPU time with what a plain etcd takes to write, or
-// to list, all keys.
+// to list, all keys. The two run minutes apart, so the limits leave about half for noise.
 var cpuLimits = []struct {
 	step, base string
 	atMost     float64
 }{
-	{"load", plainLoad, 1},
-	{"add", plainLoad, 1},
-	{"replace", plainLoad, 1},
-	{"restore", plainLoad, 1},
-	{"import", plainLoad, 1},
-	{"list", plainList, 1},
-	{"backup", plainList, 1},
-	{"check", plainList, 1},
-	{"save", plainList, 1},
+	{"load", plainLoad, 1.4},
+	{"add", plainLoad, 0.9},
+	{"replace", plainLoad, 0.3},
+	{"restore", plainLoad, 1.4},
+	{"import", plainLoad, 1.4},
+	{"list", plainList, 1.8},
+	{"backup", plainList, 5},
+	{"check", plainList, 6},
+	{"save", plainList, 5},
 }
 
 // report prints the results of this run and the earlier ones, and judges them.

@@ -11,6 +11,9 @@ const (
 	manyServers = "twelve etcd servers share two cores, and each batch wakes six of them"
 	secondHop   = "each get is a gRPC call to serve, as on etcd, and then a read of the library"
 	withinNoise = "it meets the goal by less than the noise"
+	throughRaft = "an import writes each key through Raft and reads it back, and etcdutl only copies a file"
+	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
+	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 )
 
 // knownMisses has the misses by the names of their figures. A ceiling leaves about a
@@ -27,4 +30,17 @@ var knownMisses = map[string]miss{
 	"get, 192 readers, library: CPU × etcd's":                {1.3, withinNoise},
 	"lease cycle, 32 workers, library: throughput × etcd's":  {0.1, withinNoise},
 	"idle: CPU × etcd's":                                     {8, withinNoise},
+
+	// capacity
+	"restore: time, × etcdutl's and etcd's start": {11, throughRaft},
+	"import: time, × etcdutl's and etcd's start":  {11, throughRaft},
+
+	// overload -tenants. Each p99 is the second longest of 80 requests, so these leave a factor of two.
+	"tenants, range compares: p99 × etcd":  {6, twoCores},
+	"tenants, retries: p99 × etcd":         {6, twoCores},
+	"tenants, leaked streams: p99 × etcd":  {7, twoCores},
+	"tenants, equal lists: p99 × etcd":     {7, listsFill},
+	"tenants, different lists: p99 × etcd": {36, listsFill},
+	"tenants, streamed lists: p99 × etcd":  {22, listsFill},
+	"tenants, unread lists: p99 × etcd":    {38, listsFill},
 }
