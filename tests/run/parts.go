@@ -84,7 +84,9 @@ var parts = []part{
 	}},
 	{name: "long-stalls", every: week, tier: tier.Long, holds: stallsTheMover},
 	{name: "long-command", every: week, minutes: 23, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
-	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(faultSuites...) }},
+	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && t.below(faultSuites...)
+	}},
 	{name: "long-histories", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
 	{name: "long-conformance", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
 	{name: "long-ownership", every: week, tier: tier.Long, holds: changesOwners},
