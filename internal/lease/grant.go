@@ -83,7 +83,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 	l.renew.of(g).started(g, began, ttl)
 	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, need)
 	if err == nil && time.Since(began).Seconds() > maxSpentTTL*float64(ttl) {
-		err = l.restart(ctx, g)
+		err = l.restart(ctx, id, g)
 	}
 	switch {
 	case errors.Is(err, errExists):
@@ -98,7 +98,14 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 }
 
 // restart resets a timer to its full TTL after a slow grant.
-func (l *Lessor) restart(ctx context.Context, g int64) error {
+func (l *Lessor) restart(ctx context.Context, id, g int64) error {
+	if left, err := l.renew.of(g).renewAndWait(ctx, g); err != nil || left > 0 {
+		return err
+	}
+	// A rebuild may have restored the sentinel, but not yet its timer.
+	if err := l.restoreTimer(ctx, id); err != nil {
+		return err
+	}
 	left, err := l.renew.of(g).renewAndWait(ctx, g)
 	if err == nil && left <= 0 {
 		err = errGone

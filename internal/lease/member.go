@@ -64,12 +64,12 @@ func (l *Lessor) load(ctx context.Context, member int) error {
 	return l.cache.Load(member, resp.Header.Revision, resp.Responses[0].GetResponseRange().Kvs)
 }
 
-// ReadRecord reads a lease's record from a member and updates the cache. It
+// readRecord reads a lease's record from a member and updates the cache. It
 // returns errEpoch if the guard fails.
-func (l *Lessor) ReadRecord(
-	ctx context.Context, member int, id int64, guard ...*pb.Compare,
+func (l *Lessor) readRecord(
+	ctx context.Context, q queues, member int, id int64, guard ...*pb.Compare,
 ) (rec format.LeaseRecord, exists bool, err error) {
-	resp, err := l.sendBatched(ctx, l.serving.reads[member],
+	resp, err := l.sendBatched(ctx, q.reads[member],
 		&pb.TxnRequest{Compare: guard, Success: []*pb.RequestOp{getOp(format.LeaseKey(id), nil)}})
 	if err != nil {
 		return rec, false, err
@@ -107,10 +107,10 @@ func parseRecord(r *pb.RangeResponse) (rec format.LeaseRecord, exists bool, err 
 //
 // It returns errEpoch if a member has left the epoch. A rebuild may then have restored
 // the lease, so a record that was missing on another member may be back.
-func (l *Lessor) readRecords(ctx context.Context, epoch, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
+func (l *Lessor) readRecords(ctx context.Context, q queues, epoch, id, g int64, needed []int) ([]*format.LeaseRecord, error) {
 	recs := make([]*format.LeaseRecord, len(l.cfg.Members))
 	err := l.forAvailable(ctx, needed, func(ctx context.Context, i int) error {
-		rec, exists, err := l.ReadRecord(ctx, i, id, request.EpochBelow(epoch+1))
+		rec, exists, err := l.readRecord(ctx, q, i, id, request.EpochBelow(epoch+1))
 		if exists && (g == 0 || rec.Grant == g) {
 			recs[i] = &rec
 		}

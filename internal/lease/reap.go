@@ -49,7 +49,7 @@ func (r *reapResult) add(later reapResult) {
 // clear makes one attempt to reap the remains of a lease that was seen without a
 // sentinel in the epoch. It waits for every member.
 func (l *Lessor) clear(ctx context.Context, epoch int64, guard []*pb.Compare, id int64) (outcome, error) {
-	recs, err := l.readRecords(ctx, epoch, id, 0, l.allMembers)
+	recs, err := l.readRecords(ctx, l.serving, epoch, id, 0, l.allMembers)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -83,7 +83,7 @@ func (l *Lessor) reapIfEnded(ctx context.Context, epoch int64, guard []*pb.Compa
 		return outcome{}, err
 	}
 	if s.Grant == g.grant { // A dead record overrules a coordinator that was rolled back.
-		recs, err := l.readRecords(ctx, epoch, g.id, g.grant, nil)
+		recs, err := l.readRecords(ctx, l.reaping, epoch, g.id, g.grant, nil)
 		if failed(err) {
 			return outcome{}, err
 		}
@@ -127,7 +127,7 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 	// markDead compares the cached records, but only a read shows that one is missing.
 	recs, cached := l.cache.liveEverywhere(g)
 	if !cached {
-		recs, err = l.readRecords(ctx, epoch, g.id, g.grant, nil)
+		recs, err = l.readRecords(ctx, l.reaping, epoch, g.id, g.grant, nil)
 	}
 	rec := cmp.Or(recs...)
 	if failed(err) || rec == nil {
@@ -215,9 +215,13 @@ func (l *Lessor) deleteKeys(
 	if skipped = errors.Join(skipped, unavailable); skipped != nil && !l.outageLasts(skipped) {
 		return r, errMoved
 	}
+	deleteAttached := l.cfg.Delete
+	if skipped != nil {
+		deleteAttached = l.deleteDuringOutage
+	}
 	on := membersWithKeys(parts)
 	err = l.whileAvailable(ctx, on, func(ctx context.Context) (err error) {
-		r.rev, err = l.cfg.Delete(ctx, keys)
+		r.rev, err = deleteAttached(ctx, keys)
 		return err
 	})
 	if r.rev > 0 {
@@ -233,11 +237,23 @@ func (l *Lessor) deleteKeys(
 	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) (err error) {
 		// A member is full, so delete on each member separately.
 		if len(parts[i]) > 0 {
-			revs[i], err = l.cfg.Delete(ctx, parts[i])
+			revs[i], err = deleteAttached(ctx, parts[i])
 		}
 		return err
 	})
 	return reapResult{rev: slices.Max(revs)}, cmp.Or(err, unavailable)
+}
+
+// deleteDuringOutage is Config.Delete, but returns errMoved after requestTimeout, which
+// frees the reap's slot. A key may have a lock that only the missing member can resolve.
+func (l *Lessor) deleteDuringOutage(ctx context.Context, keys []Attached) (int64, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, errMoved)
+	defer cancel()
+	rev, err := l.cfg.Delete(ctx, keys)
+	if err != nil && errors.Is(context.Cause(ctx), errMoved) {
+		return 0, errMoved
+	}
+	return rev, err
 }
 
 // membersWithKeys returns the indices of the parts that are not empty.

@@ -136,7 +136,7 @@ func (l *Lessor) Confirm(ctx context.Context, member int, id, g, mod int64) (boo
 // be attached under it. It reads the record if stale is set or none is cached.
 func (l *Lessor) Prepare(ctx context.Context, member int, id int64, stale bool) (err error) {
 	if _, cached := l.cache.entry(member, id); stale || !cached {
-		_, _, err = l.ReadRecord(ctx, member, id)
+		_, _, err = l.readRecord(ctx, l.serving, member, id)
 	}
 	if e, cached := l.cache.entry(member, id); err == nil && cached && !e.rec.Dead {
 		_, err = l.Confirm(ctx, member, id, e.rec.Grant, e.mod)

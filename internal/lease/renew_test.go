@@ -26,8 +26,9 @@ type fakeCoordinator struct {
 	pb.LeaseClient
 	mu         sync.Mutex
 	streams    []*fakeStream
-	responding bool           // respond to each request immediately
-	blocked    map[int64]bool // These timers block their streams.
+	responding bool                   // respond to each request immediately
+	blocked    map[int64]bool         // These timers block their streams.
+	missing    func(timer int64) bool // may be nil
 }
 
 func (c *fakeCoordinator) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
@@ -95,7 +96,11 @@ func (s *fakeStream) Send(r *pb.LeaseKeepAliveRequest) error {
 	s.requested = append(s.requested, r.ID)
 	s.stuck = s.stuck || s.c.blocked[r.ID]
 	if s.c.responding && !s.stuck {
-		s.out <- &pb.LeaseKeepAliveResponse{ID: r.ID, TTL: r.ID}
+		resp := &pb.LeaseKeepAliveResponse{ID: r.ID, TTL: r.ID}
+		if s.c.missing != nil && s.c.missing(r.ID) {
+			resp.TTL = 0
+		}
+		s.out <- resp
 	}
 	return nil
 }

@@ -117,3 +117,24 @@ func TestRestoreIsGuarded(t *testing.T) {
 	require.ErrorIs(t, w.open(nil).Restore(t.Context(), []*pb.Compare{request.Absent([]byte(epochKey), nil)}), errEpoch)
 	require.Zero(t, w.sentinels())
 }
+
+func TestASlowGrantSurvivesTheLossOfItsTimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const id = 7
+		w := newLeaseHarness(t, 1)
+		w.timers.renewals.missing = func(timer int64) bool { return timer != w.timerOf(id) }
+		members, flaky := flakyMembers(1)
+		l := w.open(nil, flaky)
+		members[0].hang()
+		time.AfterFunc(2*time.Second, func() { // A rebuild restores the sentinel alone.
+			key := sentinelKey(id)
+			value := w.coordinator.Get(string(key))
+			w.timers.expire(w.timerOf(id))
+			etcdfake.Seed(t, w.coordinator, key, value)
+			members[0].heal()
+		})
+		_, _, err := l.Grant(t.Context(), id, 10)
+		require.NoError(t, err)
+		require.NotZero(t, w.timerOf(id))
+	})
+}

@@ -41,9 +41,9 @@ type Search interface {
 //  4. Read the keys from their members, after a wait for one of maxValueReads
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
-//  5. Remove the dead records (startRemoval), again in a group. The call
-//     waits for the commit too, unless step 4 has deleted keys on just one member and
-//     fewer than maxLateRemovals are running.
+//  5. Remove the dead records (startRemoval), again in a group. While keys
+//     move, this first reads every member. The call waits for the commit too, unless
+//     step 4 has deleted keys on just one member and fewer than maxLateRemovals are running.
 //  6. If another process may have deleted the last key, wait until the log has
 //     all members' writes, and search it (Search.LeaseEnd).
 //

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -96,5 +97,40 @@ func TestReaperYieldsAfterWaitingForASlot(t *testing.T) {
 		require.Equal(t, 1, w.records(7))
 		time.Sleep(yieldDelay)
 		require.Zero(t, w.records(7))
+	})
+}
+
+// Transactions have locked keys on one member, and the member that decides them is down.
+func TestReapsOfLockedKeysDoNotKeepTheirSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newLeaseHarness(t, 2)
+		members, flaky := flakyMembers(2)
+		l := w.open(nil, flaky, func(cfg *Config) {
+			cfg.Delete = func(ctx context.Context, keys []Attached) (int64, error) {
+				if bytes.HasPrefix(keys[0].Key, []byte("locked")) {
+					<-ctx.Done()
+					return 0, ctx.Err()
+				}
+				return 1, w.remove(keys)
+			}
+		})
+		members[1].hang()
+		members[1].markUnavailable()
+		expire := func(prefix string) {
+			id, _, err := l.Grant(t.Context(), 0, 3600)
+			require.NoError(t, err)
+			for i := range smallLeaseKeys + 1 {
+				w.attach(0, fmt.Sprint(prefix, "/", i), id)
+			}
+			w.timers.expire(w.timerOf(id))
+			l.sentinelDeleted(id)
+		}
+		for i := range maxConcurrentReaps {
+			expire(fmt.Sprint("locked", i))
+		}
+		time.Sleep(time.Minute)
+		expire("free")
+		time.Sleep(time.Minute)
+		require.Nil(t, w.members[0].Get("free/0"))
 	})
 }
