@@ -48,6 +48,17 @@ func TestRollbackInAPowerCut(t *testing.T) {
 	strikeTwice(t, "coordinator+dead+rollback", false)
 }
 
+// No witness says where to look for these deletes.
+func TestForeignDeletesAfterARollback(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	in := newIncident(t, true)
+	in.rollBack()
+	in.deleteDirectly()
+	in.recover()
+	in.verify()
+}
+
 func TestEveryPairOfFaults(t *testing.T) {
 	tier.Set(t, tier.Pairs)
 	// A power cut ends the processes and empties the coordinator, so it counts as one.
@@ -96,6 +107,7 @@ type incident struct {
 	doomed      int               // the number of commands that are yet to be killed
 	harmed      map[string]bool   // the victims, and whether they have lost writes
 	replaced    map[string]string // the members that the operator has replaced, and how
+	warned      bool              // a replacement has said that it deletes the key of the foreign put
 
 	mu    sync.Mutex
 	acked map[int64]string // the key of each acknowledged put, by revision
@@ -209,9 +221,22 @@ func (in *incident) victim(fault string, loses bool) *metaetcdtest.Node {
 }
 
 func (in *incident) writeDirectly() {
-	m := in.victim("a foreign write", false)
-	ops := []clientv3.Op{clientv3.OpPut(prefixOf(m)+"early", "foreign"), clientv3.OpDelete(prefixOf(m), clientv3.WithPrefix())}
-	_, err := m.DirectClient(in.t).Do(bounded(in.t), ops[in.rand.IntN(len(ops))])
+	if in.rand.IntN(2) == 0 {
+		in.putDirectly()
+	} else {
+		in.deleteDirectly()
+	}
+}
+
+func (in *incident) putDirectly() {
+	m := in.victim("a foreign put", false)
+	_, err := m.DirectClient(in.t).Put(bounded(in.t), prefixOf(m)+"early", "foreign")
+	require.NoError(in.t, err)
+}
+
+func (in *incident) deleteDirectly() {
+	m := in.victim("foreign deletes", false)
+	_, err := m.DirectClient(in.t).Delete(bounded(in.t), prefixOf(m), clientv3.WithPrefix())
 	require.NoError(in.t, err)
 }
 
@@ -332,8 +357,15 @@ func (in *incident) replaceMembers(lost map[string]string) {
 		args = append(args, "--new-coordinator="+addressOf(next))
 	}
 	maps.Copy(in.replaced, lost) // If it is killed, the processes may finish it.
-	if _, ok := in.run(append(args, mode)...); ok {
+	output, ok := in.run(append(args, mode)...)
+	if ok {
 		in.coordinator, in.gone = next, false
+	}
+	in.warned = in.warned || strings.Contains(output, "deleted: 1 keys")
+	for m, snapshot := range in.snapshots {
+		if lost[m.Name()] == "--as-is" && strings.Contains(output, "restore its snapshot again") {
+			restoreOwnSnapshot(m, snapshot, 0)
+		}
 	}
 }
 
@@ -362,6 +394,7 @@ func (in *incident) verify() {
 		name := strings.Split(key, "/")[1]
 		require.NotEmpty(t, in.replaced[name], "%s is lost silently", key)
 		require.True(t, in.harmed[name], "%s is lost, and could have been restored", key)
-		require.False(t, in.replaced[name] == "--as-is" && strings.HasSuffix(key, "early"), "%s was in the snapshot", key)
+		wasInSnapshot := in.replaced[name] == "--as-is" && strings.HasSuffix(key, "early")
+		require.False(t, wasInSnapshot && !in.warned, "%s was in the snapshot", key)
 	}
 }

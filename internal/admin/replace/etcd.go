@@ -21,11 +21,12 @@ const silenceTimeout = 2 * time.Second
 // etcd is a survivor or a target.
 type etcd struct {
 	bulk.Etcd // it reaches only the etcd's own servers
+	watches   pb.WatchClient
 	client    *clientv3.Client
 }
 
 func newEtcd(conn *directory.Conn) *etcd {
-	return &etcd{bulk.Etcd{Name: conn.Name, KV: conn.PlainKV()}, conn.Client}
+	return &etcd{bulk.Etcd{Name: conn.Name, KV: conn.PlainKV()}, conn.Watches(), conn.Client}
 }
 
 // anyKey, as both key and end, is the range of all keys.

@@ -66,6 +66,11 @@ func (r *Replacement) checkRepairable(ctx context.Context, target *etcd, s holdi
 	case d.Lasting() && d.Deletes:
 		return invalid(target.Name, "%s; taking it as it is loses the deleted keys for good: "+
 			"run `metaetcd repair`, or accept that with --force", d.Cause())
+	case d != nil && d.Kind == damage.GoneBack:
+		if d, err = damage.SinceLastWrite(ctx, target.KV, target.watches, target.Name); d != nil && d.Deletes {
+			return invalid(target.Name, "it has gone back, and %s; taking it as it is loses the deleted keys for good: "+
+				"restore its snapshot again, use --from BACKUP, or accept that with --force", d.Cause())
+		}
 	}
 	return err
 }

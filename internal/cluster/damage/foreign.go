@@ -6,8 +6,10 @@ import (
 	"errors"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -126,4 +128,24 @@ func search(ctx context.Context, m history.Member, member string, after, to int6
 		return nil
 	})
 	return found, err
+}
+
+// SinceLastWrite returns the foreign writes that follow metaetcd's last write to a member,
+// or nil. Judge misses them on a member that has gone back, whose witness is of another log.
+func SinceLastWrite(ctx context.Context, kv pb.KVClient, watches pb.WatchClient, member string) (*Error, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxSilence)
+	defer cancel()
+	var written, current int64
+	for _, key := range []string{format.KeyTopology, format.KeyManifest} {
+		resp, err := readerOf(kv)(ctx, []byte(key), 0)
+		if err != nil {
+			return nil, wire.WithMember(member, err)
+		}
+		current = resp.Header.GetRevision()
+		for _, record := range resp.Kvs {
+			written = max(written, record.ModRevision)
+		}
+	}
+	found, err := search(ctx, history.NewMember(kv, watches, nil), member, written, current)
+	return found, wire.WithMember(member, err)
 }
