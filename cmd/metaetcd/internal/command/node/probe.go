@@ -173,10 +173,26 @@ func (c *cluster) askPeer(ctx context.Context, client *http.Client, at address) 
 	if err != nil || json.Unmarshal(body, &a.members) != nil {
 		return answer{}, errors.New("something else answers there")
 	}
-	if m, ok := a.members.byAddress(at); ok {
-		a.memberID = m.ID
+	if i := slices.IndexFunc(a.members, func(m raftMember) bool { return m.isAt(at) }); i >= 0 {
+		a.memberID = a.members[i].ID
+		if hasJustJoined(body) {
+			a.members[i].IsLearner = true
+		}
 	}
 	return a, nil
+}
+
+// hasJustJoined reports whether an etcd has its member list from its flags, where it is
+// a voter, and not yet from the log. That has the client URLs of the server which added it.
+func hasJustJoined(memberList []byte) bool {
+	type member struct {
+		ClientURLs []string `json:"clientURLs"`
+	}
+	var members []member
+	if json.Unmarshal(memberList, &members) != nil || len(members) < 2 {
+		return false
+	}
+	return !slices.ContainsFunc(members, func(m member) bool { return len(m.ClientURLs) > 0 })
 }
 
 // askQuorum reads the member list linearizably.
