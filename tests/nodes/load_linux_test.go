@@ -226,28 +226,12 @@ func (l *load) counts() [2]int {
 func (l *load) awaitWrites() {
 	l.Helper()
 	before := l.counts()
-	l.await("writes", func() bool {
-		now := l.counts()
-		return now[0] > before[0]+10 && now[1] > before[1]+10
-	})
+	l.await("writes", func() bool { return l.hasReachedAllMembers(before) })
 }
 
-// sample watches the next writes. It returns how many have failed, and the slower writer's
-// upper quartile of latency. The median could miss one slow member of two.
-func (l *load) sample() (failed int, latency time.Duration) {
-	l.Helper()
-	l.mu.Lock()
-	l.latencies = [2][]time.Duration{}
-	failedBefore := l.waited.failed
-	l.mu.Unlock()
-	l.awaitWrites()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, all := range l.latencies {
-		slices.Sort(all)
-		latency = max(latency, all[len(all)*3/4])
-	}
-	return l.waited.failed - failedBefore, latency
+func (l *load) hasReachedAllMembers(countsBefore [2]int) bool {
+	now := l.counts()
+	return now[0] > countsBefore[0]+10 && now[1] > countsBefore[1]+10
 }
 
 // survive runs a fault and its remedy, and checks that the clusters become whole, and

@@ -98,11 +98,24 @@ const (
 	recoveryTime = 30 * time.Second
 )
 
+// usualLatency returns the median of a few samples.
+func (s *soak) usualLatency() float64 {
+	var latencies []float64
+	for range 5 {
+		failed, latency := s.sample()
+		require.Zero(s, failed, "writes fail before any fault")
+		latencies = append(latencies, latency)
+	}
+	s.Logf("before any fault, latency is %.1f times that of plain commits", latencies)
+	slices.Sort(latencies)
+	return latencies[len(latencies)/2]
+}
+
 // requireRecovery checks that no write fails any more, and that latency is back to usual.
-func (s *soak) requireRecovery(usual time.Duration) {
+func (s *soak) requireRecovery(usual float64) {
 	for began := time.Now(); ; {
 		failed, latency := s.sample()
-		s.Logf("afterwards: %d requests failed, at %.1f times the first latency", failed, float64(latency)/float64(usual))
+		s.Logf("afterwards: %d requests failed, at %.1f times the first latency", failed, latency/usual)
 		if failed == 0 && latency <= slowdown*usual {
 			return
 		}
@@ -113,8 +126,7 @@ func (s *soak) requireRecovery(usual time.Duration) {
 func (s *soak) run(length time.Duration, afterRound func()) {
 	var longest, longestWithMajority time.Duration
 	s.awaitWrites()
-	failed, usual := s.sample()
-	require.Zero(s, failed, "writes fail before any fault")
+	usual := s.usualLatency()
 	written := slices.Max(slices.Collect(maps.Values(s.acknowledgedKeys())))
 	began, rounds := time.Now(), 0
 	for ; time.Since(began) < length; rounds++ {
