@@ -70,7 +70,7 @@ func (p part) has(t test) bool {
 var race = []string{"-race", "-cpu=1"}
 
 // quickRace is the part of which CI runs a share for every commit.
-var quickRace = part{name: "race", every: night, tier: tier.Quick, flags: race, holds: isInRace}
+var quickRace = part{name: "race", every: night, minutes: 9, tier: tier.Quick, flags: race, holds: isInRace}
 
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
@@ -78,7 +78,9 @@ var parts = []part{
 	{name: "ci", every: change, minutes: 10, tier: tier.CI},
 
 	// The usual tests again, at their long sizes.
-	{name: "long-library", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && !t.below("cmd", "tests", mover) }},
+	{name: "long-library", every: night, minutes: 2, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && !t.below("cmd", "tests", mover)
+	}},
 	{name: "long-mover", every: week, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(mover) && !stallsTheMover(t)
 	}},
@@ -87,7 +89,9 @@ var parts = []part{
 	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(faultSuites...)
 	}},
-	{name: "long-histories", every: night, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(historySuites...) }},
+	{name: "long-histories", every: night, minutes: 10, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && t.below(historySuites...)
+	}},
 	{name: "long-conformance", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
 	{name: "long-ownership", every: week, tier: tier.Long, holds: changesOwners},
 	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
@@ -111,7 +115,7 @@ var parts = []part{
 		return t.tier == tier.Quick && !t.isBenchmark() && t.pkg.library
 	}},
 	{
-		name: "secure", every: night, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
+		name: "secure", every: night, minutes: 3, tier: tier.CI, env: []string{"METAETCDTEST_SECURE=1"}, sample: 4,
 		holds: usualIn("tests/reshard", "tests/conformance", "tests/limits"),
 	},
 	{
@@ -119,41 +123,41 @@ var parts = []part{
 		holds: usualIn(clockSuites...),
 	},
 	{
-		name: "held", every: night, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1", "METAETCDTEST_EAGER=1"}, sample: 4,
+		name: "held", every: night, minutes: 5, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1", "METAETCDTEST_EAGER=1"}, sample: 4,
 		mustLog: "holds of the clock: ",
 		holds:   func(t test) bool { return usualIn(clockSuites...)(t) && !slices.Contains(needASharedClock, t.name) },
 	},
 	{
-		name: "slow", every: night, tier: tier.CI, env: []string{"METAETCDTEST_SLOW=1"}, sample: 4,
+		name: "slow", every: night, minutes: 8, tier: tier.CI, env: []string{"METAETCDTEST_SLOW=1"}, sample: 4,
 		holds: usualIn("tests/faults", "tests/integration", "tests/linearizability"),
 	},
 
 	// Tests of their own.
-	{name: "pairs", every: week, tier: tier.Pairs},
+	{name: "pairs", every: week, minutes: 3, tier: tier.Pairs},
 	{name: "nodes", every: night, minutes: 14, tier: tier.Nodes, alone: true},
 	{name: "nodechanges", every: week, tier: tier.NodeChanges, alone: true},
-	{name: "powercuts", every: week, tier: tier.PowerCuts, alone: true},
+	{name: "powercuts", every: week, minutes: 3, tier: tier.PowerCuts, alone: true},
 	{name: "soak", every: week, minutes: 18, tier: tier.Soak, alone: true},
 	{name: "hosts", every: week, minutes: 12, tier: tier.Hosts, make: "debian-base", alone: true},
 	{name: "runbooks", every: week, minutes: 13, tier: tier.Runbooks, make: "debian-base", alone: true},
-	{name: "space", every: week, tier: tier.Space, make: "debian-base", alone: true},
-	{name: "releases", every: night, tier: tier.Releases},
+	{name: "space", every: week, minutes: 9, tier: tier.Space, make: "debian-base", alone: true},
+	{name: "releases", every: night, minutes: 9, tier: tier.Releases},
 	{name: "install", every: night, tier: tier.Install},
-	{name: "container", every: week, tier: tier.Container},
-	{name: "robustness", every: night, tier: tier.Robustness},
-	{name: "etcdsuite", every: night, tier: tier.EtcdSuite, alone: true},
+	{name: "container", every: week, minutes: 9, tier: tier.Container},
+	{name: "robustness", every: night, minutes: 11, tier: tier.Robustness},
+	{name: "etcdsuite", every: night, minutes: 8, tier: tier.EtcdSuite, alone: true},
 	{name: "versions", every: week, tier: tier.Versions, alone: true},
 	{name: "versions-mixed", every: week, tier: tier.VersionsMixed, alone: true},
-	{name: "s3", every: week, tier: tier.S3},
-	{name: "prometheus", every: week, tier: tier.Prometheus, make: "debian-tools", alone: true},
-	{name: "image", every: week, tier: tier.Image, make: "debian-tools", alone: true},
-	{name: "clients", every: week, tier: tier.Clients, make: "client-tools", alone: true},
-	{name: "kube-storage", every: night, tier: tier.KubeStorage, alone: true},
+	{name: "s3", every: week, minutes: 1, tier: tier.S3},
+	{name: "prometheus", every: week, minutes: 5, tier: tier.Prometheus, make: "debian-tools", alone: true},
+	{name: "image", every: week, minutes: 1, tier: tier.Image, make: "debian-tools", alone: true},
+	{name: "clients", every: week, minutes: 3, tier: tier.Clients, make: "client-tools", alone: true},
+	{name: "kube-storage", every: night, minutes: 11, tier: tier.KubeStorage, alone: true},
 	{name: "kube-versions", every: week, tier: tier.KubeVersions, alone: true},
 	{name: "kube-integration", every: week, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
 	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
-	{name: "kube", every: week, tier: tier.Kube, make: "kube-binaries", alone: true},
+	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
 	{name: "kubeadm", every: week, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", every: week, tier: tier.Chart, make: "kube-binaries", alone: true},
 
