@@ -160,6 +160,7 @@ func (s *kubeadmSite) join(t *testing.T, h *host) {
 }
 
 func (s *kubeadmSite) rejoin(t *testing.T, h *host) {
+	s.balancer.await(t, h, "DOWN")
 	s.hosts[0].kubectl(t, "delete node "+h.name)
 	s.awaitRedundancy(t)
 	s.join(t, h)
