@@ -135,7 +135,7 @@ var parts = []part{
 	// Tests of their own.
 	{name: "pairs", every: week, minutes: 3, tier: tier.Pairs},
 	{name: "nodes", every: night, minutes: 14, tier: tier.Nodes, alone: true},
-	{name: "nodechanges", every: week, tier: tier.NodeChanges, alone: true},
+	{name: "nodechanges", every: week, minutes: 5, tier: tier.NodeChanges, alone: true},
 	{name: "powercuts", every: week, minutes: 3, tier: tier.PowerCuts, alone: true},
 	{name: "soak", every: week, minutes: 18, tier: tier.Soak, alone: true},
 	{name: "hosts", every: week, minutes: 12, tier: tier.Hosts, make: "debian-base", alone: true},
