@@ -158,7 +158,7 @@ var parts = []part{
 	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
 	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
-	{name: "kubeadm", every: week, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
+	{name: "kubeadm", every: week, minutes: 10, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", every: week, tier: tier.Chart, make: "kube-binaries", alone: true},
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
