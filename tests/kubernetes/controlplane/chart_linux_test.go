@@ -71,7 +71,8 @@ func TestChart(t *testing.T) {
 			s.follow(t, notes, "member remove")
 		})
 		w.step(t, "uninstall, and install again", func(t *testing.T) {
-			s.runHelm(t, "uninstall", "metaetcd", "--cascade=foreground", "--wait")
+			s.runHelm(t, "uninstall", "metaetcd", "--cascade=foreground")
+			s.kubectl(t, "wait --for=delete deployment,statefulset --selector=app.kubernetes.io/instance=metaetcd --timeout=5m")
 			require.Contains(t, s.failHelm(t, "install", "metaetcd", chart, "--set=etcd.servers=1"), "fewer could lose their quorum")
 			s.helm(t, "install", members("ash", "birch", "cedar", "dogwood"))
 			s.command(t, "check")
