@@ -21,6 +21,7 @@ type part struct {
 	name  string
 	every period
 	// minutes is how long it takes on two cores with a warm cache, rounded up, or 0 if unknown.
+	// For the parts that compile Kubernetes' own tests, it includes that.
 	minutes int
 	// tier is the value of the switch while the part runs.
 	tier tier.Tier
@@ -81,10 +82,10 @@ var parts = []part{
 	{name: "long-library", every: night, minutes: 2, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && !t.below("cmd", "tests", mover)
 	}},
-	{name: "long-mover", every: week, tier: tier.Long, holds: func(t test) bool {
+	{name: "long-mover", every: week, minutes: 17, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(mover) && !stallsTheMover(t)
 	}},
-	{name: "long-stalls", every: week, tier: tier.Long, holds: stallsTheMover},
+	{name: "long-stalls", every: week, minutes: 16, tier: tier.Long, holds: stallsTheMover},
 	{name: "long-command", every: week, minutes: 23, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(faultSuites...)
@@ -101,13 +102,13 @@ var parts = []part{
 
 	// The usual tests again, in other modes.
 	quickRace,
-	{name: "race-library", every: week, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
+	{name: "race-library", every: week, minutes: 11, tier: tier.CI, flags: race, sample: 4, holds: func(t test) bool {
 		return isRaceable(t) && t.pkg.library && !isInRace(t)
 	}},
-	{name: "race-servers", every: week, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
+	{name: "race-servers", every: week, minutes: 9, tier: tier.CI, flags: race, fillsACore: true, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && !isInRace(t) && t.below("cmd/metaetcd/internal", "metaetcdtest", "tests/ownership")
 	}},
-	{name: "race-faults", every: week, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
+	{name: "race-faults", every: week, minutes: 12, tier: tier.CI, flags: race, sample: 2, holds: func(t test) bool {
 		return isRaceable(t) && t.below("tests/faults")
 	}},
 	// Outside the workspace, the library gets the versions in its own go.mod.
@@ -119,7 +120,7 @@ var parts = []part{
 		holds: usualIn("tests/reshard", "tests/conformance", "tests/limits"),
 	},
 	{
-		name: "canary", every: week, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1"}, sample: 4,
+		name: "canary", every: week, minutes: 6, tier: tier.CI, env: []string{"METAETCDTEST_CANARY=1"}, sample: 4,
 		holds: usualIn(clockSuites...),
 	},
 	{
@@ -146,20 +147,20 @@ var parts = []part{
 	{name: "container", every: week, minutes: 9, tier: tier.Container},
 	{name: "robustness", every: night, minutes: 11, tier: tier.Robustness},
 	{name: "etcdsuite", every: night, minutes: 8, tier: tier.EtcdSuite, alone: true},
-	{name: "versions", every: week, tier: tier.Versions, alone: true},
-	{name: "versions-mixed", every: week, tier: tier.VersionsMixed, alone: true},
+	{name: "versions", every: week, minutes: 19, tier: tier.Versions, alone: true},
+	{name: "versions-mixed", every: week, minutes: 7, tier: tier.VersionsMixed, alone: true},
 	{name: "s3", every: week, minutes: 1, tier: tier.S3},
 	{name: "prometheus", every: week, minutes: 5, tier: tier.Prometheus, make: "debian-tools", alone: true},
 	{name: "image", every: week, minutes: 1, tier: tier.Image, make: "debian-tools", alone: true},
 	{name: "clients", every: week, minutes: 3, tier: tier.Clients, make: "client-tools", alone: true},
 	{name: "kube-storage", every: night, minutes: 11, tier: tier.KubeStorage, alone: true},
-	{name: "kube-versions", every: week, tier: tier.KubeVersions, alone: true},
+	{name: "kube-versions", every: week, minutes: 31, tier: tier.KubeVersions, alone: true},
 	{name: "kube-integration", every: week, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
 	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
 	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
 	{name: "kubeadm", every: week, minutes: 10, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
-	{name: "chart", every: week, tier: tier.Chart, make: "kube-binaries", alone: true},
+	{name: "chart", every: week, minutes: 12, tier: tier.Chart, make: "kube-binaries", alone: true},
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", every: week, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
