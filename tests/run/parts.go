@@ -21,7 +21,7 @@ type part struct {
 	name  string
 	every period
 	// minutes is how long it takes on two cores with a warm cache, rounded up, or 0 if unknown.
-	// For the parts that compile Kubernetes' own tests, it includes that.
+	// That of kube-versions is with a cold cache.
 	minutes int
 	// tier is the value of the switch while the part runs.
 	tier tier.Tier
@@ -155,7 +155,7 @@ var parts = []part{
 	{name: "clients", every: week, minutes: 3, tier: tier.Clients, make: "client-tools", alone: true},
 	{name: "kube-storage", every: night, minutes: 11, tier: tier.KubeStorage, alone: true},
 	{name: "kube-versions", every: week, minutes: 31, tier: tier.KubeVersions, alone: true},
-	{name: "kube-integration", every: week, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
+	{name: "kube-integration", every: week, minutes: 20, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
 	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
 	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
