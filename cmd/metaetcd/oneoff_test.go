@@ -207,7 +207,7 @@ func TestChangesWhileOneFollowerIsAway(t *testing.T) {
 			}
 			lost := cluster.Members[0]
 			lost.Cut()
-			timed("member", "replace", "--yes", lost.Name()+"="+urls(replacement), "--from="+saved, "--coordinator="+urls(clock))
+			timed("member", "replace", "--yes", lost.Name()+"="+urls(replacement), "--from="+saved)
 			moved := []string{"--coordinator=" + urls(clock), "--member=" + lost.Name() + "=" + urls(replacement)}
 			require.Contains(t, succeed(t, append(moved, "placement")...), lost.Name()+", 20,")
 		})
