@@ -48,6 +48,15 @@ func TestRecordsAreRestoredBesideALoss(t *testing.T) {
 	}
 }
 
+// The coordinator's address leads to another etcd, which knows none of the processes.
+func TestAWrongCoordinatorIsRefused(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		w.damaged()
+		w.coordinator = w.etcds["c"]
+		require.ErrorContains(t, w.refused(), "the recorded coordinator is")
+	})
+}
+
 // The writer dies between its decision on a and its part on b, whose key another client
 // then writes. The part is applied before the repair, or in its freeze.
 func TestPendingPartKeepsItsVersion(t *testing.T) {

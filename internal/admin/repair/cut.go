@@ -28,7 +28,7 @@ func (r *run) cut(ctx context.Context, c Clusters, all, damaged []*site) error {
 	verified := map[string]int64{}
 	cut := freeze.Change{
 		Topology:    t,
-		Coordinator: wire.KVOf(c.Coordinator, coordinator),
+		Coordinator: coordinatorOf(c),
 		Logger:      r.Logger,
 		Frozen: func(ctx context.Context, _ int64) error {
 			err := each(ctx, damaged, (*site).undo)

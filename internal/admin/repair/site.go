@@ -92,7 +92,10 @@ func (s *site) admit(id wire.Identity) {
 
 func (s *site) close() { s.servers.Close() }
 
-func coordinatorOf(c Clusters) pb.KVClient { return wire.KV(c.Coordinator) }
+// coordinatorOf reaches only the recorded coordinator.
+func coordinatorOf(c Clusters) pb.KVClient {
+	return wire.KVOf(c.Coordinator, topology.CoordinatorOf(c.Topology))
+}
 
 // pastIdentity admits the servers that were a member at one of their revisions,
 // whatever has been deleted there since.

@@ -24,7 +24,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/admin/replace"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -353,7 +352,7 @@ func (r *replacement) checkProcesses(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.dialed.Timeout())
 	defer cancel()
-	stopped, err := registry.StoppedByCut(ctx, wire.KV(r.dialed.Coordinator), r.force)
+	stopped, err := registry.StoppedByCut(ctx, r.protocol.Coordinator(), r.force)
 	if err == nil && len(stopped) > 0 {
 		fmt.Fprintf(r.side, "warning: these will stop: %s\n", strings.Join(stopped, ", "))
 	}
