@@ -44,7 +44,7 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 		e.confirmForeignKey(ctx, id, i)
 	}
 	for _, i := range id.Lost {
-		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV()) // The guard learns the cause.
+		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout()) // The guard learns the cause.
 	}
 	return nil
 }
@@ -84,7 +84,7 @@ func (e *Engine) recheckDamaged() {
 	ctx := e.Stopper.Context()
 	for syncutil.Pause(ctx, recheckDelay) == nil {
 		for i, g := range e.guards {
-			if g.Damage().Lasting() && e.ping(ctx, i, e.clusters[e.id.Names[i]].PlainKV()) == nil {
+			if g.Damage().Lasting() && e.ping(ctx, i, e.clusters[e.id.Names[i]].PlainKV(), e.newTimeout()) == nil {
 				g.Responded()
 			}
 		}

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -76,10 +77,11 @@ func (e *Engine) topologyMembers() (members []topology.Member) {
 	return members
 }
 
-// topology creates or checks the topology.
-func (e *Engine) topology(ctx context.Context) (topology.Info, error) {
+// topology creates or checks the topology. For minWait, see topology.Spec.
+func (e *Engine) topology(ctx context.Context, minWait time.Duration) (topology.Info, error) {
 	spec, coordinator := e.Process.spec(), e.coordinator()
 	spec.MaxTxnOps, spec.CoordinatorVersion, spec.AllowMissing = e.maxTxnOps, coordinator.Version, true
+	spec.MinWait = minWait
 	if serving := e.Process.Now(); serving != nil {
 		spec.Serving = serving.id.ClusterID
 	}

@@ -44,17 +44,19 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
 	conn := e.clusters[name]
 	own, whichever := conn.PlainKV(), conn.Only(nil).PlainKV()
+	timeout := e.newTimeout()
+	var minWait time.Duration
 	for {
 		err := wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
 			kv := own
 			if e.Process.Now() == nil && e.guards[i].Damage() == nil {
 				kv = whichever
 			}
-			return e.ping(ctx, i, kv)
+			return e.ping(ctx, i, kv, timeout)
 		})
 		var id topology.Info
 		if err == nil {
-			id, err = e.topology(ctx)
+			id, err = e.topology(ctx, minWait)
 		}
 		if err == nil && !slices.Contains(id.Missing, i) {
 			e.confirmForeignKey(ctx, id, i)
@@ -74,16 +76,20 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err != nil:
 			e.Process.logger.Warn("could not check a member that was missing; trying again",
 				zap.String("member", name), zap.Error(err))
+		default: // It responds, but too slowly for the usual wait.
+			minWait = wire.CommitTimeout
 		}
 		_ = syncutil.Pause(ctx, recheckDelay)
 	}
 }
 
 // ping sends member i a read, which shows whether its servers are refused.
-func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient) error {
-	ctx, cancel := context.WithTimeout(ctx, e.Process.timeout)
+func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient, timeout *wire.RetryTimeout) error {
+	ctx, cancel := timeout.Limit(ctx)
 	defer cancel()
 	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
 	e.guards[i].Observe(err)
 	return err
 }
+
+func (e *Engine) newTimeout() *wire.RetryTimeout { return &wire.RetryTimeout{First: e.Process.timeout} }

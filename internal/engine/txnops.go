@@ -17,13 +17,13 @@ import (
 // available members allow. A member with a lower limit than the process assumes
 // would reject its part of a transaction after the decision.
 func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) {
-	id, err := e.topology(ctx)
+	id, err := e.topology(ctx, 0)
 	if errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
 		// Only creation sends long transactions, and it can be resumed.
 		if err := e.lowerTxnOps(ctx, nil); err != nil {
 			return id, err
 		}
-		id, err = e.topology(ctx)
+		id, err = e.topology(ctx, 0)
 	}
 	if err != nil {
 		return id, err

@@ -105,7 +105,7 @@ type Lessor struct {
 }
 
 // requestTimeout limits one attempt of a request, which is then retried.
-const requestTimeout = 5 * time.Second
+const requestTimeout = wire.CommitTimeout
 
 const (
 	// maxLateRemovals limits the removals in the background. Further calls of Revoke

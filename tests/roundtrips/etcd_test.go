@@ -45,14 +45,24 @@ type etcd struct {
 	pipe *bufconn.Listener
 	// commitTrips is how many round trips its disk adds to each transaction that writes.
 	commitTrips atomic.Int64
+	// readTrips is the same for linearizable reads, which wait for a write to the disk that has begun.
+	readTrips atomic.Int64
 }
 
-func (e *etcd) delayCommit(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	if txn, ok := req.(*pb.TxnRequest); ok && etcdfake.Writes(txn) {
+func (e *etcd) awaitDisk(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	txn, isTxn := req.(*pb.TxnRequest)
+	read, isRange := req.(*pb.RangeRequest)
+	switch {
+	case isTxn && etcdfake.Writes(txn):
 		time.Sleep(time.Duration(e.commitTrips.Load()) * roundTrip)
+		ctx = context.WithoutCancel(ctx) // What waits for the disk has been proposed, and will commit.
+	case isTxn && slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), isLinearizable), isRange && !read.Serializable:
+		time.Sleep(time.Duration(e.readTrips.Load()) * roundTrip)
 	}
 	return handle(ctx, req)
 }
+
+func isLinearizable(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() }
 
 func startEtcd(t *testing.T, name string) *etcd {
 	cfg := embed.NewConfig()
@@ -65,7 +75,7 @@ func startEtcd(t *testing.T, name string) *etcd {
 	require.NoError(t, err)
 	<-started.Server.ReadyNotify()
 	e := &etcd{Etcd: started, pipe: bufconn.Listen(1 << 16)}
-	server := v3rpc.Server(e.Server, nil, e.delayCommit, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window))
+	server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window))
 	go func() { _ = server.Serve(e.pipe) }()
 	t.Cleanup(func() {
 		server.Stop()

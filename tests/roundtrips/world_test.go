@@ -49,23 +49,27 @@ func newDistantWorld(t *testing.T, members int, roundTrip time.Duration, adjust 
 	}
 	w.coordinator = startEtcd(t, "coordinator")
 	for i := range w.p {
-		cfg := metaetcd.Config{Coordinator: w.coordinator.dial(t, roundTrip, w.random)}
-		for _, m := range w.members {
-			cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(t, roundTrip, w.random)})
-		}
-		for _, f := range adjust {
-			f(&cfg)
-		}
-		c, err := metaetcd.New(ctx, cfg)
-		require.NoError(t, err)
-		w.meta, w.p[i] = c, c.NewEtcdClient()
-		t.Cleanup(func() {
-			w.p[i].Close()
-			c.Close()
-		})
+		w.meta = w.open(roundTrip, adjust...)
+		w.p[i] = w.meta.NewEtcdClient()
+		t.Cleanup(func() { w.p[i].Close() })
 	}
 	time.Sleep(time.Second)
 	return w
+}
+
+// open starts a process.
+func (w *world) open(roundTrip time.Duration, adjust ...func(*metaetcd.Config)) *metaetcd.Client {
+	cfg := metaetcd.Config{Coordinator: w.coordinator.dial(w.t, roundTrip, w.random)}
+	for _, m := range w.members {
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(w.t, roundTrip, w.random)})
+	}
+	for _, f := range adjust {
+		f(&cfg)
+	}
+	c, err := metaetcd.New(w.ctx, cfg)
+	w.must(err)
+	w.t.Cleanup(func() { c.Close() })
+	return c
 }
 
 func (w *world) must(err error) {

@@ -101,7 +101,7 @@ func (m *Member) NoLeader() bool {
 }
 
 // WaitAvailable polls an unavailable member until it responds, with the given
-// timeout for each request. It returns at once if the member is healthy, and
+// timeout for the first request. It returns at once if the member is healthy, and
 // fails only with ctx's error.
 func (m *Member) WaitAvailable(ctx context.Context, timeout time.Duration) error {
 	if !m.Unavailable() {
@@ -112,8 +112,14 @@ func (m *Member) WaitAvailable(ctx context.Context, timeout time.Duration) error
 	if !new(syncutil.Backoff).Wait(ctx) {
 		return ctx.Err()
 	}
-	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Unavailable() }, AttemptTimeout: timeout}
-	if _, err := syncutil.Retry(ctx, policy, m.Revision); err != nil {
+	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Unavailable() }}
+	attempts := wire.RetryTimeout{First: timeout}
+	_, err := syncutil.Retry(ctx, policy, func(ctx context.Context) (int64, error) {
+		ctx, cancel := attempts.Limit(ctx)
+		defer cancel()
+		return m.Revision(ctx)
+	})
+	if err != nil {
 		return ctx.Err()
 	}
 	m.transition(healthy, suspect)

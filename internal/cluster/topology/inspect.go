@@ -90,7 +90,7 @@ func (o *opener) inspectMembers(ctx context.Context, v *view, supported supportC
 	}
 	// Each inspection gets the full wait. One member may have failed the
 	// earlier ones, and the others need time to respond again.
-	timer := time.NewTimer(memberWait)
+	timer := time.NewTimer(max(memberWait, o.minWait))
 	defer timer.Stop()
 	awaited := len(o.members) - len(o.unreached)
 	for range o.members {

@@ -79,6 +79,8 @@ type Spec struct {
 	// Unreached names members that the caller has just waited for in vain. With
 	// AllowMissing, Open does not wait for them again.
 	Unreached []string
+	// MinWait lengthens the wait after which a member counts as missing.
+	MinWait time.Duration
 }
 
 // Member is a configured member.
@@ -172,6 +174,7 @@ type opener struct {
 	lastMismatch error         // the mismatch that the last inspection found, or nil
 	allowMissing bool          // see Spec.AllowMissing
 	unreached    []string      // see Spec.Unreached
+	minWait      time.Duration // see Spec.MinWait
 	begun        time.Time
 	missing      []int          // member indexes
 	lost         []int          // see Info.Lost
@@ -188,6 +191,7 @@ func newOpener(coordinator pb.KVClient, members []Member, spec Spec) (*opener, e
 		begin:        1,
 		allowMissing: spec.AllowMissing,
 		unreached:    spec.Unreached,
+		minWait:      spec.MinWait,
 		begun:        time.Now(),
 	}
 	if spec.MaxTxnOps > 0 {

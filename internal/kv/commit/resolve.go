@@ -79,8 +79,9 @@ func (b *batch) resolveNoSpace(ops []builtOp, cause error) {
 // currentOutcome retries readOutcome until it succeeds or cannot succeed. Kind
 // is 0 if the stamp has left no trace.
 func (b *batch) currentOutcome(stamp int64) (mergedlog.Outcome, error) {
+	timeout := &wire.RetryTimeout{First: b.q.p.cfg.Timeout}
 	for {
-		out, err := b.readOutcome(stamp)
+		out, err := b.readOutcome(stamp, timeout)
 		if err == nil || isPermanent(err) || syncutil.Pause(b.q.p.ctx, resendAfter) != nil {
 			return out, err
 		}
@@ -92,9 +93,9 @@ func (b *batch) currentOutcome(stamp int64) (mergedlog.Outcome, error) {
 
 // readOutcome waits for the log to reach the member's current revision, and
 // returns what it shows for the stamp.
-func (b *batch) readOutcome(stamp int64) (mergedlog.Outcome, error) {
+func (b *batch) readOutcome(stamp int64, timeout *wire.RetryTimeout) (mergedlog.Outcome, error) {
 	p := b.q.p
-	ctx, cancel := context.WithTimeout(b.callersContext(), p.cfg.Timeout)
+	ctx, cancel := timeout.Limit(b.callersContext())
 	defer cancel()
 	rev, err := b.q.member.Revision(ctx)
 	if err != nil {

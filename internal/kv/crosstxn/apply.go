@@ -113,8 +113,9 @@ func (r *Runner) sendWithRetry(
 	ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error),
 ) (*pb.TxnResponse, error) {
 	m := r.cfg.Members[at]
+	timeout := r.newTimeout()
 	for warned := false; ; {
-		sendCtx, cancel := r.cfg.Stopper.WithGrace(r.cfg.Timeout, member.CloseTimeout)
+		sendCtx, cancel := r.sendContext(timeout)
 		resp, err := sendIfNeeded(tracing.Follow(sendCtx, ctx), m, req)
 		cancel()
 		for _, f := range onAttempt {
@@ -197,9 +198,11 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 // removeUnlessFull removes decisions from their primary. It leaves them on a full
 // one, where they hold up nothing, for a later feed or sweep.
 func (r *Runner) removeUnlessFull(ctx context.Context, m *member.Member, ids []format.TxnID) error {
-	policy := wire.WhileTransient.WithAttemptTimeout(r.cfg.Timeout)
+	timeout := r.newTimeout()
 	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
-		err := policy.Do(ctx, func(ctx context.Context) error {
+		err := wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
+			ctx, cancel := timeout.Limit(ctx)
+			defer cancel()
 			_, err := m.Txn(ctx, removeDecisions(chunk))
 			return err
 		})

@@ -268,5 +268,5 @@ func TestLockTTLIsBounded(t *testing.T) {
 	for range 20 {
 		x.locksLost()
 	}
-	require.Equal(t, feed.MaxLockTTL, x.lockTTL)
+	require.Equal(t, lockTTLLimit, x.lockTTL)
 }

@@ -103,7 +103,7 @@ func (x *twoPhaseTxn) readAll(
 		for _, r := range chunk {
 			txn.Success = append(txn.Success, request.Range(r))
 		}
-		reqCtx, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
+		reqCtx, cancel := x.timeout.Limit(ctx)
 		resp, err := m.Txn(reqCtx, txn)
 		cancel()
 		switch {

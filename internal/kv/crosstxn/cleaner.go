@@ -92,9 +92,9 @@ func (s *decisionCleaner) clean(primary int) {
 			return
 		}
 		for chunk := range slices.Chunk(ids, translate.MaxCompares(cfg.MaxTxnOps)) {
-			req := removeDecisions(chunk)
+			req, timeout := removeDecisions(chunk), s.runner.newTimeout()
 			for retry := (syncutil.Backoff{}); ; {
-				sendCtx, cancel := cfg.Stopper.WithGrace(cfg.Timeout, member.CloseTimeout)
+				sendCtx, cancel := s.runner.sendContext(timeout)
 				_, err := cfg.Members[primary].Send(sendCtx, req)
 				cancel()
 				if err == nil || !retry.Wait(cfg.Stopper.Context()) {

@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -58,7 +57,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	primary, s := x.primary(), stamps[0]
 	x.runner.cfg.InDoubt.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
 	defer x.runner.cfg.InDoubt.Untrack(primary, s.Epoch, s.Rev)
-	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
+	ctx, cancel := x.runner.sendContext(x.timeout)
 	resp, err := x.runner.cfg.Members[primary].Send(x.callers.In(ctx), d.Txn)
 	cancel()
 	if err == nil {

@@ -170,7 +170,7 @@ func TestInDoubtTransactionOfAnOccupier(t *testing.T) {
 					}
 					return do()
 				})
-				require.NoError(t, p.resolver.resolve(t.Context(), inDoubt))
+				require.NoError(t, p.resolver.resolve(t.Context(), inDoubt, p.newTimeout()))
 				require.Equal(t, []int{0}, w.locks(), "only the occupied primary")
 				if !tt.before && !tt.during {
 					require.False(t, o.decide())

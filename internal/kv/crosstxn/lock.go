@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -76,7 +75,7 @@ func (x *twoPhaseTxn) lockInMemberOrder(ctx context.Context, f *feed.Feed) error
 // pin reads a participant instead of locking it.
 func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
 	s := &x.participants[i]
-	reqCtx, cancel := context.WithTimeout(ctx, x.runner.cfg.Timeout)
+	reqCtx, cancel := x.timeout.Limit(ctx)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
 	// Read linearizably: if a server without a leader responded, the other
@@ -229,7 +228,7 @@ func lockedSlots(f *feed.Feed, member int) (slots []int) {
 func (x *twoPhaseTxn) sendLockRequest(
 	s *translate.Participant, req *pb.TxnRequest, decode func(epoch int64, resp *pb.TxnResponse) (*translate.Locked, error),
 ) (*translate.Locked, error) {
-	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
+	ctx, cancel := x.runner.sendContext(x.timeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
 	resp, err := m.Send(x.callers.In(ctx), req)
@@ -258,11 +257,16 @@ func (x *twoPhaseTxn) sendLockRequest(
 	return l, err
 }
 
-// locksLost doubles the lock TTL for the next attempt, because a resolver took
-// this writer for dead.
+// lockTTLLimit is about the most that a lock's record can hold.
+const lockTTLLimit = time.Minute
+
+// locksLost raises the lock TTL for the next attempt, because a resolver took this
+// writer for dead. Beyond feed.MaxLockTTL it only doubles, since one long attempt
+// may have met an outage.
 func (x *twoPhaseTxn) locksLost() {
 	x.conflicted = true
-	x.lockTTL = min(2*x.lockTTL, feed.MaxLockTTL)
+	needed := min(2*time.Since(x.began), feed.MaxLockTTL)
+	x.lockTTL = min(max(2*x.lockTTL, needed), lockTTLLimit)
 }
 
 // abandon ends an attempt that will never be decided. It also ends one whose
@@ -278,7 +282,7 @@ func (x *twoPhaseTxn) abandon() {
 // unlock releases the attempt's locks. Any that it fails to release are left to
 // the resolvers.
 func (x *twoPhaseTxn) unlock() {
-	ctx, cancel := x.runner.cfg.Stopper.WithGrace(x.runner.cfg.Timeout, member.CloseTimeout)
+	ctx, cancel := x.runner.sendContext(x.timeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for i, l := range x.locked {

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -164,7 +165,7 @@ func TestBrokenReservationRestartsTheTransaction(t *testing.T) {
 		other := w.start().locked(w.plan("other"), 1)
 		x, ended := w.start().begin(w.removal())
 		require.Empty(t, ended)
-		require.NoError(t, w.start().resolver.resolve(t.Context(), x.holder))
+		require.NoError(t, w.start().resolver.resolve(t.Context(), x.holder, &wire.RetryTimeout{First: time.Second}))
 		other.abandon()
 		require.ErrorIs(t, <-ended, errRetry)
 		require.Equal(t, 2*x.holder.TTL, x.lockTTL)

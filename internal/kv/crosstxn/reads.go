@@ -46,7 +46,7 @@ func (x *twoPhaseTxn) whileAvailable(ctx context.Context, m *member.Member) (ava
 	availCtx, stop = context.WithCancel(ctx)
 	x.runner.cfg.Stopper.Spawn(func() {
 		for syncutil.Pause(availCtx, feed.MinLockTTL) == nil {
-			pollCtx, cancel := context.WithTimeout(availCtx, x.runner.cfg.Timeout)
+			pollCtx, cancel := x.timeout.Limit(availCtx)
 			_, err := m.Revision(pollCtx)
 			cancel()
 			if err != nil && availCtx.Err() == nil {

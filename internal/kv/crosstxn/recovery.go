@@ -23,7 +23,7 @@ import (
 // resolve finishes the transaction of a dead writer if it was decided.
 // Otherwise it aborts it: it writes an abort record on the primary, and then
 // breaks the locks.
-func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
+func (rs *resolver) resolve(ctx context.Context, h format.Holder, timeout *wire.RetryTimeout) error {
 	r := rs.runner
 	if h.Occupies() {
 		return rs.endOccupation(ctx, h)
@@ -32,7 +32,7 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 	if err != nil {
 		return fmt.Errorf("metaetcd: a lock names its primary: %w", err)
 	}
-	if held, err := rs.stillHeld(ctx, h); err != nil || !held {
+	if held, err := rs.stillHeld(ctx, h, timeout); err != nil || !held {
 		return err
 	}
 	id, d, err := r.abort(ctx, r.cfg.Members[at], h.ID)
@@ -47,7 +47,7 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 		// an unavailable member must not cancel the others
 		// After a timeout, the retry checks all members again and finds locks
 		// that arrived late.
-		ctx, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
+		ctx, cancel := timeout.Limit(ctx)
 		defer cancel()
 		return rs.abortOn(ctx, r.cfg.Members[i], h)
 	})
@@ -57,8 +57,8 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder) error {
 // caught up with the members. It stops at the first member that has some,
 // because another may hang. It fails only if none of the members that showed
 // locks responds.
-func (rs *resolver) stillHeld(ctx context.Context, h format.Holder) (held bool, err error) {
-	ctx, found := context.WithTimeout(ctx, rs.runner.cfg.Timeout)
+func (rs *resolver) stillHeld(ctx context.Context, h format.Holder, timeout *wire.RetryTimeout) (held bool, err error) {
+	ctx, found := timeout.Limit(ctx)
 	defer found()
 	var mu sync.Mutex
 	responded := false

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
@@ -63,7 +64,7 @@ func TestTransactionsAreAbortedBeforeTheirLocksAreBroken(t *testing.T) {
 
 		_, err := writer.decideNow(t)
 		require.ErrorIs(t, err, errRetry, "it cannot be decided any more")
-		require.Equal(t, 2*feed.MinLockTTL, writer.lockTTL, "and asks for more the next time")
+		require.Equal(t, feed.MaxLockTTL, writer.lockTTL, "and asks for more the next time")
 		require.Equal(t, []string{"", ""}, []string{w.value(0), w.value(1)})
 		require.Zero(t, w.stamps.count("taken"))
 	})
@@ -120,7 +121,7 @@ func TestADecisionThatComesBetweenIsFound(t *testing.T) {
 			})
 			return do()
 		})
-		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder))
+		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder, p.newTimeout()))
 		require.Equal(t, []string{"new", "new"}, []string{w.value(0), w.value(1)})
 		require.Empty(t, w.locks())
 		require.Empty(t, w.decisions())
@@ -265,7 +266,7 @@ func TestFinishDecided(t *testing.T) {
 // The resolver cannot repair a lock whose primary is not a member.
 func TestLockWithUnknownPrimaryIsRejected(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		err := w.start().resolver.resolve(t.Context(), format.Holder{Primary: 1})
+		err := w.start().resolver.resolve(t.Context(), format.Holder{Primary: 1}, &wire.RetryTimeout{First: time.Second})
 		require.ErrorContains(t, err, "no member has the number 1, the members have [7 3]")
 	})
 }
@@ -345,7 +346,7 @@ func TestADecisionIsOfTheEpochOfItsLocks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		writer := w.start().locked(w.plan("never"), 0, 1)
 		p := w.start()
-		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder))
+		require.NoError(t, p.resolver.resolve(t.Context(), writer.holder, p.newTimeout()))
 		synctest.Wait()
 		notes := func() int {
 			decided, err := p.cfg.Members[0].ReadDecided(t.Context())

@@ -160,8 +160,9 @@ func (rs *resolver) finish(h format.Holder) {
 	}
 	rs.busy[h.ID] = struct{}{}
 	rs.spawn(func(ctx context.Context) {
+		timeout := rs.runner.newTimeout()
 		for retry := (syncutil.Backoff{}); ; {
-			err := rs.resolve(ctx, h)
+			err := rs.resolve(ctx, h, timeout)
 			if err == nil {
 				rs.markResolved(h.ID)
 				break

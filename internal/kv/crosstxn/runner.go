@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -98,4 +99,11 @@ func New(cfg Config) *Runner {
 func (r *Runner) isActive(id format.TxnID) bool {
 	_, own := r.active.Load(id)
 	return own
+}
+
+func (r *Runner) newTimeout() *wire.RetryTimeout { return &wire.RetryTimeout{First: r.cfg.Timeout} }
+
+// sendContext returns the context of a write that should finish even if the process stops.
+func (r *Runner) sendContext(timeout *wire.RetryTimeout) (context.Context, context.CancelFunc) {
+	return timeout.Observe(r.cfg.Stopper.WithGrace(timeout.Next(), member.CloseTimeout))
 }

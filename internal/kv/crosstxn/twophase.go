@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
@@ -81,6 +82,7 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		plan:         plan,
 		participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps),
 		lockTTL:      feed.MinLockTTL,
+		timeout:      r.newTimeout(),
 	}
 	x.values, x.simple = make([]values, len(x.participants)), simple
 	for _, s := range x.participants {
@@ -97,8 +99,9 @@ type twoPhaseTxn struct {
 	participants []translate.Participant
 	claims       []syncutil.LatchClaim
 	lockTTL      time.Duration
-	simple       bool // the plan is simple and fits into a batch
-	conflicted   bool // an attempt conflicted with another writer
+	timeout      *wire.RetryTimeout // of each request
+	simple       bool               // the plan is simple and fits into a batch
+	conflicted   bool               // an attempt conflicted with another writer
 	callers      tracing.Callers
 	// caller is the context of run's caller. Unlike that of the attempts, it
 	// lasts through a change of the topology, as a decided transaction must.

@@ -383,8 +383,9 @@ type fenceFunc func(ctx context.Context, m *member.Member, epoch, now int64) (in
 // fence raises a member's fence to a clock reading, and waits until its stream
 // delivers the fence. It has no effect if the member is in another epoch.
 func (f *Feed) fence(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
+	timeout := wire.RetryTimeout{First: f.cfg.Timeout}
 	r, err := wire.RetryTransient(ctx, func(ctx context.Context) (member.Raised, error) {
-		ctx, cancel := context.WithTimeout(ctx, f.cfg.Timeout) // the server may hang
+		ctx, cancel := timeout.Limit(ctx)
 		defer cancel()
 		return m.Raise(ctx, epoch, now)
 	})
