@@ -100,9 +100,9 @@ func (m *Member) NoLeader() bool {
 	return a.health == down && time.Since(a.downAt) >= wire.NoLeaderAfter
 }
 
-// WaitAvailable polls an unavailable member until it responds, with the given
-// timeout for the first request. It returns at once if the member is healthy, and
-// fails only with ctx's error.
+// WaitAvailable polls an unavailable member until it responds, with a new request
+// after each timeout. A late response still counts, because the member may only be
+// slow. It returns at once if the member is healthy, and fails only with ctx's error.
 func (m *Member) WaitAvailable(ctx context.Context, timeout time.Duration) error {
 	if !m.Unavailable() {
 		return nil
@@ -112,18 +112,36 @@ func (m *Member) WaitAvailable(ctx context.Context, timeout time.Duration) error
 	if !new(syncutil.Backoff).Wait(ctx) {
 		return ctx.Err()
 	}
-	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Unavailable() }}
-	attempts := wire.RetryTimeout{First: timeout}
-	_, err := syncutil.Retry(ctx, policy, func(ctx context.Context) (int64, error) {
-		ctx, cancel := attempts.Limit(ctx)
-		defer cancel()
-		return m.Revision(ctx)
+	policy := syncutil.RetryPolicy{Retryable: func(error) bool { return m.Unavailable() }, AttemptTimeout: timeout}
+	var polls sync.WaitGroup
+	defer polls.Wait()
+	polling, stop := context.WithCancel(ctx)
+	defer stop()
+	err := policy.Do(ctx, func(attempt context.Context) error {
+		result := make(chan error, 1)
+		polls.Go(func() { result <- m.poll(polling, max(timeout, wire.CommitTimeout)) })
+		select {
+		case err := <-result:
+			return err
+		case <-attempt.Done():
+			return attempt.Err()
+		}
 	})
 	if err != nil {
 		return ctx.Err()
 	}
-	m.transition(healthy, suspect)
 	return nil
+}
+
+// poll sends one read. A member that responds is no longer suspect.
+func (m *Member) poll(ctx context.Context, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_, err := m.Revision(ctx)
+	if err == nil {
+		m.transition(healthy, suspect)
+	}
+	return err
 }
 
 // UpContext returns a context that ends, with the cause wire.ErrUnavailable,

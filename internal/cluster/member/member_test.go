@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -141,24 +142,23 @@ func TestServersThatLag(t *testing.T) {
 // each attempt. It does not poll a healthy member.
 func TestWaitAvailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, asked := newSeededServer(t), 0
+		s, asked := newSeededServer(t), new(atomic.Int32)
 		m := open(t, s.Client(func(ctx context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			asked++
-			if asked < 3 { // it hangs
+			if asked.Add(1) < 3 { // it hangs
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
 			return do()
 		}))
 		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
-		require.Zero(t, asked)
+		require.Zero(t, asked.Load())
 		m.MarkSuspect()
 		begin := time.Now()
 		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
-		require.Equal(t, 3, asked)
+		require.EqualValues(t, 3, asked.Load())
 		require.InDelta(t, 2, time.Since(begin).Seconds(), 0.1)
 		require.NoError(t, m.WaitAvailable(t.Context(), time.Second))
-		require.Equal(t, 3, asked, "the member has recovered")
+		require.EqualValues(t, 3, asked.Load(), "the member has recovered")
 
 		m.MarkSuspect()
 		s.SetDown(true)

@@ -10,7 +10,7 @@ import (
 
 // These are the retry policies for requests that are safe to repeat. They wait
 // until the context ends. Add WithAttemptTimeout where a server that hangs would
-// otherwise keep one attempt for that long.
+// otherwise keep one attempt for that long. For less than CommitTimeout, use a RetryTimeout.
 var (
 	// WhileTransient waits out an outage, an overload or a leader election.
 	WhileTransient = syncutil.RetryPolicy{Retryable: IsTransient}

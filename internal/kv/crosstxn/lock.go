@@ -261,8 +261,8 @@ func (x *twoPhaseTxn) sendLockRequest(
 const lockTTLLimit = time.Minute
 
 // locksLost raises the lock TTL for the next attempt, because a resolver took this
-// writer for dead. Beyond feed.MaxLockTTL it only doubles, since one long attempt
-// may have met an outage.
+// writer for dead, or a pinned key has changed. Beyond feed.MaxLockTTL it only
+// doubles, since one long attempt may have met an outage.
 func (x *twoPhaseTxn) locksLost() {
 	x.conflicted = true
 	needed := min(2*time.Since(x.began), feed.MaxLockTTL)

@@ -47,9 +47,7 @@ func (rs *resolver) resolve(ctx context.Context, h format.Holder, timeout *wire.
 		// an unavailable member must not cancel the others
 		// After a timeout, the retry checks all members again and finds locks
 		// that arrived late.
-		ctx, cancel := timeout.Limit(ctx)
-		defer cancel()
-		return rs.abortOn(ctx, r.cfg.Members[i], h)
+		return rs.abortOn(ctx, r.cfg.Members[i], h, timeout)
 	})
 }
 
@@ -122,13 +120,18 @@ func (r *Runner) abort(
 
 // abortOn breaks the locks of an aborted transaction on m, as far as the
 // member's stream shows them. A later poll finds any others.
-func (rs *resolver) abortOn(ctx context.Context, m *member.Member, h format.Holder) error {
+func (rs *resolver) abortOn(ctx context.Context, m *member.Member, h format.Holder, timeout *wire.RetryTimeout) error {
 	for taken := false; !taken && !rs.heldOn(m, h).free(); {
-		st, err := rs.readHeld(ctx, m, h)
+		reading, cancel := timeout.Limit(ctx)
+		st, err := rs.readHeld(reading, m, h)
+		cancel()
 		if err != nil || st.free() {
 			return err
 		}
-		if taken, err = rs.runner.breakLocks(ctx, m, h, st); err != nil {
+		breaking, cancel := timeout.Limit(ctx)
+		taken, err = rs.runner.breakLocks(breaking, m, h, st)
+		cancel()
+		if err != nil {
 			return err
 		}
 	}

@@ -47,7 +47,7 @@ type Config struct {
 	Cache   *member.StateCache       // used only for predictions
 
 	MaxTxnOps int           // the members' --max-txn-ops
-	Timeout   time.Duration // limits each request to a member
+	Timeout   time.Duration // limits a request to a member at first; see wire.RetryTimeout
 	Logger    *zap.Logger
 
 	// OnRangeDelete receives the stamp of each decided transaction that deletes

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -21,8 +20,7 @@ const (
 	jitterRoundTrips = 8
 	// minMemberTimeout and maxMemberTimeout bound the time for one request,
 	// after which another server may do better. It grows when requests and
-	// commits are slow. A read may take longer still, because unlike a raise it
-	// achieves nothing without its response.
+	// commits are slow.
 	minMemberTimeout = 250 * time.Millisecond
 	maxMemberTimeout = time.Second
 	// streamTimeout limits how long the stream may take to reach the revision
@@ -96,12 +94,17 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	if err := syncutil.Pause(ctx, r.jitter/2+rand.N(r.jitter/2)); err != nil || r.closed(target) {
 		return err
 	}
-	_, err := r.ask(ctx, epoch, wire.CommitTimeout, func(ctx context.Context) (member.Fence, error) {
+	// The read only spares a fence. A member that is too slow for it gets one all the same,
+	// which takes effect even if its response comes too late.
+	tooSlow, longest := false, r.timeout() == maxMemberTimeout
+	_, err := r.ask(ctx, epoch, func(ctx context.Context) (member.Fence, error) {
 		began := time.Now()
-		defer func() { r.roundTrip += (time.Since(began) - r.roundTrip) / 4 }()
-		return f.host.readFence(ctx, r.member)
+		fence, err := f.host.readFence(ctx, r.member)
+		r.roundTrip += (time.Since(began) - r.roundTrip) / 4
+		tooSlow = longest && errors.Is(ctx.Err(), context.DeadlineExceeded)
+		return fence, err
 	})
-	if err != nil || r.closed(target) {
+	if err != nil && !tooSlow || r.closed(target) {
 		return err
 	}
 	// Include the stamps that have become overdue meanwhile.
@@ -109,7 +112,7 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	if g, ok := f.gapAt(r.member, missing); ok && g.epoch == epoch {
 		target = max(target, r.target(g, missing))
 	}
-	fence, err := r.ask(ctx, epoch, maxMemberTimeout, func(ctx context.Context) (member.Fence, error) {
+	fence, err := r.ask(ctx, epoch, func(ctx context.Context) (member.Fence, error) {
 		return f.host.raiseFence(ctx, r.member, epoch, target)
 	})
 	switch {
@@ -135,16 +138,18 @@ func (r *raiser) yield() {
 	r.jitter = min(2*r.jitter, jitterRoundTrips*max(r.roundTrip, minJitter), maxJitter)
 }
 
+// timeout limits the next request.
+func (r *raiser) timeout() time.Duration {
+	return min(max(minMemberTimeout, 4*r.roundTrip, 2*r.f.graceOf(r.member)), maxMemberTimeout)
+}
+
 // errEpoch reports that a member is in another epoch.
 var errEpoch = errors.New("the member is in another epoch")
 
 // ask sends a request for the fence, and waits until the member's stream has
 // delivered everything that had committed by then.
-func (r *raiser) ask(
-	ctx context.Context, epoch int64, maxTimeout time.Duration, send func(ctx context.Context) (member.Fence, error),
-) (member.Fence, error) {
-	timeout := min(max(minMemberTimeout, 4*r.roundTrip, 2*r.f.graceOf(r.member)), maxTimeout)
-	sending, cancel := context.WithTimeout(ctx, timeout)
+func (r *raiser) ask(ctx context.Context, epoch int64, send func(ctx context.Context) (member.Fence, error)) (member.Fence, error) {
+	sending, cancel := context.WithTimeout(ctx, r.timeout())
 	defer cancel()
 	fence, err := send(sending)
 	if err != nil {
