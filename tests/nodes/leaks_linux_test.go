@@ -30,6 +30,7 @@ func TestResourcesLevelOff(t *testing.T) {
 		churn, stopChurn := s.startChurn()
 		defer stopChurn()
 		used := usage{}
+		defer used.assertLevel(w.T) // also if a round fails
 		var completed int64
 		s.run(*soakLength, func() {
 			require.Greater(w, churn.completed.Load(), completed, "no cycle has succeeded in a whole round")
@@ -39,7 +40,6 @@ func TestResourcesLevelOff(t *testing.T) {
 		})
 		stopChurn()
 		w.Logf("%d of %d cycles have succeeded", churn.completed.Load(), churn.begun.Load())
-		used.assertLevel(w.T)
 		churn.awaitExpiry()
 	})
 }
