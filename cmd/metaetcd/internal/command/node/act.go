@@ -51,9 +51,9 @@ func (s *server) change(ctx context.Context, d decision, now situation) (err err
 	case found:
 		err = s.found(now)
 	case remove:
-		_, err = via.MemberRemove(ctx, d.target)
+		err = s.requestRemoval(ctx, d.via, now.servers, d.target)
 	case join:
-		err = s.join(ctx, via, has)
+		err = s.join(ctx, d.via, now.servers, has)
 	case promote:
 		_, err = via.MemberPromote(ctx, d.target)
 	case readdress:
@@ -66,7 +66,8 @@ func (s *server) change(ctx context.Context, d decision, now situation) (err err
 		err = s.discard(now)
 	}
 	if errors.Is(err, rpctypes.ErrUnhealthy) {
-		return errors.New("etcd accepts that only once its servers have been connected for five seconds")
+		return errors.New("etcd accepts that only once its servers have been connected for five seconds; " +
+			"if this lasts for minutes although all hosts are up, restart the node on another")
 	}
 	return err
 }
@@ -119,12 +120,16 @@ func (s *server) found(now situation) error {
 
 // join adds this server as a learner, and starts it. If it is interrupted, the next
 // step finds an identity without data, and removes it.
-func (s *server) join(ctx context.Context, via *clientv3.Client, has data) error {
+func (s *server) join(ctx context.Context, q answer, all answers, has data) error {
 	// A learner that cannot start would keep the others from joining.
 	if err := s.prepare(has); err != nil {
 		return err
 	}
-	resp, err := via.MemberAddAsLearner(ctx, []string{s.address().peer})
+	var resp *clientv3.MemberAddResponse
+	err := s.reconfigure(q, all, func(via clientv3.Cluster) (err error) {
+		resp, err = via.MemberAddAsLearner(ctx, []string{s.address().peer})
+		return err
+	})
 	if err != nil {
 		return err
 	}

@@ -136,7 +136,7 @@ func TestForgetNamesTheStepThatTimesOut(t *testing.T) {
 	s := idleServer(t)
 	expired, cancel := context.WithDeadline(t.Context(), time.Now())
 	defer cancel()
-	err := s.removeMember(expired, answer{address: s.servers[1]}, 1)
+	err := s.removeMember(expired, answers{{address: s.servers[1]}}, 1)
 	require.ErrorContains(t, err, "timed out while removing the server through 127.0.0.1: no response")
 }
 

@@ -67,7 +67,7 @@ func (s *site) forget(cmd *cobra.Command, args []string) error {
 			errs = append(errs, fmt.Errorf("%s would lose its quorum", c.name))
 		default:
 			names = append(names, c.name)
-			removals = append(removals, func() error { return c.removeMember(cmd.Context(), q, leaving.ID) })
+			removals = append(removals, func() error { return c.removeMember(cmd.Context(), quorums, leaving.ID) })
 		}
 	}
 	if len(names) == 0 {
@@ -89,11 +89,12 @@ func (s *site) forget(cmd *cobra.Command, args []string) error {
 }
 
 // removeMember waits out the seconds for which etcd distrusts a new connection.
-func (c *cluster) removeMember(ctx context.Context, via answer, id uint64) error {
+func (c *cluster) removeMember(ctx context.Context, quorums answers, id uint64) error {
+	via := quorums[0]
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for {
-		_, err := c.clients[via.address].MemberRemove(ctx, id)
+		err := c.requestRemoval(ctx, via, quorums, id)
 		if !errors.Is(err, rpctypes.ErrUnhealthy) || syncutil.Pause(ctx, interval) != nil {
 			return connect.TimedOut("removing the server through "+via.host, connect.FixedTimeoutAdvice, err)
 		}
