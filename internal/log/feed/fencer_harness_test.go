@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,8 @@ import (
 
 // fencerHarness is a set of fake members and the processes that follow them.
 type fencerHarness struct {
+	slowReads atomic.Bool // each read of a fence times out
+
 	mu        sync.Mutex
 	members   []*fakeMember
 	processes []*process
@@ -98,6 +101,10 @@ func (w *fencerHarness) request(ctx context.Context, m int, do func(c *fakeMembe
 
 func (p *process) readFence(ctx context.Context, m int) (member.Fence, error) {
 	w := p.w
+	if w.slowReads.Load() {
+		<-ctx.Done()
+		return member.Fence{}, ctx.Err()
+	}
 	return w.request(ctx, m, func(c *fakeMember) member.Fence {
 		w.reads++
 		return member.Fence{Epoch: w.epoch, Fence: c.fence, Rev: int64(len(c.log))}

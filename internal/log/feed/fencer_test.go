@@ -267,6 +267,21 @@ func TestHealthyMembersCloseDuringOutage(t *testing.T) {
 	}
 }
 
+// A member whose reads always time out gets its fence, but not after the first timeout.
+func TestGapsCloseWhileReadsTimeOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFencerHarness(t, 1, 1)
+		p := w.processes[0]
+		w.slowReads.Store(true)
+		w.commit(0, 2)
+		p.f.Await(1, 2, nil)
+		time.Sleep(maxMemberTimeout)
+		require.Zero(t, p.Closed())
+		time.Sleep(5 * maxMemberTimeout)
+		require.EqualValues(t, 2, p.Closed())
+	})
+}
+
 // A member that is out of space responds, but may keep the log from starting or
 // a transaction from finishing. Gaps on the other members still close.
 func TestFullMemberDoesNotBlockOtherMembersGaps(t *testing.T) {
