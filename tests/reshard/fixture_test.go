@@ -128,7 +128,7 @@ func (f *fixture) startLoad(keptTTL int64) {
 	for i, w := range f.workers {
 		w.Work(workload.Load{Groups: groups, Pace: pace, Bank: f.bank, Tellers: 1, Deletes: true, Lists: i == 0, Shapes: i == 1, Listens: i == 2})
 	}
-	f.leases = startLeases(f.t, f.processes, keptTTL)
+	f.leases = startLeases(f.t, f.run, f.processes, keptTTL)
 	f.moreWrites()
 }
 

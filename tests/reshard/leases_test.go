@@ -37,6 +37,7 @@ type lease struct {
 // steady supply of leases that expire or are revoked.
 type leaseLoad struct {
 	t         *testing.T
+	run       *workload.Run
 	processes []*metaetcd.Client
 	kept      []*lease
 	idle      *lease
@@ -56,9 +57,12 @@ type leaseLoad struct {
 	early  map[clientv3.LeaseID]bool    // revoked leases
 }
 
-func startLeases(t *testing.T, processes []*metaetcd.Client, keptTTL int64) *leaseLoad {
+func startLeases(t *testing.T, run *workload.Run, processes []*metaetcd.Client, keptTTL int64) *leaseLoad {
 	t.Helper()
-	l := &leaseLoad{t: t, processes: processes, events: map[string][]*clientv3.Event{}, ended: map[string]time.Time{}, early: map[clientv3.LeaseID]bool{}}
+	l := &leaseLoad{
+		t: t, run: run, processes: processes,
+		events: map[string][]*clientv3.Event{}, ended: map[string]time.Time{}, early: map[clientv3.LeaseID]bool{},
+	}
 	ctx, stopAll := context.WithCancel(context.Background())
 	granting, stopGrants := context.WithCancel(ctx)
 	l.stopGrants, l.stopAll = stopGrants, stopAll
@@ -156,6 +160,7 @@ func (l *leaseLoad) revoke(ctx context.Context, p *metaetcd.Client, id clientv3.
 	l.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	defer l.run.SpareHistory()() // Revoke may have to search it for its revision.
 	if _, err := p.Revoke(ctx, id); err != nil {
 		return fmt.Errorf("revoke lease %x: %w", id, err)
 	}

@@ -59,6 +59,11 @@ func (r *Run) oldest() int64 {
 	return r.compaction.oldest
 }
 
+// SpareHistory keeps compactions from removing what a request needs that is not made
+// through a Client, until release is called. The older half of the revisions is not always
+// old: after a rebuilt clock has skipped a billion, it is everything up to the rebuild.
+func (r *Run) SpareHistory() (release func()) { return r.compaction.keep() }
+
 // KeepHistory ends the compactions, which otherwise begin with the first workers. It
 // returns the oldest revision that can be read.
 func (r *Run) KeepHistory() (oldest int64) {
