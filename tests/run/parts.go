@@ -93,8 +93,10 @@ var parts = []part{
 	{name: "long-histories", every: night, minutes: 10, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(historySuites...)
 	}},
-	{name: "long-conformance", every: week, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below(conformance) }},
-	{name: "long-ownership", every: week, tier: tier.Long, holds: changesOwners},
+	{name: "long-conformance", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
+		return isLong(t) && t.below(conformance)
+	}},
+	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, holds: changesOwners},
 	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
 		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
