@@ -43,8 +43,12 @@ func (s situation) isSuperseded() bool {
 }
 
 // cannotGrow reports whether a silent server keeps the cluster of q from a majority
-// that is otherwise there.
+// that is otherwise there. A learner that runs shows that it does not.
 func (s situation) cannotGrow(q answer) bool {
+	learners := q.members.where(func(m raftMember) bool { return m.IsLearner })
+	if slices.ContainsFunc(learners, s.servers.of(q.clusterID).in(running).includes) {
+		return false
+	}
 	return !s.servers.most(s.servers.quorumGroup(q)) && s.mostAnswer() && slices.ContainsFunc(q.members, s.others().in(silent).at)
 }
 

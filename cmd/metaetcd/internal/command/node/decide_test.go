@@ -130,11 +130,15 @@ type decideRow struct {
 
 var (
 	none, x1    = data{}, data{kind: hasLog, clusterID: 'x', memberID: 1}
+	x2          = data{kind: hasLog, clusterID: 'x', memberID: 2}
 	coordinator = recording('x')
 	justLost    = doomedFor(shortResetDelay)
 	besideFull  = both(coordinator, memberIsFull)
 	sought      = calledBy("b", 'x')
 )
+
+// learning is a learner, and growing are two of its cluster's three voters.
+const learning, growing = "x 1a? 2b 3c 4d, ", "x! 1a? 2b 3c 4d, x! 1a? 2b 3c 4d, silent, empty"
 
 // others are two servers with a quorum, and whole adds the first.
 const others, whole = "x! 1a 2b 3c, x! 1a 2b 3c", "*x! 1a 2b 3c, " + others
@@ -286,6 +290,9 @@ var decideRows = []decideRow{
 	{"and keeps its data", x1, "*x 1a 2b 3c, silent, silent", coordinator, "run", "node force"},
 	{"a new one has lost its learner", x1, "*x! 1a 2b?, silent, empty", recording('y'), "discard", ""},
 	{"the recorded one has", x1, "*x! 1a 2b?, silent, empty", coordinator, "run", ""},
+	{"a new one grows beside a silent voter", x1, "*" + learning + growing, recording('y'), "promote 1", ""},
+	{"and its voters wait", x2, learning + "*" + growing, recording('y'), "run", ""},
+	{"but not for a learner that is down", x2, "x- 1a?, *" + growing, recording('y'), "discard", ""},
 	{"nothing is lost", x1, "*x 1a 2b 3c, x 1a 2b 3c, x 1a 2b 3c", coordinator, "run", "election"},
 	{"it keeps the witnesses of a lost member", x1, "*x 1a 2b 3c, empty, empty", memberIsLost, "run", "birch"},
 	{"it has not asked them yet", x1, "*x 1a 2b 3c, empty, empty", both(coordinator, notAsked), "run", "about to ask"},
