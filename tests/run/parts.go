@@ -165,7 +165,7 @@ var parts = []part{
 	{name: "chart", every: week, minutes: 12, tier: tier.Chart, make: "kube-binaries", alone: true},
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
-	{name: "bench-go", every: week, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
+	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
 	{name: "bench-one", every: week, tier: tier.BenchOne, env: defaultGC, alone: true},
 	{name: "bench-moves", every: week, tier: tier.BenchMoves, env: defaultGC, alone: true},
 	{name: "bench-backup", every: week, tier: tier.BenchBackup, env: defaultGC, alone: true},
