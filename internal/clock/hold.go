@@ -28,6 +28,7 @@ type hold struct {
 	epoch    int64
 	clock    int64         // last allocated stamp
 	acquired *records      // records at the start; they stay valid until the hold ends
+	claimed  bool          // claim has returned them
 	released chan struct{} // closed when the hold ends
 	total    int64         // stamps allocated in all holds
 	uses     int64         // calls served in all holds
@@ -54,7 +55,7 @@ func (h *hold) start(found *records) bool {
 		return false
 	}
 	h.proposed, h.nonce, h.counting, h.epoch, h.clock = "", h.proposed, true, found.epoch.Epoch, found.clock()
-	h.acquired, h.released = found, make(chan struct{})
+	h.acquired, h.claimed, h.released = found, false, make(chan struct{})
 	return true
 }
 
@@ -89,14 +90,15 @@ func (h *hold) used() (uses, epoch int64, held bool) {
 	return h.uses, h.epoch, h.counting
 }
 
-// current returns the coordinator's records from the start of the current hold,
-// or nil if there is no hold.
-func (h *hold) current() *records {
+// claim returns the coordinator's records from the start of the last hold, or nil if it
+// has returned them before. That hold may have ended already, which must be reported too.
+func (h *hold) claim() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if !h.counting {
+	if h.claimed {
 		return nil
 	}
+	h.claimed = true
 	return h.acquired
 }
 

@@ -33,7 +33,7 @@ func (c *Clock) monitor() {
 // another process's hold.
 func (c *Clock) poll(ctx context.Context) error {
 	in := c.epoch.Load()
-	if in == nil || c.hold.current() != nil {
+	if _, _, held := c.hold.used(); in == nil || held {
 		return nil
 	}
 	reached := c.reached(in)

@@ -100,14 +100,14 @@ func (c *Clock) runOwnership() {
 	for {
 		select {
 		case <-c.stopper.Context().Done():
-			if acquired := c.hold.current(); acquired != nil {
+			if acquired := c.hold.claim(); acquired != nil {
 				// A hold that began during shutdown must still be released.
 				c.runHold(acquired)
 			}
 			return
 		case <-c.wakeOwnership:
 		}
-		if acquired := c.hold.current(); acquired != nil {
+		if acquired := c.hold.claim(); acquired != nil {
 			c.runHold(acquired)
 		} else if err := c.acquire(); err != nil {
 			c.log.Debug("failed to acquire the clock", zap.Error(err))
