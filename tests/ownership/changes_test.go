@@ -118,6 +118,7 @@ func (w *world) acquire(p *process) change {
 // writers. If fails is set, the holder first freezes or crashes.
 func (w *world) contest(holder *process, others []*process, fails bool) change {
 	c := change{Span: workload.Span{Begin: time.Now()}, kind: released}
+	taken := holder.count("clock_holds", "taken")
 	w.write(holder)
 	time.Sleep(seed.N(w.t, 2*pace)) // Let it get some writes in flight.
 	if fails {
@@ -142,7 +143,10 @@ func (w *world) contest(holder *process, others []*process, fails bool) change {
 	if w.simulated {
 		require.Equal(w.t, fails, c.kind == revoked, "a hold is revoked if and only if its holder fails")
 	}
-	w.await("the holder knows that it has lost the clock", func() bool { return holder.dead.Load() || !holder.holds() })
+	// If it was the last to write, it may hold the clock again. The compactions then keep that in use.
+	w.await("the holder knows that it has lost the clock", func() bool {
+		return holder.dead.Load() || holder.count("clock_holds", "left") >= taken
+	})
 	return c
 }
 
