@@ -167,7 +167,7 @@ var parts = []part{
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
 	{name: "bench-one", every: week, tier: tier.BenchOne, env: defaultGC, alone: true},
-	{name: "bench-moves", every: week, tier: tier.BenchMoves, env: defaultGC, alone: true},
+	{name: "bench-moves", every: week, minutes: 22, tier: tier.BenchMoves, env: defaultGC, alone: true},
 	{name: "bench-backup", every: week, tier: tier.BenchBackup, env: defaultGC, alone: true},
 	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
 	{name: "bench-scale", every: week, tier: tier.BenchScale, env: defaultGC, alone: true},
