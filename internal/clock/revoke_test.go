@@ -200,3 +200,37 @@ func TestCountingStartsBeforeTheHoldIsPublished(t *testing.T) {
 		require.True(t, c.SeenAsHeld())
 	})
 }
+
+// An allocation can reveal a hold, and a read its revocation, while the response to the
+// acquisition is still in flight.
+func TestEachReportedHoldEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, ctx := newClockHarness(t, 2), testContext(t)
+		var a, b holdCounts
+		var taken atomic.Bool
+		delayed, deliver := context.WithCancel(ctx)
+		defer deliver()
+		cfg := w.holder(nil, &a)
+		cfg.Coordinator = w.coordinator.Client(func(
+			_ context.Context, req proto.Message, do func() (proto.Message, error),
+		) (proto.Message, error) {
+			resp, err := do()
+			if setsOwnership(req, `"held":true`) && taken.CompareAndSwap(false, true) {
+				<-delayed.Done()
+			}
+			return resp, err
+		})
+		one, two := w.openConfig(cfg), w.openConfig(w.holder(nil, &b))
+		takeUntil(t, one, taken.Load)
+		for _, c := range []*clock.Clock{one, two} {
+			_, _, err := c.Take(ctx, 1)
+			require.NoError(t, err)
+		}
+		require.EqualValues(t, 1, b.revoked.Load())
+		_, _, err := one.Read(ctx)
+		require.NoError(t, err)
+		deliver()
+		one.Close()
+		require.Equal(t, a.acquired.Load(), a.released.Load())
+	})
+}
