@@ -115,7 +115,11 @@ func TestRepeatedMissesLeadToLocks(t *testing.T) {
 		key := w.Key(0, 0)
 		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
 		keep := kvtest.Txn(request.Put(&pb.PutRequest{Key: []byte(key), IgnoreValue: true}))
-		resp, err := w.soon(20, key, keep, func() { fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, "")) }, func() { fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v")) })
+		restore := func() {
+			fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "v"))
+			synctest.Wait() // Until the log has the put, a snapshot may rightly show the key as deleted.
+		}
+		resp, err := w.soon(20, key, keep, func() { fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, "")) }, restore)
 		require.NoError(t, err)
 		require.Equal(t, resp.Header.Revision, w.get(key).ModRevision)
 	})
