@@ -91,7 +91,8 @@ func (h *hold) used() (uses, epoch int64, held bool) {
 }
 
 // claim returns the coordinator's records from the start of the last hold, or nil if it
-// has returned them before. That hold may have ended already, which must be reported too.
+// has returned them before. It also returns those of a hold that has already ended, so
+// that runHold reports every end to Hooks.Held.
 func (h *hold) claim() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -59,9 +59,9 @@ func (r *Run) oldest() int64 {
 	return r.compaction.oldest
 }
 
-// SpareHistory keeps compactions from removing what a request needs that is not made
-// through a Client, until release is called. The older half of the revisions is not always
-// old: after a rebuilt clock has skipped a billion, it is everything up to the rebuild.
+// SpareHistory protects a request that bypasses Client from the run's compactions, until
+// release is called. Even a short request needs that: after a rebuilt clock has skipped a
+// billion revisions, the older half of the history is everything up to the rebuild.
 func (r *Run) SpareHistory() (release func()) { return r.compaction.keep() }
 
 // KeepHistory ends the compactions, which otherwise begin with the first workers. It

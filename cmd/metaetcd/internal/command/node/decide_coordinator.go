@@ -43,7 +43,7 @@ func (s situation) isSuperseded() bool {
 }
 
 // cannotGrow reports whether a silent server keeps the cluster of q from a majority
-// that is otherwise there. A learner that runs shows that it does not.
+// that is otherwise there. While a learner runs, the cluster is still growing.
 func (s situation) cannotGrow(q answer) bool {
 	learners := q.members.where(func(m raftMember) bool { return m.IsLearner })
 	if slices.ContainsFunc(learners, s.servers.of(q.clusterID).in(running).includes) {
