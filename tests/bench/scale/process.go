@@ -33,10 +33,22 @@ func (w Window) until() time.Time { return w.From.Add(w.Duration) }
 
 func (w Window) contains(t time.Time) bool { return t.After(w.From) && t.Before(w.until()) }
 
+// share returns the fraction of a request's time that lies in the window. Requests
+// count by it, because on a slow disk they end in waves that are seconds apart, and
+// one wave more or less in the window would change the rate by a fifth.
+func (w Window) share(begin, end time.Time) float64 {
+	from, until := begin.Sub(w.From), end.Sub(w.From)
+	inside := min(until, w.Duration) - max(from, 0)
+	if inside <= 0 {
+		return 0
+	}
+	return float64(inside) / float64(until-from)
+}
+
 // Report is what one process has measured.
 type Report struct {
-	Requests int64 // including the updates
-	Updates  int64
+	Requests float64 // by their shares of the window, including the updates
+	Updates  float64
 	Events   int64 // received by its watch
 	P50, P99 time.Duration
 }

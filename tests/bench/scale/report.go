@@ -55,7 +55,7 @@ func (o *options) printRow(r *result) {
 		}
 		return fmt.Sprintf("%.3f", cores(d))
 	}
-	updates := float64(r.total.Updates)
+	updates := r.total.Updates
 	written, coordinator := "-", "-"
 	if r.used.written > 0 {
 		written = fmt.Sprintf("%.0f", float64(r.used.written)/updates)

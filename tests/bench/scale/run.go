@@ -65,7 +65,7 @@ type result struct {
 	busy      float64       // processors of the machine, on average
 }
 
-func (r *result) rate() float64 { return float64(r.total.Requests) / r.elapsed.Seconds() }
+func (r *result) rate() float64 { return r.total.Requests / r.elapsed.Seconds() }
 
 // usage is what the parts of a run have consumed.
 type usage struct {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
@@ -64,10 +65,8 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Re
 		guard = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", elected.Header.Revision)}
 	}
 
-	// One run covers the warm-up too. A pause between the two would drain the
-	// queues and let the throttled disks catch up.
 	writers := a.newWriters(side, guard)
-	_, err = load.Run(ctx, len(writers), time.Until(w.until()), func(ctx context.Context, i int) error { return writers[i].step(ctx, w) })
+	err = saturate(ctx, writers, w)
 	if err := errors.Join(context.Cause(ctx), err); err != nil {
 		return Report{}, err
 	}
@@ -75,11 +74,36 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Re
 	var all load.Hist
 	for _, wr := range writers {
 		all.Merge(&wr.latencies)
+		r.Requests += wr.requests
 		r.Updates += wr.updates
 	}
-	r.Requests = int64(all.Count())
+	if all.Count() == 0 {
+		return Report{}, errors.New("no request ended in the measured time")
+	}
 	r.P50, r.P99 = all.Quantile(0.5), all.Quantile(0.99)
 	return r, nil
+}
+
+// saturate runs all writers from now until the last request that overlaps the window
+// has ended. Less load on either side of it would drain the queues, and speed up
+// requests that count.
+func saturate(ctx context.Context, writers []*writer, w Window) error {
+	g, ctx := errgroup.WithContext(ctx)
+	var measuring atomic.Int64
+	measuring.Store(int64(len(writers)))
+	for _, wr := range writers {
+		g.Go(func() (err error) {
+			for err == nil && time.Now().Before(w.until()) {
+				err = wr.step(ctx, w)
+			}
+			measuring.Add(-1)
+			for err == nil && measuring.Load() > 0 {
+				err = wr.step(ctx, w)
+			}
+			return err
+		})
+	}
+	return g.Wait()
 }
 
 // writer sends one request after the other.
@@ -95,9 +119,8 @@ type writer struct {
 	revisions [keysPerWriter]int64 // of each key's last update
 	last      int                  // the key of the last update
 
-	// These count the requests that have ended in the window.
-	latencies load.Hist
-	updates   int64
+	latencies         load.Hist // of the requests that have ended in the window
+	requests, updates float64   // by their shares of the window
 }
 
 func (a assignment) newWriters(kv clientv3.KV, guard []clientv3.Cmp) []*writer {
@@ -113,10 +136,10 @@ func (a assignment) newWriters(kv clientv3.KV, guard []clientv3.Cmp) []*writer {
 	return writers
 }
 
-// step sends the next request, and counts it if it ends in the window.
+// step sends the next request, and counts it.
 func (wr *writer) step(ctx context.Context, w Window) (err error) {
 	begin := time.Now()
-	var updates int64
+	var updates float64
 	switch draw := wr.random.IntN(100); {
 	case wr.mixed && draw < listPercent:
 		_, err = wr.kv.Get(ctx, wr.listed, clientv3.WithPrefix())
@@ -126,10 +149,13 @@ func (wr *writer) step(ctx context.Context, w Window) (err error) {
 		err = wr.update(ctx)
 		updates = 1
 	}
-	if end := time.Now(); w.contains(end) {
+	end := time.Now()
+	if w.contains(end) {
 		wr.latencies.Add(end.Sub(begin))
-		wr.updates += updates
 	}
+	share := w.share(begin, end)
+	wr.requests += share
+	wr.updates += share * updates
 	return err
 }
 
