@@ -166,13 +166,13 @@ var parts = []part{
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
-	{name: "bench-one", every: week, tier: tier.BenchOne, env: defaultGC, alone: true},
+	{name: "bench-one", every: week, minutes: 24, tier: tier.BenchOne, env: defaultGC, alone: true},
 	{name: "bench-moves", every: week, minutes: 22, tier: tier.BenchMoves, env: defaultGC, alone: true},
-	{name: "bench-backup", every: week, tier: tier.BenchBackup, env: defaultGC, alone: true},
+	{name: "bench-backup", every: week, minutes: 15, tier: tier.BenchBackup, env: defaultGC, alone: true},
 	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
-	{name: "bench-scale", every: week, tier: tier.BenchScale, env: defaultGC, alone: true},
-	{name: "bench-overload", every: week, tier: tier.BenchOverload, env: defaultGC, alone: true},
-	{name: "bench-kube", every: week, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
+	{name: "bench-scale", every: week, minutes: 26, tier: tier.BenchScale, env: defaultGC, alone: true},
+	{name: "bench-overload", every: week, minutes: 10, tier: tier.BenchOverload, env: defaultGC, alone: true},
+	{name: "bench-kube", every: week, minutes: 17, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }
 
 // The benchmarks' floors assume Go's default for the garbage collector.
