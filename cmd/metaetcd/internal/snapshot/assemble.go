@@ -37,8 +37,8 @@ func Assemble(
 ) (*Restored, error) {
 	a := &assembly{
 		table:    &table{revision: revision},
-		writes:   sorter{dir: dir, budget: sorterBudget},
-		places:   sorter{dir: dir, budget: sorterBudget},
+		writes:   sorter{dir: dir, budget: indexBudget},
+		places:   sorter{dir: dir, budget: indexBudget},
 		attached: map[int64]int{},
 	}
 	defer a.writes.close()
@@ -61,6 +61,10 @@ func Assemble(
 	}
 	return newRestored(a.table, leases(a.attached)), nil
 }
+
+// indexBudget is the budget of each of an assembly's sorters. Both are full at once,
+// and without values, they spill few files even with a small budget.
+const indexBudget = sorterBudget / 4
 
 // assembly is the state of Assemble.
 type assembly struct {
