@@ -28,6 +28,7 @@ type load struct {
 	callers int
 	call    call
 	once    bool // each caller makes one call, which has returned before the measurement
+	idle    bool // those calls only occupy memory during the measurement
 	hangs   bool // the member of hungPrefix
 	lists   bool // it needs the keys of listKey
 	probe   probe
@@ -50,8 +51,8 @@ var loads = []load{
 	{name: "equal lists", callers: 60, call: listAll, lists: true, probe: putProbe, p99: fairly, memory: floor.AtMost(0.5)},
 	{name: "different lists", callers: 300, call: listPart, lists: true, probe: putProbe, p99: fairly},
 	{name: "streamed lists", callers: 300, call: streamPart, lists: true, probe: putProbe, p99: fairly},
-	{name: "unread lists", callers: 600, call: leaveUnread, once: true, lists: true, probe: listProbe, p99: fairly},
-	{name: "leaked streams", callers: 10_000, call: leakStream, once: true, probe: watchProbe, p99: fairly},
+	{name: "unread lists", callers: 600, call: leaveUnread, once: true, idle: true, lists: true, probe: listProbe, p99: fairly},
+	{name: "leaked streams", callers: 10_000, call: leakStream, once: true, idle: true, probe: watchProbe, p99: fairly},
 }
 
 const (

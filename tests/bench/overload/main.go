@@ -124,6 +124,10 @@ func (o *options) compareLoads(ctx context.Context) error {
 	return errors.Join(append(errs, ctx.Err(), out.Flush())...)
 }
 
+// idleFactor lengthens the measurement of an idle load. Beside it, both sides' p99 is
+// a few milliseconds, which one stall of the machine would otherwise multiply.
+const idleFactor = 5
+
 // result is the outcome of one load on one side.
 type result struct {
 	p99          time.Duration
@@ -162,7 +166,11 @@ func (o *options) measure(ctx context.Context, l load, start func(*site, context
 	}
 	stopNoisy := sync.OnceValue(noisy.Stop)
 	s.cleanup = append(s.cleanup, stopNoisy)
-	if r.p99, err = l.probe.p99(ctx, quiet, o.length, probeRate); err != nil {
+	length := o.length
+	if l.idle {
+		length *= idleFactor
+	}
+	if r.p99, err = l.probe.p99(ctx, quiet, length, probeRate); err != nil {
 		return r, err
 	}
 	r.etcds, r.serve, err = s.peakMemory()
