@@ -62,7 +62,7 @@ func parse(args []string) (*options, error) {
 	fs.BoolVar(&o.tenants, "tenants", false, "measure through kube-apiserver, which must be in PATH, with TLS and three servers per cluster")
 	fs.Int64Var(&o.memory, "memory", 512, "memory limit of the server in MiB; 0: none")
 	fs.DurationVar(&o.commit, "commit", 0, "time that the members and the plain etcd add to each commit")
-	fs.DurationVar(&o.length, "for", 4*time.Second, "time of each measurement")
+	fs.DurationVar(&o.length, "for", 4*time.Second, "time of each measurement; five times as long for idle loads, unless -tenants")
 	o.layout.Flags(fs)
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return nil, err
