@@ -37,6 +37,8 @@ type deployedRow struct {
 	minRound time.Duration
 	// bothWindows repeats the row with gRPC's default windows.
 	bothWindows bool
+	// atLeader connects the first worker to the plain etcd's leader, and not to a follower.
+	atLeader bool
 
 	libraryRate          floor.Floor // as a multiple of the plain etcd's
 	libraryCPU, serveCPU floor.Floor // for each operation, likewise
@@ -50,6 +52,7 @@ var deployedRows = []deployedRow{
 	},
 	{name: "guarded put, 64 workers", workers: 64, prepare: guardedPuts},
 	{name: "get, 1 reader", workers: 1, prepare: onAllClients(get), serveCPU: floor.AtMost(2.4)},
+	{name: "get, 1 reader at leader", workers: 1, prepare: onAllClients(get), atLeader: true, serveCPU: floor.AtMost(2.4)},
 	{
 		name: "get, 192 readers", workers: 192, prepare: onAllClients(get), bothWindows: true,
 		libraryCPU: floor.AtMost(1.1), serveCPU: floor.AtMost(2.2),
@@ -210,6 +213,23 @@ func (s *deployedSide) connect(ctx context.Context, via route) (err error) {
 	return loadKeys(ctx, s.clients[0])
 }
 
+// chooseFirstClient moves the client of the plain etcd's leader, or of a follower, to the front.
+// A get costs a third less on the leader, so an election would otherwise decide the result.
+func (s *deployedSide) chooseFirstClient(ctx context.Context, atLeader bool) error {
+	for i, c := range s.clients {
+		etcd := c.(*clientv3.Client)
+		status, err := etcd.Status(ctx, etcd.Endpoints()[0])
+		if err != nil {
+			return err
+		}
+		if leads := status.Leader == status.Header.MemberId; leads == atLeader {
+			s.clients[0], s.clients[i] = c, s.clients[0]
+			return nil
+		}
+	}
+	return errors.New("the plain etcd is electing a leader")
+}
+
 func (s *deployedSide) close() {
 	for _, c := range s.clients {
 		_ = c.Close()
@@ -249,6 +269,9 @@ func (o *options) compareRoute(ctx context.Context, plain, nodes *threehosts.Hos
 	for _, row := range deployedRows {
 		if !o.run.MatchString(row.name+", "+string(via)) || (via == viaDefaultWindows && !row.bothWindows) {
 			continue
+		}
+		if err := sides[0].chooseFirstClient(ctx, row.atLeader); err != nil {
+			return fmt.Errorf("%s: %w", row.name, err)
 		}
 		rounds, err := load.Alternate(len(sides), o.rounds, func(i int) (*load.Result, error) { return sides[i].measure(ctx, row, o.round) })
 		if err != nil {
