@@ -70,6 +70,15 @@ func by(workers int, prepare func(ctx context.Context, s *rig.Side, workers int)
 	}
 }
 
+// inLongRounds makes a load's rounds five times as long. It is for a load whose slowest
+// operations would take half of a usual round.
+func inLongRounds(prepare prepareFunc) prepareFunc {
+	return func(ctx context.Context, s *rig.Side) (round, error) {
+		run, err := prepare(ctx, s)
+		return func(ctx context.Context, d time.Duration) (*load.Result, error) { return run(ctx, 5*d) }, err
+	}
+}
+
 // ratio is the figure that a row compares.
 type ratio struct {
 	name string

@@ -97,7 +97,7 @@ var groups = []group{
 	}},
 	{processes: 10, tests: []test{
 		{"counting on 10 keys, 10 processes", by(10, increment(hotKeys)), ofRate, floor.AtLeast(0.17)},
-		{"counting on 1 key, 10 processes", by(10, increment(1)), ofRate, floor.AtLeast(0.4)},
+		{"counting on 1 key, 10 processes", inLongRounds(by(10, increment(1))), ofRate, floor.AtLeast(0.4)},
 	}},
 	{tests: []test{
 		{"event after acknowledgement, 1 watcher", watch(1, sinceAck), ofMedianAbove(leastEventLatency), floor.AtMost(1.3)},
