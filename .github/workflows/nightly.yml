@@ -34,7 +34,7 @@ jobs:
   part:
     needs: list
     runs-on: ubuntu-latest
-    timeout-minutes: 90 # a part has 30 with a warm cache
+    timeout-minutes: 90 # more than the runner's timeout for a package
     strategy:
       fail-fast: false
       matrix:
@@ -53,8 +53,7 @@ jobs:
         if: matrix.part == 'kubeadm'
       # The parts that boot Debian hosts make their trees with these.
       - run: sudo apt-get update && sudo apt-get install --yes debootstrap debian-archive-keyring
-      # Some parts make namespaces and cgroups, which takes root. The timeout allows
-      # for a cold cache, because some tests compile Kubernetes or a release.
+      # Some parts make namespaces and cgroups, which takes root.
       - name: make nightly
         shell: bash # with pipefail
         env:
@@ -64,7 +63,7 @@ jobs:
           git config --global --add safe.directory "$PWD"
           mkdir "$RUNNER_TEMP/logs"
           sudo env "PATH=$PATH" "HOME=$HOME" "METAETCD_REPORT=$RUNNER_TEMP/logs" \
-            make nightly PART="$PART" ARGS=-timeout=60m 2>&1 | tee "$RUNNER_TEMP/logs/$PART.log"
+            make nightly PART="$PART" 2>&1 | tee "$RUNNER_TEMP/logs/$PART.log"
       # A job that times out counts as cancelled.
       - run: sudo chown --recursive "$USER" "$RUNNER_TEMP/logs"
         if: failure() || cancelled()

@@ -68,7 +68,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	// Tests on real servers spend much of their time waiting, so the default is
 	// above the number of cores that CI has.
 	fs.IntVar(&r.parallel, "p", 4, "how many packages are tested at once")
-	fs.DurationVar(&r.timeout, "timeout", 30*time.Minute, "for each package")
+	fs.DurationVar(&r.timeout, "timeout", time.Hour, "for each package")
 	fs.BoolVar(&r.verbose, "v", false, "show the output of tests that pass")
 	fs.IntVar(&r.slowest, "slowest", 0, "name this many of the slowest tests")
 	if err := fs.Parse(args); err != nil {

@@ -20,8 +20,8 @@ const (
 type part struct {
 	name  string
 	every period
-	// minutes is how long it takes on two cores with a warm cache, rounded up, or 0 if unknown.
-	// That of kube-versions is with a cold cache.
+	// minutes is how long it takes on two cores with a warm cache, rounded up. Those of
+	// install, kube-versions, kube-controllers and kube-resources are with a cold cache.
 	minutes int
 	// tier is the value of the switch while the part runs.
 	tier tier.Tier
@@ -145,7 +145,7 @@ var parts = []part{
 	{name: "runbooks", every: week, minutes: 13, tier: tier.Runbooks, make: "debian-base", alone: true},
 	{name: "space", every: week, minutes: 9, tier: tier.Space, make: "debian-base", alone: true},
 	{name: "releases", every: night, minutes: 9, tier: tier.Releases},
-	{name: "install", every: night, tier: tier.Install},
+	{name: "install", every: night, minutes: 20, tier: tier.Install},
 	{name: "container", every: week, minutes: 9, tier: tier.Container},
 	{name: "robustness", every: night, minutes: 11, tier: tier.Robustness},
 	{name: "etcdsuite", every: night, minutes: 8, tier: tier.EtcdSuite, alone: true},
@@ -158,8 +158,8 @@ var parts = []part{
 	{name: "kube-storage", every: night, minutes: 11, tier: tier.KubeStorage, alone: true},
 	{name: "kube-versions", every: week, minutes: 31, tier: tier.KubeVersions, alone: true},
 	{name: "kube-integration", every: week, minutes: 20, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
-	{name: "kube-controllers", every: week, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
-	{name: "kube-resources", every: week, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
+	{name: "kube-controllers", every: week, minutes: 44, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
+	{name: "kube-resources", every: week, minutes: 29, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
 	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
 	{name: "kubeadm", every: week, minutes: 10, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", every: week, minutes: 12, tier: tier.Chart, make: "kube-binaries", alone: true},
