@@ -214,7 +214,7 @@ func (s *deployedSide) connect(ctx context.Context, via route) (err error) {
 }
 
 // chooseFirstClient moves the client of the plain etcd's leader, or of a follower, to the front.
-// A get costs a third less on the leader, so an election would otherwise decide the result.
+// A get costs less on the leader, so an election would otherwise decide the result.
 func (s *deployedSide) chooseFirstClient(ctx context.Context, atLeader bool) error {
 	for i, c := range s.clients {
 		etcd := c.(*clientv3.Client)
@@ -222,7 +222,7 @@ func (s *deployedSide) chooseFirstClient(ctx context.Context, atLeader bool) err
 		if err != nil {
 			return err
 		}
-		if leads := status.Leader == status.Header.MemberId; leads == atLeader {
+		if leads := status.Leader == status.Header.MemberId; status.Leader != 0 && leads == atLeader {
 			s.clients[0], s.clients[i] = c, s.clients[0]
 			return nil
 		}
