@@ -166,7 +166,7 @@ var parts = []part{
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
-	{name: "bench-one", every: week, minutes: 24, tier: tier.BenchOne, env: defaultGC, alone: true},
+	{name: "bench-one", every: week, minutes: 26, tier: tier.BenchOne, env: defaultGC, alone: true},
 	{name: "bench-moves", every: week, minutes: 22, tier: tier.BenchMoves, env: defaultGC, alone: true},
 	{name: "bench-backup", every: week, minutes: 15, tier: tier.BenchBackup, env: defaultGC, alone: true},
 	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
