@@ -168,7 +168,9 @@ var (
 		return e
 	}}
 	decoders = sync.Pool{New: func() any {
-		d, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(16*window))
+		// With low memory, which is the default, it would copy its whole window for each MiB.
+		d, _ := zstd.NewReader(nil,
+			zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(16*window), zstd.WithDecoderLowmem(false))
 		return d
 	}}
 )
