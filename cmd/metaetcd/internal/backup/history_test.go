@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -107,7 +108,7 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 	members := []metaetcd.Member{{Name: cluster.Members[0].Name()}, {Name: cluster.Members[1].Name()}}
 	spare := cluster.Spare()
 	members = append(members, metaetcd.Member{Name: spare.Name(), Client: spare.Client(t)})
-	require.NoError(t, reader.Reshard(t.Context(), metaetcd.Layout{Members: members}, metaetcd.Rebalance{}))
+	move(t, reader, metaetcd.Layout{Members: members})
 	second.reach(writeOn())
 	second.kill()
 	writeOn()
@@ -147,4 +148,18 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, PutBack(t.Context(), reader, restore(t, s.target, Point{}), PutBackOptions{Out: io.Discard, Timeout: waitTimeout}))
 	require.Equal(t, want, contents())
+}
+
+// move tries again, as the error advises, if a busy machine would make the pause too long.
+func move(t *testing.T, cli *metaetcd.Client, to metaetcd.Layout) {
+	t.Helper()
+	const attempts = 5
+	var err error
+	for range attempts {
+		if err = cli.Reshard(t.Context(), to, metaetcd.Rebalance{}); !errors.Is(err, metaetcd.ErrMoveTooSlow) {
+			break
+		}
+		t.Log(err)
+	}
+	require.NoError(t, err)
 }
