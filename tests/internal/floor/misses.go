@@ -12,7 +12,6 @@ const (
 	secondHop   = "each get is a gRPC call to serve, as on etcd, and then a read of the library"
 	withinNoise = "it meets the goal by less than the noise"
 	throughRaft = "an import writes each key through Raft and reads it back, and etcdutl only copies a file"
-	wholeBackup = "it decompresses and hashes the whole backup twice for one member's keys, and some CPUs lack SHA instructions"
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 )
@@ -36,7 +35,6 @@ var knownMisses = map[string]miss{
 	// capacity
 	"restore: time, × etcdutl's and etcd's start": {11, throughRaft},
 	"import: time, × etcdutl's and etcd's start":  {11, throughRaft},
-	"replace: CPU per key, × load, plain etcd":    {0.4, wholeBackup},
 
 	// overload -tenants. Each p99 is the second longest of 80 requests, so these leave a factor of two.
 	"tenants, range compares: p99 × etcd":  {6, twoCores},
