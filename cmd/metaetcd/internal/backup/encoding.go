@@ -168,7 +168,7 @@ var (
 		return e
 	}}
 	decoders = sync.Pool{New: func() any {
-		// With low memory, which is the default, it would copy its whole window for each MiB.
+		// In its default low-memory mode, the decoder copies its whole window for each MiB of output.
 		d, _ := zstd.NewReader(nil,
 			zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(16*window), zstd.WithDecoderLowmem(false))
 		return d

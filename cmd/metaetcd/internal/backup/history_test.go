@@ -150,7 +150,7 @@ func TestRestoreEqualsTheListAtEachRevision(t *testing.T) {
 	require.Equal(t, want, contents())
 }
 
-// move tries again, as the error advises, if a busy machine would make the pause too long.
+// move reshards. It retries after ErrMoveTooSlow, which a busy machine can cause.
 func move(t *testing.T, cli *metaetcd.Client, to metaetcd.Layout) {
 	t.Helper()
 	const attempts = 5
