@@ -11,6 +11,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,8 +33,19 @@ type goPackage struct {
 	library bool
 	// grows says that its tests do more at night.
 	grows bool
-	// weight is the size of its test files, which stands in for their duration.
-	weight int
+	// testBytes is the size of its test files.
+	testBytes int
+}
+
+// smallButSlow are the packages whose few lines start etcd's own tests or API servers.
+var smallButSlow = []string{"tests/etcdsuite", "examples/apiserver"}
+
+// weight stands in for the duration of the package's tests.
+func (p *goPackage) weight() int {
+	if slices.Contains(smallButSlow, p.dir) {
+		return math.MaxInt
+	}
+	return p.testBytes
 }
 
 // test is a top-level test, fuzz test or benchmark, or an example with output.
@@ -72,7 +84,7 @@ func findTests(ctx context.Context, root string) ([]test, error) {
 		tests = append(tests, found...)
 	}
 	// The slowest packages come first, so that no core idles at the end.
-	slices.SortStableFunc(tests, func(a, b test) int { return cmp.Compare(b.pkg.weight, a.pkg.weight) })
+	slices.SortStableFunc(tests, func(a, b test) int { return cmp.Compare(b.pkg.weight(), a.pkg.weight()) })
 	return tests, nil
 }
 
@@ -143,7 +155,7 @@ func (p *goPackage) read(path string) ([]test, error) {
 	if err != nil {
 		return nil, err
 	}
-	p.weight += len(source)
+	p.testBytes += len(source)
 
 	var tests []test
 	for _, example := range doc.Examples(file) {

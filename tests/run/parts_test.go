@@ -129,6 +129,15 @@ func TestThePageNamesEveryPart(t *testing.T) {
 	}
 }
 
+func TestSmallButSlowPackagesStartFirst(t *testing.T) {
+	_, tests := repository(t)
+	var order []string
+	for _, test := range tests {
+		order = appendNew(order, test.pkg.dir)
+	}
+	assert.ElementsMatch(t, smallButSlow, order[:len(smallButSlow)])
+}
+
 func TestTheSampleRotatesWithTheCommit(t *testing.T) {
 	_, tests := repository(t)
 	drawn := map[string]bool{}
