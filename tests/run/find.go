@@ -37,10 +37,11 @@ type goPackage struct {
 	testBytes int
 }
 
-// smallButSlow are the packages whose few lines start etcd's own tests or API servers.
+// smallButSlow lists the packages that take far longer than the size of their test
+// files suggests, because they run etcd's own tests or start API servers.
 var smallButSlow = []string{"tests/etcdsuite", "examples/apiserver"}
 
-// weight stands in for the duration of the package's tests.
+// weight ranks the package by the expected duration of its tests.
 func (p *goPackage) weight() int {
 	if slices.Contains(smallButSlow, p.dir) {
 		return math.MaxInt
