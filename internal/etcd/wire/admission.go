@@ -47,6 +47,9 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 	if err != nil || a.via == nil {
 		return nil, err
 	}
+	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g { // An Examiner may ask another cluster.
+		r.admission.Store(a)
+	}
 	v, err := g.verdictOn(ctx, a.via, l)
 	switch {
 	case err == nil && v.err == nil:
@@ -73,6 +76,30 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (*admission) RequireTransportSecurity() bool { return false }
+
+// route records which connection gRPC has picked for a call through a gate.
+type route struct {
+	gate      *gate
+	admission atomic.Pointer[admission]
+}
+
+type routeKey struct{}
+
+// record returns the context for that call.
+func (r *route) record(ctx context.Context) context.Context {
+	return context.WithValue(ctx, routeKey{}, r)
+}
+
+// serves reports whether the call's server serves a linearizable read over the same
+// connection. It returns false if no connection is recorded.
+func (r *route) serves(ctx context.Context) bool {
+	a := r.admission.Load()
+	if a == nil {
+		return false
+	}
+	_, _, err := a.gate.readOn(ctx, a.via, a.link.Load(), pingRequest())
+	return err == nil
+}
 
 // admit makes a call through a gate, and again while gRPC picks connections
 // that are refused and may have others.

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // voter is an etcd server on an in-memory pipe, with TLS.
@@ -35,6 +36,8 @@ type voter struct {
 	off, hangs, cutOff, restricted atomic.Bool
 	connections, writes            atomic.Int32
 	expires                        atomic.Int64 // of its certificate, in seconds
+	commitTime, readTime           atomic.Int64 // of its disk
+	term                           atomic.Uint64
 }
 
 func (v *voter) intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
@@ -57,8 +60,9 @@ func (v *voter) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, 
 	return &pb.StatusResponse{Leader: 1}, nil
 }
 
-func (*voter) Range(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error) {
-	return &pb.RangeResponse{Header: &pb.ResponseHeader{ClusterId: 1}}, nil
+func (v *voter) Range(ctx context.Context, _ *pb.RangeRequest) (*pb.RangeResponse, error) {
+	header := &pb.ResponseHeader{ClusterId: 1, RaftTerm: v.term.Load()}
+	return &pb.RangeResponse{Header: header}, syncutil.Pause(ctx, time.Duration(v.readTime.Load()))
 }
 
 func (v *voter) Compact(context.Context, *pb.CompactionRequest) (*pb.CompactionResponse, error) {
@@ -66,9 +70,9 @@ func (v *voter) Compact(context.Context, *pb.CompactionRequest) (*pb.CompactionR
 	return &pb.CompactionResponse{}, nil
 }
 
-func (v *voter) Txn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, error) {
+func (v *voter) Txn(ctx context.Context, _ *pb.TxnRequest) (*pb.TxnResponse, error) {
 	v.writes.Add(1)
-	return &pb.TxnResponse{}, nil
+	return &pb.TxnResponse{}, syncutil.Pause(ctx, time.Duration(v.commitTime.Load()))
 }
 
 func (v *voter) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {

@@ -117,7 +117,7 @@ func (s *Servers) CheckAhead() {
 		return
 	}
 	s.stopper.Spawn(func() {
-		ctx, cancel := context.WithTimeout(s.stopper.Context(), searchTimeout)
+		ctx, cancel := context.WithTimeout(s.stopper.Context(), CommitTimeout)
 		defer cancel()
 		via := s.cli.ActiveConnection()
 		var checking sync.WaitGroup

@@ -103,12 +103,6 @@ func (k *kv) Compact(
 	})
 }
 
-// ping returns once the cluster has served a linearizable read.
-func (k *kv) ping(ctx context.Context) error {
-	_, err := k.Range(ctx, pingRequest())
-	return err
-}
-
 // read sends a read, and hedges it if cli has several endpoints. It does not
 // retain the request.
 func read[Req proto.Message, Resp any](

@@ -17,10 +17,9 @@ import (
 )
 
 const (
-	// minSuspectDelay and maxSuspectDelay bound how long a write may take
-	// before its server is suspected to hang.
+	// minSuspectDelay is the least time that a write may take before its server
+	// is suspected to hang.
 	minSuspectDelay = 300 * time.Millisecond
-	maxSuspectDelay = 2 * time.Second
 	// suspectFactor is that delay as a multiple of the hedge delay. Canceling a
 	// write costs more than hedging a read.
 	suspectFactor = 3
@@ -30,8 +29,6 @@ const (
 	// detourDuration is how long writes avoid a hung server before they may
 	// reach it again.
 	detourDuration = 10 * time.Second
-	// searchTimeout limits the search for a responsive server.
-	searchTimeout = 2 * time.Second
 )
 
 // errHung cancels a write whose server does not respond although the cluster
@@ -42,10 +39,13 @@ var errHung = errors.New("metaetcd: a server hangs")
 // is stopped or frozen, or has lost the leader that it forwarded a proposal to.
 //
 // A write is never sent twice, but its caller can stop waiting and determine
-// the outcome in another way. Servers therefore cancels a slow write if the
-// cluster serves a read that was sent later. For a while afterwards, writes and
+// the outcome in another way. Servers therefore cancels a late write if there is
+// evidence that it is stuck; see isStuck. For a while afterwards, writes and
 // new watches take a detour: a direct connection to a responsive server.
 // clientv3's round robin would keep sending some of them to the hung one.
+//
+// Time alone cancels no write. The caller's timeout decides how slow a disk may
+// be; see RetryTimeout.
 //
 // It is safe for concurrent use.
 type Servers struct {
@@ -59,15 +59,12 @@ type cluster struct {
 	cli       *clientv3.Client
 	stopper   *syncutil.Stopper // nil for ServersOf
 	onRefused func(*RefusedError)
-	latency   HedgeTimer // latency of writes
+	latency   HedgeTimer    // latency of writes
+	term      atomic.Uint64 // Raft term, as last seen
 
 	versions knownVersions
 	recent   recentSurvey
 	proxied  atomic.Bool // see Proxied
-
-	// hungWrites counts consecutive canceled writes. Each one lengthens the
-	// delay, in case the server was only slow.
-	hungWrites atomic.Int32
 
 	mu          sync.Mutex
 	conns       map[string]direct            // by endpoint, dialed on demand
@@ -132,7 +129,7 @@ func (s *Servers) several() bool { return len(s.cli.Endpoints()) > 1 }
 
 // write sends a write through via, or through the detour if there is one. It
 // cancels the write if its server hangs.
-func write[C, T any](
+func write[C any, T interface{ GetHeader() *pb.ResponseHeader }](
 	ctx context.Context, s *Servers, via C, around func(grpc.ClientConnInterface) C, send func(ctx context.Context, via C) (T, error),
 ) (T, error) {
 	if !s.several() {
@@ -143,13 +140,15 @@ func write[C, T any](
 	}
 	sending, end := context.WithCancelCause(ctx)
 	begun, over := time.Now(), make(chan struct{})
+	sentOn := &route{gate: s.gate}
+	sentInTerm := s.term.Load()
 	suspect := time.AfterFunc(s.suspectDelay(), func() {
 		defer close(over)
-		if s.kv.ping(sending) == nil && syncutil.Pause(sending, suspectGrace) == nil {
+		if s.isStuck(sending, sentOn, sentInTerm) {
 			end(errHung)
 		}
 	})
-	resp, err := skipRejecting(sending, s.cli, func(ctx context.Context) (T, error) { return send(ctx, via) })
+	resp, err := skipRejecting(sentOn.record(sending), s.cli, func(ctx context.Context) (T, error) { return send(ctx, via) })
 	end(nil)
 	if !suspect.Stop() {
 		<-over
@@ -158,9 +157,8 @@ func write[C, T any](
 	switch {
 	case err == nil:
 		s.latency.Observe(time.Since(begun))
-		s.hungWrites.Store(0)
+		s.term.Store(resp.GetHeader().GetRaftTerm())
 	case hung:
-		s.hungWrites.Add(1)
 		if found := s.search(); found != nil { //nolint:contextcheck // all callers share the search
 			select {
 			case <-found: // so that the caller's next request takes the detour
@@ -175,7 +173,32 @@ func write[C, T any](
 // suspectDelay returns how long a write may take before its server is suspected
 // to hang.
 func (s *Servers) suspectDelay() time.Duration {
-	return min(max(suspectFactor*s.latency.Delay(), minSuspectDelay<<min(s.hungWrites.Load(), 4)), maxSuspectDelay)
+	return max(suspectFactor*s.latency.Delay(), minSuspectDelay)
+}
+
+// isStuck reports whether a late write is stuck, and does not just wait for a slow
+// disk. The cluster must serve a read. In addition, it must have left the Raft term
+// in which the write was sent, or the write's own server must fail to serve a read
+// in about twice the time.
+func (s *Servers) isStuck(ctx context.Context, sentOn *route, sentInTerm uint64) bool {
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var ownServes atomic.Bool
+	probing.Go(func() { ownServes.Store(sentOn.serves(ctx)) })
+
+	began := time.Now()
+	resp, err := s.kv.Range(ctx, pingRequest())
+	if err != nil {
+		return false
+	}
+	term := resp.Header.GetRaftTerm()
+	s.term.Store(term)
+	if term != sentInTerm {
+		return syncutil.Pause(ctx, suspectGrace) == nil
+	}
+	return syncutil.Pause(ctx, suspectGrace+time.Since(began)) == nil && !ownServes.Load()
 }
 
 // detour returns the connection that avoids a hung server, or nil if there is
@@ -234,7 +257,7 @@ func (s *Servers) search() <-chan struct{} {
 // firstResponsive returns a connection to the first server that responds, or
 // nil.
 func (s *Servers) firstResponsive(ctx context.Context) *grpc.ClientConn {
-	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	ctx, cancel := context.WithTimeout(ctx, CommitTimeout)
 	defer cancel()
 	conn, _ := s.Ping(ctx) // the caller's own request reports an outage
 	return conn

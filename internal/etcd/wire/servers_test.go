@@ -2,6 +2,7 @@ package wire_test
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -113,4 +114,52 @@ func TestSlowServersDoNotCountAsHung(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
+}
+
+// everyServer is an identity that all servers have.
+type everyServer struct{}
+
+func (everyServer) Probe() *pb.RangeRequest                    { return &pb.RangeRequest{Key: []byte("id")} }
+func (everyServer) Check(*pb.RangeResponse) *wire.RefusedError { return nil }
+
+// Only a write to a server that hangs is canceled, however slow the disks are.
+func TestSlowCommitsAreNotCanceled(t *testing.T) {
+	for _, readTime := range []time.Duration{0, 3 * time.Second} {
+		for _, oneHangs := range []bool{false, true} {
+			t.Run(fmt.Sprint("reads take ", readTime, ", one hangs: ", oneHangs), func(t *testing.T) {
+				withVoters(t, func(t *testing.T, voters []*voter, cli *clientv3.Client, _ *wire.Servers) {
+					kv := serversOfClient(t, cli).Only(everyServer{}).KV()
+					for _, v := range voters {
+						v.commitTime.Store(int64(6 * time.Second))
+						v.readTime.Store(int64(readTime))
+					}
+					voters[0].hangs.Store(oneHangs)
+					const writes = 6
+					for range writes {
+						if _, err := kv.Txn(t.Context(), put); err != nil {
+							_, err = kv.Txn(t.Context(), put)
+							require.NoError(t, err, "the retry takes the detour")
+						}
+					}
+					require.EqualValues(t, writes, voters[0].writes.Load()+voters[1].writes.Load()+voters[2].writes.Load())
+				})
+			})
+		}
+	}
+}
+
+// A follower serves reads again after an election, but the old leader may have lost
+// its proposal.
+func TestWriteIsCanceledAfterAnElection(t *testing.T) {
+	withVoters(t, func(t *testing.T, voters []*voter, cli *clientv3.Client, _ *wire.Servers) {
+		kv := serversOfClient(t, cli).Only(everyServer{}).KV()
+		for _, v := range voters {
+			v.commitTime.Store(int64(2 * time.Second))
+			v.term.Add(1)
+		}
+		_, err := kv.Txn(t.Context(), put)
+		require.Equal(t, codes.Unavailable, status.Code(err))
+		_, err = kv.Txn(t.Context(), put)
+		require.NoError(t, err, "this write is sent in the new term")
+	})
 }
