@@ -25,7 +25,6 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -39,7 +38,7 @@ import (
 )
 
 // attemptTimeout limits one attempt, so that a request that hangs is sent again.
-const attemptTimeout = 5 * time.Second
+const attemptTimeout = wire.CommitTimeout
 
 // Config ties a Store to its process.
 type Config struct {

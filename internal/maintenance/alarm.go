@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -49,8 +48,9 @@ type clusterAlarms struct {
 	problems []string
 }
 
-// alarmTimeout limits the requests to a cluster that has just had a leader.
-const alarmTimeout = 5 * time.Second
+// alarmTimeout limits the requests to a cluster that has just had a leader. Listing
+// the alarms takes a commit, and so does disarming each.
+const alarmTimeout = 2 * wire.CommitTimeout
 
 func (s *Service) alarmsOf(ctx context.Context, c Cluster, r *pb.AlarmRequest) (found clusterAlarms) {
 	if replies := c.Survey(ctx, wire.Briefly); !HasLeader(replies) { // alarms go through raft

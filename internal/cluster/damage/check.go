@@ -15,6 +15,10 @@ import (
 // gatherTimeout is how long a command waits for witnesses that it can do without.
 const gatherTimeout = 2 * time.Second
 
+// checkTimeout limits Check. Its reads and writes follow one another, and must fit
+// on a slow disk too.
+const checkTimeout = 4 * wire.CommitTimeout
+
 // Check compares every member with all that the coordinator and the members have
 // witnessed. A process must call it before it raises members to replace a lost
 // clock, because that would hide a rollback. It fails unless all members respond, have
@@ -24,7 +28,7 @@ const gatherTimeout = 2 * time.Second
 // it has their whole logs searched.
 func (m *Monitor) Check(ctx context.Context) (unwitnessed []string, err error) {
 	l := m.layout()
-	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	if _, err := l.load(ctx); err != nil {
 		return nil, err

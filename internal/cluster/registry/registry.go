@@ -34,7 +34,7 @@ const (
 
 	// TTL is how long the record of a dead process stays.
 	TTL = 10 * time.Second
-	// renewInterval is the time between two keep-alives, and limits each request.
+	// renewInterval is the time between two keep-alives, and limits each of them.
 	renewInterval = TTL / 4
 	// leaveTimeout limits how long a closing process tries to remove its record.
 	leaveTimeout = 200 * time.Millisecond
@@ -162,8 +162,6 @@ func (r *Registration) Run(ctx context.Context) {
 
 // refresh renews or grants the lease, and stores the record if it has changed.
 func (r *Registration) refresh(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, renewInterval)
-	defer cancel()
 	if err := r.renew(ctx); err != nil {
 		return err
 	}
@@ -174,6 +172,8 @@ func (r *Registration) refresh(ctx context.Context) error {
 		return nil
 	}
 	r.stored = "" // unknown until the response arrives
+	ctx, cancel := context.WithTimeout(ctx, wire.CommitTimeout)
+	defer cancel()
 	on := r.coordinator()
 	resp, err := on.KV.Txn(ctx, &pb.TxnRequest{
 		Compare: on.Guard,
@@ -187,6 +187,8 @@ func (r *Registration) refresh(ctx context.Context) error {
 
 func (r *Registration) renew(ctx context.Context) error {
 	if r.lease != 0 {
+		ctx, cancel := context.WithTimeout(ctx, renewInterval)
+		defer cancel()
 		stream, err := r.coordinator().Lease.LeaseKeepAlive(ctx)
 		if err != nil {
 			return err
@@ -200,6 +202,8 @@ func (r *Registration) renew(ctx context.Context) error {
 		r.lease, r.stored, r.lostAt = 0, "", time.Now()
 		r.mu.Unlock()
 	}
+	ctx, cancel := context.WithTimeout(ctx, wire.CommitTimeout)
+	defer cancel()
 	resp, err := r.coordinator().Lease.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(TTL / time.Second)})
 	r.lease = resp.GetID()
 	return err

@@ -29,9 +29,10 @@ type coordinator struct {
 	t *testing.T
 
 	renewals      atomic.Int64
-	loseResponses atomic.Bool // of KV requests, which are applied all the same
-	hung          atomic.Bool // renewals and revocations get no response
-	foreign       atomic.Bool // the guard fails
+	loseResponses atomic.Bool   // of KV requests, which are applied all the same
+	hung          atomic.Bool   // renewals and revocations get no response
+	foreign       atomic.Bool   // the guard fails
+	commitTime    time.Duration // of grants and KV requests
 }
 
 func newCoordinator(t *testing.T) *coordinator {
@@ -65,9 +66,20 @@ func (c *coordinator) LeaseRevoke(
 	return c.LeaseClient.LeaseRevoke(ctx, r, opts...)
 }
 
+func (c *coordinator) LeaseGrant(
+	ctx context.Context, r *pb.LeaseGrantRequest, opts ...grpc.CallOption,
+) (*pb.LeaseGrantResponse, error) {
+	time.Sleep(c.commitTime)
+	return c.LeaseClient.LeaseGrant(ctx, r, opts...)
+}
+
 func (c *coordinator) intercept(
-	_ context.Context, _ proto.Message, do func() (proto.Message, error),
+	ctx context.Context, _ proto.Message, do func() (proto.Message, error),
 ) (proto.Message, error) {
+	time.Sleep(c.commitTime)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
 	resp, err := do()
 	if c.loseResponses.Load() {
 		return nil, status.Error(codes.Unavailable, "lost")
@@ -250,6 +262,17 @@ func TestUpdateOutlastsAHungCoordinator(t *testing.T) {
 		c.hung.Store(false)
 		time.Sleep(2 * renewInterval)
 		require.EqualValues(t, 2, c.only().Version)
+		require.True(t, r.Settled(), "the lease was never lost")
+	})
+}
+
+func TestProcessRegistersOnASlowDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCoordinator(t)
+		c.commitTime = 6 * time.Second
+		r, _ := c.register(1)
+		time.Sleep(3 * TTL)
+		require.EqualValues(t, 1, c.only().Version)
 		require.True(t, r.Settled(), "the lease was never lost")
 	})
 }

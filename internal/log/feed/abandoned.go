@@ -7,8 +7,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// abandonedTimeout limits a read of the coordinator's abandoned stamps. The next
-// attempt to raise the fence waits for it.
+// abandonedTimeout limits a read of the coordinator's abandoned stamps at first,
+// because the next attempt to raise the fence waits for it.
 const abandonedTimeout = time.Second
 
 // fenceElsewhere makes the fencer close rev on all members, after one has refused the
@@ -23,7 +23,7 @@ func (f *Feed) fenceElsewhere(epoch, rev int64) { f.Fencer.Await(epoch, rev, nil
 // highest stamp or fence. So a stamp counts only if a member has recorded one at
 // least as high while it was in the stamp's epoch.
 func (f *Feed) learnAbandoned(ctx context.Context, from int64) []int64 {
-	ctx, cancel := context.WithTimeout(ctx, abandonedTimeout)
+	ctx, cancel := f.abandonedReads.Limit(ctx)
 	defer cancel()
 	epoch := f.cfg.Clock.Epoch()
 	stamps, err := f.cfg.Clock.Abandoned(ctx, epoch, from, f.Log.RecordedIn(epoch))

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -36,6 +37,7 @@ type Feed struct {
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
 	opened         []atomic.Bool      // by member, whether its stream is open
 	refusing       []syncutil.Outage  // by member; see noteFence
+	abandonedReads wire.RetryTimeout  // see learnAbandoned
 
 	stopper *syncutil.Stopper // stops with the feed's cause
 	once    sync.Once         // guards end

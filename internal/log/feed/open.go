@@ -28,6 +28,7 @@ import (
 // be, the caller must cancel ctx and call Open again.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
+	f.abandonedReads.First = abandonedTimeout
 	f.refusing = make([]syncutil.Outage, len(cfg.Members))
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
