@@ -15,6 +15,10 @@ const perEvent = 320
 // A backlog that has waited above W is released at once and can be much larger
 // than max. It is retained until the watchers have received it, as long as all
 // events, including those now above W, fit into hardMax.
+//
+// One revision that is larger than max, such as a delete of a large range, does not
+// count against hardMax. A watcher needs a revision in memory as a whole, so evicting
+// it would only make the process read it again.
 type memory struct {
 	max, hardMax int64
 	bytes        int64
@@ -24,6 +28,10 @@ type memory struct {
 	backlogEnd int64        // stamps up to here were part of a backlog
 	needed     atomic.Int64 // lowest stamp that a watcher needs; 0 if none
 	over       atomic.Bool  // whether bytes exceeds max
+
+	// oversized is the stamp of the last revision that was larger than max.
+	// oversizedBytes is its size, or 0 once it is evicted.
+	oversized, oversizedBytes int64
 }
 
 const (
@@ -55,7 +63,11 @@ func (m *memory) release(evs []Event) {
 	for i := range evs {
 		m.events.push(&evs[i])
 	}
-	m.bytes += sizeOf(evs)
+	size := sizeOf(evs)
+	m.bytes += size
+	if size > m.max {
+		m.oversized, m.oversizedBytes = evs[0].Rev, size
+	}
 }
 
 // evict drops the oldest stamps, each with all its events, until the rest fits.
@@ -65,7 +77,7 @@ func (m *memory) evict(waiting int64) bool {
 	was := m.floor
 	for m.bytes > m.max {
 		oldest := m.events.all()[0].Rev
-		if m.held(oldest) && m.bytes+waiting <= m.hardMax {
+		if m.held(oldest) && m.bytes-m.oversizedBytes+waiting <= m.hardMax {
 			break
 		}
 		m.forget(oldest + 1)
@@ -128,6 +140,9 @@ func (m *memory) forget(r int64) {
 		m.bytes -= m.events.pop().size()
 	}
 	m.floor = max(m.floor, r)
+	if m.oversized < m.floor {
+		m.oversizedBytes = 0
+	}
 }
 
 // Since returns released events with stamps >= from, in stamp order, and the

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"pgregory.net/rapid"
 )
 
@@ -72,6 +73,33 @@ func TestReleasedBacklogIsKeptForWatchers(t *testing.T) {
 	require.Equal(t, from+50, o.Floor(), "events that watchers need are kept")
 	o.Needs(o.Closed() + 1)
 	require.Equal(t, maxEvents, o.Stats().Released, "the log shrinks to MaxBytes")
+}
+
+// A revision above the hard limit stays until the watchers have it, or until the later
+// events reach that limit.
+func TestOversizedRevisionIsKeptForWatchers(t *testing.T) {
+	const limit = 10 * eventBytes
+	for _, stalled := range []bool{false, true} {
+		m := memory{max: limit, hardMax: hardLimitFactor * limit, backlogEnd: 6}
+		release := func(stamp int64, size int) {
+			m.release([]Event{{Rev: stamp, Kv: &mvccpb.KeyValue{Value: make([]byte, size-perEvent)}}})
+			m.evict(0)
+		}
+		m.needed.Store(6)
+		release(6, 10*limit)
+		for i := range int64(hardLimitFactor) {
+			release(7+i, limit)
+		}
+		require.LessOrEqual(t, m.floor, int64(6))
+		if stalled {
+			release(20, limit)
+		} else {
+			m.needed.Store(7)
+			m.evict(0)
+		}
+		require.EqualValues(t, limit, m.bytes)
+		require.Zero(t, m.oversizedBytes)
+	}
 }
 
 // A stalled watcher retains at most the released backlog, and only temporarily.
