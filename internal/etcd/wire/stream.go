@@ -27,6 +27,9 @@ type WatchResponse struct {
 	Reason    string
 }
 
+// IsProgress reports whether the response is a progress notification.
+func (a WatchResponse) IsProgress() bool { return a.Watcher == clientv3.InvalidWatchID && !a.Created }
+
 // Stream is one call of the Watch service, on which watchers are opened and
 // closed. Its methods do not block, and are safe for concurrent use.
 type Stream struct {
@@ -187,7 +190,7 @@ func followOne(
 		}
 		// Events alone do not reset the timeouts: the response that a server was
 		// too slow to send may come after them again on the next stream.
-		caughtUp := a.Watcher == clientv3.InvalidWatchID && !a.Created
+		caughtUp := a.IsProgress()
 		err = fn(a)
 		if caughtUp || err != nil {
 			server.recordResult(true) //nolint:contextcheck // true starts no search

@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // CompactedError ends a watch whose next revision has been compacted.
@@ -128,8 +130,13 @@ func (w *watches) recordResult(responded bool) {
 //
 // [Follow] describes how it handles large responses and hung servers.
 func Watch(ctx context.Context, c pb.WatchClient, from int64, prevKV bool, fn func(evs []*mvccpb.Event) error) error {
+	return WatchRange(ctx, c, keyspace.From([]byte{0}), from, prevKV, func(a WatchResponse) error { return fn(a.Events) })
+}
+
+// WatchRange is like Watch for a range, and passes whole responses to fn.
+func WatchRange(ctx context.Context, c pb.WatchClient, keys keyspace.Range, from int64, prevKV bool, fn func(WatchResponse) error) error {
 	begin := func(s *Stream) {
-		s.Open(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: from, PrevKv: prevKV})
+		s.Open(&pb.WatchCreateRequest{Key: keys.Key, RangeEnd: keys.End, StartRevision: from, PrevKv: prevKV})
 	}
 	return Follow(ctx, c, begin, func(a WatchResponse) error {
 		switch {
@@ -140,6 +147,6 @@ func Watch(ctx context.Context, c pb.WatchClient, from int64, prevKV bool, fn fu
 		case len(a.Events) > 0:
 			from = a.Events[len(a.Events)-1].Kv.ModRevision + 1
 		}
-		return fn(a.Events)
+		return fn(a)
 	})
 }

@@ -221,13 +221,14 @@ func (p *memberHistory) extend(ctx context.Context, r int64) error {
 	return nil
 }
 
-// readStamps builds x's entries from the member's history.
+// readStamps builds x's entries from the member's manifests. A delete that matched
+// no key counts as an event, which can only overestimate hi.
 func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
 	if x.after >= x.upTo {
 		return nil
 	}
 	parser := mergedlog.NewParser(p.id)
-	return p.Watch(ctx, x.after+1, false, func(r mergedlog.MemberRevision) (bool, error) {
+	return p.watchScope(ctx, noValues, x.after+1, false, func(r mergedlog.MemberRevision) (bool, error) {
 		rev := r.Rev
 		evs, highest, err := parser.Parse(&r)
 		if err != nil {

@@ -27,12 +27,14 @@
 //     that is at least R. It lags while a member is unavailable, but an
 //     overestimate of hi(R) is still correct and suffices for a snapshot.
 //   - A replay needs hi for every stamp, so it reads the stamps of all events
-//     from lo(F-1) on. They are read once, without previous values, into an
+//     from lo(F-1) on. They are read once, from the manifests, into an
 //     index that all callers share. The index reaches back only as far as
 //     requested, because a watch from the distant past is expensive for etcd.
 //
 // A single key needs neither bound: [History.Snapshot] and [History.ReplayKey]
 // use point reads for it.
+//
+// A replay receives the manifests, and the values of its own keys (scope.go).
 //
 // # Sharing
 //

@@ -168,7 +168,7 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 func (p *memberHistory) revision(
 	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
 ) (out []*mergedlog.Event, err error) {
-	r, err := p.written(ctx, of)
+	r, err := p.written(ctx, of, keys)
 	if err != nil {
 		return nil, p.readError(of[0], err)
 	}
@@ -187,10 +187,12 @@ func (p *memberHistory) revision(
 }
 
 // written returns the member revision of the given events, with at least the
-// changes that they name. It uses a watch only for a truncated name, which can
-// match very many keys, because a watch makes the member read everything since
+// changes of keys that they name. It uses a watch only for a truncated name, which
+// can match very many keys, because a watch makes the member read everything since
 // then.
-func (p *memberHistory) written(ctx context.Context, of []*mergedlog.Event) (r mergedlog.MemberRevision, err error) {
+func (p *memberHistory) written(
+	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
+) (r mergedlog.MemberRevision, err error) {
 	rev := of[0].MemberRev
 	var named []keyspace.Range
 	for _, e := range of {
@@ -201,7 +203,8 @@ func (p *memberHistory) written(ctx context.Context, of []*mergedlog.Event) (r m
 			})
 			return r, err
 		}
-		named = append(named, e.Keys())
+		unwanted := keyspace.SetOf(keys.Outside(e.Keys())...)
+		named = append(named, unwanted.Outside(e.Keys())...)
 	}
 	found, err := p.Manifests(ctx, rev, rev)
 	if err != nil || len(found) == 0 {

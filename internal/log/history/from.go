@@ -35,6 +35,16 @@ func (f from) Watch(
 	return f.m.Watch(ctx, rev, prevKV, fn)
 }
 
+// WatchRange implements Member.
+func (f from) WatchRange(
+	ctx context.Context, keys keyspace.Range, rev int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
+) error {
+	if rev < f.start {
+		return &MemberCompactedError{Rev: f.start}
+	}
+	return f.m.WatchRange(ctx, keys, rev, prevKV, fn)
+}
+
 // Clock implements Member.
 func (f from) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	if rev < f.start {

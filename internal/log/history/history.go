@@ -53,6 +53,7 @@ type History struct {
 	indexBound int
 
 	manifestBound int64
+	maxFills      int
 }
 
 // liveLog is the part of mergedlog.Log that a History uses.
@@ -71,7 +72,7 @@ var anyKey = []byte{0}
 func New(cfg Config) *History { return newHistory(cfg, pageBytes, indexBound) }
 
 func newHistory(cfg Config, pageBytes int64, indexBound int) *History {
-	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound}
+	h := &History{cfg: cfg, log: cfg.Log, pageBytes: pageBytes, indexBound: indexBound, manifestBound: manifestBound, maxFills: maxFills}
 	all := make([]int, len(cfg.Members))
 	for i, m := range cfg.Members {
 		h.members = append(h.members, &memberHistory{

@@ -95,6 +95,7 @@ func newProcess(t *rapid.T, full bool) *process {
 	p.h = newHistory(cfg,
 		rapid.SampledFrom([]int64{1, 1000, 8 << 20}).Draw(t, "page"),
 		rapid.SampledFrom([]int{1, 3, 8, 1 << 10}).Draw(t, "bound"))
+	p.h.maxFills = rapid.SampledFrom([]int{0, 2, maxFills}).Draw(t, "fills")
 	if rapid.Bool().Draw(t, "outages") {
 		p.h.manifestBound = 3
 	}

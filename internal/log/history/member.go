@@ -27,6 +27,12 @@ type Member interface {
 	// fails with a *MemberCompactedError if from is compacted, or with the
 	// error of ctx or fn.
 	Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (more bool, err error)) error
+	// WatchRange is like Watch for the revisions that change a range. It passes a
+	// progress notification as a revision without events. Old servers may send
+	// one ahead of the events.
+	WatchRange(
+		ctx context.Context, keys keyspace.Range, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (more bool, err error),
+	) error
 	// Clock returns the `clock` record at rev: the highest stamp that had
 	// arrived, and a closed revision. The record is zero before the member was
 	// initialized. If rev is compacted, Clock fails with a
@@ -80,20 +86,31 @@ func NewMember(
 // errDone ends a watch when fn stops it.
 var errDone = errors.New("the reader is done")
 
-// Watch implements Member. It resumes a broken stream, and closes the stream
-// before it returns.
+// Watch implements Member.
 func (c *client) Watch(
 	ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error),
 ) error {
+	return c.WatchRange(ctx, keyspace.From(anyKey), from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
+		if len(r.Events) == 0 {
+			return true, nil
+		}
+		return fn(r)
+	})
+}
+
+// WatchRange implements Member. It resumes a broken stream, and closes the stream
+// before it returns.
+func (c *client) WatchRange(
+	ctx context.Context, keys keyspace.Range, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error),
+) error {
 	for retry := (syncutil.Backoff{}); ; {
 		var fnErr error // fn's error
-		err := wire.Watch(ctx, c.watch, from, prevKV, func(evs []*mvccpb.Event) error {
+		err := wire.WatchRange(ctx, c.watch, keys, from, prevKV, func(a wire.WatchResponse) error {
 			retry.Reset()
-			if len(evs) == 0 {
-				return nil
+			if n := len(a.Events); n > 0 {
+				from = a.Events[n-1].Kv.ModRevision + 1
 			}
-			from = evs[len(evs)-1].Kv.ModRevision + 1
-			more, err := eachRevision(evs, fn)
+			more, err := eachRevision(a, fn)
 			if more && err == nil {
 				return nil
 			}
@@ -113,9 +130,12 @@ func (c *client) Watch(
 	}
 }
 
-// eachRevision groups events by member revision.
-func eachRevision(evs []*mvccpb.Event, fn func(r mergedlog.MemberRevision) (bool, error)) (more bool, err error) {
-	for len(evs) > 0 {
+// eachRevision groups the events of a response by member revision.
+func eachRevision(a wire.WatchResponse, fn func(r mergedlog.MemberRevision) (bool, error)) (more bool, err error) {
+	if a.IsProgress() {
+		return fn(mergedlog.MemberRevision{Rev: a.Rev})
+	}
+	for evs := a.Events; len(evs) > 0; {
 		r := mergedlog.MemberRevision{Rev: evs[0].Kv.ModRevision}
 		for len(evs) > 0 && evs[0].Kv.ModRevision == r.Rev {
 			r.Events = append(r.Events, evs[0])

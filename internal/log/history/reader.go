@@ -10,6 +10,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
+// maxFills is how many unread events a reader fills, one revision at a time, before it
+// widens its scope. Readers of quiet ranges stay below it, and so share one watch of the
+// manifests whatever their keys.
+const maxFills = 16
+
 // reader reads one member's events for some keys, with stamps in [from, to]. It
 // has read up to member revision pos and must reach target. Its user must close
 // it.
@@ -21,10 +26,17 @@ type reader struct {
 	last        int64              // last revision with a stamp <= to
 	events      []*mergedlog.Event // in the member's order until page sorts them
 	watch       *sharedWatch       // nil until the first read, and after close
+
+	scope keyspace.Range // the values that its watch must receive; see widen
+	fills int            // unread events that it has filled within that scope
 }
 
 func newReader(p *memberHistory, pos, target int64, keys keyspace.Set) *reader {
-	return &reader{memberHistory: p, keys: keys, pos: pos, target: target}
+	t := &reader{memberHistory: p, keys: keys, pos: pos, target: target, scope: noValues}
+	if includes(scopeOf(keys), allValues) {
+		t.scope = allValues
+	}
+	return t
 }
 
 // close leaves the reader's watch. A later read joins another.
@@ -49,7 +61,7 @@ func (t *reader) read(ctx context.Context, bytes int64) (err error) {
 			return err
 		}
 		for _, r := range revs {
-			size, err := t.add(r)
+			size, err := t.add(ctx, r)
 			bytes -= size
 			if err != nil || bytes <= 0 || t.pos >= t.target {
 				return err
@@ -62,34 +74,82 @@ func (t *reader) read(ctx context.Context, bytes int64) (err error) {
 func (t *reader) fetch(ctx context.Context) ([]parsedRevision, error) {
 	for {
 		if t.watch == nil {
-			t.watch = t.join(ctx, t.pos+1, t.target)
+			t.watch = t.join(ctx, t.scope, t.pos+1, t.target)
 		}
 		revs, err := t.watch.read(ctx, t.pos+1, t.target)
-		if !errors.Is(err, errOutOfReach) {
+		if t.lacksTooMuch(revs) {
+			t.widen()
+		} else if !errors.Is(err, errOutOfReach) {
 			return revs, err
 		}
 		t.close()
 	}
 }
 
+// wants reports whether an event, which may be unread, concerns the reader.
+func (t *reader) wants(e *mergedlog.Event) bool {
+	return t.from <= e.Rev && e.Rev <= t.to && t.keys.Overlaps(e.Keys())
+}
+
+// lacksTooMuch reports whether a wider scope is cheaper than filling the reader's unread
+// events in revs. Each event with a truncated key would take a watch of its own.
+func (t *reader) lacksTooMuch(revs []parsedRevision) bool {
+	fills := t.fills
+	for _, r := range revs {
+		for i := range r.events {
+			e := &r.events[i]
+			if e.Unread == nil || !t.wants(e) {
+				continue
+			}
+			fills++
+			if fills > t.h.maxFills || e.Unread.Cut {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// widen moves from no values to those of the reader's keys, and from there to all
+// values, which leaves no event unread.
+func (t *reader) widen() {
+	if own := scopeOf(t.keys); !includes(t.scope, own) {
+		t.scope = own
+	} else {
+		t.scope = allValues
+	}
+	t.fills = 0
+}
+
 // add buffers the reader's events of the next revision, and returns their size.
-func (t *reader) add(r parsedRevision) (bytes int64, err error) {
-	kept := t.events
+func (t *reader) add(ctx context.Context, r parsedRevision) (bytes int64, err error) {
+	var own []*mergedlog.Event
+	unread := 0
 	for i := range r.events {
 		e := &r.events[i]
 		if e.Rev <= t.to {
 			t.last = r.rev
 		}
 		switch {
-		case e.Rev < t.from || e.Rev > t.to || !t.keys.Contains(e.Kv.Key):
+		case !t.wants(e):
 			continue
+		case e.Unread != nil:
+			unread++
 		case e.MissingPrevKV():
 			return 0, &MemberCompactedError{Rev: r.rev}
 		}
-		kept = append(kept, e)
+		own = append(own, e)
+	}
+	if unread > 0 {
+		t.fills += unread
+		if own, err = t.h.Fill(ctx, own, t.keys); err != nil {
+			return 0, err
+		}
+	}
+	for _, e := range own {
 		bytes += e.Size()
 	}
-	t.events = kept
+	t.events = append(t.events, own...)
 	t.pos = r.rev
 	return bytes, nil
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -21,6 +22,10 @@ import (
 const (
 	// nearRevisions is how far ahead of a watch a reader may be to join it.
 	nearRevisions = 1000
+	// maxScopes is how many watches may pass a revision before the next gets all
+	// values. Each receives the manifests, so a watch for each of very many ranges
+	// would cost more than one that they all share.
+	maxScopes = 8
 	// stepsPerPage divides a page into the steps by which a watch advances.
 	stepsPerPage = 8
 	// maxIdle is how long in all a watch may wait for its readers before it is
@@ -51,6 +56,7 @@ type sharedWatches struct {
 // so no reader waits for another's consumer. A reader that falls out of the window
 // continues on another watch.
 type sharedWatch struct {
+	scope keyspace.Range
 	stop  context.CancelFunc
 	done  chan struct{} // closed when the member's watch has ended
 	goals chan int64    // starts a step, which ends at that revision or earlier
@@ -74,15 +80,19 @@ type step struct {
 }
 
 // join returns a watch for a reader of the revisions in [from, target], who must
-// leave it.
-func (p *memberHistory) join(ctx context.Context, from, target int64) *sharedWatch {
+// leave it. The watch's scope includes the given one.
+func (p *memberHistory) join(ctx context.Context, scope keyspace.Range, from, target int64) *sharedWatch {
 	p.watches.mu.Lock()
 	defer p.watches.mu.Unlock()
 	var w *sharedWatch
-	if i := slices.IndexFunc(p.watches.all, func(w *sharedWatch) bool { return w.passes(from) }); i >= 0 {
-		w = p.watches.all[i]
+	passing := slices.DeleteFunc(slices.Clone(p.watches.all), func(w *sharedWatch) bool { return !w.passes(from) })
+	if i := slices.IndexFunc(passing, func(w *sharedWatch) bool { return includes(w.scope, scope) }); i >= 0 {
+		w = passing[i]
 	} else {
-		w = p.openWatch(ctx, from)
+		if len(passing) >= maxScopes {
+			scope = allValues
+		}
+		w = p.openWatch(ctx, scope, from)
 		p.watches.all = append(p.watches.all, w)
 	}
 	w.readers++
@@ -106,9 +116,9 @@ func (p *memberHistory) leave(w *sharedWatch) {
 }
 
 // openWatch starts a watch, which outlives ctx if other readers join it.
-func (p *memberHistory) openWatch(ctx context.Context, from int64) *sharedWatch {
+func (p *memberHistory) openWatch(ctx context.Context, scope keyspace.Range, from int64) *sharedWatch {
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	w := &sharedWatch{stop: stop, done: make(chan struct{}), goals: make(chan int64, 1), from: from, next: from}
+	w := &sharedWatch{scope: scope, stop: stop, done: make(chan struct{}), goals: make(chan int64, 1), from: from, next: from}
 	go func() {
 		defer close(w.done)
 		w.run(ctx, p, from)
@@ -124,7 +134,7 @@ func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
 	parser := mergedlog.NewParser(p.id)
 	goal, err := w.awaitGoal(ctx)
 	if err == nil {
-		err = p.Watch(ctx, from, true, func(r mergedlog.MemberRevision) (bool, error) {
+		err = p.watchScope(ctx, w.scope, from, true, func(r mergedlog.MemberRevision) (bool, error) {
 			parsed, err := parseRevision(parser, r)
 			if err != nil {
 				return false, err

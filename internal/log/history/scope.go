@@ -1,0 +1,178 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+)
+
+// A watch of the past has a scope: the range of user keys whose values it receives.
+// It always receives the watched records, and the manifests among them name every
+// write of every release. A write whose value has not arrived becomes an unread
+// event, as in the log, and a reader that needs the event fills it. So the scope
+// affects the cost, never the result.
+
+var (
+	firstUserKey = []byte(format.FirstUserKey)
+
+	noValues  = keyspace.RangeOf(firstUserKey, firstUserKey)
+	allValues = keyspace.From(firstUserKey)
+)
+
+// includes reports whether all keys of inner are in outer.
+func includes(outer, inner keyspace.Range) bool {
+	return len(keyspace.SetOf(outer).Outside(inner)) == 0
+}
+
+// scopeOf returns the smallest scope that has all user keys of a set.
+func scopeOf(keys keyspace.Set) keyspace.Range {
+	ranges := keys.Ranges()
+	if len(ranges) == 0 {
+		return noValues
+	}
+	last := ranges[len(ranges)-1]
+	if last.Single() {
+		last.End = append(slices.Clip(last.Key), 0)
+	}
+	return keyspace.RangeOf(ranges[0].Key, last.End).Above(firstUserKey)
+}
+
+// errNeedsAllEvents means that a revision cannot be parsed from its manifests.
+var errNeedsAllEvents = errors.New("the revision needs a watch of all keys")
+
+// watchScope is like Member.Watch, but its revisions may be scoped. It also fails with
+// errOutOfReach, unless the scope is empty.
+//
+// It continues with a watch of all keys at a revision that has no watched record, so
+// that the parser reports a foreign write, and at a revision that writes a key twice.
+func (p *memberHistory) watchScope(
+	ctx context.Context, scope keyspace.Range, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
+) error {
+	if includes(scope, allValues) {
+		return p.Watch(ctx, from, prevKV, fn)
+	}
+	values := p.watchValues(ctx, scope, from, prevKV)
+	err := p.WatchRange(ctx, format.FollowedRange(), from, false, func(r mergedlog.MemberRevision) (bool, error) {
+		if r.Rev < from { // a progress notification
+			return true, nil
+		}
+		marks, err := marksAmong(r.Events)
+		skipped := r.Rev > from || len(r.Events) == 0
+		if err != nil || skipped || slices.ContainsFunc(marks, writesTwice) {
+			return false, errNeedsAllEvents
+		}
+		r.Scoped = true
+		if writesIn(scope, marks) {
+			if err := values.addTo(&r); err != nil {
+				return false, err
+			}
+		}
+		from++
+		return fn(r)
+	})
+	values.close()
+	if errors.Is(err, errNeedsAllEvents) {
+		return p.Watch(ctx, from, prevKV, fn)
+	}
+	return err
+}
+
+// marksAmong decodes the manifests among the records of a revision.
+func marksAmong(records []*mvccpb.Event) ([]format.Mark, error) {
+	var manifests format.ManifestDecoder
+	for _, ev := range records {
+		if kind := format.KindOf(ev.Kv.Key); kind != format.KindManifest && kind != format.KindNested {
+			continue
+		}
+		if err := manifests.Decode(ev.Kv.Value); err != nil {
+			return nil, err
+		}
+	}
+	return manifests.Entries, nil
+}
+
+// writesIn reports whether the marks name a write that may be in the scope.
+func writesIn(scope keyspace.Range, marks []format.Mark) bool {
+	for _, mark := range marks {
+		if slices.ContainsFunc(mark.Names, func(n format.Name) bool { return n.Writes() && scope.Overlaps(n.Keys()) }) {
+			return true
+		}
+	}
+	return false
+}
+
+// writesTwice reports whether a mark may both put and delete a key. A scoped revision
+// has only one event for each key. Today such a transaction is split into parts, but
+// the history of an upgraded cluster can have it in one revision.
+func writesTwice(mark format.Mark) bool {
+	var ranges []keyspace.Range
+	for _, n := range mark.Names {
+		if n.Touch == format.TouchDelete {
+			ranges = append(ranges, n.Keys())
+		}
+	}
+	deleted := keyspace.SetOf(ranges...)
+	return slices.ContainsFunc(mark.Names, func(n format.Name) bool { return n.Touch == format.TouchPut && deleted.Overlaps(n.Keys()) })
+}
+
+// valueWatch receives the events of a scope. It has its own stream, so that it is not
+// read while it is ahead of the manifests.
+type valueWatch struct {
+	scope keyspace.Set
+	stop  context.CancelFunc
+	revs  chan mergedlog.MemberRevision // closed once err is set
+	err   error
+	last  mergedlog.MemberRevision // the last from revs
+}
+
+// watchValues starts a valueWatch, which the caller must close.
+func (p *memberHistory) watchValues(ctx context.Context, scope keyspace.Range, from int64, prevKV bool) *valueWatch {
+	ctx, stop := context.WithCancel(ctx)
+	w := &valueWatch{scope: keyspace.SetOf(scope), stop: stop, revs: make(chan mergedlog.MemberRevision)}
+	go func() {
+		defer close(w.revs)
+		if scope.Empty() {
+			return
+		}
+		w.err = p.WatchRange(ctx, scope, from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
+			w.revs <- r
+			return true, ctx.Err()
+		})
+		if isCompacted(w.err) { // The manifests may be past the compacted revision.
+			w.err = errOutOfReach
+		}
+	}()
+	return w
+}
+
+func (w *valueWatch) close() {
+	w.stop()
+	for range w.revs { // Wait until the watch has ended.
+	}
+}
+
+// addTo waits until the watch has reached a revision, and adds the scope's events to
+// it. A delete may have matched no key, so a progress notification ends the wait too.
+// But old servers send those early, so only an event proves that r has all events.
+func (w *valueWatch) addTo(r *mergedlog.MemberRevision) error {
+	for w.last.Rev < r.Rev {
+		next, open := <-w.revs
+		if !open {
+			return w.err
+		}
+		w.last = next
+	}
+	if len(w.last.Events) > 0 {
+		r.Covered = w.scope
+	}
+	if w.last.Rev == r.Rev {
+		r.Events = append(r.Events, w.last.Events...)
+	}
+	return nil
+}

@@ -1,0 +1,115 @@
+package history
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/bridge"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+	"github.com/metaetcd/metaetcd/internal/testutil/logmodel"
+)
+
+// watchedRanges records what a member is asked to watch.
+type watchedRanges struct {
+	Member
+	mu     sync.Mutex
+	ranges []keyspace.Range
+}
+
+func (w *watchedRanges) record(keys keyspace.Range) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.ranges = append(w.ranges, keys)
+}
+
+func (w *watchedRanges) Watch(ctx context.Context, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error)) error {
+	w.record(keyspace.From(anyKey))
+	return w.Member.Watch(ctx, from, prevKV, fn)
+}
+
+func (w *watchedRanges) WatchRange(
+	ctx context.Context, keys keyspace.Range, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
+) error {
+	w.record(keys)
+	return w.Member.WatchRange(ctx, keys, from, prevKV, fn)
+}
+
+func TestReplayWatchesNoOtherValues(t *testing.T) {
+	own, other := logmodel.Key(0, 0), logmodel.Key(0, 2)
+	for _, writes := range []int{0, maxFills, 5 * maxFills} {
+		p := directed(t, 1, func(w *historyModel) {
+			for i := range 200 {
+				key := other
+				if i%2 == 0 && i/2 < writes {
+					key = own
+				}
+				w.Clock++
+				c := w.members[0].Begin()
+				c.Put(key, w.Clock)
+				c.Commit()
+			}
+		}, func(*historyModel) {})
+		m := &watchedRanges{Member: p.h.members[0].Member}
+		p.h.members[0].Member = m
+		require.NoError(t, p.checkQuery(t.Context(), query{key: []byte(own), end: []byte(other), to: p.log.Closed()}))
+		watched := keyspace.SetOf(m.ranges...)
+		require.False(t, watched.Contains([]byte(other)), "%d writes", writes)
+		require.Equal(t, writes > maxFills, watched.Contains([]byte(own)), "%d writes", writes)
+	}
+}
+
+func TestReadersOfManyRangesShareFewWatches(t *testing.T) {
+	onSharedHistory(t, func(t *testing.T, h *History, _ *countedWatches) {
+		p := h.members[0]
+		for i := range 100 {
+			scope := keyspace.Prefix(fmt.Appendf(nil, "%d/", i))
+			w := p.join(t.Context(), scope, 5, 100)
+			defer p.leave(w)
+			require.True(t, includes(w.scope, scope))
+		}
+		require.Len(t, p.watches.all, maxScopes+1)
+	})
+}
+
+func TestScopedWatchGetsAllEventsWhereManifestsAreNotEnough(t *testing.T) {
+	manifest := func(names ...format.Name) *pb.RequestOp {
+		return kvtest.Put(format.KeyManifest, string(format.EncodeManifest(format.Mark{Stamp: 5, Kind: format.MarkExclusive, Names: names})))
+	}
+	put := format.Name{Touch: format.TouchPut, Key: []byte("k")}
+	ordinary := kvtest.Txn(manifest(put), kvtest.Put("k", "v"))
+	twice := kvtest.Txn(manifest(format.Name{Touch: format.TouchDelete, Key: []byte("a"), End: []byte{0}}, put), kvtest.Put("k", "v"))
+	for name, txns := range map[string][]*pb.TxnRequest{
+		"foreign write":      {ordinary, kvtest.PutTxn("k", "v"), ordinary},
+		"last foreign write": {ordinary, kvtest.PutTxn("k", "v")},
+		"deleted and put":    {ordinary, twice},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := etcdfake.New(1)
+			s.KeepHistory()
+			for _, txn := range txns {
+				_, err := s.Client(nil).Txn(t.Context(), txn)
+				require.NoError(t, err)
+			}
+			p := &memberHistory{Member: NewMember(s.Client(nil), bridge.WatchClient(s.WatchServer()), nil)}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			scoped := map[int64]bool{}
+			require.NoError(t, p.watchScope(ctx, noValues, 2, true, func(r mergedlog.MemberRevision) (bool, error) {
+				scoped[r.Rev] = r.Scoped
+				return r.Rev < 3, nil
+			}), name)
+			require.Equal(t, map[int64]bool{2: true, 3: false}, scoped, name)
+		})
+	}
+}
