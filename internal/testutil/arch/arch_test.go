@@ -61,7 +61,7 @@ var layers = []layer{
 	{name: "cluster/damage", imports: "clock cluster/member cluster/topology etcd/wire log/history log/mergedlog"},
 	{name: "lease", imports: "clock cluster/member etcd/wire kv/translate"},
 	{name: "log/feed", imports: "clock cluster/damage cluster/member etcd/wire lease log/history log/mergedlog"},
-	{name: "kv/read", imports: "clock cluster/member etcd/scan kv/commit kv/translate lease log/feed log/mergedlog"},
+	{name: "kv/read", imports: "clock cluster/member etcd/scan etcd/wire kv/commit kv/translate lease log/feed log/mergedlog"},
 	{name: "kv/crosstxn", imports: "cluster/member etcd/wire kv/commit kv/translate log/feed log/mergedlog"},
 	{name: "kv/write", imports: "cluster/member etcd/wire kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "authstore", imports: "clock cluster/member cluster/registry etcd/wire lease"},
@@ -70,7 +70,7 @@ var layers = []layer{
 		"log/mergedlog"},
 	{name: "admin/replace", imports: "admin/bulk admin/freeze authstore clock cluster/damage cluster/directory " +
 		"cluster/topology etcd/wire lease"},
-	{name: "compact", imports: "clock cluster/damage cluster/directory cluster/member etcd/wire kv/read log/feed"},
+	{name: "compact", imports: "clock cluster/damage cluster/directory cluster/member etcd/wire kv/commit kv/read log/feed"},
 	{name: "observe", imports: "admin/reshard clock cluster/damage cluster/directory cluster/member cluster/registry " +
 		"etcd/wire lease log/feed log/watch"},
 	{name: "engine", imports: "admin/replace admin/reshard authstore bridge clock cluster/damage cluster/directory " +
