@@ -3,12 +3,14 @@ package compact
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -46,8 +48,12 @@ func (a Auto) ByAge(period time.Duration) {
 	interval := min(period, maxPeriodicInterval)
 	var noted samples
 	var next time.Time // of the next compaction
+	var still standstill
 	a.Stopper.Spawn(func() {
 		for {
+			if c := a.Now(); len(still.grown(c, minGrowth)) > 0 {
+				a.endStandstill(c, still.rev)
+			}
 			noted.add(a.Now().Feeds.Known())
 			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && a.compactTo(rev) {
 				next = time.Now().Add(interval)
@@ -61,19 +67,54 @@ func (a Auto) ByAge(period time.Duration) {
 
 // ByCount compacts all but the last n revisions every five minutes,
 // until the process stops.
+//
+// While the revision stands still, a member can free nothing without those n revisions.
+// They are given up only for a member that is short of space, and that has had n
+// revisions of its own since the last of them.
 func (a Auto) ByCount(n int64) {
+	var still standstill
 	a.Stopper.Spawn(func() {
+		var floor int64 // the empty revision of the last such standstill
 		for syncutil.Pause(a.Stopper.Context(), revisionInterval) == nil {
 			c := a.Now()
-			a.compactTo(c.Record.Before(c.Feeds.Known(), n))
+			compacted := c.Feeds.Compacted.Load()
+			a.compactTo(max(c.Record.Before(c.Feeds.Known(), n), floor, compacted))
+
+			isShort := func(m *member.Member) bool { return c.isShortOfSpace(a.Stopper.Context(), m) }
+			if !slices.ContainsFunc(still.grown(c, max(n, minGrowth)), isShort) {
+				continue
+			}
+			if rev := a.endStandstill(c, still.rev); rev > max(floor, compacted) {
+				floor = rev
+				a.Logger.Warn("a member is filling up although no key changes; the next compaction ignores the retention",
+					zap.Int64("revision", floor))
+			}
 		}
 	})
 }
 
+// endStandstill returns rev if that is empty, and otherwise takes the next revision; see
+// standstill.go. It returns 0 if that fails.
+func (a Auto) endStandstill(c *Compactor, rev int64) int64 {
+	if c.isEmpty(rev) {
+		return rev
+	}
+	err := c.takeEmptyRevision(c.Stopper.Context(), rev)
+	if err != nil && !c.Stopper.Stopped() {
+		a.Logger.Warn("failed to advance the revision for a compaction; trying again later", zap.Error(err))
+	}
+	if err != nil {
+		return 0
+	}
+	return rev + 1
+}
+
 // compactTo compacts to rev, and reports whether the history below rev is
-// gone. It is no failure if another process has compacted further.
+// gone. It is no failure if another process has compacted further. It repeats a
+// compaction at an empty revision, which frees what the members have written since.
 func (a Auto) compactTo(rev int64) bool {
-	if rev <= a.Now().Feeds.Compacted.Load() {
+	c := a.Now()
+	if compacted := c.Feeds.Compacted.Load(); rev < compacted || (rev == compacted && !c.isEmpty(rev)) {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(a.Stopper.Context(), autoTimeout)

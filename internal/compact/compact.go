@@ -16,6 +16,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/read"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -31,6 +32,7 @@ type Config struct {
 	ServersOf   func(member string) *wire.Servers
 	Coordinator *directory.Conn
 	Clock       *clock.Clock
+	Commit      *commit.Pipeline
 	Feeds       *feed.Current
 	Reads       *read.Reader
 	Timeout     time.Duration // for one request to a cluster

@@ -1,7 +1,8 @@
 // Package compact discards a meta cluster's history below a revision. compact.go maps
 // that revision to one of each member, nospace.go does so while members are full or
 // damaged, deleted.go frees what that revision itself has deleted, and auto.go compacts
-// on etcd's schedules. direct.go compacts without a process or a coordinator.
+// on etcd's schedules, also while no key changes (standstill.go). direct.go compacts
+// without a process or a coordinator.
 //
 // # Invariants
 //

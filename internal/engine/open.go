@@ -186,6 +186,7 @@ func (e *Engine) wire() {
 		Home:        e.home(),
 		Coordinator: e.coordinator(),
 		Clock:       e.Clock,
+		Commit:      e.commit,
 		Feeds:       e.Feeds,
 		Reads:       e.Reads,
 		Timeout:     e.Process.timeout,
