@@ -16,13 +16,12 @@ import (
 // Handle is embedded in metaetcd.Client. It lets the command reach what is not part
 // of the public API, so it has no exported field or method.
 type Handle struct {
-	process *engine.Process
-	auth    *authstore.Store
-	errs    Errors
+	kv   *KV
+	auth *authstore.Store
 }
 
-// NewHandle returns the Handle of a process.
-func NewHandle(p *engine.Process, errs Errors) Handle { return Handle{p, p.NewAuthStore(), errs} }
+// NewHandle returns the Handle of the process that serves kv.
+func NewHandle(kv *KV) Handle { return Handle{kv, kv.Process.NewAuthStore()} }
 
 func (h Handle) handle() Handle { return h }
 
@@ -33,7 +32,10 @@ type Holder interface{ handle() Handle }
 func AuthOf(client Holder) *authstore.Store { return client.handle().auth }
 
 // ProcessOf returns a client's process, by which a server divides its limits.
-func ProcessOf(client Holder) fair.Process { return client.handle().process }
+func ProcessOf(client Holder) fair.Process { return client.handle().kv.Process }
+
+// KVOf returns a client's KV service.
+func KVOf(client Holder) *KV { return client.handle().kv }
 
 // Scanner reads all keys of a meta cluster; see read.NewScan. Its errors are those of
 // clientv3.
@@ -52,10 +54,10 @@ func (h Handle) scanner() Scanner {
 	return func(ctx context.Context, revision int64, visit read.Visitor) error {
 		all := &pb.RangeRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}}
 		scan := read.NewScan(revision, visit)
-		err := h.process.Serve(ctx, all, func(ctx context.Context, e *engine.Engine) error {
+		err := h.kv.Process.Serve(ctx, all, func(ctx context.Context, e *engine.Engine) error {
 			within, done := e.WithRangeTimeout(ctx, all.Key, all.RangeEnd)
 			return done(scan(within, e.Reads))
 		})
-		return clientv3.ContextError(ctx, h.errs.OfRequest(ctx, err))
+		return clientv3.ContextError(ctx, h.kv.Errors.OfRequest(ctx, err))
 	}
 }

@@ -87,6 +87,14 @@ func TestAuth(t *testing.T) {
 			assert.Equal(t, http.StatusOK, request(t, nil, http.MethodGet, url+path, "").code, path)
 		}
 	})
+	t.Run("a malformed request is rejected first", func(t *testing.T) {
+		const mistyped = `{"success":[{"put":{"key":"YQ=="}}]}` // for request_put
+		for _, token := range []string{token, "x"} {
+			got := request(t, nil, http.MethodPost, url+"/v3/kv/txn", mistyped, "Authorization", token)
+			assert.Equal(t, http.StatusBadRequest, got.code)
+			assert.Contains(t, got.body, rpctypes.ErrKeyNotFound.Error())
+		}
+	})
 	t.Run("tokens over HTTP", func(t *testing.T) {
 		for key, denied := range map[string]bool{"YQ==": false, "Yg==": true} {
 			body := fmt.Sprintf(`{"key": %q}`, key)
@@ -159,7 +167,7 @@ func enableAuth(t *testing.T, c pb.AuthClient) string {
 }
 
 // methodsOf returns the methods of a server by their full names.
-func methodsOf(t *testing.T, server *grpc.Server) map[string]protoreflect.MethodDescriptor {
+func methodsOf(t testing.TB, server *grpc.Server) map[string]protoreflect.MethodDescriptor {
 	t.Helper()
 	methods := map[string]protoreflect.MethodDescriptor{}
 	for service, info := range server.GetServiceInfo() {
@@ -173,12 +181,16 @@ func methodsOf(t *testing.T, server *grpc.Server) map[string]protoreflect.Method
 	return methods
 }
 
-// sample returns a request for a method.
+// sample returns a valid request for a method.
 func sample(method protoreflect.MethodDescriptor) proto.Message {
 	if method.Input().Name() == "WatchRequest" {
 		return create("a")
 	}
-	return dynamicpb.NewMessage(method.Input())
+	req := dynamicpb.NewMessage(method.Input())
+	if key := method.Input().Fields().ByName("key"); key != nil {
+		req.Set(key, protoreflect.ValueOfBytes([]byte("a")))
+	}
+	return req
 }
 
 // firstResponse calls a method, and returns its first response or its error.

@@ -36,7 +36,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // waitTimeout limits waits that must succeed, even on a slow machine.
 const waitTimeout = 30 * time.Second
 
-func bounded(t *testing.T) context.Context {
+func bounded(t testing.TB) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	t.Cleanup(cancel)
@@ -134,7 +134,7 @@ func uncheckedStream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, ha
 	return handler(srv, ss)
 }
 
-func parse(t *testing.T, args ...string) *Options {
+func parse(t testing.TB, args ...string) *Options {
 	t.Helper()
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	o := AddFlags(fs)
@@ -165,8 +165,9 @@ func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
 	c := &checks{ctx: t.Context(), alive: healthy, coordinator: healthy, clusters: healthy, clientTLS: o.tlsCheck(ports)}
 	f, err := o.serve(t.Context(), ports, cfg, services{
 		register: s.register, unary: uncheckedUnary, stream: uncheckedStream,
-		user:    func(ctx context.Context) string { return strings.Join(tokensOf(ctx), "") },
-		library: fakeLibrary{}, monitoring: monitoring(c, cfg.Metrics, cfg.Logger),
+		validate: func(context.Context, string, proto.Message) error { return nil },
+		user:     func(ctx context.Context) string { return strings.Join(tokensOf(ctx), "") },
+		library:  fakeLibrary{}, monitoring: monitoring(c, cfg.Metrics, cfg.Logger),
 	})
 	require.NoError(t, err)
 	var once sync.Once
@@ -176,12 +177,12 @@ func serveOn(t *testing.T, o *Options, ports *Ports, s *stub) running {
 }
 
 // plainAndTLS returns the flags for an http and an https URL, in that order.
-func plainAndTLS(t *testing.T, more ...string) []string {
+func plainAndTLS(t testing.TB, more ...string) []string {
 	t.Helper()
 	return append(append(certificate(t), "--listen-client-urls=http://127.0.0.1:0, https://127.0.0.1:0"), more...)
 }
 
-func certificate(t *testing.T) []string {
+func certificate(t testing.TB) []string {
 	t.Helper()
 	info, err := transport.SelfCert(zap.NewNop(), t.TempDir(), []string{"127.0.0.1:0"}, 1)
 	require.NoError(t, err)
@@ -194,13 +195,13 @@ func clientTLS(protocols ...string) *tls.Config {
 
 // dial connects to a URL with gRPC. Like a proxy, it changes a setting of
 // HTTP/2, so with TLS its requests go through the HTTP server.
-func dial(t *testing.T, url string, protocols ...string) *grpc.ClientConn {
+func dial(t testing.TB, url string, protocols ...string) *grpc.ClientConn {
 	t.Helper()
 	return dialWith(t, url, asproxy.TLS(clientTLS(protocols...)), grpc.WithStaticStreamWindowSize(window))
 }
 
 // dialWith connects to a URL with gRPC. It uses secure if the URL has TLS.
-func dialWith(t *testing.T, url string, secure credentials.TransportCredentials, opts ...grpc.DialOption) *grpc.ClientConn {
+func dialWith(t testing.TB, url string, secure credentials.TransportCredentials, opts ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
 	scheme, target, _ := strings.Cut(url, "://")
 	creds := insecure.NewCredentials()

@@ -52,6 +52,7 @@ type frontend struct {
 // services is what a frontend serves.
 type services struct {
 	register   func(grpc.ServiceRegistrar)
+	validate   validator
 	unary      grpc.UnaryServerInterceptor  // checks permissions
 	stream     grpc.StreamServerInterceptor // checks permissions
 	anonymous  func(context.Context) bool   // reports a client that lacks a login
@@ -138,10 +139,11 @@ func (f *frontend) newGRPCServers(o *Options, cfg Config, clients senders, what 
 	ranges := newRangeStreams(o.responseBudget, what.library)
 	streams := newStreamBudget(max(o.responseBudget/4, 1), ranges, what.library, clients.recipients, cfg.Logger)
 	unary := []grpc.UnaryServerInterceptor{
-		metrics.UnaryServerInterceptor(), clients.unary, requests.unary, limiter.unary, endings.unary,
+		metrics.UnaryServerInterceptor(), clients.unary, requests.unary, what.validate.unary, limiter.unary, endings.unary,
 	}
 	stream := []grpc.StreamServerInterceptor{
-		clients.stream, requests.stream, metrics.StreamServerInterceptor(), limiter.stream, endings.stream, streams.stream,
+		clients.stream, requests.stream, metrics.StreamServerInterceptor(), what.validate.stream,
+		limiter.stream, endings.stream, streams.stream,
 	}
 	if cfg.Audit != nil {
 		f.audit = audit.New(cfg.Audit, cfg.Metrics, cfg.Logger)

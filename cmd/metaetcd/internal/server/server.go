@@ -101,6 +101,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	probes := s.checks(cfg, o.tlsCheck(ports))
 	s.frontend, err = o.serve(ctx, ports, cfg, services{
 		register:   s.registrar(cfg, shared),
+		validate:   service.KVOf(cfg.Meta).Validate,
 		unary:      s.auth.Unary,
 		stream:     s.auth.Stream,
 		anonymous:  s.auth.Anonymous,
