@@ -107,7 +107,7 @@ func (c *caller) checkUse(ctx context.Context, id int64) error {
 // checkRevoke checks a request to revoke a lease. That deletes its keys and needs
 // all members anyway, so it does not rely on an earlier check.
 func (c *caller) checkRevoke(ctx context.Context, id int64) error {
-	if c.writesAllKeys() {
+	if id == int64(etcdlease.NoLease) || c.writesAllKeys() { // Lease 0 never exists.
 		return nil
 	}
 	return c.judge(c.holders.inspect(ctx, c.writeQuery(id), loadTimeout))

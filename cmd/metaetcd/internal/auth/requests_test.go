@@ -2,14 +2,18 @@ package auth_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
 )
 
 // These leases have a key that ann may write, only read, and not even read.
@@ -76,5 +80,18 @@ func TestPermissionsOfRequests(t *testing.T) {
 			assert.ErrorIs(t, s.call(ann, c.req, c.denied), rpctypes.ErrGRPCPermissionDenied)
 			assert.NoError(t, s.call(root, c.req, c.denied))
 		}
+	})
+}
+
+// format.KeySeen looks like an entry of lease 0.
+func TestRevokeOfLeaseZero(t *testing.T) {
+	onSite(t, func(t *testing.T, site *site) {
+		s := site.start()
+		_, ann, _ := s.protect()
+		s.grant(ann, ownLease, s.keyOn(site.near, "/ann/"), s.keyOn(site.far, "/ann/"))
+		copied := func() bool { return site.near.Get(format.KeySeen) != nil || site.far.Get(format.KeySeen) != nil }
+		require.Eventually(t, copied, time.Minute, time.Second)
+		require.ErrorIs(t, s.revoke(ann, 0), rpctypes.ErrGRPCLeaseNotFound)
+		require.True(t, copied())
 	})
 }
