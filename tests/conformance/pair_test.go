@@ -17,6 +17,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -133,7 +134,7 @@ func (p *pair) run(t *rapid.T, s step) {
 		p.awaitCatchUp(t, s.client)
 	}
 	meta := p.askMeta(t.Context(), s)
-	plain := ask(t.Context(), p.plain, s.req, s.wire)
+	plain := p.askPlain(t.Context(), s)
 	p.ops++
 	if !sameError(plain.err, meta.err) && !leaseChecked(plain.err, meta.err) {
 		t.Fatalf("errors differ\nplain: %v\nmeta:  %v", plain.err, meta.err)
@@ -158,6 +159,21 @@ func (p *pair) askMeta(ctx context.Context, s step) result {
 		translated = p.revs.request(s.req.(proto.Message))
 	}
 	return ask(ctx, p.metas[s.client], translated, s.wire)
+}
+
+// askPlain sends a request to the plain etcd. A response to KeysOnly has the leases.
+func (p *pair) askPlain(ctx context.Context, s step) (r result) {
+	switch req := s.req.(type) {
+	case renewed:
+		r = ask(ctx, p.plain, req, s.wire)
+	case streamed:
+		r = ask(ctx, p.plain, streamed{kvtest.WithValues(req.RangeRequest)}, s.wire)
+		kvtest.DropValues(req.RangeRequest, r.resp)
+	case proto.Message:
+		r = ask(ctx, p.plain, kvtest.WithValues(req), s.wire)
+		kvtest.DropValues(req, r.resp)
+	}
+	return r
 }
 
 func ask(ctx context.Context, s *store, req any, wire bool) result {

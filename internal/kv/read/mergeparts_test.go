@@ -6,7 +6,7 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 func mergeParts(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {
 	resp, err := selectPairs(req, parts)
 	if err == nil && req.KeysOnly {
-		stripPairs(resp.Kvs, req.SortTarget)
+		stripPairs(resp.Kvs)
 	}
 	return resp, err
 }

@@ -29,7 +29,7 @@ func (r *Reader) rangeAt(
 	baseDetail, resultDetail := details(req)
 	resp, err := r.pairsAt(ctx, f, req, when, baseDetail, resultDetail)
 	if err == nil && req.KeysOnly {
-		stripPairs(resp.Kvs, req.SortTarget)
+		stripPairs(resp.Kvs)
 	}
 	return resp, err
 }

@@ -267,9 +267,6 @@ func etcdRange(req *pb.RangeRequest, state map[string]*mvccpb.KeyValue) *pb.Rang
 	for _, kv := range kvs {
 		if req.KeysOnly {
 			kv.Value = nil
-			if req.SortTarget != pb.RangeRequest_VALUE {
-				kv.Lease = 0
-			}
 		}
 		resp.Kvs = append(resp.Kvs, kv)
 	}

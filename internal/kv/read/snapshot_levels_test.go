@@ -47,7 +47,7 @@ func TestSelectMatchesEtcd(t *testing.T) {
 				}
 			}
 			if req.KeysOnly {
-				stripPairs(got.Kvs, req.SortTarget)
+				stripPairs(got.Kvs)
 			}
 			requireSame(t, etcdRange(req, state), got, req)
 		}

@@ -70,15 +70,10 @@ func comparator(target pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) i
 	return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) }
 }
 
-// stripPairs reduces the pairs to what etcd returns for KeysOnly. etcd 3.7
-// serves such reads from its index, which has no leases, unless it sorts by
-// value (etcd-io/etcd issue 22209).
-func stripPairs(kvs []*mvccpb.KeyValue, target pb.RangeRequest_SortTarget) {
-	keepLease := target == pb.RangeRequest_VALUE
+// stripPairs reduces the pairs to what etcd 3.6 returns for KeysOnly. etcd 3.7 also
+// drops the lease, by which Vitess recognizes a lock.
+func stripPairs(kvs []*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		kv.Value = nil
-		if !keepLease {
-			kv.Lease = 0
-		}
 	}
 }

@@ -172,7 +172,7 @@ func (s *stream) sendIncrementally(ctx context.Context, v *feed.View, end []byte
 			}
 		}
 		if s.req.KeysOnly {
-			stripPairs(kvs, s.req.SortTarget)
+			stripPairs(kvs)
 		}
 		// Advance only now, so that the next feed repeats any step that failed
 		// above.
