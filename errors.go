@@ -39,7 +39,7 @@ var ErrUnknownOutcome error = commit.ErrUnknown
 
 // ErrReservedKey is returned by the KV methods for a key that begins with
 // byte 0. Such keys are reserved for metaetcd. A range may span them, but never
-// returns them.
+// returns them. Compares, gets and deletes of the key "\x00" find it absent.
 var ErrReservedKey error = translate.ErrReservedKey
 
 // ErrOutdatedServer warns that an etcd server is older than 3.5.22, 3.6.2 or

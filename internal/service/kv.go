@@ -22,6 +22,7 @@ type KV struct {
 func (s *KV) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
 	ctx, request := s.Process.Begin(ctx, "Range")
 	defer func() { request.End(err) }()
+	r = translate.ZeroKeyAsRange(r)
 	if err := translate.ValidateRange(r); err != nil {
 		return nil, err
 	}
@@ -38,6 +39,7 @@ func (s *KV) Range(ctx context.Context, r *pb.RangeRequest) (resp *pb.RangeRespo
 func (s *KV) RangeStream(r *pb.RangeRequest, out pb.KV_RangeStreamServer) (err error) {
 	ctx, request := s.Process.Begin(out.Context(), "RangeStream")
 	defer func() { request.End(err) }()
+	r = translate.ZeroKeyAsRange(r)
 	if err := translate.ValidateRangeStream(r); err != nil {
 		return err
 	}
@@ -69,6 +71,7 @@ func (s *KV) Put(ctx context.Context, r *pb.PutRequest) (resp *pb.PutResponse, e
 func (s *KV) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.DeleteRangeResponse, err error) {
 	ctx, request := s.Process.Begin(ctx, "DeleteRange")
 	defer func() { request.End(err) }()
+	r = translate.ZeroKeyAsRange(r)
 	if err := translate.ValidateDeleteRange(r); err != nil {
 		return nil, err
 	}
@@ -86,6 +89,7 @@ func (s *KV) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (_ *pb.D
 func (s *KV) Txn(ctx context.Context, r *pb.TxnRequest) (_ *pb.TxnResponse, err error) {
 	ctx, request := s.Process.Begin(ctx, "Txn")
 	defer func() { request.End(err) }()
+	r = translate.ZeroKeyAsRange(r)
 	if err := translate.ValidateTxn(r, s.MaxTxnOps); err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -47,6 +48,22 @@ func TestReservedKeys(t *testing.T) {
 	for name, do := range rejected {
 		t.Run(name, func(t *testing.T) { require.ErrorIs(t, do(), metaetcd.ErrReservedKey) })
 	}
+
+	// An unlocked mutex compares the key "\x00", which is absent.
+	session, err := concurrency.NewSession(cli.NewEtcdClient())
+	require.NoError(t, err)
+	mutex := concurrency.NewMutex(session, "lock")
+	require.NoError(t, mutex.Lock(ctx))
+	require.NoError(t, mutex.Unlock(ctx))
+	require.NoError(t, session.Close())
+	unlocked := take(t, everything, 2)[1].Kv.ModRevision
+	owned, err := cli.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut("k", "v")).Else(clientv3.OpDelete(mutex.Key())).Commit()
+	require.NoError(t, err)
+	require.False(t, owned.Succeeded)
+	absent, err := cli.Get(ctx, mutex.Key())
+	require.NoError(t, err)
+	require.Zero(t, absent.Count)
+	require.GreaterOrEqual(t, absent.Header.Revision, unlocked)
 
 	// Surround the members' records with user keys, including the lowest and
 	// highest possible.
