@@ -27,7 +27,6 @@ type policy struct {
 	// hotKeyPending is true from the arrival of an Op with HotKey until the next wave.
 	hotKeyPending bool
 	outliers      outliers
-	latencies     latencies
 }
 
 // flatBatchDone records the outcome of a flat batch.

@@ -344,12 +344,8 @@ func (b *batch) callersContext() context.Context {
 func (b *batch) txn(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 	for {
 		sent, cancel := context.WithTimeout(ctx, b.q.p.cfg.Timeout)
-		began := time.Now()
 		resp, err := b.q.member.Txn(sent, req)
 		cancel()
-		if err == nil {
-			b.q.noteLatency(time.Since(began))
-		}
 		if err == nil || rpctypes.ErrorDesc(err) != rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests) {
 			return resp, err
 		}

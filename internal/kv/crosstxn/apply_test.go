@@ -178,7 +178,7 @@ func TestTheCleanerEndsWithTheProcess(t *testing.T) {
 
 func TestUnlockRestoresSlotClocks(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		resp, err := w.start().Run(t.Context(), w.plan("old"), AnyPrimary) // slots have clocks
+		resp, err := w.start().Run(t.Context(), w.plan("old")) // slots have clocks
 		require.NoError(t, err)
 		synctest.Wait()
 		clocks := func() (all []string) {

@@ -82,8 +82,6 @@ type batchKey struct {
 
 	guarded                bool // instead of the above, they compare keys of guardSlot
 	guardMember, guardSlot int
-
-	primary int // may be AnyPrimary
 }
 
 // batcherFor returns the batcher for a key.
@@ -222,7 +220,9 @@ func (b *planBatcher) flush() {
 func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
-	x.decideOn(b.primary)
+	if b.guarded {
+		x.decideOn(b.guardMember)
+	}
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}

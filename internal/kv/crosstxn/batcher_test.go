@@ -91,7 +91,7 @@ func TestCanceledCallersDoNotBlockTheBatcher(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(seed.N(t, 6000))*time.Microsecond)
 				defer cancel()
 				plan, _ := w.pair(100+i, "v")
-				g.Go(func() { _, _ = p.Run(ctx, plan, AnyPrimary) })
+				g.Go(func() { _, _ = p.Run(ctx, plan) })
 			}
 			g.Wait()
 		}

@@ -30,7 +30,7 @@ func TestOversizedStatesAreReadInChunks(t *testing.T) {
 		}
 		p := w.start()
 		large := strings.Repeat("v", 1<<10)
-		_, err := p.Run(t.Context(), w.plan(large), AnyPrimary)
+		_, err := p.Run(t.Context(), w.plan(large))
 		require.NoError(t, err)
 		lost := 0
 		w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -54,7 +54,7 @@ func TestOversizedStatesAreReadInChunks(t *testing.T) {
 				Success: w.puts("small"),
 			}, w.ring), // members
 		} {
-			resp, err := p.Run(t.Context(), plan, AnyPrimary)
+			resp, err := p.Run(t.Context(), plan)
 			require.NoError(t, err)
 			require.True(t, resp.Succeeded)
 			synctest.Wait()
@@ -78,7 +78,7 @@ func TestChunkedReadResumes(t *testing.T) {
 		for i := range 16 {
 			key := fmt.Appendf(nil, "large-%d", i)
 			put := kvtest.PutTxn(key, make([]byte, each))
-			_, err := p.Run(t.Context(), translate.NewPlan(put, w.ring), AnyPrimary)
+			_, err := p.Run(t.Context(), translate.NewPlan(put, w.ring))
 			require.NoError(t, err)
 			req.Compare = append(req.Compare, request.ValueBelow(key, []byte{1}))
 		}
@@ -90,7 +90,7 @@ func TestChunkedReadResumes(t *testing.T) {
 			time.Sleep(time.Duration(size) * time.Second / perSecond)
 			other.resolver.Kick()
 		})
-		resp, err := p.Run(t.Context(), translate.NewPlan(req, w.ring), AnyPrimary)
+		resp, err := p.Run(t.Context(), translate.NewPlan(req, w.ring))
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
 		require.Equal(t, "done", w.value(0))

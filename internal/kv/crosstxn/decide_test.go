@@ -75,7 +75,7 @@ func TestInDoubtDecisionIsResolved(t *testing.T) {
 					return nil, etcdfake.ErrLost
 				})
 				p := w.start()
-				_, err := p.Run(t.Context(), w.plan("new"), AnyPrimary)
+				_, err := p.Run(t.Context(), w.plan("new"))
 				require.ErrorIs(t, err, tt.want)
 				synctest.Wait()
 				tries, locks := 0, 0

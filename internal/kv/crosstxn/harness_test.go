@@ -292,7 +292,7 @@ func (p *process) locked(plan *translate.Plan, shares ...int) *twoPhaseTxn {
 
 // revision runs a transaction and returns its commit revision.
 func (p *process) revision(plan *translate.Plan) int64 {
-	resp, err := p.Run(p.w.t.Context(), plan, AnyPrimary)
+	resp, err := p.Run(p.w.t.Context(), plan)
 	if err != nil {
 		p.w.t.Error(err)
 		return 0

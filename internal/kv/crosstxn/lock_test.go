@@ -42,14 +42,14 @@ func (p *process) begin(plan *translate.Plan) (x *twoPhaseTxn, ended <-chan erro
 // old ones are released.
 func TestAMemberIsReserved(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		_, err := w.start().Run(t.Context(), w.plan("old"), AnyPrimary)
+		_, err := w.start().Run(t.Context(), w.plan("old"))
 		require.NoError(t, err)
 		synctest.Wait()
 		other := w.start().locked(w.plan("other"), 1)
 		p := w.start()
 		ended := make(chan error, 1)
 		p.stopper.Spawn(func() {
-			_, err := p.Run(p.stopper.Context(), w.removal(), AnyPrimary)
+			_, err := p.Run(p.stopper.Context(), w.removal())
 			ended <- err
 		})
 		synctest.Wait()
@@ -76,7 +76,7 @@ func TestAMemberIsReserved(t *testing.T) {
 // reservation. It does not wait for a moment when no slot is locked.
 func TestAMemberIsReservedInTurn(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		_, err := w.start().Run(t.Context(), w.plan("old"), AnyPrimary)
+		_, err := w.start().Run(t.Context(), w.plan("old"))
 		require.NoError(t, err)
 		synctest.Wait()
 		other := w.start().locked(w.plan("other"), 0)
@@ -84,7 +84,7 @@ func TestAMemberIsReservedInTurn(t *testing.T) {
 		p := w.start()
 		ended := make(chan error, 1)
 		p.stopper.Spawn(func() {
-			_, err := p.Run(p.stopper.Context(), w.removal(), AnyPrimary)
+			_, err := p.Run(p.stopper.Context(), w.removal())
 			ended <- err
 		})
 		synctest.Wait()
@@ -245,7 +245,7 @@ func TestLeasesAreHeldWithTheLocks(t *testing.T) {
 		require.Empty(t, w.locks())
 		require.Equal(t, []int{0, 0}, w.holders())
 
-		_, err := p.Run(t.Context(), w.leased("new", false), AnyPrimary)
+		_, err := p.Run(t.Context(), w.leased("new", false))
 		require.NoError(t, err)
 		synctest.Wait()
 		require.Equal(t, []int{0, 0}, w.holders())
@@ -262,11 +262,11 @@ func TestKeptLeasesAreHeldInTheNextAttempt(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60})
 		p := w.start()
-		_, err := p.Run(t.Context(), w.leased("old", false), AnyPrimary)
+		_, err := p.Run(t.Context(), w.leased("old", false))
 		require.NoError(t, err)
 		synctest.Wait()
 		w.forget()
-		_, err = p.Run(t.Context(), w.leased("new", true), AnyPrimary)
+		_, err = p.Run(t.Context(), w.leased("new", true))
 		require.NoError(t, err)
 		synctest.Wait()
 		var holds []bool // for each request that locks the primary
@@ -310,7 +310,7 @@ func TestEndedLeaseTakesNoKeys(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
 		w.grant(format.LeaseRecord{Grant: 1, TTL: 60, Dead: true})
 		w.unstamped = rpctypes.ErrGRPCLeaseNotFound
-		_, err := w.start().Run(t.Context(), w.leased("never", false), AnyPrimary)
+		_, err := w.start().Run(t.Context(), w.leased("never", false))
 		require.ErrorIs(t, err, rpctypes.ErrGRPCLeaseNotFound)
 		require.Empty(t, w.locks())
 		require.Equal(t, []int{0, 0}, w.holders())

@@ -28,7 +28,7 @@ func TestAWholeMemberIsNotHeldForLong(t *testing.T) {
 			_, err := p.Run(t.Context(), translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{
 				request.Delete(&pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")}),
 				kvtest.Put("z", "written"),
-			}}, w.ring), AnyPrimary)
+			}}, w.ring))
 			responded <- err
 		})
 		const polls, every = 1000, 20 * time.Millisecond

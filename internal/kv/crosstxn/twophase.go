@@ -20,26 +20,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// AnyPrimary leaves the choice of the primary to the Runner.
-const AnyPrimary = -1
-
 // Run runs a transaction under locks. It returns etcd's response or error,
 // ctx.Err(), the reason why the process stopped, or commit.ErrUnknown if the
 // outcome cannot be determined. If ctx ends, the transaction winds down in the
 // background. It may still commit if it was about to be decided.
-//
-// primary is the plan's member that decides the transaction, unless that is large.
-// If another member hangs, no lock then stays on the primary.
-func (r *Runner) Run(ctx context.Context, plan *translate.Plan, primary int) (*pb.TxnResponse, error) {
-	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps), primary: primary}
-	if batch.large { // Whole members must be reserved in order.
-		batch.primary = AnyPrimary
-	}
+func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
+	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
 	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
 	x := r.newTwoPhaseTxn(plan, simple)
-	x.decideOn(batch.primary)
 	if simple && r.mayBatch(plan, batch.large) {
-		if guard, found := r.contendedGuard(plan, primary); found && !batch.large {
+		if guard, found := r.contendedGuard(plan); found && !batch.large {
 			batch = guard
 		}
 		var a txnResult

@@ -154,33 +154,3 @@ func TestGuardedBatchIsDecidedOnTheMemberOfTheGuard(t *testing.T) {
 		wg.Wait()
 	})
 }
-
-// The guard's member is so slow that the writes take locks. Then it hangs.
-func TestSlowGuardLeavesNoLocksOnTheWrittenMember(t *testing.T) {
-	const commit = 40 * time.Millisecond
-	for step := range 8 {
-		fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-			put := leader(t, w, 0)
-			var locked atomic.Int32
-			slowDisk(w.Gates[0], commit, &locked)
-			var workers sync.WaitGroup
-			for n := range 4 {
-				workers.Go(func() {
-					for range 12 {
-						put(fmt.Sprint(w.Key(1, 0), n))
-					}
-				})
-			}
-			time.Sleep(15*commit + time.Duration(step)*commit/2)
-			assert.NotZero(t, locked.Load())
-			thaw := w.Gates[0].Freeze(nil)
-			time.Sleep(time.Second)
-			ctx, cancel := context.WithTimeout(t.Context(), 250*time.Millisecond)
-			defer cancel()
-			_, err := w.Writes.Do(ctx, kvtest.Txn(kvtest.Put(w.Key(1, 0), "v"), kvtest.Get(w.Key(1, 0)+"0", "")))
-			assert.NoError(t, err, "step %d", step)
-			thaw()
-			workers.Wait()
-		})
-	}
-}
