@@ -2,9 +2,8 @@ package roundtrips
 
 import (
 	"context"
-	"math/rand/v2"
-	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,12 +11,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
-	"go.uber.org/zap"
+	"go.etcd.io/etcd/server/v3/storage/wal"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -36,6 +35,7 @@ var neverClosed chan struct{}
 
 func TestMain(m *testing.M) {
 	neverClosed = nil
+	wal.SegmentSizeBytes = 4 << 20 // Each server allocates two segments when it starts.
 	m.Run()
 }
 
@@ -47,6 +47,28 @@ type etcd struct {
 	commitTrips atomic.Int64
 	// readTrips is the same for linearizable reads, which wait for a write to the disk that has begun.
 	readTrips atomic.Int64
+	// bandwidth is how many bytes its disk writes in a second, or 0 for any number.
+	bandwidth atomic.Int64
+	// endpoints stand for the servers of a cluster. All lead to this one.
+	endpoints [3]link
+	// requests counts the calls that clients have begun, whether or not they arrived.
+	requests atomic.Int64
+
+	mu       sync.Mutex
+	diskFree time.Time // when the disk will have written its queue
+}
+
+// enqueue adds a write to the disk's queue, and returns how long it stays there.
+func (e *etcd) enqueue(txn *pb.TxnRequest) time.Duration {
+	bandwidth := e.bandwidth.Load()
+	if bandwidth == 0 {
+		return 0
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	wait := max(time.Until(e.diskFree), 0) + time.Duration(proto.Size(txn))*time.Second/time.Duration(bandwidth)
+	e.diskFree = time.Now().Add(wait)
+	return wait
 }
 
 func (e *etcd) awaitDisk(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
@@ -54,7 +76,7 @@ func (e *etcd) awaitDisk(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 	read, isRange := req.(*pb.RangeRequest)
 	switch {
 	case isTxn && etcdfake.Writes(txn):
-		time.Sleep(time.Duration(e.commitTrips.Load()) * roundTrip)
+		time.Sleep(e.enqueue(txn) + time.Duration(e.commitTrips.Load())*roundTrip)
 		ctx = context.WithoutCancel(ctx) // What waits for the disk has been proposed, and will commit.
 	case isTxn && slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), isLinearizable), isRange && !read.Serializable:
 		time.Sleep(time.Duration(e.readTrips.Load()) * roundTrip)
@@ -82,62 +104,4 @@ func startEtcd(t *testing.T, name string) *etcd {
 		e.Close()
 	})
 	return e
-}
-
-// carry copies bytes in order, each after half a round trip, give or take 2 %.
-func carry(to, from net.Conn, roundTrip time.Duration, random *rand.Rand) {
-	type packet struct {
-		due  time.Time
-		data []byte
-	}
-	wire := make(chan packet, 1024)
-	go func() {
-		defer func() { _ = to.Close() }()
-		for p := range wire {
-			time.Sleep(time.Until(p.due))
-			_, _ = to.Write(p.data)
-		}
-	}()
-	defer close(wire)
-	var sent, due time.Time
-	for buf := make([]byte, 1<<16); ; {
-		n, err := from.Read(buf)
-		if err != nil {
-			return
-		}
-		if now := time.Now(); now.After(sent) {
-			sent, due = now, now.Add(roundTrip*49/100+time.Duration(random.Int64N(int64(roundTrip/50))))
-		}
-		wire <- packet{due, slices.Clone(buf[:n])}
-	}
-}
-
-// addressedConn gives each pipe a local address of its own, as a socket has.
-type addressedConn struct {
-	net.Conn
-	local net.Addr
-}
-
-func (c addressedConn) LocalAddr() net.Addr { return c.local }
-
-func (e *etcd) dial(t *testing.T, roundTrip time.Duration, random *rand.Rand) *clientv3.Client {
-	dial := func(ctx context.Context, _ string) (net.Conn, error) {
-		server, err := e.pipe.DialContext(ctx)
-		if err != nil {
-			return nil, err
-		}
-		near, far := net.Pipe()
-		go carry(server, far, roundTrip, random)
-		go carry(far, server, roundTrip, random)
-		return addressedConn{near, &net.TCPAddr{}}, nil
-	}
-	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{"http://" + e.Config().Name + ".invalid"}, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
-		},
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() { cli.Close() })
-	return cli
 }

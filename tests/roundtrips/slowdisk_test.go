@@ -68,8 +68,7 @@ func (w *world) slowDown(commit time.Duration, members ...int) {
 	w.t.Cleanup(cancel)
 	w.ctx = ctx
 	for _, i := range members {
-		w.members[i].commitTrips.Store(int64(commit / roundTrip))
-		w.members[i].readTrips.Store(int64(commit / roundTrip / 2))
+		w.members[i].setCommit(commit)
 	}
 }
 
