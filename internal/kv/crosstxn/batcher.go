@@ -47,7 +47,8 @@ const (
 // waits for latches and locks instead of breaking up.
 //
 // So do transactions that compare a contended key, such as a leader's. They would
-// wait for each other's lock on it, so they share a batcher whatever their members.
+// wait for each other's lock on it, so they share a batcher whatever their members,
+// unless they write on only one; see compared.go.
 type planBatcher struct {
 	r *Runner
 	batchKey
@@ -82,6 +83,8 @@ type batchKey struct {
 
 	guarded                bool // instead of the above, they compare keys of guardSlot
 	guardMember, guardSlot int
+
+	written int // the only member that they write, or severalMembers
 }
 
 // batcherFor returns the batcher for a key.
@@ -223,6 +226,7 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	if b.guarded {
 		x.decideOn(b.guardMember)
 	}
+	x.writeOnly(b.written)
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}

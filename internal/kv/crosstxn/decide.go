@@ -11,7 +11,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // decide commits the decision together with the primary's part. Each run gets
@@ -32,7 +31,9 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			x.runner.cfg.Commit.Abandon(stamps...)
 			return nil, err
 		}
+		awaitRelease := x.releaseCompared()
 		err = x.send(d, stamps)
+		awaitRelease(err)
 		switch {
 		case err == nil:
 			return d, nil
@@ -47,6 +48,10 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			return nil, errRetry
 		default:
 			return nil, err
+		}
+		if slices.Contains(x.locked, nil) { // The compared keys may change below the next stamp.
+			x.conflicted = true
+			return nil, errRetry
 		}
 	}
 }
@@ -67,6 +72,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	if !commit.Definite(err) {
 		// Later transactions check the member before they lock.
 		x.runner.cfg.Members[primary].MarkSuspect()
+		x.unlatch() // The outcome may take as long as an outage.
 	}
 	out, err := x.runner.cfg.Commit.Resolve(primary, s, err)
 	switch {
@@ -103,9 +109,7 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	}
 	holder, held := x.holder, x.latches
 	x.latches = nil
-	release := func(member int) {
-		held.ReleaseClaim(slices.IndexFunc(x.claims, func(c syncutil.LatchClaim) bool { return c.Member == member }))
-	}
+	release := func(member int) { x.releaseLatches(held, member) }
 	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {
 		release(x.primary()) // Its only part committed with the decision.
 	}

@@ -16,9 +16,9 @@ import (
 
 // contendedGuard returns the batcher's key for a slot in which the plan only compares
 // a key, if other transactions of this process are using that slot.
-func (r *Runner) contendedGuard(plan *translate.Plan) (key batchKey, found bool) {
+func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey, found bool) {
 	for _, k := range plan.OnlyCompared() {
-		key = batchKey{guarded: true, guardMember: r.cfg.Ring.MemberOf(k), guardSlot: r.cfg.Ring.Slot(k)}
+		key = batchKey{guarded: true, guardMember: r.cfg.Ring.MemberOf(k), guardSlot: r.cfg.Ring.Slot(k), written: written}
 		if r.latches.Busy(key.guardMember, key.guardSlot) || r.batcherFor(key).active() {
 			return key, true
 		}
@@ -29,7 +29,7 @@ func (r *Runner) contendedGuard(plan *translate.Plan) (key batchKey, found bool)
 // decideOn makes a participant the primary. Locks stay for as long as their primary is
 // unavailable, so that of a batch must be a member which all its transactions need.
 func (x *twoPhaseTxn) decideOn(member int) {
-	i := slices.Index(x.plan.Members, member)
+	i := slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == member })
 	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
 }
 

@@ -25,11 +25,12 @@ import (
 // outcome cannot be determined. If ctx ends, the transaction winds down in the
 // background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps)}
+	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps), written: r.soleWritten(plan)}
 	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
 	x := r.newTwoPhaseTxn(plan, simple)
+	x.writeOnly(batch.written)
 	if simple && r.mayBatch(plan, batch.large) {
-		if guard, found := r.contendedGuard(plan); found && !batch.large {
+		if guard, found := r.contendedGuard(plan, batch.written); found && !batch.large {
 			batch = guard
 		}
 		var a txnResult
@@ -162,13 +163,23 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	}
 	// Both waits may last for an outage, which the queued transactions need not share.
 	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
-	for _, s := range x.participants {
-		if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {
+	for {
+		for _, s := range x.participants {
+			if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {
+				return err
+			}
+		}
+		x.latches, err = x.runner.latches.Acquire(ctx, x.claims)
+		if err != nil || x.runner.allAvailable(x.plan.Members) {
 			return err
 		}
+		x.unlatch() // A participant has failed the previous holder.
 	}
-	x.latches, err = x.runner.latches.Acquire(ctx, x.claims)
-	return err
+}
+
+// releaseLatches releases a guard's latches on one member.
+func (x *twoPhaseTxn) releaseLatches(held *syncutil.LatchGuard, member int) {
+	held.ReleaseClaim(slices.Index(x.plan.Members, member))
 }
 
 // unlatch releases the latches.

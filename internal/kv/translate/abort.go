@@ -56,8 +56,8 @@ func DecodeAbort(resp *pb.TxnResponse) (*format.Decision, error) {
 }
 
 // Release builds the request that removes the locks and lease holds of an
-// aborted transaction, and sets the slots' clocks to stamp. Any process may
-// send it. closed is a revision that the sender knows to be closed. The hold
+// aborted transaction, or of a participant with NoPart, and sets the slots' clocks
+// to stamp. closed is a revision that the sender knows to be closed. The hold
 // must have at most MaxCompares slots.
 func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
 	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), request.InEpoch(epoch)...)

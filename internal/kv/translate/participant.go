@@ -23,6 +23,7 @@ type Participant struct {
 	Deleted         []Range
 	Leases          []int64          // leases that any branch attaches keys to
 	Pinned          bool             // not locked; the decision pins its keys instead
+	NoPart          bool             // only compared; the writer releases its slots with Hold.Release instead of a part
 	Chunked         bool             // too large for one response; read with ReadsAt after locking
 	readDeletedKeys bool             // read the keys of deleted ranges, not just their count
 	values          func(Range) bool // whether to read a compared range's values

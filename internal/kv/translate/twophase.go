@@ -253,6 +253,9 @@ func (w *memberWork) remove(x Range, at stepRef, events int) {
 func finishParts(works []memberWork) []part {
 	parts := make([]part, 0, len(works))
 	for _, w := range works {
+		if w.participant.NoPart {
+			continue
+		}
 		if len(w.parts) == 0 {
 			w.parts = []part{{participant: w.participant}}
 		}
