@@ -176,6 +176,9 @@ func (p *process) resolve() {
 
 func (w *txnHarness) via(ctx context.Context, i int, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 	txn, ok := req.(*pb.TxnRequest)
+	if ok && len(txn.Compare) == 1 && txn.Compare[0].GetModRevision() < 0 { // an empty write; see awaitWriter
+		return do()
+	}
 	if !ok || !etcdfake.Writes(req) {
 		resp, err := do()
 		w.mu.Lock()

@@ -61,10 +61,7 @@ func (rs *resolver) stillHeld(ctx context.Context, h format.Holder, timeout *wir
 	var mu sync.Mutex
 	responded := false
 	var g errgroup.Group
-	for _, m := range rs.runner.cfg.Members {
-		if rs.heldOn(m, h).free() {
-			continue
-		}
+	for _, m := range rs.membersLockedBy(h) {
 		g.Go(func() error {
 			if err := rs.catchUp(ctx, m); err != nil {
 				return err

@@ -160,6 +160,7 @@ func (rs *resolver) finish(h format.Holder) {
 	}
 	rs.busy[h.ID] = struct{}{}
 	rs.spawn(func(ctx context.Context) {
+		rs.awaitWriter(ctx, h)
 		timeout := rs.runner.newTimeout()
 		for retry := (syncutil.Backoff{}); ; {
 			err := rs.resolve(ctx, h, timeout)

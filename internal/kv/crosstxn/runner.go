@@ -24,10 +24,11 @@ import (
 // Runner runs the cross-member transactions of one process, and recovers those
 // of other processes. It is safe for concurrent use.
 type Runner struct {
-	cfg      Config
-	latches  *syncutil.Latches
-	batchers sync.Map // *planBatcher by batchKey
-	cleaner  *decisionCleaner
+	cfg         Config
+	latches     *syncutil.Latches
+	batchers    sync.Map // *planBatcher by batchKey
+	cleaner     *decisionCleaner
+	emptyWrites []emptyWrites // by member
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.
 	chunkedReads atomic.Bool
@@ -92,6 +93,9 @@ type Reads interface {
 func New(cfg Config) *Runner {
 	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members))}
 	r.cleaner = newDecisionCleaner(r)
+	for _, m := range cfg.Members {
+		r.emptyWrites = append(r.emptyWrites, newEmptyWrites(cfg.Stopper, m))
+	}
 	return r
 }
 
