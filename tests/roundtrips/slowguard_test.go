@@ -7,34 +7,39 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// Eight workers write to a healthy member, guarded by a key on a slow one.
-func TestReadsBesideWritesWithASlowGuard(t *testing.T) {
+// 64 workers put leased keys on a quick member, guarded by a key on a slow one. Readers of the
+// quick member wait for the proofs. Costs are counted in commits of the slow member.
+func TestWritesWithASlowGuard(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		guard, key := byRevision(w), w.keyOn(0)
+		guard, key, lease := byRevision(w), w.keyOn(0), w.grant(0, time.Hour)
 		w.put(1, key)
-		for _, slow := range tier.Size([]int64{6}, []int64{6, 25, 100}) {
-			w.members[1].commitTrips.Store(slow)
+		for _, slow := range tier.Size([]int64{10}, []int64{10, 25, 100}) {
+			w.members[1].commitTrips.Store(slow - 1)
 			var gets cost
 			var reader sync.WaitGroup
 			reader.Go(func() {
 				time.Sleep(time.Duration(10*slow) * roundTrip)
-				gets = w.together(1, 200, func(int) { w.get(1, key) })
+				gets = w.together(1, 20, func(int) { w.get(1, key) })
 			})
-			writes := w.together(8, 200, func(int) { w.putAll([]string{w.keyOn(0)}, guard) })
+			writes := w.together(64, 1500, func(int) {
+				_, err := w.p[0].Txn(w.ctx).If(guard).Then(clientv3.OpPut(w.keyOn(0), "v", clientv3.WithLease(lease))).Commit()
+				assert.NoError(t, err)
+			})
 			reader.Wait()
-			t.Logf("a commit takes %d round trips, a get %.1f, and a guarded put %.1f", slow+1, gets.trips, writes.trips)
-			assert.LessOrEqual(t, gets.trips, 2.5)
-			assert.LessOrEqual(t, writes.trips, float64(5*(slow+1)))
+			t.Logf("a commit takes %d round trips, a get %.1f, and a guarded put %.1f", slow, gets.trips, writes.trips)
+			assert.LessOrEqual(t, gets.trips, float64(3*slow))
+			assert.LessOrEqual(t, writes.trips, float64(5*slow))
 		}
 
 		w.members[1].commitTrips.Store(0)
 		time.Sleep(5 * time.Second)
-		assert.LessOrEqual(t, guardedPut(w).commits, 2.0, "the writes still take locks")
+		assert.LessOrEqual(t, guardedPut(w).commits, 2.0, "the writes take locks")
 	})
 }
