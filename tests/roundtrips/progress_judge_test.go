@@ -1,8 +1,12 @@
 package roundtrips
 
 import (
+	"bytes"
 	"fmt"
 	"maps"
+	"os"
+	"path/filepath"
+	"runtime/pprof"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -113,7 +117,8 @@ func (tr *trial) needsWhatFails(r *request) bool {
 		return false
 	}
 	f := tr.fault
-	needsAll := r.everyMember != nil && r.everyMember()
+	// A reap skips only members that are down or full.
+	needsAll := (r.everyMember != nil && r.everyMember()) || (r.reap && f.kind == memberSlow)
 	switch f.kind {
 	case clusterHangs, clusterRefuses, memberSlow:
 		return needsAll || f.cluster == tr.coordinator() || slices.Contains(tr.membersOf(r.reads, r.compares, r.writes), f.cluster)
@@ -256,7 +261,7 @@ func (tr *trial) unexcused() []*request {
 	})
 }
 
-// explain logs the state in which a trial has failed.
+// explain logs the state in which a trial has failed. go test -artifacts keeps its goroutines.
 func (tr *trial) explain() {
 	for _, r := range tr.unexcused() {
 		if waited := time.Since(r.since); waited > tr.bound()/2 {
@@ -269,4 +274,7 @@ func (tr *trial) explain() {
 		}
 	}
 	tr.t.Log("logged: ", tr.logSummary())
+	var stacks bytes.Buffer
+	require.NoError(tr.t, pprof.Lookup("goroutine").WriteTo(&stacks, 1))
+	require.NoError(tr.t, os.WriteFile(filepath.Join(tr.t.ArtifactDir(), "goroutines.txt"), stacks.Bytes(), 0o600))
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -29,6 +30,9 @@ func (rs *resolver) awaitWriter(ctx context.Context, h format.Holder) {
 			r.emptyWrites[primary].await(ctx)
 		}
 	}
+	// Nothing can be resolved without the primary, but another member may hang.
+	ctx, cancel := context.WithTimeout(ctx, feed.MaxLockTTL)
+	defer cancel()
 	var parts sync.WaitGroup
 	for _, m := range rs.membersLockedBy(h) {
 		parts.Go(func() { r.emptyWrites[m.Index].await(ctx) })
