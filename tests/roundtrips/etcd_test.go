@@ -39,10 +39,9 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// etcd is a server that listens on a pipe.
+// etcd is a server that listens on pipes.
 type etcd struct {
 	*embed.Etcd
-	pipe *bufconn.Listener
 	// commitTrips is how many round trips its disk adds to each transaction that writes.
 	commitTrips atomic.Int64
 	// readTrips is the same for linearizable reads, which wait for a write to the disk that has begun.
@@ -50,7 +49,7 @@ type etcd struct {
 	// bandwidth is how many bytes its disk writes in a second, or 0 for any number.
 	bandwidth atomic.Int64
 	// endpoints stand for the servers of a cluster. All lead to this one.
-	endpoints [3]link
+	endpoints [3]endpoint
 	// requests counts the calls that clients have begun, whether or not they arrived.
 	requests atomic.Int64
 
@@ -96,12 +95,49 @@ func startEtcd(t *testing.T, name string) *etcd {
 	started, err := embed.StartEtcd(cfg)
 	require.NoError(t, err)
 	<-started.Server.ReadyNotify()
-	e := &etcd{Etcd: started, pipe: bufconn.Listen(1 << 16)}
-	server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window))
-	go func() { _ = server.Serve(e.pipe) }()
-	t.Cleanup(func() {
-		server.Stop()
-		e.Close()
-	})
+	e := &etcd{Etcd: started}
+	t.Cleanup(e.Close)
+	for i := range e.endpoints {
+		at := &e.endpoints[i]
+		at.id = uint64(e.Server.MemberID()) + uint64(i)
+		at.pipe = bufconn.Listen(1 << 16)
+		server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window),
+			grpc.ChainUnaryInterceptor(at.signUnary), grpc.ChainStreamInterceptor(at.signStream))
+		go func() { _ = server.Serve(at.pipe) }()
+		t.Cleanup(server.Stop)
+	}
 	return e
+}
+
+// endpoint signs its responses with a member ID of its own, by which a client tells servers apart.
+type endpoint struct {
+	link
+	id   uint64
+	pipe *bufconn.Listener
+}
+
+func (at *endpoint) sign(resp any) {
+	if r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok && r.GetHeader() != nil {
+		r.GetHeader().MemberId = at.id
+	}
+}
+
+func (at *endpoint) signUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	resp, err := handle(ctx, req)
+	at.sign(resp)
+	return resp, err
+}
+
+func (at *endpoint) signStream(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	return handle(server, signedStream{stream, at})
+}
+
+type signedStream struct {
+	grpc.ServerStream
+	at *endpoint
+}
+
+func (s signedStream) SendMsg(resp any) error {
+	s.at.sign(resp)
+	return s.ServerStream.SendMsg(resp)
 }

@@ -128,23 +128,24 @@ func (e *etcd) dial(t *testing.T, roundTrip time.Duration, random *rand.Rand) *c
 
 func (e *etcd) dialOver(t *testing.T, r route) *clientv3.Client {
 	var endpoints []string
-	links := map[string]*link{}
+	byHost := map[string]*endpoint{}
 	for i := range r.endpoints {
 		host := fmt.Sprintf("%s-%d.invalid", e.Config().Name, i)
 		endpoints = append(endpoints, "http://"+host)
-		links[host] = &e.endpoints[i]
+		byHost[host] = &e.endpoints[i]
 	}
 	dial := func(ctx context.Context, host string) (net.Conn, error) {
+		at := byHost[host]
 		near, far := net.Pipe()
-		if !links[host].accept(far) || !r.process.accept(far) {
+		if !at.accept(far) || !r.process.accept(far) {
 			return nil, errors.New("connection refused")
 		}
-		server, err := e.pipe.DialContext(ctx)
+		server, err := at.pipe.DialContext(ctx)
 		if err != nil {
 			return nil, err
 		}
-		go r.carry(server, far, links[host])
-		go r.carry(far, server, links[host])
+		go r.carry(server, far, &at.link)
+		go r.carry(far, server, &at.link)
 		return addressedConn{near, &net.TCPAddr{}}, nil
 	}
 	cli, err := clientv3.New(clientv3.Config{

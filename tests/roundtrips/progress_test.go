@@ -37,6 +37,9 @@ const (
 	// each answer that it gives.
 	requestsPerSecond = 60
 	requestsPerAnswer = 20
+	// While no endpoint is connected, clientv3 repeats each read up to 80 times a second. These
+	// attempts do not leave the process.
+	refusalsPerSecond = 400
 	logLinesPerSecond = 3
 )
 
@@ -216,6 +219,9 @@ func (tr *trial) checkEffortSince(before effort) {
 	seconds := now.at.Sub(before.at).Seconds() * float64(tr.processes)
 	requests := now.requests - before.requests
 	allowed := requestsPerSecond*seconds + requestsPerAnswer*(now.answers-before.answers)
+	if tr.fault.kind == clusterRefuses {
+		allowed += refusalsPerSecond * seconds
+	}
 	lines := (now.logLines - before.logLines) / seconds
 	tr.t.Logf("%.0f etcd requests of %.0f allowed, and %.1f log lines per process and second", requests, allowed, lines)
 	assert.LessOrEqual(tr.t, requests, allowed, "etcd requests")
