@@ -60,6 +60,12 @@ type ledger struct {
 	entangled uint
 }
 
+func (l *ledger) snapshot() (open []*request, entangled uint) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Keys(l.open)), l.entangled
+}
+
 func (l *ledger) restartClocks() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,10 +252,7 @@ func (tr *trial) judge(phase string, window time.Duration) {
 
 // unexcused returns the open requests that have no excuse now, and restarts the others' clocks.
 func (tr *trial) unexcused() []*request {
-	l := &tr.ledger
-	l.mu.Lock()
-	open, entangled := slices.Collect(maps.Keys(l.open)), l.entangled
-	l.mu.Unlock()
+	open, entangled := tr.ledger.snapshot()
 	locks := tr.strandedLocks(entangled)
 	return slices.DeleteFunc(open, func(r *request) bool {
 		excused := tr.needsWhatFails(r) || tr.meetsLock(r, locks)

@@ -39,7 +39,7 @@ const (
 	requestsPerAnswer = 20
 	// While no endpoint is connected, clientv3 repeats each read up to 80 times a second. These
 	// attempts do not leave the process.
-	refusalsPerSecond = 400
+	refusalsPerSecond = 80
 	logLinesPerSecond = 3
 )
 
@@ -220,7 +220,8 @@ func (tr *trial) checkEffortSince(before effort) {
 	requests := now.requests - before.requests
 	allowed := requestsPerSecond*seconds + requestsPerAnswer*(now.answers-before.answers)
 	if tr.fault.kind == clusterRefuses {
-		allowed += refusalsPerSecond * seconds
+		waiting, _ := tr.ledger.snapshot()
+		allowed += refusalsPerSecond * (seconds + float64(len(waiting))*now.at.Sub(before.at).Seconds())
 	}
 	lines := (now.logLines - before.logLines) / seconds
 	tr.t.Logf("%.0f etcd requests of %.0f allowed, and %.1f log lines per process and second", requests, allowed, lines)

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -120,6 +121,8 @@ func read[Req proto.Message, Resp any](
 			switch attempt := attempts.Add(1); {
 			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
+			case attempt > 1 && cli.ActiveConnection().GetState() == connectivity.TransientFailure:
+				return none, errNoHungServer // No server is connected, and clientv3 is retrying the first attempt.
 			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil):
 				copies := latency.scanCopies.Add(1)
 				defer latency.scanCopies.Add(-1)
