@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // lock locks all participants. On a conflict, it releases its own locks and
@@ -173,6 +174,24 @@ func reserveTime(f *feed.Feed) time.Duration {
 	return min(max(minReserveTime, 2*f.Grace()), maxReserveTime)
 }
 
+// reserveCommits is how many commits the holders of slots need to lock their other
+// participants, decide, and apply their parts.
+const reserveCommits = 4
+
+// limitReservation returns a context that ends after reserveTime and reserveCommits commits of
+// the member. On a slow disk, the time alone would never let the slots' holders finish.
+func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	r.cfg.Stopper.Spawn(func() {
+		defer cancel()
+		_ = syncutil.Pause(ctx, reserveTime(f))
+		for i := 0; i < reserveCommits && ctx.Err() == nil; i++ {
+			r.emptyWrites[member].await(ctx)
+		}
+	})
+	return ctx, cancel
+}
+
 // reserveMember locks a whole member on which slots are still locked, and waits
 // briefly for their release. This is the only case in which a transaction waits
 // while it holds locks. It cannot deadlock, because such transactions lock in
@@ -180,7 +199,7 @@ func reserveTime(f *feed.Feed) time.Duration {
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]
 	l, err := x.sendLockRequest(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
-	waiting, cancel := context.WithTimeout(ctx, reserveTime(f))
+	waiting, cancel := x.runner.limitReservation(ctx, f, s.Member)
 	defer cancel()
 	for err == nil && !l.Rejected {
 		x.locked[i] = l
