@@ -154,3 +154,27 @@ func TestGuardedBatchIsDecidedOnTheMemberOfTheGuard(t *testing.T) {
 		wg.Wait()
 	})
 }
+
+// A write has locked the keys that it compares on another member. One of the two members
+// then hangs.
+func TestGuardedWriteUnderLocksDoesNotBlockTheHealthyMember(t *testing.T) {
+	for _, c := range []struct{ compared, written, hung int }{{0, 1, 0}, {0, 1, 1}, {1, 0, 0}, {1, 0, 1}} {
+		fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+			other := w.Open()
+			req := kvtest.PutTxn(w.Key(c.written, 0), "guarded")
+			req.Compare = tooManyPremises(w.Key(c.compared, 0))
+			thaw := w.Gates[c.hung].Freeze(func(req proto.Message) bool { return etcdfake.Writes(req) && !locks(req) })
+			var writer sync.WaitGroup
+			writer.Go(func() { fakemeta.Do(t, w.Engine, req) })
+			synctest.Wait()
+
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			key := w.Key(1-c.hung, 0)
+			_, err := other.Writes.Do(ctx, kvtest.Txn(kvtest.Put(key, "v"), kvtest.Get(key, "")))
+			assert.NoError(t, err, "%+v", c)
+			thaw()
+			writer.Wait()
+		})
+	}
+}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
@@ -91,6 +92,9 @@ func runGuardedCalls(t *testing.T, processes int, faults etcdfake.Faults) (calls
 				req.Failure = []*pb.RequestOp{kvtest.Get(guard, "")}
 				mu.Lock()
 				req.Compare = []*pb.Compare{request.ModIs([]byte(guard), believed[guard])}
+				if w%4 == 0 {
+					req.Compare = append(req.Compare, tooManyPremises(guard)...)
+				}
 				after := highest
 				mu.Unlock()
 				resp, err := engines[w%processes].Writes.Do(ctx, req)
@@ -112,6 +116,15 @@ func runGuardedCalls(t *testing.T, processes int, faults etcdfake.Faults) (calls
 	}
 	wg.Wait()
 	return calls
+}
+
+// tooManyPremises returns compares that hold, in the slot of a key. A write to another member
+// needs locks for them.
+func tooManyPremises(key string) (compares []*pb.Compare) {
+	for i := range commit.MaxPremises + 1 {
+		compares = append(compares, request.ModIs(fmt.Append(nil, key, "absent", i), 0))
+	}
+	return compares
 }
 
 func modRevisionIn(resp *pb.TxnResponse) int64 {
