@@ -48,7 +48,7 @@ func (l *Lessor) newQueues() (q queues) {
 		return l.cfg.KV.Txn(ctx, req)
 	})
 	for _, m := range l.cfg.Members {
-		q.writes = append(q.writes, l.newTxnBatcher(m.Name, m.Send)) // Unlike Txn, it works during Close.
+		q.writes = append(q.writes, l.newTxnBatcher(m.Name, m.Txn))
 		q.reads = append(q.reads, l.newReadBatcher(m))
 	}
 	return q

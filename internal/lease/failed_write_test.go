@@ -32,11 +32,7 @@ func TestFailedWriteDoesNotCacheARemovedRecord(t *testing.T) {
 		},
 		"remove": func(l *Lessor) error {
 			dead := format.LeaseRecord{Grant: 2, TTL: 10, Dead: true}
-			removal, err := l.startRemoval(t.Context(), id, []mark{{dead: true}}, dead)
-			if err != nil {
-				return err
-			}
-			return l.finishRemoval(t.Context(), removal, id, dead)
+			return l.removeRecords(t.Context(), id, []mark{{dead: true}}, dead)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

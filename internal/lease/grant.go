@@ -90,7 +90,7 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 		l.stopper.Spawn(func() { _, _ = l.stopTimer(l.stopper.Context(), g) }) //nolint:contextcheck // best effort in the background: the timer would expire anyway
 	case errors.Is(err, errGone):
 		l.puts.withdraw(id) // Other grants must not wait for the reap.
-		if _, err := l.tryReap(ctx, grant{id, g}, reapAll); err != nil {
+		if _, err := l.tryReap(ctx, grant{id, g}, reapAlways); err != nil {
 			return 0, err
 		}
 	}
@@ -165,7 +165,7 @@ func (l *Lessor) establish(
 		}
 		// The older grant has ended, or this one could not have a sentinel.
 		err = l.untilDone(ctx, func(ctx context.Context, epoch int64, guard []*pb.Compare) (outcome, error) {
-			return l.reapIfEnded(ctx, epoch, guard, grant{id, old.Grant}, reapAll)
+			return l.reapIfEnded(ctx, epoch, guard, grant{id, old.Grant}, reapAlways)
 		})
 		if err != nil {
 			return err

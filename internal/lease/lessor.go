@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -81,8 +80,7 @@ type Lessor struct {
 	valueReads       []*semaphore.Weighted // by member; see maxValueReads
 	allMembers       []int                 // indices of all members
 
-	puts, marks, removals *groupCommit        // of records
-	lateRemovals          *semaphore.Weighted // removals that follow the reply to a Revoke
+	puts, marks, removals *groupCommit // of records
 
 	reaps singleflight.Group // reaps in progress, by grant and epoch
 	slots reapSlots          // for background reaps
@@ -106,14 +104,6 @@ type Lessor struct {
 
 // requestTimeout limits one attempt of a request, which is then retried.
 const requestTimeout = wire.CommitTimeout
-
-const (
-	// maxLateRemovals limits the removals in the background. Further calls of Revoke
-	// wait for their own.
-	maxLateRemovals = 1024
-	// closeTimeout limits how long Close waits for them.
-	closeTimeout = 500 * time.Millisecond
-)
 
 var (
 	errEpoch  = errors.New("the epoch has ended")
@@ -147,7 +137,6 @@ func New(cfg Config) *Lessor {
 		l.allMembers = append(l.allMembers, i)
 		l.valueReads = append(l.valueReads, semaphore.NewWeighted(maxValueReads))
 	}
-	l.lateRemovals = semaphore.NewWeighted(maxLateRemovals)
 	l.puts = newGroupCommit(l.serving.writes)
 	l.marks = newGroupCommit(l.reaping.writes)
 	l.removals = newGroupCommit(l.reaping.writes)
@@ -176,12 +165,8 @@ func (l *Lessor) Run() {
 // It is idempotent.
 func (l *Lessor) Stop() { l.stopper.Stop(context.Canceled) }
 
-// Close stops the lessor and waits for its goroutines. It first lets the removals
-// finish, or a program that exits after a Revoke would leave a record behind.
+// Close stops the lessor and waits for its goroutines.
 func (l *Lessor) Close() {
-	ctx, cancel := context.WithTimeout(l.stopper.Context(), closeTimeout)
-	defer cancel()
-	_ = l.lateRemovals.Acquire(ctx, maxLateRemovals) // Reapers remove what is left.
 	l.Stop()
 	l.stopper.Wait()
 }

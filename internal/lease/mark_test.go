@@ -146,7 +146,6 @@ func TestRecordsGoAfterAFailedRemoval(t *testing.T) {
 		w.attach(0, "a", 7)
 		w.attach(0, "b", 7)
 		revoking(t, l, nil)(7)
-		synctest.Wait()
 		require.Zero(t, w.records(7))
 		require.NotNil(t, w.members[0].Get("b"))
 	})

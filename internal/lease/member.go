@@ -119,9 +119,9 @@ func (l *Lessor) readRecords(ctx context.Context, q queues, epoch, id, g int64, 
 	return recs, err
 }
 
-// startRemoval begins to remove the dead records that markDead has found. It waits
-// for its group, but for no write.
-func (l *Lessor) startRemoval(ctx context.Context, id int64, marks []mark, dead format.LeaseRecord) (*recordWrite, error) {
+// removeRecords removes the dead records that markDead has found. It returns errMoved
+// if an entry of the lease remains.
+func (l *Lessor) removeRecords(ctx context.Context, id int64, marks []mark, dead format.LeaseRecord) error {
 	key := format.LeaseKey(id)
 	entries, entriesEnd := format.AttachedRange(id)
 	guard, remove := []*pb.Compare{request.ValueIs(key, dead.Encode()), l.unfrozen()}, []*pb.RequestOp{deleteOp(key)}
@@ -129,25 +129,23 @@ func (l *Lessor) startRemoval(ctx context.Context, id int64, marks []mark, dead 
 		// The entries of strays go with the record. They are needed for as long
 		// as their keys are attached on any member.
 		if err := l.checkDetached(ctx, id); err != nil {
-			return nil, err
+			return err
 		}
 		remove = append(remove, request.Delete(&pb.DeleteRangeRequest{Key: entries, RangeEnd: entriesEnd}))
 	} else {
 		guard = append(guard, request.Absent(entries, entriesEnd))
 	}
-	return l.startWrite(ctx, l.removals, id, func(i int) *pb.TxnRequest {
+	write, err := l.startWrite(ctx, l.removals, id, func(i int) *pb.TxnRequest {
 		if !marks[i].dead {
 			return nil
 		}
 		return &pb.TxnRequest{Compare: guard, Success: remove, Failure: []*pb.RequestOp{getOp(key, nil)}}
 	})
-}
-
-// finishRemoval waits for the writes of startRemoval. It returns errMoved if an entry
-// of the lease remains.
-func (l *Lessor) finishRemoval(ctx context.Context, write *recordWrite, id int64, dead format.LeaseRecord) error {
+	if err != nil {
+		return err
+	}
 	var removed atomic.Bool
-	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
+	err = l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
 		if write.txns[i] == nil {
 			return nil
 		}

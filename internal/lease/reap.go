@@ -15,13 +15,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 )
 
-// reapMode says how much of a reap its caller needs.
+// reapMode says whether a reap yields to another process.
 type reapMode int
 
 const (
-	reapAll     reapMode = iota // the keys and the records
-	reapKeys                    // the keys; the records may go in the background
-	reapIfFirst                 // like reapAll, but it yields to another process; see isFirst
+	reapAlways  reapMode = iota
+	reapIfFirst          // see isFirst
 )
 
 // reapResult is this process's share of a reap.
@@ -59,7 +58,7 @@ func (l *Lessor) clear(ctx context.Context, epoch int64, guard []*pb.Compare, id
 			continue
 		}
 		done = append(done, rec.Grant)
-		out, err := l.reapIfEnded(ctx, epoch, guard, grant{id, rec.Grant}, reapAll) // It may be a later grant.
+		out, err := l.reapIfEnded(ctx, epoch, guard, grant{id, rec.Grant}, reapAlways) // It may be a later grant.
 		if err != nil || out.state != stateDone {
 			return out, err
 		}
@@ -166,26 +165,7 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 	if deleted.rev > 0 { // Its stamp is above those of the keys that were already gone.
 		r.settled = l.allMembers
 	}
-
-	// The calls of one group reply together, so their next grants share commits too.
-	removal, err := l.startRemoval(ctx, g.id, marks, dead)
-	if err != nil {
-		return r, err
-	}
-	// A delete across members is acknowledged before its entries are gone, so the
-	// removal may need another attempt.
-	mayReply := mode == reapKeys && len(deleted.settled) == 1
-	if !mayReply || !l.lateRemovals.TryAcquire(1) {
-		return r, l.finishRemoval(ctx, removal, g.id, dead)
-	}
-	// Each key was deleted or has changed, which detaches it from a dead lease.
-	l.stopper.Spawn(func() {
-		defer l.lateRemovals.Release(1)
-		if err := l.finishRemoval(ctx, removal, g.id, dead); err != nil {
-			l.takeOver(g) //nolint:contextcheck // the reap outlives the call
-		}
-	})
-	return r, nil
+	return r, l.removeRecords(ctx, g.id, marks, dead)
 }
 
 // deleteKeys deletes a lease's keys on the members that have a dead record.

@@ -33,7 +33,6 @@ func TestReapBacksOffUnderContention(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, rev.Rev)
 		require.Empty(t, rev.Unsettled)
-		synctest.Wait()
 		require.Zero(t, w.records(7))
 		require.Less(t, tries, 50)
 	})
@@ -83,7 +82,7 @@ func TestReapsAreCounted(t *testing.T) {
 	require.True(t, ok)
 	_, err = ls[1].Revoke(t.Context(), 7)
 	require.NoError(t, err)
-	_, err = ls[0].tryReap(t.Context(), grant{7, rec.Grant}, reapAll)
+	_, err = ls[0].tryReap(t.Context(), grant{7, rec.Grant}, reapAlways)
 	require.NoError(t, err)
 	require.Equal(t, [2]int{0, 1}, counts)
 }

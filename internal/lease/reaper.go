@@ -254,10 +254,10 @@ func (l *Lessor) ensureReaped(g grant) {
 	var last error
 	for wait := time.Until(end.reapAt); l.leaveToOthers(g, end, wait); {
 		if end.reaping.Load() {
-			mode = reapAll
+			mode = reapAlways
 		}
 		if _, dead := l.cache.state(g); dead && mode == reapIfFirst {
-			mode, wait = reapAll, time.Until(end.takeOverAt)
+			mode, wait = reapAlways, time.Until(end.takeOverAt)
 			continue
 		}
 		slot, err := l.acquireSlot(ctx, g.id, last)
@@ -266,7 +266,7 @@ func (l *Lessor) ensureReaped(g grant) {
 		}
 		if present, dead := l.cache.state(g); !present || (dead && mode == reapIfFirst) { // Another process was quicker.
 			slot.Release(1)
-			mode, wait = reapAll, yieldDelay
+			mode, wait = reapAlways, yieldDelay
 			continue
 		}
 		end.reaping.Store(true)
@@ -286,7 +286,7 @@ func (l *Lessor) ensureReaped(g grant) {
 			end.reaping.Store(false)
 			// The winner has up to four times as many requests left, which are as slow.
 			remaining := min(4*time.Since(began), slowYieldDelay)
-			mode, wait = reapAll, remaining+yieldDelay+rand.N(yieldDelay)
+			mode, wait = reapAlways, remaining+yieldDelay+rand.N(yieldDelay)
 		case out.state == stateBusy:
 			busy.Wait(ctx)
 		default:

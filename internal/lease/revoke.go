@@ -41,9 +41,8 @@ type Search interface {
 //  4. Read the keys from their members, after a wait for one of maxValueReads
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
-//  5. Remove the dead records (startRemoval), again in a group. While keys
-//     move, this first reads every member. The call waits for the commit too, unless
-//     step 4 has deleted keys on just one member and fewer than maxLateRemovals are running.
+//  5. Remove the dead records (removeRecords), again in a group. While keys
+//     move, this first reads every member.
 //  6. If another process may have deleted the last key, wait until the log has
 //     all members' writes, and search it (Search.LeaseEnd).
 //
@@ -117,7 +116,7 @@ func (r *revoker) attempt(ctx context.Context, epoch int64, guard []*pb.Compare)
 			return outcome{stateBusy, errors.New("the lease's timer has changed")}, err
 		}
 	}
-	result, err := l.reap(ctx, epoch, grant{c.id, c.grant}, reapKeys)
+	result, err := l.reap(ctx, epoch, grant{c.id, c.grant}, reapAlways)
 	r.reaped.add(result)
 	return result.outcome, err
 }

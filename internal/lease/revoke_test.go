@@ -46,7 +46,6 @@ func TestRevocationsShareRequests(t *testing.T) {
 			})
 		}
 		revocations.Wait()
-		time.Sleep(time.Second) // The records go in the background.
 		// Alone, a revocation sends two requests to each member and reads its key.
 		require.Less(t, requests.Load(), int64(3*leases))
 		require.Equal(t, 1, l.Cache().Count())

@@ -219,7 +219,6 @@ func TestLeasedKeysInRangeDeletes(t *testing.T) {
 	require.Eventually(t, func() bool { return len(records(t, cluster, leaseEntries)) == 1 }, waitTimeout, tick)
 	_, err = cli.Revoke(within(t, waitTimeout), id)
 	require.NoError(t, err)
-	require.NoError(t, cli.Close()) // waits for the removal of the last record
 	require.Empty(t, records(t, cluster, leaseEntries, leaseRecords))
 }
 

@@ -40,7 +40,7 @@ func TestALoneLeaseCycle(t *testing.T) {
 			w.writeEverywhere()
 			got := w.alone(func() func() { return func() { w.leaseCycle(0) } })
 			t.Logf("on %d members: %.1f round trips, %g Raft entries", members, got.trips, got.commits)
-			assert.LessOrEqual(t, got.trips, 12.5)
+			assert.LessOrEqual(t, got.trips, 13.5)
 			assert.LessOrEqual(t, got.commits, float64(3*members+2))
 		})
 	}
