@@ -166,6 +166,8 @@ type Clock struct {
 	// recovery is a semaphore that serializes changes of epoch and ownership.
 	recovery chan struct{}
 
+	recordReads *syncutil.Batcher[struct{}, *records] // for DetectRestore
+
 	hold         hold
 	prover       atomic.Uint32                        // selects the member that proves holds
 	epochReads   []*syncutil.Batcher[struct{}, int64] // by member; see proveOn
@@ -211,6 +213,7 @@ func New(cfg Config) *Clock {
 		trust:         newTrust(),
 		singleWriter:  singleWriterDetector{patience: cfg.Tuning.patience()},
 	}
+	c.recordReads = sharedReads(c.stopper, c.readRecords)
 	for _, m := range cfg.Members {
 		c.epochReads = append(c.epochReads, c.newEpochReads(m))
 	}

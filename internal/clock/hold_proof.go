@@ -3,8 +3,6 @@ package clock
 import (
 	"cmp"
 	"context"
-	"math"
-	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -101,21 +99,10 @@ func (c *Clock) proveOn(ctx context.Context, members []int, epoch int64) error {
 // newEpochReads returns a Batcher in which concurrent calls share a read of a
 // member's epoch.
 func (c *Clock) newEpochReads(m Member) *syncutil.Batcher[struct{}, int64] {
-	read := func(ctx context.Context, _ struct{}) (int64, error) {
+	return sharedReads(c.stopper, func(ctx context.Context) (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 		defer cancel()
 		now, err := readFence(ctx, m)
 		return now.epoch, wire.WithMember(m.Name, err)
-	}
-	return syncutil.NewBatcher(syncutil.BatcherConfig[struct{}, int64]{
-		Stopper:     c.stopper,
-		Timeout:     rpcTimeout,
-		MaxInFlight: 1,
-		MaxCalls:    math.MaxInt32,
-		SendOne:     read,
-		SendBatch: func(ctx context.Context, calls []struct{}) ([]int64, error) {
-			epoch, err := read(ctx, struct{}{})
-			return slices.Repeat([]int64{epoch}, len(calls)), err
-		},
 	})
 }

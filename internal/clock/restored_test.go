@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -213,4 +214,24 @@ func TestALateRestoreChangesNothing(t *testing.T) {
 	require.NoError(t, <-opened)
 	require.NotContains(t, w.coordinator.Keys(), key)
 	require.Equal(t, fast.Epoch(), slow.Epoch())
+}
+
+func TestDetectRestore(t *testing.T) {
+	for _, holds := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newClockHarness(t, 1)
+			var held holdCounts
+			c := w.openConfig(w.holder(nil, &held))
+			saved := w.coordinator.Save()
+			takeUntil(t, c, func() bool { return !holds || held.acquired.Load() > 0 })
+			_, _, err := c.Take(testContext(t), 1)
+			require.NoError(t, err)
+			require.NoError(t, c.DetectRestore(testContext(t)))
+			require.EqualValues(t, 1, c.Epoch())
+
+			w.coordinator.Restore(saved)
+			require.NoError(t, c.DetectRestore(testContext(t)))
+			require.EqualValues(t, 2, c.Epoch(), "held: %t", holds)
+		})
+	}
 }

@@ -105,12 +105,14 @@ func requireFollowed(t *testing.T, ops []*pb.RequestOp) {
 	}
 }
 
-// EpochGuard, Sync and EpochChanged implement Clock.
+// EpochGuard, Sync, DetectRestore and EpochChanged implement Clock.
 func (w *leaseHarness) EpochGuard() (int64, []*pb.Compare) {
 	return epoch, []*pb.Compare{request.ValueIs([]byte(epochKey), []byte("5"))}
 }
 
 func (w *leaseHarness) Sync(ctx context.Context) (int64, error) { return epoch, ctx.Err() }
+
+func (w *leaseHarness) DetectRestore(context.Context) error { return nil }
 
 func (w *leaseHarness) EpochChanged() <-chan struct{} { return nil }
 

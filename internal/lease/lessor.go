@@ -23,6 +23,7 @@ import (
 type Clock interface {
 	EpochGuard() (epoch int64, guard []*pb.Compare)
 	Sync(ctx context.Context) (epoch int64, err error)
+	DetectRestore(ctx context.Context) error
 	EpochChanged() <-chan struct{}
 }
 

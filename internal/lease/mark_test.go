@@ -197,3 +197,41 @@ func TestGrantsDoNotQueueBehindReaps(t *testing.T) {
 		require.Zero(t, time.Since(began))
 	})
 }
+
+// restoredClock is rebuilt when it looks for a restore.
+type restoredClock struct {
+	rebuiltClock
+	rebuild func()
+}
+
+func (c *restoredClock) DetectRestore(context.Context) error {
+	c.rebuild()
+	c.rebuilds.Store(1)
+	return nil
+}
+
+func TestALeaseOutlivesARestoreOfTheCoordinator(t *testing.T) {
+	for name, notice := range map[string]func(*testing.T, *Lessor){
+		"the reaper": func(_ *testing.T, l *Lessor) { l.Run() },
+		"a call": func(t *testing.T, l *Lessor) {
+			_, alive, err := l.lookUp(t.Context(), 7)
+			require.NoError(t, err)
+			require.True(t, alive)
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseHarness(t, 1)
+			restored := &restoredClock{rebuiltClock: rebuiltClock{Clock: w}}
+			l := w.open(nil, func(cfg *Config) { cfg.Clock = restored })
+			restored.rebuild = func() { require.NoError(t, l.Restore(t.Context(), nil)) }
+			saved := w.coordinator.Save()
+			granting(t, l)(7)
+			w.attach(0, "k", 7)
+			w.coordinator.Restore(saved)
+			notice(t, l)
+			time.Sleep(2 * reconcileInterval)
+			require.Equal(t, 1, w.sentinels(), name)
+			require.NotNil(t, w.members[0].Get("k"), name)
+		})
+	}
+}

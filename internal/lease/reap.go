@@ -90,6 +90,13 @@ func (l *Lessor) reapIfEnded(ctx context.Context, epoch int64, guard []*pb.Compa
 			return outcome{}, nil
 		}
 	}
+	// A coordinator that was restored from a snapshot lacks the sentinels of later grants.
+	if err := l.cfg.Clock.DetectRestore(ctx); err != nil {
+		return outcome{}, err
+	}
+	if current, _ := l.cfg.Clock.EpochGuard(); current != epoch {
+		return outcome{}, errEpoch
+	}
 	r, err := l.reap(ctx, epoch, g, mode)
 	return r.outcome, err
 }
