@@ -43,6 +43,7 @@ type entry struct {
 	// see Lessor.Confirm.
 	confirmed bool
 	since     time.Time // when the grant appeared on the member; zero if it was loaded
+	rewritten rewrite   // by this process; see Lessor.markHeld
 }
 
 // NewCache returns an empty cache.
@@ -169,9 +170,10 @@ func (b *Cache) setLocked(p *memberRecords, id int64, e entry, present bool) {
 	}
 	if present {
 		e.confirmed = old.confirmed && old.mod == e.mod && old.rec == e.rec
-		e.since = old.since
-		if old.rec.Grant != e.rec.Grant {
-			e.since = time.Now()
+		e.since = time.Now()
+		if old.rec.Grant == e.rec.Grant {
+			e.since = old.since
+			e.rewritten = old.rewritten
 		}
 		p.entries[id] = e
 	} else {
@@ -219,6 +221,16 @@ func (b *Cache) confirm(member int, g grant, rev int64) {
 	defer b.mu.Unlock()
 	if e, ok := b.members[member].entries[g.id]; ok && e.rec.Grant == g.grant && !e.rec.Dead && e.mod <= rev {
 		e.confirmed = true
+		b.members[member].entries[g.id] = e
+	}
+}
+
+// noteRewrite records that this process has rewritten a member's record of a grant.
+func (b *Cache) noteRewrite(member int, g grant, at rewrite) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if e := b.members[member].entries[g.id]; e.rec.Grant == g.grant {
+		e.rewritten = at
 		b.members[member].entries[g.id] = e
 	}
 }

@@ -37,6 +37,8 @@
 //   - A key is attached under a record only if the process has seen the
 //     sentinel after that record, because a late write may put a record after
 //     its lease was reaped.
+//   - A mark waits for every hold that can attach a key, and for no hold that is
+//     taken after the reaper has rewritten the record (holds.go).
 //   - An unavailable member may lack a grant's record, or keep an ended lease's
 //     keys, until it recovers. One record anywhere proves the grant.
 //   - A lease's keys are deleted together, unless it has too many, a member is

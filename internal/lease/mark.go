@@ -2,7 +2,7 @@ package lease
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -34,15 +34,15 @@ func isFirst(marks []mark) bool {
 }
 
 // markDead makes sure that no more keys are attached under the given records of a
-// grant. It returns errEpoch if a member is in another epoch, and errMoved if a
-// transaction holds the lease there.
+// grant. It returns errEpoch if a member is in another epoch, and errHeld if a
+// transaction may still attach a key there.
 func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.LeaseRecord) ([]mark, error) {
 	marks := make([]mark, len(recs))
 	write, err := l.startWrite(ctx, l.marks, id, func(i int) *pb.TxnRequest {
 		if !isLive(recs[i]) {
 			return nil
 		}
-		return markRequest(epoch, id, *recs[i])
+		return markRequest(epoch, id, *recs[i], request.Absent(format.HeldRange(id)))
 	})
 	if err != nil {
 		return marks, err
@@ -53,31 +53,40 @@ func (l *Lessor) markDead(ctx context.Context, epoch, id int64, recs []*format.L
 			return nil
 		}
 		resp, err := l.finishWrite(ctx, write, i)
-		if wire.IsResponseTooLarge(err) { // The record is dead, so the next attempt reads pages.
-			return errMoved
-		}
-		if err != nil {
-			return err
-		}
-		marks[i], err = parseMark(resp, *recs[i])
-		if marks[i].own {
-			l.cache.Learn(i, resp.Header.Revision, id, deadRecord(*recs[i]), true)
+		marks[i], err = l.finishMark(i, id, *recs[i], resp, err)
+		if errors.Is(err, errHeld) {
+			marks[i], err = l.markHeld(ctx, i, epoch, id, *recs[i])
 		}
 		return err
 	})
 }
 
-// markRequest returns a transaction that marks a live record dead, and reads the
-// first entries.
+// finishMark takes a member's response to markRequest, or its error, and updates the cache.
+func (l *Lessor) finishMark(member int, id int64, live format.LeaseRecord, resp *pb.TxnResponse, err error) (mark, error) {
+	if wire.IsResponseTooLarge(err) { // The record is dead, so the next attempt reads pages.
+		return mark{}, errMoved
+	}
+	if err != nil {
+		return mark{}, err
+	}
+	m, err := parseMark(resp, live)
+	if m.own {
+		l.cache.Learn(member, resp.Header.Revision, id, deadRecord(live), true)
+	}
+	return m, err
+}
+
+// markRequest returns a transaction that marks a live record dead if the conditions
+// hold, and reads the first entries.
 //
 // Removing a record without entries at once would save a commit. But if another member
 // fails now, only dead records tell a Grant of the same id that it must wait for that
 // member, and a restore that the lease has ended.
-func markRequest(epoch, id int64, live format.LeaseRecord) *pb.TxnRequest {
+func markRequest(epoch, id int64, live format.LeaseRecord, conditions ...*pb.Compare) *pb.TxnRequest {
 	key, guard := format.LeaseKey(id), request.InEpoch(epoch)
 	entries, entriesEnd := format.AttachedRange(id)
 	return &pb.TxnRequest{
-		Compare: append([]*pb.Compare{request.ValueIs(key, live.Encode()), request.Absent(format.HeldRange(id))}, guard...),
+		Compare: slices.Concat([]*pb.Compare{request.ValueIs(key, live.Encode())}, conditions, guard),
 		Success: []*pb.RequestOp{
 			putOp(key, deadRecord(live).Encode(), 0),
 			entryPage(entries, entriesEnd, smallLeaseKeys),
@@ -96,7 +105,7 @@ func parseMark(resp *pb.TxnResponse, live format.LeaseRecord) (m mark, err error
 		}
 		found, _, err := parseRecord(t.Responses[0].GetResponseRange())
 		if found.Grant == live.Grant && !found.Dead {
-			return m, fmt.Errorf("a transaction holds the lease, or %w", errMoved)
+			return m, errHeld
 		}
 		return mark{dead: found.Grant == live.Grant}, err
 	}

@@ -36,8 +36,8 @@ type Search interface {
 //     here on, the reapers finish the work if the caller leaves or dies.
 //  3. Mark the record dead on every member, so that no key can be attached
 //     (markDead). This first reads the records that are not cached, and waits up
-//     to maxGroupWait for concurrent calls. It is repeated while a transaction
-//     holds the lease.
+//     to maxGroupWait for concurrent calls. It is repeated until the transactions
+//     that hold the lease have finished, but waits for no later ones (markHeld).
 //  4. Read the keys from their members, after a wait for one of maxValueReads
 //     if their values are needed. Delete them with Config.Delete, which is an
 //     ordinary write and waits wherever one does (deleteKeys).
