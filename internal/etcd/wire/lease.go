@@ -10,7 +10,7 @@ import (
 
 // Lease returns the cluster's Lease service. Grants and revocations are sent
 // once. If their server hangs, they fail with Unavailable, but may have been
-// applied. LeaseTimeToLive is hedged.
+// applied. LeaseTimeToLive and keep-alives are hedged.
 func (s *Servers) Lease() pb.LeaseClient {
 	return &lease{LeaseClient: newLease(connOf(s.cli, s.gate)), servers: s}
 }

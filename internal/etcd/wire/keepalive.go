@@ -1,0 +1,199 @@
+package wire
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// keepAliveHedgeDelay is how long a keep-alive waits before each further server is
+// asked. It does not grow, because the lease's time runs out: a session of 5 s has
+// 2.8 s left, of which the election after a hung leader can take 2 s.
+const keepAliveHedgeDelay = 300 * time.Millisecond
+
+// LeaseKeepAlive returns a hedged stream. The caller must cancel ctx to end it, and
+// when it has waited too long for a response.
+func (l *lease) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
+	offset := int(rand.Int32N(1 << 16)) // spreads the streams that leave a server
+	return newKeepAliveStream(ctx, func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
+		via := l.LeaseClient
+		if attempt > 0 && l.servers.several() {
+			// The client's round robin might pick the hung server each time.
+			conns := slices.DeleteFunc(l.servers.dial(), func(d direct) bool { return d.err != nil })
+			if len(conns) > 0 {
+				via = newLease(l.servers.gate.around(conns[(offset+attempt)%len(conns)].conn))
+			}
+		}
+		return via.LeaseKeepAlive(ctx, slices.Clip(opts)...)
+	}), nil
+}
+
+// keepAliveStream is a stream of keep-alives that leaves a hung server. While its
+// oldest request has no response, it sends a copy to one server after another. The
+// first to respond gets all further requests. Nothing is canceled before then, so a
+// cluster that is only slow responds as soon as it would without the copies.
+//
+// Send never blocks, and may be called concurrently with Recv.
+type keepAliveStream struct {
+	ctx     context.Context
+	open    openKeepAlive
+	results chan keepAliveResult
+	overdue *time.Timer // runs while a request is pending
+
+	mu       sync.Mutex
+	pending  []*pb.LeaseKeepAliveRequest // without a response, oldest first
+	attempts []*keepAliveAttempt         // the first gets every request, the others only pending[0]
+}
+
+// openKeepAlive opens a stream to one server. Consecutive attempts get different servers.
+type openKeepAlive func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error)
+
+// keepAliveAttempt is a stream to one server.
+type keepAliveAttempt struct {
+	cancel context.CancelFunc
+	unsent []*pb.LeaseKeepAliveRequest // guarded by keepAliveStream.mu
+	queued chan struct{}               // signaled when unsent grows
+}
+
+func (a *keepAliveAttempt) enqueue(reqs ...*pb.LeaseKeepAliveRequest) {
+	a.unsent = append(a.unsent, reqs...)
+	syncutil.Wake(a.queued)
+}
+
+type keepAliveResult struct {
+	from *keepAliveAttempt
+	resp *pb.LeaseKeepAliveResponse
+	err  error
+}
+
+func newKeepAliveStream(ctx context.Context, open openKeepAlive) *keepAliveStream {
+	s := &keepAliveStream{ctx: ctx, open: open, results: make(chan keepAliveResult), overdue: time.NewTimer(keepAliveHedgeDelay)}
+	s.overdue.Stop()
+	s.startLocked(ctx)
+	return s
+}
+
+func (s *keepAliveStream) Send(req *pb.LeaseKeepAliveRequest) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.pending) == 0 {
+		s.overdue.Reset(keepAliveHedgeDelay)
+	}
+	s.pending = append(s.pending, req)
+	s.attempts[0].enqueue(req)
+	return nil
+}
+
+func (s *keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
+	for {
+		select {
+		case r := <-s.results:
+			if s.accept(r) {
+				return r.resp, r.err
+			}
+		case <-s.overdue.C:
+			s.hedge()
+		case <-s.ctx.Done():
+			return nil, status.FromContextError(s.ctx.Err()).Err()
+		}
+	}
+}
+
+// hedge sends a copy of the oldest request to the next server.
+func (s *keepAliveStream) hedge() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.pending) > 0 {
+		s.startLocked(s.ctx).enqueue(s.pending[0])
+		s.overdue.Reset(keepAliveHedgeDelay)
+	}
+}
+
+// accept reports whether Recv returns a result. A response ends all other attempts.
+// The failure of a copy does not fail the stream.
+func (s *keepAliveStream) accept(r keepAliveResult) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	index := slices.Index(s.attempts, r.from)
+	if index < 0 || r.err != nil || len(s.pending) == 0 {
+		return index == 0
+	}
+	for _, loser := range slices.Delete(s.attempts, index, index+1) {
+		loser.cancel()
+	}
+	s.attempts = append(s.attempts[:0], r.from)
+	s.pending = s.pending[1:]
+	if index > 0 {
+		r.from.enqueue(s.pending...)
+	}
+	s.overdue.Stop()
+	if len(s.pending) > 0 {
+		s.overdue.Reset(keepAliveHedgeDelay)
+	}
+	return true
+}
+
+// startLocked adds an attempt. It opens the stream in the background, because a hung
+// server can block that too.
+func (s *keepAliveStream) startLocked(ctx context.Context) *keepAliveAttempt {
+	ctx, cancel := context.WithCancel(ctx)
+	a := &keepAliveAttempt{cancel: cancel, queued: make(chan struct{}, 1)}
+	go s.receive(ctx, a, len(s.attempts))
+	s.attempts = append(s.attempts, a)
+	return a
+}
+
+// receive opens an attempt's stream, and passes its responses and its error to Recv.
+func (s *keepAliveStream) receive(ctx context.Context, a *keepAliveAttempt, index int) {
+	defer a.cancel()
+	report := func(resp *pb.LeaseKeepAliveResponse, err error) (more bool) {
+		select {
+		case s.results <- keepAliveResult{a, resp, err}:
+			return err == nil
+		case <-ctx.Done():
+			return false
+		}
+	}
+	stream, err := s.open(ctx, index)
+	if err != nil {
+		report(nil, err)
+		return
+	}
+	go s.send(ctx, a, stream)
+	for more := true; more; {
+		more = report(stream.Recv())
+	}
+}
+
+func (s *keepAliveStream) send(ctx context.Context, a *keepAliveAttempt, stream pb.Lease_LeaseKeepAliveClient) {
+	for syncutil.Await(ctx, a.queued) == nil {
+		s.mu.Lock()
+		reqs := a.unsent
+		a.unsent = nil
+		s.mu.Unlock()
+		for _, req := range reqs {
+			if stream.Send(req) != nil {
+				return // Recv returns the cause.
+			}
+		}
+	}
+}
+
+// The rest of grpc.ClientStream concerns a single call.
+
+func (s *keepAliveStream) Context() context.Context   { return s.ctx }
+func (*keepAliveStream) Header() (metadata.MD, error) { return nil, errors.ErrUnsupported }
+func (*keepAliveStream) Trailer() metadata.MD         { return nil }
+func (*keepAliveStream) CloseSend() error             { return errors.ErrUnsupported }
+func (*keepAliveStream) SendMsg(any) error            { return errors.ErrUnsupported }
+func (*keepAliveStream) RecvMsg(any) error            { return errors.ErrUnsupported }
