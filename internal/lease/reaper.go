@@ -11,7 +11,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
@@ -113,34 +112,28 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 }
 
 // receiveDeletes watches the deletes of sentinels, and schedules their reaps
-// until the stream fails. It signals created once the watch has begun.
+// until the stream fails or its server hangs. It signals created once the watch
+// has begun.
 func (l *Lessor) receiveDeletes(ctx context.Context, created chan struct{}) error {
-	stream, err := l.cfg.Watch.Watch(clientv3.WithRequireLeader(ctx))
-	if err != nil {
-		return err
+	begin := func(s *wire.Stream) {
+		s.Open(&pb.WatchCreateRequest{
+			Key:      []byte(sentinelPrefix),
+			RangeEnd: []byte(sentinelEnd),
+			Filters:  []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT},
+		})
 	}
-	create := &pb.WatchCreateRequest{
-		Key:      []byte(sentinelPrefix),
-		RangeEnd: []byte(sentinelEnd),
-		Filters:  []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT},
-	}
-	// If Send fails, Recv returns the reason.
-	_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
-	for {
-		resp, err := stream.Recv()
-		if err != nil {
-			return err
-		}
+	return wire.Follow(ctx, l.cfg.Watch, begin, func(resp wire.WatchResponse) error { //nolint:contextcheck // the reaps outlive the call
 		if resp.Canceled {
-			return fmt.Errorf("the watch was canceled: %s", cmp.Or(resp.CancelReason, "compacted"))
+			return fmt.Errorf("the watch was canceled: %s", cmp.Or(resp.Reason, "compacted"))
 		}
 		if resp.Created {
 			syncutil.Wake(created)
 		}
 		for _, ev := range resp.Events {
-			l.sentinelDeleted(sentinelOf(ev.Kv.Key)) //nolint:contextcheck // the reap outlives the call
+			l.sentinelDeleted(sentinelOf(ev.Kv.Key))
 		}
-	}
+		return nil
+	})
 }
 
 // sentinelDeleted schedules the reap of a lease. One that ends in the first half
