@@ -101,6 +101,7 @@ func (e *Engine) leaseConfig() lease.Config {
 		},
 		MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps),
 		Logger:    e.Process.logger,
+		Retired:   e.Stopper.Stopped,
 		OnReaped:  e.Process.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
 			ok = e.Reads.FillHeaderFromCache(kv)

@@ -58,6 +58,9 @@ type Config struct {
 	// OnReaped is called when an ended lease is gone and this process removed
 	// at least one of its records. It may be nil.
 	OnReaped func()
+	// Retired reports whether Clock, Members and Delete have stopped, because the
+	// process closes or the topology has changed. It may be nil.
+	Retired func() bool
 	// Predecessor is the process's Lessor for the previous version of the
 	// topology, or nil.
 	Predecessor *Lessor
@@ -170,6 +173,12 @@ func (l *Lessor) Stop() { l.stopper.Stop(context.Canceled) }
 func (l *Lessor) Close() {
 	l.Stop()
 	l.stopper.Wait()
+}
+
+// retired reports whether the background work has passed to the next Lessor, or to
+// other processes. Its failures are then expected. A retired Lessor still renews leases.
+func (l *Lessor) retired() bool {
+	return l.stopper.Stopped() || (l.cfg.Retired != nil && l.cfg.Retired())
 }
 
 // Cache returns this process's cache of the members' lease records.

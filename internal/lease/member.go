@@ -47,7 +47,7 @@ func (l *Lessor) Load(ctx context.Context, member int) error {
 			if err == nil {
 				return
 			}
-			if !l.stopper.Stopped() && outage.Begin() {
+			if !l.retired() && outage.Begin() {
 				l.cfg.Logger.Warn("failed to read a member's leases; retrying", zap.Error(err))
 			}
 		}

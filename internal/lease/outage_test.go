@@ -133,6 +133,7 @@ func TestReaperEndsWithItsClock(t *testing.T) {
 		l := w.open(nil, func(cfg *Config) {
 			cfg.Logger = zap.New(core)
 			cfg.Clock = closed
+			cfg.Retired = func() bool { return closed.syncs.Load() > 0 }
 		})
 		l.stopper.Spawn(l.runReaper)
 		etcdfake.Seed(t, w.coordinator, epochKey, []byte("6"))

@@ -2,12 +2,16 @@ package lease
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
@@ -110,4 +114,29 @@ func TestHeldLeasesDoNotBlockReaping(t *testing.T) {
 		require.Zero(t, w.records(maxConcurrentReaps+1))
 		require.Equal(t, 1, w.records(1))
 	})
+}
+
+func TestAReapThatFailsInAMoveIsNotLogged(t *testing.T) {
+	for moves, warnings := range map[bool]int{true: 0, false: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newLeaseHarness(t, 1)
+			core, logged := observer.New(zap.WarnLevel)
+			var retired atomic.Bool
+			l := w.open(nil, func(cfg *Config) {
+				cfg.Logger = zap.New(core)
+				cfg.Retired = retired.Load
+				cfg.Delete = func(context.Context, []Attached) (int64, error) {
+					retired.Store(moves)
+					return 0, clock.ErrClosed
+				}
+			})
+			granting(t, l)(7)
+			w.attach(0, "k", 7)
+			rec, _ := l.cache.Live(7)
+			w.timers.expire(rec.Grant)
+			l.sentinelDeleted(7)
+			time.Sleep(time.Minute)
+			require.Equal(t, warnings, logged.Len())
+		})
+	}
 }

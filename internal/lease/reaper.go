@@ -3,7 +3,6 @@ package lease
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -51,11 +49,9 @@ const (
 
 // runReaper watches the sentinels and reaps the leases whose sentinel is gone.
 func (l *Lessor) runReaper() {
-	for !l.stopper.Stopped() {
+	for !l.retired() {
 		switch err := l.watchSentinels(l.stopper.Context()); {
-		case err == nil, l.stopper.Stopped():
-		case errors.Is(err, clock.ErrClosed):
-			return // The engine is superseded, and only renews leases. The next one reaps.
+		case err == nil, l.retired():
 		case wire.IsStreamBroken(err):
 			_ = syncutil.Pause(l.stopper.Context(), reconnectDelay)
 		default:
@@ -223,7 +219,7 @@ func (l *Lessor) takeOver(g grant) {
 // leaveToOthers waits for the given time, or until a grant is gone or this process
 // takes it over. It reports whether there is still something to reap.
 func (l *Lessor) leaveToOthers(g grant, end *endedGrant, wait time.Duration) bool {
-	for until := time.Now().Add(wait); !l.stopper.Stopped(); {
+	for until := time.Now().Add(wait); !l.retired(); {
 		if present, _ := l.cache.state(g); !present {
 			l.ended.forget(g)
 			return false
@@ -283,7 +279,9 @@ func (l *Lessor) ensureReaped(g grant) {
 		case out.state == stateBusy:
 			busy.Wait(ctx)
 		default:
-			if !l.stopper.Stopped() && l.reapOutage.Begin() {
+			// A member is briefly down whenever one of its servers restarts.
+			brief := out.state == stateMemberDown && !l.outageLasts(last)
+			if !brief && !l.retired() && l.reapOutage.Begin() {
 				l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(last))
 			}
 			if out.state == stateMemberDown {

@@ -79,7 +79,7 @@ func (l *Lessor) renewUnknown(id int64, w waiter) {
 			}
 		case l.stopper.Stopped():
 			return
-		case l.renewOutage.Begin():
+		case !l.retired() && l.renewOutage.Begin():
 			l.cfg.Logger.Warn("failed to renew a lease", zap.Int64("lease", id), zap.Error(err))
 		}
 		l.mu.Lock()
@@ -246,6 +246,7 @@ func (rn *renewer) run() {
 	var retry syncutil.Backoff
 	rejections := 0 // consecutive; an expired token causes only one
 	for !rn.stopper.Stopped() {
+		opened := time.Now()
 		responded, err := rn.serve()
 		if rn.stopper.Stopped() {
 			return
@@ -261,10 +262,12 @@ func (rn *renewer) run() {
 		default:
 			rejections++
 		}
-		if rn.outage.Begin() {
+		rn.mu.Lock()
+		// A restart of its server breaks a stream too, but then the next stream works.
+		worked := responded || (len(rn.sent) == 0 && time.Since(opened) > time.Second)
+		if !worked && rn.outage.Begin() {
 			rn.log.Warn("the keep-alive stream failed; retrying", zap.Error(err))
 		}
-		rn.mu.Lock()
 		if len(rn.sent) > 0 {
 			delete(rn.aliveUntil, rn.sent[0].grant) // it may have blocked the others
 		}

@@ -117,7 +117,7 @@ func (l *Lessor) runRestorer() {
 		// After a failure, the reaper finds the same sentinels again.
 		if err := l.restoreTimers(ctx); err == nil {
 			outage.End()
-		} else if !l.stopper.Stopped() && outage.Begin() {
+		} else if !l.retired() && outage.Begin() {
 			l.cfg.Logger.Warn("failed to restore the timers of leases; retrying", zap.Error(err))
 		}
 	}
