@@ -12,8 +12,8 @@ import (
 
 // This file models the end of one grant on two members, and explores every order
 // of the requests of two reapers, of writers, and of one rebuild. A reaper may skip
-// any member, and may die at any step. Moves, holds and later grants of the id are
-// not modeled.
+// any member, and may die at any step. Moves and later grants of the id are not
+// modeled. model_holds_test.go adds transactions, and checks progress.
 
 // rule is a part of the protocol that the model can leave out.
 type rule string
@@ -26,6 +26,11 @@ const (
 	ruleKeepDead    rule = "a dead record stays while another may be live"
 	ruleReplyLast   rule = "a reply needs every member"
 	ruleConfirm     rule = "a put needs the sentinel after the record"
+
+	ruleAwaitHolds   rule = "a mark waits for the holds that are older than the rewrite"
+	ruleRewrite      rule = "a rewrite voids the confirmations of a record"
+	ruleRewriteEpoch rule = "a rewrite counts only in its epoch"
+	rulePassHolds    rule = "a mark does not wait for later holds"
 )
 
 type modelRecord uint8
@@ -73,6 +78,8 @@ type modelState struct {
 	members         [2]modelMember
 	reapers         [2]modelReaper
 
+	holds modelHolds
+
 	lostKey, reported bool
 }
 
@@ -95,6 +102,7 @@ func (s modelState) violation() string {
 // model is a breadth-first search.
 type model struct {
 	without rule
+	healthy bool // no reaper skips a member
 	seen    map[modelState]struct{}
 	queue   []modelState
 }
@@ -109,11 +117,16 @@ func explore(without rule, besideRelease bool) (violation string, states int) {
 			reapers: [2]modelReaper{{}, {released: besideRelease}},
 		})
 	}
+	reapable := map[modelState]bool{}
 	for ; len(m.queue) > 0; m.queue = m.queue[1:] {
 		s := m.queue[0]
 		if v := s.violation(); v != "" {
 			return fmt.Sprintf("%s: %+v", v, s), len(m.seen)
 		}
+		if !m.isReaped(s, reapable) {
+			return fmt.Sprintf("an ended lease is never reaped: %+v", s), len(m.seen)
+		}
+		m.transact(s)
 		m.expire(s)
 		m.rebuild(s)
 		for i := range 2 {
@@ -256,6 +269,9 @@ func (m *model) request(s modelState, p, i int) {
 	r, member := &s.reapers[p], &s.members[i]
 	r.served[i] = true
 	assume := func(seen modelRecord, skipped bool) {
+		if m.healthy {
+			return
+		}
 		next := s
 		next.reapers[p].seen[i] = seen
 		next.reapers[p].skipped = r.skipped || skipped
@@ -277,6 +293,9 @@ func (m *model) request(s modelState, p, i int) {
 			return
 		}
 		if member.record == recordLive {
+			if i == heldMember && !m.passesHolds(s, p) {
+				return
+			}
 			*member = modelMember{epoch: member.epoch, record: recordDead, key: member.key}
 		}
 		r.seen[i] = member.record
@@ -331,6 +350,7 @@ func TestModelNeedsEveryRule(t *testing.T) {
 	tier.Set(t, tier.Long)
 	for _, r := range []rule{
 		ruleOwnTimer, ruleReadMissing, ruleReadEpoch, ruleMarkEpoch, ruleKeepDead, ruleReplyLast, ruleConfirm,
+		ruleAwaitHolds, ruleRewrite, ruleRewriteEpoch, rulePassHolds,
 	} {
 		violation, _ := explore(r, false)
 		require.NotEmpty(t, violation, "the model needs no rule that %s", r)
