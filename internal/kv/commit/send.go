@@ -373,7 +373,8 @@ func definite(err error) bool {
 // one.
 func (b *batch) syncEpoch() {
 	if _, err := b.q.p.cfg.Clock.Sync(b.q.p.ctx); err != nil && b.q.p.ctx.Err() == nil {
-		b.q.p.cfg.Logger.Warn("could not read the clock's epoch", zap.String("member", b.q.member.Name), zap.Error(err))
+		// A move has closed the clock, or the next allocation reports the same error.
+		b.q.p.cfg.Logger.Debug("could not read the clock's epoch", zap.String("member", b.q.member.Name), zap.Error(err))
 	}
 }
 
