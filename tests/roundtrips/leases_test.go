@@ -28,7 +28,7 @@ func (w *world) leaseCycle(process int) {
 
 // leaseCycles spreads its workers over the processes, which cannot share commits.
 func leaseCycles(w *world) cost {
-	return w.together(32, tier.Size(64, 384), func(worker int) { w.leaseCycle(worker % len(w.p)) })
+	return w.together(32, 384, func(worker int) { w.leaseCycle(worker % len(w.p)) })
 }
 
 // Unlike the limits of TestRoundTrips, that of the commits depends on the members.
