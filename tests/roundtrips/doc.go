@@ -1,5 +1,6 @@
 // Package roundtrips counts the sequential round trips and the Raft entries of each kind
-// of operation, on meta clusters and on a plain etcd.
+// of operation, on meta clusters and on a plain etcd. TestProgress checks that requests
+// finish within a number of round trips, also during faults.
 //
 // The etcd servers are real, but have no sockets, so they fit into a synctest bubble.
 // Only the injected network delay takes time there, and the counts depend on neither

@@ -97,8 +97,9 @@ var parts = []part{
 		return isLong(t) && t.below(conformance)
 	}},
 	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, holds: changesOwners},
+	{name: "long-progress", every: night, minutes: 4, tier: tier.Long, holds: checksProgress},
 	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
-		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t)
+		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t) || checksProgress(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
 	}},
 
@@ -208,6 +209,8 @@ func isLong(t test) bool { return t.tier == tier.Long || isUsual(t) && t.pkg.gro
 func changesOwners(t test) bool {
 	return t.below("tests/ownership") && t.name == "TestOwnershipChanges"
 }
+
+func checksProgress(t test) bool { return t.below("tests/roundtrips") && t.name == "TestProgress" }
 
 func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
 

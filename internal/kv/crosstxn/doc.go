@@ -18,7 +18,8 @@
 // locked, and first, if more than single keys are involved. After its pins
 // fail, or a lock conflict with more than two participants, the writer locks
 // all participants in member order.
-// Concurrent simple transactions share their requests (batcher.go).
+// Concurrent simple transactions share their requests (batcher.go). If a
+// transaction writes on only one member, the others get no part (compared.go).
 //
 // The writer may die at any point. Other processes then see its locks in the
 // members' streams, and finish or abort the transaction (resolver.go,
