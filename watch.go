@@ -19,7 +19,8 @@ import (
 //
 // With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
 // once a member of its range has been unavailable for five to six seconds. Other
-// watches continue.
+// watches continue. New watches of that range fail too: the first at once, and
+// retries once a second.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications, and [clientv3.WithWatchBufLog] has no effect.

@@ -9,6 +9,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // WatchService is a Watch service that can also say why it cannot serve one
@@ -34,6 +36,7 @@ type watcher struct {
 	service   WatchService
 	lifecycle *Lifecycle
 	running   sync.WaitGroup // the goroutines of all streams and watches
+	refusals  refusals
 
 	mu      sync.Mutex              // acquire it before a stream's
 	streams map[string]*watchStream // by streamKey; nil after Close
@@ -51,10 +54,16 @@ func streamKey(ctx context.Context) string {
 }
 
 // Watch implements clientv3.Watcher. It returns once the service has created the
-// watch, so that no later write is missed, or once the watch has ended.
+// watch, so that no later write is missed, or once the watch has ended. A
+// repeated refusal waits for up to checkInterval, and the watch is then tried again.
 func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	sub := newSubscription(ctx, clientv3.OpWatch(key, opts...))
-	if err := w.start(ctx, sub); err != nil {
+	err := w.start(ctx, sub)
+	if over := w.refusals.note(sub.request, err); over != nil && syncutil.Await(ctx, over) == nil {
+		err = w.start(ctx, sub)
+		w.refusals.note(sub.request, err)
+	}
+	if err != nil {
 		sub.close(err)
 	}
 	<-sub.ready

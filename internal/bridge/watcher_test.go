@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -150,6 +151,29 @@ func TestOneWatchFailsAlone(t *testing.T) {
 		require.Equal(t, rpctypes.ErrNoLeader, lastError(failing.out()))
 		healthy.send(at(healthy.id, 3))
 		require.EqualValues(t, 3, healthy.nextRevision())
+	})
+}
+
+func TestOnlyRepeatedRefusalsForLackOfALeaderWait(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		refuse := func(key string, err error) time.Duration {
+			s.failures.Store(key, err)
+			began := time.Now()
+			require.Error(t, lastError(s.watcher.Watch(t.Context(), key)))
+			return time.Since(began)
+		}
+		require.Zero(t, refuse("a", rpctypes.ErrGRPCNoLeader))
+		require.Zero(t, refuse("b", rpctypes.ErrGRPCNoLeader))
+		for range 3 {
+			require.Zero(t, refuse("invalid", rpctypes.ErrGRPCEmptyKey))
+			require.Equal(t, time.Second, refuse("a", rpctypes.ErrGRPCNoLeader))
+		}
+		require.Zero(t, refuse("b", rpctypes.ErrGRPCNoLeader), "its last refusal is old")
+
+		time.AfterFunc(time.Second/2, func() { s.failures.Delete("a") })
+		recovered := s.watch(t.Context(), "a")
+		recovered.send(at(recovered.id, 1))
+		require.EqualValues(t, 1, recovered.nextRevision())
 	})
 }
 
