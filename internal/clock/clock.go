@@ -175,7 +175,7 @@ type Clock struct {
 
 	wakeAlloc, wakeRead, wakeOwnership chan struct{}
 
-	silence silence // of the coordinator
+	silence wire.Silence // of the coordinator
 	trust   *trust
 
 	hedgeTimer wire.HedgeTimer    // for allocations
@@ -306,11 +306,17 @@ func (c *Clock) await(ctx context.Context, b *batch, wanted span) error {
 // exchange sends one transaction to the coordinator and checks the cluster id
 // of the response.
 func (c *Clock) exchange(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c.silence.begin()
+	timeout := syncutil.AfterAwake(rpcTimeout, cancel)
+	c.silence.Begin()
 	resp, err := c.cfg.Coordinator.Txn(ctx, req)
-	c.silence.end(err)
+	if expired := !timeout.Stop(); expired && err != nil {
+		err = context.DeadlineExceeded
+	}
+	if !wire.IsTransient(err) { // A rejection is a response too.
+		c.silence.End()
+	}
 	if err != nil {
 		return nil, coordinatorError(err)
 	}

@@ -3,12 +3,10 @@ package clock
 import (
 	"bytes"
 	"context"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -69,27 +67,7 @@ func (c *Clock) EndOtherHold(ctx context.Context) error {
 	return c.requestClock(ctx, in)
 }
 
-// silence is the time since which the coordinator has left every request
-// without a response. The monitor, or the holder's check, sends at least one
-// each second, so it stays current in an idle process.
-type silence struct{ since atomic.Pointer[time.Time] }
-
-// begin records that a request is about to be sent.
-func (s *silence) begin() {
-	now := time.Now()
-	s.since.CompareAndSwap(nil, &now)
-}
-
-// end records the result of a request. A rejection is a response too.
-func (s *silence) end(err error) {
-	if !wire.IsTransient(err) {
-		s.since.Store(nil)
-	}
-}
-
-// NoLeader reports whether the coordinator has been unavailable for
-// wire.NoLeaderAfter.
-func (c *Clock) NoLeader() bool {
-	since := c.silence.since.Load()
-	return since != nil && time.Since(*since) >= wire.NoLeaderAfter
-}
+// NoLeader reports whether the coordinator has left every request without a response
+// for wire.NoLeaderAfter. The monitor, or the holder's check, sends at least one each
+// second, so the result stays current in an idle process.
+func (c *Clock) NoLeader() bool { return c.silence.NoLeader() }

@@ -11,6 +11,7 @@
 //   - [FanOut] runs calls concurrently and waits for them.
 //   - [Quickest] asks one source after another, and takes the first result.
 //   - [Stragglers] tells when the remaining ones of several requests are late.
+//   - [AwakeTimer] counts only the time in which the process gets to run.
 //   - [Watermark] is a number that only rises.
 //   - [LRU] is a cache of limited size.
 package syncutil

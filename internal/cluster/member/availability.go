@@ -30,12 +30,12 @@ const (
 type availability struct {
 	mu       sync.Mutex
 	health   health
-	downAt   time.Time       // when it last went down
+	silence  wire.Silence    // lasts while it is down
 	up       context.Context // ends when the member goes down
 	cancelUp context.CancelCauseFunc
 	timeout  context.Context // ends when it has been down for AwayTimeout
 	expire   context.CancelCauseFunc
-	timer    *time.Timer // calls expire
+	timer    *syncutil.AwakeTimer // calls expire
 }
 
 func newAvailability() *availability {
@@ -56,15 +56,16 @@ func (m *Member) transition(next health, from ...health) bool {
 	}
 	switch {
 	case a.health == down:
+		a.silence.End()
 		a.up, a.cancelUp = context.WithCancelCause(context.Background())
 		if a.timer != nil && !a.timer.Stop() {
 			a.timeout, a.expire = context.WithCancelCause(context.Background())
 		}
 	case next == down:
-		a.downAt = time.Now()
+		a.silence.Begin()
 		a.cancelUp(wire.Unavailable(m.Name))
 		if expire := a.expire; m.AwayTimeout > 0 {
-			a.timer = time.AfterFunc(m.AwayTimeout, func() {
+			a.timer = syncutil.AfterAwake(m.AwayTimeout, func() {
 				expire(wire.WithMember(m.Name, rpctypes.ErrGRPCNoLeader))
 			})
 		}
@@ -93,12 +94,7 @@ func (m *Member) Unavailable() bool {
 }
 
 // NoLeader reports whether the member has been down for wire.NoLeaderAfter.
-func (m *Member) NoLeader() bool {
-	a := m.availability
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.health == down && time.Since(a.downAt) >= wire.NoLeaderAfter
-}
+func (m *Member) NoLeader() bool { return m.availability.silence.NoLeader() }
 
 // WaitAvailable polls an unavailable member until it responds, with a new request
 // after each timeout. A late response still counts, because the member may only be

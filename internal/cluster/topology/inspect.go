@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // rpcTimeout bounds one request.
@@ -90,13 +91,13 @@ func (o *opener) inspectMembers(ctx context.Context, v *view, supported supportC
 	}
 	// Each inspection gets the full wait. One member may have failed the
 	// earlier ones, and the others need time to respond again.
-	timer := time.NewTimer(max(memberWait, o.minWait))
-	defer timer.Stop()
+	overdue, stop := syncutil.Awake(max(memberWait, o.minWait))
+	defer stop()
 	awaited := len(o.members) - len(o.unreached)
 	for range o.members {
-		var late <-chan time.Time
+		var late <-chan struct{}
 		if o.allowMissing && v.known() {
-			late = timer.C
+			late = overdue
 			if awaited == 0 {
 				return o.recordMissing(v)
 			}

@@ -13,6 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file asks each server of a cluster on its own, and so finds what the
@@ -54,7 +56,7 @@ func AskAll[T any](
 	defer cancel()
 	conns, began := s.dial(), time.Now()
 	replies := make([]Reply[T], len(conns))
-	var late *time.Timer
+	var late *syncutil.AwakeTimer
 	var first sync.Once
 	var asking sync.WaitGroup
 	for i, c := range conns {
@@ -66,7 +68,7 @@ func AskAll[T any](
 		asking.Go(func() {
 			switch r.Value, r.Err = ask(ctx, c.conn); {
 			case r.Err == nil:
-				first.Do(func() { late = time.AfterFunc(max(patience, suspectFactor*time.Since(began)), cancel) })
+				first.Do(func() { late = syncutil.AfterAwake(max(patience, suspectFactor*time.Since(began)), cancel) })
 			case ctx.Err() != nil || status.Code(r.Err) == codes.DeadlineExceeded:
 				r.Err = errNoReply
 			}

@@ -196,9 +196,9 @@ func (s *Servers) isStuck(ctx context.Context, sentOn *route, sentInTerm uint64)
 	term := resp.Header.GetRaftTerm()
 	s.term.Store(term)
 	if term != sentInTerm {
-		return syncutil.Pause(ctx, suspectGrace) == nil
+		return syncutil.PauseAwake(ctx, suspectGrace) == nil
 	}
-	return syncutil.Pause(ctx, suspectGrace+time.Since(began)) == nil && !ownServes.Load()
+	return syncutil.PauseAwake(ctx, suspectGrace+time.Since(began)) == nil && !ownServes.Load()
 }
 
 // detour returns the connection that avoids a hung server, or nil if there is

@@ -19,7 +19,8 @@ type serverProbe func(ctx context.Context, server uint64, timeout time.Duration)
 // stream, not even progress, while it prepares a large response, and a new
 // stream would only make it start that work again. So the watchdog probes the
 // stream's server when half of the timeout has passed, and starts the timeout
-// again if the server responds. It is safe for concurrent use.
+// again if the server responds. The second half counts only while this process gets
+// to run; see syncutil.AwakeTimer. It is safe for concurrent use.
 type watchdog struct {
 	probe   serverProbe   // nil: the server cannot be probed
 	maxBusy time.Duration // limits the silence, even if the server responds
@@ -27,7 +28,7 @@ type watchdog struct {
 	mu        sync.Mutex
 	timer     *time.Timer
 	timeout   time.Duration // 0 while the stream is not waiting for a response
-	since     time.Time     // when the wait began
+	busy      time.Duration // how much of the wait has passed between probes
 	waits     uint64        // counts starts and stops
 	suspected bool          // suspectSilence replaces timeout for the next probe
 	header    *pb.ResponseHeader
@@ -43,7 +44,7 @@ func newWatchdog(probe serverProbe, maxBusy time.Duration) *watchdog {
 func (d *watchdog) start(timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.timeout, d.since, d.suspected = timeout, time.Now(), false
+	d.timeout, d.busy, d.suspected = timeout, 0, false
 	d.waits++
 	d.timer.Reset(timeout / 2)
 }
@@ -88,7 +89,7 @@ func (d *watchdog) expires(ctx context.Context) bool {
 		if d.probe != nil && header != nil {
 			alive = d.probe(ctx, header.MemberId, timeout/2)
 		} else {
-			_ = syncutil.Pause(ctx, timeout/2)
+			_ = syncutil.PauseAwake(ctx, timeout/2)
 		}
 		if d.timedOut(wait, alive) {
 			return ctx.Err() == nil
@@ -104,7 +105,8 @@ func (d *watchdog) timedOut(wait uint64, alive bool) bool {
 		return false
 	}
 	d.timer.Reset(d.timeout / 2)
-	return !alive || time.Since(d.since) >= d.maxBusy
+	d.busy += d.timeout / 2
+	return !alive || d.busy >= d.maxBusy
 }
 
 // probeRounds is how many rounds of reads a probe spreads over its timeout.
@@ -113,11 +115,12 @@ const probeRounds = 8
 // responds implements serverProbe. The client picks the server of each read, so
 // it sends rounds of reads until the right server has responded to one.
 func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, timeout time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer syncutil.AfterAwake(timeout, cancel).Stop()
 	var reads sync.WaitGroup
 	var responded atomic.Bool
-	for ; ctx.Err() == nil; _ = syncutil.Pause(ctx, timeout/probeRounds) {
+	for round := 0; round < probeRounds && ctx.Err() == nil; round++ {
 		for range servers {
 			reads.Go(func() {
 				if resp, err := kv.Range(ctx, pingRequest()); err == nil && resp.Header.GetMemberId() == server {
@@ -126,7 +129,9 @@ func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, t
 				}
 			})
 		}
+		_ = syncutil.Pause(ctx, timeout/probeRounds)
 	}
+	<-ctx.Done()
 	reads.Wait()
 	return responded.Load()
 }

@@ -95,14 +95,15 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 		f.stopper.Spawn(func() { opened <- openResult{m, f.openMember(openCtx, m)} })
 	}
 	for missing := len(f.cfg.Members); missing > 0; missing-- {
-		var late <-chan time.Time
+		patience := unavailableAfter
 		switch {
 		case missing == len(f.cfg.Members) && !slices.ContainsFunc(f.cfg.Guards, hasForeignWrites):
+			patience = syncutil.Forever
 		case missing == f.knownUnavailable():
-			late = time.After(0)
-		default:
-			late = time.After(unavailableAfter)
+			patience = 0
 		}
+		late, stop := syncutil.Awake(patience)
+		defer stop()
 		select {
 		case o := <-opened:
 			if o.err != nil {

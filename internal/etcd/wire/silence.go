@@ -1,0 +1,50 @@
+package wire
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// Silence tells when a cluster has been unavailable for NoLeaderAfter, not counting
+// the time in which this process did not run. The zero value is ready to use. It is
+// safe for concurrent use.
+type Silence struct {
+	noLeader atomic.Bool
+
+	mu    sync.Mutex
+	timer *syncutil.AwakeTimer // nil while the cluster responds
+}
+
+// Begin starts a silence, unless one has begun already.
+func (s *Silence) Begin() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.timer != nil {
+		return
+	}
+	var timer *syncutil.AwakeTimer
+	timer = syncutil.AfterAwake(NoLeaderAfter, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.timer == timer {
+			s.noLeader.Store(true)
+		}
+	})
+	s.timer = timer
+}
+
+// End records that the cluster has responded.
+func (s *Silence) End() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.timer != nil {
+		s.timer.Stop()
+		s.timer = nil
+	}
+	s.noLeader.Store(false)
+}
+
+// NoLeader reports whether the silence has lasted for NoLeaderAfter.
+func (s *Silence) NoLeader() bool { return s.noLeader.Load() }
