@@ -28,7 +28,7 @@ func (e *Engine) commitConfig() commit.Config {
 		InDoubt:     e.inDoubt,
 		MaxTxnOps:   e.maxTxnOps,
 		Timeout:     e.Process.timeout,
-		Logger:      e.Process.logger,
+		Logger:      e.logger(),
 		Grace:       e.grace,
 		Closed:      e.Feeds.Closed,
 		OnBatch:     func(member, ops int) { e.Process.Metrics.Batch(e.id.Names[member], ops) },
@@ -61,7 +61,7 @@ func (e *Engine) commitConfig() commit.Config {
 func (e *Engine) clockConfig(coordinator pb.KVClient) clock.Config {
 	cfg := clock.Config{
 		Coordinator: coordinator, ClusterID: e.id.ClusterID, CoordinatorID: e.id.CoordinatorID,
-		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.Process.logger,
+		Layout: e.clockLayout(), Highest: e.Feeds.Highest, Logger: e.logger(),
 		SingleServer: len(e.coordinator().Endpoints()) < 2,
 		Watches:      pb.NewWatchClient(e.coordinator().Conn()),
 		Unused:       func(first, k, epoch int64) { e.commit.AbandonRange(first, k, epoch) },
@@ -100,7 +100,7 @@ func (e *Engine) leaseConfig() lease.Config {
 			return e.Writes.DeleteAttached(ctx, keys)
 		},
 		MaxTxnOps: min(translate.MaxTxnOps, e.maxTxnOps),
-		Logger:    e.Process.logger,
+		Logger:    e.logger(),
 		Retired:   e.Stopper.Stopped,
 		OnReaped:  e.Process.Metrics.Reaps.Inc,
 		Known: func(kv *mvccpb.KeyValue) (rev, lease int64, ok bool) {
@@ -164,7 +164,7 @@ func (e *Engine) reopen() (*feed.Feed, error) {
 			return nil, err
 		}
 		if first {
-			e.Process.logger.Warn("could not reopen the merged log; trying again", zap.Error(err))
+			e.logger().Warn("could not reopen the merged log; trying again", zap.Error(err))
 		}
 		if overrun := errors.Is(err, mergedlog.ErrOverrun); overrun && !e.Stopper.Stopped() {
 			continue

@@ -157,7 +157,7 @@ func (e *Engine) memberConfig(conn *directory.Conn, index int, strays *member.St
 		Timeout:     e.Process.timeout,
 		AwayTimeout: e.Process.cfg.AwayTimeout,
 		MaxTxnOps:   e.maxTxnOps,
-		Logger:      e.Process.logger,
+		Logger:      e.logger(),
 		Stopped:     e.failure,
 		OnRevision:  func(int, int64) {},
 		OnRequest:   func(_ int, method string, err error) { e.Process.Metrics.MemberRequest(name, method, err) },

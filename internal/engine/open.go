@@ -153,7 +153,7 @@ func (e *Engine) wire() {
 		Cache:         e.cache,
 		MaxTxnOps:     e.maxTxnOps,
 		Timeout:       e.Process.timeout,
-		Logger:        e.Process.logger,
+		Logger:        e.logger(),
 		OnRangeDelete: func(stamp int64) { e.Writes.DropLeaseEntriesAsync(stamp) },
 		OnDecided:     e.Process.Metrics.CrossMemberTxns.Inc,
 		OnLockWait:    e.Process.Metrics.LockWaits.Inc,
@@ -172,7 +172,7 @@ func (e *Engine) wire() {
 		Leases:       e.Leases,
 		MaxTxnOps:    e.maxTxnOps,
 		Timeout:      e.Process.timeout,
-		Logger:       e.Process.logger,
+		Logger:       e.logger(),
 		OnUnproved:   e.Process.Metrics.Unproved.Inc,
 		Limits:       e.Process.limits,
 		OnReapedKeys: func(n int64) { e.Process.Metrics.ReapedKeys.Add(float64(n)) },
@@ -190,7 +190,7 @@ func (e *Engine) wire() {
 		Feeds:       e.Feeds,
 		Reads:       e.Reads,
 		Timeout:     e.Process.timeout,
-		Logger:      e.Process.logger,
+		Logger:      e.logger(),
 	})
 	e.Observed = &observe.Subject{
 		Stopper:   e.Stopper,
@@ -206,7 +206,7 @@ func (e *Engine) wire() {
 		Directory: e.Process.dir,
 		Hub:       e.Process.hub,
 		Timeout:   e.Process.timeout,
-		Logger:    e.Process.logger,
+		Logger:    e.logger(),
 		Logged:    &e.Process.logged,
 	}
 	e.feedCfg = feed.Config{
@@ -224,7 +224,7 @@ func (e *Engine) wire() {
 		Timeout:       e.Process.timeout,
 		LogBytes:      e.Process.cfg.LogBytes,
 		Watchers:      e.Process.hub,
-		Logger:        e.Process.logger,
+		Logger:        e.logger(),
 		FenceEagerly:  e.Process.cfg.Tuning.FenceEagerly,
 		LowestHeld:    e.commit.LowestHeld,
 		OnFence:       e.Process.Metrics.Fences.Inc,
