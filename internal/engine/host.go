@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -130,12 +131,16 @@ func (p *Process) newRegistration() *registry.Registration {
 // announce registers the engine's version in the background, once the watchers
 // have crossed over to it. It then reaches out to joining members, so that a
 // switch finds the process connected.
-func (e *Engine) announce() {
+//
+// A mover's next pause waits for the registration. So the process first serves for as
+// long as its requests were paused, up to handoverWait.
+func (e *Engine) announce(paused time.Duration) {
 	if e.Process.registration == nil {
 		return
 	}
 	e.Stopper.Spawn(func() {
 		ctx, joining := e.Stopper.Context(), e.record.Joining()
+		_ = syncutil.Pause(ctx, min(paused, handoverWait))
 		e.waitSynced(ctx)
 		if ctx.Err() != nil {
 			return

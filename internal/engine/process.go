@@ -71,7 +71,7 @@ func Open(ctx context.Context, cfg Config) (*Process, error) {
 		p.Close()
 		return nil, err
 	}
-	p.publish(e)                                //nolint:contextcheck // its tasks outlive the call
+	p.publish(e, 0)                             //nolint:contextcheck // its tasks outlive the call
 	p.following.Go(func() { p.followLayout() }) //nolint:contextcheck // the process outlives the call
 	if p.registration != nil {
 		p.stopper.Spawn(func() { p.registration.Run(p.stopper.Context()) }) //nolint:contextcheck // the process outlives the call
@@ -163,13 +163,14 @@ func (p *Process) followLayout() {
 		if t == nil && old.record.HasChanged() {
 			t = &old.record
 		}
+		began := time.Now()
 		e := p.reopenNewest(t)
 		if e == nil {
 			return
 		}
 		p.logger.Info("the topology has changed",
 			zap.Int64("version", e.record.Version()), zap.Strings("members", e.id.Names))
-		p.publish(e)
+		p.publish(e, time.Since(began))
 	}
 }
 
@@ -213,12 +214,12 @@ func (p *Process) prune() {
 	}
 }
 
-// publish makes e serve the requests.
-func (p *Process) publish(e *Engine) {
+// publish makes e serve the requests, which have been paused for some time.
+func (p *Process) publish(e *Engine, paused time.Duration) {
 	p.engine.Store(e)
 	p.blocked.Store(nil)
 	p.replaced.Notify()
-	e.announce()
+	e.announce(paused)
 }
 
 // Now returns the newest engine, which may have stopped.

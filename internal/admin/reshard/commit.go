@@ -88,7 +88,8 @@ func (m *Mover) commit(ctx context.Context, v *View, s step) error {
 		if _, err := v.Clock.Sync(ctx); err != nil {
 			return err
 		}
-		if !retry.Wait(ctx) {
+		// The processes serve for as long as the failed attempt has paused them.
+		if syncutil.Pause(ctx, r.Paused) != nil || !retry.Wait(ctx) {
 			return ctx.Err()
 		}
 	}

@@ -157,6 +157,9 @@ func (m *Mover) begin(ctx context.Context, v *View, p proposal, members map[stri
 	for _, name := range next.Joining() {
 		m.Host.Adopt(next, name, p.clients[name])
 	}
+	if err := m.awaitServing(ctx, v); err != nil {
+		return err
+	}
 	return m.commit(ctx, v, step{
 		next:       func(format.TopologyRecord) format.TopologyRecord { return next },
 		spareTrips: catchUpTrips, // A move must not begin if its switch cannot fit.

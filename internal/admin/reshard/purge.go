@@ -59,6 +59,9 @@ func (m *Mover) purge(ctx context.Context, v *View) error {
 	if err != nil {
 		return err
 	}
+	if err := m.awaitServing(ctx, v); err != nil {
+		return err
+	}
 	return m.commit(ctx, v, step{next: finished})
 }
 

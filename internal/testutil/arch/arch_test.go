@@ -66,7 +66,7 @@ var layers = []layer{
 	{name: "kv/write", imports: "cluster/member etcd/wire kv/commit kv/crosstxn kv/read kv/translate lease log/feed"},
 	{name: "authstore", imports: "clock cluster/member cluster/registry etcd/wire lease"},
 	{name: "admin/freeze", imports: "clock cluster/damage cluster/member cluster/topology etcd/wire kv/crosstxn lease"},
-	{name: "admin/reshard", imports: "admin/bulk admin/freeze clock cluster/member cluster/topology etcd/wire log/history " +
+	{name: "admin/reshard", imports: "admin/bulk admin/freeze clock cluster/member cluster/registry cluster/topology etcd/wire log/history " +
 		"log/mergedlog"},
 	{name: "admin/replace", imports: "admin/bulk admin/freeze authstore clock cluster/damage cluster/directory " +
 		"cluster/topology etcd/wire lease"},
