@@ -139,6 +139,7 @@ func TestConnectAdoptsThePlacementThatItsFileOmits(t *testing.T) {
 	for _, wrong := range []string{"segments: 3", "segments: 0\n" + rule, "placement: [{prefix: /locks/, members: [ash]}]"} {
 		_, err := metaetcd.Connect(bounded(t), edited(t, file, whole, wrong))
 		require.ErrorIs(t, err, metaetcd.ErrSharding, wrong)
+		require.ErrorContains(t, err, "`metaetcd reshard --to FILE`")
 	}
 	_, err = metaetcd.Connect(bounded(t), edited(t, file, whole, rule), func(cfg *metaetcd.Config) { cfg.Sharding.Segments = 3 })
 	require.ErrorIs(t, err, metaetcd.ErrSharding, "what the program sets is not omitted")

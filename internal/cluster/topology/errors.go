@@ -59,6 +59,9 @@ func (e *Error) Error() string {
 	if errors.Is(e.Kind, ErrWrongCoordinator) {
 		b.WriteString(" (" + clock.ReplaceHint + ")")
 	}
+	if errors.Is(e.Kind, ErrPolicy) {
+		b.WriteString(" (use the recorded placement, or change it with `metaetcd reshard --to FILE`)")
+	}
 	return b.String()
 }
 

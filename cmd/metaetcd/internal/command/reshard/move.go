@@ -158,7 +158,6 @@ func advise(err error) error {
 		{metaetcd.ErrMoveSwitched, "`metaetcd reshard continue` finishes it"},
 		{metaetcd.ErrVersion, "upgrade that etcd"},
 		{metaetcd.ErrMissingMember, "give --config a file that lists all current members"},
-		{metaetcd.ErrSharding, "`metaetcd reshard --to FILE` changes the placement"},
 	} {
 		if errors.Is(err, known.kind) {
 			return fmt.Errorf("%w; %s", err, known.advice)
