@@ -11,9 +11,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/credentials"
+
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // loadTLS loads the certificates, and returns a function that gives the TLS
@@ -48,7 +49,7 @@ func (c Credentials) loadRoots() (*x509.CertPool, error) {
 	if c.CACert == "" {
 		return nil, nil
 	}
-	roots, err := tlsutil.NewCertPool([]string{c.CACert})
+	roots, err := pemfile.Pool(c.CACert)
 	if err != nil {
 		return nil, fmt.Errorf("the certificates in %s: %w", c.CACert, err)
 	}
@@ -63,7 +64,7 @@ func (c Credentials) loadCertificate() (*tls.Certificate, error) {
 	if c.Cert == "" {
 		return &tls.Certificate{}, nil
 	}
-	certificate, err := tls.LoadX509KeyPair(c.Cert, c.Key)
+	certificate, err := pemfile.KeyPair(c.Cert, c.Key)
 	if err != nil {
 		return nil, fmt.Errorf("the certificates in %s, %s: %w", c.Cert, c.Key, err)
 	}

@@ -6,12 +6,13 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // Notice is how long before its expiry a certificate is reported.
@@ -36,7 +37,7 @@ func OfServer(state tls.ConnectionState) time.Time {
 // certificate to do so. A bundle of authorities expires with its last, because it
 // keeps the old one while that is being replaced.
 func OfFile(path string) (time.Time, error) {
-	text, err := os.ReadFile(path)
+	text, err := pemfile.Read(path)
 	if err != nil {
 		return time.Time{}, err
 	}

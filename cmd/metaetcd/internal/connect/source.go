@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
-	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
@@ -23,6 +22,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // Source names the plain etcd or the snapshot file to import.
@@ -106,7 +106,14 @@ func exists(path string) bool {
 
 // TLS returns the TLS settings for the source's endpoints. Call Check first.
 func (s *Source) TLS() (*tls.Config, error) {
-	return transport.TLSInfo{CertFile: s.cluster.Cert, KeyFile: s.cluster.Key, TrustedCAFile: s.cluster.CACert}.ClientConfig()
+	roots, err := pemfile.Pool(s.cluster.CACert)
+	config := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: roots}
+	if err != nil || s.cluster.Cert == "" {
+		return config, err
+	}
+	pair, err := pemfile.KeyPair(s.cluster.Cert, s.cluster.Key)
+	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	return config, err
 }
 
 // Dial connects to the etcd, which must respond within timeout. id identifies

@@ -3,12 +3,14 @@ package server
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"os"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // tlsInfo validates the TLS flags and combines them.
@@ -44,7 +46,7 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 	if info.CertFile == "" {
 		return nil, cli.Usagef("https:// needs a certificate, and so does unixs://: give --cert-file and --key-file")
 	}
-	first, err := info.ServerConfig()
+	first, err := serverConfig(info)
 	if err != nil {
 		return nil, cli.Usagef("the certificates in --cert-file, --key-file or --trusted-ca-file: %w", err)
 	}
@@ -52,7 +54,7 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 		return nil, err
 	}
 	first.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		cfg, err := info.ServerConfig()
+		cfg, err := serverConfig(info)
 		if err != nil {
 			return nil, err
 		}
@@ -63,6 +65,19 @@ func tlsConfig(info transport.TLSInfo) (*tls.Config, error) {
 		return cfg, nil
 	}
 	return first, nil
+}
+
+// serverConfig is info.ServerConfig, with the CAs that etcd's reader would skip.
+func serverConfig(info transport.TLSInfo) (*tls.Config, error) {
+	authorities := info.TrustedCAFile
+	info.TrustedCAFile = ""
+	info.ClientCertAuth = info.ClientCertAuth || authorities != ""
+	cfg, err := info.ServerConfig()
+	if err != nil {
+		return nil, errors.Join(err, pemfile.CheckPlain(info.CertFile, info.KeyFile))
+	}
+	cfg.ClientCAs, err = pemfile.Pool(authorities)
+	return cfg, err
 }
 
 // checkCRL fails if there is a revocation list that cannot be read.

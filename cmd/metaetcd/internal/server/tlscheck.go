@@ -10,11 +10,12 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // This file checks that new clients can connect over TLS. Each connection rereads
@@ -72,7 +73,7 @@ func checkTrust(path string) error {
 	if path == "" {
 		return nil
 	}
-	text, err := os.ReadFile(path)
+	text, err := pemfile.Read(path)
 	if err != nil {
 		return fmt.Errorf("--trusted-ca-file: %w", err)
 	}

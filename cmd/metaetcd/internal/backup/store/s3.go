@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"os"
 	"regexp"
 	"strings"
 	"time"
@@ -21,6 +20,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // bucket is a Store below a prefix of an S3 bucket. It needs no conditional
@@ -105,7 +105,7 @@ func newTransport(secure bool, caBundle string) (*http.Transport, error) {
 	if caBundle == "" {
 		return transport, nil
 	}
-	bundle, err := os.ReadFile(caBundle)
+	bundle, err := pemfile.Read(caBundle)
 	if err != nil {
 		return nil, fmt.Errorf("AWS_CA_BUNDLE: %w", err)
 	}

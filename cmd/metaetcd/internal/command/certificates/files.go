@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // This file reads and writes PEM files.
@@ -41,7 +42,7 @@ func newKey() (keyPair, error) {
 
 // readKey returns the first key in a file.
 func readKey(path string) (keyPair, error) {
-	text, err := os.ReadFile(path)
+	text, err := pemfile.Read(path)
 	if err != nil {
 		return keyPair{}, err
 	}
@@ -68,7 +69,7 @@ func parseKey(der []byte) crypto.Signer {
 
 // readCertificates returns the valid certificates in a file, or none if there is no file.
 func readCertificates(path string) ([]*x509.Certificate, error) {
-	text, err := os.ReadFile(path)
+	text, err := pemfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

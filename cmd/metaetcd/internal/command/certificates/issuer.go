@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto"
 	"crypto/rand"
-	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
@@ -12,6 +11,8 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
+
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 const (
@@ -92,7 +93,7 @@ func (i *issuer) loadKey() error {
 	if i.key != nil {
 		return nil
 	}
-	pair, err := tls.LoadX509KeyPair(i.path+".crt", i.path+".key")
+	pair, err := pemfile.KeyPair(i.path+".crt", i.path+".key")
 	i.key = pair.PrivateKey
 	return err
 }

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // node is the servers of one host.
@@ -46,8 +47,12 @@ func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error 
 			return errors.New("its endpoints mix http:// and https://")
 		}
 	}
+	misread := pemfile.CheckPlain(c.CACert, c.Cert, c.Key)
 	if err := c.checkCertificate(n.host); err != nil {
-		return err
+		return errors.Join(err, misread)
+	}
+	if misread != nil {
+		lg.Warn("etcd may skip a certificate", zap.String("etcd", c.name), zap.Error(misread))
 	}
 	settings, err := etcdSettings(n.file, c)
 	if err != nil {
