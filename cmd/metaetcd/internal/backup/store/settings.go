@@ -29,7 +29,8 @@ type settings struct {
 	dualStack  bool // a VPC's private DNS does not have the dual-stack names
 	encryption encrypt.ServerSide
 
-	profile []profileSection
+	profile    []profileSection
+	resembling []profileSection // also those with a misspelled name
 }
 
 // profileSection is the part of a profile that is in one file.
@@ -44,8 +45,10 @@ func readSettings() (_ *settings, err error) {
 	if err := s.readProfile(); err != nil {
 		return nil, err
 	}
-	if s.lacksProfile() && s.endpointOf("s3") == "" { // The profile may have been meant to name a server other than AWS.
-		return nil, errNoProfile
+	if s.endpointOf("s3") == "" {
+		if err := s.checkAWSIsMeant(); err != nil {
+			return nil, err
+		}
 	}
 	s.endpoint, err = url.Parse(cmp.Or(s.endpointOf("s3"), "https://s3.amazonaws.com"))
 	if e := s.endpoint; err != nil || e.Scheme != "http" && e.Scheme != "https" || !isOnlyHost(e) {
@@ -74,6 +77,30 @@ func readSettings() (_ *settings, err error) {
 	return s, err
 }
 
+// checkAWSIsMeant fails if the profile may have been meant to name another server.
+func (s *settings) checkAWSIsMeant() error {
+	if s.lacksProfile() {
+		return errNoProfile
+	}
+	for _, section := range s.resembling {
+		if err := strayEndpoint(section.Section, section.path); err != nil {
+			return err
+		}
+		name := unquoted(section.Key("services").String())
+		if name == "" {
+			continue
+		}
+		services, err := section.file.GetSection("services " + name)
+		if err != nil {
+			return fmt.Errorf("%s has no [services %s], so requests would go to AWS", section.path, name)
+		}
+		if err := strayEndpoint(services, section.path); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func isOnlyHost(u *url.URL) bool {
 	return u.Host != "" && u.User == nil && strings.Trim(u.Path, "/") == ""
 }
@@ -89,21 +116,17 @@ func (s *settings) readProfile() error {
 		{"AWS_CONFIG_FILE", "~/.aws/config", []string{"profile " + name, name}},
 	} {
 		path := configfile.ExpandHome(cmp.Or(os.Getenv(source.variable), source.path))
-		text, err := os.ReadFile(path)
+		file, err := loadProfiles(path)
 		// A service may be denied the home directory, and have all it needs in variables.
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) && os.Getenv(source.variable) == "" {
 			continue
 		} else if err != nil {
 			return err
 		}
-		if slices.Contains(text, 0) {
-			return fmt.Errorf("%s seems to be UTF-16: save it as UTF-8", path)
-		}
-		// A command line needs its quotes, and may have # and ; in its words.
-		options := ini.LoadOptions{AllowNestedValues: true, PreserveSurroundedQuote: true, SpaceBeforeInlineComment: true}
-		file, err := ini.LoadSources(options, text)
-		if err != nil { // its text would quote a line, which may have a key
-			return fmt.Errorf("%s is not in the format of AWS's profiles", path)
+		for _, section := range file.Sections() {
+			if resembles(section, name) {
+				s.resembling = append(s.resembling, profileSection{section, file, path})
+			}
 		}
 		for _, name := range source.sections {
 			if section, err := file.GetSection(name); err == nil {
@@ -122,7 +145,7 @@ func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && os.Getenv
 // key returns a key of the profile, without quotes around it.
 func (s *settings) key(name string) (value string) {
 	for _, section := range s.profile {
-		value = cmp.Or(value, strings.Trim(section.Key(name).String(), `"'`))
+		value = cmp.Or(value, unquoted(section.Key(name).String()))
 	}
 	return value
 }
@@ -136,10 +159,13 @@ func (s *settings) setting(name string) string {
 // or in the section that its key "services" names.
 func (s *settings) nested(service, name string) string {
 	for _, section := range s.profile {
-		services := section.file.Section("services " + s.key("services"))
-		for _, line := range slices.Concat(services.Key(service).NestedValues(), section.Key(service).NestedValues()) {
-			if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == name {
-				return strings.TrimSpace(value)
+		lines := section.Key(service).NestedValues()
+		if services, err := section.file.GetSection("services " + s.key("services")); err == nil {
+			lines = slices.Concat(services.Key(service).NestedValues(), lines)
+		}
+		for _, line := range lines {
+			if key, value, _ := strings.Cut(line, "="); strings.EqualFold(strings.TrimSpace(key), name) {
+				return unquoted(value)
 			}
 		}
 	}
@@ -163,7 +189,7 @@ func (s *settings) credentials(client *http.Client) (*credentials.Credentials, e
 			return newProcessCredentials(line)
 		}
 		if section.Key("aws_access_key_id").String() != "" {
-			return credentials.NewFileAWSCredentials(section.path, section.Name()), nil
+			return credentials.New(profileKeys{section.path, section.Name()}), nil
 		}
 	}
 	if s.key("role_arn") != "" || s.key("sso_session") != "" || s.key("sso_start_url") != "" {
