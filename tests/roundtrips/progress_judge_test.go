@@ -215,7 +215,7 @@ func (tr *trial) meetsLock(r *request, locks []lockedSlot) bool {
 func (tr *trial) bound() time.Duration {
 	var trip time.Duration
 	for _, at := range tr.sites {
-		trip = max(trip, at.roundTrip+at.commit)
+		trip = max(trip, at.roundTrip+at.commit+slices.Max(tr.detours))
 	}
 	if tr.faulty.Load() && tr.fault.kind == membersSlow {
 		trip += slowCommit

@@ -131,7 +131,9 @@ func (t *team) prepare() (loops []func()) {
 	}
 	if t.guard == rewrittenGuard {
 		rewriter := t.newWorker(0, t.random.IntN(len(t.clients)))
-		loops = append(loops, func() { rewriter.do("rewrite", clientv3.OpPut(t.leader.Key(), "", clientv3.WithLease(session.Lease()))) })
+		loops = append(loops, func() {
+			rewriter.do("rewrite", clientv3.OpPut(t.leader.Key(), "", clientv3.WithLease(session.Lease())))
+		})
 	}
 	switch t.lease {
 	case renewedLease:

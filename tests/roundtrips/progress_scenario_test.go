@@ -18,7 +18,8 @@ type scenario struct {
 	endpoints int    // of each cluster
 	rules     []metaetcd.Rule
 	reserve   int
-	processes int // those without a load are idle
+	processes int             // those without a load are idle
+	detours   []time.Duration // by process; added to each of its round trips
 	loads     []load
 	fault     fault
 }
@@ -109,6 +110,9 @@ func drawScenario(random *rand.Rand) scenario {
 		s.loads = append(s.loads, s.drawLoad(random))
 	}
 	s.fault = s.drawFault(random)
+	for range s.processes {
+		s.detours = append(s.detours, oneOf[time.Duration](random, 0, 0, 4, 30)*time.Millisecond)
+	}
 	return s
 }
 
@@ -155,7 +159,7 @@ func (s *scenario) clusterName(i int) string {
 
 func (s *scenario) describe() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d processes, %d endpoints, a reserve of %d %%\n", s.processes, s.endpoints, s.reserve)
+	fmt.Fprintf(&b, "processes at %v, %d endpoints, a reserve of %d %%\n", s.detours, s.endpoints, s.reserve)
 	for i, at := range s.sites {
 		fmt.Fprintf(&b, "%s: %v + %v a commit; ", s.clusterName(i), at.roundTrip, at.commit)
 	}

@@ -33,13 +33,13 @@ const (
 	// slowCommit is a little below the 7 s after which etcd gives up.
 	slowCommit = 5 * time.Second
 
-	// A process may send requestsPerSecond etcd requests, and requestsPerAnswer more for
-	// each answer that it gives.
-	requestsPerSecond = 60
+	// These add up to the budget of etcd requests.
 	requestsPerAnswer = 20
-	// While no endpoint is connected, clientv3 repeats each read up to 80 times a second. These
-	// attempts do not leave the process.
-	refusalsPerSecond = 80
+	requestsPerSecond = 20 // for each pair of a process and a cluster, and for each waiting request
+	// refusalsPerSecond replaces requestsPerSecond while a cluster has no connection. clientv3
+	// then repeats each read 80 times a second, in attempts that do not leave the process.
+	refusalsPerSecond = 200
+
 	logLinesPerSecond = 3
 )
 
@@ -94,7 +94,7 @@ func deploy(t *testing.T, s scenario, random *rand.Rand) *trial {
 	for p := range s.processes {
 		cfg := metaetcd.Config{Placement: s.rules, SpaceReserve: s.reserve, Logger: zap.New(core).Named(fmt.Sprint("process ", p))}
 		for i, e := range tr.clusters {
-			cli := e.dialOver(t, route{s.sites[i].roundTrip, s.endpoints, &tr.links[p], random})
+			cli := e.dialOver(t, route{s.sites[i].roundTrip + s.detours[p], s.endpoints, &tr.links[p], random})
 			if i == s.coordinator() {
 				cfg.Coordinator = cli
 			} else {
@@ -216,14 +216,16 @@ func (tr *trial) effort() effort {
 // checkEffortSince fails if the processes have retried or logged without restraint.
 func (tr *trial) checkEffortSince(before effort) {
 	now := tr.effort()
-	seconds := now.at.Sub(before.at).Seconds() * float64(tr.processes)
-	requests := now.requests - before.requests
-	allowed := requestsPerSecond*seconds + requestsPerAnswer*(now.answers-before.answers)
+	seconds := now.at.Sub(before.at).Seconds()
+	rate := requestsPerSecond
 	if tr.fault.kind == clusterRefuses {
-		waiting, _ := tr.ledger.snapshot()
-		allowed += refusalsPerSecond * (seconds + float64(len(waiting))*now.at.Sub(before.at).Seconds())
+		rate = refusalsPerSecond
 	}
-	lines := (now.logLines - before.logLines) / seconds
+	waiting, _ := tr.ledger.snapshot()
+	senders := tr.processes*len(tr.clusters) + len(waiting)
+	allowed := float64(rate*senders)*seconds + requestsPerAnswer*(now.answers-before.answers)
+	requests := now.requests - before.requests
+	lines := (now.logLines - before.logLines) / seconds / float64(tr.processes)
 	tr.t.Logf("%.0f etcd requests of %.0f allowed, and %.1f log lines per process and second", requests, allowed, lines)
 	assert.LessOrEqual(tr.t, requests, allowed, "etcd requests")
 	assert.LessOrEqual(tr.t, lines, float64(logLinesPerSecond), "log lines: %s", tr.logSummary())
