@@ -81,7 +81,9 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 		return 0, err
 	}
 	l.renew.of(g).started(g, began, ttl)
+	stopRenewing := l.keepRenewing(ctx, g, ttl)
 	err = l.establish(ctx, id, liveRecord(g, ttl), l.putSentinel, need)
+	stopRenewing()
 	if err == nil && time.Since(began).Seconds() > maxSpentTTL*float64(ttl) {
 		err = l.restart(ctx, id, g)
 	}
@@ -95,6 +97,18 @@ func (l *Lessor) grant(ctx context.Context, c Call, ttl int64, need required) (i
 		}
 	}
 	return ttl, err
+}
+
+// keepRenewing renews the timer of a grant in progress until stop is called. If the members'
+// commits take longer than the TTL, every attempt would otherwise expire.
+func (l *Lessor) keepRenewing(ctx context.Context, g, ttl int64) (stop func()) {
+	ctx, stop = context.WithCancel(ctx)
+	l.stopper.Spawn(func() {
+		for syncutil.Pause(ctx, time.Duration(max(ttl, 1))*time.Second/2) == nil {
+			_, _ = l.renew.of(g).renewAndWait(ctx, g) // establish notices if the timer has expired
+		}
+	})
+	return stop
 }
 
 // restart resets a timer to its full TTL after a slow grant.
