@@ -38,7 +38,7 @@ type request struct {
 	// everyMember reports whether the response may have to say that a lease has ended.
 	// It may be nil.
 	everyMember func() bool
-	// reap says that it waits for a lease's other keys and holds on the member, in any slot.
+	// reap says that it waits for a lease's other keys and holds, wherever they are.
 	reap bool
 
 	began time.Time
@@ -202,8 +202,8 @@ func (tr *trial) locksOn(member int) map[int]format.Holder {
 func (tr *trial) meetsLock(r *request, locks []lockedSlot) bool {
 	for _, s := range slices.Concat(r.reads, r.compares, r.writes) {
 		for _, l := range locks {
-			inSlot := r.reap || s.isRange() || l.slot == wholeMember || l.slot == tr.ring.Slot(s.key)
-			if inSlot && slices.Contains(tr.ring.MembersOf(s.key, s.end), l.member) {
+			inSlot := s.isRange() || l.slot == wholeMember || l.slot == tr.ring.Slot(s.key)
+			if r.reap || (inSlot && slices.Contains(tr.ring.MembersOf(s.key, s.end), l.member)) {
 				return true
 			}
 		}

@@ -113,7 +113,7 @@ func (r *Runner) sendWithRetry(
 	ctx context.Context, at int, req *pb.TxnRequest, onAttempt ...func(error),
 ) (*pb.TxnResponse, error) {
 	m := r.cfg.Members[at]
-	timeout := r.newTimeout()
+	timeout := r.newTimeout(at)
 	for warned := false; ; {
 		sendCtx, cancel := r.sendContext(timeout)
 		resp, err := sendIfNeeded(tracing.Follow(sendCtx, ctx), m, req)
@@ -198,7 +198,7 @@ func (r *Runner) FinishDecided(ctx context.Context, f *feed.Feed, now int64) err
 // removeUnlessFull removes decisions from their primary. It leaves them on a full
 // one, where they hold up nothing, for a later feed or sweep.
 func (r *Runner) removeUnlessFull(ctx context.Context, m *member.Member, ids []format.TxnID) error {
-	timeout := r.newTimeout()
+	timeout := r.newTimeout(m.Index)
 	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
 		err := wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
 			ctx, cancel := timeout.Limit(ctx)

@@ -92,7 +92,7 @@ func (s *decisionCleaner) clean(primary int) {
 			return
 		}
 		for chunk := range slices.Chunk(ids, translate.MaxCompares(cfg.MaxTxnOps)) {
-			req, timeout := removeDecisions(chunk), s.runner.newTimeout()
+			req, timeout := removeDecisions(chunk), s.runner.newTimeout(primary)
 			for retry := (syncutil.Backoff{}); ; {
 				sendCtx, cancel := s.runner.sendContext(timeout)
 				_, err := cfg.Members[primary].Send(sendCtx, req)

@@ -62,7 +62,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	primary, s := x.primary(), stamps[0]
 	x.runner.cfg.InDoubt.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
 	defer x.runner.cfg.InDoubt.Untrack(primary, s.Epoch, s.Rev)
-	ctx, cancel := x.runner.sendContext(x.runner.newTimeout()) // After that, the log has the outcome.
+	ctx, cancel := x.runner.sendContext(x.runner.newTimeout(primary)) // After that, the log has the outcome.
 	resp, err := x.runner.cfg.Members[primary].Send(x.callers.In(ctx), d.Txn)
 	cancel()
 	if err == nil {

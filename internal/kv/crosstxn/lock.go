@@ -3,6 +3,7 @@ package crosstxn
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -106,11 +107,39 @@ type lockConflictError struct {
 
 func (e *lockConflictError) Error() string { return "another transaction holds a lock" }
 
-// wait waits until the conflicting locks are released, and then returns
-// errRetry.
+// A process that keeps taking a lock learns of its own release first, so a process that is
+// farther away would lose every race that begins with a release. After fairRaces such losses, a
+// transaction therefore also tries at random times, some of which fall between two holders. Each
+// release allows twice as many tries as the last, so a lock that stays causes few.
+const (
+	fairRaces      = 4
+	maxRandomTries = 32
+)
+
+// lockRaces counts a transaction's attempts to take a contended lock.
+type lockRaces struct {
+	releases int // that it has waited for
+	allowed  int // random tries after the last release
+	left     int
+}
+
+func (r *lockRaces) sawRelease() {
+	if r.releases++; r.releases >= fairRaces {
+		r.allowed = min(max(2*r.allowed, 2), maxRandomTries)
+		r.left = r.allowed
+	}
+}
+
+// wait waits until the conflicting locks are released, or for a random try, and then
+// returns errRetry.
 func (x *twoPhaseTxn) wait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxLockTTL)
 	defer cancel()
+	if x.races.left > 0 && !held.timedOut && !held.occupied {
+		x.races.left--
+		_ = syncutil.Pause(ctx, rand.N(x.runner.lockTime(held.member)+1))
+		return errRetry
+	}
 	if held.occupied {
 		if err := x.awaitOccupation(ctx, f, held); err != nil && ctx.Err() == nil {
 			return err
@@ -123,6 +152,7 @@ func (x *twoPhaseTxn) wait(ctx context.Context, f *feed.Feed, held *lockConflict
 	case err != nil && !f.Ended():
 		return err
 	}
+	x.races.sawRelease()
 	return errRetry // Also retry if compaction ended the feed: a new one will replace it.
 }
 
@@ -250,6 +280,7 @@ func (x *twoPhaseTxn) sendLockRequest(
 	ctx, cancel := x.runner.sendContext(x.timeout)
 	defer cancel()
 	m := x.runner.cfg.Members[s.Member]
+	began := time.Now()
 	resp, err := m.Send(x.callers.In(ctx), req)
 	if err != nil {
 		if commit.Definite(err) {
@@ -266,6 +297,7 @@ func (x *twoPhaseTxn) sendLockRequest(
 		m.MarkSuspect()
 		return nil, errUnavailable
 	}
+	x.runner.lockTimes[s.Member].Store(int64(time.Since(began)))
 	l, err := decode(x.epoch, resp)
 	if errors.As(err, new(*translate.WrongEpochError)) {
 		if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {

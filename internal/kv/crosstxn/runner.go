@@ -28,7 +28,8 @@ type Runner struct {
 	latches     *syncutil.Latches
 	batchers    sync.Map // *planBatcher by batchKey
 	cleaner     *decisionCleaner
-	emptyWrites []emptyWrites // by member
+	emptyWrites []emptyWrites  // by member
+	lockTimes   []atomic.Int64 // by member; see lockTime
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.
 	chunkedReads atomic.Bool
@@ -91,7 +92,7 @@ type Reads interface {
 
 // New returns a Runner. It starts no goroutines.
 func New(cfg Config) *Runner {
-	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members))}
+	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members)), lockTimes: make([]atomic.Int64, len(cfg.Members))}
 	r.cleaner = newDecisionCleaner(r)
 	for _, m := range cfg.Members {
 		r.emptyWrites = append(r.emptyWrites, newEmptyWrites(cfg.Stopper, m))
@@ -105,7 +106,20 @@ func (r *Runner) isActive(id format.TxnID) bool {
 	return own
 }
 
-func (r *Runner) newTimeout() *wire.RetryTimeout { return &wire.RetryTimeout{First: r.cfg.Timeout} }
+// lockTime returns how long the slowest of some members took to answer its last request for
+// locks. Timeouts and TTLs start from it. On slow disks, each transaction would otherwise lose
+// several attempts before its own had grown enough, and block others meanwhile.
+func (r *Runner) lockTime(members ...int) (longest time.Duration) {
+	for _, m := range members {
+		longest = max(longest, time.Duration(r.lockTimes[m].Load()))
+	}
+	return longest
+}
+
+// newTimeout returns the timeout for requests to some members.
+func (r *Runner) newTimeout(members ...int) *wire.RetryTimeout {
+	return &wire.RetryTimeout{First: max(r.cfg.Timeout, min(2*r.lockTime(members...), wire.CommitTimeout))}
+}
 
 // sendContext returns the context of a write that should finish even if the process stops.
 func (r *Runner) sendContext(timeout *wire.RetryTimeout) (context.Context, context.CancelFunc) {

@@ -73,7 +73,7 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		plan:         plan,
 		participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps),
 		lockTTL:      feed.MinLockTTL,
-		timeout:      r.newTimeout(),
+		timeout:      r.newTimeout(plan.Members...),
 	}
 	x.values, x.simple = make([]values, len(x.participants)), simple
 	for _, s := range x.participants {
@@ -93,6 +93,7 @@ type twoPhaseTxn struct {
 	timeout      *wire.RetryTimeout // of each request
 	simple       bool               // the plan is simple and fits into a batch
 	conflicted   bool               // an attempt conflicted with another writer
+	races        lockRaces
 	callers      tracing.Callers
 	// caller is the context of run's caller. Unlike that of the attempts, it
 	// lasts through a change of the topology, as a decided transaction must.
@@ -278,9 +279,13 @@ func (x *twoPhaseTxn) begin(f *feed.Feed) {
 			reserved += reserveTime(f)
 		}
 	}
+	commits := time.Duration(len(x.participants)) // until all are locked
 	if reserved > 0 {
+		commits *= reserveCommits
 		x.lockTTL = max(x.lockTTL, min(feed.MinLockTTL+reserved, feed.MaxLockTTL))
 	}
+	x.lockTTL = max(x.lockTTL, min(commits*x.runner.lockTime(x.plan.Members...), lockTTLLimit))
+	x.timeout.First = x.runner.newTimeout(x.plan.Members...).First // The wait for the latches may have been long.
 	x.holder = format.Holder{ID: format.NewTxnID(), Primary: x.runner.cfg.Ring.Number(x.primary()), TTL: x.lockTTL}
 	x.epoch = x.runner.cfg.Clock.Epoch()
 	x.locked = make([]*translate.Locked, len(x.participants))
