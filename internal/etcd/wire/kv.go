@@ -72,7 +72,7 @@ func (k *kv) rangeWhole(ctx context.Context, in *pb.RangeRequest, opts ...grpc.C
 }
 
 func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	opts = append(slices.Clip(opts), k.opts...)
+	opts = withPageLimit(ctx, slices.Concat(opts, k.opts))
 	if !request.Writes(in) {
 		resp, err := read(ctx, k.cli, &k.lists, in, func(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 			return k.KVClient.Txn(ctx, in, slices.Clone(opts)...)
