@@ -35,6 +35,7 @@ var operations = []struct {
 	{"write to two members", twoMembers, cost{3, 4}},
 	{"guarded write to two members, 16 workers", guardedPairs, cost{10, 2}},
 	{"put of one hot key, 16 workers", hotKey, cost{20, unlimited}},
+	{"delete of a prefix, 8 workers", prefixDeletes, cost{36, 8}},
 	{"mutex: lock", lock, cost{3, 1}},
 	{"mutex: hand-over", handOver, cost{4, 1}},
 	{"election: who leads", whoLeads, cost{1, 0}},

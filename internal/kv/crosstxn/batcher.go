@@ -44,7 +44,7 @@ const (
 // Large transactions have a batcher of their own. They nearly always share a
 // slot with each other, and their batches lock whole members, so one that ran
 // alone would gain nothing. They therefore run one batch at a time, and a batch
-// waits for latches and locks instead of breaking up.
+// waits for latches and locks instead of breaking up. A range delete counts as large.
 //
 // So do transactions that compare a contended key, such as a leader's. They would
 // wait for each other's lock on it, so they share a batcher whatever their members,
@@ -275,7 +275,7 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait b
 	var runs []*translate.Run
 	for _, t := range txns {
 		run, err := t.plan.Evaluate(locked)
-		if err != nil || t.ctx.Err() != nil || !run.Writes(locked) {
+		if err != nil || t.ctx.Err() != nil || !locked.Writes(run) {
 			rest = append(rest, t)
 			continue
 		}

@@ -8,16 +8,19 @@ import (
 )
 
 // Simple reports whether the transaction can share a decision with others. It
-// must touch only single keys, name no lease, need one round, and have no
-// operation that can fail because of the state.
+// must compare no range, delete at most one, name no lease, need one round, and
+// have no operation that can fail because of the state.
 func (p *Plan) Simple() bool {
 	var deletes rangeUnion
-	return !p.Exclusive() && len(p.Leases) == 0 && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
+	return len(p.Compared) == 0 && len(p.Deleted) <= 1 && len(p.Leases) == 0 && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
 }
 
 // PlanGroup collects simple plans that can share one decision. None of them
 // writes a key that another touches, and one request per member can lock all their
 // slots. For large plans, see NewLargePlanGroup.
+//
+// A plan writes every key of a range that it deletes. So each event of a shared part
+// matches the names of only one stamp, which is how every release reads a manifest.
 type PlanGroup struct {
 	Plans []*Plan
 
@@ -25,7 +28,8 @@ type PlanGroup struct {
 	perMember int             // maximum number of keys on one member
 	bytes     int             // remaining byte budget
 	keys      map[string]bool // whether a plan may write the key
-	members   map[int]int     // number of keys, by member
+	members   map[int]int     // number of keys and ranges, by member
+	deleted   []Range
 }
 
 // maxGroupBytes limits the size of a group. The parts for other members are
@@ -39,8 +43,11 @@ func NewPlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
 
 // Large reports whether the plan needs more than half of the slots that one
 // request can lock on some member. Two such plans rarely fit into a group from
-// NewPlanGroup.
+// NewPlanGroup. A range needs all slots.
 func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
+	if p.Exclusive() {
+		return true
+	}
 	half := (MaxCompares(maxTxnOps) - decisionGuards) / 2
 	if len(p.Keys) <= half {
 		return false
@@ -63,20 +70,38 @@ func NewLargePlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
 // Fits reports whether Add would accept p.
 func (c *PlanGroup) Fits(p *Plan) bool {
 	on, compared := map[int]int{}, p.OnlyCompared()
+	for _, r := range p.Deleted {
+		if c.touches(r) {
+			return false
+		}
+		for _, m := range c.ring.MembersOf(r.Key, r.End) {
+			on[m]++
+		}
+	}
 	for _, k := range p.Keys {
+		if slices.ContainsFunc(c.deleted, Range{Key: k}.Overlaps) {
+			return false
+		}
 		if written, taken := c.keys[string(k)]; taken {
 			if written || !containsKey(compared, k) {
 				return false
 			}
 			continue
 		}
-		m := c.ring.MemberOf(k)
-		on[m]++
-		if c.members[m]+on[m] > c.perMember {
+		on[c.ring.MemberOf(k)]++
+	}
+	for m, n := range on {
+		if c.members[m]+n > c.perMember {
 			return false
 		}
 	}
 	return p.Size() <= c.bytes
+}
+
+// touches reports whether a plan of the group touches a key of r.
+func (c *PlanGroup) touches(r Range) bool {
+	namesKey := func(p *Plan) bool { return slices.ContainsFunc(p.Keys, r.Contains) }
+	return slices.ContainsFunc(c.deleted, r.Overlaps) || slices.ContainsFunc(c.Plans, namesKey)
 }
 
 // Add adds p to the group. It returns false if p does not fit.
@@ -95,14 +120,20 @@ func (c *PlanGroup) Add(p *Plan) bool {
 			c.members[c.ring.MemberOf(k)]++
 		}
 	}
+	for _, r := range p.Deleted {
+		c.deleted = append(c.deleted, r)
+		for _, m := range c.ring.MembersOf(r.Key, r.End) {
+			c.members[m]++
+		}
+	}
 	c.Plans = append(c.Plans, p)
 	return true
 }
 
-// Plan returns the union of the plans' keys and members, for use with
+// Plan returns the union of the plans' keys, ranges and members, for use with
 // Participants and NewCross. Each plan is still evaluated separately.
 func (c *PlanGroup) Plan() *Plan {
-	all := &Plan{}
+	all := &Plan{Deleted: c.deleted}
 	for _, p := range c.Plans {
 		all.Keys, all.Members = append(all.Keys, p.Keys...), append(all.Members, p.Members...)
 	}

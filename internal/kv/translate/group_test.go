@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Transactions that share a decision yield the same state, responses and events
@@ -28,7 +29,7 @@ func TestPlanGroupsMatchEtcd(t *testing.T) {
 			}
 			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
 				if req := w.draw(); req != nil {
-					if p := translate.NewPlan(req, w.ring); p.Simple() {
+					if p := translate.NewPlan(req, w.ring); p.Simple() && (whole || !p.Exclusive()) {
 						group.Add(p)
 					}
 				}
@@ -76,7 +77,7 @@ func (w *crossWorld) runGroup(group *translate.PlanGroup, whole bool) {
 		run, err := p.Evaluate(cross)
 		require.NoError(w.t, err, "a simple transaction cannot fail")
 		require.False(w.t, run.NeedsRounds())
-		if run.Writes(cross) {
+		if cross.Writes(run) {
 			plans, runs = append(plans, p), append(runs, run)
 		}
 	}
@@ -162,5 +163,21 @@ func TestPlanGroupLimits(t *testing.T) {
 	require.Len(t, c.Plans, 3)
 	for _, s := range c.Plan().Participants(r, 128) {
 		require.False(t, s.Whole)
+	}
+}
+
+func TestPlanGroupTakesSeparateRanges(t *testing.T) {
+	r, err := keyspace.NewRing([]string{"a", "b"}, 64, keyspace.Policy{})
+	require.NoError(t, err)
+	c := translate.NewLargePlanGroup(r, 128)
+	add := func(key, end string) bool { return c.Add(translate.NewPlan(kvtest.DeleteTxn(key, end), r)) }
+	require.True(t, add("b", "d"))
+	require.False(t, add("c", "e"), "the ranges overlap")
+	require.False(t, add("c", ""), "the key is in a range")
+	require.True(t, add("f", ""))
+	require.False(t, add("d", "g"), "the range has a key")
+	require.True(t, add("d", "f"))
+	for _, read := range c.Plan().Participants(r, 128)[0].ReadsAt(1) {
+		require.Equal(t, len(read.RangeEnd) > 0, read.CountOnly)
 	}
 }

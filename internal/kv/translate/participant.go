@@ -36,11 +36,12 @@ type Participant struct {
 func (p *Plan) Participants(r *keyspace.Ring, maxTxnOps int) []Participant {
 	participants := make([]Participant, len(p.Members))
 	of := make(map[int]*Participant, len(p.Members))
+	overlapping := anyOverlap(p.Deleted)
 	for i, m := range p.Members {
 		participants[i] = Participant{
 			Member:          m,
 			Leases:          p.Leases,
-			readDeletedKeys: len(p.Deleted) > 1,
+			readDeletedKeys: overlapping,
 			values:          p.ComparesValues,
 			maxOps:          maxTxnOps,
 		}
@@ -70,6 +71,18 @@ func (p *Plan) Participants(r *keyspace.Ring, maxTxnOps int) []Participant {
 		}
 	}
 	return participants
+}
+
+// anyOverlap reports whether a key can be in two of the ranges, none of which is empty.
+func anyOverlap(ranges []Range) bool {
+	ranges = slices.Clone(ranges)
+	slices.SortFunc(ranges, func(a, b Range) int { return slices.Compare(a.Key, b.Key) })
+	for i := 1; i < len(ranges); i++ {
+		if ranges[i-1].Overlaps(ranges[i]) {
+			return true
+		}
+	}
+	return false
 }
 
 // held returns compares that hold while h owns the participant's locks.

@@ -49,7 +49,7 @@ func (p *presence) set(key []byte, present bool) (was bool) {
 }
 
 // remove deletes the keys in one of a participant's deleted ranges and returns
-// their number. If the range's keys were not read, it is the transaction's only
+// their number. If the range's keys were not read, it overlaps no other
 // deleted range. The number is then the member's count, adjusted for the keys
 // that the transaction wrote individually.
 func (p *presence) remove(participant, place int) (n int) {

@@ -71,6 +71,11 @@ func (x *Cross) Run() (run *Run, writes bool, err error) {
 	if run, err = x.plan.Evaluate(x); err != nil {
 		return run, false, err
 	}
+	return run, x.Writes(run), nil
+}
+
+// Writes reports whether a run changes anything.
+func (x *Cross) Writes(run *Run) bool {
 	empty := map[string]bool{}
 	for _, r := range x.plan.Deleted {
 		empty[r.String()] = true
@@ -82,7 +87,7 @@ func (x *Cross) Run() (run *Run, writes bool, err error) {
 			}
 		}
 	}
-	return run, run.WritesGiven(empty, x), nil
+	return run.WritesGiven(empty, x)
 }
 
 // UnheldLeases returns the leases that the run's puts keep (IgnoreLease) but

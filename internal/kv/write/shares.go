@@ -22,9 +22,12 @@ const (
 	// three of them: two in flight, and one that takes its stamps.
 	queueBatches = 4
 	queueBytes   = 4 << 20
-	// rangeTurns is how many range deletes may run on the same members. A range
-	// compare takes all turns, because any of the others would fail its guards.
-	rangeTurns = 2
+	// Transactions with ranges on the same members share rangeTurns. A range compare
+	// takes all, because any of the others would fail its guards. A range delete takes
+	// deleteTurns, so that two run at once. A delete across members that has had to
+	// wait takes one turn, because crosstxn commits such deletes in batches.
+	rangeTurns  = 32
+	deleteTurns = 12
 )
 
 // shares limits what enters the write queues. A queue is first come, first served,
@@ -68,7 +71,7 @@ func (w *Writer) awaitRangeTurn(
 	ctx context.Context, plan *translate.Plan,
 ) (turn fair.KeyedShare[fair.Members], _ *pb.TxnResponse, _ error) {
 	flow := fair.FlowOf(ctx, fair.MembersOf(w.cfg.Reads.MembersOfPlan(plan)...))
-	turns := int64(1)
+	turns := int64(deleteTurns)
 	if len(plan.Compared) > 0 {
 		turns = rangeTurns
 	}
@@ -79,6 +82,9 @@ func (w *Writer) awaitRangeTurn(
 	resp, writes, err := w.cfg.Reads.EvaluateUnstamped(ctx, plan, false)
 	if err != nil || !writes {
 		return turn, resp, err
+	}
+	if len(plan.Members) > 1 && plan.Simple() {
+		turns = 1
 	}
 	turn, err = w.shares.ranges.Acquire(ctx, flow.Members, flow, turns)
 	return turn, nil, err
