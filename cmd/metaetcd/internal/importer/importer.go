@@ -76,6 +76,7 @@ type job struct {
 	target   *target
 	progress *cli.Progress
 	keys     int64 // about how many the sources have
+	leases   int   // likewise
 	cutting  bool  // the user has asked to cut over
 
 	authEnabled bool // the meta cluster is to begin with authentication enabled
@@ -118,7 +119,7 @@ func runJob(ctx context.Context, cfg Config) error {
 		return err
 	}
 	if !j.filling.Done && j.filling.Sealed == 0 {
-		loads, err := j.target.checkSizes(ctx, reported(j.sources.pairs(ctx, nil), j.Out, "keys measured", j.keys), j.Timeout)
+		loads, err := j.target.checkSizes(ctx, reported(j.sources.pairs(ctx, nil), j.Out, "keys measured", j.keys), j.leases, j.Timeout)
 		j.describeLoads(loads)
 		if err != nil {
 			return err

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -21,8 +20,11 @@ import (
 // that exceeds a member's quota, or if a member would reject its largest pair.
 // etcd does not report that limit, so each member is sent the pair in a
 // transaction that changes nothing.
-func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time.Duration) ([]load, error) {
+func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, leases int, timeout time.Duration) ([]load, error) {
 	all := make([]load, len(t.members))
+	for i := range all {
+		all[i] = load{name: t.names[i], leases: leases, pages: newPageEstimate(), reserve: t.reservePercent}
+	}
 	for kv, err := range pairs {
 		if err != nil {
 			return nil, err
@@ -32,7 +34,9 @@ func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time
 			stored += len(kv.Key) // the lease's entry repeats the key
 		}
 		l.keys, l.bytes = l.keys+1, l.bytes+int64(stored)
-		l.space += spaceOf(stored)
+		for _, op := range putsOf(kv) {
+			l.pages.add(op.GetRequestPut())
+		}
 		if size := stored + len(kv.Key); size > l.largestSize { // and so does the guard
 			l.largest, l.largestSize = change{key: kv.Key, now: kv}, size
 		}
@@ -43,8 +47,7 @@ func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, timeout time
 		if t.members[i] == nil {
 			continue
 		}
-		l.name, l.quota = t.names[i], t.readQuota(ctx, i, timeout)
-		l.reserved = member.ReservedBytes(l.quota, t.reservePercent)
+		l.quota = t.readQuota(ctx, i, timeout)
 		loads = append(loads, l)
 		err := l.check()
 		if err == nil && l.keys > 0 {

@@ -32,7 +32,7 @@ type Part struct {
 
 // Part selects the keys that ring gives to the members that clients has, by
 // name. It checks the etcds' quotas and that they accept the largest pairs, each
-// within timeout, and writes nothing. Progress goes to out.
+// within timeout, and writes nothing. Progress and warnings go to out.
 func (b *Backup) Part(
 	ctx context.Context, claim Claim, ring *keyspace.Ring, clients map[string]*clientv3.Client,
 	reservePercent int, timeout time.Duration, out io.Writer,
@@ -51,9 +51,14 @@ func (b *Backup) Part(
 		backup:   b,
 		target:   newTarget(claim, ring, clients, reservePercent),
 	}
-	loads, err := p.target.checkSizes(ctx, reported(p.pairs(ctx), out, "keys measured", 0), timeout)
+	leases, err := b.Source.Leases(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("reading the backup: %w", err)
+	}
+	loads, err := p.target.checkSizes(ctx, reported(p.pairs(ctx), out, "keys measured", 0), len(leases.Leases), timeout)
 	for _, l := range loads {
 		p.Keys[l.name] = l.keys
+		l.warn(out)
 	}
 	return p, err
 }
@@ -80,8 +85,6 @@ func (p *Part) pairs(ctx context.Context) iter.Seq2[*mvccpb.KeyValue, error] {
 // compares the two sides afterwards. Keys keep their revisions, versions and
 // leases. The leases' records are left to the caller. Progress goes to out.
 func (p *Part) Load(ctx context.Context, out io.Writer) error {
-	stop := p.target.measure(ctx)
-	defer stop()
 	var total int64
 	for _, n := range p.Keys {
 		total += n
@@ -89,9 +92,6 @@ func (p *Part) Load(ctx context.Context, out io.Writer) error {
 	progress := cli.NewProgress(out, "keys loaded", total)
 	err := p.target.apply(ctx, creations(counted(p.pairs(ctx), progress)))
 	progress.Done()
-	if errors.Is(err, errReserve) {
-		return fmt.Errorf("%w; wipe the new etcd first, or this attempt stays in its history", err)
-	}
 	if err != nil {
 		return err
 	}

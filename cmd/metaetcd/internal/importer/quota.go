@@ -3,26 +3,14 @@ package importer
 import (
 	"context"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
-
-// pageFactor is how many times the bytes of its pairs a database may take, because
-// its pages are not full.
-const pageFactor = 2
-
-// spaceOf estimates what a pair of some bytes takes in a database that is written in
-// order. bbolt fills nine tenths of a page, but puts at least two pairs into a leaf.
-func spaceOf(bytes int) int64 {
-	const page, filled, overhead = 4096, 4096 * 9 / 10, 80 // etcd's record, and the value's header
-	record := int64(bytes) + overhead
-	perLeaf := max(filled/record, 2)
-	pages := (perLeaf*record + page - 1) / page
-	return pages * page / perLeaf
-}
 
 // crowdedPercent is the part of a quota from which an import warns. `metaetcd placement`
 // plans for 70%, from a sample and from the pages of the source.
@@ -32,9 +20,10 @@ const crowdedPercent = 90
 type load struct {
 	name        string
 	keys, bytes int64
-	space       int64  // see spaceOf
+	leases      int // each has a record on every member
+	pages       pageEstimate
 	quota       int64  // as wire.Quota returns it
-	reserved    int64  // the part of quota that must stay free
+	reserve     int    // in percent of the quota
 	largest     change // by the size of its request
 	largestSize int
 }
@@ -51,20 +40,56 @@ func (t *target) readQuota(ctx context.Context, member int, timeout time.Duratio
 	return wire.Quota(st)
 }
 
-// check fails only if the keys cannot fit. Those of an etcd that is nearly full
-// must be able to return to one with the same quota, unless a reserve is set.
+// space returns what the member's database takes for certain, and what to expect at most.
+func (l load) space() (least, most int64) {
+	const leaseRecordBytes, branchPercent = 100, 2
+	least, most = l.pages.bounds()
+	most += int64(l.leases) * leaseRecordBytes
+	return least, most + most*branchPercent/100
+}
+
+// workingSpace is what the database needs besides its keys while it is filled. Each
+// commit copies the last leaf, of up to four pairs, and frees the old pages later.
+func (l load) workingSpace() int64 {
+	const copiedPairs, otherPages = 3 * 4, 32
+	return int64(copiedPairs*l.largestSize + otherPages*pageBytes)
+}
+
+// advice names a quota with which the member is neither crowded nor within its reserve.
+func (l load) advice() string {
+	const mebibyte = 1 << 20
+	_, most := l.space()
+	most += l.workingSpace() + mebibyte
+	quota := most * 100 / int64(min(crowdedPercent, 100-l.reserve))
+	return fmt.Sprintf("restart it with --quota-backend-bytes=%d or more", (quota/mebibyte+1)*mebibyte)
+}
+
+// check fails only if the keys cannot fit. They may use the space reserve, because
+// they can take more pages than in the member that they were saved from.
 func (l load) check() error {
-	if l.quota <= 0 || l.bytes < l.quota-l.reserved {
+	least, _ := l.space()
+	if l.quota <= 0 || least < l.quota {
 		return nil
 	}
-	if l.bytes < l.quota {
-		return fmt.Errorf("member %s is to get %s, and has %s outside its space reserve: "+
-			"restart it with a larger --quota-backend-bytes, lower --space-reserve, or give it fewer keys",
-			l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota-l.reserved)))
+	return fmt.Errorf("member %s is to get %s, and its quota is %s, but its database will take at least %s: %s, or give it fewer keys",
+		l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota)), humanize.Bytes(uint64(least)), l.advice())
+}
+
+// warn prints a warning if the keys pass the check, but leave little room or none.
+func (l load) warn(out io.Writer) {
+	if l.quota <= 0 || l.check() != nil {
+		return
 	}
-	return fmt.Errorf("member %s is to get %s, and its quota is %s: "+
-		"restart it with --quota-backend-bytes=%d or more, or give it fewer keys",
-		l.name, humanize.Bytes(uint64(l.bytes)), humanize.Bytes(uint64(l.quota)), pageFactor*l.bytes)
+	_, most := l.space()
+	size := humanize.Bytes(uint64(most))
+	fits := most+l.workingSpace() < l.quota
+	switch {
+	case fits && most > l.quota-member.ReservedBytes(l.quota, l.reserve):
+		fmt.Fprintf(out, "warning: member %s may refuse new keys afterwards, because its database will take about %s, "+
+			"which reaches its space reserve: %s, or delete keys and compact\n", l.name, size, l.advice())
+	case most > l.quota/100*crowdedPercent:
+		fmt.Fprintf(out, "warning: member %s may become full, because its database will take about %s: %s\n", l.name, size, l.advice())
+	}
 }
 
 // describeLoads prints what each member is to get.
@@ -78,8 +103,6 @@ func (j *job) describeLoads(loads []load) {
 			quota = "(it has no quota)"
 		}
 		j.printf("member %s: %d keys, %s %s", l.name, l.keys, humanize.Bytes(uint64(l.bytes)), quota)
-		if l.bytes < l.quota && l.space > min(l.quota/100*crowdedPercent, l.quota-l.reserved) {
-			j.printf("warning: member %s may become full, because its database will take about %s", l.name, humanize.Bytes(uint64(l.space)))
-		}
+		l.warn(j.Out)
 	}
 }

@@ -44,6 +44,7 @@ func (j *job) surveySource(ctx context.Context, i int, s *source) error {
 		j.sources.leases.of(i, int64(l.ID))
 	}
 	j.keys += count.Count
+	j.leases += len(leases.Leases)
 	label := "source"
 	if i > 0 {
 		label += " of " + quoted(s.Prefixes)

@@ -15,8 +15,6 @@ import (
 // sync copies the sources' keys, users and leases to the members. It returns a
 // position at which it has compared all keys.
 func (j *job) sync(ctx context.Context) (position, error) {
-	stop := j.target.measure(ctx)
-	defer stop()
 	at, err := j.syncKeys(ctx)
 	for errors.Is(err, rpctypes.ErrCompacted) {
 		// The keys that were copied stay, so the next attempt is shorter.

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/admin/bulk"
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/scan"
@@ -46,7 +45,6 @@ type target struct {
 	clients []*clientv3.Client // the same
 
 	reservePercent int
-	reserves       map[int]*member.Reserve // measure sets them
 }
 
 // newTarget returns a target for the members that clients has, by name.
@@ -162,11 +160,6 @@ func (t *target) newWriter(member int) *bulk.Writer {
 
 // write retries a batch until the member acknowledges it.
 func (t *target) write(ctx context.Context, member int, changes []change) error {
-	endCharge, err := t.takeCredit(ctx, member, changes)
-	if err != nil {
-		return err
-	}
-	defer endCharge()
 	failed := false // so some of the changes may be applied already
 	return wire.Halve(changes, func(part []change) error {
 		err := bulk.Again.Do(ctx, func(ctx context.Context) error {
