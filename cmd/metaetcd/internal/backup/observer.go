@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/service"
 )
 
@@ -93,6 +94,12 @@ func (o *observer) listLeases(ctx context.Context, to *records) error {
 			to.addNumbers(recordLeaseEnded, id)
 		}
 	}
+	for id := range o.attached {
+		if _, ok := live[id]; !ok {
+			to.addNumbers(recordLeaseEnded, id)
+			delete(o.attached, id)
+		}
+	}
 	o.ttls, o.nextList = live, time.Now().Add(time.Duration(len(live))*listPause)
 	return nil
 }
@@ -106,13 +113,14 @@ func (o *observer) addLeases(ctx context.Context, to *records) error {
 		}
 	}
 	// One failure must not stop the others: only the answer for a lease that has
-	// ended needs every member.
+	// ended needs every member. If a member is full, the next listing shows the end.
 	var g errgroup.Group
 	g.SetLimit(maxLeaseRequests)
 	answers := make([]*clientv3.LeaseTimeToLiveResponse, len(ids))
 	for i := 0; i < len(ids) && ctx.Err() == nil; i++ {
 		g.Go(func() (err error) {
-			if answers[i], err = o.meta.TimeToLive(ctx, clientv3.LeaseID(ids[i])); err != nil && ctx.Err() == nil {
+			answers[i], err = o.meta.TimeToLive(ctx, clientv3.LeaseID(ids[i]))
+			if err != nil && !wire.IsFull(err) && ctx.Err() == nil {
 				return fmt.Errorf("reading lease %x: %w", ids[i], err)
 			}
 			return nil

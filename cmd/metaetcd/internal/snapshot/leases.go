@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // Lease describes a lease of the source.
@@ -24,30 +27,25 @@ const maxLeaseRequests = 32
 // holds the leases of the keys that were read. If one has ended since, it gets
 // one more second, so that its keys also expire in the copy.
 func Leases(ctx context.Context, from Source, attached map[int64]bool) ([]Lease, error) {
-	resp, err := from.Leases(ctx)
+	listed, err := listLeases(ctx, from)
 	if err != nil {
-		return nil, fmt.Errorf("listing the leases: %w", err)
+		return nil, err
 	}
-	ids := make([]int64, 0, len(resp.Leases)+len(attached))
-	for _, l := range resp.Leases {
-		ids = append(ids, int64(l.ID))
-	}
-	for id := range attached {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return describeLeases(ctx, from, slices.Compact(ids), attached)
-}
-
-// describeLeases is like Leases, but reads only the given leases.
-func describeLeases(ctx context.Context, from Source, ids []int64, attached map[int64]bool) ([]Lease, error) {
+	maps.Copy(listed, attached) // The list of a plain etcd's server may lag.
+	ids := slices.Sorted(maps.Keys(listed))
 	all := make([]Lease, len(ids))
+	refusals := make([]error, len(ids))
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxLeaseRequests)
 	for i, id := range ids {
 		g.Go(func() error {
+			if attached[id] {
+				all[i] = endedLease(id)
+			}
 			l, err := from.TimeToLive(gctx, clientv3.LeaseID(id))
 			switch {
+			case wire.IsFull(err):
+				refusals[i] = err
 			case err != nil:
 				return fmt.Errorf("reading lease %x: %w", id, err)
 			case l.TTL > 0:
@@ -61,5 +59,42 @@ func describeLeases(ctx context.Context, from Source, ids []int64, attached map[
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
+	if err := checkEnded(ctx, from, ids, refusals); err != nil {
+		return nil, err
+	}
 	return slices.DeleteFunc(all, func(l Lease) bool { return l.ID == 0 }), nil
+}
+
+// endedLease describes a lease that has ended, but still has keys in the copy.
+func endedLease(id int64) Lease { return Lease{ID: id, TTL: 1, Remaining: 1} }
+
+// checkEnded checks that the leases whose TimeToLive was refused for lack of space have
+// ended. A meta cluster deletes a lease's keys before it says so, which a full member
+// prevents. Its list of leases needs no write.
+func checkEnded(ctx context.Context, from Source, ids []int64, refusals []error) error {
+	if cmp.Or(refusals...) == nil {
+		return nil
+	}
+	live, err := listLeases(ctx, from)
+	if err != nil {
+		return err
+	}
+	for i, id := range ids {
+		if refusals[i] != nil && live[id] {
+			return fmt.Errorf("reading lease %x: %w", id, refusals[i])
+		}
+	}
+	return nil
+}
+
+func listLeases(ctx context.Context, from Source) (map[int64]bool, error) {
+	resp, err := from.Leases(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("listing the leases: %w", err)
+	}
+	live := make(map[int64]bool, len(resp.Leases))
+	for _, l := range resp.Leases {
+		live[int64(l.ID)] = true
+	}
+	return live, nil
 }

@@ -49,7 +49,7 @@ func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err er
 	if c.leases, err = Leases(ctx, r, nil); err != nil {
 		return err
 	}
-	snap, err := build(ctx, c, r, filepath.Dir(path), out)
+	snap, err := build(ctx, c, filepath.Dir(path), out)
 	if err != nil {
 		return err
 	}

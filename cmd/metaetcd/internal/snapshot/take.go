@@ -62,7 +62,7 @@ func take(ctx context.Context, from Cluster, users AuthStore, dir string, out io
 	if c.auth, err = loadAuth(ctx, users); err != nil {
 		return nil, err
 	}
-	return build(ctx, c, from, dir, out)
+	return build(ctx, c, dir, out)
 }
 
 // contents is what a snapshot is to have.
@@ -75,8 +75,8 @@ type contents struct {
 	auth        *authstate.State // may be nil
 }
 
-// build returns a snapshot of c. It asks from about the leases that c lacks.
-func build(ctx context.Context, c contents, from Source, dir string, out io.Writer) (_ *Snapshot, err error) {
+// build returns a snapshot of c. A lease of its keys that c lacks has ended.
+func build(ctx context.Context, c contents, dir string, out io.Writer) (_ *Snapshot, err error) {
 	s := &Snapshot{Revision: c.revision}
 	if s.file, err = os.CreateTemp(dir, "metaetcd-snapshot-*"); err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func build(ctx context.Context, c contents, from Source, dir string, out io.Writ
 			_ = s.Close()
 		}
 	}()
-	if err := s.fill(ctx, c, from, s.file.Name(), out); err != nil {
+	if err := s.fill(ctx, c, s.file.Name(), out); err != nil {
 		return nil, err
 	}
 	info, err := s.file.Stat()
@@ -141,7 +141,7 @@ func (s *Snapshot) sort(c contents, sorted *byRevision, out io.Writer) (attached
 }
 
 // fill writes the database.
-func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path string, out io.Writer) error {
+func (s *Snapshot) fill(ctx context.Context, c contents, path string, out io.Writer) error {
 	sorted := newByRevision(filepath.Dir(path))
 	defer sorted.close()
 	attached, err := s.sort(c, sorted, out)
@@ -181,11 +181,10 @@ func (s *Snapshot) fill(ctx context.Context, c contents, from Source, path strin
 	for _, l := range c.leases {
 		delete(attached, l.ID)
 	}
-	ended, err := describeLeases(ctx, from, slices.Sorted(maps.Keys(attached)), attached)
-	if err != nil {
-		return err
+	for _, id := range slices.Sorted(maps.Keys(attached)) {
+		c.leases = append(c.leases, endedLease(id))
 	}
-	for _, l := range append(c.leases, ended...) {
+	for _, l := range c.leases {
 		if err := w.lease(l); err != nil {
 			return err
 		}
