@@ -92,8 +92,8 @@ Every destructive command takes ~--yes~. Without it, standard input decides:
 | Anything else, such as a list or the rest of a script | Proceeds with a warning |
 
 The input stays unread. Of a pipe, the command sees only what is left, so a last line ~no~ counts.
-macOS cannot look into a pipe. There, the command ignores one with over three bytes, such as that of
-~yes n~. It reads a shorter one, and stops at any word but yes.
+macOS cannot look into a pipe. There, the command reads up to 256 bytes of it, and stops at any word
+but yes. So give ~--yes~ in a loop that reads from a pipe.
 
 On a terminal, these commands ask first: ~node force~, ~node forget~, ~node set-aside~,
 ~member replace~, ~member reclaim~ and ~certificates replace-authority now~. The others proceed.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,8 @@ import (
 // macOS has no tee(2).
 func TestPipeWithoutTee(t *testing.T) {
 	noTee := func(int, []byte) (int, error) { return 0, errors.ErrUnsupported }
-	for input, want := range map[string]string{"n\n": "n\n", "no\n": "no\n", "": "", "ash\n": "", "no\nash\n": ""} {
+	for _, input := range []string{"", "n\n", "no\r\n", "ash\n", strings.Repeat("n\n", maxAnswerBytes)} {
+		want := input[:min(len(input), maxAnswerBytes)]
 		r, w, err := os.Pipe()
 		require.NoError(t, err)
 		_, err = w.WriteString(input)

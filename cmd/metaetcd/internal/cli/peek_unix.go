@@ -15,8 +15,8 @@ import (
 // peekInterval is the pause between two looks at a stream.
 const peekInterval = 20 * time.Millisecond
 
-// peekStream is peek for a pipe or a socket. Without tee, it can learn only how many
-// bytes a pipe holds. It then consumes them if they are few enough to be a no.
+// peekStream is peek for a pipe or a socket. Without tee, it must consume the
+// first bytes of a pipe, because input of any length may be a no, as from `yes n`.
 func peekStream(ctx context.Context, f *os.File, tee teeFunc) (input string, consumed bool) {
 	fd := int(f.Fd())
 	size := awaitInput(ctx, fd)
@@ -29,9 +29,6 @@ func peekStream(ctx context.Context, f *os.File, tee teeFunc) (input string, con
 	}
 	if n, err := tee(fd, head); err == nil {
 		return string(head[:n]), false
-	}
-	if size > len("no\n") {
-		return "", false
 	}
 	n, _ := f.Read(head) // an unreadable input has no answer
 	return string(head[:n]), true
