@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
 // faultyTimers imitates a coordinator that has a lagging server and is out of
@@ -71,4 +73,16 @@ func TestTimerErrorsNameCoordinator(t *testing.T) {
 	_, _, err := w.open(nil, func(cfg *Config) { cfg.Lease = &faultyTimers{timers: w.timers} }).Grant(t.Context(), 7, 60)
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	require.ErrorAs(t, err, new(*wire.Error))
+}
+
+// One member has an older grant's record, and another a dead record of the new grant.
+func TestADeadGrantEndsWithoutReapingAnOlderOne(t *testing.T) {
+	w := newLeaseHarness(t, 2)
+	older, rec := liveRecord(1000, 60), liveRecord(1001, 60)
+	etcdfake.Seed(t, w.coordinator, sentinelKey(7), rec.Encode())
+	etcdfake.Seed(t, w.members[0], format.LeaseKey(7), older.Encode())
+	etcdfake.Seed(t, w.members[1], format.LeaseKey(7), deadRecord(rec).Encode())
+	l := w.open(nil)
+	require.ErrorIs(t, l.establish(t.Context(), 7, rec, l.checkSentinel, required{late: true}), errGone)
+	require.Equal(t, older.Encode(), w.members[0].Get(string(format.LeaseKey(7))))
 }
