@@ -101,6 +101,7 @@ var slowWrites = []struct {
 		_, err := w.p[0].Compact(w.ctx, w.put(0, keys[0]))
 		w.must(err)
 	}},
+	{"short lease", 2, func(w *world, _ []string) { w.grant(0, 2*time.Second) }},
 	{"lease", 0, func(w *world, keys []string) {
 		lease := w.grant(0, time.Hour)
 		for _, key := range keys {

@@ -1,0 +1,67 @@
+package roundtrips
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
+)
+
+// These are cases that TestProgress draws only once in a few hundred scenarios.
+
+// repeat makes the first process send a request without a pause, until the test ends.
+func (w *world) repeat(op clientv3.Op) {
+	ctx, cancel := context.WithCancel(w.ctx)
+	var worker sync.WaitGroup
+	w.t.Cleanup(worker.Wait)
+	w.t.Cleanup(cancel)
+	worker.Go(func() {
+		for ctx.Err() == nil {
+			_, _ = w.p[0].Do(ctx, op)
+		}
+	})
+}
+
+func TestADistantProcessGetsAContendedLock(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newDistantWorld(t, 2, 20*time.Millisecond)
+		distant := w.open(30 * time.Millisecond)
+		key := w.keyOn(1)
+		putBoth := func() clientv3.Op {
+			return clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(w.keyOn(0), "v"), clientv3.OpPut(key, "v")}, nil)
+		}
+		w.repeat(putBoth())
+		for range 3 {
+			time.Sleep(time.Second)
+			_, err := distant.Do(clienttest.Within(t, 20*time.Second), putBoth())
+			require.NoError(t, err)
+		}
+	})
+}
+
+func TestAGuardedWritePassesQueuesThatStallInTurns(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2)
+		guard := byRevision(w)
+		keys := []string{w.keyOn(0), w.keyOn(1)}
+		for _, key := range keys {
+			w.put(0, key)
+		}
+		w.slowDown(slowCommit, 0, 1)
+		for _, key := range keys {
+			w.repeat(clientv3.OpPut(key, "v"))
+			time.Sleep(slowCommit / 2)
+		}
+		_, err := w.p[0].Txn(clienttest.Within(t, 30*slowCommit)).If(guard).Then(clientv3.OpPut(w.keyOn(0), "v")).Commit()
+		require.NoError(t, err)
+	})
+}
