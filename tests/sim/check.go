@@ -36,6 +36,7 @@ func (h *history) at(R int64) *State {
 func (w *World) checkCommitted(h *history) {
 	var st State
 	for _, o := range w.committed {
+		w.checkLocked(o, &st)
 		before := st
 		evs, result := o.eval(&st, o.T)
 		after := st
@@ -62,6 +63,18 @@ func (w *World) checkCommitted(h *history) {
 			w.fail("op %d T=%d: result %v, replay says %v", o.id, o.T, o.result, result)
 			return
 		}
+	}
+}
+
+// checkLocked requires that the keys which a transaction has read under locks are unchanged
+// at its stamp, even if its compares would give the same result.
+func (w *World) checkLocked(o *Op, st *State) {
+	if o.locked == nil {
+		return
+	}
+	keys := keysOf(o.keys()...)
+	if got, want := o.locked.encode(nil, keys), st.encode(nil, keys); !slices.Equal(got, want) {
+		w.fail("op %d T=%d: read %v under locks, replay says %v", o.id, o.T, got, want)
 	}
 }
 

@@ -14,6 +14,7 @@ type Decision struct {
 	stamps    []int64 // one for each of ops, ascending
 	pinned    bool    // pins replace the primary's locks
 	pins      []Pin   // the required states of the primary's keys
+	read      *State  // what ops were evaluated on; only for the checks
 }
 
 func (d *Decision) lowest() int64  { return d.stamps[0] }
@@ -150,6 +151,7 @@ func (w *World) applyPart(m *Member, d *Decision, i int) {
 	}
 	w.putManifest(m, &rv, Manifest{epoch: epoch, W: d.W, entries: es}, first && w.enabled(decisionsRaiseClock) || !first && w.enabled(partsRaiseClock))
 	for j, T := range d.stamps {
+		d.ops[j].locked = d.read
 		w.recordCommit(d.ops[j], T, eventsAt(rv.evs, T), first)
 	}
 	m.commit(rv)

@@ -57,6 +57,10 @@ func (w *World) genWrite(p *Process, op *Op) {
 		w.genPremise(p, op, ks)
 		return
 	}
+	if w.compared > 0 && w.cross > 0 && r.Intn(100) < w.compared {
+		w.genCompared(p, op, ks)
+		return
+	}
 	if w.cross > 0 && r.Intn(100) < w.cross {
 		op.cross = true
 		ks = ks[:0]
@@ -134,7 +138,7 @@ func (w *World) genCross(p *Process, op *Op, ks []int) {
 }
 
 // genCompanion sometimes returns a transaction to batch with op. The two share
-// no key but op's premise, and neither deletes a range.
+// no key but op's premise, and neither has a range.
 func (w *World) genCompanion(p *Process, op *Op) *Op {
 	acquired := op.keys()
 	var ks []int
@@ -143,11 +147,14 @@ func (w *World) genCompanion(p *Process, op *Op) *Op {
 			ks = append(ks, k)
 		}
 	}
-	if len(ks) < 2 || w.coin(0.7) || slices.ContainsFunc(op.actions(), func(a Action) bool { return len(a.keys) > 1 }) {
+	if len(ks) < 2 || w.coin(0.7) || slices.ContainsFunc(w.shares(op), func(s Share) bool { return s.whole }) {
 		return nil
 	}
 	w.rng.Shuffle(len(ks), func(i, j int) { ks[i], ks[j] = ks[j], ks[i] })
 	other := &Op{id: len(w.ops), reads: w.genReads(), cross: true, start: w.step, then: []Action{w.genAction(ks[0]), w.genAction(ks[1])}}
+	if op.premise != 0 && w.coin(0.5) { // the batch may then write on only one member
+		other.then = other.then[:1]
+	}
 	if w.coin(0.3) {
 		other.cmps = []Compare{w.genCompare(p, ks[0])}
 	}

@@ -48,6 +48,7 @@ func main() {
 	list := flag.Bool("rules", false, "list the rules that -f can disable")
 	flag.IntVar(&s.cross, "x", 0, "percent of writes that may span members")
 	flag.IntVar(&s.guarded, "guarded", 20, "percent of writes that compare a key of another member; only with -x")
+	flag.IntVar(&s.compared, "compared", 10, "percent of writes to one member that lock compared keys of the others; only with -x")
 	flag.Float64Var(&s.loss, "loss", 1, "scale how often the coordinator is lost")
 	flag.IntVar(&s.maxLoss, "maxloss", math.MaxInt32, "lose the coordinator at most this many times per run")
 	flag.IntVar(&s.size, "size", 1, "scale the length of a run")

@@ -13,7 +13,7 @@ import (
 const maxLosses = 2
 
 func settings() Settings {
-	return Settings{cross: 30, guarded: 20, loss: 1, maxLoss: maxLosses, size: 1, speculate: true}
+	return Settings{cross: 30, guarded: 20, compared: 10, loss: 1, maxLoss: maxLosses, size: 1, speculate: true}
 }
 
 // heldClockSettings makes processes acquire the clock in every run.
@@ -24,13 +24,14 @@ func heldClockSettings() Settings {
 }
 
 func TestProtocolHolds(t *testing.T) {
-	var cross, proved, rebuilt, watched int
+	var cross, proved, early, rebuilt, watched int
 	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, settings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
 		proved += w.proved
+		early += w.earlyReleases
 		rebuilt += w.rebuilds
 		watched += w.watched
 		for _, o := range w.committed {
@@ -39,9 +40,9 @@ func TestProtocolHolds(t *testing.T) {
 			}
 		}
 	}
-	if cross == 0 || proved == 0 || rebuilt == 0 || watched == 0 {
-		t.Fatalf("%d transactions across members, %d proved, %d rebuilt clocks, %d events for watchers: the runs cover too little",
-			cross, proved, rebuilt, watched)
+	if cross == 0 || proved == 0 || early == 0 || rebuilt == 0 || watched == 0 {
+		t.Fatalf("%d transactions across members, %d proved, %d early releases, %d rebuilt clocks, %d events for watchers: the runs cover too little",
+			cross, proved, early, rebuilt, watched)
 	}
 }
 
@@ -80,7 +81,10 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 }
 
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
-var rareViolations = []string{"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot"}
+var rareViolations = []string{
+	"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
+	"pOvertaken", "eOnce", "eWhole",
+}
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
@@ -107,6 +111,14 @@ func TestRulesAreNeeded(t *testing.T) {
 		"pWave":      "replay",
 		"pOvertaken": "replay",
 		"pWritten":   "replay",
+
+		// Early releases.
+		"eClock":    "replay",
+		"eAfter":    "replay",
+		"eOnce":     "replay",
+		"eBranches": "replay",
+		"eWhole":    "replay",
+		"eKeep":     "before its parts",
 
 		// Clock ownership.
 		"hCompare": "",

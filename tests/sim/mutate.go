@@ -15,11 +15,14 @@ type detection struct {
 }
 
 // mutate disables a rule and runs up to n seeds, until one has a violation.
-// Processes hold the clock, speculate or prove premises, and members fill up, only if
+// Processes hold the clock, speculate or guard writes, and members fill up, only if
 // the rule is about that.
 func mutate(r *Rule, s Settings, from, n int64) detection {
 	s.hold, s.full, s.speculate = 0, 0, r.flag[0] == 'g'
-	s.guarded = 0
+	s.guarded, s.compared = 0, 0
+	if r.flag[0] == 'e' {
+		s.compared = 50
+	}
 	if r.flag[0] == 'p' {
 		s.guarded = 50
 	}

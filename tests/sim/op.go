@@ -40,6 +40,7 @@ type Op struct {
 	excl       bool // exclusive: it needs the whole member at its stamp
 	cross      bool // its keys may be on several members
 	premise    Keys // a key of another member that it only compares; see proof.go
+	inRange    Keys // compared keys that stand for a range, and so lock their whole member
 	reads      Keys // the keys that a read, pre or post returns
 	read       readKind
 	rkey       int
@@ -52,6 +53,7 @@ type Op struct {
 	committed int // how many times; must not exceed 1
 	T         int64
 	evs       []Event
+	locked    *State // the keys as its decision has read them; nil without a decision
 }
 
 func (op *Op) String() string {
@@ -67,14 +69,19 @@ func (op *Op) keys() (ks []int) {
 	for _, c := range op.cmps {
 		ks = append(ks, c.key)
 	}
-	for _, a := range op.actions() {
+	return sortedSet(append(ks, keysWrittenBy(op.actions())...))
+}
+
+// keysWrittenBy returns the keys that the actions put or delete.
+func keysWrittenBy(actions []Action) (ks []int) {
+	for _, a := range actions {
 		if a.put {
 			ks = append(ks, a.key)
 		} else {
 			ks = append(ks, a.keys...)
 		}
 	}
-	return sortedSet(ks)
+	return ks
 }
 
 // needs returns the keys that are needed to compute the result from a snapshot.

@@ -1,5 +1,7 @@
 package main
 
+import "slices"
+
 var (
 	resolverCatchesUp     = newRule("xStaleView", "a resolver reads locks from its stream only after the stream has caught up with the member")
 	resolverReadsDecision = newRule("xNoDecLook", "a resolver checks for a decision before it aborts")
@@ -115,7 +117,10 @@ var sweepsWrite = newRule("mSweep", "deleting a decision, which streams do not w
 
 // sweep deletes a decision.
 func (w *World) sweep(m *Member, id, W int64) any {
-	if m.decisions[id] != nil {
+	if d := m.decisions[id]; d != nil {
+		if slices.ContainsFunc(d.shares, func(sh Share) bool { return w.members[sh.member].holdsLocks(id, sh) }) {
+			w.fail("decision %d is deleted before its parts are applied", id)
+		}
 		delete(m.decisions, id)
 		rv := m.revision()
 		if w.enabled(sweepsWrite) {

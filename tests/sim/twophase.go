@@ -29,10 +29,11 @@ type attempt struct {
 	st      State     // the keys as read under the locks
 	pins    []Pin     // the primary's keys, if pinned
 	pinned  bool      // pins replace the primary's locks
+	noPart  []int     // the shares that are only compared; see compared.go
 }
 
-// shares returns what the operations lock on each member. A range delete locks
-// the whole member.
+// shares returns what the operations lock on each member. A range that is deleted
+// or compared locks the whole member.
 func (w *World) shares(ops ...*Op) (shs []Share) {
 	var ks []int
 	var as []Action
@@ -46,7 +47,8 @@ func (w *World) shares(ops ...*Op) (shs []Share) {
 			continue
 		}
 		sh := Share{member: mi}
-		sh.whole = slices.ContainsFunc(as, func(a Action) bool { return len(a.keys) > 1 && slices.ContainsFunc(a.keys, on) })
+		sh.whole = slices.ContainsFunc(ops, func(op *Op) bool { return w.keysOn(mi, op.inRange) != 0 }) ||
+			slices.ContainsFunc(as, func(a Action) bool { return len(a.keys) > 1 && slices.ContainsFunc(a.keys, on) })
 		if !sh.whole {
 			sh.slots = w.slotsOf(slices.DeleteFunc(slices.Clone(ks), func(k int) bool { return !on(k) }))
 		}
@@ -83,7 +85,7 @@ func (t *Task) crossOp(op *Op) {
 // commitBatched tries to commit operations on disjoint keys with one decision.
 // It returns those that must retry alone.
 func (t *Task) commitBatched(ops []*Op) []*Op {
-	a, ok := t.newAttempt(t.w.withGuardFirst(t.w.shares(ops...), ops[0]))
+	a, ok := t.newAttempt(t.w.withGuardFirst(t.w.shares(ops...), ops[0]), ops...)
 	if !ok {
 		return ops
 	}
@@ -118,10 +120,11 @@ func (t *Task) commitBatched(ops []*Op) []*Op {
 // attemptCross locks the shares, evaluates the operation and decides. It
 // reports whether the client has its response.
 func (t *Task) attemptCross(op *Op, shs []Share) bool {
-	a, ok := t.newAttempt(shs)
+	a, ok := t.newAttempt(shs, op)
 	if !ok {
 		return false
 	}
+	shs = a.shares
 	a.pinned = !shs[0].whole && t.lockLosses == 0 && t.w.coin(0.5)
 	for _, i := range t.lockOrder(shs) {
 		if next := t.lockShare(a, i); next != proceed {
@@ -152,12 +155,15 @@ func (t *Task) attemptCross(op *Op, shs []Share) bool {
 	}
 }
 
-func (t *Task) newAttempt(shs []Share) (*attempt, bool) {
+func (t *Task) newAttempt(shs []Share, ops ...*Op) (*attempt, bool) {
 	w := t.w
 	w.ids++
 	a := &attempt{
 		id: w.ids, epoch: t.p.epoch, primary: shs[0].member, shares: shs,
 		locked: make([]bool, len(shs)), clocks: make([][]int64, len(shs)),
+	}
+	if t.p.releasesEarly() {
+		w.decideOnWritten(a, ops)
 	}
 	w.lockExpiry[a.id] = w.step + w.rng.Intn(2000)<<min(t.lockLosses, 4)
 	if !w.enabled(idsAreUnique) {
@@ -179,7 +185,7 @@ func (t *Task) lockOrder(shs []Share) []int {
 		order = append(order, i+1)
 	}
 	if slices.ContainsFunc(shs, func(s Share) bool { return s.whole }) {
-		slices.Sort(order)
+		slices.SortFunc(order, func(i, j int) int { return shs[i].member - shs[j].member })
 	}
 	return order
 }
@@ -304,7 +310,11 @@ func (t *Task) tryDecide(a *attempt, ops ...*Op) (next nextStep, responses bool)
 	w := t.w
 	t.p.deciding++
 	defer func() { t.p.deciding-- }()
-	d := &Decision{id: a.id, W: t.p.W, shares: a.shares, ops: ops, pinned: a.pinned, pins: a.pins}
+	d := &Decision{id: a.id, W: t.p.W, shares: a.sharesWithPart(), ops: ops, pinned: a.pinned, pins: a.pins, read: &a.st}
+	if !w.enabled(releaseFollowsStamps) {
+		t.releaseCompared(a)
+		t.idle()
+	}
 	var evs []Event
 	var results [][]int64
 	for _, op := range ops {
@@ -316,28 +326,15 @@ func (t *Task) tryDecide(a *attempt, ops ...*Op) (next nextStep, responses bool)
 		own, result := op.try(a.st, T)
 		d.epoch, d.stamps, evs, results = epoch, append(d.stamps, T), append(evs, own...), append(results, result)
 	}
-	epoch := d.epoch
-	d.parts = w.split(evs, a.shares)
-	r, ok := t.callMember(w.members[a.primary], "decide", func() any { return w.decide(w.members[a.primary], epoch, d) })
-	switch {
-	case ok:
-		switch r.(LockResponse).status {
-		case rejected:
-			return proceed, false
-		case wrongEpoch:
-			t.syncEpoch()
-			return proceed, false
-		case locksLost:
-			return restart, false
-		}
-	case !w.enabled(inDoubtDecisionUsesMark):
-		if !t.readDecisionRecord(a) {
-			return restart, false
-		}
-	case !t.resolveInDoubt(a.primary, d.lowest(), epoch):
-		// The decision did not commit. If the locks are lost, the next try
-		// finds out.
-		return proceed, false
+	d.parts = w.split(evs, d.shares)
+	t.releaseCompared(a)
+	next, committed := t.sendDecision(a, d)
+	if len(a.noPart) > 0 && (committed || w.enabled(releaseEndsStamps)) {
+		next = restart
+		t.removeAbortRecord(d, committed)
+	}
+	if !committed {
+		return next, false
 	}
 	if len(d.shares) > 1 {
 		w.spawn(t.p, false, func(t *Task) {
@@ -347,6 +344,29 @@ func (t *Task) tryDecide(a *attempt, ops ...*Op) (next nextStep, responses bool)
 	}
 	for i, op := range ops {
 		t.respond(op, Outcome{status: done, T: d.stamps[i], result: results[i]})
+	}
+	return proceed, true
+}
+
+// sendDecision sends a decision and determines its outcome.
+func (t *Task) sendDecision(a *attempt, d *Decision) (next nextStep, committed bool) {
+	w, m := t.w, t.w.members[a.primary]
+	r, ok := t.callMember(m, "decide", func() any { return w.decide(m, d.epoch, d) })
+	if !ok {
+		if !w.enabled(inDoubtDecisionUsesMark) {
+			return restart, t.readDecisionRecord(a)
+		}
+		// If the locks are lost, the next try finds out.
+		return proceed, t.resolveInDoubt(a.primary, d.lowest(), d.epoch)
+	}
+	switch r.(LockResponse).status {
+	case rejected:
+		return proceed, false
+	case wrongEpoch:
+		t.syncEpoch()
+		return proceed, false
+	case locksLost:
+		return restart, false
 	}
 	return proceed, true
 }

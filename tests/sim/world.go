@@ -10,6 +10,7 @@ type Settings struct {
 	RuleSet
 	cross     int     // percent of writes that may span members
 	guarded   int     // percent of writes that compare a key of another member
+	compared  int     // percent of writes to one member that lock keys of the others
 	loss      float64 // scales how often the coordinator is lost
 	maxLoss   int     // limit on those losses
 	size      int     // scales the length of a run
@@ -70,6 +71,7 @@ type World struct {
 	acquired, released, revoked int // changes of clock ownership
 
 	proved           int // writes that were sent after their proofs
+	earlyReleases    int // compared shares that their writers have released
 	fastGets         int
 	settlements      int // fences that evidence has replaced
 	learnedAbandoned int // stamps that the coordinator has closed
