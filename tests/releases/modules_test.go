@@ -19,12 +19,13 @@ var releasedModules = map[release.Commit][]string{
 	release.Fifth:   {"metaetcdtest", "kube"},
 	release.Sixth:   {"metaetcdtest", "kube"},
 	release.Seventh: {"metaetcdtest", "kube"},
+	release.Eighth:  {"metaetcdtest", "kube"},
 }
 
-// Earlier releases use no internal name that 0.5 does not.
+// Earlier releases use no internal name that 0.5 does not. TestReleasedModulesRun covers 0.6.
 func TestReleasedModulesCompile(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for _, commit := range []release.Commit{release.Fifth, release.Sixth, release.Seventh} {
+	for _, commit := range []release.Commit{release.Fifth, release.Seventh, release.Eighth} {
 		t.Run(commit.String(), func(t *testing.T) {
 			succeeds(t, release.Export(t, commit).GoOnToday(t, releasedModules[commit], "build"))
 		})

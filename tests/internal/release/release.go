@@ -44,6 +44,8 @@ const (
 	Sixth Commit = "6f55d3d4f8124fc525ceee95c7826d2fc6be0d9f"
 	// Seventh is release 0.7. It also stores abandoned stamps on the coordinator.
 	Seventh Commit = "55000ca45095b12ce9370c52d0e5071c815c5147"
+	// Eighth is release 0.8. It stores the same as 0.7.
+	Eighth Commit = "da11aa9354f0829f56eee1117744d3159b10efd3"
 )
 
 // String returns the short hash.
