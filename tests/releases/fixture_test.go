@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -75,6 +76,17 @@ func newSite(t *testing.T, segments int, rules ...metaetcd.Rule) *site {
 		metaetcdtest.WithSharding(metaetcd.Sharding{Segments: segments, Slots: slots}),
 		metaetcdtest.WithPlacement(rules...),
 		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.GRPCAdditionalServerOptions = []grpc.ServerOption{hook} }))
+	return s
+}
+
+// newNumberedSite returns a site that places "0/" on member 0, "1/" on member 1, and so on.
+func newNumberedSite(t *testing.T) *site {
+	var rules []metaetcd.Rule
+	for i := range 3 {
+		rules = append(rules, metaetcd.Rule{Prefix: fmt.Sprint(i, "/"), Members: []string{fmt.Sprint("member-", i)}})
+	}
+	s := newSite(t, 0, rules...)
+	require.NoError(t, s.Client(t).Close()) // stores the rules
 	return s
 }
 

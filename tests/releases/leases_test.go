@@ -12,7 +12,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/release"
@@ -24,12 +23,7 @@ import (
 func TestReleaseFinishesARevoke(t *testing.T) {
 	tier.Set(t, tier.Releases)
 	today, released := buildCommand(t), release.Export(t, release.Seventh).Command(t)
-	var rules []metaetcd.Rule
-	for i := range 3 {
-		rules = append(rules, metaetcd.Rule{Prefix: fmt.Sprint(i, "/"), Members: []string{fmt.Sprint("member-", i)}})
-	}
-	s := newSite(t, 0, rules...)
-	require.NoError(t, s.Client(t).Close()) // stores the rules
+	s := newNumberedSite(t)
 	revoker := s.serve(s.command(today, "serve"))
 	grant := func(keys ...string) clientv3.LeaseID {
 		granted, err := revoker.Grant(s.ctx, 600)
