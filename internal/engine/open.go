@@ -154,7 +154,6 @@ func (e *Engine) wire() {
 		MaxTxnOps:     e.maxTxnOps,
 		Timeout:       e.Process.timeout,
 		Logger:        e.logger(),
-		OnRangeDelete: func(stamp int64) { e.Writes.DropLeaseEntriesAsync(stamp) },
 		OnDecided:     e.Process.Metrics.CrossMemberTxns.Inc,
 		OnLockWait:    e.Process.Metrics.LockWaits.Inc,
 		OnRollForward: e.Process.Metrics.RollForwards.Inc,

@@ -136,7 +136,7 @@ func (w *txnHarness) start(grace ...time.Duration) *process {
 	cfg := Config{
 		Stopper: p.stopper, Feeds: new(feed.Shared).NewCurrent(p.stopper, feed.Identity{}), Reads: noReads{w}, Ring: w.ring, Clock: inEpoch(1), Commit: w.stamps,
 		InDoubt: mergedlog.NewInDoubtWrites(len(w.servers), w.ring.Slot), Cache: member.NewStateCache(8), MaxTxnOps: 128, Timeout: 10 * time.Second, Logger: zap.NewNop(),
-		OnRangeDelete: func(int64) {}, OnDecided: func() { p.decided.Add(1) }, OnLockWait: func() { p.waits.Add(1) },
+		OnDecided: func() { p.decided.Add(1) }, OnLockWait: func() { p.waits.Add(1) },
 		OnRollForward: func() { p.rolled.Add(1) }, OnAbort: func() { p.aborted.Add(1) },
 	}
 	cfg.Feeds.Set(w.feed)

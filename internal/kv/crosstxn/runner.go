@@ -52,9 +52,6 @@ type Config struct {
 	Timeout   time.Duration // limits a request to a member at first; see wire.RetryTimeout
 	Logger    *zap.Logger
 
-	// OnRangeDelete receives the stamp of each decided transaction that deletes
-	// a range.
-	OnRangeDelete func(stamp int64)
 	// These hooks feed metrics. They are called, respectively, when this
 	// process decides a transaction, runs into a lock, starts to apply another
 	// writer's decision, and breaks another writer's locks on one member.

@@ -261,10 +261,7 @@ func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decide
 		return nil, false, err
 	}
 	keep = true
-	x.finish(d) //nolint:contextcheck // the cleanup outlives the caller
-	if len(x.plan.Deleted) > 0 {
-		x.runner.cfg.OnRangeDelete(d.Stamp)
-	}
+	x.finish(d)                                                                //nolint:contextcheck // the cleanup outlives the caller
 	x.unblockBatcher()                                                         // Building the response may block.
 	resp, err = x.runner.respond(x.caller, x.plan, run, d.Stamp, d.Results[0]) //nolint:contextcheck // see caller
 	return resp, true, err

@@ -6,8 +6,6 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -61,40 +59,6 @@ func (t *transaction) readLeases(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// DropLeaseEntriesAsync removes, in the background, the lease entries of the
-// keys that a range delete removed at stamp. The delete could not remove them
-// because it did not know the keys. This is best effort: leftover entries go
-// when their leases end. The wait is therefore short, or every range delete
-// would leave a goroutine behind while a member is unavailable.
-func (w *Writer) DropLeaseEntriesAsync(stamp int64) {
-	if w.cfg.Leases.Cache().Empty() {
-		return // Avoid reading the deleted values just to find their leases.
-	}
-	w.cfg.Stopper.Spawn(func() {
-		waitCtx, cancel := context.WithTimeout(w.cfg.Stopper.Context(), w.cfg.Timeout)
-		defer cancel()
-		f, err := w.cfg.Feeds.Wait(waitCtx)
-		if err != nil || f.Log.WaitClosed(waitCtx, stamp) != nil {
-			return
-		}
-		evs, err := f.Events(w.cfg.Stopper.Context(), stamp)
-		if err != nil {
-			return
-		}
-		stale := make([][]lease.Entry, len(w.cfg.Members))
-		for _, ev := range evs {
-			if ev.Type == mvccpb.Event_DELETE && ev.PrevKv.GetLease() != 0 {
-				stale[ev.Member] = append(stale[ev.Member], lease.Entry{Lease: ev.PrevKv.Lease, Key: ev.Kv.Key})
-			}
-		}
-		for m, entries := range stale {
-			if err := w.cfg.Leases.Drop(w.cfg.Stopper.Context(), m, entries); err != nil && !w.cfg.Stopper.Stopped() {
-				w.cfg.Logger.Debug("could not remove lease entries; they stay until their leases end", zap.Error(err))
-			}
-		}
-	})
 }
 
 const (

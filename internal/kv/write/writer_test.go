@@ -395,9 +395,9 @@ func TestLeaseEntryCleanupDoesNotWaitLong(t *testing.T) {
 		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"\xff"))
 		synctest.Wait()
 		stacks := make([]byte, 4<<20)
-		require.Contains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropLeaseEntriesAsync")
+		require.Contains(t, string(stacks[:runtime.Stack(stacks, true)]), "sweepAfter")
 		time.Sleep(time.Minute)
-		require.NotContains(t, string(stacks[:runtime.Stack(stacks, true)]), "DropLeaseEntriesAsync")
+		require.NotContains(t, string(stacks[:runtime.Stack(stacks, true)]), "sweepAfter")
 	})
 }
 

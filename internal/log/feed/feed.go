@@ -3,7 +3,6 @@ package feed
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -93,16 +92,6 @@ func (f *Feed) OrEnd(err error) error {
 // it. Go does nothing if the feed has ended.
 func (f *Feed) Go(fn func(ctx context.Context)) {
 	f.stopper.Spawn(func() { fn(f.stopper.Context()) })
-}
-
-// Events returns the events of a closed revision.
-func (f *Feed) Events(ctx context.Context, rev int64) ([]*mergedlog.Event, error) {
-	evs, _, err := f.Log.Since(rev, 1)
-	if err != nil {
-		return nil, err
-	}
-	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Rev > rev })
-	return f.view.history.Fill(ctx, evs, everything)
 }
 
 // everything is the set of all keys.

@@ -1,0 +1,162 @@
+package write
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A range delete does not know its keys, so it leaves their lease entries behind. Only
+// the deleted values name the leases, and values may be large. So the process sweeps
+// instead: it lists all entries of the member, and drops those in the deleted ranges.
+//
+// A sweep only frees space. An entry goes at the latest with its lease, and no release
+// trusts an entry without reading its key. Lessor.Drop compares that the key is absent,
+// so a key that any process has attached again keeps its entry.
+
+const (
+	// entriesPerKey is how many entries a sweep may list for each deleted key. With
+	// 32,000 entries on a member, a sweep waits until 1,000 keys have been deleted. So
+	// the cost follows the deletes, and a process leaves 1 entry in 32 stale at most.
+	entriesPerKey = 32
+	// sweepPage limits the entries in one response.
+	sweepPage = 5000
+)
+
+// rangeDeletes sums up some range deletes.
+type rangeDeletes struct {
+	ranges []keyspace.Range
+	keys   int64 // how many they have deleted
+}
+
+// collect adds the range deletes of a transaction that have deleted keys.
+func (d *rangeDeletes) collect(req *pb.TxnRequest, resp *pb.TxnResponse) {
+	ops := req.GetFailure()
+	if resp.GetSucceeded() {
+		ops = req.GetSuccess()
+	}
+	for i, r := range resp.GetResponses() {
+		d.collect(ops[i].GetRequestTxn(), r.GetResponseTxn())
+		del := ops[i].GetRequestDeleteRange()
+		if n := r.GetResponseDeleteRange().GetDeleted(); n > 0 && len(del.RangeEnd) > 0 {
+			d.ranges = append(d.ranges, keyspace.RangeOf(bytes.Clone(del.Key), bytes.Clone(del.RangeEnd)))
+			d.keys += n
+		}
+	}
+}
+
+// unswept holds the range deletes since the last sweep of a member.
+type unswept struct {
+	mu      sync.Mutex
+	deletes rangeDeletes
+	entries int64 // of the member, when they were last counted
+}
+
+// add adds deletes, and reports whether a sweep is due by the last count of entries.
+func (u *unswept) add(d rangeDeletes) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.deletes.ranges = append(u.deletes.ranges, d.ranges...)
+	u.deletes.keys += d.keys
+	return u.dueLocked()
+}
+
+// take records a new count of entries. If a sweep is due, it removes and returns the
+// deleted ranges.
+func (u *unswept) take(entries int64) (deleted keyspace.Set) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.entries = entries
+	if u.dueLocked() {
+		deleted = keyspace.SetOf(u.deletes.ranges...)
+		u.deletes = rangeDeletes{}
+	}
+	return deleted
+}
+
+// dropped records that a sweep has dropped n entries.
+func (u *unswept) dropped(n int) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.entries -= int64(n)
+}
+
+func (u *unswept) dueLocked() bool { return u.deletes.keys*entriesPerKey >= u.entries }
+
+// sweepAfter starts the sweeps that are due after a transaction. It waits only briefly
+// until all parts are applied, or every range delete would leave a goroutine behind
+// while a member is unavailable.
+func (w *Writer) sweepAfter(req *pb.TxnRequest, resp *pb.TxnResponse) {
+	var d rangeDeletes
+	d.collect(req, resp)
+	if d.keys == 0 || w.cfg.Leases.Cache().Empty() {
+		return
+	}
+	stamp := resp.Header.Revision
+	w.cfg.Stopper.Spawn(func() {
+		ctx := w.cfg.Stopper.Context()
+		waiting, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+		defer cancel()
+		f, err := w.cfg.Feeds.Wait(waiting)
+		if err != nil || f.Log.WaitClosed(waiting, stamp) != nil {
+			return
+		}
+		err = syncutil.FanOutAll(len(w.cfg.Members), func(i int) error {
+			onMember := func(r keyspace.Range) bool { return slices.Contains(w.cfg.Ring.MembersOf(r.Key, r.End), i) }
+			if !slices.ContainsFunc(d.ranges, onMember) || !w.unswept[i].add(d) {
+				return nil
+			}
+			return w.sweep(ctx, w.cfg.Members[i])
+		})
+		if err != nil && !w.cfg.Stopper.Stopped() {
+			w.cfg.Logger.Debug("could not remove lease entries; they stay until their leases end", zap.Error(err))
+		}
+	})
+}
+
+// sweep counts a member's entries, and sweeps them if that is still due.
+func (w *Writer) sweep(ctx context.Context, m *member.Member) error {
+	read := func(req *pb.RangeRequest) (*pb.RangeResponse, error) {
+		ctx, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+		defer cancel()
+		resp, err := m.KV.Range(ctx, req)
+		m.OnRequest(m.Index, "range", err)
+		return resp, err
+	}
+	key, end := format.AllAttachedRange()
+	all, err := read(&pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
+	if err != nil {
+		return err
+	}
+	deleted := w.unswept[m.Index].take(all.Count)
+	if deleted.Empty() || all.Count == 0 {
+		return nil
+	}
+	for page, err := range request.Pages(&pb.RangeRequest{Key: key, RangeEnd: end, KeysOnly: true, Limit: sweepPage}, read) {
+		if err != nil {
+			return err
+		}
+		var stale []lease.Entry
+		for _, e := range page.Kvs {
+			if format.KindOf(e.Key) == format.KindAttached && deleted.Contains(format.AttachedTo(e.Key)) {
+				stale = append(stale, lease.Entry{Lease: format.LeaseOf(e.Key), Key: format.AttachedTo(e.Key)})
+			}
+		}
+		if err := w.cfg.Leases.Drop(ctx, m.Index, stale); err != nil {
+			return err
+		}
+		w.unswept[m.Index].dropped(len(stale))
+	}
+	return nil
+}
