@@ -81,12 +81,12 @@ func countedIn(msg proto.Message) (keys int64) {
 // during returns the work that the servers do while f runs.
 func (m *meter) during(f func()) work {
 	m.mu.Lock()
-	m.total = work{}
+	before := m.total
 	m.mu.Unlock()
 	f()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.total
+	return work{m.total.requests - before.requests, m.total.bytes - before.bytes, m.total.counted - before.counted}
 }
 
 // awaitIdle waits until the servers do next to nothing for a while.
@@ -122,18 +122,24 @@ type etcdAPI interface {
 	clientv3.Watcher
 }
 
-// sizedStore is a meta cluster or a plain etcd, with keys, leases, watchers and history
-// in proportion to n:
-//
-//   - n keys below /keys/, each written once, in n/10 groups
-//   - the key /hot, written hotWrites times in between
-//   - n/10 leases with one key each
-//   - n/10 watchers, one for each group
+// storeShape describes a store whose keys, leases, watchers and history are in proportion
+// to n. It has n keys below /keys/, each written once, in n/10 groups. The key /hot is
+// written hotWrites times in between.
+type storeShape struct {
+	n         int
+	value     string // of the n keys
+	filling   string // the value of the keys that fill puts
+	unrelated string // if set, the value of n other keys that are written in between
+	leases    bool   // n/10 leases with one key each
+	watchers  bool   // n/10 watchers, one for each group
+}
+
+// sizedStore is a meta cluster or a plain etcd of some shape.
 type sizedStore struct {
 	etcdAPI
+	storeShape
 	t     *testing.T
 	ctx   context.Context
-	n     int
 	meter *meter
 
 	first, middle int64 // revisions: of the first key, and halfway through the keys
@@ -149,10 +155,11 @@ const hotWrites = 100
 // sizedValue is about as large as an object of Kubernetes.
 var sizedValue = strings.Repeat("v", 2<<10)
 
-func newSizedStore(t *testing.T, n int, plain bool) *sizedStore {
+func newSizedStore(t *testing.T, shape storeShape, plain bool) *sizedStore {
+	n := shape.n
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	t.Cleanup(cancel)
-	s := &sizedStore{t: t, ctx: ctx, n: n, meter: &meter{}}
+	s := &sizedStore{t: t, ctx: ctx, storeShape: shape, meter: &meter{}}
 	if plain {
 		s.plain = metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync(), s.meter.option())
 		s.etcdAPI = s.plain.Client(t)
@@ -163,24 +170,29 @@ func newSizedStore(t *testing.T, n int, plain bool) *sizedStore {
 		s.etcdAPI = s.client
 	}
 	s.first = s.put("/start", "") + 1
-	s.each(n/10, func(i int) error {
-		lease, err := s.Grant(ctx, 3600)
-		if err == nil {
-			_, err = s.Put(ctx, fmt.Sprint("/leased/", i), "v", clientv3.WithLease(lease.ID))
-		}
-		return err
-	})
+	if s.leases {
+		s.each(n/10, func(i int) error {
+			lease, err := s.Grant(ctx, 3600)
+			if err == nil {
+				_, err = s.Put(ctx, fmt.Sprint("/leased/", i), "v", clientv3.WithLease(lease.ID))
+			}
+			return err
+		})
+	}
 	s.each(n, func(i int) error {
-		resp, err := s.Put(ctx, s.key(i), sizedValue)
+		resp, err := s.Put(ctx, s.key(i), s.value)
 		if err == nil && i == n/2 {
 			s.middle = resp.Header.Revision
+		}
+		if err == nil && s.unrelated != "" {
+			_, err = s.Put(ctx, fmt.Sprint("/unrelated/", i), s.unrelated)
 		}
 		if err == nil && i%(n/hotWrites) == 0 {
 			_, err = s.Put(ctx, "/hot", "v")
 		}
 		return err
 	})
-	for group := range n / 10 {
+	for group := 0; s.watchers && group < n/10; group++ {
 		events := s.Watch(ctx, s.group(group), clientv3.WithPrefix())
 		go func() {
 			for range events { // They only have to be read.
@@ -215,11 +227,11 @@ func (s *sizedStore) put(key, value string, opts ...clientv3.OpOption) int64 {
 	return resp.Header.Revision
 }
 
-// fill puts n/10 small keys below a new prefix.
+// fill puts n/10 keys below a new prefix.
 func (s *sizedStore) fill(opts ...clientv3.OpOption) (prefix string) {
 	prefix = fmt.Sprintf("/filled/%d/", s.runs)
 	s.each(s.n/10, func(i int) error {
-		_, err := s.Put(s.ctx, fmt.Sprint(prefix, i), "v", opts...)
+		_, err := s.Put(s.ctx, fmt.Sprint(prefix, i), s.filling, opts...)
 		return err
 	})
 	return prefix

@@ -18,6 +18,9 @@ type operation struct {
 	name    string // begins with the method of metaetcd.Client, if it calls one
 	allowed allowedGrowth
 	once    bool // it is too slow to repeat, or cannot be
+	// dependsOn is a step of TestWorkDependsOnWhatItDoesOnAPlainEtcd that is known to cost
+	// the operation more bytes than on a plain etcd.
+	dependsOn string
 	// prepare returns the function whose work is measured.
 	prepare func(s *sizedStore) (run func() error)
 }
@@ -83,6 +86,9 @@ var readOperations = []operation{
 	{name: "Get of all keys", prepare: listing()},
 	{name: "Get of the first page", prepare: listing(clientv3.WithLimit(100))},
 	{name: "Get without values", prepare: listing(clientv3.WithKeysOnly()), allowed: linear},
+	{name: "Get without values, uncached", prepare: inNewcomer(func(s *sizedStore, via etcdAPI) error {
+		return errorOf(via.Get(s.ctx, "/keys/", clientv3.WithPrefix(), clientv3.WithKeysOnly()))
+	}), allowed: linear, once: true, dependsOn: withLargeValues},
 	{name: "Get of a count", prepare: listing(clientv3.WithCountOnly())},
 	{name: "Get of the last key", prepare: listing(clientv3.WithLastKey()...), allowed: linear},
 	{name: "Get of the newest key", prepare: listing(clientv3.WithLastRev()...), allowed: linear},
@@ -101,7 +107,7 @@ var readOperations = []operation{
 }
 
 var writeOperations = []operation{
-	{name: "Put", prepare: just(func(s *sizedStore) error { return errorOf(s.Put(s.ctx, s.key(s.runs), sizedValue)) })},
+	{name: "Put", prepare: just(func(s *sizedStore) error { return errorOf(s.Put(s.ctx, s.key(s.runs), sizedValue)) }), dependsOn: withWatchers},
 	{name: "Do", prepare: just(func(s *sizedStore) error {
 		return errorOf(s.Do(s.ctx, clientv3.OpPut(s.key(s.runs), sizedValue, clientv3.WithPrevKV())))
 	})},
@@ -111,12 +117,15 @@ var writeOperations = []operation{
 	}},
 	{name: "Delete of a range", prepare: func(s *sizedStore) func() error {
 		prefix := s.fill()
-		return func() error { return errorOf(s.Delete(s.ctx, prefix, clientv3.WithPrefix())) }
+		return func() error {
+			defer s.meter.awaitIdle() // Lease entries are removed in the background.
+			return errorOf(s.Delete(s.ctx, prefix, clientv3.WithPrefix()))
+		}
 	}, allowed: linear},
 	{name: "Txn of one key", prepare: just(func(s *sizedStore) error {
 		key := s.key(s.runs)
 		return errorOf(s.Txn(s.ctx).If(clientv3.Compare(clientv3.Version(key), ">", 0)).Then(clientv3.OpPut(key, sizedValue)).Commit())
-	})},
+	}), dependsOn: withWatchers},
 	{name: "Txn of several members", prepare: just(func(s *sizedStore) error {
 		var puts []clientv3.Op
 		for i := range 16 {
@@ -166,7 +175,7 @@ var leaseOperations = []operation{
 	}},
 	{name: "Revoke of many keys", prepare: withFullLease(func(s *sizedStore, id clientv3.LeaseID) error {
 		return errorOf(s.Revoke(s.ctx, id))
-	}), allowed: linear},
+	}), allowed: linear, dependsOn: withLargeValues},
 }
 
 // withFullLease is like just, for an operation on a lease whose keys grow with the store.
@@ -191,6 +200,10 @@ var watchOperations = []operation{
 	{name: "RequestProgress", prepare: just(func(s *sizedStore) error { return s.RequestProgress(s.ctx) })},
 	{name: "Watch of all history", prepare: inNewcomer(func(s *sizedStore, via etcdAPI) error {
 		return s.receive(via, s.n, "/keys/", clientv3.WithPrefix())
+	}), allowed: linear, once: true},
+	{name: "Watch of a quiet range's history", prepare: inNewcomer(func(s *sizedStore, via etcdAPI) error {
+		s.put("/quiet/end", "v")
+		return s.receive(via, 1, "/quiet/", clientv3.WithPrefix())
 	}), allowed: linear, once: true},
 	{name: "Watch of a key's history", prepare: inNewcomer(func(s *sizedStore, via etcdAPI) error {
 		return s.receive(via, hotWrites, "/hot")

@@ -34,9 +34,12 @@ var (
 // counted keys grow faster than on a plain etcd.
 func TestWorkGrowsAsOnAPlainEtcd(t *testing.T) {
 	tier.Set(t, tier.Long)
-	const small, large = smallStore, smallStore * storeFactor
-	plainSmall, plainLarge := measureAll(t, small, true), measureAll(t, large, true)
-	metaSmall, metaLarge := measureAll(t, small, false), measureAll(t, large, false)
+	small := storeShape{n: smallStore, value: sizedValue, filling: "v", leases: true, watchers: true}
+	large := small
+	large.n *= storeFactor
+	compared := slices.DeleteFunc(slices.Clone(plainOperations), func(op operation) bool { return op.allowed != asMeasured })
+	plainSmall, plainLarge := measureAll(t, small, true, compared), measureAll(t, large, true, compared)
+	metaSmall, metaLarge := measureAll(t, small, false, allOperations), measureAll(t, large, false, allOperations)
 	for _, op := range allOperations {
 		from, to := metaSmall[op.name], metaLarge[op.name]
 		t.Logf("%-42s %+v to %+v", op.name, from, to)
@@ -61,18 +64,15 @@ func TestWorkGrowsAsOnAPlainEtcd(t *testing.T) {
 
 // measureAll returns the work of each operation on a new store, by name. Where it can, it
 // takes the least of three runs, which leaves out most periodic requests.
-func measureAll(t *testing.T, n int, plain bool) map[string]work {
-	operations, kind := allOperations, "meta cluster"
+func measureAll(t *testing.T, shape storeShape, plain bool, operations []operation) map[string]work {
+	kind := "meta cluster"
 	if plain {
-		operations, kind = plainOperations, "plain etcd"
+		kind = "plain etcd"
 	}
 	least := map[string]work{}
-	t.Run(fmt.Sprintf("%s of %d keys", kind, n), func(t *testing.T) {
-		s := newSizedStore(t, n, plain)
+	t.Run(fmt.Sprintf("%s of %d keys", kind, shape.n), func(t *testing.T) {
+		s := newSizedStore(t, shape, plain)
 		for _, op := range operations {
-			if plain && op.allowed != asMeasured {
-				continue
-			}
 			for i := 0; i == 0 || i < 3 && !op.once; i++ {
 				s.runs++
 				run := op.prepare(s)

@@ -86,7 +86,7 @@ var parts = []part{
 		return isLong(t) && t.below(mover) && !stallsTheMover(t)
 	}},
 	{name: "long-stalls", every: week, minutes: 16, tier: tier.Long, holds: stallsTheMover},
-	{name: "long-command", every: week, minutes: 23, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
+	{name: "long-command", every: week, minutes: 27, tier: tier.Long, holds: func(t test) bool { return isLong(t) && t.below("cmd") }},
 	{name: "long-faults", every: night, minutes: 21, tier: tier.Long, holds: func(t test) bool {
 		return isLong(t) && t.below(faultSuites...)
 	}},

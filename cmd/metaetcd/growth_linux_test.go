@@ -1,0 +1,43 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// A server needs little memory for a small answer about 300 MB of values.
+func TestSmallAnswersTakeLittleMemory(t *testing.T) {
+	tier.Set(t, tier.Long)
+	s := newSizedStore(t, storeShape{n: 3000, value: strings.Repeat("v", 100_000), leases: true}, false)
+	for _, c := range []struct {
+		name   string
+		op     clientv3.Op
+		maxMiB int
+	}{
+		{"keys only", clientv3.OpGet("/keys/", clientv3.WithPrefix(), clientv3.WithKeysOnly()), 192},
+		{"newest key", clientv3.OpGet("/keys/", clientv3.WithLastRev()...), 192},
+		{"delete", clientv3.OpDelete("/keys/", clientv3.WithPrefix()), 64},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			url, peak := startChild(s.ctx, t, append(flagsOf(s.cluster), anyPort))
+			cli := dial(t, url)
+			require.NoError(t, errorOf(cli.Get(s.ctx, "/start")))
+			s.meter.awaitIdle()
+			idle := peak()
+			w := s.meter.during(func() {
+				require.NoError(t, errorOf(cli.Do(s.ctx, c.op)))
+				s.meter.awaitIdle()
+			})
+			t.Logf("%d MiB of growth, %+v", (peak()-idle)>>20, w)
+			require.Less(t, (peak()-idle)>>20, c.maxMiB)
+			if c.op.IsDelete() {
+				require.Less(t, w.bytes, int64(len(s.value)), "it reads no value")
+			}
+		})
+	}
+}
