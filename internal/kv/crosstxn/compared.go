@@ -1,19 +1,21 @@
 package crosstxn
 
 import (
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // A transaction that writes on one member needs no atomic commit, even if it locks keys that
 // it compares on other members. The written member is its primary, and the others get no part.
-// Their locks are released as soon as the transaction has its stamp, so no lock waits for a
-// member that fails.
+// Their locks are released as soon as the transaction has its stamp, so they do not wait for a
+// primary that fails, unless the writer dies too.
 //
 // For example, a leader's key is on ash, and a put that it guards is on birch:
 //
@@ -49,38 +51,68 @@ func (x *twoPhaseTxn) writeOnly(member int) {
 	}
 }
 
-// releaseCompared starts to unlock the participants that have no part. The attempt must have
-// its stamps, and may take no others. Locks that are not released are left to the resolvers.
-// The caller must pass the decision's result to await.
-func (x *twoPhaseTxn) releaseCompared() (await func(decision error)) {
-	r, latches := x.runner, x.latches
-	var releases sync.WaitGroup
-	var maybeAborted atomic.Bool
-	released := false
+// earlyRelease is the unlocking of an attempt's participants that have no part.
+type earlyRelease struct {
+	requests     sync.WaitGroup
+	maybeAborted atomic.Bool // a resolver may write an abort record
+}
+
+// releaseCompared starts to unlock the participants that have no part, and sets x.release if
+// there are any. The attempt must have its stamps, and may take no others. Locks that are not
+// released are left to the resolvers.
+func (x *twoPhaseTxn) releaseCompared() {
+	r, latches, release := x.runner, x.latches, &earlyRelease{}
+	x.release = nil
 	for i, s := range x.participants {
 		if !s.NoPart {
 			continue
 		}
 		x.locked[i] = nil
-		released = true
-		releases.Go(func() {
+		x.release = release
+		release.requests.Go(func() {
 			defer x.releaseLatches(latches, s.Member)
-			ctx, cancel := r.sendContext(x.timeout)
-			defer cancel()
-			held := heldState{slots: s.Slots, leases: s.Leases}
-			unlocked, _ := r.tryBreakLocks(x.callers.In(ctx), r.cfg.Members[s.Member], x.holder, held)
-			if !unlocked || time.Since(x.began) >= x.holder.TTL {
-				maybeAborted.Store(true)
+			m, held := r.cfg.Members[s.Member], heldState{slots: s.Slots, leases: s.Leases}
+			if !x.releaseOn(m, held) || time.Since(x.began) >= x.holder.TTL {
+				release.maybeAborted.Store(true)
 			}
 		})
 	}
-	return func(decision error) {
-		releases.Wait()
-		if released && decision != nil {
-			x.unlatch() // The next attempt needs all latches again, in their order.
-		}
-		if maybeAborted.Load() && !errors.Is(decision, commit.ErrUnknown) {
-			r.cleaner.addUndecided(x.primary(), x.holder.ID)
-		}
+}
+
+// releaseOn reports whether its first request has unlocked a member. It repeats a lost request
+// in the background, because the resolvers would need the primary.
+func (x *twoPhaseTxn) releaseOn(m *member.Member, held heldState) bool {
+	r, holder := x.runner, x.holder
+	try := func() (unlocked, lost bool) {
+		ctx, cancel := r.sendContext(x.timeout)
+		defer cancel()
+		unlocked, err := r.tryBreakLocks(x.callers.In(ctx), m, holder, held)
+		return unlocked, err != nil && !commit.Definite(err) && !wire.IsFull(err)
+	}
+	unlocked, lost := try()
+	if lost {
+		r.cfg.Stopper.Spawn(func() {
+			ctx := r.cfg.Stopper.Context()
+			for retry := (syncutil.Backoff{}); lost && retry.Wait(ctx); {
+				m.MarkSuspect()
+				if m.WaitAvailable(ctx, r.cfg.Timeout) == nil {
+					_, lost = try()
+				}
+			}
+		})
+	}
+	return unlocked
+}
+
+// awaitRelease waits for releaseCompared. settled says that the decision will never commit, or
+// that all its parts are applied. Only then may an abort record be removed, because it has the
+// same key as the decision.
+func (x *twoPhaseTxn) awaitRelease(settled bool) {
+	if x.release == nil {
+		return
+	}
+	x.release.requests.Wait()
+	if settled && x.release.maybeAborted.Load() {
+		x.runner.cleaner.addUndecided(x.primary(), x.holder.ID)
 	}
 }

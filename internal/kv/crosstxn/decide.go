@@ -31,9 +31,12 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			x.runner.cfg.Commit.Abandon(stamps...)
 			return nil, err
 		}
-		awaitRelease := x.releaseCompared()
+		x.releaseCompared()
 		err = x.send(d, stamps)
-		awaitRelease(err)
+		if err != nil && x.release != nil {
+			x.awaitRelease(!errors.Is(err, commit.ErrUnknown))
+			x.unlatch() // The next attempt needs all latches again, in their order.
+		}
 		switch {
 		case err == nil:
 			return d, nil
@@ -49,7 +52,7 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 		default:
 			return nil, err
 		}
-		if slices.Contains(x.locked, nil) { // The compared keys may change below the next stamp.
+		if x.release != nil { // The compared keys may change below the next stamp.
 			x.conflicted = true
 			return nil, errRetry
 		}
@@ -114,13 +117,16 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 		release(x.primary()) // Its only part committed with the decision.
 	}
 	apply := func() {
-		if len(d.Parts) > 0 && x.runner.applyAll(x.callers.In(x.runner.cfg.Stopper.Context()), format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}, release) == nil {
+		decided := format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}
+		applied := x.runner.applyAll(x.callers.In(x.runner.cfg.Stopper.Context()), decided, release) == nil
+		if applied && len(d.Parts) > 0 {
 			x.runner.cleaner.add(x.primary(), holder.ID)
 		}
+		x.awaitRelease(applied)
 		held.Release()
 		x.runner.active.Delete(holder.ID)
 	}
-	if len(d.Parts) == 0 || !x.runner.cfg.Stopper.Spawn(apply) {
+	if (len(d.Parts) == 0 && x.release == nil) || !x.runner.cfg.Stopper.Spawn(apply) {
 		apply()
 	}
 }

@@ -16,7 +16,7 @@
 //
 // The primary is normally not locked, because the decision pins its keys. It is
 // locked, and first, if more than single keys are involved. After its pins
-// fail, or a lock conflict with more than two participants, the writer locks
+// fail, or a lock conflict while it needs locks on several members, the writer locks
 // all participants in member order.
 // Concurrent simple transactions share their requests (batcher.go). If a
 // transaction writes on only one member, the others get no part (compared.go).

@@ -32,8 +32,8 @@ func (x *twoPhaseTxn) lock(ctx context.Context, f *feed.Feed) error {
 // releaseAndWait releases the attempt's locks and waits for the conflicting
 // ones. It never returns nil.
 func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
-	x.conflicted = x.conflicted || len(x.participants) > 2 // With two participants, only one is locked.
-	x.unlock()                                             //nolint:contextcheck // locks are released even if ctx has ended
+	x.conflicted = len(x.participants) > 2 || !x.participants[0].Pinned // Otherwise only one is locked.
+	x.unlock()                                                          //nolint:contextcheck // locks are released even if ctx has ended
 	x.unblockBatcher()
 	x.runner.cfg.OnLockWait()
 	return x.wait(ctx, f, held)
@@ -297,7 +297,7 @@ func (x *twoPhaseTxn) sendLockRequest(
 		m.MarkSuspect()
 		return nil, errUnavailable
 	}
-	x.runner.lockTimes[s.Member].Store(int64(time.Since(began)))
+	x.runner.lockTimes[s.Member].Store(&timing{took: time.Since(began), ended: time.Now()})
 	l, err := decode(x.epoch, resp)
 	if errors.As(err, new(*translate.WrongEpochError)) {
 		if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {

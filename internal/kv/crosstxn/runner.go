@@ -28,8 +28,8 @@ type Runner struct {
 	latches     *syncutil.Latches
 	batchers    sync.Map // *planBatcher by batchKey
 	cleaner     *decisionCleaner
-	emptyWrites []emptyWrites  // by member
-	lockTimes   []atomic.Int64 // by member; see lockTime
+	emptyWrites []emptyWrites            // by member
+	lockTimes   []atomic.Pointer[timing] // by member; see lockTime
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.
 	chunkedReads atomic.Bool
@@ -89,7 +89,7 @@ type Reads interface {
 
 // New returns a Runner. It starts no goroutines.
 func New(cfg Config) *Runner {
-	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members)), lockTimes: make([]atomic.Int64, len(cfg.Members))}
+	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members)), lockTimes: make([]atomic.Pointer[timing], len(cfg.Members))}
 	r.cleaner = newDecisionCleaner(r)
 	for _, m := range cfg.Members {
 		r.emptyWrites = append(r.emptyWrites, newEmptyWrites(cfg.Stopper, m))
@@ -103,12 +103,24 @@ func (r *Runner) isActive(id format.TxnID) bool {
 	return own
 }
 
+// timing is the duration of one request.
+type timing struct {
+	took  time.Duration
+	ended time.Time
+}
+
+// timingLife is for how many times its own duration a timing counts. After one stall of a disk,
+// long TTLs would otherwise keep delaying the recovery from a dead writer.
+const timingLife = 10
+
 // lockTime returns how long the slowest of some members took to answer its last request for
 // locks. Timeouts and TTLs start from it. On slow disks, each transaction would otherwise lose
 // several attempts before its own had grown enough, and block others meanwhile.
 func (r *Runner) lockTime(members ...int) (longest time.Duration) {
 	for _, m := range members {
-		longest = max(longest, time.Duration(r.lockTimes[m].Load()))
+		if t := r.lockTimes[m].Load(); t != nil && time.Since(t.ended) < timingLife*t.took {
+			longest = max(longest, t.took)
+		}
 	}
 	return longest
 }

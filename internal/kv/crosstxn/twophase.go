@@ -107,6 +107,7 @@ type twoPhaseTxn struct {
 	epoch        int64
 	began        time.Time
 	locked       []*translate.Locked  // an entry is nil unless known to be locked
+	release      *earlyRelease        // nil unless participants without a part are being unlocked
 	maybeAborted atomic.Bool          // a resolver may write an abort record
 	latches      *syncutil.LatchGuard // nil if the latches are not held
 	backoff      syncutil.Backoff     // delays retries after errUnavailable
@@ -170,8 +171,9 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 				return err
 			}
 		}
+		wereAvailable := x.runner.allAvailable(x.plan.Members) // A member without a stream may still respond.
 		x.latches, err = x.runner.latches.Acquire(ctx, x.claims)
-		if err != nil || x.runner.allAvailable(x.plan.Members) {
+		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
 			return err
 		}
 		x.unlatch() // A participant has failed the previous holder.
@@ -282,7 +284,6 @@ func (x *twoPhaseTxn) begin(f *feed.Feed) {
 		x.lockTTL = max(x.lockTTL, min(feed.MinLockTTL+reserved, feed.MaxLockTTL))
 	}
 	x.lockTTL = max(x.lockTTL, min(commits*x.runner.lockTime(x.plan.Members...), lockTTLLimit))
-	x.timeout.First = x.runner.newTimeout(x.plan.Members...).First // The wait for the latches may have been long.
 	x.holder = format.Holder{ID: format.NewTxnID(), Primary: x.runner.cfg.Ring.Number(x.primary()), TTL: x.lockTTL}
 	x.epoch = x.runner.cfg.Clock.Epoch()
 	x.locked = make([]*translate.Locked, len(x.participants))

@@ -1,0 +1,112 @@
+package crosstxn
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
+)
+
+func TestASlowReleaseKeepsTheDecision(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newTxnHarness(t, "a", "b", "c")
+		p := w.start()
+		req := &pb.TxnRequest{
+			Compare: []*pb.Compare{request.CreateIs(w.keyOn(1), 0), request.CreateIs(w.keyOn(2), 0)},
+			Success: []*pb.RequestOp{kvtest.Put(w.keyOn(0), "v")},
+		}
+		x := p.newTwoPhaseTxn(translate.NewPlan(req, w.ring), false)
+		x.participants[2].Whole, x.participants[2].Slots = true, nil // as for a compared range
+		x.writeOnly(0)
+		x.begin(w.feed)
+		require.NoError(t, x.lock(t.Context(), w.feed))
+		time.Sleep(x.holder.TTL)
+		d, err := x.decideNow(t)
+		require.NoError(t, err)
+		require.Len(t, d.Parts, 1)
+		require.Len(t, w.decisions(), 1)
+		p.cfg.Members[2].KV = w.servers[2].Client(func(ctx context.Context, _ proto.Message, _ func() (proto.Message, error)) (proto.Message, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		x.finish(d)
+		time.Sleep(time.Second)
+		assert.Len(t, w.decisions(), 1, "its part is not applied yet")
+		p.stop()
+		w.start().resolve()
+		time.Sleep(time.Minute)
+		assert.Empty(t, w.locks())
+		assert.GreaterOrEqual(t, w.feed.Log.Closed(), d.Stamp)
+	})
+}
+
+func TestOppositeGuardsFinish(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		for _, s := range w.servers {
+			etcdfake.Seed(t, s, format.LeaseKey(5), format.LeaseRecord{Grant: 1, TTL: 60}.Encode())
+		}
+		var both sync.WaitGroup
+		for i := range 2 {
+			p := w.start()
+			p.latency = map[int]time.Duration{0: 5 * time.Millisecond, 1: 5 * time.Millisecond}
+			put := []*pb.RequestOp{request.Put(&pb.PutRequest{Key: w.keyOn(i), Lease: 5})}
+			req := &pb.TxnRequest{Compare: []*pb.Compare{request.CreateIs(w.keyOn(1-i), 0)}, Success: put, Failure: put}
+			both.Go(func() {
+				time.Sleep(time.Duration(i) * time.Millisecond)
+				_, err := p.Run(ctx, translate.NewPlan(req, w.ring))
+				assert.NoError(t, err, "after %d lock waits", p.waits.Load())
+			})
+		}
+		both.Wait()
+	})
+}
+
+func TestAResponseNeedsNoRelease(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		w.setFault(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if cs := req.(*pb.TxnRequest).Compare; len(cs) > 0 && format.KindOf(cs[0].Key) == format.KindSlot {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return do()
+		})
+		req := &pb.TxnRequest{Compare: []*pb.Compare{request.CreateIs(w.keyOn(1), 0)}, Success: []*pb.RequestOp{kvtest.Put(w.keyOn(0), "v")}}
+		began := time.Now()
+		w.start().revision(translate.NewPlan(req, w.ring))
+		assert.Less(t, time.Since(began), time.Second)
+	})
+}
+
+// No resolver runs here, as none could act if the primary had failed.
+func TestALostReleaseIsRepeated(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		var lost atomic.Bool
+		w.setFault(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if cs := req.(*pb.TxnRequest).Compare; len(cs) > 0 && format.KindOf(cs[0].Key) == format.KindSlot && !lost.Swap(true) {
+				return nil, rpctypes.ErrGRPCTimeout
+			}
+			return do()
+		})
+		req := &pb.TxnRequest{Compare: []*pb.Compare{request.CreateIs(w.keyOn(1), 0)}, Success: []*pb.RequestOp{kvtest.Put(w.keyOn(0), "v")}}
+		w.start().revision(translate.NewPlan(req, w.ring))
+		time.Sleep(enough)
+		require.True(t, lost.Load())
+		require.Empty(t, w.locks())
+	})
+}
