@@ -16,7 +16,8 @@ import (
 // The automatic compactor therefore takes the revision R+1, and closes it with fences
 // alone. No member has a stamp above R, so a compaction at R+1 reaches the end of every
 // member's history, each time that it is repeated. One such revision is enough for a
-// standstill of any length, so a watcher that has seen R can always resume at R+1.
+// standstill of any length, so a watcher that has seen R can resume at R+1. Only if two
+// processes each take one in the same round trip does that watcher get ErrCompacted.
 //
 // This adds nothing to the protocol. To other processes, of any release, R+1 is the
 // stamp of a writer that has died, and anybody may repeat a compaction.
