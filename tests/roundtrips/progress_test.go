@@ -235,7 +235,7 @@ func (tr *trial) checkEffortSince(before effort) {
 func (tr *trial) logSummary() string {
 	counts := map[string]int{}
 	for _, line := range tr.logs.All() {
-		counts[line.Message]++
+		counts[fmt.Sprint(line.Message, line.ContextMap())]++
 	}
 	return fmt.Sprint(counts)
 }
