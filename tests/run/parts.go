@@ -156,6 +156,7 @@ var parts = []part{
 	{name: "prometheus", every: week, minutes: 5, tier: tier.Prometheus, make: "debian-tools", alone: true},
 	{name: "image", every: week, minutes: 1, tier: tier.Image, make: "debian-tools", alone: true},
 	{name: "clients", every: week, minutes: 3, tier: tier.Clients, make: "client-tools", alone: true},
+	{name: "programs", every: week, minutes: 4, tier: tier.Programs, alone: true},
 	{name: "kube-storage", every: night, minutes: 11, tier: tier.KubeStorage, alone: true},
 	{name: "kube-versions", every: week, minutes: 31, tier: tier.KubeVersions, alone: true},
 	{name: "kube-integration", every: week, minutes: 20, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},

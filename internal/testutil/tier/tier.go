@@ -73,6 +73,8 @@ const (
 	Image Tier = "image"
 	// Clients holds Patroni, and the client libraries of other languages.
 	Clients Tier = "clients"
+	// Programs holds the tests of Cilium and Vitess.
+	Programs Tier = "programs"
 	// KubeStorage holds the storage tests of k8s.io/apiserver.
 	KubeStorage Tier = "kube-storage"
 	// KubeVersions holds the runs on each supported version of Kubernetes.
@@ -108,7 +110,7 @@ const (
 // Known lists the tiers that a test can be in.
 var Known = []Tier{
 	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
-	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients,
+	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients, Programs,
 	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, Kubeadm, Chart,
 	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchOverload, BenchKube,
 }

@@ -1,0 +1,6 @@
+// Package programs runs the tests of Go programs that use etcd, unmodified, against
+// `metaetcd dev`: those of Cilium and of Vitess.
+//
+// Each suite is built in its own module, in Go's module cache, so no module of this
+// repository requires it. It runs in a network namespace, because its ports are fixed.
+package programs
