@@ -15,13 +15,12 @@ func TestSmallAnswersTakeLittleMemory(t *testing.T) {
 	tier.Set(t, tier.Long)
 	s := newSizedStore(t, storeShape{n: 3000, value: strings.Repeat("v", 100_000), leases: true}, false)
 	for _, c := range []struct {
-		name   string
-		op     clientv3.Op
-		maxMiB int
+		name string
+		op   clientv3.Op
 	}{
-		{"keys only", clientv3.OpGet("/keys/", clientv3.WithPrefix(), clientv3.WithKeysOnly()), 192},
-		{"newest key", clientv3.OpGet("/keys/", clientv3.WithLastRev()...), 192},
-		{"delete", clientv3.OpDelete("/keys/", clientv3.WithPrefix()), 64},
+		{"keys only", clientv3.OpGet("/keys/", clientv3.WithPrefix(), clientv3.WithKeysOnly())},
+		{"newest key", clientv3.OpGet("/keys/", clientv3.WithLastRev()...)},
+		{"delete", clientv3.OpDelete("/keys/", clientv3.WithPrefix())},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			url, peak := startChild(s.ctx, t, append(flagsOf(s.cluster), anyPort))
@@ -34,7 +33,7 @@ func TestSmallAnswersTakeLittleMemory(t *testing.T) {
 				s.meter.awaitIdle()
 			})
 			t.Logf("%d MiB of growth, %+v", (peak()-idle)>>20, w)
-			require.Less(t, (peak()-idle)>>20, c.maxMiB)
+			require.Less(t, (peak()-idle)>>20, 64)
 			if c.op.IsDelete() {
 				require.Less(t, w.bytes, int64(len(s.value)), "it reads no value")
 			}

@@ -48,7 +48,9 @@ func limitRead(
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	limited := opts
-	if limit, ok := a.limitOf(req); ok {
+	limit, ok := a.limitOf(req)
+	ownLimit := hasLimitBelow(opts, limit) // The library then asks for less by itself.
+	if ok && !ownLimit {
 		limited = append(slices.Clip(opts), grpc.MaxCallRecvMsgSize(int(min(limit, math.MaxInt32))))
 	}
 	err := invoke(ctx, method, req, reply, cc, limited...)
@@ -61,7 +63,7 @@ func limitRead(
 		return nil
 	}
 	size, discarded := wire.DiscardedSize(err)
-	if !discarded {
+	if !discarded || ownLimit {
 		return err
 	}
 	a.largest.Raise(size)
@@ -73,6 +75,17 @@ func limitRead(
 		return invoke(ctx, method, req, reply, cc, opts...)
 	}
 	return status.FromContextError(ctx.Err()).Err()
+}
+
+// hasLimitBelow reports whether a call already limits its response to less than limit.
+// The last option wins in gRPC.
+func hasLimitBelow(opts []grpc.CallOption, limit int64) bool {
+	for _, opt := range slices.Backward(opts) {
+		if o, ok := opt.(grpc.MaxRecvMsgSizeCallOption); ok {
+			return int64(o.MaxRecvMsgSize) < min(limit, math.MaxInt32)
+		}
+	}
+	return false
 }
 
 func (a *allowance) hasEnded() bool {
