@@ -166,7 +166,9 @@ func (r *Runner) tryBreakLocks(ctx context.Context, m *member.Member, h format.H
 		return len(slots) == len(st.slots), nil
 	case err == nil: // Another resolver was first, or the epoch has changed.
 		r.cfg.Commit.Abandon(s)
-		_, err = r.cfg.Clock.Sync(ctx)
+		if err = translate.DecodeRejectedRelease(s.Epoch, resp); errors.As(err, new(*translate.WrongEpochError)) {
+			_, err = r.cfg.Clock.Sync(ctx) // It may need every member.
+		}
 		return false, err
 	}
 	// Only a definite rejection allows abandoning the stamp. Otherwise, if the

@@ -70,5 +70,12 @@ func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnReque
 		}
 		ops = append(ops, PutManifest(format.MarksOf(format.MarkTaken, stamp)...), raiseClock(epoch, stamp, closed))
 	}
-	return &pb.TxnRequest{Compare: cs, Success: grouped(ops, maxTxnOps)}
+	return &pb.TxnRequest{Compare: cs, Success: grouped(ops, maxTxnOps), Failure: readFenceAndLock()}
+}
+
+// DecodeRejectedRelease parses the response to a Release whose guards have failed. It returns
+// nil if the locks were gone already, and can fail with *WrongEpochError.
+func DecodeRejectedRelease(epoch int64, resp *pb.TxnResponse) error {
+	_, err := new(Locked).decodeRejection(epoch, resp)
+	return err
 }
