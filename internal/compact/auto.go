@@ -69,44 +69,30 @@ func (a Auto) ByAge(period time.Duration) {
 // until the process stops.
 //
 // While the revision stands still, a member can free nothing without those n revisions.
-// They are given up only for a member that is short of space, and that has had n
-// revisions of its own since the last of them.
+// Callers may rely on them, so ByCount only warns if a member is short of space.
 func (a Auto) ByCount(n int64) {
 	var still standstill
 	a.Stopper.Spawn(func() {
-		var floor int64 // the empty revision of the last such standstill
 		for syncutil.Pause(a.Stopper.Context(), revisionInterval) == nil {
 			c := a.Now()
-			compacted := c.Feeds.Compacted.Load()
-			a.compactTo(max(c.Record.Before(c.Feeds.Known(), n), floor, compacted))
+			a.compactTo(c.Record.Before(c.Feeds.Known(), n))
 
 			isShort := func(m *member.Member) bool { return c.isShortOfSpace(a.Stopper.Context(), m) }
-			if !slices.ContainsFunc(still.grown(c, max(n, minGrowth)), isShort) {
-				continue
-			}
-			if rev := a.endStandstill(c, still.rev); rev > max(floor, compacted) {
-				floor = rev
-				a.Logger.Warn("a member is filling up although no key changes; the next compaction ignores the retention",
-					zap.Int64("revision", floor))
+			if slices.ContainsFunc(still.grown(c, minGrowth), isShort) {
+				a.Logger.Warn("leases are filling a member while no key changes; only a retention by time frees that space")
 			}
 		}
 	})
 }
 
-// endStandstill returns rev if that is empty, and otherwise takes the next revision; see
-// standstill.go. It returns 0 if that fails.
-func (a Auto) endStandstill(c *Compactor, rev int64) int64 {
+// endStandstill takes the revision after rev, unless rev is empty; see standstill.go.
+func (a Auto) endStandstill(c *Compactor, rev int64) {
 	if c.isEmpty(rev) {
-		return rev
+		return
 	}
-	err := c.takeEmptyRevision(c.Stopper.Context(), rev)
-	if err != nil && !c.Stopper.Stopped() {
+	if err := c.takeEmptyRevision(c.Stopper.Context(), rev); err != nil && !c.Stopper.Stopped() {
 		a.Logger.Warn("failed to advance the revision for a compaction; trying again later", zap.Error(err))
 	}
-	if err != nil {
-		return 0
-	}
-	return rev + 1
 }
 
 // compactTo compacts to rev, and reports whether the history below rev is

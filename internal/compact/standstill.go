@@ -13,7 +13,7 @@ import (
 // A compaction at R frees none of that on the member that has R's events, because a
 // watch from R needs them, and etcd can discard only the beginning of a history.
 //
-// The automatic compactor therefore takes the revision R+1, and closes it with fences
+// Auto.ByAge therefore takes the revision R+1, and closes it with fences
 // alone. No member has a stamp above R, so a compaction at R+1 reaches the end of every
 // member's history, each time that it is repeated. One such revision is enough for a
 // standstill of any length, so a watcher that has seen R can resume at R+1. Only if two

@@ -5,7 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -81,18 +82,20 @@ func TestCompactByCountWhileTheRevisionStandsStill(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
 		const interval = 5*time.Minute + time.Second
 		last := overwriteOnEachMember(w)
-		w.Process.AutoCompact().ByCount(3)
+		auto := w.Process.AutoCompact()
+		core, warnings := observer.New(zap.WarnLevel)
+		auto.Logger = zap.New(core)
+		auto.ByCount(3)
 		useSpace(w, 40)
 		time.Sleep(interval)
 		grow(t, w)
 		time.Sleep(interval)
-		require.Equal(t, last, currentRevision(t, w), "the members have space")
-		require.NoError(t, readAt(t, w.Engine, last-3))
+		require.Zero(t, warnings.Len(), "the members have space")
 
 		useSpace(w, 60)
 		time.Sleep(2 * interval)
-		requireShortHistories(t, w)
-		require.ErrorIs(t, readAt(t, w.Engine, last), rpctypes.ErrGRPCCompacted)
-		require.NoError(t, readAt(t, w.Engine, last+1))
+		require.NotZero(t, warnings.FilterMessageSnippet("retention by time").Len())
+		require.Equal(t, last, currentRevision(t, w))
+		require.NoError(t, readAt(t, w.Engine, last-3))
 	})
 }
