@@ -29,9 +29,13 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/fair"
 	"github.com/metaetcd/metaetcd/internal/testutil/asproxy"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	metaetcdtest.ServeProcess()
+	goleak.VerifyTestMain(m)
+}
 
 // waitTimeout limits waits that must succeed, even on a slow machine.
 const waitTimeout = 30 * time.Second

@@ -20,7 +20,6 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.etcd.io/etcd/server/v3/embed"
 
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -59,8 +58,8 @@ func startStores(t testing.TB) *stores {
 			require.True(t, json.Valid(line), "in the audit log: %s", line)
 		}
 	})
-	plain := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync(),
-		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.BcryptCost = 4 }))
+	// An embedded etcd would leak the goroutines of its lock service.
+	plain := metaetcdtest.Plain(t, metaetcdtest.WithProcesses(), metaetcdtest.WithUnsafeNoFsync())
 	s := &stores{
 		plain:   &store{conn: dial(t, "http://"+plain.Endpoint())},
 		served:  &store{conn: dialWith(t, ports.URLs()[1], credentials.NewTLS(clientTLS()))},
