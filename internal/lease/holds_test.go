@@ -12,67 +12,68 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
+// heldID is the lease that the transactions hold.
+const heldID = 7
+
 // hold takes a transaction's hold on member 0, and reports whether the process would
 // attach a key under it.
-func (w *leaseHarness) hold(l *Lessor, id int64, txn string) (attaches bool) {
-	etcdfake.Seed(w.t, w.members[0], format.HeldKey(id, []byte(txn)), nil)
-	require.NoError(w.t, l.Prepare(w.t.Context(), 0, id, true))
-	_, attaches = l.cache.Confirmed(0, id)
+func (w *leaseHarness) hold(l *Lessor, txn string) (attaches bool) {
+	etcdfake.Seed(w.t, w.members[0], format.HeldKey(heldID, []byte(txn)), nil)
+	require.NoError(w.t, l.Prepare(w.t.Context(), 0, heldID, true))
+	_, attaches = l.cache.Confirmed(0, heldID)
 	return attaches
 }
 
-func (w *leaseHarness) release(id int64, txn string) {
-	_, err := w.members[0].Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: format.HeldKey(id, []byte(txn))})
+func (w *leaseHarness) release(txn string) {
+	_, err := w.members[0].Client(nil).DeleteRange(w.t.Context(), &pb.DeleteRangeRequest{Key: format.HeldKey(heldID, []byte(txn))})
 	require.NoError(w.t, err)
 }
 
 // The writer never hears of the lease's end, and its holds overlap.
 func TestAReapWaitsOnlyForHoldsThatCanAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const id = 7
 		w := newLeaseHarness(t, 1)
 		writer := w.open(nil)
-		granting(t, writer)(id)
-		require.True(t, w.hold(writer, id, "early"))
-		rec, _ := writer.cache.Live(id)
+		granting(t, writer)(heldID)
+		require.True(t, w.hold(writer, "early"))
+		rec, _ := writer.cache.Live(heldID)
 		w.timers.expire(rec.Grant)
 		for range 3 {
 			reaper := w.open(nil)
 			require.NoError(t, reaper.Load(t.Context(), 0))
 			w.follow(reaper)
-			reaper.sentinelDeleted(id)
+			reaper.sentinelDeleted(heldID)
 		}
 		time.Sleep(time.Minute)
-		require.Equal(t, rec.Encode(), w.members[0].Get(string(format.LeaseKey(id))))
-		require.False(t, w.hold(writer, id, "late"))
+		require.Equal(t, rec.Encode(), w.members[0].Get(string(format.LeaseKey(heldID))))
+		require.False(t, w.hold(writer, "late"))
 
-		w.attach(0, "k", id)
-		w.release(id, "early")
+		w.attach(0, "k", heldID)
+		w.release("early")
 		time.Sleep(time.Second)
 		require.Nil(t, w.members[0].Get("k"))
-		require.Zero(t, w.records(id))
+		require.Zero(t, w.records(heldID))
 	})
 }
 
 // A rebuild restores the lease after the rewrite, so a later hold can attach a key.
 func TestARewriteCountsOnlyInItsEpoch(t *testing.T) {
-	const id = 7
 	w := newLeaseHarness(t, 1)
 	l := w.open(nil)
-	granting(t, l)(id)
-	rec, _ := l.cache.Live(id)
+	granting(t, l)(heldID)
+	rec, _ := l.cache.Live(heldID)
 	requireHeld := func(epoch int64) {
-		_, err := l.markDead(t.Context(), epoch, id, []*format.LeaseRecord{&rec})
+		_, err := l.markDead(t.Context(), epoch, heldID, []*format.LeaseRecord{&rec})
 		require.ErrorIs(t, err, errHeld)
 	}
-	w.hold(l, id, "first")
+	w.hold(l, "first")
 	w.timers.expire(rec.Grant)
 	requireHeld(epoch)
 
 	etcdfake.Seed(t, w.members[0], format.KeyFence, format.Pair(epoch+1, 0))
 	require.NoError(t, l.Restore(t.Context(), nil))
 	requireHeld(epoch + 1) // Nor does a rewrite count while the sentinel exists.
-	require.True(t, w.hold(l, id, "second"))
-	w.release(id, "first")
+	require.True(t, w.hold(l, "second"))
+	w.release("first")
 	requireHeld(epoch + 1)
 }

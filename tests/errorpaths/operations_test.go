@@ -43,7 +43,7 @@ var operations = []operation{
 		return do(clientv3.OpGet("a", everything, clientv3.WithRev(w.first)))(ctx, w)
 	}},
 	{name: "stream a list", run: streamList, result: initial},
-	{name: "read two members", run: ifValue("a1", "1", clientv3.OpGet("b1")), result: "true b1=3"},
+	{name: "read two members", run: ifA1Is("1", clientv3.OpGet("b1")), result: "true b1=3"},
 
 	{name: "put", run: do(clientv3.OpPut("a1", "x", previous)), result: "a1=1", leaves: "a1=x a2=2 b1=3 b2=4"},
 	{name: "put and keep the lease", run: do(clientv3.OpPut("a2", "x", clientv3.WithIgnoreLease())), leaves: "a1=1 a2=x b1=3 b2=4"},
@@ -51,16 +51,16 @@ var operations = []operation{
 	{name: "delete", run: do(clientv3.OpDelete("b2", previous)), result: "b2=4", leaves: "a1=1 a2=2 b1=3"},
 	{name: "delete a range", run: do(clientv3.OpDelete("a", clientv3.WithPrefix(), previous)), result: "a1=1 a2=2", leaves: "b1=3 b2=4"},
 	{name: "delete across members", run: do(clientv3.OpDelete("a2", everything, previous)), result: "a2=2 b1=3 b2=4", leaves: "a1=1"},
-	{name: "compare and swap", run: ifValue("a1", "1", clientv3.OpPut("a1", "x")), result: "true", leaves: "a1=x a2=2 b1=3 b2=4"},
-	{name: "fail a compare", run: ifValue("a1", "0", clientv3.OpPut("a1", "x"), clientv3.OpPut("b1", "x")), result: "false"},
-	{name: "guarded put", run: ifValue("a1", "1", clientv3.OpPut("b1", "x")), result: "true", leaves: "a1=1 a2=2 b1=x b2=4"},
+	{name: "compare and swap", run: ifA1Is("1", clientv3.OpPut("a1", "x")), result: "true", leaves: "a1=x a2=2 b1=3 b2=4"},
+	{name: "fail a compare", run: ifA1Is("0", clientv3.OpPut("a1", "x"), clientv3.OpPut("b1", "x")), result: "false"},
+	{name: "guarded put", run: ifA1Is("1", clientv3.OpPut("b1", "x")), result: "true", leaves: "a1=1 a2=2 b1=x b2=4"},
 	{
 		name: "put on two members", result: "true b2=4", leaves: "a1=x a2=2 b1=x b2=4",
-		run: ifValue("a1", "1", clientv3.OpPut("a1", "x"), clientv3.OpPut("b1", "x"), clientv3.OpGet("b2")),
+		run: ifA1Is("1", clientv3.OpPut("a1", "x"), clientv3.OpPut("b1", "x"), clientv3.OpGet("b2")),
 	},
 	{name: "attach on two members", result: "true", leaves: "a1=x a2=2 b1=x b2=4", run: func(ctx context.Context, w *world) (string, error) {
 		leased := clientv3.WithLease(w.lease)
-		return ifValue("a1", "1", clientv3.OpPut("a1", "x", leased), clientv3.OpPut("b1", "x", leased))(ctx, w)
+		return ifA1Is("1", clientv3.OpPut("a1", "x", leased), clientv3.OpPut("b1", "x", leased))(ctx, w)
 	}},
 
 	{name: "watch the past", run: watchPast, result: "a1=0 a1=0 " + initial},
@@ -109,8 +109,8 @@ func do(op clientv3.Op) action {
 	}
 }
 
-func ifValue(key, value string, then ...clientv3.Op) action {
-	return do(clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", value)}, then, nil))
+func ifA1Is(value string, then ...clientv3.Op) action {
+	return do(clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.Value("a1"), "=", value)}, then, nil))
 }
 
 func failsWith(want error, run action) action {

@@ -123,7 +123,7 @@ func (t *team) newWorker(number, process int) *worker {
 
 // prepare takes the team's leases and its mutex, and returns what each goroutine repeats.
 func (t *team) prepare() (loops []func()) {
-	first := t.newWorker(0, t.load.processes[0])
+	first := t.newWorker(0, t.senders[0])
 	session := t.newSession(first.process, longTTL)
 	if t.guard != noGuard {
 		t.leader = concurrency.NewMutex(session, t.prefix(2)+"leader")
@@ -141,7 +141,7 @@ func (t *team) prepare() (loops []func()) {
 	case expiringLease, revokedLease:
 		loops = append(loops, first.grantAndEnd)
 	}
-	for number, process := range t.load.processes {
+	for number, process := range t.senders {
 		w := t.newWorker(number, process)
 		w.session = t.newSession(process, longTTL)
 		loops = append(loops, func() {

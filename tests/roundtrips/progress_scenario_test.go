@@ -29,11 +29,11 @@ type site struct{ roundTrip, commit time.Duration }
 
 // load is a group of workers that repeat one kind of request without a pause.
 type load struct {
-	kind      loadKind
-	processes []int     // of each worker
-	areas     [3]string // the first two are written, and the last has the guard
-	lease     leaseUse
-	guard     guardUse
+	kind    loadKind
+	senders []int     // the process of each worker
+	areas   [3]string // the first two are written, and the last has the guard
+	lease   leaseUse
+	guard   guardUse
 }
 
 type leaseUse string
@@ -123,7 +123,7 @@ func (s *scenario) drawLoad(random *rand.Rand) load {
 	}
 	first, spread := random.IntN(s.processes), oneOf(random, 1, 1, 3)
 	for worker := range oneOf(random, 1, 2, 4) {
-		l.processes = append(l.processes, (first+worker%spread)%s.processes)
+		l.senders = append(l.senders, (first+worker%spread)%s.processes)
 	}
 	if l.kind.writes {
 		l.lease = oneOf(random, noLease, noLease, renewedLease, expiringLease, revokedLease)
@@ -167,7 +167,7 @@ func (s *scenario) describe() string {
 		fmt.Fprintf(&b, "%s on %v by %d segments; ", r.Prefix, r.Members, r.Segments)
 	}
 	for i, l := range s.loads {
-		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.processes, l.lease, l.guard)
+		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
 	fmt.Fprintf(&b, "\nfault: %s (%s, process %d)", s.fault.kind, s.clusterName(s.fault.cluster), s.fault.process)
 	return b.String()

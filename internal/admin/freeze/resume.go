@@ -37,7 +37,7 @@ func Resume(ctx context.Context, c Change, t format.TopologyRecord, timers pb.Le
 		MaxTxnOps: topology.MinTxnOps,
 		Logger:    c.Logger,
 	})
-	defer leases.Close()            //nolint:contextcheck // its wait has its own limit
+	defer leases.Close()
 	next := clock.New(clock.Config{ //nolint:contextcheck // it is closed below
 		Coordinator:   c.Coordinator,
 		Members:       c.Members,
