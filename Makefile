@@ -77,6 +77,10 @@ client-tools: debian-tools
 kube-binaries: bin/metaetcd kube-apiserver ### the programs in bin/ that tests of control planes start
 	go build -o bin/etcd go.etcd.io/etcd/server/v3
 
+.PHONY: kube-conformance-binaries
+kube-conformance-binaries: kube-binaries ### also bin/conformance: Kubernetes' conformance tests and controllers
+	@scripts/conformance.sh bin/conformance
+
 .PHONY: kube-apiserver
 kube-apiserver: ## bin/kube-apiserver: Kubernetes' API server with --metaetcd-config
 	@cmd/kube-apiserver/build.sh bin/kube-apiserver

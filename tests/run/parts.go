@@ -163,6 +163,7 @@ var parts = []part{
 	{name: "kube-controllers", every: week, minutes: 44, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, minutes: 29, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
 	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
+	{name: "kube-conformance", every: week, minutes: 24, tier: tier.KubeConformance, make: "kube-conformance-binaries", alone: true},
 	{name: "kubeadm", every: week, minutes: 10, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", every: week, minutes: 12, tier: tier.Chart, make: "kube-binaries", alone: true},
 

@@ -87,6 +87,8 @@ const (
 	KubeResources Tier = "kube-resources"
 	// Kube holds the tests on real control planes.
 	Kube Tier = "kube"
+	// KubeConformance holds Kubernetes' conformance tests that need no container.
+	KubeConformance Tier = "kube-conformance"
 	// Kubeadm holds the control planes that kubeadm sets up.
 	Kubeadm Tier = "kubeadm"
 	// Chart holds the Helm chart on a real control plane.
@@ -111,7 +113,7 @@ const (
 var Known = []Tier{
 	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
 	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients, Programs,
-	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, Kubeadm, Chart,
+	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, KubeConformance, Kubeadm, Chart,
 	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchOverload, BenchKube,
 }
 

@@ -57,12 +57,15 @@ func (p *Plane) StartControllers(ctx context.Context, bin *Binaries) (_ *Control
 	if c.Client, err = kubernetes.NewForConfig(p.clientConfig(ln.Addr().String())); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(p.Kubeconfig(), fmt.Appendf(nil, kubeconfig, ln.Addr(), p.file("serving.crt"), p.token), 0o600); err != nil {
+	if err := p.WriteKubeconfig(p.Kubeconfig(), ln.Addr().String()); err != nil {
 		return nil, err
 	}
 	for name, flags := range map[string][]string{
-		"kube-controller-manager": {"--flex-volume-plugin-dir=" + p.file("plugins")}, // it creates this directory
-		"kube-scheduler":          nil,
+		"kube-controller-manager": {
+			"--flex-volume-plugin-dir=" + p.file("plugins"), // it creates this directory
+			"--root-ca-file=" + p.file("serving.crt"),
+		},
+		"kube-scheduler": nil,
 	} {
 		binary, err := bin.Stock(name)
 		if err != nil {
@@ -141,3 +144,8 @@ func (p *Plane) dial(ctx context.Context) (conn net.Conn, err error) {
 
 // Kubeconfig returns the path of an administrator's file. It works while the controllers run.
 func (p *Plane) Kubeconfig() string { return p.file("kubeconfig") }
+
+// WriteKubeconfig writes an administrator's file for the API server at IP:PORT.
+func (p *Plane) WriteKubeconfig(path, address string) error {
+	return os.WriteFile(path, fmt.Appendf(nil, kubeconfig, address, p.file("serving.crt"), p.token), 0o600)
+}

@@ -11,7 +11,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
-	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
 // A server leaves the Service default/kubernetes when it stops, and joins it
@@ -21,18 +20,9 @@ func TestRollingRestart(t *testing.T) {
 	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
 		ips := []string{"192.0.2.1", "192.0.2.2"}
-		var addresses []string
-		for _, ip := range ips {
-			execute(t, "ip", "address", "add", ip, "dev", "lo")
-			addresses = append(addresses, ip+":6443")
-		}
 		p := linked
 		p.members = 3 // where events are likeliest to share a member
-		w := newWorld(t, p, len(ips))
-		var err error
-		w.plane, err = controlplane.NewAt(t.TempDir(), w.logs, addresses...)
-		require.NoError(t, err)
-		t.Cleanup(w.plane.Kill)
+		w := newWorldAt(t, p, ips...)
 		step(t, "start the API servers", w.startServers)
 		w.awaitEndpoints(t, 0, ips...)
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/tests/internal/isolated"
+	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
 
 // isolate runs a test in a new process with namespaces of its own; see isolated.Start.
@@ -25,6 +26,23 @@ func isolate(t *testing.T, test func(*testing.T)) {
 		users = 1 << 16 // pods can have users of their own
 	}
 	isolated.Start(t, isolated.Config{Users: users, Flags: os.Args[1:]})
+}
+
+// newWorldAt is newWorld for API servers that register in the Service
+// default/kubernetes, each on port 6443 of an IP. Call it only inside isolate.
+func newWorldAt(t *testing.T, p procedure, ips ...string) *world {
+	t.Helper()
+	var addresses []string
+	for _, ip := range ips {
+		execute(t, "ip", "address", "add", ip, "dev", "lo")
+		addresses = append(addresses, ip+":6443")
+	}
+	w := newWorld(t, p, len(ips))
+	var err error
+	w.plane, err = controlplane.NewAt(t.TempDir(), w.logs, addresses...)
+	require.NoError(t, err)
+	t.Cleanup(w.plane.Kill)
+	return w
 }
 
 // execute runs a program to its successful end, and returns its output.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -60,7 +61,7 @@ func New(dir, logs string, servers int) (_ *Plane, err error) {
 // are not on loopback register in the Service default/kubernetes.
 func NewAt(dir, logs string, addresses ...string) (_ *Plane, err error) {
 	p := &Plane{dir: dir, logs: logs, token: rand.Text()}
-	if err := p.writeCredentials(); err != nil {
+	if err := p.writeCredentials(addresses); err != nil {
 		return nil, err
 	}
 	for i, address := range addresses {
@@ -75,8 +76,16 @@ func NewAt(dir, logs string, addresses ...string) (_ *Plane, err error) {
 
 func (p *Plane) file(name string) string { return filepath.Join(p.dir, name) }
 
-func (p *Plane) writeCredentials() error {
-	serving, servingKey, err := cert.GenerateSelfSignedCertKey(loopback, nil, nil)
+func (p *Plane) writeCredentials(addresses []string) error {
+	var ips []net.IP
+	for _, address := range addresses {
+		parsed, err := netip.ParseAddrPort(address)
+		if err != nil {
+			return err
+		}
+		ips = append(ips, parsed.Addr().AsSlice())
+	}
+	serving, servingKey, err := cert.GenerateSelfSignedCertKey(loopback, ips, nil)
 	if err != nil {
 		return err
 	}
@@ -117,7 +126,7 @@ func (p *Plane) Launch(s *Server, command []string) error {
 	process, err := StartProcess(s.log, slices.Concat(command, []string{
 		"--bind-address=" + host, "--advertise-address=" + host, "--secure-port=" + securePort,
 		"--endpoint-reconciler-type=" + reconciler,
-		"--service-cluster-ip-range=10.0.0.0/24",
+		"--service-cluster-ip-range=10.0.0.0/22",
 		"--tls-cert-file=" + p.file("serving.crt"), "--tls-private-key-file=" + p.file("serving.key"),
 		"--token-auth-file=" + p.file("tokens.csv"), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://" + loopback,

@@ -47,6 +47,7 @@ func testProcedure(t *testing.T, p procedure) {
 	}{
 		{"coordinator-leader-stopped", w.stopCoordinatorLeader},
 		{"member-of-pods-stopped", w.stopMemberOfPods},
+		{"member-of-pods-hung", w.hangMemberOfPods},
 		{"member-of-events-stopped", w.stopMemberOfEvents},
 		{"coordinator-wiped", w.wipeCoordinator},
 		{"server-killed", w.killServer},

@@ -38,6 +38,12 @@ func testMovePods(t *testing.T, p procedure) {
 		require.ElementsMatch(t, []string{"fir", "ginkgo"}, w.holdersOf(t, pods.prefix))
 	})
 	step(t, "a server starts with its old file", w.killServer)
+	step(t, "a server restarts", func(t *testing.T) {
+		w.stopServer(t, 1)
+		require.NoError(t, w.plane.Launch(w.plane.Servers[1], w.serverCommand(t, 1)))
+		require.NoError(t, w.plane.Servers[1].AwaitProbe(t.Context(), "/readyz"))
+	})
+	step(t, "metaetcd has logged no error", w.assertNoErrorLogs)
 	step(t, "informers, lists and acknowledged writes agree", w.agree)
 }
 

@@ -34,7 +34,7 @@ func TestStockNamespaceComesBack(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(w.controllers.Stop)
 		w.defineWidgets(t)
-		t.Cleanup(startKubelet(t, w.client()))
+		t.Cleanup(startKubelet(t, w.client(), 1))
 	})
 	dir := filepath.Join(t.TempDir(), "backup")
 	run := w.start(t, "backup", w.command(t, "metaetcd backup run --to "+dir+" --config "+configFile, nil))

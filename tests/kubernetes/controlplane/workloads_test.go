@@ -84,6 +84,7 @@ func (w *world) runWorkloads(t *testing.T, name string) {
 	create(t, "the Job", func() error {
 		spec := batchv1.JobSpec{Completions: new(int32(replicas)), Parallelism: new(int32(replicas)), Template: corev1.PodTemplateSpec{Spec: controlplane.PodSpec()}}
 		spec.Template.Spec.RestartPolicy = corev1.RestartPolicyNever
+		spec.Template.Spec.Containers[0].Args = []string{"sh", "-c", "exit 0"}
 		_, err := client.BatchV1().Jobs(appNamespace).Create(ctx, &batchv1.Job{ObjectMeta: meta, Spec: spec}, opts)
 		return err
 	})

@@ -133,7 +133,7 @@ func (w *world) startClients(t *testing.T) {
 	for _, s := range w.plane.Servers {
 		w.informers = append(w.informers, startInformers(t, s))
 	}
-	w.stopKubelet = startKubelet(t, w.client())
+	w.stopKubelet = startKubelet(t, w.client(), 1)
 	t.Cleanup(w.stopKubelet)
 	w.load, err = w.plane.NewLoad(t.Context(), writers, namespaces)
 	require.NoError(t, err)
