@@ -25,6 +25,9 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 	if r.Action == pb.AlarmRequest_ACTIVATE {
 		return nil, status.Error(codes.Unimplemented, "metaetcd: alarms are raised by the members themselves")
 	}
+	if r.Action != pb.AlarmRequest_GET && r.Action != pb.AlarmRequest_DEACTIVATE {
+		return nil, status.Errorf(codes.InvalidArgument, "metaetcd: unknown alarm action %d", r.Action)
+	}
 	if err := s.Err(); err != nil {
 		return nil, err
 	}

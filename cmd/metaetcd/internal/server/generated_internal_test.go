@@ -212,7 +212,9 @@ func errorMayDiffer(c generatedCall, plain, meta error) bool {
 	case errors.Is(plain, rpctypes.ErrGRPCLeaseNotFound): // An unknown lease is reported last.
 		return errors.Is(meta, rpctypes.ErrGRPCKeyNotFound) || status.Code(meta) == codes.OutOfRange
 	case inService(c.method, "Lock", "Election") && c.caller != "root": // Permissions are checked first.
-		return plain != nil && (errors.Is(meta, rpctypes.ErrGRPCPermissionDenied) || errors.Is(meta, rpctypes.ErrGRPCUserEmpty))
+		resign, _ := c.req.(*v3electionpb.ResignRequest)
+		renews := resign.GetLeader().GetLease() != 0
+		return (plain != nil || renews) && (errors.Is(meta, rpctypes.ErrGRPCPermissionDenied) || errors.Is(meta, rpctypes.ErrGRPCUserEmpty))
 	case status.Convert(plain).Message() == bcrypt.ErrPasswordTooLong.Error():
 		return meta != nil
 	case c.caller == "" && errors.Is(meta, rpctypes.ErrGRPCUserEmpty): // The request names no key, or no user.
