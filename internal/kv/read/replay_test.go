@@ -143,9 +143,9 @@ func TestComparedRangeIsReadInOneRequest(t *testing.T) {
 		// so this process has no cached headers
 		_, err := w.Open().Writes.Do(t.Context(), &pb.TxnRequest{Success: puts})
 		require.NoError(t, err)
-		reads := 0
+		var reads atomic.Int64 // The part of this member is applied in the background.
 		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			reads += strings.Count(prototext.Format(req), "serializable:")
+			reads.Add(int64(strings.Count(prototext.Format(req), "serializable:")))
 			return do()
 		})
 		resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{
@@ -154,7 +154,7 @@ func TestComparedRangeIsReadInOneRequest(t *testing.T) {
 		})
 		require.NoError(t, err)
 		require.True(t, resp.Succeeded)
-		require.Equal(t, 1, reads)
+		require.EqualValues(t, 1, reads.Load())
 	})
 }
 
