@@ -20,7 +20,7 @@ import (
 // processes each take one in the same round trip does that watcher get ErrCompacted.
 //
 // This adds nothing to the protocol. To other processes, of any release, R+1 is the
-// stamp of a writer that has died, and anybody may repeat a compaction.
+// stamp of a writer that has died, and any process may repeat a compaction.
 
 // minGrowth is the number of member revisions that is worth an empty revision. They
 // take about 100 kB. An idle meta cluster keeps its revision.

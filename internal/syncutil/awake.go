@@ -40,7 +40,7 @@ func AfterAwake(d time.Duration, f func()) *AwakeTimer {
 }
 
 func (t *AwakeTimer) endStep() {
-	// A timer's goroutine skips the run queue, whereas one that reads from the
+	// A timer's goroutine skips the run queue, whereas a goroutine that reads from the
 	// network waits at its end. The step must include that wait.
 	runtime.Gosched()
 	if last := t.advance(); last {

@@ -99,7 +99,8 @@ var parts = []part{
 	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, holds: changesOwners},
 	{name: "long-progress", every: night, minutes: 4, tier: tier.Long, holds: checksProgress},
 	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
-		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) || changesOwners(t) || checksProgress(t)
+		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) ||
+			changesOwners(t) || checksProgress(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
 	}},
 

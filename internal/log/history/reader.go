@@ -110,7 +110,7 @@ func (t *reader) lacksTooMuch(revs []parsedRevision) bool {
 	return false
 }
 
-// widen moves from no values to those of the reader's keys, and from there to all
+// widen moves from no values to the values of the reader's keys, and from there to all
 // values, which leaves no event unread.
 func (t *reader) widen() {
 	if own := scopeOf(t.keys); !includes(t.scope, own) {

@@ -24,7 +24,7 @@ const (
 	nearRevisions = 1000
 	// maxScopes is how many watches may pass a revision before the next gets all
 	// values. Each receives the manifests, so a watch for each of very many ranges
-	// would cost more than one that they all share.
+	// would cost more than one shared watch.
 	maxScopes = 8
 	// stepsPerPage divides a page into the steps by which a watch advances.
 	stepsPerPage = 8

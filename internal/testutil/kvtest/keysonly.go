@@ -9,7 +9,7 @@ import (
 )
 
 // WithValues returns a copy of a request without KeysOnly, with which etcd 3.7 omits
-// the leases. DropValues turns the copy's response into the one that etcd 3.6 gives
+// the leases. DropValues turns the copy's response into the response that etcd 3.6 gives
 // to the original.
 func WithValues[Request proto.Message](req Request) Request {
 	req = proto.CloneOf(req)

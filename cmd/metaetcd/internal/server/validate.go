@@ -10,7 +10,7 @@ import (
 
 // validator rejects a malformed request, such as a transaction with an empty
 // operation. Its interceptors follow the receiver's, so no other reads such a
-// request. As in etcd, these errors precede those of limits and permissions.
+// request. As in etcd, validation comes before the checks of limits and permissions.
 type validator func(ctx context.Context, method string, req proto.Message) error
 
 func (v validator) check(ctx context.Context, fullMethod string, req any) error {
