@@ -28,7 +28,7 @@ func RunIfEtcd(args []string) {
 }
 
 const (
-	memberQuota = 8 << 30
+	memberQuota = int64(8 << 30)
 	// userRequestBytes is the default of serve's --max-request-bytes, and
 	// requestOverhead what a member allows beyond it, for headers and guards.
 	userRequestBytes = 1536 << 10
