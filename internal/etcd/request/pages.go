@@ -21,11 +21,11 @@ const (
 	shrinkFactor = 8
 )
 
-// Pages reads a range in ascending key order, and yields its pages that are not
-// empty. An error is the last thing that it yields. A page has at most
-// req.Limit keys, which must be positive. read sends the request for one page,
-// at the latest revision unless req names one. That request may be for a part of
-// the range, so a page's Count and More say nothing about the whole.
+// Pages reads a range in ascending key order, and yields each page that is not empty.
+// After an error it yields nothing more. A page has at most req.Limit keys, and
+// req.Limit must be positive. read sends the request for one page, at the latest
+// revision unless req names a revision. A page's request may cover only a part of the
+// range, so the page's Count and More say nothing about the whole range.
 //
 // etcd limits a page by keys, not bytes. Pages therefore grow until they reach about
 // PageBytes. If one exceeds the client's message limit, Pages asks again for fewer

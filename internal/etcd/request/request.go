@@ -1,5 +1,10 @@
-// Package request builds the operations and compares of etcd transactions, and
-// pages through ranges. The results share memory with the arguments.
+// Package request builds the operations and compares of etcd transactions as protobuf
+// messages, and reads ranges page by page. The packages that talk to etcd use it in
+// place of clientv3's builders. For example, ModIs(key, 7) is the compare that
+// clientv3 writes as Compare(ModRevision(key), "=", 7).
+//
+// The builders do not copy their arguments, so do not change a key or a value while a
+// message that was built from it is in use.
 package request
 
 import (

@@ -1,14 +1,18 @@
-// Package scan reads a large range of one etcd cluster, in bounded memory on both
-// sides. Snapshots, backups, imports, checks, moves, repairs and replacements use it.
+// Package scan reads a large range of one etcd cluster page by page, so that neither
+// the server nor the client runs out of memory. The bulk readers use it: snapshots,
+// backups, imports, checks, resharding, and the repair or replacement of a cluster.
 //
-// etcd builds a whole response in memory, limits it only by keys, and cannot tell the
-// size of a value without loading it. One page says nothing about the next: Kubernetes
-// has Secrets of a megabyte right behind its smallest objects. So only the number of
-// values in flight protects a server, and a scan keeps it at wire.MaxScanValues. Several
-// requests at once would have to share that number, and would gain nothing.
+// etcd builds a whole response in memory. A request can limit the number of keys but
+// not the bytes, and cannot learn the size of a value without making etcd load it.
+// Nor does the size of one page predict the next: in Kubernetes, Secrets of a
+// megabyte sort right after the smallest objects. So a scan protects the server by
+// asking for at most wire.MaxScanValues values at a time. For example, 64 values of
+// 1.5 MiB take 96 MiB. Concurrent requests would have to share those 64 values, and
+// would gain nothing.
 //
-// The client needs a lower bound than a server, because it reads several clusters. It
-// drops a response that exceeds the scan's share of a budget, and asks for fewer keys.
+// The client needs a tighter limit than a server, because it reads several clusters
+// at once. Each scan therefore gets a share of a memory budget. If a response is
+// larger than that share, the scan drops the response and asks again for fewer keys.
 package scan
 
 import (
@@ -58,9 +62,9 @@ type Scan struct {
 	Read func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// Pages yields the pages that are not empty, in key order, and last an error if it has
-// one. It reads the next page while the caller works on one. The Count of the first
-// page is that of the whole range.
+// Pages yields the pages that are not empty, in key order. If the scan fails, the
+// error comes last. Pages reads the next page while the caller works on the current
+// page. The Count of the first page is the number of keys in the whole range.
 func (s Scan) Pages(ctx context.Context) iter.Seq2[*pb.RangeResponse, error] {
 	return func(yield func(*pb.RangeResponse, error) bool) {
 		var reading sync.WaitGroup

@@ -46,9 +46,10 @@ var errClosed = status.Error(codes.Canceled, "the connections are closed")
 // AskAll calls ask for each endpoint at once, over connections that s keeps, and
 // returns the replies in the order of the endpoints. It checks no identity.
 //
-// One server never holds up the reply of the others. A server that is off fails
-// at once. One that hangs is given up after patience has passed since the first
-// success, or a multiple of the time to that success if the cluster is slow.
+// A single server cannot block the call. The request to a server that is down fails
+// at once. If a server hangs, AskAll stops waiting for it once patience has passed
+// since the first successful reply. If the cluster is slow, AskAll waits a multiple
+// of the time that the first successful reply took instead.
 func AskAll[T any](
 	ctx context.Context, s *Servers, patience time.Duration, ask func(context.Context, *grpc.ClientConn) (T, error),
 ) []Reply[T] {

@@ -11,8 +11,8 @@ import (
 )
 
 // Error is the error of a request, together with the cluster that returned it.
-// errors.Is matches the wrapped etcd error in both its gRPC and its clientv3
-// form. Its gRPC status is that of the request.
+// errors.Is matches the wrapped etcd error in both its gRPC and its clientv3 form. An
+// Error has the same gRPC status as the error that it wraps.
 type Error struct {
 	Member string // the member's name, or empty for the coordinator
 	Err    error  // as the request returned it

@@ -9,17 +9,18 @@ import (
 )
 
 // TooLarge reports whether a request or its response exceeded a limit on bytes or on
-// operations, so that its parts might succeed. etcd's own error comes just above
-// --max-request-bytes, and that of gRPC or a proxy far above it. A member that is full or
-// overloaded uses the same code, and is no reason to split a request.
+// operations, so that its parts might succeed. A request just above
+// --max-request-bytes gets etcd's own error, and a much larger request gets
+// ResourceExhausted from gRPC or a proxy. A member that is full or overloaded also
+// returns ResourceExhausted, but splitting the request would not help then.
 func TooLarge(err error) bool {
 	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || errors.Is(err, rpctypes.ErrGRPCTooManyOps) ||
 		status.Code(err) == codes.ResourceExhausted && !IsFull(err) && !IsTransient(err)
 }
 
 // Halve passes items to send, in order and all at once if it can. Whenever a part is
-// TooLarge, it goes on with parts of half the length. It returns any other error, and that
-// of a single item which is too large.
+// TooLarge, it goes on with parts of half the length. It stops and returns the error
+// if send fails for another reason, or if a single item is too large.
 func Halve[T any](items []T, send func(part []T) error) error {
 	for limit := len(items); len(items) > 0; {
 		n := min(limit, len(items))

@@ -41,9 +41,9 @@ type Examiner interface {
 // that is 0, now. It is safe for concurrent use.
 type ReadKey func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error)
 
-// RefusedError reports that a request was not sent, because its cluster's
-// address leads to a server that must not be used. Its gRPC code is
-// Unavailable, so callers treat the cluster as one that is down.
+// RefusedError reports that a request was not sent, because its cluster's address
+// leads to a server that must not be used. Its gRPC code is Unavailable, so callers
+// treat the cluster as if it were down.
 type RefusedError struct {
 	Endpoint string // empty if all servers are refused alike
 	Finding  string // what is there, as in `is the member "ash"`

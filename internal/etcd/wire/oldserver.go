@@ -18,10 +18,10 @@ import (
 // their version are not affected: Status needed no permission back then.
 func panicsOnCancel(version string) bool { return olderThan(version, 3, 5, 7) }
 
-// oldServerGuard sends no read-only transaction to a cluster in which a server
-// might panic on it. It adds a delete that matches no key. etcd then applies
-// the transaction through raft, where the caller cannot cancel it. That costs a
-// proposal for each read, and uses no revision.
+// oldServerGuard sends no read-only transaction to a cluster in which a server might
+// panic on it. It adds a delete that matches no key. etcd then applies the
+// transaction through raft, where the caller cannot cancel it. Each read then costs a
+// raft proposal, but creates no revision.
 type oldServerGuard struct {
 	pb.KVClient
 	known *knownVersions

@@ -21,8 +21,8 @@ import (
 // and DeadlineExceeded, and the application's client may add interceptors and
 // retry policies.
 //
-// If an attempt was sent, Once returns its error, never that of a later
-// attempt.
+// If an attempt was sent, Once returns that attempt's error, never the error of a
+// later attempt.
 func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grpc.CallOption) (T, error)) (T, error) {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -102,8 +102,9 @@ func (g *onceCodec) finished(err error) {
 	}
 }
 
-// callError replaces the call's error with that of the attempt that was sent,
-// if any. It returns that attempt if the error is gRPC's or the server's own.
+// callError replaces the call's error with the error of the attempt that was sent, if
+// any was sent. It also returns that attempt if the error is gRPC's or the server's
+// own.
 func (g *onceCodec) callError(err error) (*attempt, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

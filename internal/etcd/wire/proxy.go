@@ -9,8 +9,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// ErrProxy reports that an endpoint leads to etcd's gRPC proxy. That ignores
-// the progress requests of a watch, without which no revision can be closed.
+// ErrProxy reports that an endpoint leads to etcd's gRPC proxy. The proxy ignores the
+// progress requests of a watch, without which no revision can be closed.
 var ErrProxy = errors.New("an endpoint leads to `etcd grpc-proxy`, which does not pass on the progress " +
 	"of watches: use the endpoints of the etcd servers themselves")
 

@@ -43,10 +43,10 @@ func redial(cli *clientv3.Client, endpoint string) {
 	}
 }
 
-// leaveServer redials cli's endpoint if it has only one. That may stand for
-// several servers, as a DNS name or a load balancer does, and gRPC would stay with
-// one that is cut off for as long as the connection lasts. With several endpoints,
-// requests find the other servers by themselves.
+// leaveServer redials cli's endpoint if it has only one. A single endpoint may stand
+// for several servers, as a DNS name or a load balancer does. Without a new
+// connection, gRPC would keep using a server that is cut off from its cluster. With
+// several endpoints, requests find the other servers by themselves.
 func leaveServer(cli *clientv3.Client) {
 	if endpoints := Endpoints(cli); len(endpoints) == 1 {
 		redial(cli, endpoints[0])

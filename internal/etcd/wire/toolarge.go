@@ -74,7 +74,7 @@ func (a *attempt) hasSizeIn(err error) bool {
 	if size == limit+1 && len(a.request) > limit { // decompression stops at the limit, so the size is unknown
 		return true
 	}
-	// Any other size is that of a response, which a proxy could not pass on.
+	// Any other size refers to a response that a proxy could not pass on.
 	return size == len(a.request) || size == gzipSize(a.request)
 }
 

@@ -57,10 +57,10 @@ func withheld(err error) bool {
 	return code == codes.PermissionDenied || code == codes.Unimplemented
 }
 
-// Version asks every server for its version, and returns the least capable one
-// that any of them has reported: a request may go to any server. The version is
-// empty for a server that may not be asked. Once one server has responded,
-// Version waits only briefly for the others.
+// Version asks every server for its version, and returns the least capable version
+// that any of them has reported, because a request may go to any server. The version
+// is empty for a server that may not be asked. Once one server has responded, Version
+// waits only briefly for the others.
 func (s *Servers) Version(ctx context.Context) (string, error) {
 	return s.version(ctx, &s.versions)
 }
@@ -103,8 +103,8 @@ func (k *knownVersions) of(endpoints []string) (byEndpoint map[string]string, co
 	})
 }
 
-// askVersions returns the versions of the servers that respond, by endpoint,
-// and the error of one that has failed.
+// askVersions returns the versions of the servers that respond, by endpoint. If some
+// servers fail, it also returns the error of one of them.
 func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, err error) {
 	if endpoints := Endpoints(s.cli); len(endpoints) < 2 {
 		resp, err := Status(s.cli)(ctx)

@@ -6,8 +6,9 @@ import "context"
 // member's Raft log to 320 MiB from etcd 3.6 on; see request.Pad.
 const entryBytes = 64 << 10
 
-// pad starts the empty writes that go beside a large request. Together they are never
-// more entries than the same writes would be on one etcd.
+// pad sends empty writes in the background while a large batch is sent, to lower the
+// mean size of the member's Raft entries. The batch and its empty writes never make
+// more entries than the batch's operations would make on a single etcd.
 func (q *writeQueue) pad(ops []builtOp) {
 	size := 0
 	for _, o := range ops {

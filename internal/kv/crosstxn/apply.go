@@ -146,8 +146,9 @@ func sendIfNeeded(ctx context.Context, m *member.Member, req *pb.TxnRequest) (*p
 	if !wire.IsFull(err) || len(req.Compare) == 0 {
 		return resp, err
 	}
-	// Without a linearizable read, etcd would evaluate the guards on any server. One
-	// that lags may not have the locks yet, and the part would pass for applied.
+	// Without a linearizable read, etcd would evaluate the guards on any server. A
+	// server that lags may not have the locks yet, and the part would then seem to have
+	// been applied already.
 	linearizable := []*pb.RequestOp{request.Get(format.KeyFence)}
 	guards, guardsErr := m.Send(ctx, &pb.TxnRequest{Compare: req.Compare, Success: linearizable, Failure: req.Failure})
 	if guardsErr == nil && !guards.Succeeded {

@@ -41,10 +41,11 @@ const (
 // In tests/bench, batching raises the rate of transactions of two keys by 70% with
 // 16 writers, by 100% with 128, and by 25% with 32 writers in two processes.
 //
-// Large transactions have a batcher of their own. They nearly always share a
-// slot with each other, and their batches lock whole members, so one that ran
-// alone would gain nothing. They therefore run one batch at a time, and a batch
-// waits for latches and locks instead of breaking up. A range delete counts as large.
+// Large transactions have a batcher of their own. They nearly always share a slot
+// with each other, and their batches lock whole members, so a large transaction would
+// gain nothing by running outside a batch. They therefore run one batch at a time,
+// and a batch waits for latches and locks instead of breaking up. A range delete
+// counts as large.
 //
 // So do transactions that compare a contended key, such as a leader's. They would
 // wait for each other's lock on it, so they share a batcher whatever their members,

@@ -1,47 +1,69 @@
-// Package crosstxn runs transactions by two-phase commit. It handles those that
-// span several members, are too large for one request, put and delete the same
-// key, or have lost to other writers too often.
+// Package crosstxn runs transactions by two-phase commit. Package write passes it the
+// transactions that cannot commit in one request to one member (an etcd cluster that
+// holds some of the keys). Such a transaction spans several members, is too large for
+// one request, puts and deletes the same key, or has conflicted with other writers
+// too often.
+//
+// The process that runs a transaction is its writer, and the members that hold its
+// keys are its participants. A part is a set of the transaction's writes that one
+// participant applies in one request. The decision is a stored record which says that
+// the transaction has committed, and lets any process apply the remaining parts. The
+// participant that stores the decision is the primary.
 //
 // # Protocol
 //
 // The writer locks the keys on each participant and reads them under the locks
-// (lock.go). It evaluates the transaction, takes a stamp, and writes the
-// decision to one participant, the primary, in the same request as the
-// primary's own part (decide.go). That is the commit point. The other parts are
-// then applied, and the last part on each member releases its locks (apply.go).
-// Finally the decision is removed (cleaner.go).
+// (lock.go). It evaluates the transaction's compares, and reserves a revision, called
+// a stamp. It then writes the decision to the primary, in the same request as the
+// primary's first part (decide.go). This request is the commit point. The writer then
+// applies the other parts, and the last part on each member releases the locks there
+// (apply.go). Finally the decision is removed (cleaner.go).
 //
 //	primary   read ──────── decision + first part ──────────── remove decision
 //	others    lock, read ─────────────────────────── parts
 //
-// The primary is normally not locked, because the decision pins its keys. It is
-// locked, and first, if more than single keys are involved. After its pins
-// fail, or a lock conflict while it needs locks on several members, the writer locks
-// all participants in member order.
-// Concurrent simple transactions share their requests (batcher.go). If a
-// transaction writes on only one member, the others get no part (compared.go).
+// For example, a transaction puts /a on member A, the primary, and /b on member B.
+// The writer locks /b and takes stamp 50. It sends A the decision and the put of /a,
+// and then sends B the put of /b with the release of the lock. Clients see both puts
+// at revision 50.
 //
-// The writer may die at any point. Other processes then see its locks in the
-// members' streams, and finish or abort the transaction (resolver.go,
+// The primary is normally not locked. Instead, the request that writes the decision
+// has pins: compares which check that the primary's keys have not changed since they
+// were read. If the transaction needs more than single keys there, such as a range,
+// the primary is locked, before the other participants. The writer falls back to
+// locking all participants, in the fixed order of the members, in two cases: a pin
+// has failed, or the writer needs locks on several members and has met another
+// transaction's lock.
+//
+// Simple transactions that run concurrently share their requests (batcher.go). If a
+// transaction writes on one member and only compares keys on the others, those others
+// get no part (compared.go).
+//
+// The writer may die at any point. Every process watches the members, and so sees the
+// locks that were left behind. Each process has a resolver, which finishes such a
+// transaction if it has a decision, and aborts it otherwise (resolver.go,
 // recovery.go).
 //
 // # Invariants
 //
-//   - A decision commits only if the primary is unchanged since it was locked
-//     or read, the epoch is that of the locks, and the transaction has not been
-//     aborted.
+//   - A decision commits only if the transaction's keys on the primary are unchanged
+//     since they were locked or read, the transaction has not been aborted, and the
+//     locks were taken in the current epoch. A new epoch begins whenever the counter
+//     that allocates stamps is rebuilt.
 //   - No user key changes before the decision, and the transaction cannot be
 //     aborted after it. Each part takes effect once, however often and by
 //     whichever process it is sent. The parts of one member are sent in order.
-//   - A resolver breaks locks only after it has put an abort record in the
-//     place of the decision, so only one of the two can exist.
-//   - A transaction that waits for a lock holds none, unless it is reserving a
-//     whole member. Those transactions lock in member order, so there is no
-//     deadlock.
+//   - A resolver removes an undecided transaction's locks only after it has put an
+//     abort record where the decision would be stored. So a transaction cannot have
+//     both a decision and an abort record.
+//   - A transaction that waits for a lock holds no locks, unless it is reserving a
+//     whole member for itself. Transactions that reserve whole members all lock the
+//     members in the same order, so there is no deadlock.
 //   - A decision is removed only after all its parts are applied. A leftover
 //     decision is harmless, because applying it again changes nothing.
-//   - Resolvers leave a transaction alone for its lock TTL, and at least for
-//     the grace period. A writer whose locks were broken doubles its TTL.
+//   - Resolvers leave a transaction alone until the TTL of its locks has passed, and
+//     at least for the grace period that every slow write gets. If a resolver has
+//     removed a live writer's locks, the writer retries with twice the TTL.
 //
 // [Runner.Run] is the writer's entry point. [Runner.NewResolver] and
 // [Runner.FinishDecided] recover what other writers left behind.

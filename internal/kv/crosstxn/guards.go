@@ -26,8 +26,9 @@ func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey
 	return batchKey{}, false
 }
 
-// decideOn makes a participant the primary. Locks stay for as long as their primary is
-// unavailable, so that of a batch must be a member which all its transactions need.
+// decideOn makes a participant the primary. Locks stay for as long as their primary
+// is unavailable, so a batch's primary must be a member that all of the batch's
+// transactions need anyway.
 func (x *twoPhaseTxn) decideOn(member int) {
 	i := slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == member })
 	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]

@@ -58,8 +58,8 @@ func (x *twoPhaseTxn) whileAvailable(ctx context.Context, m *member.Member) (ava
 	return availCtx, stop
 }
 
-// checkReads checks the revisions that the transaction's reads ask for. That
-// may depend on an unavailable member. If the check is slow, it releases the
+// checkReads checks the revisions that the transaction's reads ask for. The check may
+// have to wait for an unavailable member. If it is slow, checkReads releases the
 // locks and latches, finishes waiting, and restarts the transaction.
 func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
 	waitCtx, cancel := context.WithTimeout(ctx, feed.MinLockTTL)

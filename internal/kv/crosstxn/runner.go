@@ -21,8 +21,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Runner runs the cross-member transactions of one process, and recovers those
-// of other processes. It is safe for concurrent use.
+// Runner runs the cross-member transactions of one process, and recovers the
+// transactions that other processes left unfinished. It is safe for concurrent use.
 type Runner struct {
 	cfg         Config
 	latches     *syncutil.Latches

@@ -95,8 +95,9 @@ type twoPhaseTxn struct {
 	conflicted   bool               // an attempt conflicted with another writer
 	races        lockRaces
 	callers      tracing.Callers
-	// caller is the context of run's caller. Unlike that of the attempts, it
-	// lasts through a change of the topology, as a decided transaction must.
+	// caller is the context of run's caller. Unlike the context of an attempt, it is not
+	// canceled when the topology changes, because a decided transaction must still
+	// finish.
 	caller context.Context
 	values []values // by participant
 

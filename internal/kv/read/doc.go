@@ -1,37 +1,55 @@
-// Package read serves ranges, range streams and read-only transactions, and
-// computes the responses of transactions that wrote.
+// Package read serves Range and RangeStream requests and read-only transactions. It
+// reads from the members (the etcd clusters that hold the keys), and merges their
+// results into the response that a single etcd would give. Package service calls it
+// for clients' reads. Package write calls it to compute the responses of transactions
+// that wrote.
 //
-// Every read sees one snapshot of its members at one revision. For each member,
-// the snapshot is a base, read at a member revision, and a tail of later events
-// (snapshot.go). The merged log or the member's history locates both. The
-// revision depends on the kind of read (key.go, revision.go):
+// A write reserves its revision, called a stamp, from a shared counter, the clock,
+// and commits later. Writes can therefore commit out of order. A revision is closed
+// once this process knows the outcome of every stamp up to it. For example, if a list
+// finds the clock at 10 while the write with stamp 9 is in flight, the list waits for
+// that write's outcome, and then reads each member as of revision 10.
 //
-//   - A linearizable read uses a closed revision that covers a reading of the
-//     clock started after the call.
-//   - A serializable read covers the highest revision that this process has
-//     returned. It does not contact the coordinator.
+// Every read sees a snapshot of its members at one revision, R. Each member numbers
+// its own etcd revisions, and possibly none of them holds exactly the writes up to R.
+// So a member's snapshot has two pieces (snapshot.go). The base is the member's keys
+// just before its first write above R. The tail is the writes up to R that the member
+// committed after that point. Package mergedlog locates base and tail for recent
+// revisions, and package history for older revisions.
+//
+// The revision of a read depends on its kind (key.go, revision.go):
+//
+//   - A linearizable read gets the clock's value after the call has begun, and uses a
+//     closed revision that is at least as high.
+//   - A serializable read uses a revision that is at least as high as any that this
+//     process has returned. It does not contact the coordinator, the etcd cluster
+//     that stores the clock.
 //   - A read at a given revision uses that revision, and fails if it is
 //     compacted or in the future.
 //
 // A read waits only for the members that can hold its keys. See
 // docs/architecture/reads.md.
 //
-// Invariants:
+// # Invariants
 //
 //   - A revision is read only once it is closed for the range, so nothing can
 //     still commit there at or below it.
 //   - A linearizable read covers every write that any process acknowledged
 //     before it. A serializable read covers every revision that this process
 //     returned before it.
-//   - A response reflects one revision, however many members, chunks, attempts
-//     and logs it takes.
-//   - Compaction is an error only if the request named the revision
-//     (RequestedRevisionError). Otherwise this process is behind, so it catches
-//     up and reads again.
-//   - A read stops waiting for a clock value when the epoch changes, because a
-//     rebuilt clock may never reach that value.
-//   - A speculative read is returned only if the clock confirms that its
-//     revision is current, or the log that its keys have not changed since.
-//   - A transaction's response is computed on the snapshot below its stamp,
-//     with its own earlier writes applied in order.
+//   - A response reflects one revision, even if the read spans several members, is
+//     split into chunks, is retried, or outlasts a restart of the process's watches
+//     on the members.
+//   - A read fails because of compaction only if the request named the revision
+//     (RequestedRevisionError). If the process chose a revision that turns out to be
+//     compacted, the process catches up and reads again.
+//   - If the clock is rebuilt, which begins a new epoch, a read stops waiting for the
+//     value that it got from the old clock. The rebuilt clock may never reach that
+//     value.
+//   - A speculative read asks the members before the clock has answered. Its result
+//     is returned only if the clock confirms that the read's revision is current, or
+//     the members' events show that its keys have not changed since.
+//   - The response to each operation of a transaction is computed on the snapshot
+//     just below the transaction's stamp, with the transaction's earlier writes
+//     applied in order.
 package read

@@ -52,20 +52,21 @@ func New(cfg Config) *Reader { return &Reader{cfg: cfg, sizes: newSizes()} }
 //     the engine, and while a member of its range is damaged (engine.Process.Serve).
 //  2. Feed. It waits while the process reopens its feed (Serve).
 //  3. Clock. It reads the clock, and so learns a revision that covers every
-//     acknowledged write (startClock). That waits while the coordinator is unavailable,
-//     or the clock is being rebuilt. It may have to ask a member whether the
-//     coordinator has been replaced (confirm).
+//     acknowledged write (startClock). This step waits while the coordinator is
+//     unavailable, or the clock is being rebuilt. It may have to ask a member whether
+//     the coordinator has been replaced (confirm).
 //  4. Closing. It waits until that revision is closed for its range. Every write that
 //     may concern the range must have reached the log, or be abandoned or fenced,
 //     and transactions must have released their locks there (waitClosed).
 //  5. Members. It reads the snapshot at that revision from the members of its range,
 //     and waits for those that are unavailable, up to any AwayTimeout (rangeAt).
 //
-// readCurrent chooses among faster routes. One runs step 5 beside step 3. Two others
-// let a process that holds the clock serve a get with one request to the member, and
-// at most a short wait for the log. A serializable read skips step 3, unless it names
-// a revision that the process has not seen (readRevision). A read that a compaction
-// overtakes starts again at step 2, unless it has named its revision.
+// readCurrent chooses among faster routes. One route runs steps 3 and 5 concurrently.
+// Two other routes let a process that holds the clock serve a get with one request to
+// the member, and at most a short wait for the log. A serializable read skips step 3,
+// unless it names a revision that the process has not seen (readRevision). A read
+// that a compaction overtakes starts again at step 2, unless it has named its
+// revision.
 func (r *Reader) Range(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeResponse, err error) {
 	err = r.Serve(ctx, func(f *feed.Feed) error {
 		resp, err = r.read(ctx, f, req)

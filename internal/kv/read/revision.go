@@ -115,8 +115,8 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, targ
 		if r.cfg.Stopper.Stopped() { // see waitKnown
 			return 0, r.cfg.Stopper.Cause()
 		}
-		// A rebuilt clock may never reach a value from the previous epoch, and
-		// full members cannot close one that is above their records.
+		// A rebuilt clock may never reach a value from the previous epoch, and full members
+		// cannot close a revision above the stamps and fences that they have stored.
 		within := minClockRecheck
 		if r.cfg.Clock.Epoch() != epoch || r.cfg.Clock.ReadsMembers() {
 			// A new reading is probably required, so allow for a slow
@@ -211,10 +211,10 @@ func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, set readSet, r
 // when its own revision is already closed.
 const compactWait = 250 * time.Millisecond
 
-// RevisionFor returns the current closed revision for a call of Compact(rev).
-// If rev is already closed, it waits at most compactWait and then returns the
-// closed revision as it is. That revision may be stuck because a member needs
-// the space that the compaction would free.
+// RevisionFor returns the current closed revision for a call of Compact(rev). If rev
+// is already closed, it waits at most compactWait and then returns the closed
+// revision as it is. The closed revision may be stuck because a member needs the
+// space that the compaction would free.
 func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	if rev > f.Log.Closed() {
 		return r.linearize(ctx, f, r.allKeys())
@@ -232,10 +232,10 @@ func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int6
 const headerTimeout = time.Second
 
 // StartHeader starts to determine a header that covers every write acknowledged
-// before the call, by any process. The caller does its work meanwhile and then
-// calls header, which never fails. After headerTimeout it falls back to a
-// header that covers the revisions this process has returned. That happens, for
-// example, when the clock's holder has died and a member is unavailable too.
+// before the call, by any process. The caller does its work meanwhile and then calls
+// header, which never fails. After headerTimeout it falls back to a header that
+// covers the revisions this process has returned. The timeout expires, for example,
+// when the clock's holder has died and a member is unavailable too.
 func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Context) *pb.ResponseHeader) {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) *pb.ResponseHeader {

@@ -25,10 +25,10 @@ func (r *Reader) BeginLeaseSearch(id, before int64) lease.Search {
 
 func (s *leaseSearch) Close() { s.reader.cfg.Feeds.Revokes.End(s.call) }
 
-// LeaseEnd returns the revision at which a revoked lease lost its last key,
-// whichever process deleted it. If it had none left to delete, LeaseEnd returns a
-// revision at which it had none, and which is at least before. Neither is that of
-// a write under a later grant of the ID.
+// LeaseEnd returns the revision at which a revoked lease lost its last key, whichever
+// process deleted it. If the lease had no key left to delete, LeaseEnd returns a
+// revision at which the lease had no keys, and which is at least s.before. The result
+// is never the revision of a write under a later grant of the same lease ID.
 //
 // If a compaction has removed the answer, LeaseEnd fails as etcd does when it has
 // lost track of a request that may have been applied. Any other revision would

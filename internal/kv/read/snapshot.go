@@ -53,7 +53,9 @@ import (
 // Such a member is only counted at first: its base is cut before its first possible
 // key, and the same argument holds.
 
-// fewKeys is the limit up to which that is not worth a second round trip.
+// fewKeys is the largest limit at which a member is always asked for its keys at
+// once, without being counted first. Reading so few keys in vain costs less than a
+// second round trip.
 const fewKeys = 4
 
 // snapshotPart is one member's base and tail.
@@ -78,10 +80,10 @@ func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb
 	return memberReq
 }
 
-// initialLimit returns how many of the first w keys to request from each
-// member: the mean, plus two standard deviations, plus a few. A member that
-// holds more is asked a second time. That happens by chance about once in fifty
-// reads, or when the sharding policy keeps adjacent keys together.
+// initialLimit returns how many of the first w keys to request from each member: the
+// mean, plus two standard deviations, plus a few. A member that holds more is asked a
+// second time. The second request is needed by chance about once in fifty reads, or
+// when the sharding policy keeps adjacent keys together.
 func initialLimit(w int64, members int) int64 {
 	const few = 2
 	if members < 2 {

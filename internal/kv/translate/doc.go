@@ -1,35 +1,52 @@
-// Package translate turns a user's transaction into requests to members, and
-// their responses back into the user's view. It does no I/O and reads no clock.
+// Package translate turns a user's transaction into requests to members (the etcd
+// clusters that hold the keys), and turns their responses back into what the user
+// expects from a single etcd. It does no I/O and reads no clock. Packages write,
+// commit and crosstxn send the requests that it builds.
+//
+// A member cannot evaluate the user's compares as they are, because its own etcd
+// revisions differ from the revisions that users see. Users see stamps: revisions
+// that are reserved from a shared counter, and stored in a header at the start of
+// each value. So this package evaluates the compares on a known state of the keys,
+// and sends the member compares of its own, called guards. A pin is a guard which
+// checks that a key has not changed since it was read.
+//
+// For example, a user sends "if ModRevision(/a) = 40, put /a". The key is known to
+// have stamp 40, which its member committed at its own revision 7, so the user's
+// compare holds. With the new stamp 45, the core of the member's request is "if
+// ModRevision(/a) = 7, put /a with 45 in its header".
 //
 // A transaction goes through four steps:
 //
 //  1. ValidateTxn rejects what etcd would reject (validate.go).
 //  2. NewPlan finds the keys, ranges and members that any branch may touch
 //     (plan.go).
-//  3. Plan.Evaluate chooses the branches on a known state and returns a Run. It
-//     is repeated for each attempt (evaluate.go).
+//  3. Plan.Evaluate chooses the branches on a known state of the keys, and returns
+//     the result as a Run. Each attempt to commit repeats this step (evaluate.go).
 //  4. Plan.Guard adds a stamp and the guards under which the writes commit only
 //     if that state still holds (guard.go). A Batch sends several such
 //     operations in one request (batch.go).
 //
-// Transactions over ranges use Plan.BuildExclusive instead (exclusive.go).
-// Cross-member transactions use two-phase commit (participant.go, twophase.go,
-// abort.go).
+// A transaction that compares or deletes a range uses Plan.BuildExclusive instead of
+// Plan.Guard (exclusive.go). A transaction that spans members uses two-phase commit
+// (participant.go, twophase.go, abort.go).
 //
 // The requests maintain these invariants (see docs/architecture/writes.md and
 // transactions.md):
 //
-//   - A stamp T commits on a key only above every stamp that wrote, deleted or
-//     compared the key. Each touched slot is guarded by Value(slot) < T, and
-//     each touched key by a pin or by Value(key) < T.
-//   - Every key that a compare or a create revision depends on is pinned to the
-//     member revision at which it was read, so the member rejects an evaluation
-//     of stale state.
-//   - An operation that commits, or is rejected individually, is marked in a
-//     manifest of the same member revision. A batch that is rejected as a whole
-//     writes nothing, and a separate request marks its stamps (Batch.Mark).
-//   - No member revision both deletes and puts a key. A transaction that does
-//     both takes several revisions, under locks (rounds.go).
+//   - A stamp T commits on a key only if T is above every stamp that wrote, deleted
+//     or compared the key. Each touched key is guarded by a pin, or by Value(key) <
+//     T, which compares the stamp in the value's header. Deletes and compares leave
+//     no header, so their highest stamp is stored in a record for the key's slot (its
+//     hash bucket), guarded by Value(slot) < T.
+//   - A key is pinned if its state decides a user's compare, or the create revision
+//     that a put stores. So the member rejects a transaction that was evaluated on
+//     stale state.
+//   - A batch puts a manifest, a record of its stamps' outcomes, in the same etcd
+//     transaction as its writes. The manifest lists each operation that commits or is
+//     rejected individually. A batch that is rejected as a whole writes nothing, and
+//     a separate request records the outcome of its stamps (Batch.Mark).
+//   - No request to a member both deletes and puts the same key. A user's transaction
+//     that does both takes several requests, under locks (rounds.go).
 //   - When an operation's own guards reject it, the response carries the
 //     current state of the pinned keys, so the next attempt needs no read.
 package translate

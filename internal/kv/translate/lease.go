@@ -53,11 +53,11 @@ func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	return cs
 }
 
-// attach appends the operations that keep the lease entries in step with the
-// run's puts and deletes. If a key's state is not known exactly, its entry may
-// already exist, or a stale entry may remain under its old lease. That is
-// harmless: entries only list the keys to check, and the header decides whether
-// a key is attached.
+// attach appends the operations that keep the lease entries in step with the run's
+// puts and deletes. If a key's state is not known exactly, its entry may already
+// exist, or a stale entry may remain under its old lease. Both cases are harmless:
+// entries only list the keys to check, and the value's header decides whether a key
+// is attached.
 func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) State) []*pb.RequestOp {
 	if !r.leased(touched, state) {
 		return ops

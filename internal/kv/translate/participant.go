@@ -122,8 +122,9 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: readFenceAndLock()}
 }
 
-// Pinnable reports whether the participant can go without locks if it is the
-// primary. That requires the pins of its keys to fit into the decision.
+// Pinnable reports whether the participant can go without locks if it is the primary.
+// Pins then replace the locks, so the pins of all its keys must fit into the request
+// that writes the decision.
 func (s *Participant) Pinnable() bool {
 	return !s.Whole && !s.Chunked && len(s.Leases) == 0 &&
 		len(s.Keys)+len(s.Slots)+decisionGuards < 2*MaxCompares(s.maxOps)

@@ -38,9 +38,9 @@ func (r *rounds) put(key []byte) int {
 	return round
 }
 
-// remove returns the round for a delete: the first one after all puts in its
-// range. It is never before that of an earlier delete, which may cover the same
-// keys.
+// remove returns the round for a delete: the first round after all puts in its range.
+// A delete never gets an earlier round than a previous delete, which may cover the
+// same keys.
 func (r *rounds) remove(x Range) int {
 	ivl, empty := interval(x)
 	if empty || r.one {

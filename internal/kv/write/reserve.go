@@ -18,9 +18,9 @@ import (
 )
 
 const (
-	// maxGrowth is how much longer an update within the reserve may make a value. That is
-	// enough for a deletion timestamp. Larger updates would fill the reserve with live
-	// data, which no compaction frees.
+	// maxGrowth is how much longer an update within the reserve may make a value. The
+	// limit leaves room to add a deletion timestamp. Larger updates would fill the
+	// reserve with live data, which no compaction frees.
 	maxGrowth = 1 << 10
 	// smallValue is the longest value of a small update.
 	smallValue = 64

@@ -19,7 +19,7 @@ const (
 	// and the next.
 	writesPerKey = 2
 	// A queue has room for queueBatches full batches, or for queueBytes. One flow gets
-	// three of them: two in flight, and one that takes its stamps.
+	// room for three batches: two in flight, and a third that is taking its stamps.
 	queueBatches = 4
 	queueBytes   = 4 << 20
 	// Transactions with ranges on the same members share rangeTurns. A range compare
@@ -139,7 +139,8 @@ func (t *transaction) awaitTurns(ctx context.Context, op *commit.Op) error {
 // awaitPlace waits until the transaction's flow has room in a member's queue.
 func (t *transaction) awaitPlace(ctx context.Context, member int) (err error) {
 	flow := t.flow(ctx)
-	// With an eighth at most, even the largest write fits beside another flow's backlog.
+	// A write counts as at most an eighth of the queue, so that even the largest write
+	// fits while another flow has a backlog.
 	size := min(max(t.plan.Size(), queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
 	t.turns.place, err = t.writer.shares.queues.Acquire(ctx, queueOf{member, flow.Members}, flow, int64(size))
 	return err

@@ -39,8 +39,8 @@ type Config struct {
 	// FenceEagerly removes the least grace period. Only tests set it.
 	FenceEagerly bool
 
-	// Period is that of the topology's version. Past returns the view of a
-	// revision before it, or etcd's ErrCompacted.
+	// Period holds the revisions for which this version of the topology is in force.
+	// Past returns the view of a revision before that period, or etcd's ErrCompacted.
 	Period format.Period
 	Past   func(rev int64) (*View, error)
 	Cuts   Cuts

@@ -45,7 +45,7 @@ func (c Cuts) latest(keys keyspace.Range, from, to int64) (since int64) {
 			continue
 		}
 		ring, err := p.ring()
-		if err != nil { // Nobody can read such a period.
+		if err != nil { // Without its ring, no key of the period can be read.
 			since = max(since, slices.Max(p.since))
 			continue
 		}

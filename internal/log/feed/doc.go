@@ -1,35 +1,56 @@
-// Package feed connects a process to the members' streams. The streams fill a
-// merged log, a fencer closes the gaps in it, and reads and watches are served
-// from it. A [Feed] is one unbroken run of all streams. [Current] holds the
-// feed in use and the state that outlives feeds.
+// Package feed keeps a process informed of the writes on all members (the etcd
+// clusters that hold the keys). It opens one etcd watch stream to each member, and
+// appends what the streams deliver to a log in memory (package mergedlog). Reads and
+// clients' watches are served with that log. A [Feed] is one log with the streams
+// that fill it. If a feed cannot continue, package engine opens a new feed. [Current]
+// holds the feed in use, and the state that is kept from one feed to the next.
 //
-// open.go opens a feed, and full.go lets it do so beside a full member.
-// stream.go runs one member's stream, the scope files choose the watchers on
-// that stream, and the fencer files close gaps, with abandoned.go if a member is full.
-// view.go serves snapshots, and watched.go and replay.go serve the watch hub.
+// A write reserves its revision, called a stamp, before it commits. A revision is
+// closed, and can be read, once the outcome of every stamp up to it is known. Suppose
+// the streams have delivered stamps 8 and 10, and the writer of 9 has crashed. Stamp
+// 9 is then a gap. After a grace period, the feed's fencer raises each member's fence
+// to 10, which makes the member reject every stamp up to 10. When the streams have
+// delivered those fences, 9 can no longer commit, and revision 10 is closed.
+//
+// The files divide the work:
+//
+//   - open.go opens a feed. full.go lets it open while a member is full, that is, has
+//     reached its quota and refuses puts.
+//   - stream.go runs one member's stream, and the scope files choose the key ranges
+//     that the stream watches.
+//   - The fencer files close gaps. abandoned.go helps them while a member is full.
+//   - view.go provides the snapshots that reads use.
+//   - watched.go and replay.go provide the events that package watch sends to
+//     clients.
 //
 // # Invariants
 //
-//   - A feed misses nothing. Each stream delivers, in order, every revision
-//     after the one at which the member's records were read. A broken stream
-//     resumes at the log's position. If that is compacted, the feed ends with
-//     mergedlog.ErrOverrun.
-//   - A member is opened in this order: records, leases, log, stream, and then
-//     the revisions that in-doubt writes have missed. Once all streams run, the
-//     feed reads the clock, fences every member at that reading and starts the
+//   - A feed misses nothing. It first reads a member's records (metaetcd's own keys),
+//     and the member's stream then delivers every later etcd revision, in order. A
+//     broken stream resumes after the last revision that the log has received. If the
+//     member has compacted that revision, the feed ends with mergedlog.ErrOverrun.
+//   - For each member, a new feed reads the records, loads the leases, adds the
+//     member to the log, and starts the stream, in that order. If this process has
+//     writes whose outcome is unknown, the feed then reads the revisions that no
+//     stream has delivered. Once all streams run, the feed reads the latest stamp
+//     that was allocated, raises every member's fence to that stamp, and starts the
 //     log there. So the first closed revision covers every write that was
 //     acknowledged before Open began.
-//   - A full member counts as fenced only up to where every stamp is known to be
-//     settled. No stamp closes above the highest stamp or fence of the members.
-//   - A feed serves one version of the topology. Each stream stops before the
-//     revision that records the next, and the next engine opens its own feed.
-//   - A stream ends before a foreign revision, and the feed goes on without that
-//     member.
-//   - A feed ends once, with a cause. Before anything observes the end, the log
-//     has failed with that cause or an error that it wraps.
+//   - A full member cannot store a new fence. The feed treats it as fenced at a stamp
+//     only if every stamp up to that one is known to have committed already or never
+//     to commit. No stamp closes above the highest stamp or fence that the members
+//     have stored.
+//   - A feed serves one version of the topology, the record that says which member
+//     holds which keys. Each stream stops just before the revision that stores the
+//     next version, for which a new feed is opened.
+//   - If a member was written to directly, and not through metaetcd, its stream ends
+//     just before that write. The feed continues without that member.
+//   - A feed ends once, with an error as its cause. Before any caller can see that
+//     the feed has ended, the log has failed with that cause, or with an error that
+//     the cause wraps.
 //   - When Close returns, the feed's goroutines have exited. Its log remains
 //     readable.
 //   - Current.Known and Current.Closed never decrease, even between feeds.
-//   - The state cache is refreshed before an event is visible in the log. The
-//     refresh adds no keys to the cache.
+//   - An event updates the process's cache of key states before the event is visible
+//     in the log. Only keys that are already cached are updated.
 package feed

@@ -77,9 +77,9 @@ type gapFencer struct {
 	unevenUntil time.Time // only Run uses it
 
 	mu sync.Mutex
-	// epoch is that of sighted and awaited. A rebuilt clock may be lower than
-	// an earlier reading, and a fence there would close revisions that are not
-	// allocated yet.
+	// epoch is the epoch to which the stamps in sighted and awaited belong. A rebuilt
+	// clock may be lower than an earlier reading, and a fence there would close
+	// revisions that are not allocated yet.
 	epoch   int64
 	sighted sightings
 	awaited []int64 // by member, the highest stamp that a caller has waited for
@@ -222,8 +222,8 @@ func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait ti
 	f.mu.Unlock()
 	ahead := false
 	for i, r := range f.raisers {
-		// No member's gap is older than that of W. With many processes there is
-		// always a young one, and the check ends here without locking the log.
+		// No member's gap is older than the gap just above W. With many processes there is
+		// always a recent gap, and the check ends here without locking the log.
 		g, ok := f.gapAt(i, closed+1)
 		if !ok {
 			break

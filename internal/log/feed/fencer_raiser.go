@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minJitter limits the random wait of the process that raised the last
-	// fence. maxJitter and jitterRoundTrips limit that of the other processes.
+	// minJitter limits the random wait of the process that raised the last fence.
+	// maxJitter and jitterRoundTrips limit the wait of the other processes.
 	minJitter        = time.Millisecond
 	maxJitter        = 250 * time.Millisecond
 	jitterRoundTrips = 8

@@ -27,11 +27,11 @@ const (
 	MaxLockTTL = 2 * time.Second
 )
 
-// AwaitUnlocked waits while cross-member transactions lock the keys' slots,
-// because the member would reject a write to them. If whole is set, it waits
-// for all locks on the member. It waits at most MaxLockTTL, or MinLockTTL if
-// whole is set. It returns false on a timeout or if ctx is done, and leaves it
-// to the write to fail. Its errors are those of Wait.
+// AwaitUnlocked waits while cross-member transactions lock the keys' slots, because
+// the member would reject a write to them. If whole is set, it waits for all locks on
+// the member. It waits at most MaxLockTTL, or MinLockTTL if whole is set. It returns
+// false on a timeout or if ctx is done, and leaves it to the write to fail. It
+// returns an error only if Wait fails.
 func (c *Current) AwaitUnlocked(
 	ctx context.Context, ring *keyspace.Ring, member int, whole bool, keys ...[]byte,
 ) (free bool, err error) {

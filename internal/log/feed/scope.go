@@ -41,13 +41,22 @@ type streamActions struct {
 // responses and performs the returned actions. It is not safe for concurrent
 // use.
 //
-// A process needs the watched records of every member revision, which are
-// small. It needs values only for the ranges that its clients watch. So a
-// stream has a leading watcher, which delivers every revision, either the
-// watched records or everything. Unless it delivers everything, each watched
-// range has its own watcher. A revision is released once all writes that its
-// manifests name in those ranges have arrived. The other writes become unread
-// events.
+// A process needs the watched records of every member revision: metaetcd's own small
+// keys, such as the manifests, which name the keys that were written. It needs values
+// only for the ranges that its clients watch. So a stream has a leading watcher,
+// which delivers every revision, with either only the watched records or all keys. In
+// the first case, each watched range has its own watcher. A revision is released to
+// the log once all writes that its manifests name in those ranges have arrived. The
+// other writes become unread events, for which the log has the key but no value.
+//
+// For example, clients watch only /pods/, and that range's watcher is synced:
+//
+//	Watcher  Revision  Delivers                  Result
+//	leading  70        a manifest with /pods/a   70 waits for the value
+//	leading  71        a manifest with /nodes/n  71 waits behind 70
+//	/pods/   70        the put of /pods/a        70 and 71 are released
+//
+// The write of /nodes/n becomes an unread event.
 //
 // Invariants:
 //

@@ -157,9 +157,10 @@ func (s *stream) append(revs []mergedlog.MemberRevision) error {
 	return nil
 }
 
-// withoutMoves removes the events of a revision that no user may see: all that a
-// mover or a repair wrote, and those of strays that a range delete removed. A
-// foreign write to a stray stays, because the stray may become a key.
+// withoutMoves removes the events of a revision that no user may see: every event on
+// a user key that a move or a repair wrote, and the events of strays that a range
+// delete removed. A foreign write to a stray stays, because the stray may become a
+// key.
 func (s *stream) withoutMoves(evs []*mvccpb.Event) []*mvccpb.Event {
 	switch {
 	case damage.ByMover(evs):
@@ -170,10 +171,10 @@ func (s *stream) withoutMoves(evs []*mvccpb.Event) []*mvccpb.Event {
 	return evs
 }
 
-// untilNextVersion returns the revisions before the one that gives the member a
-// later topology, and that topology. The stream ends there: its fences would
-// close revisions that other members may have committed, and keys come and go
-// that this version cannot tell from its own.
+// untilNextVersion returns the revisions before the revision that gives the member a
+// later topology, and that topology. The stream ends there: its fences would close
+// revisions that other members may have committed, and keys come and go that this
+// version cannot tell from its own.
 func (s *stream) untilNextVersion(
 	revs []mergedlog.MemberRevision,
 ) ([]mergedlog.MemberRevision, *format.TopologyRecord) {

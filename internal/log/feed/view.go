@@ -17,8 +17,8 @@ import (
 
 // Layout says where the keys are during one period.
 type Layout struct {
-	// Members are sorted by name. In a past period, one that has been cut since is
-	// nil.
+	// Members are sorted by name. In a past period, the entry of a member whose history
+	// has since been cut is nil.
 	Members []*member.Member
 	Ring    *keyspace.Ring
 	Cache   *member.StateCache // of the keys on these members

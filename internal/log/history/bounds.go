@@ -290,11 +290,11 @@ func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, e
 	}
 }
 
-// compactedAbove returns the member's compacted revision, which is above rev.
-// That can replace lo(r) if no stamp above r had arrived by then. It may be
-// ahead of the member's stream if only revisions without stamps lie between. A
+// compactedAbove returns the member's compacted revision, which is above rev. The
+// compacted revision can replace lo(r) if no stamp above r had arrived by then. It
+// may be ahead of the member's stream if only revisions without stamps lie between. A
 // watch reports the compacted revision, but would read the whole history if it
-// succeeded, so one is opened only at a revision known to be compacted.
+// succeeded, so a watch is opened only at a revision known to be compacted.
 func (p *memberHistory) compactedAbove(ctx context.Context, rev, r int64) (int64, error) {
 	for at := rev + 1; ; {
 		if ok, err := p.rebase(ctx, at, r); ok || err != nil {

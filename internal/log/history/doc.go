@@ -1,31 +1,43 @@
-// Package history reads revisions that are older than the merged log, because
-// they were evicted or precede the process. The members keep them back to the
-// last compaction.
+// Package history serves reads and watches at revisions that are too old for the
+// merged log, the recent events that a process keeps in memory. Either the log has
+// evicted those revisions, or they were written before the process started. The
+// package finds them in the etcd history of the members (the clusters that hold the
+// keys), which reaches back to the last compaction. Package feed calls it for a
+// snapshot, the keys at one revision, or for a replay, the events from one revision
+// on.
 //
 // # Order
 //
-// A member's history is in commit order, not in stamp order. A reader at
-// revision R needs two member revisions:
+// The revisions that clients see are stamps, which writers reserve before they
+// commit. A member has its own etcd revisions, and may commit stamps out of order. So
+// a reader at the clients' revision R needs two of the member's own revisions:
 //
 //	lo(R)  the last revision before any stamp > R
 //	hi(R)  the last revision that may hold an event with a stamp <= R
 //
-// The state at R is the state at lo(R) plus the events in (lo(R), hi(R)] with
-// stamps <= R ([History.Snapshot]). A snapshot finds these events by reading
-// each revision's manifests, because a watch would make etcd read everything
-// since then and block writes meanwhile. The events from stamp F on begin after
-// lo(F-1). Those of stamp S are complete once every member has been read up to
-// hi(S) ([History.Replay]).
+// For example, if a member commits the stamps 12, 15, 13 and 16 at its revisions 70,
+// 71, 72 and 73, then lo(13) is 70 and hi(13) is 72.
 //
-// From the log's start on, the log's index has both bounds. The start is
-// fenced, so hi(start) bounds all earlier stamps on every member. For those:
+// The state at R is the state at lo(R) plus the events in (lo(R), hi(R)] with stamps
+// <= R ([History.Snapshot]). A snapshot finds these events by reading each revision's
+// manifests, the records in which writers list their stamps and keys. It does not use
+// a watch, which would make etcd read everything since lo(R) and block writes
+// meanwhile. A replay from stamp F begins after lo(F-1). It has all events of a stamp
+// S once it has read every member up to hi(S) ([History.Replay]).
 //
-//   - lo(R) is found by bisection. The `clock` record is the running maximum of
-//     stamps, and can be read at any revision that is not compacted.
-//   - hi(R) is found from the same record, which also holds the closed revision
-//     that its writer knew. No stamp <= R commits after a revision at which
-//     that is at least R. It lags while a member is unavailable, but an
-//     overestimate of hi(R) is still correct and suffices for a snapshot.
+// For stamps since the merged log started, the log's index has both lo and hi. When
+// the log started, every member was made to reject earlier stamps, so no earlier
+// stamp commits after hi(start). The bounds of an earlier stamp R are found as
+// follows:
+//
+//   - lo(R) is found by binary search over the member's revisions. The member's
+//     `clock` record holds the highest stamp that has reached the member, and can be
+//     read at any revision that is not compacted.
+//   - hi(R) is found from the same record, which also holds its writer's closed
+//     revision: the stamp up to which the writer knew every outcome. Once the record
+//     shows a closed revision of at least R, no stamp <= R commits any more. The
+//     closed revision lags while a member is unavailable, which makes hi(R) too high,
+//     but a snapshot is still correct then.
 //   - A replay needs hi for every stamp, so it reads the stamps of all events
 //     from lo(F-1) on. They are read once, from the manifests, into an
 //     index that all callers share. The index reaches back only as far as
@@ -34,21 +46,23 @@
 // A single key needs neither bound: [History.Snapshot] and [History.ReplayKey]
 // use point reads for it.
 //
-// A replay receives the manifests, and the values of its own keys (scope.go).
+// A replay receives the manifests of all writes, but needs values only for the keys
+// that it was asked for (scope.go).
 //
 // # Sharing
 //
-// Many replays often need the same revisions at once. They share the members'
-// watches (shared.go), and their reads of unread events (recent.go). A replay
-// never waits for a slower one, and fails only for revisions that it needs.
+// Many replays often need the same revisions at once. They share their watches on the
+// members (shared.go). They also share the reads that fetch the values of events
+// which are known only from a manifest (recent.go). A replay never waits for a slower
+// replay, and fails only if a revision that it needs itself cannot be read.
 //
 // # Compaction
 //
-// Compacting at R compacts each member at its lo(R-1), so that all events with
-// stamps >= R remain, with their previous values. A member compacted at
-// revision C still has everything after R exactly if its clock at C is at most
-// R. C can then replace lo(R) as the base. Otherwise compaction has overtaken
-// the reader.
+// Compacting at R compacts each member at its lo(R-1), so that all events with stamps
+// >= R remain, with their previous values. Suppose a reader at R finds a member
+// compacted at its own revision C, above lo(R). If the `clock` record at C is at most
+// R, the member still has every event above R, and the reader uses C in place of
+// lo(R). Otherwise revision R can no longer be read.
 //
 // Release 0.2 may have left the `clock` record too low or too high at some
 // revisions. legacy.go corrects both from the manifests.

@@ -18,9 +18,9 @@ type Config struct {
 	Members   []Member             // by index
 	SlotOf    func(key []byte) int // slot of a user key
 	Compacted func() int64         // highest known compacted revision, or 0
-	// Version is that of the topology whose revisions are read, or 0 to skip
-	// checks. Start has each member's revision when that version began, by
-	// index. It is nil for the first.
+	// Version is the version of the topology whose revisions are read, or 0 to skip
+	// checks. Start has each member's revision when that version began, by index. Start
+	// is nil for the first version.
 	Version int64
 	Start   []int64
 

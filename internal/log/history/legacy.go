@@ -14,14 +14,14 @@ import (
 // both with a part of a transaction that it sends without locks. This file
 // keeps reads correct on a member with such a history.
 //
-// Too low: the part is the first stamp to arrive in a new epoch, although it
-// was allocated in an older one. Records compare by epoch first, so the part
-// replaces a higher stamp, and other late parts no longer raise the record.
-// That lasts until a stamp of the new epoch arrives. See corrected.
+// Too low: the part is the first stamp to arrive in a new epoch, although it was
+// allocated in an older one. Records compare by epoch first, so the part replaces a
+// higher stamp, and other late parts no longer raise the record. The record stays too
+// low until a stamp of the new epoch arrives. See corrected.
 //
-// Too high: the part's batch is rejected, and raises the record to the part's
-// stamp without naming it. That lasts until the part or a higher stamp arrives.
-// See memberHistory.skipUnnamed and memberHistory.raisedEarly.
+// Too high: the part's batch is rejected, and raises the record to the part's stamp
+// without naming it. The record stays too high until the part or a higher stamp
+// arrives. See memberHistory.skipUnnamed and memberHistory.raisedEarly.
 
 // legacyBound is how many member revisions are searched for the end of either
 // state. Only late parts and revisions without a stamp prolong the first, and

@@ -45,7 +45,7 @@ func (r *recent[K, V]) get(ctx context.Context, key K, read func() (V, error)) (
 		if err := syncutil.Await(ctx, x.done); err != nil {
 			return value, err
 		}
-		if x.err == nil { // An error may be that of the other caller's context.
+		if x.err == nil { // An error may only mean that the other caller's context has ended.
 			return x.value, nil
 		}
 	}

@@ -158,8 +158,8 @@ func (l *Log) closedOnLocked(m *member, slot int) int64 {
 	return max(m.closing.of(slot), l.closed.Load())
 }
 
-// of returns the closed revision of a slot. For WholeMember, it returns that of
-// the unlocked slots.
+// of returns the closed revision of a slot. For WholeMember, it returns the closed
+// revision of the unlocked slots.
 func (s *closing) of(slot int) int64 {
 	if len(s.limits) == 0 {
 		return s.all

@@ -1,7 +1,11 @@
-// Package mergedlog merges the events of all members into one log in stamp
-// order, and computes the closed revision, W, up to which that log is complete.
-// It is a pure data structure: the caller appends what the members' streams
-// deliver, and the package has no network access, goroutines or timers.
+// Package mergedlog merges the events of all members (the etcd clusters that hold the
+// keys) into one log in memory. The log is ordered by stamp: the revision that a
+// writer reserves for a write, and that clients see. The package also computes the
+// closed revision, W, up to which the log is complete.
+//
+// The log is a pure data structure, with no network access, goroutines or timers.
+// Package feed watches each member, and appends what those watch streams deliver.
+// Packages read and watch serve clients from the log.
 //
 // # Ordering
 //
@@ -13,26 +17,29 @@
 //	member a, revision 71: stamp 13
 //	stamp 16: its writer has crashed
 //
-// A reader that received 12 and 15 as revision 15 would miss 13 and 14. So the
-// log releases an event only once every stamp up to its own is closed.
+// If a reader were given only 12 and 15 as the state at revision 15, it would miss 13
+// and 14. So the log releases an event to readers only once every stamp up to the
+// event's own is closed, which means that the stamp's outcome is known.
 //
 // # Closing stamps
 //
 // A stamp is closed in one of two ways:
 //
-//   - By its mark. The manifests of a member revision list each stamp that
-//     arrived, its outcome, and the keys that it touched. A mark on any member
-//     closes the stamp, because a stamp is sent to one member only, and is
-//     marked elsewhere only if it can never commit there.
-//   - By fences. A member with fence F rejects every stamp <= F. Once the
-//     stream of every member has delivered such a fence, all stamps up to F are
-//     closed, because those that committed came earlier in the same streams.
+//   - By its mark. Each write to a member also puts a manifest: a record with one
+//     entry, or mark, for each stamp in the request. A mark gives the stamp's outcome
+//     and the keys that it touched. A mark on any member closes the stamp, because a
+//     stamp is sent to one member only, and is marked on another member only if it
+//     can never commit.
+//   - By fences. A fence is a number that is stored on a member: with fence F, the
+//     member rejects every stamp <= F. Once the stream of every member has delivered
+//     such a fence, all stamps up to F are closed, because the stamps that did commit
+//     came earlier in the same streams.
 //
-// W is the highest revision up to which every stamp is closed. It never
-// decreases. An event at or below W proves that the clock or a guard is broken,
-// and the log fails with [ErrClockBroken]. The log has no timeouts: [Log.Gap]
-// reports the stamp that blocks W, and the caller closes it by raising the
-// fences.
+// W is the highest revision up to which every stamp is closed. It never decreases. If
+// a new event arrives with a stamp at or below W, then a stamp was allocated wrongly
+// or a member failed to reject it, and the log fails with [ErrClockBroken]. The log
+// has no timeouts: [Log.Gap] reports the stamp that keeps W from advancing, and the
+// caller closes that stamp by raising the fences.
 //
 // A key range depends only on the members that hold it, so the log also keeps a
 // closed revision for each member ([Log.ClosedFor]).
@@ -42,22 +49,25 @@
 //
 // # Base and tail
 //
-// A member can be read only at its own revisions, and possibly none of them
-// equals the state at revision R. In the example, member a has stamp 15 at
-// revision 70, but stamp 13 only at 71. Its state at R = 13 is the base, its
-// state at lo = 69, the last revision before any stamp above R, plus the tail,
-// the later events with stamps up to R: 12 and 13. Writes to one key commit in
-// stamp order, so the tail can be applied in the member's order. [Log.Snapshot]
-// returns lo and the tail while the events are in memory. [Log.Lo] bounds the
-// member revisions that can hold the tail, using a compact index that reaches
-// further back.
+// A member can be read only at its own etcd revisions, and possibly none of them
+// holds exactly the stamps up to R. In the example, member a has stamp 15 at revision
+// 70, but stamp 13 only at 71. Its state at R = 13 is therefore put together from a
+// base and a tail. The base is the member's state at lo, its last revision before any
+// stamp above R, here 69. The tail is the later events with stamps up to R, here 12
+// and 13. Writes to one key commit in stamp order, so the tail can be applied in the
+// order in which the member committed it.
+//
+// [Log.Snapshot] returns lo and the tail while the events are in memory. For older
+// revisions, [Log.Lo] tells which of the member's revisions can hold the tail, from a
+// small index that is kept longer than the events.
 //
 // # Requirements on streams
 //
-// A member's stream must deliver, in order, every revision after the one passed
-// to [Log.Open]. It may limit user events, with their previous values, to some
-// ranges ([MemberRevision.Covered]). The log then knows the other writes only
-// from the manifests. A fence counts once the stream reaches the revision at
-// which it holds, not when a response reports it, because writes that committed
-// before the fence may still be on their way in the stream.
+// A member's stream must deliver, in order, every revision after the revision passed
+// to [Log.Open]. The stream may deliver the events of users' keys, with their
+// previous values, for only some ranges ([MemberRevision.Covered]). The log then
+// knows of the other writes only from the manifests, which name keys but hold no
+// values. The log relies on a fence only once the stream has reached a revision that
+// has the fence. A response that reports the fence is not enough, because writes that
+// committed before the fence may still be on their way in the stream.
 package mergedlog

@@ -5,10 +5,10 @@ import (
 	"sort"
 )
 
-// index records the revisions at which a member's highest stamp grew. That is
-// enough to find the base of any snapshot since the stream began. When it
-// reaches bound entries, the older half is thinned, which makes the bounds for
-// old revisions wider but never wrong.
+// index records the revisions at which a member's highest stamp grew. These revisions
+// are enough to find the base of any snapshot since the stream began. When the index
+// reaches bound entries, the older half is thinned, which makes the bounds for old
+// revisions wider but never wrong.
 type index struct {
 	bound   int
 	base    int64 // highest stamp before the first entry

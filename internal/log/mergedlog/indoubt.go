@@ -44,11 +44,12 @@ type Sent struct {
 // does not know yet. The logs that share it report what their streams deliver.
 // It is safe for concurrent use.
 //
-// A write is dead if a fence arrives without its mark. That conclusion requires
-// having seen every member revision since before the write was sent. A log
-// opened after compaction overtook its predecessor has missed some (see
-// Unseen). Such a write stays in doubt until ObserveState and ObserveRevision
-// have supplied them.
+// A write can no longer commit if a fence at or above its stamp arrives before its
+// mark. To be sure that there was no mark, the process must have seen every member
+// revision since before the write was sent. A log that was opened because compaction
+// overtook the previous log has missed some revisions (see Unseen). The write then
+// stays in doubt until ObserveState and ObserveRevision have supplied those
+// revisions.
 type InDoubtWrites struct {
 	slotOf  func(key []byte) int
 	members []*memberView

@@ -97,12 +97,23 @@ func (e *Event) Keys() keyspace.Range {
 	return keyspace.Range{Key: e.Kv.Key}
 }
 
-// Marks tells how far back the writes of one Append reach. It leaves out
-// abandoned stamps and the parts that follow a decision, whose delay may be that
-// of another member. A field is math.MaxInt64 if there is no such stamp.
+// Marks reports the oldest stamps among the writes that one Append delivered. The
+// feed measures from them how late writes reach the member, and adapts how long it
+// waits before it raises a fence there. Marks leaves out abandoned stamps and the
+// parts that follow a transaction's decision, because another member may have caused
+// their delay. A field is math.MaxInt64 if there is no such stamp.
+//
+// For example, one Append delivers these marks:
+//
+//	stamp 11  abandoned by its writer
+//	stamp 12  a put of /a, committed
+//	stamp 14  a put of /b, rejected by a fence that was raised for a gap
+//	stamp 17  a put of /c, committed
+//
+// Lowest is 12, and LowestFenced is 14.
 type Marks struct {
 	Lowest       int64 // lowest stamp
-	LowestFenced int64 // lowest one that counts for Log.FencedMarks
+	LowestFenced int64 // lowest stamp that a fence for a gap rejected; see Log.FencedMarks
 }
 
 // Config configures a Log.

@@ -102,8 +102,8 @@ func (d *InDoubtWrites) ObserveRevision(member int, r MemberRevision) (more bool
 	return more
 }
 
-// foundMark is a mark and the member revision at which it was found: that of
-// the commit, or a later one that released a lock.
+// foundMark is a mark and the member revision at which it was found: either the
+// revision of the commit, or a later revision that released a lock.
 type foundMark struct {
 	mark
 	rev int64

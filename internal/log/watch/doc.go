@@ -1,5 +1,12 @@
-// Package watch implements etcd's Watch service on top of a merged log. See
-// docs/architecture/watches.md.
+// Package watch implements etcd's Watch service for keys that are spread over several
+// members (etcd clusters). A [Hub] serves all watches of one process from the merged
+// log, in which package feed collects the members' events in revision order. Package
+// engine creates the hub. See docs/architecture/watches.md.
+//
+// For example, a client watches /pods/. Member A reports a put of /pods/x at revision
+// 10, and then member B reports a put of /pods/y at revision 9. The client receives 9
+// and then 10, as it would from one etcd. A thousand more watches of /pods/ would
+// share the same streams from the members.
 //
 // # From the member to the channel
 //
@@ -10,21 +17,27 @@
 //	watch    a client's Watch call to a Hub   one watch of that client
 //	bridge   the client's end of that call    a clientv3.Watcher, with all its watches
 //
-// Creating a watch waits while a new topology replaces the engine, if it opens a
-// stream (engine.Process.Watch). Without a start revision, it also waits briefly
-// until the feed follows its range (Hub.create). Each event then takes these steps:
+// Creating a watch can wait in two places. If the watch opens a new stream, it waits
+// while the process switches to a new topology, the assignment of keys to members
+// (engine.Process.Watch). If the watch has no start revision, it also waits briefly
+// until the process is watching its range on the members (Hub.create). Each event
+// then takes these steps:
 //
-//  1. The member commits the write, and sends it to the process's feed.stream. That
-//     waits for a member that is unavailable, and resumes where it was.
-//  2. The feed appends the event to the merged log. It waits there until its revision
-//     is closed, which takes the outcome of every lower stamp. Once a member is overdue,
-//     only the watcher's own members count (group.go).
-//  3. The hub's dispatcher queues it for each stream that has a matching watcher. A
-//     watcher that is behind gets it later, from the log or from the members' history.
+//  1. The member commits the write, and sends the event to the process's feed.stream.
+//     While the member is unavailable, that stream waits, and then resumes where it
+//     stopped.
+//  2. The feed appends the event to the merged log. The event waits there until its
+//     revision is closed, which means that the outcome of every write with a lower
+//     revision is known. If a member delays this for too long, each watcher waits
+//     only for the members that hold its keys (group.go).
+//  3. The hub's dispatcher queues the event for each stream that has a matching
+//     watcher. A watcher that is behind gets the event later, from the log or from
+//     the members' history.
 //  4. The stream's sender makes a response. For a remote client, it waits for gRPC's
 //     flow control.
-//  5. In the library, bridge.watchStream passes the response to the watch's
-//     subscription. It waits there, in memory, until the caller reads the channel.
+//  5. For a client in the same process, bridge.watchStream passes the response to the
+//     watch's subscription. The response waits there, in memory, until the caller
+//     reads the watch channel.
 //
 // # Delivery
 //
@@ -33,40 +46,45 @@
 //	                                      ▲
 //	Source (log or replay) ───────────────┘ catching up
 //
-// A hub has one dispatcher, which reads the log forward from its position
-// (hub.go). It matches each event against an index of the ranges that synced
-// watchers watch (index.go), and appends the matches to their streams' queues.
-// Queued events are shared with the log. Each stream has one sender, which
-// turns them into responses (send.go, progress.go). Every watcher gets its own
-// structs around the shared bytes, because clients modify events in place. Only
-// a stream that requires a leader polls, once a second, as in etcd (leader.go).
+// A hub has one dispatcher goroutine, which reads the log in order (hub.go). The last
+// revision that it has read is the hub's position. The dispatcher looks up each event
+// in an index of the ranges of all synced (up-to-date) watchers (index.go), and
+// appends the event to the queue of each stream with a match. Queued events are not
+// copied from the log. Each stream has one sender goroutine, which turns the queued
+// events into responses (send.go, progress.go). Every watcher gets its own event
+// structs, because clients modify events in place, but the bytes of keys and values
+// are shared. Nothing polls, except that a stream opened with WithRequireLeader
+// checks for a leader once a second, as in etcd (leader.go).
 //
 // A watcher is in one of three states:
 //
-//   - Synced: it is in the hub's index, and the dispatcher queues every event
-//     above its position for it.
-//   - Behind: it is in its stream's index and has a cursor, because it was
-//     created at a past revision or the queue was full. After draining the
-//     queue, the sender reads the log for it in chunks until it is synced again
-//     (catchup.go).
+//   - Synced: the watcher is in the hub's index, and the dispatcher queues every new
+//     event for it.
+//   - Behind: the watcher was created at a past revision, or its stream's queue was
+//     full. It is in its stream's own index, and has a cursor: the next revision that
+//     it needs. After draining the queue, the sender reads the log from the cursor in
+//     chunks, until the watcher is synced again (catchup.go).
 //   - Replaying: it is behind, and the events at its cursor are not in memory.
 //     A goroutine reads the members' history for it, and for other watchers of
 //     the stream that lack about the same revisions or watch the same single
 //     key (replay.go).
 //
-// So a slow consumer costs one queue and a cursor per watcher, and delays no
-// other. Each queue has a limit, and so have all together (queue.go). A replay
-// drops what it has read while its consumer is stalled.
+// So a slow client costs only its stream's queue and one cursor for each watcher, and
+// delays no other client. Each queue has a size limit, and another limit applies to
+// all queues together (queue.go). While a client is not receiving, its replay drops
+// the events that it has read ahead.
 //
-// The hub reports the slowest watcher's revision to the source, which keeps a
-// burst of events in memory, within its limits, until the watchers have
-// received it.
+// The hub tells the log which revision the slowest watcher needs next. After a burst
+// of writes, the log keeps those events, as far as its memory limit allows, until the
+// watchers have received them.
 //
-// While a member is slow or unavailable, watchers that do not need it advance in
-// groups (group.go).
+// While a member is slow or unavailable, watchers whose keys are all on other members
+// keep receiving events. They are grouped by the members that they need, and each
+// group advances separately (group.go).
 //
-// A log ends when the topology changes or compaction overtakes it. The hub then
-// continues on the next one, and its watchers replay the revisions in between
+// A merged log ends when the topology changes, or when a member compacts revisions
+// that the log has not received yet. The hub then continues on a new log, and its
+// watchers read the revisions between the two logs from the members' history
 // (source.go).
 //
 // # Invariants
@@ -77,16 +95,17 @@
 //     position is queued or sent. When it leaves, an item in its stream's queue
 //     records the revision from which it is behind. So no event is lost or
 //     duplicated.
-//   - A watcher that needs a member's events from before its cut is canceled
-//     before its cursor moves, once. No other watcher is.
+//   - Repairing or replacing a member ends its history, which is called a cut. A
+//     watcher that needs that member's events from before the cut is canceled, once,
+//     and before its cursor moves. A cut cancels no other watcher.
 //   - One goroutine sends all responses of a stream, in queue order. The events
 //     of one revision are in one response, or in consecutive fragments.
 //   - The revision passed to Log.Needs is at or below every event that the
 //     watchers existing at that time still need from the log.
-//   - A progress notification at r is sent only when every watcher that it
-//     speaks for has been sent everything up to r. Clients resume above r, so r
-//     is never below the revision at which such a watcher was created, or one
-//     that it has seen.
+//   - A progress notification at revision r is sent only when every watcher that it
+//     applies to has been sent everything up to r. Clients resume above r after a
+//     disconnect. So r is never below the revision at which such a watcher was
+//     created, nor below a revision that the watcher has seen.
 //   - The header of a response with events is never above the revision up to
 //     which that watcher has been sent everything.
 package watch

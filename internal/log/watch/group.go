@@ -37,8 +37,8 @@ func (h *Hub) route(w *watcher) {
 	w.groupKey = groupKeyOf(w.members)
 }
 
-// indexOf and positionOf return the index and position of a group, or those of
-// the hub if the group is nil.
+// indexOf and positionOf return the index and position of a group, or the hub's own
+// index and position if the group is nil.
 func (h *Hub) indexOf(l *group) *index {
 	if l != nil {
 		return l.synced

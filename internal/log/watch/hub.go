@@ -172,8 +172,8 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 }
 
 // overrun handles events that were evicted before the dispatcher read them. The
-// synced watchers that need them fall behind. So do those of an earlier version
-// of the topology, which learn their new members when they rejoin.
+// synced watchers that need them fall behind. So do the watchers from an earlier
+// version of the topology, which learn their new members when they rejoin.
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

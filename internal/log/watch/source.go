@@ -21,8 +21,8 @@ type Source struct {
 	Members
 	Revisions
 
-	// Version is that of the topology. First is its first revision, which has
-	// no event.
+	// Version is the version of the topology. First is the first revision of that
+	// version, and has no event.
 	Version, First int64
 }
 
