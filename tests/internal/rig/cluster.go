@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -25,6 +26,10 @@ type Layout struct {
 	Cgroup func(name string) (string, error)
 	// the coordinator's control group; nil: none
 	CoordinatorCgroup func(name string) (string, error)
+	// are added to each fdatasync of members and plain etcds, and of the coordinator
+	SyncDelay, CoordinatorSyncDelay time.Duration
+	// further flags of members and plain etcds
+	EtcdFlags []string
 	// --max-txn-ops of members and plain etcds; 0: etcd's default
 	MaxTxnOps uint
 	Sharding  metaetcd.Sharding // of the meta cluster
@@ -97,14 +102,15 @@ func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error)
 	}()
 	var configs []ServerConfig
 	if coordinator != "" {
-		cfg, err := c.prepare(ServerConfig{Name: coordinator}, l.CoordinatorDir, l.CoordinatorCgroup)
+		cfg, err := c.prepare(ServerConfig{Name: coordinator, SyncDelay: l.CoordinatorSyncDelay}, l.CoordinatorDir, l.CoordinatorCgroup)
 		if err != nil {
 			return nil, err
 		}
 		configs = append(configs, cfg)
 	}
 	for _, name := range names {
-		cfg, err := c.prepare(ServerConfig{Name: name, MaxTxnOps: l.MaxTxnOps}, l.Dir, l.Cgroup)
+		server := ServerConfig{Name: name, MaxTxnOps: l.MaxTxnOps, SyncDelay: l.SyncDelay, Flags: l.EtcdFlags}
+		cfg, err := c.prepare(server, l.Dir, l.Cgroup)
 		if err != nil {
 			return nil, err
 		}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -80,6 +81,7 @@ func etcdRole(_ context.Context, config []byte) (string, func() error, error) {
 		}
 		cfg.Cgroup = ""
 	}
+	cfg.SyncDelay = 0 // Process has arranged for it.
 	s, err := Embed(cfg)
 	if err != nil {
 		return "", nil, err
@@ -95,7 +97,8 @@ type Child struct {
 }
 
 // Spawn starts this binary again in the given role and waits for its response.
-func Spawn(role string, config any) (*Child, error) {
+// If there is a wrapper, such as SlowSyncs returns, that command starts the binary.
+func Spawn(role string, config any, wrapper ...string) (*Child, error) {
 	line, err := json.Marshal(config)
 	if err != nil {
 		return nil, err
@@ -104,7 +107,8 @@ func Spawn(role string, config any) (*Child, error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(self)
+	argv := append(slices.Clone(wrapper), self)
+	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Env = append(os.Environ(), roleEnv+"="+role)
 	cmd.Stderr = os.Stderr
 	stdin, err := cmd.StdinPipe()
@@ -150,7 +154,7 @@ func (c *Child) Kill() error {
 
 // Process starts a server in its own process and waits until it is serving.
 func Process(cfg ServerConfig) (*Server, error) {
-	child, err := Spawn(roleEtcd, cfg)
+	child, err := Spawn(roleEtcd, cfg, SlowSyncs(cfg.SyncDelay)...)
 	if err != nil {
 		return nil, fmt.Errorf("start etcd %s: %w", cfg.Name, err)
 	}
@@ -159,4 +163,16 @@ func Process(cfg ServerConfig) (*Server, error) {
 		s.http = cfg.Replica.HTTP
 	}
 	return s, nil
+}
+
+// SlowSyncs returns what to put before a command, so that each of its fdatasyncs takes
+// longer by delay. The command keeps its process ID. A delay of 0 needs nothing.
+func SlowSyncs(delay time.Duration) []string {
+	if delay == 0 {
+		return nil
+	}
+	return []string{
+		"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", os.DevNull, "-e", "signal=none",
+		"-e", "trace=fdatasync", "-e", fmt.Sprint("inject=fdatasync:delay_exit=", delay.Microseconds()),
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net/url"
 	"time"
@@ -34,6 +35,10 @@ type ServerConfig struct {
 	Cgroup string `json:",omitempty"`
 	// CommitDelay is added to each write, as by a slower disk.
 	CommitDelay time.Duration `json:",omitempty"`
+	// SyncDelay is added to each fdatasync. It requires a separate process, and strace.
+	SyncDelay time.Duration `json:",omitempty"`
+	// Flags are further flags of etcd, such as --backend-batch-interval=1s.
+	Flags []string `json:",omitempty"`
 	// Replica makes it one of several servers, which must be started together.
 	Replica *Replica `json:",omitempty"`
 }
@@ -52,11 +57,18 @@ func (s *Server) Stop() error { return s.stop() }
 
 // Embed starts a server in this process and waits until it serves.
 func Embed(cfg ServerConfig) (*Server, error) {
-	if cfg.Cgroup != "" {
-		return nil, errors.New("a server in this process cannot have a control group of its own")
+	if cfg.Cgroup != "" || cfg.SyncDelay > 0 {
+		return nil, errors.New("a server in this process cannot have a control group or slow syncs of its own")
 	}
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
 	ec := embed.NewConfig()
+	if len(cfg.Flags) > 0 {
+		flags := flag.NewFlagSet("etcd", flag.ContinueOnError)
+		ec.AddFlags(flags)
+		if err := ParseArgs(flags, cfg.Flags); err != nil {
+			return nil, err
+		}
+	}
 	ec.Name = cfg.Name
 	ec.Dir = cfg.Dir
 	ec.ListenClientUrls = []url.URL{{Scheme: "http", Host: cmp.Or(cfg.Listen, loopback.Host)}}

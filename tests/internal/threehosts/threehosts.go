@@ -35,6 +35,9 @@ type Config struct {
 	Dir, CoordinatorDir string   // on a disk, and on a tmpfs
 	Settings            string   // is appended to three-hosts.yaml
 	Users               []string // get a certificate each, as does "user"
+
+	// SyncDelay is added to each fdatasync of the members and the plain etcd. It needs strace.
+	SyncDelay time.Duration
 }
 
 // Hosts are three loopback addresses with the shipped three-hosts.yaml and its certificates.
@@ -42,13 +45,14 @@ type Hosts struct {
 	IPs []string
 
 	binary      string
+	syncDelay   time.Duration
 	dir, memory string
 	running     []*os.Process
 }
 
 // New chooses the addresses, and writes the files. The caller must call Remove.
 func New(ctx context.Context, cfg Config) (_ *Hosts, err error) {
-	h := &Hosts{binary: cfg.Binary}
+	h := &Hosts{binary: cfg.Binary, syncDelay: cfg.SyncDelay}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, h.Remove())
@@ -99,7 +103,19 @@ func (h *Hosts) configure(ctx context.Context, cfg Config) error {
 	if output, err := issue.CombinedOutput(); err != nil {
 		return fmt.Errorf("metaetcd certificates: %w: %s", err, output)
 	}
-	return h.linkCoordinators()
+	return errors.Join(h.linkCoordinators(), h.writeEtcd())
+}
+
+// etcd returns the path of the program that runs an etcd server.
+func (h *Hosts) etcd() string { return filepath.Join(h.dir, "etcd") }
+
+// writeEtcd writes that program, which delays the syncs of all servers but the coordinator's.
+func (h *Hosts) writeEtcd() error {
+	const script = `#!/bin/sh
+case "$*" in */coordinator*) exec %[1]q etcd "$@" ;; esac
+exec %[2]s %[1]q etcd "$@"
+`
+	return os.WriteFile(h.etcd(), fmt.Appendf(nil, script, h.binary, strings.Join(rig.SlowSyncs(h.syncDelay), " ")), 0o700)
 }
 
 // linkCoordinators puts the coordinator's data into memory, as the shipped mount unit does.
@@ -114,12 +130,15 @@ func (h *Hosts) linkCoordinators() error {
 	return nil
 }
 
-// nodeArgs returns the arguments for a host's node.
+// nodeArgs returns the command line of a host's node.
 func (h *Hosts) nodeArgs(ip string) []string {
-	return []string{"node", "--serve", "--config=" + h.ConfigFile(ip), "--host=" + ip, "--data-dir=" + filepath.Join(h.dir, ip)}
+	return []string{
+		h.binary, "node", "--serve", "--config=" + h.ConfigFile(ip), "--host=" + ip, "--data-dir=" + filepath.Join(h.dir, ip),
+		"--etcd=" + h.etcd(),
+	}
 }
 
-// etcdArgs returns the arguments for a host's server of the plain etcd. It has the
+// etcdArgs returns the command line of a host's server of the plain etcd. It has the
 // port and the certificates of serve and, like the members, no HTTP on that port.
 func (h *Hosts) etcdArgs(ip string) []string {
 	peer := func(ip string) string { return "https://" + ip + ":2380" }
@@ -128,7 +147,7 @@ func (h *Hosts) etcdArgs(ip string) []string {
 		peers = append(peers, other+"="+peer(other))
 	}
 	return []string{
-		"etcd", "--name=" + ip, "--data-dir=" + filepath.Join(h.dir, "plain-"+ip), "--log-level=warn",
+		h.etcd(), "--name=" + ip, "--data-dir=" + filepath.Join(h.dir, "plain-"+ip), "--log-level=warn",
 		"--listen-client-urls=" + ClientURL(ip), "--advertise-client-urls=" + ClientURL(ip),
 		"--listen-client-http-urls=https://" + ip + ":0", "--enable-grpc-gateway=false",
 		"--cert-file=" + h.pki("serve.pem"), "--key-file=" + h.pki("serve.pem"),
@@ -169,7 +188,8 @@ func (h *Hosts) while(ctx context.Context, args func(ip string) []string, use fu
 	h.running = nil
 	for _, ip := range h.IPs {
 		var output bytes.Buffer
-		cmd := exec.CommandContext(ctx, h.binary, args(ip)...)
+		argv := args(ip)
+		cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 		cmd.Stdout, cmd.Stderr = &output, &output
 		cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 		cmd.WaitDelay = time.Minute
