@@ -114,7 +114,7 @@ func (v View) checkReaders(ctx context.Context, full error) error {
 // it.
 const settleInterval = time.Second
 
-// settleLater calls Settle in the background. That calls settleLater again for as
+// settleLater calls Settle in the background. Settle calls settleLater again for as
 // long as a member is full. All calls share one goroutine.
 func (s *Store) settleLater() {
 	if s.unsettled.Add(1) > 1 {

@@ -1,23 +1,33 @@
-// Package authstore keeps the users and roles of a meta cluster, as one opaque
-// value with a generation. Every member has it, and the coordinator has a copy.
-// The package also gives the servers what they need to check the use of leases.
+// Package authstore stores the users and roles for etcd's Auth API. It treats them as
+// one opaque value with a generation, a number that grows with each change. Every
+// member (an etcd cluster that holds some of the keys) stores the value, and the
+// coordinator (the cluster that allocates revisions) has a copy. `metaetcd serve`
+// interprets the value, and also uses this package to check who may use a lease.
 //
-// A change commits on the home member, is then spread, and is acknowledged once
-// all have it. So any one member can serve a read. A full member takes no
-// change, so the copy stands in for it, also as the place to commit (copy.go). A
-// move copies the newest generation to its targets in the freeze.
+// A change commits on one designated member, the home. It is then written to the
+// other members, and is acknowledged once all have it, so any one member can serve a
+// read. For example, adding a user to generation 4 commits generation 5 on the home,
+// and returns when every member has 5.
+//
+// A member that has reached its quota is full, and cannot store a change. The
+// coordinator's copy then stands in for that member, and if the home is full, changes
+// commit on the copy (copy.go). Resharding writes the newest generation to the
+// members that receive keys, during its freeze (a short pause of all writes).
 //
 // # Invariants
 //
-//   - A member's generation never decreases. Only the home member or, while that
-//     is full, the copy is given a generation that none has yet, so each
-//     generation has one value.
-//   - A read uses a member without the copy only if the member has space.
-//   - Every request to a member, even a read, demands that no freeze has begun
-//     since the clock's epoch. A member that has left can therefore neither take
-//     a change nor serve the state that it left with.
-//   - A member that has lost its records is never taken for one without users.
-//   - No error contains a value.
+//   - A member's generation never decreases. A new generation is created only on the
+//     home member or, while the home is full, on the coordinator's copy. So no two
+//     different values have the same generation.
+//   - A read relies on a member alone, without checking the coordinator's copy, only
+//     if the member is not full.
+//   - Every request to a member, even a read, checks that no freeze has begun since
+//     the epoch (the generation of the revision counter) that this process knows.
+//     Removing a member takes a freeze, so a removed member can neither accept a
+//     change nor serve its outdated users.
+//   - A member that has lost its data is never mistaken for a member on which no
+//     users were defined.
+//   - No error message contains the stored value, which includes password hashes.
 package authstore
 
 import (

@@ -1,7 +1,9 @@
 // Package bridge calls etcd's gRPC services in process. It adapts the generated
 // server interfaces to the generated client interfaces, so that
 // clientv3.NewKVFromKVClient and NewLeaseFromLeaseClient work without a network.
-// [NewWatcher] implements clientv3.Watcher itself.
+// [NewWatcher] implements clientv3.Watcher itself. The public client is built this
+// way: for example, its Put is clientv3's own Put, which reaches package service by a
+// function call.
 //
 // The bridge behaves like a connection, with these exceptions:
 //
@@ -13,16 +15,17 @@
 //     server's context has no outgoing metadata.
 //   - A unary call runs on the caller's goroutine and returns only when the
 //     server does, so servers must honor their context.
-//   - A server's error becomes the gRPC status error that a connection would
-//     deliver, but also unwraps to the original. io.EOF and context errors do
-//     not unwrap; see toStatus.
+//   - A server's error becomes the gRPC status error that a connection would deliver,
+//     but errors.Is also matches the original error. The exceptions are io.EOF and
+//     context errors, which do not unwrap; see toStatus.
 //
 // A stream uses one goroutine, for the server's handler, and ends when the
 // handler returns. The handler's context ends with the caller's, so a handler
 // that honors its context does not leak.
 //
-// [Server] is for code that uses a client's connection instead of its
-// interfaces. That is a real gRPC connection, without those exceptions.
+// [Server] is for code that uses a client's *grpc.ClientConn instead of its
+// interfaces. It provides a real gRPC connection in memory, to which the exceptions
+// above do not apply.
 package bridge
 
 import (

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Buffer sizes of a stream, in messages. Requests are small, and the goroutine
-// that sends them may also be the one that reads responses, so their buffer is
-// large. Responses may be large, and a slow reader must exert backpressure.
+// Buffer sizes of a stream, in messages. Requests are small, and the goroutine that
+// sends them may also have to read the responses, so the request buffer is large.
+// Responses may be large, and a slow reader must exert backpressure.
 const (
 	requestBuffer  = 128
 	responseBuffer = 8

@@ -119,8 +119,8 @@ func (s *subscription) deliver() error {
 // close closes the channel. As in clientv3, a last response carries err, unless the
 // caller's context has ended or the watcher was closed.
 //
-// That response replaces an unread one, so that close needs no reader. The caller
-// still sees no gap, because no events follow.
+// The last response replaces any unread response in the channel, so that close needs
+// no reader. The caller still sees no gap, because no events follow.
 func (s *subscription) close(err error) {
 	defer s.markReady()
 	defer close(s.out)

@@ -1,37 +1,49 @@
-// Package clock allocates stamps on the coordinator. The clock is a
-// fetch-and-add counter that can be rebuilt from the members if the coordinator
-// loses all its data.
+// Package clock allocates the revisions that clients see. A write reserves its
+// revision, called a stamp, before it commits on a member (an etcd cluster that holds
+// some of the keys). A linearizable read asks for the latest stamp. Stamps come from
+// the clock, a fetch-and-add counter on a separate etcd cluster, the coordinator. If
+// the coordinator loses its data, any process can rebuild the clock from the members.
+// Each rebuild begins a new generation of the clock, called an epoch.
 //
-// etcd has no atomic add, but every put raises a key's version by one. The keys
-// w_00 to w_11 are digits with the weights 2^i. To allocate k stamps, one
-// transaction puts the digits of k's set bits and reads all of them:
+// etcd has no atomic add, but every put raises a key's version by one. So the clock
+// consists of the keys w_00 to w_11, and a put of w_i adds 2^i to it. To allocate k
+// stamps, one transaction puts the key for each bit that is set in k, and reads all
+// twelve keys:
 //
 //	clock = start + ahead + Σ 2^i·(version(w_i) − 1)
 //
-// Here start is where the epoch began, and ahead is the number of stamps that
-// holders have counted in memory. The transaction never conflicts and allocates
-// up to [MaxTake] stamps, so concurrent callers share one (batch.go,
+// Here start is the clock's value when the epoch began, and ahead is the number of
+// stamps that were allocated in memory, as described below. For example, with the
+// clock at 100, a request for 5 stamps puts w_00 and w_02, reads 105, and so owns the
+// stamps 101 to 105. Such transactions never conflict with each other. Each allocates
+// up to [MaxTake] stamps, so concurrent callers share one transaction (batch.go,
 // allocate.go).
 //
-// A process that is alone holds the clock: it counts in memory until another
-// process starts (hold.go, ownership.go, monitor.go). An incarnation is one copy
-// of the coordinator's data, from one wipe to the next (rebuild.go).
+// If only one process is running, it can hold the clock: it allocates stamps in
+// memory, without requests to the coordinator, until another process starts (hold.go,
+// ownership.go, monitor.go).
 //
-// Invariants:
+// An incarnation is the lifetime of the coordinator's data, from one loss of that
+// data to the next (rebuild.go).
 //
-//   - Within an epoch, each stamp goes to at most one caller, in dense ranges.
-//   - A caller joins only requests that are sent after it arrived. So a call
-//     that ended before another began has a lower stamp or an older epoch.
-//   - Every allocation and read compares a record whose nonce is unique to one
-//     incarnation and one change of ownership. So a process notices a wiped,
-//     rebuilt or held clock before it uses it.
-//   - The first stamp of an epoch is above every stamp that committed, and
-//     every fence that was raised, before that epoch. Stamps of older epochs
-//     can no longer commit.
-//   - Every epoch belongs to one version of the topology, and a Clock adopts
-//     only those of its own (freeze.go).
-//   - No read relies on a coordinator's clock once its successor has one
-//     (trust.go).
+// # Invariants
+//
+//   - Within an epoch, each stamp goes to at most one caller, and the stamps of one
+//     allocation are consecutive.
+//   - A call shares only a request that is sent after the call began. So if one call
+//     ends before another begins, the first has a lower stamp or an older epoch.
+//   - Every allocation and read on the coordinator compares a record with a random
+//     value. The value changes whenever the coordinator loses its data, or a process
+//     begins or ends holding the clock. So a process notices that the clock was lost,
+//     rebuilt or taken by another process before it uses the clock.
+//   - The first stamp of an epoch is above every stamp that committed in earlier
+//     epochs, and above every earlier fence (the stamp up to which a member rejects
+//     writes). Stamps of older epochs can no longer commit.
+//   - Every epoch belongs to one version of the topology, the record that assigns
+//     keys to members. A Clock is created for one version, and uses only the epochs
+//     of that version (freeze.go).
+//   - Once a new coordinator has a clock, no read relies on the old coordinator's
+//     clock (trust.go).
 //
 // See docs/architecture/clock.md and held-clock.md.
 package clock
@@ -103,8 +115,9 @@ type Config struct {
 	// no gap. It may be nil.
 	Unused func(first, k, epoch int64)
 
-	// Check is called before members are raised to replace a lost clock. It must fail
-	// if one has gone back, and return those of which nobody can tell. It may be nil.
+	// Check is called before members are raised to replace a lost clock. It must fail if
+	// a member was rolled back, and return the names of the members that have no witness
+	// to check against. It may be nil.
 	Check func(ctx context.Context) (unwitnessed []string, err error)
 
 	// Restore recreates the coordinator's other data after a loss. It is called

@@ -16,7 +16,8 @@ import (
 // would take it for a digit.
 const keyClosed = Prefix + "closed"
 
-// closedValue returns the value of keyClosed. Those of one incarnation sort by revision.
+// closedValue returns the value of keyClosed. The values of one incarnation sort by
+// revision.
 func (in *epochState) closedValue(rev int64) []byte {
 	return append([]byte(in.rec.Nonce), format.Number(rev)...)
 }

@@ -20,9 +20,8 @@ import (
 // rebuilding the clock in the next epoch, after which the freezer's requests fail their
 // guards.
 
-// ErrSuperseded means that the topology has a later version than the one that a
-// component was created for. The request that fails with it has had no effect,
-// and can be routed again.
+// ErrSuperseded means that the topology has changed since a component was created.
+// The request that fails with it has had no effect, and can be routed again.
 var ErrSuperseded = errors.New("metaetcd: the topology has changed")
 
 // ErrOvertaken means that another process has ended a freeze, or the epoch that
@@ -83,9 +82,9 @@ func senderTo(coordinator pb.KVClient) sender {
 	}
 }
 
-// AwaitThaw waits until no freezer asks the others to wait. It ends the freeze of one
-// that shows no activity for FreezeTimeout. Safety does not depend on it: a rebuild
-// that starts earlier makes the freeze fail.
+// AwaitThaw waits until no freezer asks other processes to wait. It ends the freeze
+// of a freezer that shows no activity for FreezeTimeout. Safety does not depend on
+// it: a rebuild that starts earlier makes the freeze fail.
 func AwaitThaw(ctx context.Context, coordinator pb.KVClient, log *zap.Logger) error {
 	return awaitThaw(ctx, senderTo(coordinator), log)
 }

@@ -25,8 +25,8 @@ import (
 const fullReadTimeout = time.Second
 
 // ReadsMembers reports whether a read of the clock now returns the highest stamp or
-// fence of the members, because all of them are full. That can be lower than an
-// earlier reading.
+// fence of the members, because all of them are full. Such a reading can be lower
+// than an earlier reading.
 func (c *Clock) ReadsMembers() bool { return c.cfg.AllFull != nil && c.cfg.AllFull() }
 
 // readFull reads the clock from the members. It returns false if one of them fails
@@ -51,9 +51,9 @@ func (in *epochState) abandonedKey(stamp int64) string {
 	return abandonedPrefix + in.rec.Nonce + string(format.Number(in.rec.Epoch)) + string(format.Number(stamp))
 }
 
-// RecordAbandoned stores one or more stamps that will never commit, unless their epoch
-// has ended. It removes the records that no process needs: those of other epochs, and
-// those up to fenced, which must be at or below every member's fence.
+// RecordAbandoned stores one or more stamps that will never commit, unless their
+// epoch has ended. It removes the records that no process needs: the records of other
+// epochs, and of stamps up to fenced, which must be at or below every member's fence.
 func (c *Clock) RecordAbandoned(ctx context.Context, epoch int64, stamps []int64, fenced int64) error {
 	in := c.epoch.Load()
 	stamps = slices.Compact(slices.Sorted(slices.Values(stamps)))

@@ -90,9 +90,9 @@ func (h *hold) used() (uses, epoch int64, held bool) {
 	return h.uses, h.epoch, h.counting
 }
 
-// claim returns the coordinator's records from the start of the last hold, or nil if it
-// has returned them before. It also returns those of a hold that has already ended, so
-// that runHold reports every end to Hooks.Held.
+// claim returns the coordinator's records from the start of the last hold, or nil if
+// it has returned them before. It also returns the records of a hold that has already
+// ended, so that runHold reports every end to Hooks.Held.
 func (h *hold) claim() *records {
 	h.mu.Lock()
 	defer h.mu.Unlock()

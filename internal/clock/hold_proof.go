@@ -8,13 +8,28 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// An etcd that has been replaced as a member was never raised to the next epoch. A
-// holder that still reaches it would take its response as proof of the hold, and read
-// the other members at an old revision. So a read of some members has one of those
-// prove it. If that is the replaced one, the read could not be current anyway.
+// A process that holds the clock reads at the last stamp that it has counted. It must
+// prove that its hold has not ended, by finding a member that is still in the hold's
+// epoch. Normally any member will do, because all members are raised to the next
+// epoch before that epoch allocates a stamp. The exception is the old etcd of a
+// replaced member, which was never raised. So a read of only some members asks one of
+// those same members for the proof.
+//
+// For example, a process holds the clock in epoch 3, has counted up to 100, and is
+// paused. Meanwhile the member birch is replaced, and another process puts /a on the
+// member ash, in a later epoch. The holder wakes up, and lists a range that only ash
+// holds:
+//
+//	Proof from        Its epoch  Result
+//	birch's old etcd  3          the list is read at 100, and misses /a
+//	ash               above 3    the holder learns that its hold has ended
+//
+// If the range includes birch, the old etcd may still give the proof. But a read that
+// takes keys from the old etcd could not be current anyway.
 
-// StartReadOf is StartRead for a caller that will read from the members with the
-// given indexes. nil stands for any. The proof of a hold ends with ctx.
+// StartReadOf is StartRead for a caller that will read only from the members with the
+// given indexes. With nil, the caller may read from any member. If this process holds
+// the clock, ctx also limits the request that proves the hold.
 func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 	if len(members) == 0 || len(members) == len(c.cfg.Members) {
 		return c.StartRead(ctx)
@@ -45,8 +60,9 @@ type memberReading struct {
 	released   <-chan struct{}
 }
 
-// waitOf is Wait for a Reading of some members. It reads again unless the result is
-// the coordinator's, or one of those members has proved it.
+// waitOf is Wait for a Reading from StartReadOf. It returns a value of the clock only
+// if the value came from the coordinator, or if one of the Reading's members has
+// proved the hold. Otherwise it reads the clock again.
 func (r Reading) waitOf(ctx context.Context) (now, epoch int64, err error) {
 	c := r.c
 	for retry := (syncutil.Backoff{}); ; r = c.StartReadOf(ctx, r.of.members) {

@@ -25,8 +25,8 @@ func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bo
 	return false, c.verify(ctx, in)
 }
 
-// quickestEpoch returns the epoch of one member. It asks the one that responded
-// last time, and one more whenever a request fails or is late.
+// quickestEpoch returns the epoch of one member. It asks the member that responded
+// last time, and one more member whenever a request fails or is late.
 func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 	type reply struct {
 		member int

@@ -57,8 +57,9 @@ func (c *Clock) poll(ctx context.Context) error {
 // holds it, because the death of that holder would block this process. A holder
 // that does not release the clock in time has its hold revoked.
 //
-// Such a holder was alone until this process started, has not seen this one's
-// registration, or is of an earlier release, which holds beside other processes.
+// Another process can be holding the clock if it was alone until this process
+// started, if it has not seen this process's registration, or if it runs an earlier
+// release, which holds the clock even while other processes run.
 func (c *Clock) EndOtherHold(ctx context.Context) error {
 	in := c.epoch.Load()
 	if !in.ownership.Held || c.hold.awaitRelease(in.ownership.Nonce) != nil || c.cfg.Tuning.leavesHolds() {

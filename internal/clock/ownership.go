@@ -180,8 +180,8 @@ func (c *Clock) acquire() error {
 	return c.follow(ctx, in, found)
 }
 
-// changeOwner replaces the ownership record if it is still the one that this
-// process knows. It returns the coordinator's records after the transaction.
+// changeOwner replaces the ownership record if the record has not changed since this
+// process read it. It returns the coordinator's records after the transaction.
 func (c *Clock) changeOwner(ctx context.Context, in *epochState, to ownershipRecord) (*records, error) {
 	return recordsFrom(c.exchangeHedged(ctx, &pb.TxnRequest{
 		Compare: in.sameOwner,

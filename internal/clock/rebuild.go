@@ -14,11 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// rebuild creates the clock of a new epoch from the members' records, or adopts
-// one that another process has created meanwhile. Any number of processes may
-// rebuild at once, and the coordinator may be wiped again at any time. A new
-// meta cluster starts the same way: its members are at epoch 0 and put the
-// clock at 1.
+// rebuild creates the clock of a new epoch from the members' records, or adopts a
+// clock that another process has created meanwhile. Any number of processes may
+// rebuild at once, and the coordinator may be wiped again at any time. A new meta
+// cluster starts the same way: its members are at epoch 0 and put the clock at 1.
 //
 //  1. Name the incarnation with a random nonce, create-only.
 //  2. Read the epochs of all members and claim the next one, create-only and
@@ -206,9 +205,9 @@ func (c *Clock) createOnly(
 	return found, resp.Succeeded, nil
 }
 
-// raiseFencesAsync raises every member's fence to the start of a new epoch, in
-// the background. That closes the uncommitted stamps of older epochs, for which
-// readers would otherwise wait. Safety does not depend on it.
+// raiseFencesAsync raises every member's fence to the start of a new epoch, in the
+// background. The fences close the uncommitted stamps of older epochs, for which
+// readers would otherwise wait. Safety does not depend on them.
 func (c *Clock) raiseFencesAsync(epoch, start int64) {
 	c.stopper.Spawn(func() {
 		if err := c.raiseFences(c.stopper.Context(), epoch, start); err != nil {

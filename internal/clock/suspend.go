@@ -41,12 +41,12 @@ const (
 type Standing struct {
 	EtcdID  uint64 // etcd's own cluster id
 	Cluster uint64 // the meta cluster that it serves, or 0
-	Version int64  // that of the clock's topology, or 0 if there is no clock
+	Version int64  // the version of the clock's topology, or 0 if there is no clock
 	Epoch   int64  // the clock's, or 0
 	Now     int64  // the clock's value; if held, its value when acquired
 	Frozen  bool   // a freezer asks the others to wait
 	Layout  []byte // see ReadLayout
-	Intent  []byte // that of a suspension which no clock has followed, or empty
+	Intent  []byte // the intent of a suspension that no clock has followed, or empty
 
 	found *records
 }
@@ -74,10 +74,11 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 	return s, nil
 }
 
-// FreezeEpoch returns the epoch of a freeze that suspends s, given the highest epoch of
-// a member. That is the one after the clock's, if the clock is not behind. Otherwise it
-// skips that one, because a mover of release 0.4 may have deleted the clock, and takes
-// every member in that epoch for one that it has raised itself.
+// FreezeEpoch returns the epoch of a freeze that suspends s, given the highest epoch
+// of a member. If the clock is not behind the members, the result is the epoch after
+// the clock's. Otherwise FreezeEpoch skips that epoch: a mover of release 0.4 may
+// have deleted the clock, and would assume that it had itself raised every member
+// that it finds in that epoch.
 func (s Standing) FreezeEpoch(members int64) int64 {
 	if s.Epoch > 0 && s.Epoch >= members {
 		return format.FreezeEpoch(s.Epoch)
@@ -101,9 +102,9 @@ func (s Standing) KeepsUpWith(members Shown) bool {
 	return err == nil && ended > 0 && members.Epoch <= max(format.FreezeEpoch(ended), r.claim)
 }
 
-// CheckVacant returns a *ForeignCoordinatorError unless an etcd is empty, but for what
-// a suspension of the meta cluster has left there. That may have an intent only if
-// intended is set.
+// CheckVacant returns a *ForeignCoordinatorError unless an etcd is empty, except for
+// what a suspension of the meta cluster has left there. Those leftovers may include
+// an intent only if intended is set.
 func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended bool) error {
 	if _, err := Inspect(ctx, etcd, cluster); err != nil {
 		return err
@@ -175,7 +176,7 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
 	ended := max(s.Intact-1, 0)
 	if from != nil && s.Intact == format.FreezeEpoch(from.Epoch) {
-		ended = from.Epoch // That holds even if the freezer dies before it raises a member.
+		ended = from.Epoch // The epoch has ended even if the freezer dies before it raises a member.
 	}
 	switch {
 	case len(s.Intent) > 0:
@@ -194,7 +195,8 @@ func unchanged(key string, value []byte, exists bool) *pb.Compare {
 	return valueIs(key, value)
 }
 
-// onNote runs an operation while the note is that of s. It may fail.
+// onNote runs an operation on the coordinator if the note at keyFrozen still belongs
+// to s. It ignores failures.
 func (s *Suspension) onNote(ctx context.Context, op *pb.RequestOp) {
 	ctx, cancel := context.WithTimeout(ctx, noteTimeout)
 	defer cancel()

@@ -41,9 +41,9 @@ type Auto struct {
 // ByAge compacts the history that is older than period, until the
 // process stops. It does so once per period, and at least every hour.
 //
-// The process notes which revision it knew of at what time, and compacts only
-// to one that it noted at least period ago. So it relies on no other clock, and
-// a restart or a lagging log can only make it keep more.
+// The process notes which revision it knew of at what time, and compacts only to a
+// revision that it noted at least period ago. So it relies on no other clock, and a
+// restart or a lagging log can only make it keep more history.
 func (a Auto) ByAge(period time.Duration) {
 	interval := min(period, maxPeriodicInterval)
 	var noted samples

@@ -130,7 +130,7 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 	}
 	p = plan{rev: rev, memberRevs: make([]int64, len(c.Members))}
 	for i, m := range c.Members {
-		if rev <= m.Cut.Since { // Nobody can read what precedes the cut.
+		if rev <= m.Cut.Since { // Revisions before the cut cannot be read anyway.
 			p.memberRevs[i] = m.Cut.Start
 			continue
 		}

@@ -17,12 +17,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// A plan keeps the state before the compacted revision R, because a watch from R needs
-// it for R's events. That state has the values that R has deleted. etcd frees those, and
-// whoever deletes keys and compacts at once relies on it: in a full store, no later
-// write may ever come. So after a large delete, a member that is short of space is
-// compacted as for R+1. Reads at R still work, but a watch that has yet to receive R may
-// be overtaken. A member with space keeps the values until the next compaction.
+// A plan keeps the state before the compacted revision R, because a watch from R
+// needs it for R's events. The state before R includes the values that R has deleted.
+// etcd frees those values, and a user who deletes keys and compacts at once relies on
+// that: in a full store, no later write may ever come. So after a large delete, a
+// member that is short of space is compacted as for R+1. Reads at R still work, but a
+// watch that has yet to receive R may be overtaken. A member with space keeps the
+// values until the next compaction.
 
 const (
 	// largeDelete is the size, in bytes on one member, from which that is done.

@@ -25,8 +25,8 @@ var ErrTopologyChanged = errors.New("metaetcd: the topology has just changed; tr
 // of them, so without one no process can open that could free the space.
 //
 // It compacts at the highest revision that a member has recorded, for the reasons of
-// planFromMembers, and is safe beside running processes. It also frees what that revision
-// has deleted, so a watch must begin after it.
+// planFromMembers, and is safe while processes are running. It also frees what that
+// revision has deleted, so a watch must begin after it.
 //
 // It cannot record the closed revision in place of the marks that it discards, so a process
 // that starts later may have to wait for a member that stays full. Call a process's

@@ -1,15 +1,25 @@
-// Package compact discards a meta cluster's history below a revision. compact.go maps
-// that revision to one of each member, nospace.go does so while members are full or
-// damaged, deleted.go frees what that revision itself has deleted, and auto.go compacts
-// on etcd's schedules, also while no key changes (standstill.go). direct.go compacts
-// without a process or a coordinator.
+// Package compact implements etcd's Compact, which discards the history below a
+// revision, for keys that are spread over several members (etcd clusters). Each
+// member numbers its own etcd revisions, so the client's revision must be translated
+// for each. For example, Compact(900) may compact the member ash at its revision 310,
+// and birch at 275. Package engine calls this package for clients' requests and for
+// automatic compaction.
+//
+//   - compact.go translates the revision, and compacts the members.
+//   - nospace.go does so while members have reached their quota or are damaged.
+//   - deleted.go also frees the values that were deleted at the compacted revision
+//     itself.
+//   - auto.go compacts on the same schedules as etcd's auto-compaction. standstill.go
+//     keeps that working while no user key changes.
+//   - direct.go compacts with only the members, for when no metaetcd client can
+//     start.
 //
 // # Invariants
 //
-//   - A member keeps every revision that a read or a watch at the compacted revision
-//     needs, also in the periods before a move. Only after a large delete at that
-//     revision on a member that is short of space, or after a Direct, must a watch
-//     begin at the next.
-//   - Repeating a compaction finishes one that was interrupted.
+//   - A member keeps everything that a read or a watch at the compacted revision R
+//     needs, even if keys have moved between members since R. In two cases a watch
+//     must begin at R+1 instead: after a [Direct] compaction, and if R was a large
+//     delete on a member that is short of space.
+//   - If a compaction is interrupted, repeating the call finishes it.
 //   - A member that is full or damaged does not keep the others from freeing space.
 package compact

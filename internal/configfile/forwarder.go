@@ -1,5 +1,6 @@
-// Package configfile is a forwarder for package kube of releases 0.3 to 0.6. It is
-// above the root package, because most of them expect a metaetcd.Config from it.
+// Package configfile keeps an old import path working, so that releases 0.3 to 0.6 of
+// the module kube still compile with this library. It depends on the root package,
+// because most of those releases expect a metaetcd.Config from it.
 //
 // Deprecated: Use internal/cluster/configfile.
 package configfile

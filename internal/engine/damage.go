@@ -18,8 +18,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file keeps a process running beside a damaged member. Package damage
-// decides which members are.
+// This file keeps a process running while a member is damaged. Package damage decides
+// which members are damaged.
 
 // guard gives each member its guard, and restricts its connection to servers that
 // are not damaged. A starting process first learns what earlier ones have seen.

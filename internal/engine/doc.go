@@ -1,8 +1,18 @@
-// Package engine assembles one process of a meta cluster, and routes its requests. An
-// [Engine] has the components for one version of the topology: it creates and connects
-// them, and opens and closes them in order. A [Process] has what outlives a version:
-// the directory of clusters, the monitor of damage, the watch hub and the metrics. It
-// routes requests to its engine, and replaces that when the topology changes.
+// Package engine assembles the components behind one metaetcd client, and routes
+// requests to them. The root package opens a [Process] for each client, and package
+// service passes that client's requests to it.
+//
+// Most components depend on the topology: the versioned record that lists the members
+// (the etcd clusters that hold the keys) and assigns keys to them. An [Engine] has
+// the components for one version of the topology, and opens and closes them in order.
+// The Process has what is kept across versions: the connections to the clusters, the
+// detection of damaged members, the clients' watches and the metrics. It replaces its
+// engine when the topology changes. For example, if resharding moves /a from ash to
+// birch while a put of /a is waiting, the put fails on the old engine without effect,
+// and the Process repeats it on the new engine.
+//
+// An engine's main components are these packages, each of which uses the packages to
+// its right:
 //
 //	write ── crosstxn ── read ── feed ── member
 //	  └──────── commit, clock, lease ───────┘
@@ -11,27 +21,32 @@
 //
 //   - Startup and shutdown: open.go and close.go give the order. connect.go,
 //     members.go, txnops.go and missing.go reach and check the clusters.
-//   - Assembly: engine.go configures the components and supervises the feed. past.go
-//     adds the layouts before a move, and damage.go each member's guard.
+//   - Assembly: engine.go configures the components and supervises the feed, the
+//     process's watches on all members. past.go serves revisions from before a
+//     resharding, and damage.go adds each member's check for lost or altered data.
 //   - Routing: process.go replaces the engine, and route.go repeats a request on the
-//     next. leader.go, unavailable.go and identity.go end or explain one that waits for
-//     a cluster.
-//   - What outlives an engine: watch.go attaches the hub, auth.go the users, and
-//     host.go and update.go a mover.
+//     new engine. If a request is waiting for a cluster, leader.go, unavailable.go
+//     and identity.go end the wait or add its cause to the error.
+//   - Components that outlive an engine: watch.go connects the clients' watches to
+//     the current engine, auth.go connects the store of users, and host.go and
+//     update.go connect resharding.
 //
-// The engine itself dials nothing (package directory), commits no topology (admin/freeze),
-// compacts nothing (compact) and reports nothing (observe).
+// The engine leaves dialing to package directory, changes of the topology to
+// admin/freeze, compaction to compact, and metrics and health reports to observe.
 //
 // # Invariants
 //
 //   - Open returns either a working process, or an error with nothing left
 //     running.
-//   - An engine has one feed at a time. If a compaction overtakes it, a new feed
-//     replaces it, and requests wait meanwhile. Any other failure of the feed
-//     means that the members violate the protocol, and stops the process.
-//   - An engine takes stamps and closes revisions only in epochs of its version.
-//   - A request is routed again only if it has had no effect, or can continue
-//     where it was.
+//   - An engine has one feed (one set of watches on the members) at a time. If a
+//     member compacts revisions that the feed has not received, a new feed replaces
+//     it, and requests wait meanwhile. Any other failure of the feed means that the
+//     members violate the protocol, and stops the process.
+//   - Each epoch (generation) of the revision counter belongs to one version of the
+//     topology. An engine allocates revisions, and declares them complete, only in
+//     the epochs of its own version.
+//   - A request is repeated on a new engine only if it has had no effect, or can
+//     continue where it stopped.
 //   - A process stops once, with one cause. A closed process finishes the work
 //     that it began. A failed process sends nothing more to members, and
 //     returns the cause to all current and later requests.

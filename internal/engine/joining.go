@@ -14,9 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// reachJoining connects to the members that a move adds, and registers which
-// are left. The move does not switch until none is, so the process reports each
-// one that it cannot reach, in its log and through Health.
+// reachJoining connects to the members that a move adds, and lists in the registry
+// the members that it has not reached yet. The move does not switch until that list
+// is empty, so the process reports each member that it cannot reach, in its log and
+// through Health.
 func (e *Engine) reachJoining(ctx context.Context, joining []string) {
 	logger, began := e.Process.logger, time.Now()
 	logged := map[string]bool{}

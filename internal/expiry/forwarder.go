@@ -1,4 +1,5 @@
-// Package expiry is a forwarder for package kube of release 0.5.
+// Package expiry keeps an old import path working, so that release 0.5 of the module
+// kube still compiles with this library.
 //
 // Deprecated: Use internal/observe/certexpiry.
 package expiry

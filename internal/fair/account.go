@@ -31,9 +31,10 @@ func (g *group) released(after time.Duration) {
 	}
 }
 
-// isLate reports whether a waiter would probably expire before it has finished, even if
-// it got its share now. That must not depend on whether others are late: callers that
-// retry would then keep each other late, long after an outage has ended.
+// isLate reports whether a waiter would probably expire before it has finished, even
+// if it got its share now. The answer must not depend on whether other waiters are
+// late: callers that retry would then keep each other late, long after an outage has
+// ended.
 func (g *group) isLate(w *waiter, now time.Time) bool {
 	return !w.deadline.IsZero() && w.deadline.Sub(now) < g.holdTime*3/2
 }

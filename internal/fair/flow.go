@@ -47,8 +47,8 @@ const (
 	AnyMembers = ^Members(0)
 	// FurtherMembers marks a set that may be incomplete, which keeps its flow apart.
 	FurtherMembers = Members(1 << 63)
-	// Serializable marks reads that do not need the coordinator. That keeps them
-	// apart from the requests that wait for it.
+	// Serializable marks reads that do not need the coordinator. The mark puts them in a
+	// different flow from the requests that wait for the coordinator.
 	Serializable = Members(1 << 62)
 )
 

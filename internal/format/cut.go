@@ -11,8 +11,8 @@ import (
 // revisions that no surviving member knows, and they must not be used again.
 const CutGap = 1_000_000_000
 
-// Cut says where a member's history begins. What the member holds below it has
-// foreign writes, or is that of another etcd.
+// Cut says where a member's history begins. The history before that point has foreign
+// writes, or belongs to another etcd.
 type Cut struct {
 	// Since is the first revision at which the member's keys can be read.
 	Since int64 `json:"since"`
@@ -50,8 +50,8 @@ func (t TopologyRecord) Before(rev, n int64) int64 {
 
 // CutSpec describes a cut.
 type CutSpec struct {
-	// Members are those to cut, by name. They must be in the current layout. The
-	// value is nil for one that remains the same etcd.
+	// Members are the members to cut, by name. They must be in the current layout. The
+	// value is nil for a member that remains the same etcd.
 	Members map[string]*Replacement
 	// Home names the next home. If it is empty, the home stays.
 	Home string
@@ -72,15 +72,15 @@ type Replacement struct {
 	Endpoints []string
 }
 
-// AfterCut returns the version that follows t if a cut ends t's period at a
-// boundary. The boundary has the revisions of the replacements, not those of the
-// etcds that they replace. AfterCut does not modify t.
+// AfterCut returns the version that follows t if a cut ends t's period at a boundary.
+// The boundary has the revisions of the replacements, not the revisions of the etcds
+// that they replace. AfterCut does not modify t.
 //
 //   - The ending period includes the CutGap revisions above the boundary and the
 //     floor. Watches could not cross a hole between two periods.
 //   - No past period keeps a revision of a member that is cut.
-//   - A move that is copying becomes aborting, because its copies may be those of
-//     lost or foreign data. One that is purging or aborting stays so.
+//   - A move that is copying becomes aborting, because its copies may come from lost
+//     or foreign data. A move that is purging or aborting stays so.
 func (t TopologyRecord) AfterCut(c CutSpec, b Boundary) (TopologyRecord, error) {
 	if err := t.checkCut(c, b); err != nil {
 		return TopologyRecord{}, err

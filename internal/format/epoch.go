@@ -21,7 +21,7 @@ func FreezeEpoch(epoch int64) int64 {
 	return epoch + 1
 }
 
-// IsFreeze reports whether an epoch is that of a freeze, which has no clock.
+// IsFreeze reports whether an epoch belongs to a freeze, which has no clock.
 func IsFreeze(epoch int64) bool { return epoch > ReshardedEpochs && epoch%2 == 1 }
 
 // NextEpoch returns the lowest epoch above highest that a clock may have.
@@ -32,8 +32,9 @@ func NextEpoch(highest int64) int64 {
 	return highest + 1
 }
 
-// EpochPrefix returns the first 8 bytes of every fence and clock record of an
-// epoch. It sorts above those of all lower epochs and below those of this one.
+// EpochPrefix returns the first 8 bytes of every fence and clock record of an epoch.
+// The prefix sorts above the records of all lower epochs, and below the records of
+// this epoch.
 func EpochPrefix(epoch int64) []byte { return appendEpoch(make([]byte, 0, 8), epoch) }
 
 func appendEpoch(b []byte, epoch int64) []byte {

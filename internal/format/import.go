@@ -21,8 +21,8 @@ type ImportRecord struct {
 	Cuts []int64 `json:"cuts,omitempty"`
 	// Run identifies the importer that may write. A later run takes over.
 	Run string `json:"run"`
-	// Topology is that of the new meta cluster, without the member's name. If
-	// Replaces is set, it is the one by which the keys were placed.
+	// Topology is the topology of the new meta cluster, without the member's name. If
+	// Replaces is set, it is the topology by which the keys were placed.
 	Topology TopologyRecord `json:"topology"`
 	// Replaces is set if the etcd is to replace a member of a running meta cluster.
 	Replaces *Replaces `json:"replaces,omitempty"`

@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// Layout is a set of members and the placement of keys on them. Its fields are
-// those of TopologyRecord.
+// Layout is a set of members and the placement of keys on them. Its fields mean the
+// same as in TopologyRecord.
 type Layout struct {
 	Format    int              `json:"format"` // at most TopologyFormatRules
 	Members   []TopologyMember `json:"members"`
@@ -128,8 +128,8 @@ func (t TopologyRecord) Layout() Layout {
 	return l
 }
 
-// HasChanged reports whether the topology has a later version than the one that
-// the meta cluster was created with.
+// HasChanged reports whether the topology has changed since the meta cluster was
+// created.
 func (t TopologyRecord) HasChanged() bool { return t.Resharding != nil }
 
 // State returns t.Resharding, or what it would be for a meta cluster that has

@@ -19,8 +19,9 @@ type MoveRecord struct {
 	Nonce    string `json:"nonce"`
 	Sequence int64  `json:"sequence"`
 
-	// The keys of the members before Source, by name, and those of Source below
-	// Key have been copied once. This only saves the next mover work.
+	// Source and Key say how far the first pass of copying has come: it has covered the
+	// members whose names sort before Source, and Source's keys below Key. This only
+	// saves the next mover work.
 	Source string    `json:"giver,omitempty"`
 	Key    QuotedKey `json:"key,omitempty"`
 

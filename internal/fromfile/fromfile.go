@@ -1,5 +1,6 @@
-// Package fromfile turns a configuration file into a metaetcd.Config for the
-// command, which overrides the file with flags and dials the clusters itself.
+// Package fromfile turns a parsed configuration file into a metaetcd.Config for the
+// metaetcd command. The command cannot use metaetcd.Connect, because it overrides the
+// file with flags and dials the clusters itself.
 package fromfile
 
 import (

@@ -141,7 +141,7 @@ func (r *Ring) Names() []string { return slices.Clone(r.names) }
 // equal.
 func (r *Ring) Policy() Policy { return r.policy }
 
-// Slots returns the number of slots, including those of the rules.
+// Slots returns the number of slots, including the slots that rules add.
 func (r *Ring) Slots() int { return len(r.owner) }
 
 // Slot returns the slot of a key.

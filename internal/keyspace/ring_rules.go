@@ -35,9 +35,9 @@ type region struct {
 	prefixKey bool
 }
 
-// WithRules returns a copy of a ring without rules, in which the rules place
-// the keys that they cover. Each pair of rule and member gets a block of slots
-// after those of the ring. separator ends the rules' segments; 0 means
+// WithRules returns a copy of r, which must not have rules yet, in which the given
+// rules place the keys that they cover. Each pair of rule and member gets a block of
+// slots after the ring's own slots. separator ends the rules' segments; 0 means
 // DefaultSeparator.
 func (r *Ring) WithRules(rules []Rule, separator byte) (*Ring, error) {
 	rules, err := CanonicalRules(rules, separator)
@@ -135,8 +135,8 @@ func (r *Ring) ruledSlot(in region, key []byte) int {
 	return p.first + p.pick(routed)*BlockSlots + int(xxhash.Sum64(key)%BlockSlots)
 }
 
-// pick returns the position among the rule's members of the one that holds a
-// key, by rendezvous hashing.
+// pick chooses the member that holds a key, by rendezvous hashing, and returns its
+// position among the rule's members.
 func (p *placedRule) pick(key []byte) (best int) {
 	if len(p.members) == 1 {
 		return 0

@@ -38,7 +38,7 @@ func (r Rule) Equal(o Rule) bool {
 		slices.Equal(r.Members, o.Members)
 }
 
-// Range returns the keys that the rule covers, including those of nested rules.
+// Range returns the keys that the rule covers, including the keys of nested rules.
 func (r Rule) Range() Range {
 	switch {
 	case r.Prefix != "":

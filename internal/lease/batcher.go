@@ -26,8 +26,8 @@ const (
 	// maxBatchTxns limits the transactions in one request. The coordinator's
 	// max-txn-ops is at least etcd's default.
 	maxBatchTxns = 128 - nestedTxnOps
-	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its
-	// compares and those of its failure branch.
+	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its compares
+	// and the compares of its failure branch.
 	nestedTxnOps = 6
 	// readCompares is the most compares of a batched read.
 	readCompares = 2

@@ -235,7 +235,8 @@ func (b *Cache) noteRewrite(member int, g grant, at rewrite) {
 	}
 }
 
-// Live returns a lease's record if some member has one that is not dead.
+// Live returns a lease's record if some member has a record of the lease that is not
+// dead.
 func (b *Cache) Live(id int64) (format.LeaseRecord, bool) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -330,9 +331,8 @@ func (b *Cache) Empty() bool {
 	return !slices.ContainsFunc(b.members, func(p memberRecords) bool { return len(p.entries) > 0 || p.loads > 0 })
 }
 
-// Count returns the number of leases with a record on any member. It consults
-// all members, because one that was unavailable during a grant may lack the
-// record.
+// Count returns the number of leases with a record on any member. It consults all
+// members, because a member that was unavailable during a grant may lack the record.
 func (b *Cache) Count() (n int) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()

@@ -23,9 +23,10 @@ const maxTTL = 9_000_000_000
 // Grant is slow, the caller's next request will be too.
 const maxSpentTTL = 0.1
 
-// Call is one caller's Grant or Revoke. It remembers the grant that it has acted
-// on, so that another Lessor can finish the work after a change of the topology.
-// That one would otherwise report that the lease exists, or does not.
+// Call is one caller's Grant or Revoke. It remembers the grant that it has acted on,
+// so that another Lessor can finish the work after a change of the topology.
+// Otherwise the new Lessor would fail a half-finished Grant because the lease exists,
+// and a half-finished Revoke because it does not.
 type Call struct {
 	id, grant int64
 	began     time.Time

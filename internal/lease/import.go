@@ -39,9 +39,9 @@ const keyImporter = clock.Prefix + "bringer"
 
 var errCoordinatorTaken = errors.New("a meta cluster uses it, or another import has taken it over")
 
-// Import replaces all sentinels on a coordinator that has no clock yet with
-// those of the given leases. It returns the records that every member must have
-// before the clock is created.
+// Import replaces all sentinels on a coordinator that has no clock yet with sentinels
+// for the given leases. It returns the records that every member must have before the
+// clock is created.
 //
 // Import writes nothing once a clock exists or a later import has called it.
 // owns must fail if another import has taken over the members, which each

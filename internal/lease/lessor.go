@@ -78,8 +78,8 @@ type Lessor struct {
 
 	stopper *syncutil.Stopper // stopped by Close
 
-	// Hundreds of leases are reaped at once. That has its own queues, because a new
-	// lease's TTL would run out behind them.
+	// Hundreds of leases are reaped at once. Reaps have their own queues, because a new
+	// lease's TTL would run out while its grant waited behind them.
 	serving, reaping queues
 	valueReads       []*semaphore.Weighted // by member; see maxValueReads
 	allMembers       []int                 // indices of all members

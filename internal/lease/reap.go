@@ -169,7 +169,7 @@ func (l *Lessor) reapSteps(ctx context.Context, epoch int64, g grant, mode reapM
 	if err != nil || skipped != nil {
 		return r, errors.Join(err, skipped)
 	}
-	if deleted.rev > 0 { // Its stamp is above those of the keys that were already gone.
+	if deleted.rev > 0 { // The delete's stamp is above the stamps at which any other keys went.
 		r.settled = l.allMembers
 	}
 	return r, l.removeRecords(ctx, g.id, marks, dead)

@@ -27,8 +27,8 @@ const (
 	// yieldDelay and the jitter, it stays below the 5 s after which the command check
 	// reports a lease.
 	revokedDelay = 2 * time.Second
-	// recheckInterval is how often a process that leaves a lease to others looks
-	// into its cache, so that it keeps no goroutine for one that is gone.
+	// recheckInterval is how often a process that leaves a lease to others looks into
+	// its cache, so that it keeps no goroutine for a lease that is gone.
 	recheckInterval = 2 * reapDelay
 	// yieldDelay is how long a process leaves a lease to another process that
 	// is reaping it.
@@ -132,7 +132,7 @@ func (l *Lessor) receiveDeletes(ctx context.Context, created chan struct{}) erro
 	})
 }
 
-// sentinelDeleted schedules the reap of a lease. One that ends in the first half
+// sentinelDeleted schedules the reap of a lease. A lease that ends in the first half
 // of its first TTL was revoked, and is left to its revoker for the rest of that half.
 func (l *Lessor) sentinelDeleted(id int64) {
 	for _, rec := range l.cache.recordsOf(id) { // They are dead if the marks have arrived first.

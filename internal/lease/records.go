@@ -26,10 +26,10 @@ type required struct {
 	newGrant bool
 }
 
-// putRecords puts a grant's record on every member that has none for the lease.
-// It returns the record that each member has then, which may be that of an older
-// grant, or nil if the member was skipped. It returns errEpoch if a member is in
-// another epoch.
+// putRecords puts a grant's record on every member that has none for the lease. It
+// returns the record that each member has then, which may belong to an older grant,
+// or nil if the member was skipped. It returns errEpoch if a member is in another
+// epoch.
 func (l *Lessor) putRecords(
 	ctx context.Context, epoch, id int64, rec format.LeaseRecord, need required,
 ) ([]*entry, error) {

@@ -191,8 +191,8 @@ func (rn *renewer) finishLocked(g int64) {
 	}
 }
 
-// joinLocked moves the waiters of a timer's next renewal to r, which is about
-// to be resent. That is safe because they arrived before the resend.
+// joinLocked moves the waiters of a timer's next renewal to r, which is about to be
+// resent. Sharing r is safe, because those waiters arrived before the resend.
 func (rn *renewer) joinLocked(r *renewal) {
 	if next := rn.waiting[r.grant]; next != nil {
 		r.waiters = addWaiters(r.waiters, next.waiters...)

@@ -35,7 +35,7 @@ func TakeCensus(ctx context.Context, coordinator pb.KVClient, members map[string
 }
 
 // add adds the records in a range. A grant is dead if any record says so. Of two
-// grants, a live one is preferred, and otherwise the one that was read later.
+// grants, a live grant is preferred, and otherwise the grant that was read later.
 func (c Census) add(ctx context.Context, kv pb.KVClient, key, end []byte, idOf func([]byte) int64) error {
 	read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 		return syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.RangeResponse, error) {
@@ -64,8 +64,8 @@ func (c Census) add(ctx context.Context, kv pb.KVClient, key, end []byte, idOf f
 	return nil
 }
 
-// Ended reports whether a grant is known to have ended. One that the census lacks may
-// be alive, because a single record can be all that proves it.
+// Ended reports whether a grant is known to have ended. A grant that the census lacks
+// may be alive, because a single record can be all that proves it.
 func (c Census) Ended(id, grant int64) bool {
 	known, ok := c[id]
 	if known.Grant == grant {

@@ -174,7 +174,7 @@ func (l *Lessor) restoreTimerIn(ctx context.Context, guard []*pb.Compare, id int
 		return err
 	}
 	// Another process has restored the timer, and the lease has ended since. A
-	// keep-alive must not find the one that was just started.
+	// keep-alive must not find the timer that was just started.
 	_, err = l.stopTimer(ctx, s.Grant)
 	return err
 }

@@ -141,17 +141,31 @@ func (r *revoker) deleteSentinel(ctx context.Context, s sentinel) (gone bool, er
 	return stopped && s.timer == s.Grant, err
 }
 
-// Revocation tells at which revision the keys of a revoked lease were deleted.
+// Revocation is what a Revoke call knows about the revision at which its lease lost
+// its last key. The call must return that revision, but another process may have
+// deleted or detached the last key. Search.LeaseEnd settles that from the log.
+//
+// For example, a lease had /a on member 0, /b on member 1, and no key on member 2,
+// whose highest stamp was 40 when the call marked the lease dead. The call deletes /a
+// at revision 50, while member 1 is unavailable. When member 1 returns, another
+// process deletes /b first, at revision 53. The call then knows:
+//
+//	Rev           50
+//	KeylessSince  {2: 40}
+//	Unsettled     {1: math.MaxInt64}
+//
+// LeaseEnd searches member 1 above revision 50, and returns 53. It need not search
+// member 2, where the lease cannot have lost a key above revision 40.
 type Revocation struct {
 	Grant int64
 	Rev   int64 // of the call's last delete, or 0
 
-	// Another reaper or a writer may have taken keys from the lease above Rev. Only
-	// the log can tell. Both maps have, by member, the highest revision at which that
-	// can have happened there.
+	// Both maps list members on which another reaper or a writer may have taken keys
+	// from the lease above Rev. They map the member's index to the highest revision at
+	// which that can have happened.
 	//
-	// KeylessSince has the members on which the lease had no key when the call marked
-	// it dead. Unsettled has those for which the call knows no limit.
+	// KeylessSince has the members on which the lease had no key when the call marked it
+	// dead. Unsettled has the members for which the call knows no such limit.
 	KeylessSince, Unsettled map[int]int64
 }
 

@@ -15,9 +15,9 @@ import (
 )
 
 // This file limits a process's background reaps. Each takes about six round trips,
-// and etcd ends up to 1,000 leases a second, so only hundreds of concurrent reaps keep
-// up with a burst. But a reap holds all its lease's keys in memory. So most slots are
-// only for leases with few keys, such as those of locks.
+// and etcd ends up to 1,000 leases a second, so only hundreds of concurrent reaps
+// keep up with a burst. But a reap holds all its lease's keys in memory. So most
+// slots are only for leases with few keys, such as the leases of locks.
 
 const (
 	// maxConcurrentReaps is the number of slots for leases of any size.

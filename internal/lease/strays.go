@@ -20,7 +20,7 @@ func (l *Lessor) moving() bool {
 	return slices.ContainsFunc(l.cfg.Members, func(m *member.Member) bool { return m.Strays != nil })
 }
 
-// ownEntries returns the entries that are not those of strays.
+// ownEntries returns the entries whose keys are not strays.
 func (l *Lessor) ownEntries(i int, entries []*mvccpb.KeyValue) []*mvccpb.KeyValue {
 	strays := l.cfg.Members[i].Strays
 	if strays == nil {
@@ -49,8 +49,8 @@ func (l *Lessor) unfrozen() *pb.Compare {
 	return request.Unfrozen(epoch)
 }
 
-// Complete makes the members' records of a lease agree: it puts those that a live
-// lease lacks, and reaps what is left of one that has ended.
+// Complete makes the members' records of a lease agree. If the lease is live, it puts
+// the missing records. If the lease has ended, it reaps what is left.
 func (l *Lessor) Complete(ctx context.Context, id int64) error {
 	_, err := l.Dead(ctx, []int64{id}, l.allMembers)
 	return err

@@ -63,7 +63,7 @@ func (l *Lessor) timer(ctx context.Context, g int64) (*pb.LeaseTimeToLiveRespons
 	return callLease(ctx, l.cfg.Lease.LeaseTimeToLive, &pb.LeaseTimeToLiveRequest{ID: g})
 }
 
-// stopTimer revokes the timer of a grant. stopped is false if there was none. One
+// stopTimer revokes the timer of a grant. stopped is false if there was none. A timer
 // that is missing on a retry counts as revoked, so the caller must have seen it run.
 func (l *Lessor) stopTimer(ctx context.Context, g int64) (stopped bool, err error) {
 	asked := 0

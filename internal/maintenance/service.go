@@ -2,12 +2,15 @@
 // Status, MemberList, Alarm and gRPC health. The library and `metaetcd serve` both
 // use it. No call waits long for an unavailable server or cluster.
 //
-// It presents the meta cluster as an etcd whose only server is this process:
+// A meta cluster consists of several etcd clusters: members, which hold the keys, and
+// a coordinator, which allocates revisions. The package presents them to a client,
+// such as `etcdctl endpoint status`, as one etcd whose only server is this process:
 //
-//   - That etcd has a leader while the coordinator and at least one member have
-//     one. Otherwise Status reports none, and a linearizable MemberList fails.
-//   - It is down while no server of any cluster responds. Then all calls fail, and
-//     gRPC health is NOT_SERVING.
+//   - The presented etcd has a leader while the coordinator and at least one member
+//     have leaders. Otherwise Status reports no leader, and a linearizable MemberList
+//     fails.
+//   - The presented etcd is down while no server of any cluster responds. Then all
+//     calls fail, and gRPC health is NOT_SERVING.
 package maintenance
 
 import (
@@ -77,7 +80,8 @@ func anyHasLeader(ctx context.Context, clusters []Cluster) bool {
 
 // isUp reports whether any server responds. Its callers need no login, so they share
 // one survey each second, which none of them may cancel. It returns at the first
-// response, so that a hung cluster delays no probe. That survey ends within a second.
+// response, so that a hung cluster delays no probe. The shared survey ends within a
+// second.
 func (s *Service) isUp(ctx context.Context) bool {
 	clusters := s.Clusters()
 	responded := make(chan bool, len(clusters))

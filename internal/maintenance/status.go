@@ -17,9 +17,9 @@ import (
 // Status implements pb.MaintenanceServer. Sizes are summed over the members.
 // Errors lists the problems of each cluster, prefixed with its name.
 //
-// The version is that of the etcd that metaetcd behaves like, whatever the members
-// run. Clients choose features by it, such as Kubernetes its consistent lists from
-// the watch cache.
+// The response has the version of etcd that metaetcd behaves like, whatever the
+// members run. Clients choose features by that version. For example, Kubernetes
+// decides whether to serve consistent lists from its watch cache.
 func (s *Service) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
 	clusters := s.Clusters()
 	found := syncutil.OnEach(clusters, func(c Cluster) clusterStatus { return c.status(ctx) })

@@ -69,8 +69,8 @@ func (s *Subject) describe() Description {
 // moveTimeout limits how long Describe waits for a member's move record.
 const moveTimeout = time.Second
 
-// latestMove returns the move record that shows the most progress, among those of
-// the members that respond.
+// latestMove reads the move record of each member that responds, and returns the
+// record that shows the most progress.
 func (s *Subject) latestMove(ctx context.Context) (latest format.MoveRecord) {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 )
 
 // serverGauges reports on each etcd server. It asks them during the scrape, so a
-// process that nobody scrapes sends nothing.
+// process that is never scraped sends nothing.
 type serverGauges struct {
 	up     *prometheus.Desc
 	expiry certexpiry.Gauge
@@ -32,7 +32,7 @@ func (g serverGauges) describe(ch chan<- *prometheus.Desc) {
 	ch <- g.expiry.Desc
 }
 
-// collect takes the clusters by the members' names. That of the coordinator is empty.
+// collect takes the clusters by the members' names. The coordinator's name is empty.
 func (g serverGauges) collect(ctx context.Context, ch chan<- prometheus.Metric, clusters map[string]*wire.Servers) {
 	var asking sync.WaitGroup
 	var reported sync.Map // by endpoint, which two clusters may share by mistake

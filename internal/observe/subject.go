@@ -1,6 +1,12 @@
-// Package observe tells an operator how a process and its clusters are doing: metrics.go
-// counts events, gauges.go reports the state at each scrape, health.go and versions.go look
-// for problems, and describe.go reports the topology. It writes to no cluster.
+// Package observe tells an operator how a metaetcd client and its etcd clusters are
+// doing, for example that one cluster is down. Package engine supplies the state, and
+// the public client exposes the results. The package writes to no cluster.
+//
+//   - metrics.go counts events for Prometheus, and gauges.go reports the current
+//     state at each scrape.
+//   - health.go and versions.go look for problems.
+//   - describe.go reports which clusters there are, and how keys are assigned to
+//     them.
 package observe
 
 import (

@@ -1,4 +1,5 @@
-// Package pemfile reads certificates and keys as editors and shells save them.
+// Package pemfile reads PEM certificates and keys, and tolerates the flaws that
+// editors and shells introduce into such files.
 //
 // encoding/pem silently skips a block that does not begin its line. So a byte order
 // mark hides the first CA of a bundle, and `cat a.crt b.crt` hides both if a.crt lacks

@@ -1,5 +1,5 @@
-// Package runbook names the pages of docs/runbooks, so that a message which needs
-// the operator can say where to read on.
+// Package runbook names the pages of docs/runbooks, so that an error or a log message
+// can point the operator to the page with the remedy.
 package runbook
 
 import "go.uber.org/zap"

@@ -1,7 +1,11 @@
-// Package service implements etcd's KV, Watch and Lease services on a process.
-// A service validates a request, hands it to the current engine, and converts
-// its error. The public client calls the services through package bridge, and a
-// gRPC server calls them directly. [Status] describes the process to etcd's clients.
+// Package service implements etcd's KV, Watch and Lease gRPC services on top of an
+// engine.Process, which holds the components of one metaetcd client. A service
+// validates a request, hands it to those components, and converts any error into the
+// form that etcd's clients expect. For example, a Put goes to package write, and a
+// Range to package read.
+//
+// The public client calls the services in process, through package bridge, and a gRPC
+// server calls them directly. [Status] describes the process to etcd's clients.
 package service
 
 import "context"

@@ -37,8 +37,8 @@ func ProcessOf(client Holder) fair.Process { return client.handle().kv.Process }
 // KVOf returns a client's KV service.
 func KVOf(client Holder) *KV { return client.handle().kv }
 
-// Scanner reads all keys of a meta cluster; see read.NewScan. Its errors are those of
-// clientv3.
+// Scanner reads all keys of a meta cluster; see read.NewScan. It returns errors in
+// the same form as clientv3.
 type Scanner func(ctx context.Context, revision int64, visit read.Visitor) error
 
 func (s Scanner) scanner() Scanner { return s }

@@ -1,7 +1,7 @@
-// Package stable is all that the modules kube and metaetcdtest may import from
-// internal/. A program can upgrade the library and keep an older version of those,
-// so this package is bound like the public API: it may grow, but never change.
-// Its signatures use no internal types.
+// Package stable is the only internal package that the modules kube and metaetcdtest
+// may import. A program can upgrade the library and keep older versions of those two
+// modules. So this package must stay compatible like the public API: names may be
+// added, but never changed or removed. Its signatures use no internal types.
 package stable
 
 import (
@@ -46,7 +46,7 @@ const (
 // ApplyTestMode puts the mode of the project's own suites into cfg; see package mode.
 func ApplyTestMode(cfg *metaetcd.Config) { engine.Tune(cfg, mode.Tuning()) }
 
-// SlowTestMode reports whether the suite runs beside a slow member.
+// SlowTestMode reports whether the suite runs with a slow member.
 func SlowTestMode() bool { return mode.Slow() }
 
 // FreeAddress returns an unused loopback address for a server that a test starts.

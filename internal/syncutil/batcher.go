@@ -84,8 +84,8 @@ func NewBatcher[Q, A any](cfg BatcherConfig[Q, A]) *Batcher[Q, A] {
 	return &Batcher[Q, A]{cfg: cfg, capacity: cfg.MaxCalls, limit: cfg.MaxInFlight}
 }
 
-// Do makes a call and waits for its response. If ctx ends first, a queued call
-// is dropped, but one that was already sent may still take effect.
+// Do makes a call and waits for its response. If ctx ends first, a queued call is
+// dropped, but a call that was already sent may still take effect.
 func (b *Batcher[Q, A]) Do(ctx context.Context, q Q) (A, error) {
 	b.mu.Lock()
 	free := b.inFlight < b.limit && len(b.queue) == 0

@@ -7,10 +7,12 @@
 //   - [Retry], [Backoff] and [Cooldown] pace work after failures.
 //   - [Outage] and [Outages] let a series of failures be logged once.
 //   - [Batcher] combines concurrent calls into shared requests.
-//   - [Latches] queues the cross-member transactions of one process.
+//   - [Latches] are locks in memory, which make the conflicting transactions of one
+//     process wait for each other.
 //   - [FanOut] runs calls concurrently and waits for them.
 //   - [Quickest] asks one source after another, and takes the first result.
-//   - [Stragglers] tells when the remaining ones of several requests are late.
+//   - [Stragglers] tells when some of several concurrent requests are taking much
+//     longer than the fastest.
 //   - [AwakeTimer] counts only the time in which the process gets to run.
 //   - [Watermark] is a number that only rises.
 //   - [LRU] is a cache of limited size.

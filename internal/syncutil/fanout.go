@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// FanOut calls f for 0 to n-1 concurrently, waits for all calls and returns
-// the first error. That error cancels the context of the other calls. A single
-// call runs on the caller's goroutine.
+// FanOut calls f for 0 to n-1 concurrently, waits for all calls and returns the first
+// error. The first error cancels the context of the other calls. A single call runs
+// on the caller's goroutine.
 func FanOut(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
 	if n == 1 {
 		return f(ctx, 0)

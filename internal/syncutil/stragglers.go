@@ -9,9 +9,10 @@ import (
 // can do without.
 const MinStraggle = 5 * time.Millisecond
 
-// Stragglers tells when requests that were sent to several clusters at once are
-// late. That is when the first response is twice its own time old, and at least
-// MinStraggle. It is safe for concurrent use.
+// Stragglers tells when requests that were sent to several clusters at once are late.
+// If the first response took the time d, the other requests are late after a further
+// 2d, or after a further MinStraggle if that is longer. It is safe for concurrent
+// use.
 type Stragglers struct {
 	began time.Time
 	first sync.Once

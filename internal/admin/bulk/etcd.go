@@ -1,9 +1,16 @@
-// Package bulk reads and writes a member outside the write path, for moves, repairs,
-// replacements and imports. It waits for a member that is unavailable, and splits requests
-// that are too large.
+// Package bulk reads and writes many keys directly on one member (an etcd cluster
+// that holds some of the keys), without the protocol that clients' writes follow.
+// Resharding, repairs, replacements and imports use it to copy or restore keys. It
+// waits while the member is unavailable, and splits requests that are too large.
 //
-// Invariant: a transaction of a [Writer] commits before the writer's next one or never, and
-// never after another run has put the guard record.
+// Each transaction of a [Writer] checks that a certain key, the guard record, has not
+// changed. If a transaction gets no response, the writer puts the guard record again,
+// so that the transaction cannot commit late. For example, a delayed put of /a = 1
+// cannot overwrite the same writer's later /a = 2.
+//
+// Invariant: a transaction of a [Writer] commits before the writer's next transaction
+// or never. It also never commits after another run of the command has taken over by
+// putting the guard record.
 package bulk
 
 import (

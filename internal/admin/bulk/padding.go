@@ -16,9 +16,9 @@ const EntryBytes = 32 << 10
 // transaction. etcd commits those that it has proposed without their caller.
 const paddingGrace = 100 * time.Millisecond
 
-// pad starts one empty write for every EntryBytes of a transaction. They run
-// beside it, so they add no round trip. Smaller transactions would need as many
-// requests, and cannot split a large value.
+// pad starts one empty write for every EntryBytes of a transaction. The empty writes
+// run concurrently with the transaction, so they add no round trip. Smaller
+// transactions would need as many requests, and cannot split a large value.
 func (w *Writer) pad(ctx context.Context, txnBytes int) (wait func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var padding sync.WaitGroup

@@ -17,8 +17,8 @@ import (
 // Change describes one change of the topology. The fields up to Next are required.
 type Change struct {
 	Topology    format.TopologyRecord // the version to follow
-	Coordinator pb.KVClient           // that of the next version
-	Members     []clock.Member        // those of Topology, sorted by name
+	Coordinator pb.KVClient           // the coordinator of the next version
+	Members     []clock.Member        // the members of Topology, sorted by name
 	Logger      *zap.Logger
 	// Next returns the next version, given the state in which the period ends.
 	Next func(epoch int64, b format.Boundary) (format.TopologyRecord, error)
@@ -33,8 +33,8 @@ type Change struct {
 	// Lost names the members that are given up. Their entries in Members are the etcds
 	// that take their places, and Next must make a cut.
 	Lost []string
-	// Succession is set if Coordinator replaces the one that Topology names. Next must
-	// record the new one.
+	// Succession is set if Coordinator replaces the coordinator that Topology names.
+	// Next must record the new coordinator.
 	Succession *Succession
 
 	// Check may reject the state of the clusters before anything is suspended. It returns
@@ -43,7 +43,7 @@ type Change struct {
 	// Frozen runs once no key changes any more.
 	Frozen func(ctx context.Context, epoch int64) error
 	// Records returns operations that every member applies before the commit. It runs
-	// beside the drain.
+	// concurrently with the drain.
 	Records func(ctx context.Context) ([]*pb.RequestOp, error)
 	// Committed runs after the commit, while the other processes still wait.
 	Committed func(ctx context.Context, next format.TopologyRecord) error

@@ -19,7 +19,7 @@ type State struct {
 	Topology    *format.TopologyRecord
 	Unreadable  error                // why a topology record that exists is nil above
 	TopologyRev int64                // the mod revision, or 0
-	Claim       *format.ImportRecord // that of a replacement
+	Claim       *format.ImportRecord // the import record of a replacement
 	ClaimRev    int64
 
 	Epoch   int64
@@ -38,7 +38,8 @@ func StateReads() []*pb.RequestOp {
 	}
 }
 
-// ParseState parses a response that begins with those of StateReads.
+// ParseState parses the response to a transaction whose first operations are
+// StateReads.
 func ParseState(resp *pb.TxnResponse) State {
 	s := State{EtcdID: resp.Header.GetClusterId(), Revision: resp.Header.GetRevision()}
 	if kv := request.Found(resp.Responses[0]); kv != nil {

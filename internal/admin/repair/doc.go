@@ -1,28 +1,40 @@
-// Package repair undoes the writes that other clients have made on members. See
-// docs/architecture/recovery.md.
+// Package repair undoes foreign writes: puts and deletes that were sent directly to a
+// member (an etcd cluster that holds some of the keys), and not through metaetcd. For
+// example, after `etcdctl del /a` on a member, a repair finds the previous value of
+// /a in that member's etcd history and puts it back. `metaetcd repair` calls this
+// package. See docs/architecture/recovery.md.
 //
-// [Run] works in rounds, until one finds nothing (repair.go):
+// [Run] repeats these steps until it finds no more foreign writes (repair.go):
 //
-//  1. Find what was touched on each member, from its keys (site.go) and from its
-//     log (follow.go).
-//  2. Mark the damaged members in their witnesses, so that processes keep away.
-//  3. Return each key and record to the state that it had before (undo.go).
-//  4. Commit a cut, after repeating steps 1 and 3 in its freeze (cut.go).
+//  1. Find the keys that foreign writes have touched on each member, by scanning its
+//     keys (site.go) and its etcd history (follow.go).
+//  2. Note the damage in each affected member's witness, a status record that all
+//     processes read, so that they stop using the member.
+//  3. Return each touched key to the state that it had before the foreign write. This
+//     includes records, metaetcd's own keys (undo.go).
+//  4. Pause all writes, repeat steps 1 and 3, and commit a cut. A cut ends the
+//     member's history: its earlier revisions then count as compacted (cut.go).
 //
-// Only step 4 needs an engine, which could not open on a member that lacks records.
+// Only step 4 needs a running metaetcd client (an engine). The earlier steps work
+// without an engine, because an engine cannot start while a member's records are
+// missing.
 //
 // # Invariants
 //
-//   - Nothing is written unless some member has a foreign write, and no process would
-//     be stopped against the caller's will. Beside a member that cannot be repaired,
-//     only those with foreign writes to records are written to, and nothing is cut.
-//   - A key that metaetcd has written since the foreign write keeps that write, and
-//     has the version that it would have had.
-//   - A restored key has its earlier value, revisions, version and lease entry, and
-//     no etcd lease. A key whose lease has ended is not restored.
-//   - All state is in the member's log and its witness, so another run can continue
-//     after any step, or work at the same time.
-//   - A write commits only if no other repair or move has written to the member
-//     since the log was read, and the member has no later topology.
-//   - No foreign write at or below the cut's member revision is left.
+//   - A repair writes only if some member has a foreign write, and if the repair
+//     would not stop any process without the caller's consent. While some member
+//     cannot be repaired, no cut is committed, and the repair writes only to members
+//     whose records had foreign writes.
+//   - If metaetcd has written a key since the foreign write, the key keeps metaetcd's
+//     write, and gets the version that it would have had without the foreign write.
+//   - A restored key has its earlier value, revisions and version, and is listed
+//     under its earlier metaetcd lease. It is not attached to any of the member's own
+//     etcd leases. A key whose lease has ended is not restored.
+//   - A repair keeps all its state in the member's history and witness, so another
+//     repair can continue after any step, or run at the same time.
+//   - A repair's write commits only if no other repair or resharding has written to
+//     the member since this repair read its history, and the member has no newer
+//     topology (the record that assigns keys to members).
+//   - A cut names one of the member's own etcd revisions. Every foreign write up to
+//     that revision has been dealt with.
 package repair

@@ -46,7 +46,7 @@ func (s *site) apply(r mergedlog.MemberRevision, foreign bool) error {
 	byRepair := false
 	for _, ev := range r.Events {
 		if ev.Type == mvccpb.Event_PUT && string(ev.Kv.Key) == format.KeyMove {
-			s.record, _ = format.ParseMove(ev.Kv.Value) // A repair replaces one that is malformed.
+			s.record, _ = format.ParseMove(ev.Kv.Value) // A repair replaces a malformed record.
 			byRepair = s.record.Phase == phase
 		}
 	}

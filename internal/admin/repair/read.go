@@ -12,8 +12,8 @@ import (
 )
 
 // earlierStates returns the keys as they were before they were touched, or nil for
-// those that were absent. It goes further back while a state is foreign itself. A
-// key is lost if compaction has erased its state. One that metaetcd has put since is
+// keys that were absent. It goes further back while a state is foreign itself. A key
+// is lost if compaction has erased its state. A key that metaetcd has put since is
 // returned as it is now, but with the right version.
 func (s *site) earlierStates(ctx context.Context, keys []string) (states []*mvccpb.KeyValue, lost []bool, err error) {
 	states, lost = make([]*mvccpb.KeyValue, len(keys)), make([]bool, len(keys))

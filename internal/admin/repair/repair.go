@@ -109,10 +109,10 @@ type run struct {
 
 type changeID struct{ member, key string }
 
-// Run repairs all members that have foreign writes. It needs every member, and
-// fails with a *damage.Error for one that only a replacement can put right. It still
-// restores the others' records then, because the replacement needs those. The
-// report is valid after an error too, but its changes may then be unfinished.
+// Run repairs all members that have foreign writes. It needs every member, and fails
+// with a *damage.Error if a member has damage that only a replacement can fix. Run
+// still restores the other members' records then, because the replacement needs them.
+// The report is valid after an error too, but its changes may then be unfinished.
 func Run(ctx context.Context, cfg Config) (Report, error) {
 	r := &run{
 		Config:  cfg,

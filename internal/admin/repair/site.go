@@ -48,7 +48,7 @@ type site struct {
 	// touched has the keys that metaetcd has not written since another client did.
 	// Each is to get the state that it had before the given revision.
 	touched     map[string]int64
-	dirty       map[string]struct{} // those of them that may differ from that
+	dirty       map[string]struct{} // the touched keys that may not have that state yet
 	changes     map[string]Change
 	overwritten map[string]overwrites
 
@@ -221,7 +221,7 @@ func (s *site) readTopology(ctx context.Context) (*mvccpb.KeyValue, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.record, _ = format.ParseMove(kvs[1].GetValue()) // A repair replaces one that is malformed.
+	s.record, _ = format.ParseMove(kvs[1].GetValue()) // A repair replaces a malformed record.
 	return kvs[0], s.checkVersion(kvs[0].GetValue())
 }
 

@@ -143,8 +143,8 @@ func (s *site) commit(ctx context.Context, edits []edit) error {
 	return err
 }
 
-// edits returns the next steps for those of the keys that need any, and notes the
-// outcomes of all.
+// edits returns the next step for each key that still needs a change, and notes the
+// outcome of every key.
 func (s *site) edits(ctx context.Context, keys []string) (edits []edit, err error) {
 	wanted, lost, err := s.earlierStates(ctx, keys)
 	if err != nil {
@@ -195,8 +195,8 @@ func (s *site) edits(ctx context.Context, keys []string) (edits []edit, err erro
 	return edits, nil
 }
 
-// isAlive reports whether a lease's record is that of a live lease, or is about to
-// be restored.
+// isAlive reports whether a lease's record says that the lease is live, or is about
+// to be restored.
 func (s *site) isAlive(key []byte, record *mvccpb.KeyValue) bool {
 	if _, touched := s.touched[string(key)]; touched && s.cfg.DryRun {
 		return true

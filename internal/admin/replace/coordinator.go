@@ -11,7 +11,8 @@ import (
 
 // Replacing a member needs a coordinator, and replacing the coordinator needs all
 // members. If both are lost, one cut therefore replaces both. Until it commits, the
-// new coordinator serves like one that was wiped, and no process knows of it.
+// new coordinator is treated like a coordinator that has lost its data, and no
+// process knows of it.
 
 // adoption is the replacement of the coordinator by Config.Coordinator. The zero
 // value means that there is none.

@@ -36,9 +36,9 @@ type Report struct {
 	Paused time.Duration // how long this run has kept the meta cluster without a clock
 }
 
-// Commit makes the claimed targets the members. revision is that of the backup
-// which they were loaded from, or 0. Commit returns once the new version has a clock.
-// It waits for unavailable clusters until ctx ends.
+// Commit makes the claimed targets the members. revision is the revision of the
+// backup that they were loaded from, or 0. Commit returns once the new version has a
+// clock. It waits for unavailable clusters until ctx ends.
 func (r *Replacement) Commit(ctx context.Context, revision int64) (Report, error) {
 	if !r.Resumed {
 		r.intent.Floor = max(r.intent.Floor, revision)
@@ -180,8 +180,9 @@ func (c *cutter) check(v *view) error {
 }
 
 // nextUsers returns operations that store the newest users and roles, two generations
-// later: a server may remember one that only a lost home has had. The targets' count only
-// if no member survives, because another client may have written them.
+// later: a server may remember a generation that only a lost home member had. The
+// users and roles on the targets count only if no member survives, because another
+// client may have written them.
 func (c *cutter) nextUsers(ctx context.Context, v *view) ([]*pb.RequestOp, error) {
 	all, blind := make([]format.Auth, len(v.members)+1), len(c.targets) == len(v.members)
 	err := syncutil.FanOut(ctx, len(all), func(ctx context.Context, i int) (err error) {
@@ -226,8 +227,8 @@ func (c *cutter) nextHome(v *view) string {
 // spec describes the cut.
 //
 // Each freeze has one freezer, which commits at most one version. So a version that
-// is derived from the epoch is above any that only a lost member has, and differs
-// from that of any other replacement.
+// is derived from the epoch is above any version that only a lost member has, and
+// differs from the version of any other replacement.
 func (c *cutter) spec(v *view, epoch int64, home string) format.CutSpec {
 	spec := format.CutSpec{
 		Members:   map[string]*format.Replacement{},

@@ -1,33 +1,51 @@
-// Package replace gives a member's name and slots to another etcd, or starts its
-// history anew on the same one. It needs the coordinator and all other members,
-// the survivors, but no clock. See docs/architecture/recovery.md.
+// Package replace replaces a member (an etcd cluster that holds some of the keys)
+// whose data is lost or was rolled back. It gives the member's name and share of the
+// keys to a target: another etcd, or the same etcd with whatever it holds now. For
+// example, if the disks of member birch are lost, `metaetcd member replace` can load
+// birch's keys from a backup into an empty etcd, which then becomes birch.
+//
+// A replacement needs all other members, called the survivors, and the coordinator,
+// the etcd cluster that allocates revisions. The coordinator's revision counter, the
+// clock, may be missing. The result is a cut: a new version of the topology (the
+// record that lists the members), in which the replaced member's earlier revisions
+// count as compacted. See docs/architecture/recovery.md.
 //
 // A replacement goes through these steps:
 //
 //  1. Prepare finds the topology, and checks the input (prepare.go, survey.go,
 //     input.go).
-//  2. Claim puts an import record on each new etcd, a target (claim.go). The
-//     caller then loads keys.
-//  3. Commit gives the targets their records (furnish.go, clean.go).
-//  4. It records an intent on the coordinator, and commits a cut in a freeze of
-//     the survivors and the targets (cut.go, package freeze).
-//  5. It creates the clock of the new version.
+//  2. Claim reserves each target by putting an import record on it, with a random
+//     name for this run of the command (claim.go). The caller then loads keys into
+//     the targets.
+//  3. Commit gives the targets the records, metaetcd's own keys, that every member
+//     needs (furnish.go, clean.go).
+//  4. Commit stores an intent, which describes the replacement, on the coordinator.
+//     It then commits the cut in a freeze: a pause of all writes on the survivors and
+//     the targets (cut.go, package freeze).
+//  5. Commit creates the clock of the new version, so that writes can resume.
 //
-// From the intent on, Finish lets any process do steps 4 and 5.
+// If the command dies after it has stored the intent, any process can call Finish to
+// complete steps 4 and 5.
 //
-// [Coordinator] replaces the coordinator instead (succession.go), and
-// Config.NewCoordinator does both in one cut (coordinator.go).
+// [Coordinator] replaces the coordinator instead of a member (succession.go). With
+// Config.NewCoordinator, one cut replaces both members and the coordinator
+// (coordinator.go).
 //
 // # Invariants
 //
 //   - Nothing is written until all input has been checked.
-//   - A target has no topology record from its claim until a cut names the claim's
-//     run. So no clock of an earlier version is created with it.
-//   - A freeze has one freezer, and its epoch gives the cut its version. So no
-//     other record has that version, even on a member that is lost.
-//   - Once a survivor is frozen, its version gets no clock, even if the lost member
-//     returns. Only then are parts of transactions dropped.
-//   - The cut begins above every revision that was returned.
-//   - An intent is carried out only if no clock has been created since.
+//   - From the time that a target is claimed until the same run's cut commits, the
+//     target has no topology record. So no process can take it for a member, and
+//     create a clock for an earlier version of the topology with it.
+//   - The cut's version number is derived from the epoch (the generation number) of
+//     its freeze, which belongs to only one process. So no other topology record has
+//     that version, even on a member that is lost.
+//   - Once any survivor is frozen, the old version of the topology never gets a clock
+//     again, even if the lost member returns. Only then are the unfinished
+//     transactions' writes for the lost member dropped.
+//   - The first revision after the cut is above every revision that was returned to a
+//     client.
+//   - An intent is carried out only if no clock has been created since the intent was
+//     stored.
 //   - No lease ends early, and the keys of ended leases are deleted.
 package replace

@@ -104,7 +104,7 @@ func Finish(ctx context.Context, cfg Config, t format.TopologyRecord) error {
 	})
 }
 
-// findTargets sets s.targets to those of an intent.
+// findTargets sets s.targets to the etcds that an intent names.
 func (s *surveyor) findTargets(ctx context.Context, in intent) error {
 	clear(s.targets)
 	for name, target := range in.Targets {

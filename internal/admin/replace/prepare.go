@@ -75,14 +75,15 @@ func (cfg Config) limit(ctx context.Context) (context.Context, context.CancelFun
 // Replacement is one run of a replacement. Only KV, Guard and Renew are safe for
 // concurrent use.
 type Replacement struct {
-	Topology format.TopologyRecord // the one that the cut is to follow
+	Topology format.TopologyRecord // the version that the cut is to follow
 	Ring     *keyspace.Ring        // of its layout
 	Names    []string              // sorted, as Ring indexes them
 	// Resumed is true if an earlier run has loaded the same targets, and died in its
 	// freeze. Nothing is left to claim or to load then, and Commit finishes that run.
 	Resumed bool
-	// Deletions says how many keys each target that is taken as it is will lose, by
-	// name: those that metaetcd did not write, and those of other members.
+	// Deletions says, by name, how many keys will be deleted from each target that keeps
+	// its existing data: the keys that metaetcd did not write, and the keys that belong
+	// on other members.
 	Deletions map[string]int
 
 	*surveyor

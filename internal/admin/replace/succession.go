@@ -171,7 +171,7 @@ func (s *succession) plan(ctx context.Context, t format.TopologyRecord) (*freeze
 		return t.AfterSuccession(s.change.To, s.next.Endpoints(), endpoints, b), nil
 	}
 	c.Committed = func(ctx context.Context, next format.TopologyRecord) error {
-		_ = freeze.Install(ctx, c.Members, next) // That tells the processes at once. Each rebuild repeats it.
+		_ = freeze.Install(ctx, c.Members, next) // Tell the processes at once. Each rebuild installs it again.
 		return nil
 	}
 	switch {

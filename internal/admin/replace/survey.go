@@ -104,7 +104,7 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 		}
 		return err
 	})
-	if s.newest.Version() > t.Version() { // That also explains any error.
+	if s.newest.Version() > t.Version() { // A later version also explains any error.
 		return errLater
 	}
 	if err != nil {
@@ -120,10 +120,10 @@ func (s *surveyor) surveyMembers(ctx context.Context, v *view) error {
 	return s.checkNames(v.base)
 }
 
-// baseFor returns the topology to cut, given the newest and what the targets hold. That
-// is the newest, unless all members are restored from their own snapshots, and those
-// are older than a move. The layout must then be theirs again, or the keys that have
-// moved would count as strays.
+// baseFor returns the topology to cut, given the newest and what the targets hold. It
+// returns the newest topology, unless all members were restored from their own
+// snapshots, and the snapshots are older than a move. The snapshots' layout must then
+// be used again, or the keys that have moved would count as strays.
 func baseFor(t format.TopologyRecord, held map[string]holding) format.TopologyRecord {
 	names := slices.Sorted(maps.Keys(held))
 	if slices.ContainsFunc(t.Members, func(m format.TopologyMember) bool { return !slices.Contains(names, m.Name) }) {
@@ -156,7 +156,7 @@ func baseFor(t format.TopologyRecord, held map[string]holding) format.TopologyRe
 	return base
 }
 
-// checkNames rejects a target whose name is not that of a member of t's layout.
+// checkNames rejects a target unless t's layout has a member with the target's name.
 func (s *surveyor) checkNames(t format.TopologyRecord) error {
 	for _, name := range slices.Sorted(maps.Keys(s.targets)) {
 		switch {
@@ -176,8 +176,8 @@ func (s *surveyor) checkNames(t format.TopologyRecord) error {
 	return nil
 }
 
-// checkSurvivors rejects a survivor that another run has claimed. The freeze rejects one
-// that has gone back.
+// checkSurvivors rejects a survivor that another run has claimed. The freeze rejects
+// a survivor that was rolled back.
 func (s *surveyor) checkSurvivors(v *view) error {
 	for i, m := range v.members {
 		has, run := v.States[i], v.base.State().Cuts[m.Name].Run

@@ -97,9 +97,9 @@ func (mv *move) copyChanges(ctx context.Context, revs []int64) error {
 	}
 }
 
-// copy copies changed keys, and meanwhile reads the records that go with them. A
-// seal adds the users and roles, and writes to every target. That proves that no
-// other mover has.
+// copy copies changed keys, and meanwhile reads the records that go with them. If
+// seal is set, it also copies the users and roles, and writes to every target. The
+// success of those writes proves that no other mover has written there.
 func (mv *move) copy(ctx context.Context, c changes, seal bool) error {
 	if err := mv.ready(ctx); err != nil {
 		return err

@@ -62,9 +62,9 @@ func (c *compactor) wrote(bytes int, rev int64) {
 
 // compact returns once the member has freed its history below a revision.
 //
-// That takes longer the more keys it has, and a timeout does not stop it. So compact
-// asks again for the same revision, which only waits for the first attempt. A later
-// revision would queue another pass over all keys.
+// A compaction takes longer the more keys the member has, and a timeout does not stop
+// it. So compact asks again for the same revision, which only waits for the first
+// attempt. A later revision would queue another pass over all keys.
 func (m *Member) compact(ctx context.Context, rev int64) error {
 	err := bulk.Persist.Do(ctx, func(ctx context.Context) error {
 		_, err := m.KV.Compact(ctx, &pb.CompactionRequest{Revision: rev, Physical: true})

@@ -1,28 +1,49 @@
-// Package reshard changes the layout of a running meta cluster: its members, its
-// sharding and its rules. See docs/architecture/resharding.md.
+// Package reshard moves keys between members (the etcd clusters that hold the keys)
+// while clients keep reading and writing. Such a move changes the layout: the set of
+// members, and the hashing and rules that assign each key to a member. The public
+// client calls this package, for commands such as `metaetcd reshard` and `metaetcd
+// member add`. See docs/architecture/resharding.md.
 //
-// A [Mover] reads the topology, does the work of its stage, and commits the next
-// version, until the layout is the one that was asked for (mover.go):
+// For example, adding the member cedar to ash and birch copies about a third of the
+// keys from ash and birch, the sources, to cedar, the target. The switch then makes
+// cedar the owner of those keys, and finally the sources delete them. A key on a
+// member that does not own it, before or after the switch, is a stray, and clients
+// never see it.
+//
+// The topology, a versioned record on the members, stores the layout and the stage of
+// the move. A [Mover] reads the topology, does the work of that stage, and commits
+// the next version, until the requested layout is in force (mover.go):
 //
 //	no move ── begin ──> copying ── switch ──> purging ── finish ──> no move
 //	                        └────── abort ───> aborting ─ finish ──> no move
 //
-// preflight.go and survey.go run before the first commit. copy.go brings the keys
-// to their targets with the help of equalize.go, and catchup.go keeps them and the
-// records of leases.go equal while follow.go reports changes. purge.go removes
-// strays. writer.go guards every write to a member, and compact.go frees the space
-// of joining ones. commit.go and next.go change the topology (package freeze), once rehearse.go has
-// shown that the freeze is short enough.
+// The files divide the work:
+//
+//   - preflight.go and survey.go check the request and the clusters before the first
+//     commit.
+//   - copy.go copies the keys to their targets, with the help of equalize.go.
+//   - follow.go watches for later changes, and catchup.go applies them to the copies.
+//     leases.go copies the records of leases.
+//   - purge.go deletes strays.
+//   - writer.go adds compares to every write, so that a member rejects a write that
+//     arrives late.
+//   - compact.go frees space on the members that are joining.
+//   - commit.go and next.go commit the next topology in a freeze, a short pause of
+//     all writes (package freeze). rehearse.go first times the freeze's work without
+//     pausing anything, to show that the pause will be short enough.
 //
 // # Invariants
 //
 //   - Nothing is written before the new layout has passed its checks.
-//   - The mover writes only keys that their member does not own, and only while
-//     no freeze has begun since its epoch, or in its own freeze.
-//   - Each write to a member commits at most once, and never after a later one of
-//     any mover.
-//   - At the switch, every target has exactly the sources' keys that it is about
-//     to own, with their headers, versions, lease entries and lease records.
-//   - A freeze reads and writes only what has changed since its rehearsal.
+//   - On each member, the mover writes only keys that the member does not own. Its
+//     write commits only during the mover's own freeze, or if no freeze has begun
+//     since the epoch (the generation of the revision counter) in which the mover is
+//     working.
+//   - Each of a mover's writes to a member commits at most once, and never after a
+//     later write of this or any other mover.
+//   - At the switch, every target has an exact copy of the keys that it is about to
+//     own, including their revisions, versions and leases.
+//   - While writes are paused, the mover reads and writes only what has changed since
+//     it rehearsed that pause.
 //   - All state is on the members, so any process can continue a move.
 package reshard

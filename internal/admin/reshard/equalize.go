@@ -71,8 +71,9 @@ func editOf(
 			return e, true
 		}
 	}
-	// The version base cannot be negative, so the target's count must start
-	// over if it has outrun that of a key that was deleted and created again.
+	// The version base cannot be negative, so the copy's version must start over if it
+	// has overtaken the original's, as it can when the original was deleted and created
+	// again.
 	e.again = original != nil && copied.GetVersion() >= version
 	var lease int64
 	switch {

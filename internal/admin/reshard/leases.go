@@ -21,7 +21,8 @@ import (
 // if any is. A reaper looks for keys only where it finds a record.
 //
 // Before the freeze, the mover writes records only to joining members, which no
-// process uses yet. One that arrived late elsewhere could revive its lease.
+// process uses yet. On a member that is in use, a record that arrived late could
+// revive its lease.
 
 const (
 	// maxDeferred is how many leases may have records that are left to the freeze.
@@ -100,8 +101,8 @@ func (mv *move) copyAllLeases(ctx context.Context) error {
 }
 
 // leaseEdits returns the operations that give the targets their records of some
-// leases, by name. Outside the freeze, it leaves those of members in use to a later
-// call.
+// leases, by name. Outside the freeze, it leaves the records of members that are in
+// use to a later call.
 func (mv *move) leaseEdits(ctx context.Context, ids []int64) (map[string][]*pb.RequestOp, error) {
 	var mu sync.Mutex
 	has, members := map[string][]format.LeaseRecord{}, slices.Collect(maps.Values(mv.members))

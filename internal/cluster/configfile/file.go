@@ -1,9 +1,10 @@
 // Package configfile reads the configuration file of metaetcd.Connect and of
 // the metaetcd command, and connects to the clusters that it names.
 //
-// Any part of the input may be a piece of a password: in {user: root:a,b}, YAML
-// takes b for a key. Errors therefore give positions and expected forms, and
-// never repeat an unknown key or a rejected value.
+// Any part of the file may be a piece of a password. For example, the password "a,b"
+// in {user: root:a,b} is not quoted, so YAML parses b as another key. Errors
+// therefore give the position and the expected form, and never quote an unknown key
+// or a rejected value.
 package configfile
 
 import (
@@ -43,7 +44,7 @@ type Cluster struct {
 	Endpoints   []string
 	Credentials // override the defaults
 
-	EtcdFlags []Flag // override those of the File
+	EtcdFlags []Flag // override the File's flags
 }
 
 // Member is a member's name and cluster.

@@ -50,8 +50,8 @@ func (l *login) unary(
 }
 
 // withCurrentPassword gives each of clientv3's own logins the current password,
-// instead of the initial one that it repeats. A caller of Authenticate who checks
-// another user or password is not affected.
+// instead of the initial password that clientv3 repeats. A caller of Authenticate who
+// checks another user or password is not affected.
 func withCurrentPassword(user, initial string, current func() string) grpc.UnaryClientInterceptor {
 	return func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,

@@ -79,8 +79,8 @@ func (f *File) clusterFields(c *Cluster) fields {
 	return known
 }
 
-// endpointsTo returns a decoder that checks endpoints, but stores them without
-// a default scheme. That depends on certificates, which flags may add.
+// endpointsTo returns a decoder that checks endpoints, but stores them without a
+// default scheme. The default scheme depends on certificates, which flags may add.
 func endpointsTo(to *[]string) func(entry) error {
 	return optional(func(e entry) error {
 		texts, err := e.texts()

@@ -18,8 +18,8 @@ import (
 )
 
 // loadTLS loads the certificates, and returns a function that gives the TLS
-// configuration for a new connection. That reloads the CA certificates, and the
-// handshake reloads the client certificate.
+// configuration for a new connection. The function reloads the CA certificates, and
+// the handshake reloads the client certificate.
 func (c Credentials) loadTLS(lg *zap.Logger) (func() *tls.Config, error) {
 	if c.TLS != nil {
 		return c.TLS.Clone, nil

@@ -47,7 +47,7 @@ type Error struct {
 	Detail   string `json:"-"`
 	Endpoint string `json:"-"`
 
-	missed  Position // the one that a server which has gone back has missed
+	missed  Position // the position that a rolled-back server has missed
 	emptied bool     // an empty server is further than the member was, so its log may have the data
 }
 
@@ -132,8 +132,9 @@ func (e *Error) Unwrap() []error {
 }
 
 // Refusal returns the error of a request that was not sent because of the damage.
-// Callers treat it as that of an unavailable member, and add the member's name. Its
-// text names no keys, because the request's user may have no right to know them.
+// Callers treat it like the error of an unavailable member, and add the member's
+// name. Its text names no keys, because the request's user may have no right to know
+// them.
 func (e *Error) Refusal() *wire.RefusedError { return e.refusal(e.cause("")) }
 
 func (e *Error) refusal(cause string) *wire.RefusedError {

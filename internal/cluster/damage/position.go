@@ -49,9 +49,10 @@ func positionOf(fence, clock *pb.RangeResponse) Position {
 
 // missed says how a server that is at now has missed p, or returns "" if it has not.
 //
-// A server that is behind p has missed it. Writes end that, so one that is ahead is
-// also read as of p's revision. If it took another path there, it had a later epoch
-// or later stamps by then, and no write changes that.
+// A server that is behind p has missed p. New writes can carry such a server past p,
+// so a server that is ahead is also read as of p's revision. If it reached that
+// revision through different writes, it had a later epoch or later stamps by then,
+// and no further write can hide that.
 func (p Position) missed(ctx context.Context, now Position, read wire.ReadKey) (string, error) {
 	const behind = "its %s is %d, and was %d"
 	switch {
@@ -94,8 +95,9 @@ func readerOf(kv pb.KVClient) wire.ReadKey {
 }
 
 // Origin returns the member revision after which a member's whole log can be searched
-// for foreign writes: that of the first topology record which has it in the layout.
-// What an import, an upgrade or a mover wrote before would look foreign.
+// for foreign writes: the revision of the first topology record that has the member
+// in the layout. What an import, an upgrade or a mover wrote before would look
+// foreign.
 func Origin(ctx context.Context, kv pb.KVClient) (origin int64, err error) {
 	for rev := int64(0); origin != 1; rev = origin - 1 {
 		resp, err := readerOf(kv)(ctx, []byte(format.KeyTopology), rev)

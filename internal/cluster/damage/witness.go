@@ -22,8 +22,9 @@ type Witness struct {
 	// Of has the member's name and run. Members that are restored from snapshots forget
 	// which numbers were used, so a number alone may mean another etcd.
 	Of string `json:"of,omitempty"`
-	// Version is that of its writer's topology. A process with an earlier one
-	// leaves the witness alone, because it may not know of a cut.
+	// Version is the topology version of the process that wrote the witness. A process
+	// with an earlier version leaves the witness alone, because it may not know of a
+	// cut.
 	Version int64 `json:"version"`
 	// Revision is the member revision up to which foreign writes were looked for.
 	Revision int64 `json:"revision"`
@@ -66,8 +67,8 @@ func (w Witness) raise(o Witness) Witness {
 // coordinator that has just been wiped for another meta cluster.
 func prefixOf(cluster uint64) string { return fmt.Sprintf("%s%x/", Prefix, cluster) }
 
-// ReadWitnesses returns the witnesses of a meta cluster, by member number. One
-// that is malformed says nothing, and will be overwritten.
+// ReadWitnesses returns the witnesses of a meta cluster, by member number. A
+// malformed witness says nothing, and will be overwritten.
 func ReadWitnesses(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Witnesses, error) {
 	keys := keyspace.Prefix([]byte(prefixOf(cluster)))
 	resp, err := coordinator.Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End})

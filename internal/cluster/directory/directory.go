@@ -178,8 +178,9 @@ func (d *Directory) dial(ctx context.Context, p place) (*Conn, error) {
 }
 
 // Prune closes the dialed clients that nothing needs once t is in force and compacted
-// to a revision: those of members that have left and have no readable revisions, and
-// those for endpoints that have changed. It spares the connections in use.
+// to a revision: the clients of members that have left and have no readable
+// revisions, and the clients for endpoints that have changed. It spares the
+// connections in use.
 func (d *Directory) Prune(t format.TopologyRecord, compacted int64, inUse []*Conn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -1,5 +1,12 @@
-// Package directory knows where the clusters of a meta cluster are. A configuration
-// lists clients, the topology records endpoints, and either may be out of date.
+// Package directory finds and connects to the etcd clusters that make up a meta
+// cluster: the members, which hold the keys, and the coordinator, which allocates
+// revisions. Package engine and the administrative commands get their connections
+// from it.
+//
+// An address has two sources, and either may be out of date. The process's
+// configuration lists etcd clients, and the topology, a versioned record on the
+// members, lists endpoints. For example, if the configuration has only ash and birch,
+// and cedar was added later, the directory dials cedar at its recorded endpoints.
 //
 //   - search.go finds the newest version of the topology.
 //   - locate.go chooses between a configured client and the recorded endpoints.
@@ -9,10 +16,12 @@
 //
 // # Invariants
 //
-//   - A connection for a cluster of a topology reaches only servers with that
-//     cluster's identity. A wrong choice of address only makes it unavailable.
-//   - A cluster's recorded endpoints are dialed once, until a later version records
-//     others or the dial fails.
+//   - A connection for a cluster that the topology names sends requests only to
+//     servers that have shown that they belong to that cluster. So a wrong address
+//     can make the cluster unavailable, but cannot send its requests to another
+//     cluster.
+//   - A cluster's recorded endpoints are dialed once. The cluster is dialed again
+//     only if that dial fails, or a later topology records different endpoints.
 //   - A client is closed only if it came from Config.Dial, and not while a cluster
 //     of the topology needs it.
 package directory

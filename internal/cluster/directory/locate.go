@@ -20,8 +20,9 @@ import (
 // Grace is how long a cluster gets to respond if it may be switched off for good.
 const Grace = time.Second
 
-// place is a cluster, and the two addresses at which it may be. Endpoints that
-// differ from the recorded ones prove nothing, because they may be those of a proxy.
+// place is a cluster, and the two addresses at which it may be. Endpoints that differ
+// from the recorded ones prove nothing, because they may lead to the same cluster
+// through a proxy.
 type place struct {
 	*entry
 	name       string

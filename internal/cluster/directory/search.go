@@ -31,7 +31,7 @@ type Search struct {
 }
 
 // Newest returns the version of the topology that is in force, even if the
-// configuration is that of an earlier one. It fails like Any.
+// configuration describes an earlier version. It fails like Any.
 func (d *Directory) Newest(ctx context.Context, s Search) (format.TopologyRecord, error) {
 	t, err := d.Any(ctx, s)
 	for later := err == nil; later; {
@@ -40,10 +40,11 @@ func (d *Directory) Newest(ctx context.Context, s Search) (format.TopologyRecord
 	return t, err
 }
 
-// Any returns the record of the first configured member that responds with one. They
-// may all have left, so if they are slow to, it returns the fallback. That comes
-// second because the coordinator may be the wrong one. Any waits for unavailable
-// members until ctx ends, and returns ErrNoTopology if all are empty.
+// Any returns the topology record of the first configured member that responds with a
+// record. All configured members may have been removed, so if they are slow to
+// respond, Any returns the fallback. The fallback is only the second choice, because
+// the coordinator may be the wrong one. Any waits for unavailable members until ctx
+// ends, and returns ErrNoTopology if all are empty.
 func (d *Directory) Any(ctx context.Context, s Search) (none format.TopologyRecord, failure error) {
 	members := slices.DeleteFunc(d.Configured(), func(c *Conn) bool { return slices.Contains(s.Skip, c.Name) })
 	if len(members) == 0 { // Nothing is worth waiting for.

@@ -11,10 +11,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
-// ScanForeignKeys checks the next page of keys, and returns a *ForeignKeyError
-// for the first one that metaetcd did not write. It resumes where the last call
-// stopped or where a read found a foreign key, and wraps around after the last
-// key. owned reports whether a key belongs on this member.
+// ScanForeignKeys checks the next page of keys, and returns a *ForeignKeyError for
+// the first key that metaetcd did not write. It resumes where the last call stopped
+// or where a read found a foreign key, and wraps around after the last key. owned
+// reports whether a key belongs on this member.
 func (m *Member) ScanForeignKeys(ctx context.Context, owned func(key []byte) bool) error {
 	m.mu.Lock()
 	scan := m.scan

@@ -7,7 +7,7 @@ import (
 )
 
 // SpaceLevel says how much of its reserve a member has used, and so which puts it
-// still takes. The numbers are those of the metric.
+// still takes. The metric exports these numbers as they are.
 type SpaceLevel int
 
 // Each level refuses what the lower ones do. None refuses deletes, or metaetcd's own

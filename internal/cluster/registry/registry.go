@@ -1,10 +1,15 @@
-// Package registry lists the running processes of a meta cluster. Each keeps a
-// record on the coordinator, under a lease.
+// Package registry lists the running processes of a meta cluster: the programs that
+// have a metaetcd client open, such as three API servers. Each process keeps a key
+// under an etcd lease on the coordinator (the etcd cluster that allocates revisions),
+// so the key expires when the process dies.
 //
-// The list serves operators, lets a move wait for processes that cannot reach a
-// new member, and tells a process whether it may hold the clock. No guarantee
-// depends on it: it lacks processes of earlier releases, and those that are
-// suspended or cut off from the coordinator.
+// The list has three uses. Commands show it to operators. Resharding waits while a
+// listed process cannot reach a cluster that is being added. And a process allocates
+// revisions in memory only if no other process is listed.
+//
+// No correctness guarantee depends on the list, because it can be incomplete. It
+// lacks processes of releases that did not register, and processes that are suspended
+// or cut off from the coordinator.
 package registry
 
 import (
@@ -45,7 +50,7 @@ type Process struct {
 	Host    string `json:"host"`
 	PID     int    `json:"pid"`
 	Release string `json:"release"` // the version of the command, or else of the library
-	// Version is that of the topology which it uses.
+	// Version is the version of the topology that the process uses.
 	Version int64 `json:"version"`
 	// Unreached names the members of that version that it has not reached yet.
 	Unreached []string `json:"unreached,omitempty"`
@@ -125,8 +130,8 @@ func (r *Registration) Set(version int64, unreached []string) {
 	}
 }
 
-// Settled reports whether the coordinator has kept this process's record for the
-// last TTL. If not, it may have lost those of the others too.
+// Settled reports whether the coordinator has kept this process's record for the last
+// TTL. If not, the coordinator may have lost the other processes' records too.
 func (r *Registration) Settled() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

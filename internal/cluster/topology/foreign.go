@@ -16,10 +16,11 @@ import (
 // KeysFrom returns a position for FindForeignKey.
 func KeysFrom(key []byte) *request.Cursor { return request.NewCursor(keyspace.RangeOf(key, []byte{0})) }
 
-// FindForeignKey checks one page of a member's user keys for one that metaetcd did not
-// write: it belongs on another member, or its value has no header. The page begins at a
-// position, which stays unchanged, or at the first key if that is nil. next is where to
-// continue. It does not pass a foreign key, and is nil after the last page.
+// FindForeignKey checks one page of a member's user keys for a key that metaetcd did
+// not write: it belongs on another member, or its value has no header. The page
+// begins at the cursor at, which is not modified, or at the first key if at is nil.
+// next is where to continue. It does not pass a foreign key, and is nil after the
+// last page.
 //
 // Stored values begin with a stamp, so the member can compare them without sending them.
 // It still loads them, which limits the page. A foreign value that happens to begin like

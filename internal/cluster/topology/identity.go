@@ -16,7 +16,7 @@ import (
 type Identity struct {
 	ClusterID uint64 // of the meta cluster
 	Name      string
-	// Number tells the member from other etcds that have had its name: one that it
+	// Number tells the member from other etcds that have had its name: an etcd that it
 	// has replaced, or that was joining in an aborted move. 0 admits any.
 	Number int
 	// Run is set for an etcd that has replaced a member. Its import record
@@ -80,7 +80,7 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	return nil
 }
 
-// claimedBy reports whether an import record is that of a run.
+// claimedBy reports whether an import record was written by the given run.
 func claimedBy(record []byte, run string) bool {
 	var has struct {
 		Run string `json:"run"`

@@ -17,12 +17,11 @@ import (
 // Import is a meta cluster under construction, which receives the keys of
 // another etcd together with their revisions.
 //
-// Each member first gets the record `import`, which names the current run. Its
-// other records come after the keys, `topology` last. In between, no process
-// can open or create a meta cluster there. Every write of the importer compares
-// the `import` record, so it is the only writer. The clock starts at the
-// revision passed to Complete, above those of all keys, and older revisions
-// count as compacted.
+// Each member first gets the record `import`, which names the current run. Its other
+// records come after the keys, `topology` last. In between, no process can open or
+// create a meta cluster there. Every write of the importer compares the `import`
+// record, so it is the only writer. The clock starts at the revision passed to
+// Complete, above the revisions of all keys, and older revisions count as compacted.
 type Import struct {
 	Info
 
@@ -173,10 +172,10 @@ func (f *Import) Renew() *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: f.Guard(), Success: []*pb.RequestOp{request.Set(format.KeyImport, f.rec.Encode())}}
 }
 
-// Complete turns the members into a meta cluster whose clock starts at
-// revision, which must be above those of all keys. After its first write, no
-// key can change, and any other run must complete with the same revision. It
-// retries until ctx ends.
+// Complete turns the members into a meta cluster whose clock starts at revision,
+// which must be above the revisions of all keys. After its first write, no key can
+// change, and any other run must complete with the same revision. It retries until
+// ctx ends.
 func (f *Import) Complete(ctx context.Context, revision int64) error {
 	return retry(ctx, func(ctx context.Context) (bool, error) {
 		v, err := f.o.inspect(ctx)

@@ -160,8 +160,8 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 	return view, wire.WithMember(m.Name, err)
 }
 
-// known reports whether the members that responded determine the topology. That
-// requires a clock, which proves that creation is complete.
+// known reports whether the members that responded determine the topology. They do
+// only if the coordinator has a clock, which proves that creation is complete.
 func (v *view) known() bool {
 	return v.coordinator.Cluster != 0 && slices.ContainsFunc(v.members, func(m memberView) bool {
 		return m.topo != nil

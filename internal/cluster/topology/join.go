@@ -98,9 +98,9 @@ func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error 
 	return c.checkID(m.Name, t)
 }
 
-// Join gives a member of t.Joining its records, except those of slots, and drops
+// Join gives a member of t.Joining its records, except the slots' records, and drops
 // its earlier history. It is idempotent, and returns an *Error if the etcd is not
-// empty, or not the one with which the move began.
+// empty, or not the etcd with which the move began.
 func Join(ctx context.Context, m Member, t format.TopologyRecord) error {
 	t.Member = m.Name
 	joined, m := m.only(IdentityByName(t, m.Name)), m.only(etcdIdentity(t.State().EtcdIDs[m.Name]))

@@ -1,12 +1,20 @@
-// Package topology creates the records that define a meta cluster, and checks
-// them each time it is opened.
+// Package topology creates the records (metaetcd's own keys) that turn several etcd
+// clusters into one meta cluster. Package engine also calls it each time a process
+// starts, to check the configuration against those records. For example, if a
+// configuration swaps the endpoints of ash and birch, two of the clusters that hold
+// keys, the records reveal the mistake before any key is written to the wrong
+// cluster.
 //
-// Every member records the whole topology: its own name, the names and numbers
-// of all members, the member that keeps the compacted revision, the slot count,
-// the sharding policy, and the IDs of the meta cluster and the coordinator.
-// Creation visits the first member in name order, and then all others at once.
-// On each, it writes the other reserved records and then the topology record.
-// All writes are create-only, and require that there is no topology record yet.
+// The clusters that hold keys are called members, and each has a topology record. The
+// record holds the member's own name, the names and numbers of all members, and which
+// member stores the compacted revision. It also says how keys are hashed, and into
+// how many slots (hash buckets). Finally, it has the IDs of the meta cluster and of
+// the coordinator, the cluster that allocates revisions.
+//
+// A new meta cluster is created on the member whose name sorts first, and then on all
+// other members at once. Each member gets its other records first, and its topology
+// record last. Every write only creates keys that are absent, and requires that the
+// member has no topology record yet.
 //
 // # Invariants
 //
@@ -15,11 +23,13 @@
 //     can therefore complete an interrupted or concurrent creation.
 //   - There is one meta cluster ID. The first member's topology record fixes
 //     it, and the other members get their records afterwards.
-//   - A meta cluster keeps the format of its first record, whichever version
-//     completes or opens it, because the format determines where keys live.
-//   - The clock's first epoch begins after the last topology record is written.
-//     If there is a clock, or any member has an epoch, a member without that
-//     record has therefore lost its data.
+//   - A meta cluster keeps the storage format of its first topology record, whichever
+//     release of metaetcd completes or opens it, because the format determines which
+//     member holds each key.
+//   - The clock (the coordinator's revision counter) is first created, and its epoch
+//     (generation) first stored on the members, after every member has its topology
+//     record. So if there is a clock, or any member has an epoch, a member without a
+//     topology record is not new: it has lost its data.
 package topology
 
 import (
@@ -58,9 +68,8 @@ type Spec struct {
 	Policy keyspace.Policy // Only Segments and Separator count. The records' format decides the rest.
 	Rules  []keyspace.Rule
 
-	// Record, if set, is the version of the topology to open, and the members
-	// must be those of its layout. The placement above is then ignored; see
-	// CheckConfig.
+	// Record, if set, is the version of the topology to open, and the members must match
+	// its layout. The placement above is then ignored; see CheckConfig.
 	Record *format.TopologyRecord
 	// Serving is the meta cluster's ID if the process has opened it before. A
 	// member whose address leads elsewhere is then missing, and no mismatch.
@@ -117,8 +126,8 @@ type Info struct {
 	Foreign map[int][]byte
 }
 
-// Open creates the records of a new meta cluster, or checks those of an
-// existing one. It retries unavailable clusters until ctx ends, except as
+// Open creates the records of a new meta cluster, or checks the records of an
+// existing meta cluster. It retries unavailable clusters until ctx ends, except as
 // Spec.AllowMissing permits. If the configuration does not match, it returns an
 // *Error at once. If it finds a later version of the topology, it returns a
 // *LaterVersionError.
@@ -233,9 +242,9 @@ func (o *opener) examine(ctx context.Context) (v *view, again bool, err error) {
 		return nil, false, err
 	}
 	if err := o.check(v); err != nil {
-		// The members are not read atomically, and another process may be
-		// creating them. A member that looks empty next to one that is in use
-		// may have been completed in between. A second inspection settles that.
+		// The members are not read atomically, and another process may be creating them. If
+		// one member looks empty while another is in use, the empty member may have been
+		// completed between the two reads. A second inspection tells whether it was.
 		again, o.lastMismatch = o.lastMismatch == nil, err
 		if again {
 			return nil, true, nil

@@ -23,8 +23,8 @@ type Version func(context.Context) (string, error)
 // tested.
 var minVersion = struct{ major, minor int }{3, 5}
 
-// directTimeout limits the search for a proxy. One that escapes it shows in the
-// member's stream.
+// directTimeout limits the search for a proxy. A proxy that is not found in this time
+// is detected later, by the member's watch stream.
 const directTimeout = time.Second
 
 // CheckSupported returns an *Error if an etcd cannot be a member.
@@ -56,10 +56,10 @@ func requireSupported(ctx context.Context, m Member) error {
 // supportCheck is requireSupported for a member of an opener.
 type supportCheck func(ctx context.Context, member int) error
 
-// checkSupportAhead starts requireSupported for all members, so that they connect
-// and respond while the coordinator is inspected. That may take long, so the
-// result repeats a check that has failed meanwhile. A serving process checks a
-// member's version only after its identity; see identifyMember.
+// checkSupportAhead starts requireSupported for all members, so that they connect and
+// respond while the coordinator is inspected. The inspection may take long, so the
+// returned function repeats a check that has failed meanwhile. A serving process
+// checks a member's version only after its identity; see identifyMember.
 func (o *opener) checkSupportAhead(ctx context.Context) (_ supportCheck, stop func()) {
 	if o.serving != 0 {
 		return func(context.Context, int) error { return nil }, func() {}

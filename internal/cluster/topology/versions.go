@@ -90,10 +90,10 @@ func (o *opener) checkAgainstRecord(v *view) error {
 	return o.checkCoordinator(v)
 }
 
-// CheckConfig checks the members and the placement of a configuration against a
-// meta cluster that has changed its layout. They may be those of any version, so
-// that a process can restart with an unchanged configuration. outdated is true
-// if they are not those of the current one.
+// CheckConfig checks the members and the placement of a configuration against a meta
+// cluster that has changed its layout. They may match any version of the topology, so
+// that a process can restart with an unchanged configuration. outdated is true if
+// they do not match the current version.
 func CheckConfig(t format.TopologyRecord, names []string, spec Spec) (outdated bool, err error) {
 	state, current := t.State(), t.Layout()
 	for _, name := range names {
@@ -181,9 +181,9 @@ func install(ctx context.Context, m Member, t format.TopologyRecord) (done bool,
 	return resp.GetSucceeded(), err
 }
 
-// Read returns a member's topology record at one of its revisions, or at the
-// current one if rev is 0. It returns an *Error unless the member is the one
-// that t has under its name.
+// Read returns a member's topology record at one of its revisions, or at the current
+// revision if rev is 0. It returns an *Error unless the member is the etcd that t has
+// under its name.
 func Read(ctx context.Context, m Member, t format.TopologyRecord, rev int64) (format.TopologyRecord, error) {
 	resp, err := read(ctx, m.KV, &pb.RangeRequest{Key: []byte(format.KeyTopology), Revision: rev})
 	if err != nil {

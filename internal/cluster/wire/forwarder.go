@@ -1,4 +1,5 @@
-// Package wire is a forwarder for package kube of release 0.5.
+// Package wire keeps an old import path working, so that release 0.5 of the module
+// kube still compiles with this library.
 //
 // Deprecated: Use internal/etcd/wire.
 package wire

@@ -1,7 +1,7 @@
-// Package fakemeta runs a meta cluster in memory, for tests that need a whole
-// process. The coordinator and members are etcdfake servers, and the processes
-// are real engines. In a synctest bubble, all of them use the bubble's fake
-// time.
+// Package fakemeta runs a meta cluster in memory, for tests that need all components
+// of a metaetcd client together. Every etcd cluster is an etcdfake server, and the
+// clients run the real package engine. In a testing/synctest bubble, all of them use
+// the bubble's fake time.
 //
 // KV requests to each etcd pass through a Gate, where a test can block, drop or
 // inspect them.

@@ -1,6 +1,8 @@
-// Package logmodel generates the histories of members that obey the protocol, at random
-// or from a script. The tests of packages mergedlog and history read them, and each
-// has its own assertions. It uses none of the code that writes to real members.
+// Package logmodel generates the etcd histories that correct metaetcd writers could
+// leave on the members (the clusters that hold the keys), at random or from a script.
+// The tests of packages mergedlog and history use those histories as input, and make
+// their own assertions. The generator uses none of the code that writes to real
+// members.
 package logmodel
 
 import (

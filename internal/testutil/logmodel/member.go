@@ -54,7 +54,7 @@ type Event struct {
 	order       int  // by operation index, then by key
 }
 
-// InOrder returns the committed events as a watcher gets them. Those of a
+// InOrder returns the committed events as a watcher gets them. The events of a
 // single-member stamp keep their commit order.
 func (w *Cluster) InOrder() []Event {
 	return slices.SortedStableFunc(slices.Values(w.Committed), func(a, b Event) int {

@@ -1,8 +1,11 @@
-// Package mode says in which mode a test suite runs. The harnesses put it into
-// the configuration of each process that they open. No other client is affected.
+// Package mode reads the environment variables that make a test suite exercise rare
+// paths. The test harnesses put the mode into the configuration of each metaetcd
+// client that they open. No other client is affected.
 //
-//   - METAETCDTEST_EAGER makes processes acquire the clock at every opportunity.
-//   - METAETCDTEST_SLOW makes them fence as early as possible, beside a slow member.
+//   - METAETCDTEST_EAGER makes clients hold the clock, that is, allocate revisions in
+//     memory, at every opportunity.
+//   - METAETCDTEST_SLOW runs the suite with one slow etcd cluster, and makes clients
+//     fence (shut out) late writes as early as possible.
 package mode
 
 import (
@@ -15,7 +18,7 @@ import (
 
 var holdBesideOthers, endOtherHolds atomic.Bool
 
-// Slow reports whether the suite runs beside a slow member.
+// Slow reports whether the suite runs with a slow member.
 func Slow() bool { return os.Getenv("METAETCDTEST_SLOW") != "" }
 
 // Tuning returns the tuning for the suite's next process.

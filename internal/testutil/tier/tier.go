@@ -49,7 +49,7 @@ const (
 	Soak Tier = "soak"
 	// Runbooks holds the pages of the manual whose commands run as they stand.
 	Runbooks Tier = "runbooks"
-	// Space holds the nodes beside full members and full disks.
+	// Space holds the tests of nodes with full members and full disks.
 	Space Tier = "space"
 	// Releases holds the long comparisons with earlier releases.
 	Releases Tier = "releases"
@@ -103,7 +103,7 @@ const (
 	BenchCapacity Tier = "bench-capacity"
 	// BenchScale holds the benchmarks that limit disks or CPUs.
 	BenchScale Tier = "bench-scale"
-	// BenchOverload holds the benchmarks beside a noisy client.
+	// BenchOverload holds the benchmarks that run with a noisy client.
 	BenchOverload Tier = "bench-overload"
 	// BenchKube holds the benchmarks of Kubernetes.
 	BenchKube Tier = "bench-kube"
