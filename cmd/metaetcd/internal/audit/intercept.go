@@ -26,7 +26,7 @@ type Origin struct {
 	Client      string `json:"client,omitempty"`      // its address
 }
 
-// Interceptors logs calls. They must run around those of package auth.
+// Interceptors logs calls. They must run around the interceptors of package auth.
 type Interceptors struct {
 	Log    *Log
 	Origin func(context.Context) Origin

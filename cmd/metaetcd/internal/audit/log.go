@@ -3,8 +3,9 @@
 //
 // # Invariants
 //
-//   - A line has no value, password or token. It has only the fields that record.go
-//     picks, and no error's text but etcd's fixed ones.
+//   - A line never contains a key's value, a password or a token. It has only the
+//     fields that record.go picks, and includes an error's text only if that is one
+//     of etcd's fixed messages.
 //   - Keys and names are JSON strings, so they cannot forge a line or a field.
 //   - The log never delays a request. It drops and counts what it cannot write.
 package audit

@@ -200,7 +200,8 @@ func (r *record) firstRead(txn *pb.TxnRequest) keys {
 }
 
 // revisionOf returns the revision of the record's changes, or 0 if the response does
-// not prove one. Its header may then have that of another client's write.
+// not prove one. The response's header may then have the revision of another client's
+// write.
 func (r *record) revisionOf(resp any) int64 {
 	switch resp := resp.(type) {
 	case *v3lockpb.LockResponse, *v3electionpb.CampaignResponse: // They have waited after their put.

@@ -1,6 +1,8 @@
-// Package auth implements etcd's Auth service for a meta cluster, and checks
-// the requests of all other services. etcd's own package auth decides what a
-// user may do. docs/architecture/auth.md explains the design.
+// Package auth implements etcd's Auth service for `metaetcd serve`, and checks the
+// permissions of the requests to all other services. For example, it denies a put of
+// /b to a user whose role covers only /a. The decision is made by etcd's own package
+// auth, on the users and roles that package authstore keeps.
+// docs/architecture/auth.md explains the design.
 package auth
 
 import (

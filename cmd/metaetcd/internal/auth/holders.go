@@ -15,8 +15,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Leases is what a Service needs to check the use of leases. The methods are
-// those of authstore.Store.
+// Leases is what a Service needs to check the use of leases. authstore.Store
+// documents the methods.
 type Leases interface {
 	Grant(id int64) int64
 	Epoch() int64
@@ -31,8 +31,8 @@ type standing struct {
 	// firm is set if the user granted the lease, or has passed while it had keys.
 	// Anyone passes while it has none.
 	firm bool
-	// generation is that of the users and roles in the check. It is 0 if another
-	// user has attached a key since.
+	// generation is the generation of the users and roles that the check used. It is 0
+	// if another user has attached a key since.
 	generation int64
 }
 
@@ -277,7 +277,7 @@ func (hs *holders) adopt(record lease.Holder, epoch int64) holder {
 	return *hs.addLocked(h)
 }
 
-// inspect answers a query, together with those of other requests.
+// inspect answers a query, in one batch with the queries of other requests.
 func (hs *holders) inspect(ctx context.Context, q lease.Query, timeout time.Duration) inspected {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -52,8 +52,9 @@ func (s *Service) check(ctx context.Context, req any) (*caller, error) {
 	return c, grpcError(err)
 }
 
-// epochEnds waits for a change of the topology, if one is under way, and
-// reports whether an epoch has ended. That explains a check of a lease that has timed out.
+// epochEnds waits for a change of the topology, if one is under way, and reports
+// whether an epoch has ended. The end of an epoch explains why the check of a lease
+// has timed out.
 func (s *Service) epochEnds(ctx context.Context, epoch int64) bool {
 	_, err := s.views.current(ctx)
 	return err == nil && s.cfg.Leases.Epoch() != epoch

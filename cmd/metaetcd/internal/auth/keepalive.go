@@ -44,7 +44,7 @@ type verdict struct {
 }
 
 // RecvMsg implements grpc.ServerStream. It returns the next request that is
-// permitted. As in etcd, one that is denied ends the stream.
+// permitted. As in etcd, a request that is denied ends the stream.
 func (s *keepAliveStream) RecvMsg(m any) error {
 	ctx := s.Context()
 	if s.checking == nil {

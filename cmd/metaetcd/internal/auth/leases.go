@@ -104,8 +104,8 @@ func (c *caller) checkUse(ctx context.Context, id int64) error {
 	return c.judge(found)
 }
 
-// checkRevoke checks a request to revoke a lease. That deletes its keys and needs
-// all members anyway, so it does not rely on an earlier check.
+// checkRevoke checks a request to revoke a lease. A revoke deletes the lease's keys
+// and needs all members anyway, so checkRevoke does not rely on an earlier check.
 func (c *caller) checkRevoke(ctx context.Context, id int64) error {
 	if id == int64(etcdlease.NoLease) || c.writesAllKeys() { // Lease 0 never exists.
 		return nil

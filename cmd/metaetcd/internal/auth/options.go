@@ -49,8 +49,9 @@ func (o *Options) Check() error {
 	return err
 }
 
-// provider returns etcd's token provider. For simple tokens, that is the one
-// that issues and accepts none, because etcd keeps those in a server's memory.
+// provider returns etcd's token provider. For simple tokens, it returns a provider
+// that issues and accepts no tokens, because etcd keeps simple tokens in a server's
+// memory.
 func (o *Options) provider() (etcdauth.TokenProvider, error) {
 	spec := o.token
 	if spec == "simple" {

@@ -42,8 +42,8 @@ func (s *Service) mayRunAhead(req any) bool {
 	return !trusted && (s.unprotected() || v != nil && !v.data.enabled)
 }
 
-// viewWithoutMembers returns the view for a request that needs only the
-// coordinator. That is the current one, unless no member supplies it in time.
+// viewWithoutMembers returns the view for a request that needs only the coordinator.
+// It returns the current view, unless no member supplies it in time.
 func (s *Service) viewWithoutMembers(ctx context.Context) (*view, error) {
 	if s.unprotected() {
 		if v, err := s.copies.currentUnlessLate(ctx, patience); err == nil && s.unprotected() {

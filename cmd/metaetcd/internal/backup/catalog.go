@@ -118,8 +118,8 @@ func (c *Catalog) Directory() string { return c.only }
 // revisions that clients have seen and the backup has not.
 const Bump = 1_000_000_000
 
-// Highest returns the highest revision that any file of the backup mentions, also
-// one that is missing, or in another chain than the one that was opened.
+// Highest returns the highest revision that any file of the backup mentions, even if
+// the file with that revision is missing, or is not in the chain that was opened.
 func (c *Catalog) Highest() int64 { return c.highest }
 
 // load lists a backup, and finds the files that are missing. Runs may write and

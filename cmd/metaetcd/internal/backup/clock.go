@@ -15,10 +15,10 @@ const (
 
 // clock gives a run the times that it stores. It is safe for concurrent use.
 //
-// A time that is too early would put a write into a restore to a moment before it.
-// One that is too late only leaves a gap. So the clock follows the wall clock
-// forward at once, and back to where it was. It goes further back only after
-// settleTime.
+// If a write's stored time is too early, a restore could include the write although
+// it came after the chosen time. A time that is too late only leaves a gap. So the
+// clock follows the wall clock forward at once, and back to where it was. It goes
+// further back only after settleTime.
 type clock struct {
 	wall func() time.Time
 
@@ -50,8 +50,8 @@ func (c *clock) now() time.Time {
 	return later(wall, expected).Add(time.Millisecond - 1).Truncate(time.Millisecond).UTC()
 }
 
-// monotonic converts a stored time into one for measuring ages. It returns the
-// zero time for one that lies ahead, whose age is unknown.
+// monotonic converts a stored time into a time for measuring ages. It returns the
+// zero time for a stored time in the future, whose age is unknown.
 func (c *clock) monotonic(stored time.Time) time.Time {
 	age := c.now().Sub(stored)
 	if age < 0 {

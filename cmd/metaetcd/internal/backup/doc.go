@@ -1,36 +1,46 @@
-// Package backup records a meta cluster continuously, and restores any moment of
-// the record. docs/architecture/backup.md describes the stored format.
+// Package backup continuously records every write to a meta cluster (several etcd
+// clusters that act as one), for point-in-time restore. For example, to restore
+// revision 58, it reads a snapshot of revision 44 and applies the recorded writes
+// from 45 to 58. `metaetcd backup` and `metaetcd import` call it.
+// docs/architecture/backup.md describes the stored format.
 //
-// A run writes the watch of all keys into segments (recorder.go), together with
-// the leases and users (observer.go). Each segment names the one before it. A
-// snapshot names the segment that was the last when it began (snapshots.go). The
-// files that are linked in this way form a chain, and a broken watch begins a
-// new one. Files are named after their checksum and never change, so runs need
-// no lock: a second run adds a branch to the chain.
+// A run, one process of `metaetcd backup run`, watches all keys. It writes the events
+// of each interval into a file called a segment (recorder.go), together with the
+// leases and users (observer.go). Each segment names the previous segment. A snapshot
+// holds all keys, and names the segment that was the newest when the snapshot began
+// (snapshots.go). Files that are linked in this way form a chain. If the watch cannot
+// continue, as after a compaction, a new chain begins. Files are named after their
+// checksum and never change, so runs need no lock: a second run adds its own branch
+// to the chain.
 //
-// A span is a path of segments without a gap, with the snapshots on it
-// (spans.go). Restores (restore.go) and retention (retention.go) work on spans,
-// which follow from the names of the files (catalog.go). Stored times (clock.go)
-// decide nothing but the state that a time means (state.go).
+// A span is a sequence of linked segments in which no file is missing, with its
+// snapshots (spans.go). Restores (restore.go) and retention (retention.go) work on
+// spans, which are computed from the file names alone (catalog.go). The timestamps in
+// the files (clock.go) do not order them, and serve to find the state for a restore
+// to a given time (state.go).
 //
-// log.go lists the recorded writes, and putback.go writes some keys of a state to
-// the running meta cluster. Package backup has the commands.
+// log.go lists the recorded writes, and putback.go restores selected keys into the
+// running meta cluster. The commands are in command/backup.
 //
 // # Invariants
 //
 //   - A restore to a revision gives the keys of that revision, or fails. It never
-//     crosses a missing or damaged file, and never takes the state before such a
-//     file for the newest.
-//   - A restore to a time has no write that was made after it, by the run's
-//     clock. It says so if another run's clock disagrees or the time is in a
-//     gap, and never falls back into one.
-//   - A step of the wall clock changes no order, schedule, deletion or age.
-//   - A chain has one history. No segment crosses a cut, or continues the chain
-//     of another meta cluster or of one that has gone back.
-//   - The age is that of a state that can be restored, and that had every write
-//     acknowledged by then.
-//   - Retention keeps every moment within --keep, the newest state, and the last
-//     state before each cut.
+//     skips a missing or damaged file, and never presents the state before such a
+//     file as the newest state.
+//   - A restore to a time includes no write that was made after that time, by the
+//     recording run's clock. The restore reports if another run's clock disagrees, or
+//     if the time is in a gap: a period in which the run did not keep up. If the
+//     right files are unusable, it does not fall back to an older state in a gap.
+//   - A jump of the wall clock does not change the order of the files, when they are
+//     written or deleted, or the reported age of the backup.
+//   - A chain records one unbroken history. No segment crosses a cut, the break in
+//     history when one of the etcd clusters is repaired or replaced. Nor does a
+//     segment continue the chain of another meta cluster, or of a meta cluster that
+//     has since been rolled back.
+//   - If the backup's age is reported as 5 seconds, then a state can be restored that
+//     has every write acknowledged up to 5 seconds ago.
+//   - Retention keeps the files needed to restore every point in time within --keep,
+//     the newest state, and the last state before each cut.
 //   - Unless told to overwrite, PutBack changes no key that exists.
 //   - A run holds at most one segment in memory.
 package backup

@@ -277,7 +277,8 @@ func decode(ctx context.Context, compressed io.Reader, visit func(record) error)
 	return h, ctx.Err()
 }
 
-// failureNoter tells the errors of a store from those of the decoder.
+// failureNoter remembers a store's read error, so that it is not mistaken for an
+// error of the decoder.
 type failureNoter struct {
 	io.Reader
 	err error

@@ -58,7 +58,7 @@ func (c *Catalog) Log(ctx context.Context, filter Filter, visit func(Event) erro
 	var at position // up to which the events have been passed
 	var problems []string
 	for len(segments) > 0 {
-		// Of two runs' segments, the one that ends first has the better times.
+		// Of two runs' segments, the segment that ends first has the better times.
 		i := slices.IndexFunc(segments, func(f *file) bool { return f.from <= at.revision })
 		f := segments[max(i, 0)]
 		if i <= 0 {

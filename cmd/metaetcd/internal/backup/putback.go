@@ -118,7 +118,8 @@ func (p *putBack) printf(format string, args ...any) { fmt.Fprintf(p.Out, format
 // errChanged means that a key or a lease has changed since it was read.
 var errChanged = errors.New("other clients keep changing it")
 
-// write puts a batch back. It halves one that meets a limit or another writer.
+// write puts a batch back. If the batch exceeds a limit or conflicts with another
+// writer, it writes each half separately.
 func (p *putBack) write(ctx context.Context, batch []*mvccpb.KeyValue) error {
 	for attempt := 1; len(batch) > 0; attempt++ {
 		err := p.try(ctx, batch)

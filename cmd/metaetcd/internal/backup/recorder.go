@@ -89,7 +89,7 @@ func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error)
 	}
 	defer r.stream.close()
 	first := r.received.revision
-	var goal, current probe // the one that the watch has yet to reach, and the last that it has
+	var goal, current probe // the probe that the watch has yet to reach, and the last probe that it has reached
 	for last := false; ; {
 		next, before := time.Now().Add(r.Interval), r.received.revision
 		if goal.revision == 0 {
@@ -251,8 +251,8 @@ func (r *recorder) flush(ctx context.Context, first int64, current probe, final 
 	return nil
 }
 
-// isLate reports whether the pending segment ends a gap: the stored ones have been
-// incomplete for longer than those of a run that keeps up.
+// isLate reports whether the pending segment ends a gap: the stored segments have
+// been incomplete for longer than they would be in a run that keeps up.
 func (r *recorder) isLate() bool {
 	return r.tip != nil && r.received.time.Sub(r.complete) > 2*r.Interval+patience
 }

@@ -111,7 +111,7 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 		}
 	}
 	only := c.only
-	c, err := load(ctx, c.store) // it tells a missing file from one that has expired
+	c, err := load(ctx, c.store) // a new listing tells a missing file from an expired file
 	if err != nil {
 		return err
 	}

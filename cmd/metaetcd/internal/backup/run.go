@@ -78,8 +78,8 @@ func newRunner(cfg Config) *runner {
 	return r
 }
 
-// errStalled ends a watch that cannot catch up, such as one that needs the history
-// of a member that was removed and is gone.
+// errStalled ends a watch that cannot catch up, for example because it needs the
+// history of a member that was removed and is gone.
 var errStalled = errors.New("the meta cluster works, but does not deliver the writes that the backup lacks")
 
 // defaultStallLimit lets a retired member restart, and ends a stall before the
@@ -201,8 +201,8 @@ func (r *recorder) run(ctx context.Context) error {
 	return r.record(recording, ctx.Done())
 }
 
-// prepare checks that the backup is that of meta. The recorder continues its
-// newest span if resume is set, and if that is possible.
+// prepare checks that the backup was taken of meta. The recorder continues the
+// backup's newest span if resume is set, and if that is possible.
 func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool) (*recorder, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

@@ -76,9 +76,9 @@ func (r *recorder) snapshotIfDue(ctx context.Context) (time.Time, error) {
 	return taken.Add(lifetime), nil
 }
 
-// snapshotBefore returns the newest snapshot from which intact segments lead to
-// tip, or nil. Its revision may be above that of tip. It passes over those whose
-// time is after now: their age is unknown.
+// snapshotBefore returns the newest snapshot from which intact segments lead to tip,
+// or nil. Its revision may be above tip's revision. It skips snapshots whose time is
+// after now: their age is unknown.
 func (c *Catalog) snapshotBefore(tip *file, now time.Time) *file {
 	i := slices.IndexFunc(c.chains, func(ch *chain) bool { return ch.name == tip.chain })
 	if i < 0 {

@@ -120,7 +120,7 @@ func (s *span) gaps() (all []Gap) {
 	return all
 }
 
-// spans returns all spans, with the newest end last. Those of two runs overlap.
+// spans returns all spans, with the newest end last. The spans of two runs overlap.
 func (c *Catalog) spans() (all []*span) {
 	for _, ch := range c.chains {
 		all = append(all, ch.spans()...)

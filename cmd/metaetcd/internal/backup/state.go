@@ -17,7 +17,7 @@ type state struct {
 	revision int64
 
 	// These are only for a time.
-	gap       Gap  // the part of one that the time is in, or zero
+	gap       Gap  // the part of a gap that the time is in, or zero
 	ambiguous bool // the run's clock has shown the time more than once
 	disputed  bool // by another run's clock, the state has later writes
 }
@@ -64,8 +64,8 @@ func (s *span) atRevision(revision int64) *state {
 	return st
 }
 
-// findTime returns the newest state that any run had received by t. A run that
-// was keeping up goes before one that was not. So the result does not depend on
+// findTime returns the newest state that any run had received by t. A run that was
+// keeping up is preferred to a run that was not. So the result does not depend on
 // which run has lasted longer.
 func (c *Catalog) findTime(ctx context.Context, t time.Time) (*state, error) {
 	all := c.spans()

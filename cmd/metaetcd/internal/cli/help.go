@@ -23,8 +23,9 @@ func WrapHelp(root *cobra.Command) {
 	).Replace(root.UsageTemplate()))
 }
 
-// describeFlags puts each flag's description below its name. Beside it, where pflag
-// wraps it, etcd's long names would leave only a few words to a line.
+// describeFlags puts each flag's description below its name. In pflag's layout, with
+// the description to the right of the name, etcd's long names would leave only a few
+// words to a line.
 func describeFlags(fs *pflag.FlagSet) string {
 	var text strings.Builder
 	fs.VisitAll(func(f *pflag.Flag) {

@@ -68,7 +68,7 @@ func (l *Log) Logger(stderr io.Writer) (*zap.Logger, error) {
 	return zap.New(zapcore.NewCore(encoder, zap.CombineWriteSyncers(outputs...), l.level), zap.AddCaller()), nil
 }
 
-// Open opens the target that a flag names, until Close. A file rotates like those
+// Open opens the target that a flag names, until Close. A file rotates like the files
 // of --log-outputs.
 func (l *Log) Open(flag, target string, stderr io.Writer) (io.Writer, error) {
 	switch target {

@@ -66,7 +66,7 @@ func (o *Output) Print(w io.Writer, result any, tables ...Table) error {
 func (o *Output) IsJSON() bool { return o.form == "json" }
 
 // IsTable reports whether Print writes the table format to w. People read that
-// format, so it may gain columns. Scripts count those of the simple format.
+// format, so it may gain columns. Scripts count the columns of the simple format.
 func (o *Output) IsTable(w io.Writer) bool { return o.form == "table" || o.form == "" && IsTerminal(w) }
 
 // Write writes t in the table format.

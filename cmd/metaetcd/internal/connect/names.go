@@ -77,8 +77,8 @@ func (c *Clusters) keepNamed(ctx context.Context, members []metaetcd.Member, t f
 	return c.MembersOf(ctx, t, t.Layout().Names())
 }
 
-// nameTheRest gives each member without a name one that is still free: a
-// recorded one if there is any, and preferably that of its position. A wrong
+// nameTheRest gives each unnamed member a name that is still free. It prefers
+// recorded names, and among them the default name for the member's position. A wrong
 // choice is safe, because metaetcd.New checks every member before using it.
 func nameTheRest(members []metaetcd.Member, recorded []string) {
 	free := func(name string) bool {

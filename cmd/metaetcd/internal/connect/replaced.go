@@ -15,7 +15,7 @@ import (
 )
 
 // AtOwnAddress returns a client for whatever etcd is at a member's configured
-// address, or else at the one that t records. t is zero if there is no topology.
+// address, or else at the address that t records. t is zero if there is no topology.
 func (c *Clusters) AtOwnAddress(ctx context.Context, t format.TopologyRecord, name string) (*clientv3.Client, error) {
 	i, recorded := slices.Index(names(c.listed), name), t.State().Endpoints[name]
 	switch {

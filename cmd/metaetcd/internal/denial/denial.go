@@ -1,5 +1,5 @@
-// Package denial explains why an etcd server that runs does not accept a client,
-// and names the flags to correct.
+// Package denial explains why a running etcd server rejects a client, and names the
+// flags to correct. The commands add the explanation to their connection errors.
 package denial
 
 import (

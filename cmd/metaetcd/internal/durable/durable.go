@@ -1,7 +1,8 @@
 // Package durable changes files and directories so that a power failure cannot undo a
 // change that has returned, or leave a part of a file under its final name.
 //
-// Syncing a file does not persist its name. That takes a sync of its directory.
+// Syncing a file does not persist its name, so the package also syncs the file's
+// directory.
 package durable
 
 import (

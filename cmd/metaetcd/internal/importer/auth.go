@@ -147,8 +147,8 @@ func (j *job) sourceAuth(ctx context.Context) (_ *authstate.State, encoded []byt
 // liveAuth reads the users and roles of a running etcd. It gives no hashes, and no
 // password matches an empty one.
 //
-// Only a user with the role root can read them while authentication is enabled.
-// That user keeps the password that it has logged in with, so the operator can
+// Only a user with the role root can read them while authentication is enabled. The
+// importing user keeps the password that it has logged in with, so the operator can
 // administer the meta cluster just as the source.
 func liveAuth(ctx context.Context, etcd *clientv3.Client) (s authstate.State, err error) {
 	if s.Enabled, s.Revision, err = authStatus(ctx, etcd); err != nil {

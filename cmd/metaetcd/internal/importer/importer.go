@@ -1,11 +1,14 @@
-// Package importer copies an etcd, or several, into a new meta cluster. Every key
-// keeps its revisions, version and lease, and the clock continues above the
-// source's revision.
+// Package importer copies one or more etcds, the sources, into a new meta cluster
+// (several etcd clusters that act as one). Every key keeps its revisions, version and
+// lease, and new writes get revisions above the source's. For example, a key with mod
+// revision 700 in a source at revision 900 still has 700 afterwards, and the next
+// write gets a revision above 900. `metaetcd import` calls this package, and
+// `metaetcd member replace` loads backups with it.
 //
-// The importer fills the members before they become a meta cluster (see
-// topology.Import), so it is their only writer. After an interruption, the
-// next run with the same source compares the members with the source and
-// resumes.
+// The importer fills the destination clusters before any client can open them as a
+// meta cluster (see topology.Import), so it is their only writer. After an
+// interruption, the next run with the same source compares their contents with the
+// source, and resumes.
 package importer
 
 import (

@@ -15,10 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Each key of an import comes from one source: that of the longest prefix which it
-// has, or else the main one. The sources number their revisions independently, so
-// unrelated keys may have equal ones. That does no harm: all are below the meta
-// cluster's first revision, which has no history before it.
+// Each key of an import comes from one source: the source with the longest prefix
+// that matches the key, or else the main source. The sources number their revisions
+// independently, so unrelated keys may have equal revisions. Equal revisions do no
+// harm: all are below the meta cluster's first revision, which has no history before
+// it.
 
 // Prefixed is a further source, which supplies the keys below its prefixes.
 type Prefixed struct {
@@ -34,7 +35,7 @@ type source struct {
 	all  *sources
 }
 
-// sources are those of one import, the main one first.
+// sources holds the sources of one import, with the main source first.
 type sources struct {
 	list    []*source
 	leases  leaseIDs
@@ -107,7 +108,7 @@ func (s *source) covers(key []byte) bool {
 	})
 }
 
-// supplies reports whether a key that s has is to be imported. It fails for one
+// supplies reports whether a key that s has is to be imported. It fails for a key
 // that would be lost: a key that s does not cover is no stale copy.
 func (s *source) supplies(key []byte) (bool, error) {
 	if !s.covers(key) && string(key) != compactionKey {
@@ -188,8 +189,9 @@ func (all *sources) pairs(ctx context.Context, at position) iter.Seq2[*mvccpb.Ke
 	}
 }
 
-// inAnyOrder is pairs, but shuffles those of a single backup. In key order, rules
-// that give each prefix a member would keep only one member's disk busy at a time.
+// inAnyOrder is like pairs, but shuffles the keys if the source is a single backup.
+// In key order, rules that give each prefix a member would keep only one member's
+// disk busy at a time.
 func (all *sources) inAnyOrder(ctx context.Context, at position) iter.Seq2[*mvccpb.KeyValue, error] {
 	if backup, ok := all.list[0].Source.(*snapshot.Restored); ok && len(all.list) == 1 {
 		return backup.Shuffled(ctx) // A single source supplies all its keys, and keeps its lease IDs.

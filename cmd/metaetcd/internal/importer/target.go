@@ -19,9 +19,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Claim is one run's exclusive right to fill some members, which it has taken
-// with their `import` records. Members are indexed as in the ring. The methods
-// are those of topology.Import.
+// Claim is one run's exclusive right to fill some members, which it has taken with
+// their `import` records. Members are indexed as in the ring. topology.Import
+// documents the methods.
 type Claim interface {
 	KV(member int) pb.KVClient
 	Guard(member int) []*pb.Compare

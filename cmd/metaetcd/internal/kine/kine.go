@@ -1,5 +1,6 @@
-// Package kine makes a client read kine as it would an etcd. kine serves the part
-// of etcd's API that Kubernetes uses, and differs from etcd in these ways:
+// Package kine adapts an etcd client so that commands such as `metaetcd import` can
+// read from kine as they would from etcd. kine serves the part of etcd's API that
+// Kubernetes uses from an SQL database, and differs from etcd in these ways:
 //
 //   - A range needs an end, and on PostgreSQL its bounds cannot have a zero byte.
 //   - Lists have up to two rows named compact_rev_key, out of order.
@@ -31,8 +32,8 @@ const (
 	// endOfKeys stands in for an open end. It is ASCII, as kine's keys on MySQL are.
 	endOfKeys = "\x7f"
 
-	// compactionKey names kine's own record of compactions, and that of the API
-	// servers, which kine stores below endOfRecords. API servers create theirs anew.
+	// compactionKey names kine's own record of compactions, and the API servers' record,
+	// which kine stores below endOfRecords. API servers create theirs anew.
 	compactionKey = "compact_rev_key"
 	endOfRecords  = compactionKey + "`"
 	maxRecords    = 2

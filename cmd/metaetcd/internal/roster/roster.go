@@ -1,5 +1,6 @@
-// Package roster lists a meta cluster's members, move and processes, as several commands
-// print them.
+// Package roster builds the lists that the commands member, reshard and status all
+// print: the members (the etcd clusters that hold the keys), any resharding that is
+// under way, and the running programs that use the meta cluster.
 package roster
 
 import (
@@ -135,8 +136,9 @@ func (t *Topology) ProcessTables() []cli.Table {
 	return []cli.Table{table}
 }
 
-// LocalEndpoints returns those of the members that have endpoints which work only on
-// this host, with only these. It returns none if everything runs on this host.
+// LocalEndpoints returns the members that have endpoints which work only on this
+// host. Each result lists only those endpoints. It returns no members if everything
+// runs on this host.
 func LocalEndpoints(clusters *connect.Clusters, processes []Process, members []metaetcd.MemberInfo) (local []metaetcd.MemberInfo) {
 	host, _ := os.Hostname() // as in the records of the processes
 	oneHost := !slices.ContainsFunc(processes, func(p Process) bool { return p.Host != host }) &&

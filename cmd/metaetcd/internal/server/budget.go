@@ -24,8 +24,8 @@ const (
 	smallList = 256 << 10
 	// minSmallLists is the least room in the budget of small lists.
 	minSmallLists = 64
-	// maxEqualLists is how many large lists of the same range are read at once. A
-	// member builds each response in memory, even one that the server discards.
+	// maxEqualLists is how many large lists of the same range are read at once. A member
+	// builds each response in memory, even if this server then discards it.
 	maxEqualLists = 4
 	// maxLargeReads is how many large lists are read from the same members at once.
 	// More would add no throughput, and all other requests share their connections.
@@ -43,8 +43,8 @@ const (
 // for the size that gRPC reported, and starts over. It (3) keeps the size of its
 // response until the client has received it.
 //
-// A list takes at most five eighths of the budget, and may then have any
-// size. Two such lists take turns, and smaller ones can run beside either. Small
+// A list takes at most five eighths of the budget, and may then have any size. Two
+// such lists take turns, and smaller lists can run at the same time as either. Small
 // lists have a budget of their own.
 type listBudget struct {
 	library      fair.Process

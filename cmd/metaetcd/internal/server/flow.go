@@ -102,7 +102,8 @@ const headBytes = 4 << 10
 // membersOfHead returns the members of the keys in the first bytes of an encoded
 // request. Keys precede their values, so the requests for a hung member can wait
 // unread while the same client's other requests pass them. JSON and compressed
-// requests have no such head, so those of one client are one flow until they are read.
+// requests have no such head, so all such requests of one client are one flow until
+// they are read.
 func membersOfHead(library fair.Process, kind protoreflect.MessageDescriptor, head []byte) (members fair.Members) {
 	for {
 		number, wireType, n := protowire.ConsumeTag(head)

@@ -24,8 +24,8 @@ type limits struct {
 	streams  *fair.Shares // long-running calls
 	others   *fair.Shares // such as Status, which must work under overload
 
-	// The streams of clients that are anonymous have a limit of their own, or
-	// anyone could use up that of the others.
+	// Anonymous clients have a separate limit on streams. Otherwise anyone could use up
+	// the limit of the authenticated clients.
 	anonymous        func(context.Context) bool // may be nil
 	anonymousStreams *fair.Shares
 }
@@ -88,8 +88,8 @@ func (l *limits) unary(
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
 	if info.FullMethod == pb.Auth_Authenticate_FullMethodName {
-		// Logins have limits of their own. If they counted here, anyone could
-		// use up those of the other requests.
+		// Logins have limits of their own. If they counted here, anyone could use up the
+		// limits of the other requests.
 		return handler(ctx, req)
 	}
 	done, err := l.admit(ctx, info.FullMethod, l.library.MembersOf(m))

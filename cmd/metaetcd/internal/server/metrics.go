@@ -13,8 +13,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// etcdMetrics exports those of etcd's metrics that mean the same for a meta
-// cluster, so that etcd's dashboards and alerts work.
+// etcdMetrics exports the etcd metrics that mean the same for a meta cluster, so that
+// etcd's dashboards and alerts work.
 type etcdMetrics struct {
 	ctx      context.Context // ends when the server stops
 	clusters func() []maintenance.Cluster
@@ -75,8 +75,9 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// combine returns the space of a meta cluster. Its size relates to its quota as
-// that of the fullest member does, which a sum of the quotas would hide.
+// combine returns the space of a meta cluster. The ratio of its size to its quota is
+// the fullest member's ratio, because a sum of the quotas would hide that one member
+// is nearly full.
 func combine(members []maintenance.Space) (total maintenance.Space) {
 	fullest, quotasKnown := 0.0, true
 	for _, m := range members {

@@ -182,8 +182,9 @@ func (o *Options) grpc() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(o.maxMessageBytes()), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: o.pingMinTime}),
 		grpc.ConnectionTimeout(handshakeTimeout), grpc.WaitForHandlers(true),
-		// gRPC would grow the window of unread streams to 16 MiB. It widens that
-		// of a message that is being read, and the connection's holds no memory.
+		// gRPC would grow the window of unread streams to 16 MiB. With a static window, it
+		// still widens the window for a message that is being read. The connection's window
+		// holds no memory.
 		grpc.StaticStreamWindowSize(window), grpc.StaticConnWindowSize(maxTurnBytes),
 	}
 	if o.pingInterval > 0 {

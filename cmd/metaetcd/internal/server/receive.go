@@ -225,7 +225,7 @@ func (m *incoming) admit(ctx context.Context, size int) (err error) {
 	return err
 }
 
-// decompress first only measures a message, which takes no memory. One that was
+// decompress first only measures a message, which takes no memory. A message that was
 // admitted as small is then admitted with its real size.
 func (m *incoming) decompress(ctx context.Context, data mem.BufferSlice) (mem.BufferSlice, error) {
 	compressor := encoding.GetCompressor(m.from.RecvCompress())

@@ -1,6 +1,8 @@
-// Package server serves etcd's API for a meta cluster: the services that
-// metaetcd.Client registers, and the others that etcd's clients and operators
-// expect. It is stateless, so any number of servers may serve one meta cluster.
+// Package server is the network server behind `metaetcd serve` and `metaetcd dev`. It
+// serves etcd's API for a meta cluster (several etcd clusters that act as one).
+// metaetcd.Client provides the KV, Watch and Lease services, and this package adds
+// the others that etcd's clients and operators expect, such as Auth. A server stores
+// no data of its own, so any number of servers may serve one meta cluster.
 package server
 
 import (

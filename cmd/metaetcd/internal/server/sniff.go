@@ -48,10 +48,9 @@ func (s *sniffer) isHTTP2() (bool, error) {
 	return true, nil
 }
 
-// isGRPCLibrary reports whether the client of an HTTP/2 connection is a gRPC
-// library, such as that of etcd's Go client, and so sends nothing but gRPC.
-// Serving it directly rather than through net/http halves the CPU time of
-// a put. A false result is always safe.
+// isGRPCLibrary reports whether the client of an HTTP/2 connection is a gRPC library,
+// as in etcd's Go client, and so sends nothing but gRPC. Serving it directly rather
+// than through net/http halves the CPU time of a put. A false result is always safe.
 //
 // The user agent of the first request decides, but a proxy would forward that
 // too. So the connection's settings, which a proxy chooses, must fit as well.
@@ -106,9 +105,9 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (boo
 // on which the libraries for C++, Python and Ruby build.
 const settingTrueBinaryMetadata http2.SettingID = 0xfe03
 
-// mayBeOfGRPC reports whether a client's settings are like those of gRPC for Java, which
-// allows the server no streams, or for Go and Node, which set only sizes. Proxies and
-// HTTP libraries disable push, and allow streams.
+// mayBeOfGRPC reports whether a client's settings are like the settings of gRPC for
+// Java, which allows the server no streams, or for Go and Node, which set only sizes.
+// Proxies and HTTP libraries disable push, and allow streams.
 func mayBeOfGRPC(settings *http2.SettingsFrame) bool {
 	if streams, ok := settings.Value(http2.SettingMaxConcurrentStreams); ok {
 		return streams == 0

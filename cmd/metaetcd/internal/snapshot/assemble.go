@@ -23,14 +23,15 @@ import (
 // time. visit may retain their keys.
 type History func(visit func(kv *mvccpb.KeyValue, deleted bool) error) error
 
-// Assemble returns the state that a history leaves, as that of a revision. leases
-// gets the number of keys that are attached to each ID, and returns all leases.
+// Assemble returns the state that a history leaves, labeled with the given revision.
+// leases gets the number of keys that are attached to each ID, and returns all
+// leases.
 //
 // It reads the history twice, so that it stores no value that was overwritten:
 //
 //  1. It sorts the keys of all writes on disk, without their values.
-//  2. The last write of each key gets its place in the table. That gives the
-//     table's size, which must be free in dir.
+//  2. The last write of each key gets its place in the table. The places determine
+//     the table's size, and dir must have that much free space.
 //  3. It copies those writes to their places.
 func Assemble(
 	ctx context.Context, history History, revision int64, dir string, leases func(attached map[int64]int) []Lease,

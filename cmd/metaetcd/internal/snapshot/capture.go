@@ -41,8 +41,8 @@ type capture struct {
 	records sorter     // by key, then by sequence number
 }
 
-// newCapture reads all keys. Compaction does not cancel a watch that keeps up.
-// If it cancels one that has fallen behind, newCapture starts over. It reports its
+// newCapture reads all keys. Compaction does not cancel a watch that keeps up. If it
+// cancels a watch that has fallen behind, newCapture starts over. It reports its
 // progress to out.
 func newCapture(ctx context.Context, from Cluster, dir string, out io.Writer) (*capture, error) {
 	for {

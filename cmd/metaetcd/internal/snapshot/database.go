@@ -74,8 +74,8 @@ func historyOf(all revisions) History {
 	}
 }
 
-// readRevision returns the revision at which etcd would start: that of the last
-// write, unless a compaction has removed that.
+// readRevision returns the revision at which etcd would start: the revision of the
+// last write, or the compacted revision if that is higher.
 func readRevision(tx *bolt.Tx) int64 {
 	meta := tx.Bucket(schema.Meta.Name())
 	lastWrite, _ := tx.Bucket(schema.Key.Name()).Cursor().Last()

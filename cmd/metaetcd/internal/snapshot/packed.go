@@ -55,7 +55,8 @@ func unpack(f *os.File) (unpacked, error) {
 	return c, nil
 }
 
-// unzip returns the one database in an archive. RKE puts other files beside it.
+// unzip returns the one database in an archive. RKE puts other files into the archive
+// too.
 func unzip(f *os.File, size int64) (unpacked, error) {
 	archive, err := zip.NewReader(f, size)
 	if err != nil {

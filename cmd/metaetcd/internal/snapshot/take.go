@@ -247,9 +247,9 @@ func (w *writer) pairs(ctx context.Context, sorted *byRevision, keys int64, out 
 	})
 }
 
-// revision makes the database look like that of an etcd at rev, compacted at
-// rev. etcdutl derives the revision from the last put or delete. If no pair has
-// that revision, a tombstone for a nonexistent key stands in.
+// revision makes the database look as if it came from an etcd at rev, compacted at
+// rev. etcdutl derives the revision from the last put or delete. If no pair has that
+// revision, a tombstone for a nonexistent key stands in.
 func (w *writer) revision(rev int64) error {
 	at := mvcc.RevToBytes(mvcc.Revision{Main: rev}, mvcc.NewRevBytes())
 	if w.last == nil || mvcc.BytesToRev(w.last).Main < rev {

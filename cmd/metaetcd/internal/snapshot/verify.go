@@ -42,8 +42,9 @@ func Verify(ctx context.Context, path string) (status etcdutl.Status, err error)
 }
 
 // withDatabase checks a snapshot's checksum, and passes it to use with the path of
-// the database, which is only for reading. That is a temporary copy if the file cannot
-// be mapped, or may be that of a running server, which locks and changes it.
+// the database, which is only for reading. The path leads to a temporary copy if the
+// file cannot be mapped, or may belong to a running server, which locks and changes
+// it.
 func withDatabase(ctx context.Context, path string, opts RestoreOptions, use func(database string, sha []byte) error) error {
 	database := path
 	var sha []byte

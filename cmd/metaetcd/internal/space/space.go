@@ -1,4 +1,6 @@
-// Package space has what the commands share about full databases and full disks.
+// Package space has the helpers with which the commands deal with an etcd that has
+// reached its quota, or a disk that is full. For example, it detects and disarms the
+// alarm NOSPACE, and orders a cluster's servers for defragmentation.
 package space
 
 import (
@@ -61,8 +63,9 @@ func Disarm(ctx context.Context, cluster pb.MaintenanceClient) error {
 // settleCommits is how many commits etcd needs before it counts freed pages as free.
 const settleCommits = 3
 
-// Settle waits until one server has finished its compactions, and makes its status show
-// what they have freed. That takes commits, of which a full etcd makes none by itself.
+// Settle waits until one server has finished its compactions, and makes its status
+// show what they have freed. The status changes only with backend commits, and a full
+// etcd makes none by itself.
 //
 // A physical compaction waits for the earlier ones and then commits, even if it discards
 // nothing and fails with ErrCompacted.

@@ -15,11 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Damaged judges those of the members that are in t's layout, and returns the damage
-// of each that has any. It passes over a client that leads to another member, which
+// Damaged judges the given members that are in t's layout, and returns the damage of
+// each that has any. It passes over a client that leads to another member, which
 // Identify reports. After an error, the result has what could be judged. If the
-// coordinator is nil, the members' copies of the witnesses must do. timeout limits only
-// the wait for the witnesses, because a member may have a long history to read.
+// coordinator is nil, the members' copies of the witnesses must do. timeout limits
+// only the wait for the witnesses, because a member may have a long history to read.
 func Damaged(
 	ctx context.Context, coordinator *clientv3.Client, members []metaetcd.Member, t format.TopologyRecord, timeout time.Duration,
 ) ([]*damage.Error, error) {

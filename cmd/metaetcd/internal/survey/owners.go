@@ -31,9 +31,9 @@ func OwnersOf(t format.TopologyRecord) (*Owners, error) {
 	return &Owners{Ring: ring, other: other, names: ring.Names(), otherNames: other.Names()}, nil
 }
 
-// Of returns the member that owns a key, and the one that owns it in the other
-// layout of a move and may hold it as a stray. They are the same unless the key
-// is moving.
+// Of returns the member that owns a key, and the member that owns it in the other
+// layout of a move and may hold it as a stray. They are the same unless the key is
+// moving.
 func (o *Owners) Of(key []byte) (owner, other string) {
 	return o.names[o.Ring.MemberOf(key)], o.otherNames[o.other.MemberOf(key)]
 }

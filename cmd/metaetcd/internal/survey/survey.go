@@ -1,5 +1,6 @@
-// Package survey queries each etcd server of a meta cluster individually, and
-// so finds what a load-balancing client would hide.
+// Package survey queries each etcd server of a meta cluster individually, for
+// commands such as status and check. It finds problems that a load-balancing client
+// would hide, for example that one of a cluster's three servers is down.
 package survey
 
 import (

@@ -1,6 +1,6 @@
 // Package store keeps the files of a backup in a directory or an S3 bucket.
 //
-// Names are slash-separated, and have exactly one directory.
+// A file's name has the form DIRECTORY/FILE, with exactly one slash.
 package store
 
 import (

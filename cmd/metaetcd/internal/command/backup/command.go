@@ -1,4 +1,6 @@
-// Package backup is `metaetcd backup`.
+// Package backup implements `metaetcd backup`, whose subcommands record every write,
+// inspect the recorded files, and restore a point in time. It has the flags and the
+// output, and internal/backup does the work.
 package backup
 
 import (

@@ -25,7 +25,7 @@ type authority struct {
 	// During a replacement, one more issuer is trusted: at first next, and then old.
 	next, old *issuer
 
-	leaves  []*leaf  // the first is that of its servers
+	leaves  []*leaf  // the first is its servers' certificate
 	trust   []string // the files that must trust it
 	servers []string // the URLs of those that trust it
 }
@@ -142,8 +142,8 @@ func (a *authority) isForeign(l *leaf) bool {
 }
 
 // isFromPredecessor reports whether this command has issued l with the CA of another
-// directory, and the trust file has both that CA and this one. That CA must be one
-// that the command has created, or the one that has signed for the servers.
+// directory, and the trust file has both that CA and a's CA. The other CA counts only
+// if this command has created it, or if it has signed the servers' certificate.
 func (a *authority) isFromPredecessor(l *leaf) bool {
 	if !a.isChosen || a.current == nil || !l.exists() || a.hasSigned(l.previous) {
 		return false

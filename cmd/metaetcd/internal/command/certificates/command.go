@@ -1,9 +1,10 @@
 // Package certificates implements `metaetcd certificates`, which issues and renews
-// the certificates of a meta cluster, and replaces their authorities.
+// the TLS certificates of a meta cluster, and rotates their certificate authorities
+// (CAs).
 //
-// There are two authorities. One signs for the etcd servers and their clients, and
-// the other for `metaetcd serve` and its users, who therefore cannot reach an etcd
-// directly.
+// There are two CAs. One signs for the etcd servers and for the programs that connect
+// to them directly. The other signs for `metaetcd serve` and its users. So a user's
+// certificate cannot be used to bypass `metaetcd serve` and reach an etcd server.
 package certificates
 
 import (

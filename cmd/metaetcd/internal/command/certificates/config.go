@@ -67,9 +67,9 @@ func (c *configuration) relativePaths() (paths []*string) {
 	return slices.DeleteFunc(paths, func(path *string) bool { return *path == "" || filepath.IsAbs(*path) })
 }
 
-// baseOf returns the directory at which relative paths start: that of the
+// baseOf returns the directory at which relative paths start: the directory of the
 // configuration file, unless the certificates exist only in the working directory.
-// Those may be in use or a copy, so --dir must then choose them.
+// Certificates there may be in use or a copy, so --dir must then choose them.
 func (o *options) baseOf(paths []*string) (string, error) {
 	firstIn := func(dir string) int {
 		return slices.IndexFunc(paths, func(path *string) bool { return fileutil.Exist(filepath.Join(dir, *path)) })

@@ -56,8 +56,8 @@ func readIssuer(path string) (*issuer, error) {
 // issuerName returns the common name of the CAs that newIssuer creates.
 func issuerName(authority string) string { return "metaetcd " + authority }
 
-// newIssuer creates a root. Its subject differs from that of every other, because
-// that is all that a server says about the authorities that it trusts.
+// newIssuer creates a root. Its subject is unique, because subjects are all that a
+// server says about the authorities that it trusts.
 func newIssuer(path, name string, out *changes) (*issuer, error) {
 	key, err := newKey()
 	if err != nil {

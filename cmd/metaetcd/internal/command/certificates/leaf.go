@@ -88,8 +88,8 @@ func (l *leaf) hostsFor(by *issuer) []string {
 // issue writes the files of l.
 //
 // A renewal keeps the key, so a server that rereads the files never finds the
-// certificate beside the wrong one. A new issuer brings a new key, because
-// whoever has taken an authority's key may have taken the others too.
+// certificate paired with the wrong key. A new issuer brings a new key, because
+// whoever has taken an authority's key may have taken the other keys too.
 func (l *leaf) issue(by *issuer, end time.Time, out *changes) error {
 	key, err := readKey(l.Key)
 	isNewKey := l.wantsNewKey || errors.Is(err, fs.ErrNotExist) || (l.exists() && !by.hasSigned(l.previous))

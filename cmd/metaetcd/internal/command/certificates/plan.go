@@ -72,8 +72,8 @@ func (o *options) plan() (*plan, error) {
 	return p, nil
 }
 
-// defaultAuthorities returns a directory beside dir, because dir is copied to every
-// host. Release 0.5 has put the authorities inside.
+// defaultAuthorities returns a sibling of dir, not a subdirectory, because dir is
+// copied to every host. Release 0.5 has put the authorities inside.
 func defaultAuthorities(dir string) string {
 	if inside := filepath.Join(dir, "authorities"); fileutil.Exist(inside) {
 		return inside
@@ -105,7 +105,7 @@ func (p *plan) replaceKey(path string) error {
 	return cli.Usagef("--new-key: %s is not the key of a certificate that this run renews, such as %s", path, p.clusters.leaves[0].Key)
 }
 
-// addServers adds the certificates of the etcd servers, and that of serve.
+// addServers adds the certificates of the etcd servers and of `metaetcd serve`.
 func (p *plan) addServers(file *configuration, more []string) error {
 	hosts := slices.Concat(file.Hosts(), more)
 	listened := file.ServeValues("listen-client-urls")

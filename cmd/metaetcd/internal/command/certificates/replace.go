@@ -15,7 +15,7 @@ import (
 )
 
 // This file replaces an authority. After each step, the files of that step work with
-// those of the one before, so the hosts may take them one by one:
+// the files of the previous step, so the hosts may take them one by one:
 //
 //	after     the authorities' directory   trusted    signs
 //	          NAME                         old        old
@@ -124,9 +124,9 @@ func (r *replacement) confirmStep(ctx context.Context, s step) error {
 	return r.confirm.CheckPiped(ctx)
 }
 
-// rotateNow is the step now. If a rotation is under way, its new key was beside the
-// old one, and may have been stolen with it. So rotateNow completes that rotation,
-// and then does another.
+// rotateNow implements the step `now`. If a rotation is under way, its new key was
+// stored with the old key, and may have been stolen with it. So rotateNow completes
+// that rotation, and then does another.
 func (r *replacement) rotateNow(ctx context.Context, chosen []*authority) error {
 	var unfinished []*authority
 	for _, a := range chosen {
@@ -187,8 +187,8 @@ func (r *replacement) takeAll(ctx context.Context, steps []step) error {
 	return nil
 }
 
-// warnOfOtherCAs names the CAs that a rotation leaves trusted because it does not know
-// them, such as that of an earlier begin whose files were deleted.
+// warnOfOtherCAs names the CAs that a rotation leaves trusted because it does not
+// know them, such as the CA of an earlier `begin` whose files were deleted.
 func (r *replacement) warnOfOtherCAs(p *plan) {
 	for _, a := range p.both() {
 		if !r.covers(a) {

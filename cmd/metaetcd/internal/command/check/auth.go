@@ -43,8 +43,8 @@ func (c *checker) authConflicts(s *view) (found []Finding) {
 	return found
 }
 
-// authBehind returns the members whose users and roles are older than another's.
-// That is normal while a change is copied.
+// authBehind returns the members whose users and roles are older than another's. Such
+// a lag is normal while a change is being copied.
 func (c *checker) authBehind(s *view) (found []transient) {
 	var newest int64
 	for _, r := range s.members {

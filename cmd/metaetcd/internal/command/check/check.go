@@ -1,14 +1,16 @@
-// Package check verifies the data of a meta cluster. It reads all clusters and
-// reports each problem with a remedy. It writes nothing, and the meta cluster
-// may be in use.
+// Package check implements `metaetcd check`, which verifies the data on all etcd
+// clusters of a meta cluster. It reports each problem, such as a key on the wrong
+// cluster, with a remedy. It writes nothing, and the meta cluster may be in use.
 //
-// Each page of keys is read at the same member revision as the records it is
-// checked against, so concurrent writes cause no false findings. Transient
-// state (locks, decisions, leases being granted or revoked) is read twice, and
-// is reported only if it has not changed.
+// Each page of keys is read at the same etcd revision as the records (metaetcd's own
+// keys) that it is checked against, so concurrent writes cause no false findings.
+// Some state should exist only briefly: the locks and commit records of transactions,
+// and leases that are being granted or revoked. Such state is read twice, and is
+// reported only if it has not changed.
 //
-// A check is valid for one version of the topology, which may be any stage of a
-// move. RunCurrent starts over if the version has changed by the end.
+// A check is valid for one version of the topology, the record that assigns keys to
+// clusters. It works at any stage of a resharding. RunCurrent starts over if the
+// version has changed by the end of the check.
 package check
 
 import (
@@ -61,7 +63,8 @@ type Config struct {
 	RecheckDelay time.Duration // between the two reads of transient state
 	History      int64         // number of recent revisions to audit on each member
 
-	// Counted gets the number of each member's keys, and Read that of each page's. They may be nil.
+	// Counted is called with the number of keys on each member, and Read with the number
+	// of keys in each page. Either may be nil.
 	Counted func(keys int64)
 	Read    func(keys int)
 }

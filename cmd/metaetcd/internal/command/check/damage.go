@@ -8,8 +8,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 )
 
-// withDamage puts the members' damage before the other findings. Those of a member
-// that is empty or has gone back would only be its consequences, and are dropped.
+// withDamage puts the members' damage before the other findings. If a member is empty
+// or was rolled back, its other findings would only be consequences of that, and are
+// dropped.
 func (c *checker) withDamage(ctx context.Context, others []Finding) (found []Finding, err error) {
 	damaged, err := survey.Damaged(ctx, c.Coordinator, c.Members, c.Topology, c.Timeout)
 	for _, d := range damaged {

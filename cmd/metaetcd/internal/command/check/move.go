@@ -25,7 +25,8 @@ const (
 // and the mover completes its slots and leases only by the switch, so only what
 // the mover cannot have written is a problem.
 func (c *checker) checkJoining(ctx context.Context, m *member) (p keyScan, found []Finding, err error) {
-	// A member gets its records at once, so one that is in use has them below.
+	// A member gets its records at once, so if it is in use, readRecords below finds
+	// them.
 	err = topology.CheckJoining(ctx, topology.Member{Name: m.name, KV: m.kv}, c.Topology)
 	if !errors.Is(err, topology.ErrNotEmpty) {
 		return p, nil, err // the mover has not reached it yet
@@ -67,7 +68,7 @@ func (c *checker) isPrevious(t format.TopologyRecord, name string) bool {
 }
 
 // superseded returns a *topology.LaterVersionError if the home member, on which
-// changes commit, has a later version than the one that is being checked.
+// changes commit, has a later version than the version that is being checked.
 func (c *checker) superseded(s *view) error {
 	home := c.Topology.Home()
 	for i, r := range s.members {
@@ -78,8 +79,8 @@ func (c *checker) superseded(s *view) error {
 	return nil
 }
 
-// committed returns the home member's record of the version that is being checked,
-// or else c.Topology. That came from whichever member responded first.
+// committed returns the home member's record of the version that is being checked, or
+// else c.Topology, which came from whichever member responded first.
 func (c *checker) committed(s *view) format.TopologyRecord {
 	home := c.Topology.Home()
 	for _, r := range s.members {

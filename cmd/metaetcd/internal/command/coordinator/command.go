@@ -1,4 +1,5 @@
-// Package coordinator implements `metaetcd coordinator`.
+// Package coordinator implements `metaetcd coordinator`, which replaces the
+// coordinator (the etcd cluster that allocates revisions) with an empty etcd.
 package coordinator
 
 import (

@@ -1,5 +1,6 @@
 // Package dev implements `metaetcd dev`, which runs a whole meta cluster in one
-// process.
+// process for development: several embedded etcds, and a server that presents them as
+// one.
 package dev
 
 import (
@@ -35,8 +36,8 @@ type command struct {
 	log        *cli.Log
 }
 
-// Command returns `metaetcd dev`. serveFlags are those of `metaetcd serve`, which name the
-// keys of the file's serve section.
+// Command returns `metaetcd dev`. serveFlags are the flags of `metaetcd serve`, which
+// name the keys of the file's serve section.
 func Command(serveFlags *pflag.FlagSet) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dev",

@@ -24,7 +24,7 @@ type etcd struct {
 	client *clientv3.Client
 }
 
-// limits are those of an etcd. Zero means etcd's default.
+// limits holds the limits of one embedded etcd. Zero means etcd's default.
 type limits struct {
 	txnOps int
 	quota  int64

@@ -1,4 +1,6 @@
-// Package importer implements `metaetcd import`.
+// Package importer implements `metaetcd import`, which copies an etcd or a snapshot
+// into a new meta cluster. It has the flags and the output, and internal/importer
+// does the copying.
 package importer
 
 import (

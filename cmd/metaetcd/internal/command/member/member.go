@@ -1,4 +1,6 @@
-// Package member implements `metaetcd member`.
+// Package member implements `metaetcd member`, which lists and replaces members, and
+// frees their space. A member is a whole etcd cluster that holds some of the keys.
+// The subcommands add, update and remove are in package reshard.
 package member
 
 import (

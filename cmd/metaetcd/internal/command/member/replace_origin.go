@@ -28,9 +28,9 @@ func (r *replacement) checkRecordedOrigin(backup *importer.Backup) error {
 // comparedKeys is how many keys of each survivor are looked up in a backup.
 const comparedKeys = 1000
 
-// compareWithSurvivors checks a backup that names no meta cluster, as those of
-// release 0.3 do not. A key that has not changed since the backup's revision must be
-// in the backup exactly as it is now.
+// compareWithSurvivors checks a backup that names no meta cluster, such as a backup
+// of release 0.3. A key that has not changed since the backup's revision must be in
+// the backup exactly as it is now.
 func (r *replacement) compareWithSurvivors(ctx context.Context, backup *importer.Backup) error {
 	total := 0
 	for i, name := range r.protocol.Names {

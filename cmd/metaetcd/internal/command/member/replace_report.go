@@ -73,7 +73,7 @@ func (r *replacement) share(member int) string {
 }
 
 // readdressed reports whether the configuration or the topology gives a member
-// other endpoints than those of its new etcd.
+// endpoints that differ from its new etcd's endpoints.
 func (r *replacement) readdressed(name string) bool {
 	differ := func(old []string) bool { return old != nil && !slices.Equal(old, r.targets[name].Endpoints()) }
 	return differ(r.dialed.Endpoints(name)) || differ(r.protocol.Topology.State().Endpoints[name])

@@ -72,8 +72,9 @@ func (s *server) change(ctx context.Context, d decision, now situation) (err err
 	return err
 }
 
-// startOnData starts etcd if it is due. One that has exited since the look waits for
-// the next, because the decision has not checked whether it may start.
+// startOnData starts etcd if it is due. If etcd has exited since the node last
+// observed it, the start waits for the next observation, because the decision has not
+// checked whether it may start.
 func (s *server) startOnData(now situation) error {
 	if now.etcd.started || !s.etcd.due() {
 		return nil

@@ -28,7 +28,8 @@ func (s *site) warnOfAuthorityKeys(config string, lg *zap.Logger) {
 }
 
 // authorityKeysNear returns the keys in directories such as pki/authorities and
-// pki-authorities that lie beside or above the files.
+// pki-authorities that are in the same directory as one of the files, or in any
+// directory above.
 func authorityKeysNear(files []string) (keys []string) {
 	for _, path := range files {
 		path, _ = filepath.Abs(path)

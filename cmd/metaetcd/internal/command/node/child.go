@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// A child that keeps exiting waits twice as long each time, up to maxDelay. One
+	// A child that keeps exiting waits twice as long each time, up to maxDelay. A child
 	// that has run for stableTime starts again at once.
 	maxDelay   = 16 * time.Second
 	stableTime = 30 * time.Second
@@ -56,8 +56,8 @@ type process struct {
 	damage string
 }
 
-// fatalLine matches a line with which etcd ends: that of a panic, or of its logger in
-// either format. Other lines can quote a user's key.
+// fatalLine matches a line with which etcd ends: a Go panic, or a panic or fatal
+// entry of etcd's logger in either format. Other lines can quote a user's key.
 var fatalLine = regexp.MustCompile(`^(panic: |\{"level":"(panic|fatal)"|\S+\t(panic|fatal)\t)`)
 
 // damageWords are those with which etcd, raft and bbolt blame the data. Other causes,

@@ -68,7 +68,7 @@ func (s *site) splitMembers(ctx context.Context) []string {
 }
 
 // readVerdict is askMembers without the search for copies. It goes by the topology,
-// because the file may have a member that has left, and lack one that was added.
+// because the file may have a member that has left, and lack a member that was added.
 func (s *site) readVerdict(ctx context.Context) verdict {
 	reading, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()

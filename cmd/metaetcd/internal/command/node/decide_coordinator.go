@@ -24,8 +24,8 @@ func (s situation) asksMembers() bool {
 	return s.leaderless >= electionTime && s.mostAnswer()
 }
 
-// chosen returns the servers of the coordinator that is to go on: the one that the
-// members record, or else the largest. It has a quorum.
+// chosen returns the servers of the coordinator that is to be kept: the coordinator
+// that the members record, or else the largest. It has a quorum.
 func (s situation) chosen() answers {
 	if !s.verdict.known {
 		return nil
@@ -36,7 +36,8 @@ func (s situation) chosen() answers {
 	return s.servers.largestQuorumGroup()
 }
 
-// isSuperseded reports whether another coordinator is to go on than that of our data.
+// isSuperseded reports whether the coordinator to be kept is a different cluster from
+// the coordinator in our data.
 func (s situation) isSuperseded() bool {
 	chosen := s.chosen()
 	return len(chosen) > 0 && chosen[0].clusterID != s.data.clusterID && s.verdict.recorded != s.data.clusterID

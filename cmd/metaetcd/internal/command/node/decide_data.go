@@ -29,9 +29,10 @@ func (s situation) withData() decision {
 	return s.withQuorum(mine)
 }
 
-// isDismissedBy reports whether the quorum q has gone on from our data without us. A list
-// that lacks us proves nothing, since an old copy has one too. A removal does, unless our
-// side has gone on as well: it has removed one of q's members, or added one that q never had.
+// isDismissedBy reports whether the quorum q has gone on from our data without us. A
+// list that lacks us proves nothing, since an old copy has such a list too. A removal
+// does, unless our side has gone on as well: it has removed one of q's members, or
+// added a server that q never had.
 func (s situation) isDismissedBy(q answer) bool {
 	_, added := s.members().find(func(m raftMember) bool { return !q.members.has(m.ID) && !slices.Contains(q.removed, m.ID) })
 	return slices.Contains(q.removed, s.data.memberID) && !s.stored.gaveUp(q) && !added
@@ -88,7 +89,7 @@ func (s situation) holdBack(mine answers) (d decision, holds bool) {
 		members = mine[0].members
 	}
 	me, listed := members.byID(s.data.memberID)
-	// A sole voter may take a new address, if nobody else lays claim to its identity.
+	// A sole voter may take a new address, if no other server claims its identity.
 	mayMove := s.isSole() && (s.data.allowed || !s.servers.at(me) && !s.copies().includes(me))
 	switch {
 	case s.etcd.damage != "":
@@ -122,8 +123,9 @@ func (s situation) holdBackSole() (d decision, holds bool) {
 	stranger := slices.IndexFunc(s.callers, func(c caller) bool {
 		return c.clusterID == s.data.clusterID && !s.stored.knows(c.memberID) && !c.isAmong(s.servers)
 	})
-	// If our learner has become a voter, this is an old copy, or our database lags behind
-	// our log. That is no proof, but no consent either.
+	// If our learner has become a voter, this is an old copy, or our database lags
+	// behind our log. A server that reports the promotion does not prove our data old,
+	// but does not count as agreeing either.
 	unchanged := s.copies().where(func(a answer) bool {
 		_, promoted := a.members.voters().find(func(m raftMember) bool { return m.ID != s.data.memberID && s.stored.members.has(m.ID) })
 		return !promoted

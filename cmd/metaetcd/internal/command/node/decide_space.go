@@ -26,7 +26,7 @@ const (
 
 // databases is everything that a decision about space depends on.
 type databases struct {
-	statuses []*pb.StatusResponse // of the listed servers; nil for one that does not answer, or was not asked
+	statuses []*pb.StatusResponse // of the listed servers; nil for a server that does not answer, or was not asked
 	self     int                  // in statuses, which has that one
 	whole    bool                 // all listed servers are voters that have caught up
 	room     room                 // to defragment our own

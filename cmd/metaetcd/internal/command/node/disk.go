@@ -193,8 +193,8 @@ func (has data) readAlone(peer string) (ranAlone, allowed bool, err error) {
 	return true, string(text) == peer, err
 }
 
-// endAlone removes the marker for good: one that returned after a power failure would
-// keep a permission that has ended.
+// endAlone removes the marker durably. A marker that reappeared after a power failure
+// would keep a permission that has ended.
 func (has data) endAlone() error { return durable.Remove(filepath.Join(has.dir, aloneMarker)) }
 
 // moveAside renames the data, and returns its new path. It stays in etcd's
@@ -220,8 +220,9 @@ func (d disk) asides() (paths []string) {
 	return paths
 }
 
-// bringBack makes one of the asides the data again, of which there must be none. The
-// markers beside it were about other data.
+// bringBack makes a directory that was set aside the server's data again. The server
+// must have no data. bringBack removes the markers in the parent directory, which
+// described other data.
 func bringBack(aside string) error {
 	has := data{dir: filepath.Dir(aside)}
 	if err := errors.Join(has.endAlone(), has.settle()); err != nil {

@@ -1,31 +1,53 @@
 // Package node implements `metaetcd node`, which supervises the etcd servers of one
-// host. Every second, observe.go reads a server's disk and asks the other servers of
-// its cluster. decide.go turns that into one action, and act.go carries it out.
-// docs/architecture/node.md gives the reasons for the rules.
+// host. A host typically runs one server of each member (an etcd cluster that holds
+// some of the keys), and one server of the coordinator (the cluster that allocates
+// revisions, whose data can be rebuilt). The configuration file lists the servers of
+// each cluster.
+//
+// Every second, observe.go reads a server's disk and queries the other servers of its
+// cluster. decide.go chooses one action from those observations, and act.go carries
+// it out. For example, if a server's disk was wiped while the other two servers have
+// a quorum, successive actions remove its old raft ID, add it as a learner, and
+// promote it. docs/architecture/node.md gives the reasons for the rules.
 //
 // # Invariants
 //
-//   - A server without data never takes its former identity. It joins as the only learner.
-//   - A node removes only its own former identity from a cluster, and only if a
-//     quorum remains, and the cluster's calls to that identity arrive here.
-//   - Unless the operator orders it, a member is founded only if every listed server
-//     has answered that it is empty. The coordinator needs a majority, and the members.
-//     Each founding has a new cluster ID.
-//   - A member's data that can run yields only to a quorum that has its removal on
-//     record. If its own side has removed or added servers since, both stay.
-//   - A member's data that cannot run yields only to a majority of the listed servers.
-//     Exits that etcd does not blame on the data cost none.
-//   - A member's data is never deleted, and never yields to another cluster ID.
-//   - A sole voter starts only with the consent of most listed servers, or of the
-//     operator. Its data then never yields, until a second voter has joined.
-//   - Data never starts at the address of another listed server, unless the operator forces it.
-//   - The coordinator that the members record never yields while it has a quorum. The
-//     members are believed only if each has exactly one quorum.
-//   - Nor does it yield while it may regain one, unless the members could adopt another.
-//   - A node joins or defragments only if its disk has the room.
-//   - The servers of a cluster, and those of a host, are defragmented one at a time.
-//   - NOSPACE is disarmed only if every server is below its quota. A node never compacts.
-//   - An action that fails is tried less and less often, and is reported.
-//   - Only the operator forces a member, which is then damaged until it is cut.
+//   - A server that has lost its data never reuses its former raft ID. It joins as a
+//     learner, when the cluster has no other learner.
+//   - A node removes only its own server's former raft ID from a cluster. It does so
+//     only if a quorum remains, and if the cluster's peer requests for that ID arrive
+//     at this host.
+//   - Unless the operator orders it, a member is bootstrapped only if every listed
+//     server has answered that it has no data. Bootstrapping a new coordinator needs
+//     only a majority of the hosts, if every member has a quorum. Each bootstrap uses
+//     a new cluster ID.
+//   - If etcd can run on a member's data, the node sets that data aside only if a
+//     quorum has recorded the server's removal. If the local data shows that its side
+//     has also removed or added servers since, both sides keep their data.
+//   - If etcd cannot run on a member's data, the node sets that data aside only while
+//     a majority of the listed servers runs without it. An exit of etcd that reports
+//     no corruption never causes data to be set aside.
+//   - A member's data is never deleted, and is never set aside in favor of a cluster
+//     with another ID.
+//   - A server that is its cluster's only voter starts only if a majority of the
+//     listed servers is empty or agrees with its member list, or if the operator
+//     allows it. Its data is then never set aside until a second voter has joined.
+//   - One listed server's data is never started at another listed server's address,
+//     unless the operator forces it.
+//   - The members record which cluster is their coordinator, and its data is never
+//     deleted while it has a quorum. The node trusts that record only if each member
+//     has exactly one group of servers with a quorum.
+//   - The recorded coordinator's data is also kept while it may regain a quorum,
+//     unless the members are able to switch to a new coordinator.
+//   - A node joins a cluster or defragments a server only if its disk has room for
+//     the copy of the database.
+//   - Only one server of a cluster, and only one server of a host, is defragmented at
+//     a time.
+//   - The alarm NOSPACE is disarmed only if every server is below its quota. A node
+//     never compacts.
+//   - An action that fails is retried less and less often, and is reported.
+//   - Only the operator can force a member to restart from one server after quorum
+//     loss. The member may have lost writes, so it then counts as damaged until a cut
+//     has ended its old history.
 //   - A server that stays out of service is reported as stuck, with a remedy.
 package node

@@ -17,8 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// stallTime is how long a step may take. One that takes longer hangs on the disk, or on
-// an etcd that does.
+// stallTime is how long a step may take. A step that takes longer is blocked on the
+// disk, or on an etcd that is blocked on the disk.
 const stallTime = time.Minute
 
 // health is what a node last saw of one of its servers.

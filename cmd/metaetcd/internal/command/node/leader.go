@@ -9,8 +9,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file has the chore of the node whose server leads the coordinator: it makes the
-// members adopt a new one. That is slow, so it runs beside supervise.
+// This file has the chore of the node whose server leads the coordinator: it makes
+// the members adopt a new coordinator. Adoption is slow, so it runs concurrently with
+// supervise.
 
 const (
 	// choreDelay is the longest pause after the chore has failed.

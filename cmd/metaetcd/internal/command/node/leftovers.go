@@ -13,17 +13,19 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 )
 
-// This file deals with what a crash leaves beside etcd's database. etcd must be down.
+// This file deals with the files that a crash leaves in the directory of etcd's
+// database. etcd must be down.
 
 // receivedSuffix follows the raft index in the name of a database that the leader has sent.
 const receivedSuffix = ".snap.db"
 
 // installReceived finishes the installation of a database that the leader has sent.
 //
-// etcd renames that file over its database, but does not sync the directory, and then writes
-// the new raft index into the old database as it closes it. If a power failure undoes the
-// rename, etcd takes the old database for current. A new server then keeps crashing, and one
-// that had lagged would run without the writes that it had missed.
+// etcd renames that file over its database, but does not sync the directory, and then
+// writes the new raft index into the old database as it closes it. If a power failure
+// undoes the rename, etcd takes the old database for current. A new server then keeps
+// crashing, and a server that had lagged would run without the writes that it had
+// missed.
 //
 // The database of the log's last snapshot is always right, since etcd replays the log from there.
 func (has data) installReceived(lg *zap.Logger) error {

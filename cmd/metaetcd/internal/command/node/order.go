@@ -33,6 +33,6 @@ func (d disk) ordered() (string, error) {
 	return string(text), err
 }
 
-// dropOrder removes the order for good: one that returned after a power failure
+// dropOrder removes the order durably. An order that reappeared after a power failure
 // could force a cluster that has grown since.
 func (d disk) dropOrder() error { return durable.Remove(d.own(".force")) }

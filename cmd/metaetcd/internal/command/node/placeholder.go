@@ -23,7 +23,7 @@ const (
 	endpointsHeader = "Metaetcd-Endpoints"
 )
 
-// The values of stateHeader. A node takes one that it does not know for silence, as
+// The values of stateHeader. A node treats an unknown value like no response, as
 // release 0.5 does with heldWord.
 const (
 	emptyWord    = "empty"
@@ -40,7 +40,8 @@ const (
 	fromHeader      = "X-Server-From"
 )
 
-// holding is the body of a placeholder's response. The fields are those of an answer.
+// holding is the body of a placeholder's response. The fields mean the same as in the
+// type answer.
 type holding struct {
 	Nonce     string   `json:"nonce"`
 	ClusterID uint64   `json:"cluster_id,omitempty"`

@@ -182,8 +182,9 @@ func (c *cluster) askPeer(ctx context.Context, client *http.Client, at address) 
 	return a, nil
 }
 
-// hasJustJoined reports whether an etcd has its member list from its flags, where it is
-// a voter, and not yet from the log. That has the client URLs of the server which added it.
+// hasJustJoined reports whether an etcd has its member list from its flags, where it
+// is a voter, and not yet from the log. A list from the log would have the client
+// URLs of the server that added this etcd.
 func hasJustJoined(memberList []byte) bool {
 	type member struct {
 		ClientURLs []string `json:"clientURLs"`
@@ -223,7 +224,7 @@ func (c *cluster) askStatus(ctx context.Context, at address) (*pb.StatusResponse
 	return pb.NewMaintenanceClient(c.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 }
 
-// removedAmong returns those of the raft members whose removal the etcd q has on record.
+// removedAmong returns the raft IDs in ids whose removal the etcd q has on record.
 func (c *cluster) removedAmong(ctx context.Context, q answer, ids []uint64) []uint64 {
 	return slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return q.members.has(id) || !c.hasRemoved(ctx, q, id) })
 }

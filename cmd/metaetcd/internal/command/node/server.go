@@ -100,8 +100,9 @@ func (s *server) isUnchanged(ctx context.Context) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, quickInterval)
 	defer cancel()
-	// A linearizable read wakes all servers, but shows a quorum loss up to an election timeout
-	// sooner. That matters only for the coordinator, which the nodes replace by themselves.
+	// A linearizable read wakes all servers, but shows a quorum loss up to an election
+	// timeout sooner. The earlier notice matters only for the coordinator, which the
+	// nodes replace by themselves.
 	own, err := s.askMemberList(ctx, s.address(), s.name == coordinatorName)
 	return err == nil && reflect.DeepEqual(own.members, s.published.Load().servers[s.self].members)
 }

@@ -82,8 +82,8 @@ func (s situation) members() raftList {
 	return s.stored.members
 }
 
-// quorums returns the servers with a quorum that concern this one: those of its
-// data's cluster, or all if it does not know its cluster.
+// quorums returns the servers with a quorum that concern this server: the servers of
+// its data's cluster, or all if it does not know its cluster.
 func (s situation) quorums() answers {
 	if s.data.kind == hasLog {
 		return s.servers.of(s.data.clusterID).quorums()

@@ -21,7 +21,7 @@ import (
 // hold it, it takes a temporary one.
 func (n *node) placeSocket(name string) (path string, cleanUp func(), err error) {
 	path = filepath.Join(n.dir, ownDir, name)
-	_ = os.Remove(path) // that of a node that was killed
+	_ = os.Remove(path) // the socket of a node that was killed
 	if err = trySocket(path); err == nil {
 		return path, func() {}, nil
 	}

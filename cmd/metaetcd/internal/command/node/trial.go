@@ -77,7 +77,8 @@ func (n *node) trialDir() string {
 }
 
 // trial starts an etcd with some settings, and calls it as a peer and as a client.
-// That etcd is alone in dir, and on ports of loopback that no other server knows.
+// The trial etcd is alone in dir, and on ports of loopback that no other server
+// knows.
 func (s *server) trial(ctx context.Context, dir string, settings []string) error {
 	if err := os.RemoveAll(dir); err != nil {
 		return err

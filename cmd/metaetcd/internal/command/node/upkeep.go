@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file carries out the rules of decide_space.go. That is slow, so it runs beside supervise.
+// This file carries out the rules of decide_space.go. Their actions are slow, so they
+// run concurrently with supervise.
 
 const (
 	// upkeepInterval is the pause between two looks at the databases. A node acts only on

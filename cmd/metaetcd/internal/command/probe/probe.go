@@ -1,4 +1,5 @@
-// Package probe implements `metaetcd probe`.
+// Package probe implements `metaetcd probe`, which tests a server by writing, listing
+// and watching keys through it, as a client does.
 package probe
 
 import (

@@ -1,4 +1,6 @@
-// Package repair implements `metaetcd repair`.
+// Package repair implements `metaetcd repair`, which undoes writes that bypassed
+// metaetcd and went directly to one of its etcd clusters. The library's admin/repair
+// does the work.
 package repair
 
 import (
@@ -92,8 +94,8 @@ func run(
 	return nil
 }
 
-// errIncomplete lets a script tell a repair that may have lost keys from one that
-// has restored them all.
+// errIncomplete lets a script tell a repair that may have lost keys from a repair
+// that has restored them all.
 var errIncomplete = errors.New("the repair is finished, but keys may be lost; compare them with a backup")
 
 // results says what each outcome means for a key.

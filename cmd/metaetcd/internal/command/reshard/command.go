@@ -1,5 +1,6 @@
 // Package reshard implements `metaetcd reshard`, `member add`, `member update` and
-// `member remove`, which change the topology while the meta cluster is in use.
+// `member remove`. These commands change the members (the etcd clusters that hold the
+// keys), their endpoints, or which keys each holds, while the meta cluster is in use.
 package reshard
 
 import (
@@ -149,8 +150,8 @@ type command struct {
 	dryRun bool
 	// confirm is nil unless the command can empty a member.
 	confirm *cli.Confirmation
-	// checkPlacement is set if the configuration's placement must be the meta
-	// cluster's. Otherwise it may be that of a move that has not begun.
+	// checkPlacement is set if the configuration's placement must be the meta cluster's.
+	// Otherwise the configuration may describe the result of a move that has not begun.
 	checkPlacement bool
 	// beforeOpen may change the session's clusters. It may be nil.
 	beforeOpen func(context.Context, *session) error

@@ -25,9 +25,9 @@ var sharedFlags = strings.Fields(`
 	enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name distributed-tracing-instance-id
 	distributed-tracing-sampling-rate`)
 
-// otherFlags are the rest of etcd's flags, including those of etcd 3.5, and the
-// sections of its configuration file. Switches take no value. A flag without a
-// reason is ignored. If serve defines one of these names, it counts as shared.
+// otherFlags are the rest of etcd's flags, including the flags of etcd 3.5, and the
+// sections of its configuration file. Switches take no value. A flag without a reason
+// is ignored. If serve defines one of these names, it counts as shared.
 var otherFlags = []struct{ names, switches, reason string }{
 	{
 		names: "logger client-cert-file client-key-file v2-deprecation warning-unary-request-duration self-signed-cert-validity",
@@ -91,8 +91,8 @@ func (f *otherFlag) Set(value string) error {
 	return nil
 }
 
-// addEtcdFlags adds those of etcd's flags that fs lacks, as hidden ones. Call it
-// after all other flags are added.
+// addEtcdFlags adds each etcd flag that fs lacks, as a hidden flag. Call it after all
+// other flags are added.
 func addEtcdFlags(fs *pflag.FlagSet) *etcdFlags {
 	e := &etcdFlags{fs: fs, shared: slices.Clone(sharedFlags)}
 	normalize := fs.GetNormalizeFunc()

@@ -1,4 +1,5 @@
-// Package snapshot is `metaetcd snapshot`.
+// Package snapshot implements `metaetcd snapshot`, which saves all data at one
+// revision to a file in etcd's snapshot format, and verifies such files.
 package snapshot
 
 import (

@@ -17,8 +17,8 @@ import (
 
 const oldFormat = 1
 
-// These names exist only in format 1. The names and values of the fence, the
-// lock, the slots, the lease records and `compacted` are those of format 2.
+// These names exist only in format 1. The names and values of the fence, the lock,
+// the slots, the lease records and `compacted` are the same as in format 2.
 const (
 	oldKeyClock       = "\x00clock" // epoch and highest stamp
 	oldMarkPrefix     = "\x00mark/"
@@ -29,8 +29,8 @@ const (
 	oldClockPrefix = "\x00metaetcd/clock/" // on the coordinator
 )
 
-// A mark is a stamp and one of several reasons. With these two, the stamp is
-// that of every event in the member revision.
+// A mark is a stamp and one of several reasons. With these two reasons, every event
+// in the member revision has the mark's stamp.
 const (
 	markExclusive = 5
 	markPart      = 6 // followed by varints: parts, index, and pairs of operation and event count

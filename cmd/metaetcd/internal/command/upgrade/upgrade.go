@@ -1,24 +1,30 @@
-// Package upgrade converts a meta cluster of format 1 to format 2, in place.
+// Package upgrade implements `metaetcd upgrade`, which converts the data on the
+// members (the etcd clusters that hold the keys) from storage format 1 to format 2,
+// in place.
 //
-// User values are stored alike in both formats. History is not: format 2 needs
-// a manifest in each member revision, and etcd cannot amend a past revision. So
-// the upgrade rewinds the keys that changed since the last compaction and
-// writes their history again. Other keys are not touched.
+// User values are stored alike in both formats, but history is not. In format 2, each
+// etcd revision must include a manifest, a record that lists its writes, and etcd
+// cannot amend a past revision. So the upgrade resets the keys that changed since the
+// last compaction to their state at that compaction, and writes their history again,
+// with manifests. Other keys are not touched.
 //
-//  1. Read each member's history into the spool file. Nothing is written yet,
-//     and the upgrade gives up if a process writes meanwhile.
+//  1. Read each member's history into a local file, the spool. Nothing is written to
+//     the members yet, and the upgrade gives up if a process writes meanwhile.
 //  2. Freeze the members, so that no process of format 1 can write or start.
-//  3. Apply the missing parts of decided transactions. Undecided ones were
-//     never acknowledged and are dropped.
-//  4. Read the rest of the history, plan every remaining write as a numbered
-//     step, and seal the spool.
+//  3. Finish the transactions that span members and have committed, but have not
+//     reached every member. Transactions that have not committed were never
+//     acknowledged, and are dropped.
+//  4. Read the rest of the history, plan every remaining write as a numbered step,
+//     and seal the spool, which marks it as complete.
 //  5. Run the steps. Each one advances the member's progress record in the
 //     same etcd transaction, so it takes effect exactly once.
-//  6. Delete the coordinator's clock and write the new topology records.
-//     The next process rebuilds the clock and the timers of leases.
+//  6. Delete the revision counter on the coordinator, and write the members' topology
+//     records, which name the new format. The next process to start rebuilds the
+//     counter and the timers of leases.
 //
-// Until the spool is sealed, no key is lost by discarding it, and a new run
-// starts at 1. Afterwards a new run continues at 5.
+// If the upgrade is interrupted before the spool file is sealed, the file can be
+// discarded without losing a key, and a new run starts at step 1. Once the file is
+// sealed, a new run continues from it at step 5.
 package upgrade
 
 import (
@@ -67,8 +73,8 @@ func (u *upgrade) each(ctx context.Context, f func(context.Context, *member) err
 	})
 }
 
-// inOrder is like each, but sequential. Of two competing upgrades, only the one
-// that wins the first member reaches the others.
+// inOrder is like each, but sequential. Of two competing upgrades, only the upgrade
+// that wins the first member reaches the other members.
 func (u *upgrade) inOrder(f func(*member) error) error {
 	for _, m := range u.members {
 		if err := f(m); err != nil {
