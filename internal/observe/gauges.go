@@ -81,7 +81,7 @@ func (g *Gauges) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
 	}
 	boolGauge := func(d *prometheus.Desc, is bool, labels ...string) {
-		gauge(d, map[bool]float64{true: 1}[is], labels...)
+		gauge(d, oneIf(is), labels...)
 	}
 	stopped := s.Err() != nil
 	boolGauge(g.up, !stopped)
@@ -130,8 +130,16 @@ func (g *Gauges) Collect(ch chan<- prometheus.Metric) {
 	gauge(g.grace, f.Fencer.Grace().Seconds())
 	gauge(g.epoch, float64(s.Clock.Epoch()))
 	held, counted := s.Clock.Held()
-	gauge(g.held, map[bool]float64{true: 1}[held])
+	boolGauge(g.held, held)
 	ch <- prometheus.MustNewConstMetric(g.counted, prometheus.CounterValue, float64(counted))
 	gauge(g.leases, float64(s.Leases.Cache().Count()))
 	ch <- prometheus.MustNewConstMetric(g.fencedMarks, prometheus.CounterValue, float64(f.Log.FencedMarks()))
+}
+
+// oneIf returns the value of a gauge that reports a condition.
+func oneIf(condition bool) float64 {
+	if condition {
+		return 1
+	}
+	return 0
 }

@@ -42,7 +42,7 @@ func (g serverGauges) collect(ctx context.Context, ch chan<- prometheus.Metric, 
 				if _, again := reported.LoadOrStore(r.Endpoint, true); again {
 					continue
 				}
-				up := map[bool]float64{true: 1}[r.Value.Votes()]
+				up := oneIf(r.Value.Votes())
 				if m, err := prometheus.NewConstMetric(g.up, prometheus.GaugeValue, up, cmp.Or(name, "coordinator"), r.Endpoint); err == nil {
 					ch <- m
 				}

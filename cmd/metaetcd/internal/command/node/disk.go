@@ -132,10 +132,10 @@ func (d disk) unwritable(has data) string {
 }
 
 // member returns the directory that holds all of etcd's files.
-func (has data) member() string { return filepath.Join(has.dir, "member") }
+func (d data) member() string { return filepath.Join(d.dir, "member") }
 
 // isGone reports whether the files on which an etcd was started have vanished.
-func (has data) isGone() bool { return has.kind == unmounted || has.kind == noData && !has.starting }
+func (d data) isGone() bool { return d.kind == unmounted || d.kind == noData && !d.starting }
 
 // namesIn lists a directory that need not exist.
 func namesIn(dir string) ([]string, error) {
@@ -177,16 +177,16 @@ func (d disk) prepare(has data) error {
 }
 
 // settle removes the marker of prepare, once the log has a commit.
-func (has data) settle() error { return durable.Remove(filepath.Join(has.dir, newMarker)) }
+func (d data) settle() error { return durable.Remove(filepath.Join(d.dir, newMarker)) }
 
 // markAlone records that the server runs as the only voter. If the operator has allowed
 // that, peer is its address, which keeps a clone from inheriting the permission.
-func (has data) markAlone(peer string) error {
-	return servicefile.WritePrivate(filepath.Join(has.dir, aloneMarker), []byte(peer), 0o600)
+func (d data) markAlone(peer string) error {
+	return servicefile.WritePrivate(filepath.Join(d.dir, aloneMarker), []byte(peer), 0o600)
 }
 
-func (has data) readAlone(peer string) (ranAlone, allowed bool, err error) {
-	text, err := os.ReadFile(filepath.Join(has.dir, aloneMarker))
+func (d data) readAlone(peer string) (ranAlone, allowed bool, err error) {
+	text, err := os.ReadFile(filepath.Join(d.dir, aloneMarker))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, false, nil
 	}
@@ -195,14 +195,14 @@ func (has data) readAlone(peer string) (ranAlone, allowed bool, err error) {
 
 // endAlone removes the marker durably. A marker that reappeared after a power failure
 // would keep a permission that has ended.
-func (has data) endAlone() error { return durable.Remove(filepath.Join(has.dir, aloneMarker)) }
+func (d data) endAlone() error { return durable.Remove(filepath.Join(d.dir, aloneMarker)) }
 
 // moveAside renames the data, and returns its new path. It stays in etcd's
 // directory, which may be a mount point.
-func (has data) moveAside() (string, error) {
+func (d data) moveAside() (string, error) {
 	for when := time.Now().UTC(); ; when = when.Add(time.Second) {
-		if to := filepath.Join(has.dir, asidePrefix+when.Format(asideTime)); !fileutil.Exist(to) {
-			return to, durable.Rename(has.member(), to)
+		if to := filepath.Join(d.dir, asidePrefix+when.Format(asideTime)); !fileutil.Exist(to) {
+			return to, durable.Rename(d.member(), to)
 		}
 	}
 }
@@ -232,12 +232,12 @@ func bringBack(aside string) error {
 }
 
 // discard deletes the data. It renames it first, so that a crash leaves no part.
-func (has data) discard() error {
-	trash := filepath.Join(has.dir, discarded)
+func (d data) discard() error {
+	trash := filepath.Join(d.dir, discarded)
 	if err := os.RemoveAll(trash); err != nil {
 		return err
 	}
-	if err := durable.Rename(has.member(), trash); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := durable.Rename(d.member(), trash); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return os.RemoveAll(trash)

@@ -101,14 +101,21 @@ func (m metrics) watch(s *server) {
 		promauto.With(m.registry).NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: prometheus.Labels{"etcd": s.name}},
 			func() float64 { return float64(value(s.health())) })
 	}
-	one := map[bool]int{true: 1}
-	gauge("metaetcd_node_server_ready", "1 if the server is a voter with a leader.", func(h *health) int { return one[h.ready] })
-	gauge("metaetcd_node_server_learner", "1 if the server is a learner.", func(h *health) int { return one[h.learner] })
+	gauge("metaetcd_node_server_ready", "1 if the server is a voter with a leader.", func(h *health) int { return oneIf(h.ready) })
+	gauge("metaetcd_node_server_learner", "1 if the server is a learner.", func(h *health) int { return oneIf(h.learner) })
 	gauge("metaetcd_node_server_stuck", "1 if the node is stuck until the operator acts. Its log says why.",
-		func(h *health) int { return one[h.stuck || s.choreStuck.Load()] })
+		func(h *health) int { return oneIf(h.stuck || s.choreStuck.Load()) })
 	gauge("metaetcd_node_voters", "Listed servers of the cluster that are voters with a leader.", func(h *health) int { return h.voters })
 	gauge("metaetcd_node_listed_servers", "Servers of the cluster in the file.", func(*health) int { return len(s.servers) })
 	gauge("metaetcd_node_data_aside", "Directories that the node has moved aside.", func(h *health) int { return h.aside })
+}
+
+// oneIf returns the value of a gauge that reports a condition.
+func oneIf(condition bool) int {
+	if condition {
+		return 1
+	}
+	return 0
 }
 
 func (n *node) routes() http.Handler {

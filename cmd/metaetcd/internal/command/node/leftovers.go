@@ -28,13 +28,13 @@ const receivedSuffix = ".snap.db"
 // missed.
 //
 // The database of the log's last snapshot is always right, since etcd replays the log from there.
-func (has data) installReceived(lg *zap.Logger) error {
-	dir := filepath.Join(has.member(), "snap")
+func (d data) installReceived(lg *zap.Logger) error {
+	dir := filepath.Join(d.member(), "snap")
 	names, _ := namesIn(dir) // etcd reports a failure, and likewise a damaged log
 	if !slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, receivedSuffix) }) {
 		return nil
 	}
-	snapshots, _ := wal.ValidSnapshotEntries(zap.NewNop(), filepath.Dir(has.log))
+	snapshots, _ := wal.ValidSnapshotEntries(zap.NewNop(), filepath.Dir(d.log))
 	if len(snapshots) == 0 {
 		return nil
 	}
@@ -48,8 +48,8 @@ func (has data) installReceived(lg *zap.Logger) error {
 
 // removeCopies removes the copies of interrupted defragmentations. etcd 3.7 keeps them for
 // ever, and each may be as large as the database.
-func (has data) removeCopies() {
-	dir := filepath.Join(has.member(), "snap")
+func (d data) removeCopies() {
+	dir := filepath.Join(d.member(), "snap")
 	names, _ := namesIn(dir)
 	for _, name := range names {
 		if strings.HasPrefix(name, "db.tmp") {

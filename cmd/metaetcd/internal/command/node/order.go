@@ -13,7 +13,7 @@ import (
 // An order is the file that `node force` or `node init` leaves for the node. It
 // names the data that the operator meant, so it never applies to any other.
 
-func (has data) identity() string { return fmt.Sprintf("%x %x\n", has.clusterID, has.memberID) }
+func (d data) identity() string { return fmt.Sprintf("%x %x\n", d.clusterID, d.memberID) }
 
 // order replaces any earlier order, without inheriting its owner and mode: the
 // node may have been unable to read that one.

@@ -37,11 +37,11 @@ func (st stored) gaveUp(a answer) bool { return slices.ContainsFunc(st.removed, 
 
 // readStored reads the files of an etcd that is down. If that fails, etcd will too, and
 // say why. Its libraries panic or fault on damaged files.
-func (has data) readStored() (st stored) {
+func (d data) readStored() (st stored) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { _ = recover() }()
-	st.index = commitIn(has.log)
-	if members, removed, err := membersIn(filepath.Join(has.member(), "snap", "db")); err == nil {
+	st.index = commitIn(d.log)
+	if members, removed, err := membersIn(filepath.Join(d.member(), "snap", "db")); err == nil {
 		st.members, st.removed = members, removed
 	}
 	return st
