@@ -11,8 +11,8 @@
 // birch while a put of /a is waiting, the put fails on the old engine without effect,
 // and the Process repeats it on the new engine.
 //
-// An engine's main components are these packages, each of which uses the packages to
-// its right:
+// An engine's main components come from these packages. In the top row, calls go from
+// left to right:
 //
 //	write ── crosstxn ── read ── feed ── member
 //	  └──────── commit, clock, lease ───────┘
