@@ -17,7 +17,7 @@ func ExampleReadConfig() {
 	// Output: ash birch 5s
 }
 
-// A configuration may lack what the program has in memory.
+// The configuration text may omit a secret that the program supplies afterwards.
 func ExampleParseConfig() {
 	cfg, err := metaetcd.ParseConfig([]byte(`
 coordinator: {endpoints: ["https://clock.example.com:2379"]}

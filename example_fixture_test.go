@@ -138,6 +138,8 @@ func (e *etcd) intercept(ctx context.Context, req proto.Message, do func() (prot
 }
 
 func TestMain(m *testing.M) {
+	// Example reads metaetcd.yaml from the working directory.
+	check(os.Chdir(filepath.Dir(configFile())))
 	code := m.Run()
 	for _, end := range slices.Backward(cleanups) {
 		end()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"net"
 	"os"
 	"time"
@@ -18,24 +19,38 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// In these examples, configFile starts a coordinator and the members ash and
-// birch, and returns the path of a file that names them. A program has a path
-// like "/etc/metaetcd/metaetcd.yaml" instead.
+// This complete program writes a key and lists it. Before you run it, start local
+// etcd clusters from the same directory:
+//
+//	metaetcd dev --write-config metaetcd.yaml
 func Example() {
-	c, err := metaetcd.Connect(ctx, configFile())
-	check(err)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	c, err := metaetcd.Connect(ctx, "metaetcd.yaml")
+	if err != nil {
+		log.Panic(err)
+	}
 	defer c.Close()
-	_, err = c.Put(ctx, "/greeting", "hello")
-	check(err)
-	list, err := c.Get(ctx, "/", clientv3.WithPrefix())
-	check(err)
+
+	if _, err := c.Put(ctx, "/greetings/en", "hello"); err != nil {
+		log.Panic(err)
+	}
+	list, err := c.Get(ctx, "/greetings/", clientv3.WithPrefix())
+	if err != nil {
+		log.Panic(err)
+	}
 	for _, kv := range list.Kvs {
 		fmt.Printf("%s = %s\n", kv.Key, kv.Value)
 	}
-	// Output: /greeting = hello
+	// Output: /greetings/en = hello
 }
 
-// A function sets what a file cannot, and may override what it does.
+// A function passed to Connect can set fields that a file cannot express, such as
+// Logger, and can override the file's settings.
+//
+// The remaining examples use test helpers. configFile starts a coordinator and the
+// members ash and birch, and returns the path of their configuration file. connect
+// calls Connect with such a file, and check exits on an error.
 func ExampleConnect() {
 	// Connect waits for unavailable clusters until the deadline.
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -54,13 +69,13 @@ func ExampleConnect() {
 	// true true
 }
 
-// New is for a program that creates the etcd clients itself. The first call
-// creates the meta cluster. Later ones, in any process, must name the same members.
+// New is for a program that creates the etcd clients itself. The first call creates
+// the meta cluster. Later calls, in any process, must name the same members.
 func ExampleNew() {
 	cfg := metaetcd.Config{
 		Coordinator: newEtcd("coordinator"), // a *clientv3.Client
 		Members:     []metaetcd.Member{{Name: "ash", Client: newEtcd("ash")}, {Name: "birch", Client: newEtcd("birch")}},
-		// Without Dial, this process would hold up `metaetcd member add`.
+		// Without Dial, this process would block `metaetcd member add`.
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 			return clientv3.New(clientv3.Config{Endpoints: m.Endpoints}) // with the same TLS and keep-alives as the others
 		},
@@ -75,7 +90,8 @@ func ExampleNew() {
 	// Output: metaetcd: member birch: the member is missing from the configuration: want [ash birch]: got [ash]
 }
 
-// Logger, Metrics and Tracing are the fields that only a program can set.
+// Logger, Metrics and Tracing cannot be set in the configuration file, so set them
+// in code.
 func ExampleConfig() {
 	registry := prometheus.NewRegistry()
 	c, err := metaetcd.Connect(ctx, configFile(), func(cfg *metaetcd.Config) {
@@ -110,11 +126,11 @@ func ExampleSharding() {
 	}
 	check(c.Reshard(ctx, byNamespace, metaetcd.Rebalance{}))
 	fmt.Println("members with pods:", len(c.MembersOf("/pods/", clientv3.WithPrefix())))
-	fmt.Println("with those of a namespace:", len(c.MembersOf("/pods/default/", clientv3.WithPrefix())))
+	fmt.Println("with the pods of one namespace:", len(c.MembersOf("/pods/default/", clientv3.WithPrefix())))
 	// Output:
 	// members with pods: 1
 	// members with pods: 2
-	// with those of a namespace: 1
+	// with the pods of one namespace: 1
 }
 
 // NewEtcdClient makes the meta cluster available to code that takes a
@@ -136,8 +152,8 @@ func ExampleClient_NewEtcdClient() {
 	// Output: holders: 1
 }
 
-// A lock lists its prefix, so it needs all members that may hold such keys. A rule
-// reduces those to one.
+// Taking a lock lists the lock's prefix, which needs every member that may hold keys
+// with that prefix. Here a placement rule keeps all locks on one member.
 func ExampleClient_MembersOf() {
 	c, err := metaetcd.Connect(ctx, configFile("placement: [{prefix: /locks/, members: [ash]}]"))
 	check(err)
@@ -149,7 +165,8 @@ func ExampleClient_MembersOf() {
 	// [ash]
 }
 
-// Install is for a client that other code has created, and holds on to.
+// Install redirects an etcd client that already exists. New code should call
+// NewEtcdClient instead.
 func ExampleClient_Install() {
 	c := connect()
 	defer c.Close()

@@ -11,7 +11,8 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// Rules keep leases apart, and spread pods over two members by namespace.
+// These rules store Kubernetes' Lease objects on birch, and spread pods over two
+// members by namespace.
 func ExampleRule() {
 	c, err := metaetcd.Connect(ctx, configFile(), func(cfg *metaetcd.Config) { // or in the file, under placement
 		cfg.Placement = []metaetcd.Rule{
@@ -136,7 +137,8 @@ func ExampleClient_AddMember() {
 	// cedar active
 }
 
-// A removed member serves reads of the past until that is compacted.
+// A removed member serves reads at old revisions until those revisions are
+// compacted.
 func ExampleClient_RemoveMember() {
 	c := connect()
 	defer c.Close()
@@ -157,8 +159,8 @@ func ExampleClient_RemoveMember() {
 	// birch active
 }
 
-// A member that was added gets a new address. The topology's next version
-// records it for the processes that have Config.Dial.
+// A member that was added gets a new address. UpdateMembers stores the address, so
+// that processes with Config.Dial can reconnect.
 func ExampleClient_UpdateMembers() {
 	c := connect()
 	defer c.Close()
@@ -183,7 +185,8 @@ func ExampleClient_CoordinatorClient() {
 	// Output: alarms: 0
 }
 
-// A running client follows the coordinator to another etcd.
+// When the coordinator is replaced, a running client connects to the new coordinator
+// by itself.
 func ExampleReplaceCoordinator() {
 	c := connect()
 	defer c.Close()
@@ -197,7 +200,8 @@ func ExampleReplaceCoordinator() {
 	// Output: followed: true
 }
 
-// A move outlives the call that began it, until it is continued or aborted.
+// If Reshard is interrupted, the resharding stays unfinished until another call
+// continues or aborts it.
 func ExampleClient_AbortReshard() {
 	c := connect()
 	defer c.Close()

@@ -80,7 +80,7 @@ func ExampleWithCoordinatorServers() {
 	// Output: 3 1
 }
 
-// Most tests need no disk.
+// Most tests do not need their writes synced to disk.
 func ExampleWithUnsafeNoFsync() {
 	t := newExample()
 	defer t.end()
@@ -220,7 +220,7 @@ func ExampleNode_Name() {
 	// Output: coordinator member-0
 }
 
-// Pass the addresses as flags to a program that is tested as a process.
+// If the program under test runs as a separate process, pass it these addresses.
 func ExampleNode_Endpoint() {
 	t := newExample()
 	defer t.end()
@@ -297,7 +297,7 @@ func ExampleNode_Stop() {
 	// Output: true
 }
 
-// Two of three servers are enough.
+// A cluster of three servers keeps working while one server is stopped.
 func ExampleNode_StopServer() {
 	t := newExample()
 	defer t.end()
@@ -417,7 +417,7 @@ func ExampleNode_Cut() {
 	// Output: true
 }
 
-// Requests that hung while the node was cut off complete.
+// After Heal, the requests that hung during the partition complete.
 func ExampleNode_Heal() {
 	t := newExample()
 	defer t.end()

@@ -18,19 +18,7 @@ import (
 // of one per method.
 func TestEveryEntryPointHasAnExample(t *testing.T) {
 	for _, dir := range []string{top, top + "/metaetcdtest"} {
-		var library, tests []*ast.File
-		fset := token.NewFileSet()
-		paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
-		require.NoError(t, err)
-		for _, path := range paths {
-			file, err := parser.ParseFile(fset, path, nil, parser.ParseComments)
-			require.NoError(t, err)
-			if strings.HasSuffix(path, "_test.go") {
-				tests = append(tests, file)
-			} else {
-				library = append(library, file)
-			}
-		}
+		library, tests := parsePackage(t, dir)
 		running := map[string]bool{}
 		for _, example := range doc.Examples(tests...) {
 			running[example.Name] = example.Output != ""
@@ -41,6 +29,43 @@ func TestEveryEntryPointHasAnExample(t *testing.T) {
 			require.True(t, running[entry], "%s: there is no func Example%s with an output", dir, entry)
 		}
 	}
+}
+
+// Godoc shows func Example first. A reader must be able to copy it, so it may use
+// neither helpers from other files nor internal packages.
+func TestFirstExamplesAreComplete(t *testing.T) {
+	for _, dir := range []string{top, top + "/kube", top + "/metaetcdtest"} {
+		_, tests := parsePackage(t, dir)
+		examples := doc.Examples(tests...) // sorted by name
+		require.NotEmpty(t, examples, dir)
+		first := examples[0]
+		require.Empty(t, first.Name, "%s: there is no func Example", dir)
+		require.IsType(t, &ast.BlockStmt{}, first.Code, "%s: go/doc does not check the names in a whole-file example", dir)
+		require.NotNil(t, first.Play, "%s: Example uses a name that godoc does not show", dir)
+		for node := range ast.Preorder(first.Play) {
+			if spec, ok := node.(*ast.ImportSpec); ok {
+				require.NotContains(t, spec.Path.Value, "/internal/", dir)
+			}
+		}
+	}
+}
+
+// parsePackage parses the Go files in dir, with their comments.
+func parsePackage(t *testing.T, dir string) (library, tests []*ast.File) {
+	t.Helper()
+	fset := token.NewFileSet()
+	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	require.NoError(t, err)
+	for _, path := range paths {
+		file, err := parser.ParseFile(fset, path, nil, parser.ParseComments)
+		require.NoError(t, err)
+		if strings.HasSuffix(path, "_test.go") {
+			tests = append(tests, file)
+		} else {
+			library = append(library, file)
+		}
+	}
+	return library, tests
 }
 
 // entryPoints returns a package's exported functions, methods and error types,
