@@ -6,9 +6,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
-// Revision returns the current revision. It covers every write that any process
-// acknowledged before the call, and can be read at once. Like a linearizable
-// Get, Revision reads the clock and waits for that revision to close.
+// Revision returns the current revision of the meta cluster. The result is at or
+// above the revision of every write that any process acknowledged before the call,
+// and can be passed to [clientv3.WithRev] at once. Like a linearizable Get, Revision
+// asks the coordinator for the latest allocated revision, and waits until every
+// write up to that revision has either committed or failed.
 func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 	err = c.process.Route(ctx, func(ctx context.Context, e *engine.Engine) (err error) {
 		rev, err = e.Reads.Revision(ctx)
@@ -20,7 +22,8 @@ func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 // ClosedRevision returns the revision up to which this process knows the
 // outcome of every write. It sends no request, and its result never decreases.
 //
-// The result may be below a revision that the client has already returned, such
-// as that of a write it has just acknowledged. Serializable reads are served at
-// or above the higher of the two.
+// The result of ClosedRevision may be below a revision that the client has already
+// returned. For example, a Put can return revision 10 while the write with revision
+// 9 is still in flight, and ClosedRevision then returns 8. Serializable reads are
+// served at or above the higher of the two revisions, here 10.
 func (c *Client) ClosedRevision() int64 { return c.process.Closed() }

@@ -18,24 +18,29 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Connect opens the meta cluster that a [configuration file] names, or creates
-// it if its clusters are empty. The file is that of the metaetcd command. Connect
-// ignores its sections for `metaetcd serve` and `metaetcd node`, and the command's
-// environment variables.
+// Connect returns a client for the etcd clusters that a [configuration file] lists.
+// If those clusters are empty, Connect first initializes them as a new meta cluster.
+// Otherwise it checks that the file matches the existing meta cluster. The metaetcd
+// command reads the same file. Connect ignores the file's sections for
+// `metaetcd serve` and `metaetcd node`, and the command's environment variables.
 //
-// The client owns its connections, and [Client.Close] closes them. It follows
-// members that are added or replaced, and a new coordinator. The file stays
-// valid while one of the members in it still runs at the listed endpoints.
-// Sharding and rules that the file omits are taken from the meta cluster.
+// The client owns its connections, and [Client.Close] closes them. When a member is
+// added or replaced, or the coordinator is replaced, the client connects to the new
+// etcd cluster by itself. The configuration file stays valid as long as at least one
+// member in the file still runs at the listed endpoints. If the file omits the
+// sharding settings or the placement rules, the client uses the values stored in the
+// meta cluster.
 //
-// Each function in adjust may change the settings before anything is dialed,
-// for example to set Logger and Metrics. It sees the file's settings and Dial.
-// Coordinator and Members are empty, and must stay so. To change endpoints or
-// credentials, call [ReadConfig] and [ConnectConfig] instead.
+// Each function in adjust may change the settings before Connect opens any
+// connection, for example to set Logger and Metrics. The function receives a Config
+// in which the file's settings and Dial are filled in. The fields Coordinator and
+// Members are empty, and must stay empty. To change endpoints or credentials, call
+// [ReadConfig] and [ConnectConfig] instead.
 //
-// Connect waits and fails as [New] does, and ctx applies only to the call. For
-// a file that is unreadable or invalid, the error wraps [ErrConfig] and the
-// cause. After an error there is nothing to close.
+// Connect waits for the same clusters as [New], and returns the same errors. ctx
+// limits only the call, not the life of the client. If the file is unreadable or
+// invalid, the error wraps [ErrConfig] and the cause. After an error there is
+// nothing to close.
 //
 // [configuration file]: https://github.com/metaetcd/metaetcd/blob/main/docs/reference/file.md
 func Connect(ctx context.Context, path string, adjust ...func(*Config)) (*Client, error) {
@@ -46,8 +51,8 @@ func Connect(ctx context.Context, path string, adjust ...func(*Config)) (*Client
 	return cfg.connect(ctx, adjust...)
 }
 
-// ConnectConfig is [Connect] for a configuration that the program has parsed and
-// changed, or built itself. It does not change cfg, which may be used again.
+// ConnectConfig is like [Connect], but takes a configuration in memory instead of
+// the path of a file. It does not change cfg, which may be used again.
 func ConnectConfig(ctx context.Context, cfg *ConnConfig) (*Client, error) {
 	if cfg == nil {
 		return nil, invalid("the ConnConfig is nil")
@@ -59,8 +64,10 @@ func ConnectConfig(ctx context.Context, cfg *ConnConfig) (*Client, error) {
 // [ParseConfig] fill it in from a configuration file, and a program may then change
 // any field. A program without a file sets at least Coordinator and Members.
 type ConnConfig struct {
-	// Config has the settings. Its own Coordinator and Members must stay empty. If
-	// Dial is nil, clusters that are added or replaced are dialed like the others.
+	// Config holds the client's settings. Config.Coordinator and Config.Members must
+	// stay empty, because ConnectConfig creates the etcd clients. If Config.Dial is
+	// nil, the client uses this ConnConfig's credentials and DialOptions for clusters
+	// that are added or replaced later.
 	Config
 
 	// Coordinator is the cluster that allocates revisions. Its Name is ignored.
@@ -68,13 +75,17 @@ type ConnConfig struct {
 	// Members are the clusters that store keys. Log them with fmt.Sprint or
 	// zap.Stringers, which hide their passwords; see [Credentials].
 	Members []ClusterConfig
-	// Credentials apply to every cluster, except where it has its own.
+	// Credentials are the default for every cluster. A ClusterConfig can override them.
 	Credentials Credentials
 	// DialOptions apply to the connections to every cluster. Add interceptors with
-	// grpc.WithChainUnaryInterceptor and grpc.WithChainStreamInterceptor: the options
-	// without "Chain" would replace clientv3's own, which log in and retry.
-	// Interceptors also see calls fail with the code Internal and "not sent". Those are
-	// harmless: they are how the client picks one server to check its identity.
+	// grpc.WithChainUnaryInterceptor and grpc.WithChainStreamInterceptor. The options
+	// without "Chain" would replace clientv3's own interceptors, which log in and
+	// retry.
+	//
+	// Your interceptors will see some calls fail with the code Internal and the text
+	// "not sent". These failures are harmless. The client aborts a call in this way if
+	// gRPC has routed it to an unwanted server, for example while the client checks the
+	// identity of one particular server.
 	DialOptions []grpc.DialOption
 
 	fileHandle
@@ -87,70 +98,74 @@ type fileHandle = configfile.Handle
 type ClusterConfig struct {
 	// Name identifies a member; see [Member].
 	Name string
-	// Endpoints are the client URLs of the cluster's servers. HOST:PORT means https
-	// if the credentials have certificates or TLS, and otherwise http.
+	// Endpoints are the client URLs of the cluster's servers. An endpoint without a
+	// scheme, such as "host-1:2379", uses https if the credentials have certificate
+	// files or a TLS configuration, and otherwise http.
 	Endpoints []string
-	// Credentials override those of the [ConnConfig]. A cluster with a Username of
-	// its own inherits no password, and one with certificate files inherits no TLS.
+	// Credentials override ConnConfig.Credentials for this cluster. If they set a
+	// Username, the cluster does not inherit the default password. If they name
+	// certificate files, the cluster does not inherit the default TLS field.
 	Credentials Credentials
 }
 
 // Credentials authenticate a client and an etcd cluster to each other.
 //
-// The client reads the files again for each connection or login, so they can be
-// rotated. If that fails, it logs a warning and uses what it last read. Relative
-// paths are resolved once, when the client connects.
+// The client rereads the certificate, key and password files for each connection or
+// login, so they can be rotated without a restart. If a file cannot be loaded, the
+// client logs a warning and uses the content that it last read. Relative paths are
+// resolved once, when the client connects.
 //
-// fmt, slog and zap show no password for Credentials, a [ClusterConfig] or a
-// [ConnConfig]. JSON and YAML keep it, so that a program can store its configuration.
-// Loggers encode other types as JSON, so never give them a slice, map or struct that
-// contains a Password. A PasswordFile is safe everywhere.
+// fmt, slog and zap hide the password when they are given a Credentials,
+// [ClusterConfig] or [ConnConfig] value directly. JSON and YAML encoders include the
+// password, so that a program can store its configuration. Structured loggers encode
+// slices, maps and other structs as JSON, so logging a []ClusterConfig, for example,
+// reveals its passwords. A password in a PasswordFile is never printed or encoded.
 type Credentials struct {
-	// CAFile has the CA certificates that verify the servers. The default is the
-	// system's.
+	// CAFile is the path of the CA certificates that verify the servers. By default,
+	// the system's CA certificates are used.
 	CAFile string
-	// CertFile and KeyFile have the client certificate and its key.
+	// CertFile and KeyFile are the paths of the client certificate and its key.
 	CertFile, KeyFile string
-	// TLS, if set, is used instead of those three files.
+	// TLS, if set, is used instead of CAFile, CertFile and KeyFile.
 	TLS *tls.Config
 
 	// Username is the etcd user to log in as. It needs PasswordFile or Password.
 	Username string
-	// PasswordFile has the user's password as its only line, in UTF-8, or in UTF-16
-	// with a byte order mark.
+	// PasswordFile is the path of a file whose only line is the user's password. The
+	// file is in UTF-8, or in UTF-16 with a byte order mark.
 	PasswordFile string
 	// Password, if set, is used instead of PasswordFile. It needs Username in the
 	// same Credentials.
 	Password string
 }
 
-// String describes c without its password and keys.
+// String describes c without its password and private keys.
 func (c Credentials) String() string {
 	name, _, _ := strings.Cut(c.Username, ":") // in case it is NAME:PASSWORD, as in the file
 	return fmt.Sprintf("{CAFile:%q CertFile:%q KeyFile:%q TLS:%t Username:%q PasswordFile:%q Password:%t}",
 		c.CAFile, c.CertFile, c.KeyFile, c.TLS != nil, name, c.PasswordFile, c.Password != "")
 }
 
-// GoString is String for the verb %#v.
+// GoString describes c for fmt's verb %#v, without its password and private keys.
 func (c Credentials) GoString() string { return "metaetcd.Credentials" + c.String() }
 
-// LogValue is String for package slog.
+// LogValue makes package slog log the result of String, which has no password.
 func (c Credentials) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
-// String describes c without its password and keys.
+// String describes c without its password and private keys.
 func (c ClusterConfig) String() string {
 	return fmt.Sprintf("{Name:%s Endpoints:%v Credentials:%v}", c.Name, c.Endpoints, c.Credentials)
 }
 
-// LogValue is String for package slog.
+// LogValue makes package slog log the result of String, which has no password.
 func (c ClusterConfig) LogValue() slog.Value { return slog.StringValue(c.String()) }
 
-// String describes cc without its passwords and keys.
+// String describes cc without its passwords and private keys.
 func (cc ConnConfig) String() string {
 	return fmt.Sprintf("{Config:%+v Coordinator:%v Members:%v Credentials:%v}", cc.Config, cc.Coordinator, cc.Members, cc.Credentials)
 }
 
-// LogValue is String for package slog.
+// LogValue makes package slog log the result of String, which has no password.
 func (cc ConnConfig) LogValue() slog.Value { return slog.StringValue(cc.String()) }
 
 // ReadConfig reads the configuration file of [Connect], and makes the paths in it
@@ -164,8 +179,8 @@ func ReadConfig(path string) (*ConnConfig, error) {
 	return connConfigOf(file)
 }
 
-// ParseConfig is [ReadConfig] for the content of a file. Its relative paths start
-// at the current working directory.
+// ParseConfig is like [ReadConfig], but takes the content of a configuration file.
+// Relative paths in the text are resolved against the current working directory.
 func ParseConfig(text []byte) (*ConnConfig, error) {
 	file, err := configfile.Parse(text)
 	if err != nil {
@@ -327,9 +342,10 @@ func (cc *ConnConfig) connect(ctx context.Context, adjust ...func(*Config)) (*Cl
 	return c, nil
 }
 
-// newCompleted is New for a file that may give only a part of the placement,
-// such as the rules. New compares the whole. If it finds a difference, it has
-// written nothing, and is called again with the rest filled in.
+// newCompleted is like New, for a file that may give only some placement settings,
+// such as the rules but not the slots. New compares all of them with the stored
+// settings, and writes nothing if they differ. newCompleted then fills in the
+// omitted settings from the meta cluster, and calls New again.
 func newCompleted(ctx context.Context, cfg Config, file *configfile.File) (*Client, error) {
 	c, mismatch := New(ctx, cfg)
 	if !errors.Is(mismatch, ErrSharding) && !errors.Is(mismatch, ErrSlots) {

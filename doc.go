@@ -1,4 +1,16 @@
-// Package metaetcd makes several etcd clusters behave as one.
+// Package metaetcd makes several etcd clusters behave as one. Call [Connect] with a
+// configuration file that lists the clusters, and use the result like an etcd
+// client:
+//
+//	c, err := metaetcd.Connect(ctx, "metaetcd.yaml")
+//	if err != nil {
+//		return err
+//	}
+//	defer c.Close()
+//	_, err = c.Put(ctx, "/jobs/1", "new")
+//
+// To try it, run `metaetcd dev --write-config metaetcd.yaml`, which starts etcd
+// clusters on your machine and writes the configuration file for them.
 //
 // A [Client] implements [clientv3.KV], [clientv3.Watcher] and [clientv3.Lease].
 // It spreads one keyspace over several clusters, keeps a single revision across
@@ -7,24 +19,28 @@
 //
 // # Model
 //
-// A meta cluster has three parts:
+// The etcd clusters that together behave as one etcd are called a meta cluster. This
+// documentation uses three more terms throughout:
 //
-//   - Members are etcd clusters that store the keys. Each key lives on exactly
-//     one member, which a [Rule] or [Sharding] derives from the key. A write is
-//     as durable as its member.
-//   - The coordinator is one more etcd cluster. It allocates revisions and
-//     keeps the timers of leases. It needs no backup, because any process can
-//     rebuild the clock and the leases from the members.
-//   - Processes are programs that hold a [Client]. They have no leader, and any
-//     of them may start, stop or crash at any time.
+//   - A member is a shard: a whole etcd cluster that stores some of the keys. (What
+//     etcd calls a member is called a server here.) Each key lives on exactly one
+//     member, which a [Rule] or [Sharding] derives from the key's name. A write is
+//     as durable as the member that stores it.
+//   - The coordinator is one more etcd cluster. It holds the clock, which is the
+//     counter that allocates revisions, and it keeps the timers of leases. It needs
+//     no backup, because any Client can rebuild the clock and the leases from the
+//     data on the members.
+//   - A process is a program that holds a [Client]. Processes elect no leader, and
+//     any of them may start, stop or crash at any time.
 //
-// A write gets its revision from the coordinator before it commits on its
-// member. Writes therefore commit out of order, and some never commit because
-// their process crashed. Each process watches the members and tracks the closed
-// revision ([Client.ClosedRevision]): every write at or below it has committed
-// or never will. Later revisions are served for a range as soon as they are
-// closed on that range's members, so an unavailable member does not block the
-// others.
+// A write gets its revision from the coordinator before it commits on its member.
+// Writes therefore commit out of order, and some never commit because their process
+// crashed. Each process watches the members and tracks the closed revision
+// ([Client.ClosedRevision]): every write at or below that revision has committed or
+// never will. For example, if writes 8 and 10 have committed and write 9 is still in
+// flight, the closed revision is 8, and watchers do not see write 10 yet. A read or
+// watch needs this certainty only about the members that store its keys, so an
+// unavailable member does not block the keys of other members.
 //
 // # Guarantees
 //
@@ -33,79 +49,73 @@
 //   - Reads, writes and transactions are strictly serializable. They take
 //     effect one at a time, in revision order, each between its call and its
 //     return. Only reads with [clientv3.WithSerializable] may be stale.
-//   - A list is complete at the revision in its header. A watch from the next
-//     revision delivers every later event once and in order. The events of one
-//     revision arrive together.
+//   - A list (a Get of a range) reflects every write up to the revision in its
+//     header. A watch from the next revision delivers every later event once and in
+//     order. The events of one revision arrive together.
 //   - A transaction is atomic, even if its keys are on several members and its
 //     process crashes.
 //   - A write takes effect at most once, even if requests or responses are
 //     lost. The caller learns the outcome unless its context ends first, or
 //     the error is [ErrUnknownOutcome].
-//   - An acknowledged write lasts as long as its member's data. Losing the
-//     coordinator loses nothing.
+//   - An acknowledged write survives as long as the member that stores it keeps its
+//     data. Losing the coordinator's data loses no write.
 //   - Responses, validation and options match etcd's. Where etcd has an error
 //     for a condition, the client returns that error from package rpctypes.
 //
 // The manual lists the [differences from a single etcd], and explains
 // [the protocol].
 //
-// # Usage
+// # Reading and writing data
 //
-// [Connect] reads the configuration file that the metaetcd command uses too. The
-// first call creates the meta cluster. Later calls check that their file matches
-// it.
+// Most programs need only [Connect] and the methods that they know from clientv3,
+// such as [Client.Get], [Client.Put], [Client.Txn], [Client.Watch] and
+// [Client.Grant]. [The guide] covers locks, watches, retries, compaction, shutdown
+// and tests.
 //
-//	c, err := metaetcd.Connect(ctx, "metaetcd.yaml")
-//	if err != nil {
-//		return err
-//	}
-//	defer c.Close()
+// For code that takes a *clientv3.Client, such as etcd's concurrency package, call
+// [Client.NewEtcdClient]. Taking a lock with that package lists the lock's key
+// prefix, which by default is spread over all members. Put the prefix on one member
+// with a [Rule], so that locks keep working while another member is down.
+// [Client.MembersOf] reports which members store a key or prefix.
 //
-// To add a password, a tls.Config or gRPC options from memory, call [ReadConfig]
-// or [ParseConfig], change the result, and pass it to [ConnectConfig].
+// To supply a password, a tls.Config or gRPC options that are not in the
+// configuration file, call [ReadConfig] or [ParseConfig], change the result, and
+// pass it to [ConnectConfig].
 //
-// Then use the client like any etcd client:
+// Package github.com/metaetcd/metaetcd/kube stores the resources of a Kubernetes API
+// server in a meta cluster. For programs in other languages, the command
+// `metaetcd serve` offers etcd's API over the network, with etcd's users and roles.
+// The library itself checks no users or permissions.
 //
-//	put, err := c.Put(ctx, "/jobs/1", "new")
-//	list, err := c.Get(ctx, "/jobs/", clientv3.WithPrefix())
-//	next := clientv3.WithRev(list.Header.Revision + 1)
-//	for resp := range c.Watch(ctx, "/jobs/", clientv3.WithPrefix(), next) {
-//		…
-//	}
+// # Administration
 //
-// For code that takes a *clientv3.Client, such as etcd's concurrency package,
-// call [Client.NewEtcdClient]. A lock lists its prefix, so place locks on one
-// member with a [Rule]; [Client.MembersOf] says where keys live. To serve clients
-// in other languages, use [Client.Register] with a gRPC server.
+// [Client.AddMember], [Client.RemoveMember] and [Client.Reshard] redistribute the
+// keys among the members while all processes keep running. Such online resharding is
+// called a move. Each process learns the new location of the keys by itself. Its old
+// configuration file stays valid as long as at least one member in the file still
+// runs at the listed endpoints.
 //
-// [The guide] covers locks, watches, retries, compaction, shutdown and tests.
-//
-// Package github.com/metaetcd/metaetcd/kube puts a Kubernetes API server on a
-// meta cluster. The command `metaetcd serve` is a complete server, and adds etcd's
-// users and roles. The library checks no users.
-//
-// [Client.AddMember], [Client.RemoveMember] and [Client.Reshard] change the
-// members and the placement while all processes run. Each follows the change, and
-// its configuration file stays valid while one of the members in it still runs at
-// the listed endpoints.
-//
-// Set Logger, Metrics and Tracing in [Config] to observe a Client.
-// The manual explains [what to monitor].
+// [Client.Topology] lists the members and the running processes, and [Client.Health]
+// checks every etcd cluster. Set Logger, Metrics and Tracing in [Config] to observe
+// a Client. The manual explains [what to monitor].
 //
 // # Errors
 //
-// Besides etcd's errors, [errors.Is] and [errors.As] find these:
+// In addition to etcd's errors, the package returns the following errors. Match them
+// with [errors.Is] and [errors.As].
 //
 //   - [*TopologyError]: [Connect], [New] or [Client.Reshard] rejected the
 //     configuration or the state of the clusters. Its Kind gives the reason, such
 //     as [ErrConfig], [ErrSameCluster] or [ErrNotEmpty].
-//   - [*MemberError]: one cluster is out of space, denies permission or does
-//     not respond. The error names the cluster and wraps etcd's error. Callers
-//     that use [Client.NewEtcdClient], [Client.Install] or [Client.Register] get
-//     only etcd's error.
-//   - [*ForeignKeyError]: another client has written directly to a member.
-//   - [*WrongCoordinatorError], [*ForeignCoordinatorError]: the coordinator is
-//     not the recorded one, or it serves another meta cluster.
+//   - [*MemberError]: one etcd cluster is out of space, denies permission or does
+//     not respond. The error names the cluster and wraps etcd's error. Callers that
+//     use [Client.NewEtcdClient] or [Client.Register] get etcd's error without this
+//     wrapper.
+//   - [*ForeignKeyError]: an etcd client has bypassed metaetcd and written directly
+//     to a member.
+//   - [*WrongCoordinatorError], [*ForeignCoordinatorError]: the coordinator's
+//     address leads to the wrong etcd cluster, or the coordinator holds the data of
+//     another meta cluster.
 //   - [ErrUnknownOutcome]: the client cannot tell whether a write committed.
 //     The same is true of a write whose context has ended.
 //   - [ErrClosed]: the Client is closed.
@@ -114,9 +124,10 @@
 //
 //  1. Start each etcd cluster with its own --initial-cluster-token. The client
 //     tells clusters apart by the ID that etcd derives from the token.
-//  2. Let only metaetcd write to the members. A direct write has no revision in
-//     the meta cluster, so that member is unavailable until `metaetcd repair`
-//     has undone it. etcd's authentication can [prevent direct writes].
+//  2. Let only metaetcd write to the members. A direct write, for example with
+//     etcdctl, gets no revision from the coordinator. metaetcd then treats the
+//     member as unavailable until `metaetcd repair` has undone the write. etcd's
+//     authentication can [prevent direct writes].
 //  3. Give requests a deadline. A request that needs an unavailable cluster
 //     waits until its context ends or the Client is closed, unless it uses
 //     [clientv3.WithRequireLeader]. Config.AwayTimeout also limits how long
@@ -124,18 +135,25 @@
 //  4. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
 //     process.
 //  5. Drain the channels of watches and keep-alives, as with clientv3.
-//  6. Never restore the coordinator from a backup; start it empty. A member
-//     that was restored or wiped is unavailable until `metaetcd member replace`.
+//  6. Never restore the coordinator from a backup; start it empty. If a member was
+//     wiped or restored from its own snapshot, metaetcd treats it as unavailable
+//     until you run `metaetcd member replace`.
 //
-// # Using your own etcd clients
+// # Low-level API
 //
-// [New] takes one etcd client for each cluster instead of a file. The caller then
-// does what Connect would:
+// [Client.Register] adds etcd's KV, Watch and Lease services to a gRPC server of
+// your own. [Client.MemberClients] and [Client.CoordinatorClient] return the
+// underlying etcd clients, for maintenance requests.
+//
+// [New] is an alternative to [Connect] that takes one etcd client for each cluster
+// instead of a file. The caller must then do three things that Connect does by
+// itself:
 //
 //  1. Configure TLS and credentials. Set DialKeepAliveTime and
 //     DialKeepAliveTimeout, so that the clients detect a silent network partition.
-//  2. Set Config.Dial. Otherwise the process blocks every move that adds a
-//     member, and cannot follow a replacement.
+//  2. Set Config.Dial, which creates etcd clients for clusters that join later.
+//     Without it, adding a member cannot finish while this process runs, and the
+//     process cannot reach a cluster that replaces a member or the coordinator.
 //  3. Call [Client.Close] before closing the etcd clients.
 //
 // [differences from a single etcd]: https://github.com/metaetcd/metaetcd/blob/main/docs/compatibility.md

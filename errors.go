@@ -17,29 +17,31 @@ import (
 	"github.com/metaetcd/metaetcd/internal/observe"
 )
 
-// ErrClosed is returned by requests that are waiting when the client is closed,
-// and by all later ones. A write that fails with it was either not in flight,
-// or has committed and lacks only its response.
+// ErrClosed is returned by requests that are waiting when the client is closed, and
+// by all later requests. A write that returns ErrClosed may have committed.
 //
-// Revision, Health and the KV and Lease methods return it. KeepAlive closes its
-// channel instead.
+// Revision, Health and the KV and Lease methods return ErrClosed. KeepAlive closes
+// its channel instead.
 var ErrClosed error = commit.ErrClosed
 
-// ErrUnknownOutcome reports that a write may or may not have committed, and
-// that this process can no longer find out. Either the client was closed while
-// the write was in flight, or the response was lost and the member has since
-// compacted every trace of the write, or is damaged.
+// ErrUnknownOutcome reports that a write may or may not have committed, and that
+// this process can no longer find out. It occurs if the client is closed while the
+// write is in flight. It also occurs if the member's response was lost and the
+// member's history cannot show the outcome, because that history has since been
+// compacted or the member's data is damaged.
 //
-// A write that did commit also fails with it if data for its response, such as
-// previous values, was compacted before it could be read. The message then says
-// so.
+// A write that did commit also fails with ErrUnknownOutcome if data for its
+// response, such as previous values, was compacted before it could be read. The
+// error message then says that the write committed.
 //
-// Put, Delete, Txn and Do return it; reads never do. Its gRPC code is Unknown.
+// Put, Delete, Txn and Do can return ErrUnknownOutcome; reads never do. Its gRPC
+// code is Unknown.
 var ErrUnknownOutcome error = commit.ErrUnknown
 
-// ErrReservedKey is returned by the KV methods for a key that begins with
-// byte 0. Such keys are reserved for metaetcd. A range may span them, but never
-// returns them. Compares, gets and deletes of the key "\x00" find it absent.
+// ErrReservedKey is returned by the KV methods for a key that begins with byte 0.
+// metaetcd keeps its own records under such keys. A range may span them, but never
+// returns them. The one-byte key "\x00" is an exception: compares, gets and deletes
+// treat it as a key that does not exist.
 var ErrReservedKey error = translate.ErrReservedKey
 
 // ErrOutdatedServer warns that an etcd server is older than 3.5.22, 3.6.2 or
@@ -47,29 +49,31 @@ var ErrReservedKey error = translate.ErrReservedKey
 // they have bugs that can lose watch events. The error names the cluster and
 // the endpoint.
 //
-// Health returns it only if it finds no other problem. A health check that
-// should pass with outdated servers can therefore ignore any error that matches
-// it.
+// Health returns ErrOutdatedServer only if it finds no other problem. A health check
+// can therefore ignore an error that matches ErrOutdatedServer without missing an
+// outage.
 var ErrOutdatedServer error = observe.ErrOutdatedServer
 
-// ErrWrongEndpoint warns that an endpoint of a member or of the coordinator
-// leads to another etcd. The client sends no requests there, and uses the
-// cluster's other endpoints. The error names the endpoint and what is there.
+// ErrWrongEndpoint warns that one endpoint of a member or of the coordinator leads
+// to a server of a different etcd cluster. The client sends no requests to that
+// endpoint, and uses the remaining endpoints. The error names the endpoint, and
+// describes the etcd that answered there.
 //
-// Like [ErrOutdatedServer], Health returns it only if it finds no other problem.
+// Health returns ErrWrongEndpoint, like [ErrOutdatedServer], only if it finds no
+// other problem.
 var ErrWrongEndpoint error = observe.ErrWrongEndpoint
 
 // TopologyError is returned by [Connect] and [New] for a configuration that is
-// invalid or does not match the existing meta cluster. Nothing has been written,
-// unless another process was creating a meta cluster on the same etcd clusters at
-// the same time. [Client.Reshard] returns it for a layout or a new member that it
-// rejects.
+// invalid or does not match the existing meta cluster. The failed call has written
+// nothing, unless another process was creating a meta cluster on the same etcd
+// clusters at the same time. [Client.Reshard] returns a TopologyError if it rejects
+// the requested [Layout] or a new member.
 //
 // [errors.Is] matches the error against its Kind.
 type TopologyError struct {
 	Kind error // Kind is ErrConfig, ErrSameCluster or another of the kinds.
-	// Member names the member concerned. It is empty for the coordinator, and
-	// for the configuration as a whole.
+	// Member names the member that has the problem. It is empty if the problem concerns
+	// the coordinator, or the configuration as a whole.
 	Member string
 	// Want is the recorded or required value, and Got is the value found. They
 	// are empty if Kind needs no details.
@@ -91,46 +95,51 @@ var (
 	// They lead to the same cluster, or to two clusters that were started with
 	// the same token and peer URLs.
 	ErrSameCluster error = topology.ErrSameCluster
-	// ErrMissingMember means that the configuration omits a recorded member.
-	// Requests fail with it too, while Config.Dial cannot provide a client for
-	// a member that was added.
+	// ErrMissingMember means that the meta cluster has a member that the configuration
+	// does not list. Requests also fail with this error while Config.Dial cannot
+	// provide a client for a member that was added later.
 	ErrMissingMember error = topology.ErrMissingMember
-	// ErrUnknownMember means that the configuration has a member that is not
-	// recorded.
+	// ErrUnknownMember means that the configuration lists a member that is not part of
+	// the meta cluster.
 	ErrUnknownMember error = topology.ErrUnknownMember
-	// ErrRenamedMember means that the member is recorded under another name.
+	// ErrRenamedMember means that the configuration gives a member a different name
+	// than the meta cluster has stored for it.
 	ErrRenamedMember error = topology.ErrRenamedMember
-	// ErrSwappedMember means that the member's client leads to another member.
+	// ErrSwappedMember means that the endpoints configured for one member lead to a
+	// different member of the same meta cluster.
 	ErrSwappedMember error = topology.ErrSwappedMember
 	// ErrForeignMember means that the member belongs to another meta cluster.
 	ErrForeignMember error = topology.ErrForeignMember
-	// ErrLostMember means that the member is empty although the meta cluster is
-	// not new, that it was rolled back, or that it lacks records.
+	// ErrLostMember means that a member has lost data. The member is empty although the
+	// meta cluster is not new, or it was rolled back to an earlier state, or some of
+	// metaetcd's own records are missing from it.
 	ErrLostMember error = topology.ErrLostMember
 	// ErrNotEmpty means that a member or the coordinator holds data that
 	// metaetcd did not write.
 	ErrNotEmpty error = topology.ErrNotEmpty
-	// ErrSlots means that Sharding.Slots differs from the recorded value.
+	// ErrSlots means that Sharding.Slots differs from the value stored in the meta
+	// cluster.
 	ErrSlots error = topology.ErrSlots
-	// ErrSharding means that Placement, Sharding.Segments or
-	// Sharding.Separator differs from the recorded value.
+	// ErrSharding means that Placement, Sharding.Segments or Sharding.Separator differs
+	// from the value stored in the meta cluster.
 	ErrSharding error = topology.ErrPolicy
-	// ErrWrongCoordinator means that the coordinator is not the recorded etcd
-	// cluster. See [WrongCoordinatorError].
+	// ErrWrongCoordinator means that the configured coordinator is not the etcd cluster
+	// that the members have on record as their coordinator. See
+	// [WrongCoordinatorError].
 	ErrWrongCoordinator error = topology.ErrWrongCoordinator
 	// ErrForeignCoordinator means that the coordinator serves another meta
 	// cluster. See [ForeignCoordinatorError].
 	ErrForeignCoordinator error = topology.ErrForeignCoordinator
 	// ErrVersion means that a server is older than etcd 3.5.
 	ErrVersion error = topology.ErrVersion
-	// ErrMemberNumbers means that the members' topology records disagree on how
-	// the members are numbered.
+	// ErrMemberNumbers means that the members disagree about the internal number that
+	// identifies each of them. Every member stores a copy of that numbering.
 	ErrMemberNumbers error = topology.ErrNumbers
-	// ErrTopologyFormat means that this version of metaetcd cannot read the
-	// member's records, which another version wrote. Nothing has been written.
-	// If the records have format 1, stop all processes and convert them in
-	// place with the command `metaetcd upgrade`. If a later version wrote them,
-	// open the meta cluster with that version.
+	// ErrTopologyFormat means that another release of metaetcd wrote the member's
+	// metadata, in a format that this release cannot read. The failed call has written
+	// nothing. If the metadata has format 1, which release 0.1 wrote, stop all
+	// processes and convert it in place with `metaetcd upgrade`. If a later release
+	// wrote the metadata, open the meta cluster with that release.
 	ErrTopologyFormat error = topology.ErrFormat
 )
 
@@ -169,10 +178,10 @@ func grpcError(err error) error {
 // Revision and the KV and Lease methods return it. Use [errors.As] to find it,
 // and [errors.Is] to match the rpctypes error that it wraps.
 //
-// Errors that the request itself causes, such as rpctypes.ErrRequestTooLarge,
-// are not wrapped. Neither are errors returned through [Client.NewEtcdClient],
-// [Client.Install] or [Client.Register], because code written for etcd compares
-// them with ==.
+// Errors that the request itself causes, such as rpctypes.ErrRequestTooLarge, are
+// not wrapped in a MemberError. Errors returned through [Client.NewEtcdClient],
+// [Client.Install] or [Client.Register] are not wrapped either, because code written
+// for etcd compares errors with ==.
 type MemberError struct {
 	Member string // the member's name, or empty for the coordinator
 	Err    error  // the error that the cluster returned
@@ -180,20 +189,22 @@ type MemberError struct {
 
 func (e *MemberError) Error() string { return (*wire.Error)(e).Error() }
 
-// Unwrap returns the cluster's error and, if it is one of etcd's, its clientv3
-// form.
+// Unwrap returns the cluster's error. For one of etcd's gRPC errors, it also returns
+// the equivalent that clientv3 uses, such as rpctypes.ErrNoSpace for
+// rpctypes.ErrGRPCNoSpace.
 func (e *MemberError) Unwrap() []error { return (*wire.Error)(e).Unwrap() }
 
 // GRPCStatus returns the status of the cluster's error.
 func (e *MemberError) GRPCStatus() *status.Status { return (*wire.Error)(e).GRPCStatus() }
 
-// ForeignKeyError reports that another client has put or deleted a key directly
-// on a member. The member counts as unavailable once that is noticed. Health
-// returns the error, as do requests that have waited for the member in vain, and
-// reads that come across such a key.
+// ForeignKeyError reports that an etcd client has bypassed metaetcd, and put or
+// deleted a key directly on a member. Once metaetcd notices such a write, it treats
+// the member as unavailable. The error is returned by Health, by requests that give
+// up waiting for that member, and by reads that come across the directly written
+// key.
 //
-// To recover, run `metaetcd repair`, and make sure that only metaetcd can write
-// there.
+// To recover from a ForeignKeyError, run `metaetcd repair`, and make sure that only
+// metaetcd can write to the member.
 type ForeignKeyError struct {
 	Member string // the member's name
 	Key    []byte
@@ -201,11 +212,11 @@ type ForeignKeyError struct {
 
 func (e *ForeignKeyError) Error() string { return (*member.ForeignKeyError)(e).Error() }
 
-// WrongCoordinatorError reports that the coordinator's endpoints now lead to a
-// different etcd cluster than the recorded one. Requests that need the
-// coordinator fail with it for as long as that is so. A coordinator that has
-// lost its data must therefore come back with the same etcd cluster ID, or be
-// adopted with [ReplaceCoordinator].
+// WrongCoordinatorError reports that the coordinator's endpoints now lead to an etcd
+// cluster with a different ID than the members have on record. Requests that need
+// the coordinator fail with this error for as long as the IDs differ. If the
+// coordinator loses its data, either restart it with the same etcd cluster ID, or
+// register the new cluster with [ReplaceCoordinator].
 //
 // [New] reports the same condition as a [*TopologyError] of kind
 // [ErrWrongCoordinator].

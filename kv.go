@@ -9,10 +9,11 @@ import (
 // Put stores a value at a key, and returns once the write has committed on the
 // key's member. The revision in the response is the key's new ModRevision.
 //
-// It accepts the options of [clientv3.OpPut]. It fails with [ErrReservedKey] or
+// Put accepts the options of [clientv3.OpPut]. It fails with [ErrReservedKey] or
 // with etcd's errors, including rpctypes.ErrEmptyKey, ErrKeyNotFound (with
-// WithIgnoreValue), ErrLeaseNotFound, ErrRequestTooLarge, and ErrNoSpace if the
-// key's member is full or down to Config.SpaceReserve.
+// WithIgnoreValue), ErrLeaseNotFound and ErrRequestTooLarge. It fails with
+// ErrNoSpace if the key's member is full, or has only the space left that
+// Config.SpaceReserve keeps free.
 //
 // If ctx ends or the client is closed before Put returns, the write may still
 // commit. See [ErrUnknownOutcome].
@@ -20,13 +21,14 @@ func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOp
 	return c.KV.Put(ctx, key, val, opts...)
 }
 
-// Get reads a key or, with [clientv3.WithRange], WithPrefix or WithFromKey, a
-// range of keys across all members. All keys are read at one revision: the one
-// in the response header, or the one given with [clientv3.WithRev].
+// Get reads a key or, with [clientv3.WithRange], WithPrefix or WithFromKey, a range
+// of keys across all members. All keys are read at the same revision, which is the
+// revision in the response header unless [clientv3.WithRev] gives another.
 //
 // Get is linearizable: it reflects every write that was acknowledged before the
-// call. With [clientv3.WithSerializable] it skips the coordinator and reflects
-// the writes that this process knows of; see [Client.ClosedRevision].
+// call. With [clientv3.WithSerializable], Get does not ask the coordinator for the
+// current revision. It then reflects the writes that this process already knows of,
+// and may miss recent writes of other processes; see [Client.ClosedRevision].
 //
 // Limits, sorting, filters and errors are as in etcd, including
 // rpctypes.ErrCompacted and ErrFutureRev.
@@ -38,9 +40,9 @@ func (c *Client) Get(ctx context.Context, key string, opts ...clientv3.OpOption)
 // revision. Keys arrive in order, and the last chunk carries the header, More
 // and Count.
 //
-// Like etcd, it rejects revision filters and any order other than by key. If
-// the revision is compacted during the stream, the stream ends with
-// rpctypes.ErrCompacted.
+// Like etcd, GetStream rejects revision filters and any sort order other than by
+// key. If the revision being read is compacted during the stream, the stream ends
+// with rpctypes.ErrCompacted.
 func (c *Client) GetStream(ctx context.Context, key string, opts ...clientv3.OpOption) (clientv3.GetStreamChan, error) {
 	return c.KV.GetStream(ctx, key, opts...)
 }
@@ -59,14 +61,15 @@ func (c *Client) Delete(ctx context.Context, key string, opts ...clientv3.OpOpti
 // members, and it takes effect atomically, at one revision. Config.MaxTxnOps
 // limits its operations, by default to 128 as in etcd.
 //
-// If all compares and writes are on one member, the transaction costs the same
-// as a Put. One that writes keys of one member and only compares a few keys of
-// others usually takes no locks either. Any other that writes [locks the slots] of
-// its keys.
+// If all compared and written keys are on one member, the transaction costs the same
+// as a Put. A transaction that writes on one member, and compares a few keys on
+// other members, usually commits without locks too. Every other writing transaction
+// uses [two-phase commit], which is slower and locks the hash buckets of its keys
+// until it ends.
 //
 // Errors are as in etcd. See [Client.Put] for what happens if ctx ends.
 //
-// [locks the slots]: https://github.com/metaetcd/metaetcd/blob/main/docs/architecture/transactions.md
+// [two-phase commit]: https://github.com/metaetcd/metaetcd/blob/main/docs/architecture/transactions.md
 func (c *Client) Txn(ctx context.Context) clientv3.Txn { return c.KV.Txn(ctx) }
 
 // Do runs a Get, Put, Delete or Txn operation like the method of that name.
@@ -77,10 +80,12 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // Compact discards the history before rev on all members. Afterwards, reads and
 // watches at older revisions fail with rpctypes.ErrCompacted in every process.
 // Compact itself fails with ErrCompacted if rev is already compacted, and with
-// ErrFutureRev if rev is in the future. Some process must call Compact
-// regularly, or set Config.AutoCompaction. If rev itself has deleted 256 KiB or
-// more on a member that is half full, a watch that has yet to receive rev may fail
-// too.
+// ErrFutureRev if rev is in the future. At least one process must call Compact
+// regularly, or set Config.AutoCompaction.
+//
+// If the write at revision rev deleted 256 KiB or more on a member that has used
+// half of its quota, Compact frees the deleted data too. A watch that has not yet
+// received the events of rev may then fail with ErrCompacted.
 //
 // Compact waits for all members. If ctx ends before a member responds, the next
 // compaction discards that member's history. With

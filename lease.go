@@ -17,8 +17,9 @@ const firstKeepAliveTimeout = time.Second
 // The response has the granted TTL, which is longer than ttl if ttl is below
 // etcd's minimum.
 //
-// Grant needs the coordinator and one member. Errors are as in etcd, including
-// rpctypes.ErrLeaseTTLTooLarge, and ErrNoSpace if no member has space.
+// Grant needs the coordinator and any one member to be available. Errors are as in
+// etcd, including rpctypes.ErrLeaseTTLTooLarge, and ErrNoSpace if no member has
+// space.
 func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
 	return c.lessor.Grant(ctx, ttl)
 }
@@ -28,19 +29,19 @@ func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResp
 // lease has more than 4,096 keys (fewer with a low Config.MemberTxnOps), they
 // are deleted at several revisions, and the response carries the last.
 //
-// Revoke needs the coordinator and every member. It fails with
+// Revoke needs the coordinator and every member to be available. It fails with
 // rpctypes.ErrLeaseNotFound if the lease does not exist.
 func (c *Client) Revoke(ctx context.Context, id clientv3.LeaseID) (*clientv3.LeaseRevokeResponse, error) {
 	return c.lessor.Revoke(ctx, id)
 }
 
-// TimeToLive returns the remaining and the granted TTL of a lease, in seconds.
-// For a live lease, this needs only the coordinator. If the lease does not
-// exist, the remaining TTL is -1. That answer needs every member, because a
-// lease has ended only once its keys are gone.
+// TimeToLive returns the remaining and the granted TTL of a lease, in seconds. For a
+// live lease, only the coordinator has to be available. If the lease does not exist,
+// the remaining TTL is -1. Every member has to be available for that answer, because
+// a lease counts as ended only once its keys are gone from all members.
 //
 // With [clientv3.WithAttachedKeys], the response also lists the lease's keys in
-// sorted order. That needs every member.
+// sorted order. Every member has to be available to list the keys.
 func (c *Client) TimeToLive(
 	ctx context.Context, id clientv3.LeaseID, opts ...clientv3.LeaseOption,
 ) (*clientv3.LeaseTimeToLiveResponse, error) {
@@ -55,9 +56,10 @@ func (c *Client) Leases(ctx context.Context) (*clientv3.LeaseLeasesResponse, err
 // KeepAlive renews a lease until ctx ends or the client is closed. The caller
 // must drain the channel; responses are dropped while it is full.
 //
-// The channel is closed when ctx ends, the client is closed or the lease ends.
-// It is also closed if no response arrives within the TTL, or within 5 seconds
-// for the first one. The lease may then have expired.
+// The channel of KeepAlive is closed when ctx ends, the client is closed or the
+// lease ends. It is also closed if the first renewal gets no response within 5
+// seconds, or if later renewals get no response for a whole TTL. In those two cases
+// the lease may have expired.
 //
 // Renewals need only the coordinator, and are retried while it is unavailable.
 // If the coordinator loses its data, the lease continues with its full TTL.

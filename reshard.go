@@ -15,111 +15,124 @@ import (
 
 // Layout is a set of members and the placement of keys on them.
 type Layout struct {
-	// Members lists all members. Client may be nil for one that the meta cluster
-	// has already. The client of a new member is used, and must stay open, until
-	// the metaetcd client is closed.
+	// Members lists all members of the layout. Member.Client may be nil for a member
+	// that is already part of the meta cluster. A new member needs an etcd client,
+	// which must stay open until the metaetcd client is closed.
 	Members []Member
-	// Sharding and Placement are as in [Config], but zero values do not keep the
-	// current ones: they mean whole keys, and no rules. Only Sharding.Slots stays
-	// if it is 0.
+	// Sharding and Placement are as in [Config], except that zero values do not keep
+	// the current settings. A zero Sharding hashes whole keys, and an empty Placement
+	// removes all rules. Only Sharding.Slots keeps its current value if it is 0.
 	Sharding  Sharding
 	Placement []Rule
 }
 
-// Rebalance controls how a move is carried out.
+// Rebalance holds the options of a move, which is the online resharding that
+// [Client.Reshard], [Client.AddMember] and [Client.RemoveMember] perform.
 type Rebalance struct {
-	// BytesPerSecond limits how fast the move goes through the keys, in each of its
-	// three passes: to copy, to verify and to purge. Keys that callers change
-	// meanwhile are copied in addition. The default is no limit.
+	// BytesPerSecond limits the speed of each of the move's three passes over the keys:
+	// copying them to their new members, verifying the copies, and deleting the
+	// originals. Keys that callers change during the move are copied again, and that
+	// traffic does not count towards the limit. The default is no limit.
 	BytesPerSecond int64
-	// OnProgress is called at least once a second, and at the end. The calls do
-	// not overlap. It may be nil.
+	// OnProgress, if not nil, is called at least once a second during the move, and
+	// once at its end. The calls do not overlap.
 	OnProgress func(Progress)
 }
 
-// Progress is how far a move has come.
+// Progress reports how far a move (an online resharding) has come.
 type Progress struct {
 	Phase Phase
-	// Keys of about TotalKeys are done in this phase.
+	// Keys is the number of keys that this phase has processed. TotalKeys estimates how
+	// many keys the phase has to process.
 	Keys, TotalKeys int64
-	// Bytes is the size of the keys and values that this call has copied.
-	// TotalBytes estimates that of all keys that move.
+	// Bytes is the size of the keys and values that this call has copied. TotalBytes
+	// estimates the size of all keys and values that have to move.
 	Bytes, TotalBytes int64
-	// WaitingFor says which processes block the switch, and why.
+	// WaitingFor lists the processes that keep the new layout from taking effect, each
+	// with the reason.
 	WaitingFor []string
 }
 
-// Phase is what a move is doing.
+// Phase names the current step of a move (an online resharding).
 type Phase string
 
 // The phases of a move, in order.
 const (
 	PhaseChecking  Phase = "checking"  // checking the members, and counting the keys
 	PhaseCopying   Phase = "copying"   // copying keys to their new members
-	PhaseVerifying Phase = "verifying" // comparing both sides, and following changes
+	PhaseVerifying Phase = "verifying" // comparing copies with originals, and copying new writes
 	PhaseSwitching Phase = "switching" // waiting for the processes, and changing the layout
 	PhasePurging   Phase = "purging"   // deleting keys from their old members
 	PhaseDone      Phase = "done"
 )
 
-// Plan is what a move would do.
+// Plan predicts how [Client.Reshard] would redistribute the keys.
 type Plan struct {
-	Members []MemberPlan // of both layouts, sorted by name
+	Members []MemberPlan // the members of the old and the new layout, sorted by name
 }
 
-// MemberPlan is what a move would do to one member.
+// MemberPlan predicts how much data one member would hold before and after
+// resharding, and how much it would receive and give up.
 type MemberPlan struct {
 	Name          string
 	Before, After Amount
-	In, Out       Amount // what it would receive and give
+	In, Out       Amount // what the member would receive and give up
 }
 
 // Amount is a number of keys, and their size together with their values.
 type Amount struct{ Keys, Bytes int64 }
 
-// These errors end a move early, or keep it from beginning.
+// These errors end a move (an online resharding) early, or keep it from beginning.
 var (
 	// ErrMoveInProgress means that a move to another layout has to finish or be
 	// aborted first.
 	ErrMoveInProgress error = reshard.ErrInProgress
 	// ErrMoveAborted means that another call has aborted the move.
 	ErrMoveAborted error = reshard.ErrAborted
-	// ErrMoveTakenOver means that another call is continuing the move.
+	// ErrMoveTakenOver means that this call has stopped working on the move, because
+	// another call, possibly in another process, is continuing it.
 	ErrMoveTakenOver error = reshard.ErrTakenOver
 	// ErrNoMove means that there is no move to abort.
 	ErrNoMove error = reshard.ErrNoMove
-	// ErrMoveSwitched means that it is too late to abort the move. Finish it, and
-	// move back.
+	// ErrMoveSwitched means that the move cannot be aborted, because the new layout has
+	// already taken effect. To undo the move, finish it, and then reshard to the old
+	// layout.
 	ErrMoveSwitched error = reshard.ErrSwitched
-	// ErrMoveTooSlow means that the move would pause writes for too long, because
-	// the etcds are far away or the moving keys change too fast. It stays as it is.
+	// ErrMoveTooSlow means that switching to the new layout would pause writes for too
+	// long, because the latency to the etcd clusters is high or the moving keys change
+	// too fast. A move that has begun stays unfinished, and can be continued or
+	// aborted.
 	ErrMoveTooSlow error = reshard.ErrTooSlow
 )
 
-// Reshard moves the meta cluster to another layout while all processes keep
-// running, and returns once the move is complete. Callers notice three short
-// pauses. Keys keep their revisions, versions and leases, watches continue, and
-// earlier revisions stay readable. Members that leave become [MemberRetired].
+// Reshard changes the members or the placement of keys while all processes keep
+// running. The operation is called a move, and Reshard returns once it is complete.
+// Requests pause briefly three times: when the move begins, when the new layout
+// takes effect, and when the move finishes. Keys keep their revisions, versions and
+// leases, watches continue, and earlier revisions stay readable. Members that the
+// new layout omits become [MemberRetired].
 //
-// Reshard checks everything before it writes anything. It fails with a
-// [*TopologyError] for an invalid layout, or a new member that is not empty, is
-// too old or is already in use. It fails with rpctypes.ErrNoSpace if a member has
-// that alarm or too little space, with [ErrMoveTooSlow], and with
-// [ErrMoveInProgress].
+// Reshard finishes its checks before it writes anything. It fails with a
+// [*TopologyError] if the layout is invalid, or if a new member is not empty, runs
+// too old an etcd or is already in use. It fails with rpctypes.ErrNoSpace if a
+// member has the NOSPACE alarm, or too little space for the keys that it would
+// receive. It can also fail with [ErrMoveTooSlow] or [ErrMoveInProgress].
 //
-// Afterwards it waits for unavailable clusters, and for processes that cannot
-// reach a new member; see Config.Dial. If ctx ends or the process dies, the move
-// stays as it is: any process continues it by calling Reshard with the same layout,
-// or aborts it with [Client.AbortReshard].
+// Once the checks have passed, Reshard waits if a cluster is unavailable, or if a
+// running process cannot reach a new member; see Config.Dial. If ctx ends or the
+// calling process dies, the move stays unfinished. Any process can then continue it
+// by calling Reshard with the same layout, or abort it with [Client.AbortReshard].
 //
-// Releases that cannot follow a move stop with an error when the first one begins,
-// and cannot open the meta cluster again. Upgrade all processes first.
+// Releases of metaetcd before 0.3 do not support resharding. Their processes stop
+// with an error when the first move begins, and cannot open the meta cluster again.
+// Upgrade all such processes before you call Reshard.
 func (c *Client) Reshard(ctx context.Context, to Layout, r Rebalance) error {
 	return c.reshard(ctx, r, func(format.TopologyRecord) (Layout, error) { return to, nil })
 }
 
-// AddMember is [Client.Reshard] with one more member. It takes its share of the
-// keys that no rule covers, and of those under rules that name no members.
+// AddMember adds a member, and moves keys to it as [Client.Reshard] does. The new
+// member receives a share of the keys that no placement rule covers, and a share of
+// the keys of each [Rule] whose Members field is empty.
 func (c *Client) AddMember(ctx context.Context, m Member, r Rebalance) error {
 	return c.reshard(ctx, r, func(t format.TopologyRecord) (Layout, error) {
 		to := layoutOf(t.Layout())
@@ -128,8 +141,9 @@ func (c *Client) AddMember(ctx context.Context, m Member, r Rebalance) error {
 	})
 }
 
-// RemoveMember is [Client.Reshard] with one member less. It fails with a
-// [*TopologyError] for the last member, and for one that a rule names.
+// RemoveMember moves a member's keys to the other members, as [Client.Reshard] does,
+// and removes the member. It fails with a [*TopologyError] if the member is the only
+// member, or if a placement rule names it.
 func (c *Client) RemoveMember(ctx context.Context, name string, r Rebalance) error {
 	return c.reshard(ctx, r, func(t format.TopologyRecord) (Layout, error) {
 		to := layoutOf(t.Layout())
@@ -159,9 +173,10 @@ func (c *Client) RemoveMember(ctx context.Context, name string, r Rebalance) err
 	})
 }
 
-// PlanReshard runs the checks of [Client.Reshard], and returns each member's keys
-// before and after the move. It writes nothing, but reads every key and value. If
-// a member lacks space, it returns the plan as well as the error.
+// PlanReshard is a dry run of [Client.Reshard]. It makes the same checks, and
+// returns how many keys and bytes each member would hold before and after. It writes
+// nothing, but reads every key and value. If a member lacks space, it returns the
+// plan as well as the error.
 func (c *Client) PlanReshard(ctx context.Context, to Layout) (Plan, error) {
 	members, err := c.process.NewMover().Plan(ctx, goalOf(func(format.TopologyRecord) (Layout, error) {
 		return to, nil
@@ -179,9 +194,11 @@ func (c *Client) PlanReshard(ctx context.Context, to Layout) (Plan, error) {
 	return plan, publicError(err)
 }
 
-// AbortReshard aborts the move in progress and removes its copies. It empties the
-// members that were joining, but does not need them. It fails with [ErrNoMove] or
-// [ErrMoveSwitched]. If ctx ends first, call it again.
+// AbortReshard aborts the resharding in progress, and deletes the copies of keys
+// that it has made so far. It empties the members that were being added, but
+// succeeds even if they are unavailable. It fails with [ErrNoMove] if no resharding
+// is in progress, and with [ErrMoveSwitched] if the new layout has already taken
+// effect. If ctx ends before AbortReshard has finished, call it again.
 func (c *Client) AbortReshard(ctx context.Context) error {
 	return publicError(c.process.NewMover().Abort(ctx))
 }

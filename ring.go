@@ -6,63 +6,91 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Member is one etcd cluster that stores part of the keyspace.
+// Member is a shard: one whole etcd cluster that stores part of the keyspace.
 type Member struct {
 	// Name identifies the member, also in errors and metrics. It is recorded
 	// when the member joins, and checked on each new connection to it.
 	Name string
-	// Client is an etcd client for the cluster. metaetcd never closes it, but
-	// makes it reconnect to an endpoint that leads to another etcd, and to its
-	// only endpoint if the server there is silent or has no leader. Give it
-	// credentials as dial options: metaetcd sets the call option
-	// grpc.PerRPCCredentials itself.
+	// Client is an etcd client for the cluster. metaetcd never closes the client, but
+	// forces it to reconnect in two cases: if an endpoint leads to the wrong etcd
+	// cluster, and if the client has only one endpoint and the server there does not
+	// respond or has no leader. Pass any per-RPC credentials as dial options, not call
+	// options, because metaetcd sets the call option grpc.PerRPCCredentials itself.
 	//
-	// metaetcd uses the client's gRPC connection, with its interceptors. A client
-	// without one, as from v3client.New, is an [ErrConfig]. So is one whose KV,
-	// Watcher or Lease is wrapped, as by package namespace.
+	// metaetcd sends requests directly on the client's gRPC connection, through the
+	// connection's interceptors. A client without a connection, such as the result of
+	// v3client.New, is rejected with [ErrConfig]. A client whose KV, Watcher or Lease
+	// is wrapped, for example by package namespace, is rejected too, because metaetcd
+	// would bypass the wrapper.
 	//
-	// Encoders and loggers omit it, because it exports its password.
+	// JSON and YAML encoders, and the loggers that use them, omit this field, because a
+	// clientv3.Client has its password in an exported field.
 	Client *clientv3.Client `json:"-" yaml:"-"`
 }
 
 // Sharding decides which member a key lives on if no [Rule] covers it.
 type Sharding struct {
-	// Segments, if positive, places a key by its prefix up to and including the
-	// Segments-th Separator. Keys with the same prefix live on one member, so
-	// ranges and transactions within the prefix need no other member. In
-	// return, load is spread only as evenly as the prefixes are.
+	// Segments, if positive, chooses a key's member by hashing only the start of the
+	// key, up to and including the Segments-th Separator. For example, this part of the
+	// key "/pods/default/web" is hashed:
 	//
-	// The key that equals the prefix without its last Separator lives on that
-	// member too, except in meta clusters created by earlier versions.
+	//	Segments  Hashed part        Stored together on one member
+	//	0         /pods/default/web  (each key is placed separately)
+	//	2         /pods/             all pods
+	//	3         /pods/default/     the pods of one namespace
 	//
-	// The default is 0, which places each key by its whole name.
+	// Keys with the same hashed prefix live on one member, so ranges and transactions
+	// within that prefix need no other member. The cost is that the load of one busy
+	// prefix cannot be spread over several members.
+	//
+	// A key that equals a hashed prefix without its last Separator is stored with that
+	// prefix. For example, if Segments is 3, "/pods/default" is on the same member as
+	// "/pods/default/web". Meta clusters that an early release created with topology
+	// format 2 place such a key separately.
+	//
+	// The default for Segments is 0, which hashes the whole key.
 	Segments int
-	// Separator ends a path segment, in rules too. The default is '/'.
+	// Separator is the byte that ends a segment of a key, both for Sharding.Segments
+	// and for Rule.Segments. The default is '/'.
 	Separator byte
 	// Slots is the number of hash buckets that keys are divided into, at most
 	// 65,536. Each slot belongs to one member. The default is 4,096.
 	Slots int
 }
 
-// Rule places the keys with a prefix, or those in a range, on chosen members. A
-// read, transaction or watch involves only the members of the rules that its
-// keys fall under.
+// Rule places the keys with a given prefix, or the keys in a given range, on chosen
+// members. A read, transaction or watch of those keys involves only the chosen
+// members. For example, with members named ash, birch and cedar:
 //
-// Two rules may overlap only if one lies within the other. A rule with neither
-// Prefix, Start nor End covers all keys.
+//	[]metaetcd.Rule{
+//		{Prefix: "/app/", Members: []string{"ash"}},
+//		{Prefix: "/app/jobs/", Members: []string{"birch", "cedar"}, Segments: 4},
+//	}
+//
+//	Key             Member
+//	/app/config     ash
+//	/app/jobs/eu/1  birch or cedar, by the hash of "/app/jobs/eu/"
+//	/app/jobs/eu/2  the same member as /app/jobs/eu/1
+//	/other          any member, as Sharding decides
+//
+// Two rules may overlap only if one lies entirely within the other, as "/app/jobs/"
+// lies within "/app/". The inner rule then applies to the keys that both cover. A
+// rule with no Prefix, Start or End covers all keys.
 type Rule struct {
-	// Prefix selects the keys that begin with it. If it ends with
-	// Sharding.Separator, the rule also places the key that equals it without
-	// that separator.
+	// Prefix selects the keys that begin with it. If Prefix ends with
+	// Sharding.Separator, the rule also covers the key without that last separator: the
+	// prefix "/app/" covers the key "/app" too.
 	Prefix string
-	// Start and End select the keys in [Start, End) instead. An empty End means
-	// no upper bound.
+	// Start and End select the keys in [Start, End), as an alternative to Prefix. An
+	// empty End means no upper bound.
 	Start, End string
-	// Members names the members that share these keys. The default is all.
+	// Members names the members over which the rule's keys are spread. The default is
+	// all members.
 	Members []string
-	// Segments, if positive, keeps keys on one member if they are equal up to
-	// the Segments-th separator, counted from the start of the key. The default
-	// is 0, which places each key by its whole name.
+	// Segments, if positive, keeps keys on the same member if they are equal up to the
+	// Segments-th separator. Separators are counted from the start of the key, not from
+	// the end of Prefix. For example, 3 keeps "/locks/a/1" and "/locks/a/2" together.
+	// The default is 0, which places each key by a hash of the whole key.
 	Segments int
 }
 

@@ -11,16 +11,18 @@ import (
 // revision given with [clientv3.WithRev]. Each event is delivered once, in
 // revision order. The events of one revision arrive in one response.
 //
-// The caller must drain the channel. It is closed when ctx ends, when the
-// client is closed, or when the watch is canceled, in which case Err of the
-// last response gives the reason. After rpctypes.ErrCompacted, which also
-// occurs if a compaction overtakes this process, list again and watch from
-// there.
+// The caller must drain the channel. The channel is closed when ctx ends, when the
+// client is closed, or when the watch is canceled. For a canceled watch, Err of the
+// last response gives the reason. A running watch can fail with
+// rpctypes.ErrCompacted if this process lags so far that events are compacted before
+// it has received them. After ErrCompacted, list the keys again, and watch from the
+// revision after the list's.
 //
-// With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader
-// once a member of its range has been unavailable for five to six seconds. Other
-// watches continue. New watches of that range fail too: the first at once, and
-// retries once a second.
+// With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader once a
+// member that stores part of its range has been unavailable for five to six seconds.
+// Watches that do not need that member continue. New watches of the same range with
+// WithRequireLeader fail too. The first new watch fails at once, and further
+// attempts fail at a rate of one a second, so that a retry loop does not spin.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications, and [clientv3.WithWatchBufLog] has no effect.

@@ -22,17 +22,21 @@ import (
 // retryInterval is how often a deferred hook tries its resources.
 const retryInterval = 500 * time.Millisecond
 
-// DeferPostStartHooks keeps a server alive that starts while a cluster is
-// unavailable. Such a server would otherwise fail /livez until its post-start
-// hooks have finished, and exit if one of them timed out.
+// DeferPostStartHooks keeps an API server alive if it starts while one of the etcd
+// clusters is unavailable. The server would otherwise fail /livez until its
+// post-start hooks have finished, and exit if a hook timed out.
 //
-// The hooks then run in the background, and the check metaetcd-bootstrap, in
-// /readyz, fails until they have finished. Those named in withTimeout begin
-// later: one of [APIServerHooks] once its resources can be read, and any other
-// once all clusters are healthy. Names that the server lacks are ignored. If
-// the clusters are healthy now, the hooks run as usual.
+// If all clusters are healthy at startup, the post-start hooks run as usual.
+// Otherwise they run in the background, and the check metaetcd-bootstrap, in
+// /readyz, fails until they have finished.
 //
-// Call it with the last server of the delegation chain, before PrepareRun.
+// withTimeout names the hooks that give up after a timeout, and so must not start
+// during an outage. If such a hook is among [APIServerHooks], it starts once the
+// resources that it uses can be read. Any other hook in withTimeout starts once all
+// clusters are healthy. Names that match no hook of the server are ignored.
+//
+// Call DeferPostStartHooks with the last server of the delegation chain, before
+// PrepareRun.
 func (s *Store) DeferPostStartHooks(srv *server.GenericAPIServer, withTimeout ...string) error {
 	if s == nil {
 		return nil
@@ -72,8 +76,8 @@ func (b *bootstrap) background(name string, hook server.PostStartHookFunc, timed
 			if timed && b.await(ctx, name) != nil {
 				return
 			}
-			// As upstream, a hook that fails ends the process. One that the
-			// shutdown interrupts must not, or the store would stay open.
+			// As in k8s.io/apiserver, a hook that fails ends the process. A hook that the
+			// shutdown interrupts must not end it, or the store would never be closed.
 			if err := hook(ctx); err != nil && ctx.Err() == nil {
 				klog.Fatalf("PostStartHook %q failed: %v", name, err)
 			}

@@ -83,8 +83,8 @@ func (t txn) Else(ops ...clientv3.Op) clientv3.Txn { return txn{t.ctx, t.next.El
 func (t txn) Commit() (*clientv3.TxnResponse, error) {
 	resp, err := t.next.Commit()
 	if exceedsTransport(err) {
-		// The server retries without managedFields, but only after this very
-		// value, or after the limit of its own etcd client.
+		// The server retries a large write without managedFields, but only if it gets
+		// exactly this error, or the error for its own etcd client's size limit.
 		return nil, rpctypes.ErrRequestTooLarge
 	}
 	return resp, t.store.explain(t.ctx, err)
@@ -96,9 +96,9 @@ func exceedsTransport(err error) bool {
 	return status.Code(err) == codes.ResourceExhausted && !errors.As(err, new(rpctypes.EtcdError))
 }
 
-// explain adds the problems of the clusters to a timeout that names none, as
-// that of a queued write. The server has already responded to its client by
-// then, so the check delays only the log entry.
+// explain adds the clusters' current problems to a timeout error that names no
+// cluster, such as the timeout of a queued write. The server has already responded
+// to its client by then, so the health check delays only the log entry.
 func (s *Store) explain(ctx context.Context, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(*metaetcd.MemberError)) {
 		return err

@@ -15,7 +15,7 @@ const (
 	// healthMaxAge is how long a result is reused, unless the check's timeout is
 	// shorter. Each check reads from every cluster.
 	healthMaxAge = 2 * time.Second
-	// healthInterval is how often the clusters are checked if nobody asks.
+	// healthInterval is how often the clusters are checked in the background.
 	healthInterval = 10 * time.Second
 )
 

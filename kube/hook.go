@@ -19,14 +19,14 @@ import (
 //go:linkname newETCD3Client k8s.io/apiserver/pkg/storage/storagebackend/factory.newETCD3Client
 var newETCD3Client func(storagebackend.TransportConfig) (*kubernetes.Client, error)
 
-// Hook points to the function with which k8s.io/apiserver creates its etcd
-// clients. That variable is not exported, so the default reaches it through a
-// linkname directive. A fork that exports it sets Hook before it opens a
-// store.
+// Hook points to the function variable through which k8s.io/apiserver creates its
+// etcd clients. The variable is not exported, so by default Hook reaches it through
+// a linkname directive. A fork of Kubernetes that exports the variable sets Hook to
+// its address before opening a [Store].
 var Hook = &newETCD3Client
 
-// ErrNoHook is returned if k8s.io/apiserver does not use the function that
-// [Hook] points to. Its version is then not supported.
+// ErrNoHook is returned if k8s.io/apiserver does not use the function that [Hook]
+// points to. This package does not support such a version of k8s.io/apiserver.
 var ErrNoHook = errors.New("metaetcd: k8s.io/apiserver does not create its etcd clients through kube.Hook; this version of Kubernetes is not supported")
 
 // endpointPrefix begins the endpoints that stand for a route. No host has such
@@ -42,11 +42,13 @@ var (
 	installMu sync.Mutex
 )
 
-// Route makes k8s.io/apiserver call dial for each etcd client that it needs for
-// the returned endpoint, until remove is called. Clients for other endpoints
-// are created as before. Most programs need only [Open], which calls Route.
+// Route returns a placeholder endpoint to use as an API server's etcd address. Until
+// remove is called, k8s.io/apiserver calls dial whenever it needs an etcd client for
+// that endpoint. Clients for other endpoints are created as before. Most programs
+// need only [Open] or [Options], which set up such a route themselves.
 //
-// The first call in a process must not be concurrent with a running API server.
+// The first call of Route replaces a global variable, so no API server may be
+// running in the process at that time.
 func Route(dial func() (*kubernetes.Client, error)) (endpoint string, remove func(), err error) {
 	if err := install(); err != nil {
 		return "", nil, err

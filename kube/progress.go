@@ -12,10 +12,11 @@ import (
 // watcher is the Watcher interface of one resource's client. It speeds up
 // consistent reads from the resource's watch cache.
 //
-// Such a read gets the current revision, and waits until the cache has reached
-// it. Unless the resource had the latest write, that takes a progress
-// notification, which the cache requests at most every 100 ms to spare etcd. In
-// process it costs no request to any etcd, so the watcher requests it at once.
+// A consistent read gets the current revision, and waits until the cache has reached
+// it. Unless the latest write was to this resource, the cache needs a progress
+// notification, which it requests at most every 100 ms to spare etcd. The metaetcd
+// client produces the notification without a request to any etcd, so the watcher
+// requests it at once.
 type watcher struct {
 	clientv3.Watcher
 

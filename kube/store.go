@@ -37,7 +37,7 @@ const (
 	forever = 100 * 365 * 24 * time.Hour
 )
 
-// Store is the meta cluster behind an API server. It is safe for concurrent
+// Store is an API server's connection to a meta cluster. It is safe for concurrent
 // use. The methods of a nil Store do nothing.
 type Store struct {
 	meta         *metaetcd.Client
@@ -53,9 +53,10 @@ type Store struct {
 	close           func() error
 }
 
-// Open opens or creates a meta cluster, as [metaetcd.New] does, and points etcd
-// to it. Call it before etcd is validated, copied or applied. etcd must name no
-// servers or certificates. Open waits at most a minute.
+// Open opens or creates a meta cluster, as [metaetcd.New] does, and changes the
+// given EtcdOptions to point to it. Call Open before the EtcdOptions are validated,
+// copied or applied. They must name no etcd servers or certificates. Open waits at
+// most a minute for the clusters.
 //
 // Three defaults of cfg differ from the library's: Logger is klog, Metrics is
 // the registry that the server exposes, and AwayTimeout is 10 seconds.
@@ -121,10 +122,11 @@ func open(ctx context.Context, storage storagebackend.Config, connect connector)
 	return s, nil
 }
 
-// ApplyTo makes a server's liveness independent of the clusters, adds
-// /healthz/metaetcd, and reports the size of each cluster in
-// apiserver_storage_size_bytes. Call it after the last ApplyTo of the
-// EtcdOptions, with the configuration of every server in the delegation chain.
+// ApplyTo changes an API server's configuration so that its liveness checks pass
+// while an etcd cluster is down. It also adds /healthz/metaetcd, and reports the
+// size of each cluster in apiserver_storage_size_bytes. Call it after the last call
+// of EtcdOptions.ApplyTo, and pass the configuration of every server in the
+// delegation chain.
 func (s *Store) ApplyTo(configs ...*server.Config) {
 	if s == nil {
 		return
@@ -187,9 +189,10 @@ func (s *Store) stopped(ctx context.Context) error {
 	return nil
 }
 
-// Close closes the metaetcd client, which releases the clock if this process
-// holds it. Call it after the server has stopped. Close may be called more than
-// once.
+// Close closes the metaetcd client. If this process was allocating revisions in its
+// own memory, as it may while no other process runs, Close hands that job back to
+// the coordinator. Call Close after the API server has stopped. Close may be called
+// more than once.
 func (s *Store) Close() error {
 	if s == nil {
 		return nil

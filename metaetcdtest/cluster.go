@@ -23,14 +23,14 @@ const openTimeout = 3 * time.Minute
 // slowMember delays the first member's traffic each way, in the project's slow mode.
 const slowMember = 15 * time.Millisecond
 
-// Cluster holds the etcd clusters of one meta cluster. The first metaetcd.New
-// with its Config creates the meta cluster itself. Call its methods from the
-// test's goroutine, because they can fail the test.
+// Cluster holds the etcd clusters of one meta cluster. They start empty, and the
+// first metaetcd client that connects initializes them. Call the methods of Cluster
+// from the test's goroutine, because they can fail the test.
 type Cluster struct {
 	// Coordinator is named "coordinator".
 	Coordinator *Node
-	// Members are named "member-0", "member-1" and so on. They are those that the
-	// meta cluster begins with, and do not change; see [Cluster.Spare].
+	// Members are the initial members, named "member-0", "member-1" and so on. The
+	// slice does not change when a test adds or removes a member; see [Cluster.Spare].
 	Members []*Node
 
 	t    owner
@@ -105,8 +105,11 @@ func Plain(t testing.TB, opts ...Option) *Node {
 	return n
 }
 
-// Spare starts an empty etcd like the members, for [metaetcd.Client.AddMember]. It
-// has the next name after theirs. Every Config can dial it, also an earlier one.
+// Spare starts an empty etcd cluster with the same options as the members, for the
+// test to pass to [metaetcd.Client.AddMember]. The spare gets the next free name,
+// such as "member-2" in a Cluster with two members. Every configuration from
+// [Cluster.Config] can connect to the spare, even if it was created before the
+// spare.
 func (c *Cluster) Spare() *Node {
 	c.t.Helper()
 	n, err := c.nextMember()
@@ -131,17 +134,20 @@ func (c *Cluster) Nodes() []*Node {
 // which are closed when the test ends. A client opened with its own Config
 // behaves like a separate process.
 //
-// Every second Config sets [metaetcd.Config.Canary]; all do if the environment
-// variable METAETCDTEST_CANARY is not empty. A canary failure fails the test,
-// unless the caller has replaced the Logger.
+// Every second call of Config sets [metaetcd.Config.Canary], the client's self-check
+// of its cache, so that tests cover both modes. Every call sets it if the
+// environment variable METAETCDTEST_CANARY is not empty. A failed self-check fails
+// the test, unless the caller has replaced Config.Logger, through which the failure
+// is detected.
 func (c *Cluster) Config() metaetcd.Config {
 	c.t.Helper()
 	return c.config(c.t, proxied)
 }
 
-// DirectConfig is like Config, but its clients bypass the proxies, so only Stop
-// and StopServer affect them. Use it for benchmarks, or for an observer that
-// injected faults should not reach.
+// DirectConfig is like Config, but its etcd clients bypass the proxies that inject
+// network faults. Delay, Cut and Refuse do not affect these clients, but stopping a
+// server does. Use DirectConfig for benchmarks, or for an observer that network
+// faults should not reach.
 func (c *Cluster) DirectConfig() metaetcd.Config {
 	c.t.Helper()
 	return c.config(c.t, (*Node).direct)
@@ -177,10 +183,10 @@ func sameEndpoint(own, given string) bool {
 	return given == own || given == "http://"+own || given == "https://"+own
 }
 
-// Client opens the meta cluster as a new process would, with its own etcd
-// clients. It fails the test if that takes more than three minutes. The client
-// is closed when t, which may be a subtest, ends; the caller may close it
-// earlier.
+// Client returns a new metaetcd client with its own connections, so that it behaves
+// like a separate process. It fails the test if connecting takes more than three
+// minutes. The client is closed when the test or subtest t ends; the caller may
+// close it earlier.
 func (c *Cluster) Client(t testing.TB) *metaetcd.Client {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), openTimeout)

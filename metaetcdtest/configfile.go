@@ -13,9 +13,10 @@ import (
 // metaetcd command, so that a test connects as production does. Injected faults
 // affect those connections too, but [WithClientConfig] does not.
 //
-// The file lists the coordinator and Members, but no spares, and has the sharding
-// and the rules. With [WithSecurity] it names a certificate of root, the only
-// user who may compact.
+// The configuration file lists the coordinator, the initial members, the sharding
+// settings and the placement rules. It omits clusters started with [Cluster.Spare].
+// With [WithSecurity], the file names a client certificate for the etcd user root,
+// because only root may compact.
 func (c *Cluster) ConfigFile(t testing.TB) string {
 	t.Helper()
 	file := configFile{

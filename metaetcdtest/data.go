@@ -14,8 +14,9 @@ type Disk struct {
 	hasUsers bool
 }
 
-// Unmount is like Wipe, but keeps the data, so that [Disk.Mount] can bring the
-// old etcd back. The node must have been started since it was last wiped.
+// Unmount leaves the stopped node without data, like Wipe, but saves the data so
+// that [Disk.Mount] can put it back. The node must have been started since it was
+// last wiped.
 func (n *Node) Unmount() Disk {
 	n.t.Helper()
 	dir, err := os.MkdirTemp(n.dir, "disk")
@@ -35,16 +36,19 @@ func (n *Node) Unmount() Disk {
 	return d
 }
 
-// Mount gives the data back to its node, and removes what that has now. It fails
-// the test unless the node is stopped, and can be called once.
+// Mount puts the saved data back into its node, and discards the node's current
+// data. It fails the test unless the node is stopped. A Disk can be mounted only
+// once.
 func (d Disk) Mount() {
 	d.node.t.Helper()
 	d.node.refill(d.hasUsers, func(cfg *embed.Config) error { return os.Rename(filepath.Join(d.dir, cfg.Name), cfg.Dir) })
 }
 
-// Restore wipes the stopped node, and calls restore for each server to create
-// its data directory, cfg.Dir, as `etcdutl snapshot restore` does. With
-// [WithSecurity], the data must have the node's users, as its own snapshots do.
+// Restore wipes the stopped node, and calls restore once for each server. The
+// function must create the server's data directory, cfg.Dir, as
+// `etcdutl snapshot restore` does. With [WithSecurity], the restored data must
+// contain the etcd users that WithSecurity creates, as a snapshot of the same node
+// does.
 func (n *Node) Restore(restore func(cfg *embed.Config) error) {
 	n.t.Helper()
 	n.refill(true, restore)

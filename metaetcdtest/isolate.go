@@ -2,9 +2,9 @@ package metaetcdtest
 
 import "go.etcd.io/etcd/server/v3/etcdserver"
 
-// IsolateServer cuts server i off from its peers until rejoin is called. Clients
-// still reach it, and it loses its leader after an election timeout. It does not
-// work with [WithProcesses] or [WithEtcdBinaries].
+// IsolateServer cuts server i off from its Raft peers until rejoin is called.
+// Clients still reach the server, which has no leader after an election timeout.
+// IsolateServer does not work with [WithProcesses] or [WithEtcdBinaries].
 func (n *Node) IsolateServer(i int) (rejoin func()) {
 	n.t.Helper()
 	running := func(s *server) *etcdserver.EtcdServer {

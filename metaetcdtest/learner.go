@@ -10,11 +10,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// AddLearner adds a learner to a running node as its last server, and waits
-// until it serves. Clients that are opened afterwards have it among their
-// endpoints. After Wipe it starts as a voting server.
+// AddLearner adds a Raft learner to the running etcd cluster, and waits until the
+// learner serves requests. The learner gets the highest server index. Clients that
+// are opened afterwards have it among their endpoints. After Wipe, the learner
+// restarts as a voting server.
 //
-// Call it from the test's own goroutine, while no other method of the node runs.
+// Call AddLearner from the test's own goroutine, while no other method of the node
+// runs.
 func (n *Node) AddLearner() {
 	n.t.Helper()
 	first := n.servers[0]

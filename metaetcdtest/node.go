@@ -23,10 +23,13 @@ import (
 // usually has a single server. Servers are numbered from 0, in the order of
 // Endpoints.
 //
-// Methods that can fail the test (Start, StartServer, Wipe, Certificate and
-// those that return clients) must be called from the test's goroutine. The
-// others may be called from any goroutine. A fault injected into a stopped
-// server takes effect when it restarts.
+// Methods that can fail the test must be called from the test's goroutine. They are
+// Start, StartServer, Wipe, Unmount, Restore, KillServer, FreezeServer, ThawServer,
+// IsolateServer, AddLearner, Certificate, Client, DirectClient and [Disk.Mount]. All
+// other methods of Node may be called from any goroutine.
+//
+// A network fault, such as Cut or Delay, that is injected into a stopped server
+// takes effect when the server restarts.
 type Node struct {
 	t       owner
 	name    string
@@ -70,12 +73,12 @@ func newNode(t owner, name string, servers int, parent string, noFsync bool, o *
 // for a node from [Plain].
 func (n *Node) Name() string { return n.name }
 
-// Endpoint returns the proxy address of the node's first server as host:port.
-// It never changes.
+// Endpoint returns the client address of the node's first server as host:port. The
+// address belongs to the proxy that injects network faults, and never changes.
 func (n *Node) Endpoint() string { return n.servers[0].client.Addr() }
 
-// Endpoints returns the proxy addresses of all servers as host:port. They never
-// change.
+// Endpoints returns the client addresses of all servers as host:port. The addresses
+// belong to the proxies that inject network faults, and never change.
 func (n *Node) Endpoints() []string {
 	var eps []string
 	for _, s := range n.servers {
@@ -90,8 +93,8 @@ func (n *Node) Client(t testing.TB) *clientv3.Client {
 	return n.dial(t, rootUser)
 }
 
-// DirectClient is like Client, but bypasses the proxies, so only Stop and
-// StopServer affect it.
+// DirectClient is like Client, but bypasses the proxies that inject network faults.
+// Delay, Cut and Refuse do not affect the client, but stopping a server does.
 func (n *Node) DirectClient(t testing.TB) *clientv3.Client {
 	t.Helper()
 	return n.dial(t, rootUser, n.direct()...)
@@ -228,9 +231,9 @@ func (n *Node) KillServer(i int) {
 	n.servers[i].end(func(e instance) { e.(*process).kill() })
 }
 
-// FreezeServer suspends server i until ThawServer. Its connections stay open,
-// but it responds to neither clients nor peers. Leader blocks on a frozen
-// server.
+// FreezeServer suspends server i until ThawServer. The server's connections stay
+// open, but it responds to neither clients nor peers. A call of [Node.Leader] can
+// block while a server is frozen.
 func (n *Node) FreezeServer(i int) {
 	n.t.Helper()
 	if err := freeze(n.processOf(i).cmd.Process); err != nil {
@@ -238,7 +241,7 @@ func (n *Node) FreezeServer(i int) {
 	}
 }
 
-// ThawServer ends FreezeServer.
+// ThawServer resumes server i after FreezeServer.
 func (n *Node) ThawServer(i int) {
 	n.t.Helper()
 	if err := thaw(n.processOf(i).cmd.Process); err != nil {
@@ -297,10 +300,11 @@ func (n *Node) Cut() {
 	}
 }
 
-// CutServer is like Cut for server i only. Its peers can still reach it.
+// CutServer silently partitions server i from its clients. The server's Raft peers
+// can still reach it.
 func (n *Node) CutServer(i int) { n.servers[i].client.Cut() }
 
-// HealServer ends CutServer.
+// HealServer lets clients reach server i again after CutServer.
 func (n *Node) HealServer(i int) { n.servers[i].client.Heal() }
 
 // Refuse disconnects the node from its clients, like a killed process.
@@ -312,7 +316,8 @@ func (n *Node) Refuse() {
 	}
 }
 
-// Heal ends Cut and Refuse, and delivers the data that Cut held back.
+// Heal lets clients reach the node again after Cut or Refuse, and delivers the
+// traffic that Cut held back.
 func (n *Node) Heal() {
 	for _, s := range n.servers {
 		s.client.Heal()

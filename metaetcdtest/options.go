@@ -12,7 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
-// Option configures New and Plain.
+// Option configures [New], [Start] and [Plain].
 type Option func(*options)
 
 type options struct {
@@ -68,8 +68,8 @@ func WithUnsafeNoFsync() Option {
 }
 
 // WithEtcdConfig adjusts the configuration of every etcd server, including the
-// coordinator's, before each start. Calls to adjust may be concurrent. It must
-// not change addresses, names or directories.
+// coordinator's, before each start. Calls to adjust may be concurrent. The function
+// must not change addresses, names or directories.
 func WithEtcdConfig(adjust func(*embed.Config)) Option {
 	return func(o *options) { o.adjust = append(o.adjust, adjust) }
 }
@@ -88,10 +88,10 @@ func WithClientConfig(adjust func(*clientv3.Config)) Option {
 // process, unless the environment variable METAETCDTEST_ETCD lists binaries for
 // [New], separated as in PATH.
 //
-// These servers honor only some settings of [WithEtcdConfig]: heartbeat and
-// election timing, the quota, request limits, the snapshot count, automatic
-// compaction and, from etcd 3.7 on, distributed tracing. If a binary is
-// replaced while its node is stopped, Start runs the new one.
+// Servers in separate processes honor only some settings of [WithEtcdConfig]:
+// heartbeat and election timing, the quota, request limits, the snapshot count,
+// automatic compaction and, from etcd 3.7 on, distributed tracing. If a binary is
+// replaced on disk while its node is stopped, [Node.Start] runs the new binary.
 func WithEtcdBinaries(paths ...string) Option {
 	return func(o *options) { o.binaries = paths }
 }

@@ -75,7 +75,7 @@ func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (inst
 	go func() {
 		err := p.cmd.Wait()
 		err = fmt.Errorf("%s: %w\n%s", binary, err, last)
-		if p.cmd.ProcessState.ExitCode() > 0 { // nobody reads failed once the server is ready
+		if p.cmd.ProcessState.ExitCode() > 0 { // p.failed has no reader once the server is ready
 			fmt.Fprintf(os.Stderr, "metaetcdtest: %s: %v\n", cfg.Name, err)
 		}
 		p.failed <- err

@@ -27,13 +27,14 @@ const (
 // enables etcd's auth. It is the default of [New] if the environment variable
 // METAETCDTEST_SECURE is not empty. Peers still talk without TLS.
 //
-// A node has the users "root" and "metaetcd", also after Wipe. They log in with
-// the common name of a certificate, or with the password "secret". "metaetcd"
-// may read and write all keys, and nothing else.
+// With WithSecurity, each etcd cluster has the users "root" and "metaetcd", which
+// are created again after Wipe. They log in with the common name of a certificate,
+// or with the password "secret". The user "metaetcd" may read and write all keys,
+// and has no other permission.
 //
-// The clients of [Node.Client] are root's, and those of [Cluster.Config] and
-// [Cluster.Client] are metaetcd's. Because etcd lets only root compact, the
-// latter send that one request as root.
+// Clients from [Node.Client] log in as "root". Clients from [Cluster.Config] and
+// [Cluster.Client] log in as "metaetcd", but send Compact requests as "root",
+// because etcd lets only root compact.
 func WithSecurity() Option {
 	return func(o *options) { o.secure = true }
 }
@@ -41,9 +42,10 @@ func WithSecurity() Option {
 // securityFromEnv sets the default of New.
 func securityFromEnv(o *options) { o.secure = os.Getenv("METAETCDTEST_SECURE") != "" }
 
-// Certificate issues a certificate with the given common name, and returns its
-// files and the CA's. All nodes with [WithSecurity] trust it. A server on
-// loopback can use it too.
+// Certificate issues a certificate with the given common name, and returns the paths
+// of the certificate, its key and the CA's certificate. All nodes with
+// [WithSecurity] accept it as a client certificate. It is also valid as a server
+// certificate for loopback addresses.
 func (n *Node) Certificate(commonName string) transport.TLSInfo {
 	n.t.Helper()
 	files, err := issue(n.dir, commonName)

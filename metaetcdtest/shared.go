@@ -8,14 +8,16 @@ import (
 	"sync"
 )
 
-// Start is like [New] for callers without a test, such as a TestMain whose tests
-// share one cluster. stop closes the clients of [Cluster.Config], stops the servers
-// and removes their data. It also reports canary failures. Later calls of stop
-// return the same result.
+// Start is like [New] for callers without a testing.TB, such as a TestMain whose
+// tests share one cluster. The returned function stop closes the etcd clients that
+// [Cluster.Config] created, stops the servers and removes their data. It also
+// returns an error if a client's self-check ([metaetcd.Config.Canary]) has failed.
+// Later calls of stop return the same result.
 //
-// Tests may call [Cluster.Client] and [Cluster.ConfigFile] in parallel. They see
-// each other's keys and faults. Methods that take no test, such as [Node.Start],
-// panic where they would fail one.
+// Tests that share the cluster may call [Cluster.Client] and [Cluster.ConfigFile] in
+// parallel. They see each other's keys and injected faults. Methods without a
+// testing.TB parameter, such as [Node.Start], have no test to fail, so they panic on
+// an error.
 func Start(members int, opts ...Option) (c *Cluster, stop func() error, err error) {
 	dir, err := os.MkdirTemp("", "metaetcdtest-")
 	if err != nil {

@@ -183,7 +183,7 @@ func TestWaitsForAFullMemberNameIt(t *testing.T) {
 		return nil
 	})
 	installed := clientv3.NewCtxClient(t.Context())
-	s.cli.Install(installed)
+	s.cli.Install(installed) //nolint:staticcheck // the test covers Install
 	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 	defer cancel()
 	_, err := installed.Get(ctx, prefixOf(full)+"leased")

@@ -76,8 +76,8 @@ func TestInstallWithClientContext(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
 	bare := clientv3.NewCtxClient(ctx)
-	meta.Install(cli)
-	meta.Install(bare)
+	meta.Install(cli)  //nolint:staticcheck // the test covers Install
+	meta.Install(bare) //nolint:staticcheck // the test covers Install
 	put(t, bare, "k", "v")
 	cancel()
 	put(t, cli, "k", "w")

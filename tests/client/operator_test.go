@@ -98,7 +98,7 @@ func TestAlarms(t *testing.T) {
 				require.ErrorAs(t, want, &etcd)
 				require.Equal(t, etcd.Code(), status.Code(err))
 				installed := cluster.Members[0].Client(t)
-				cli.Install(installed)
+				cli.Install(installed) //nolint:staticcheck // the test covers Install
 				_, err = installed.Put(within(t, waitTimeout), key, "v")
 				require.Equal(t, want, err, "code written for etcd compares errors with ==")
 			}

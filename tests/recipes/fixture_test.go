@@ -68,7 +68,7 @@ func startOn(t *testing.T, cluster *metaetcdtest.Cluster, n int) []*process {
 		})
 		require.NoError(t, err)
 		p := &process{Client: cli, meta: cluster.Client(t)}
-		p.meta.Install(cli)
+		p.meta.Install(cli) //nolint:staticcheck // redirects an existing client
 		t.Cleanup(func() { _ = cli.Close() })
 		ps = append(ps, p)
 	}

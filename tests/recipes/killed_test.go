@@ -46,7 +46,7 @@ func hold(ctx context.Context, config []byte) (result string, cleanup func() err
 	if err != nil {
 		return "", nil, errors.Join(err, side.Close())
 	}
-	side.Meta.Install(cli)
+	side.Meta.Install(cli) //nolint:staticcheck // redirects an existing client
 	cleanup = func() error { return errors.Join(cli.Close(), side.Close()) }
 	s, err := concurrency.NewSession(cli, concurrency.WithTTL(ttl))
 	if err == nil {

@@ -108,7 +108,7 @@ const userKeys = 12
 func newUser(t *testing.T, cli *metaetcd.Client) *user {
 	t.Helper()
 	etcd := clientv3.NewCtxClient(t.Context())
-	cli.Install(etcd)
+	cli.Install(etcd) //nolint:staticcheck // the test covers Install
 	t.Cleanup(func() { _ = etcd.Close() })
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()

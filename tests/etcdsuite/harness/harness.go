@@ -57,7 +57,7 @@ func Start(cfg metaetcd.Config, opts ...grpc.ServerOption) (*Meta, error) {
 }
 
 // Install installs the meta cluster on cli, which must not have been used yet.
-func (m *Meta) Install(cli *clientv3.Client) { m.client.Install(cli) }
+func (m *Meta) Install(cli *clientv3.Client) { m.client.Install(cli) } //nolint:staticcheck // redirects an existing client
 
 // Conn returns a connection to the gRPC server.
 func (m *Meta) Conn() grpc.ClientConnInterface { return m.conn }

@@ -72,7 +72,7 @@ func open(ctx context.Context, o *options, start func(rig.Layout) (*rig.Cluster,
 	}
 	s.closers = append(s.closers, cli.Close)
 	if opened.Meta != nil {
-		opened.Meta.Install(cli.Client)
+		opened.Meta.Install(cli.Client) //nolint:staticcheck // redirects an existing client
 	}
 	if err := s.openStore(cli); err != nil {
 		return nil, err

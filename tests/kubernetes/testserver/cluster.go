@@ -47,7 +47,7 @@ func runMeta(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	}
 	t.Cleanup(func() { _ = meta.Close() })
 	cli := dial(t, cluster.Members[0])
-	meta.Install(cli.Client)
+	meta.Install(cli.Client) //nolint:staticcheck // redirects an existing client
 	return cli
 }
 

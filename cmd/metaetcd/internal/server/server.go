@@ -80,7 +80,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	if err != nil {
 		return nil, err
 	}
-	cfg.Meta.Install(s.own) //nolint:contextcheck // what is installed lives as long as the server
+	cfg.Meta.Install(s.own) //nolint:contextcheck,staticcheck // redirects an existing client, which lives as long as the server
 	s.auth, err = o.auth.New(ctx, auth.Config{
 		Storage:          service.AuthOf(cfg.Meta),
 		Leases:           service.AuthOf(cfg.Meta),
