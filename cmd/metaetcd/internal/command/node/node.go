@@ -193,6 +193,9 @@ func (n *node) run(ctx context.Context, lg *zap.Logger) error {
 		wg.Go(func() { s.supervise(servers) })
 		wg.Go(func() { s.lead(ctx) })
 		wg.Go(func() { s.keepUp(ctx) })
+		if s.name == coordinatorName {
+			wg.Go(func() { s.checkSyncs(ctx) })
+		}
 	}
 	// Waiting for a quorum here would block whoever starts the nodes one by one.
 	cli.NotifyStarted(lg)
