@@ -108,6 +108,7 @@ const (
 	RaiseQuota  Action = "raise the quota"
 	Disarm      Action = "disarm the alarm"
 	ReplaceDisk Action = "use a faster disk"
+	CheckDisk   Action = "check the disk"
 	Override    Action = "override"
 	Reserve     Action = "reserve space"
 	Import      Action = "import"

@@ -26,12 +26,6 @@ type Etcd struct {
 	Census *Census `json:"-"`
 }
 
-// Disk describes the syncs of an etcd's write-ahead log while its writes were counted.
-type Disk struct {
-	P99  float64 `json:"fsync_p99_seconds"`
-	Busy float64 `json:"busy"` // the part of the time that the syncs took
-}
-
 // Census samples the keys and the writes of one etcd. It is not safe for
 // concurrent use.
 type Census struct {

@@ -24,9 +24,9 @@ func ForEtcds(etcds []Etcd, quota int64) *Advice {
 	withDisks := m.withDisks()
 	a := withDisks.evidence()
 	hasSpace := !slices.ContainsFunc(m.etcds, func(e Measured) bool { return !m.limits.fit(e.Usage) })
-	waits := slices.ContainsFunc(m.etcds, Measured.waitsForDisk)
+	isSaturated := slices.ContainsFunc(m.etcds, Measured.saturatesDisk)
 	switch {
-	case waits && withDisks.split(a):
+	case isSaturated && withDisks.split(a):
 		if hasSpace {
 			a.Verdict = "Use a faster disk, or else " + a.Verdict
 		}
@@ -36,6 +36,7 @@ func ForEtcds(etcds []Etcd, quota int64) *Advice {
 	default:
 		m.noLayout(a)
 	}
+	a.Steps = append(m.diskSteps(), a.Steps...)
 	a.Verdict = sentence(a.Verdict)
 	return a
 }
@@ -48,9 +49,14 @@ func (m model) enough(a *Advice) {
 	if len(m.etcds) > 1 {
 		subject = fmt.Sprintf("your %d etcds are", len(m.etcds))
 	}
-	a.Verdict = fmt.Sprintf("you do not need metaetcd: %s enough%s", subject, ifYou(a.Steps))
-	if slices.ContainsFunc(m.etcds, func(e Measured) bool { return e.Disk == nil }) {
-		a.Verdict += ", as far as space goes"
+	suffices := subject + " enough" + ifYou(a.Steps)
+	switch {
+	case slices.ContainsFunc(m.etcds, Measured.hasDoubtfulDisk):
+		a.Verdict = suffices + ", as far as the metrics tell: writes wait for the disk, but nothing shows that more etcds would help"
+	case slices.ContainsFunc(m.etcds, func(e Measured) bool { return e.Disk == nil }):
+		a.Verdict = "you do not need metaetcd: " + suffices + ", as far as space goes"
+	default:
+		a.Verdict = "you do not need metaetcd: " + suffices
 	}
 }
 
@@ -202,8 +208,8 @@ func (m model) upkeep(disarm string) (steps []Step) {
 		if e.Full {
 			add(Disarm, disarm)
 		}
-		if e.waitsForDisk() {
-			add(ReplaceDisk, "Give the servers faster disks, or disks of their own.")
+		if e.saturatesDisk() {
+			add(ReplaceDisk, "Give the servers disks with more IOPS and bandwidth, or disks of their own.")
 		}
 	}
 	return steps

@@ -11,7 +11,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-var fastDisk, busyDisk = &Disk{P99: 0.002, Busy: 0.1}, &Disk{P99: 0.05, Busy: 0.95}
+var (
+	fastDisk      = &Disk{P99: 0.002, Busy: 0.1}
+	saturatedDisk = &Disk{P99: 0.5, Sync: 0.07, Busy: 0.9, Commit: 0.4, Committing: 0.8}
+)
 
 func TestVerdictsOnOneEtcd(t *testing.T) {
 	const enough = "You do not need metaetcd: one etcd is enough"
@@ -72,15 +75,12 @@ func TestVerdictsOnOneEtcd(t *testing.T) {
 		},
 		"a busy fast disk": {Etcd{Disk: &Disk{P99: 0.003, Busy: 0.9}}, plane(), Enough, enough + `\.`, ""},
 		"an idle slow disk": {
-			Etcd{Disk: &Disk{P99: 0.05, Busy: 0.2}}, plane(), Enough, enough + `\.`, "More etcds help only on separate disks",
+			Etcd{Disk: &Disk{P99: 0.05, Busy: 0.2}}, plane(), Enough, enough + `\.`, "do not shorten a sync",
 		},
-		"events wait for the disk": {
-			Etcd{Disk: busyDisk}, plane(resource("events", 0, 100e3)), Overrides, "Use a faster disk, or else give events", "",
+		"too large, on a slow disk": {
+			Etcd{Disk: &Disk{P99: 0.05, Busy: 0.95}}, plane(uneven(widgets, 7*gb, 0)), Members, "3 members: the keys need", "do not shorten a sync",
 		},
-		"widgets wait for the disk": {
-			Etcd{Disk: busyDisk}, plane(uneven(widgets, mb, mb)), Members, "Use a faster disk, or else use metaetcd with 2 members", "",
-		},
-		"one key waits for the disk":   {Etcd{Disk: busyDisk}, keys("hot-%d", 1, 1, mb), Enough, "if you use a faster disk", ""},
+		"one key waits for the disk":   {Etcd{Disk: saturatedDisk}, keys("hot-%d", 1, 1, mb), Enough, "if you use a faster disk", ""},
 		"one key has too much history": {Etcd{}, keys("hot-%d", 1, 1, 10*mb), NoLayout, `the key "hot-0"`, ""},
 		"too many leases":              {Etcd{}, plane(resource("leases", 0, 10*mb)), NoLayout, "or the leases", ""},
 		"too much":                     {Etcd{}, keys("%d", 100, 200*gb, 0), NoLayout, "need 400 GB", ""},

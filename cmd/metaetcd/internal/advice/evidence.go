@@ -41,7 +41,7 @@ func (m model) assumptions() []string {
 		func(e Measured) bool { return e.Snapshot })
 	assume("Nothing shows that the snapshot's etcd is compacted regularly, so its old revisions do not count as needed.",
 		func(e Measured) bool { return !e.needsHistory() })
-	assume("The disk was not measured, and is taken to keep up. Check that the 99th percentile of its syncs is below 10 ms.",
+	assume("The disk was not measured, and is taken to keep up. "+checkLimits,
 		func(e Measured) bool { return e.Seconds > 0 && e.Disk == nil })
 	assume("An unknown quota is taken to be etcd's default of "+size(defaultQuota)+".",
 		func(e Measured) bool { return e.Quota == 0 && !e.Full && m.quota > defaultQuota })
@@ -56,8 +56,8 @@ func (m model) assumptions() []string {
 
 func (m model) notes(resources []Resource) (all []string) {
 	for _, e := range m.etcds {
-		if e.hasSlowDisk() {
-			all = append(all, fmt.Sprintf("The disk of %q is slower than etcd's 10 ms. More etcds help only on separate disks.", e.Name))
+		if note := e.diskNote(); note != "" {
+			all = append(all, note)
 		}
 		if e.Full {
 			all = append(all, fmt.Sprintf("%q is full and rejects writes, so it may need more than is shown.", e.Name))

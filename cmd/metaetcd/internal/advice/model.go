@@ -27,8 +27,6 @@ const (
 	// maxPageFactor is how many times its records a database may take, because its
 	// pages are not full.
 	maxPageFactor = 2
-	// slowSync is the 99th percentile of syncs that etcd's FAQ tolerates, in seconds.
-	slowSync = 0.010
 )
 
 // item is a sampled key or write, with the usage of all that it stands for.
@@ -48,7 +46,7 @@ func sum(items []item) (total Usage) {
 // limits are what one etcd should hold and take at most.
 type limits struct {
 	needs   float64
-	written float64 // 0 unless a disk is known to limit the writes
+	written float64 // 0 unless a disk is saturated
 }
 
 // fullness is 1 for a usage that reaches one of the limits.
@@ -137,26 +135,6 @@ func (e Etcd) quotaWithin(largest int64) int64 {
 		return min(e.Size, largest)
 	}
 	return min(cmp.Or(e.Quota, defaultQuota), largest)
-}
-
-func (e Etcd) hasSlowDisk() bool { return e.Disk != nil && e.Disk.P99 > slowSync }
-
-// waitsForDisk reports whether the disk limits the etcd's writes. A fast disk can be
-// busy too, because etcd syncs whenever it has a write, so it must be slow as well.
-func (e Measured) waitsForDisk() bool {
-	return e.hasSlowDisk() && e.Disk.Busy > headroom && e.Written > 0
-}
-
-// withDisks returns a model in which each etcd has the slowest of the disks that
-// limit writes.
-func (m model) withDisks() model {
-	for _, e := range m.etcds {
-		if e.waitsForDisk() {
-			written := headroom * e.Written / e.Disk.Busy
-			m.limits.written = min(written, cmp.Or(m.limits.written, written))
-		}
-	}
-	return m
 }
 
 // firstSegments returns a key up to its n-th separator, or its last if it has fewer.

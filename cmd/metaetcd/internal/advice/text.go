@@ -60,18 +60,21 @@ func sizeIfKnown(bytes int64) string {
 }
 
 func (a *Advice) etcdTable() cli.Table {
-	t := cli.Table{Header: []string{"ETCD", "DB SIZE", "IN USE", "NEEDS", "QUOTA", "WRITTEN", "SYNC P99", "DISK BUSY"}}
+	t := cli.Table{Header: []string{"ETCD", "DB SIZE", "IN USE", "NEEDS", "QUOTA", "WRITTEN", "SYNC P99", "SYNCING", "COMMITTING"}}
 	for _, e := range a.Etcds {
-		written, p99, busy := unknown, unknown, unknown
+		written, p99, syncing, committing := unknown, unknown, unknown, unknown
 		if e.Seconds > 0 {
 			written = size(e.Written) + "/s"
 		}
 		if e.Disk != nil {
-			p99 = fmt.Sprintf("%.1f ms", 1000*e.Disk.P99)
-			busy = fmt.Sprintf("%.0f%%", 100*e.Disk.Busy)
+			p99 = milliseconds(e.Disk.P99)
+			syncing = percent(e.Disk.Busy)
+		}
+		if e.Disk != nil && e.Disk.Commit > 0 {
+			committing = percent(e.Disk.Committing)
 		}
 		t.Rows = append(t.Rows,
-			[]string{e.Name, sizeIfKnown(e.Size), sizeIfKnown(e.InUse), size(e.Needs), sizeIfKnown(e.Quota), written, p99, busy})
+			[]string{e.Name, sizeIfKnown(e.Size), sizeIfKnown(e.InUse), size(e.Needs), sizeIfKnown(e.Quota), written, p99, syncing, committing})
 	}
 	return t
 }

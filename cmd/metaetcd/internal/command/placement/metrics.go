@@ -46,6 +46,8 @@ type metrics struct {
 	at                 time.Time
 	size, inUse, quota int64
 	syncs              *dto.Histogram // of the write-ahead log
+	commits            *dto.Histogram // of the database
+	compactions        *dto.Histogram // of their batches, each with its commit, in milliseconds
 }
 
 // scrape returns the metrics of each endpoint.
@@ -82,53 +84,89 @@ func (s *scraper) get(ctx context.Context, endpoint string) (metrics, error) {
 	}
 	gauge := func(name string) int64 { return int64(first(name).GetGauge().GetValue()) }
 	return metrics{
-		at:    time.Now(),
-		size:  gauge("etcd_mvcc_db_total_size_in_bytes"),
-		inUse: gauge("etcd_mvcc_db_total_size_in_use_in_bytes"),
-		quota: gauge("etcd_server_quota_backend_bytes"),
-		syncs: first("etcd_disk_wal_fsync_duration_seconds").GetHistogram(),
+		at:          time.Now(),
+		size:        gauge("etcd_mvcc_db_total_size_in_bytes"),
+		inUse:       gauge("etcd_mvcc_db_total_size_in_use_in_bytes"),
+		quota:       gauge("etcd_server_quota_backend_bytes"),
+		syncs:       first("etcd_disk_wal_fsync_duration_seconds").GetHistogram(),
+		commits:     first("etcd_disk_backend_commit_duration_seconds").GetHistogram(),
+		compactions: first("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds").GetHistogram(),
 	}, nil
 }
 
 // diskBetween describes an etcd's disk between two scrapes, or returns nil. A write
-// waits for a majority of the servers, so it is the disk of the median one.
+// waits for a majority of the servers, so it is the disk of the median server.
 func diskBetween(before, after []metrics) *advice.Disk {
 	var disks []advice.Disk
 	for i := range before {
-		if disk, ok := syncsBetween(before[i], after[i]); ok {
+		if disk, ok := serverDisk(before[i], after[i]); ok {
 			disks = append(disks, disk)
 		}
 	}
 	if len(disks) == 0 {
 		return nil
 	}
-	slices.SortFunc(disks, func(a, b advice.Disk) int { return cmp.Compare(a.Busy, b.Busy) })
+	strain := func(d advice.Disk) float64 {
+		if d.IsSaturated() { // worse than a disk that is only busy
+			return 1 + d.Committing
+		}
+		return d.Busy
+	}
+	slices.SortFunc(disks, func(a, b advice.Disk) int { return cmp.Compare(strain(a), strain(b)) })
 	return &disks[len(disks)/2]
 }
 
-// syncsBetween fails unless both scrapes are of one run of a server, which has synced
+// serverDisk fails unless both scrapes are of one run of a server, which has synced
 // between them.
-func syncsBetween(before, after metrics) (_ advice.Disk, ok bool) {
-	old, now := before.syncs, after.syncs
-	syncs := float64(now.GetSampleCount()) - float64(old.GetSampleCount())
-	seconds := now.GetSampleSum() - old.GetSampleSum()
+func serverDisk(before, after metrics) (_ advice.Disk, ok bool) {
 	elapsed := after.at.Sub(before.at).Seconds()
-	if old == nil || len(old.Bucket) != len(now.GetBucket()) || !(syncs > 0 && seconds >= 0 && elapsed > 0) {
+	syncs := observed{before.syncs, after.syncs}
+	if !syncs.isValid() || elapsed <= 0 {
 		return advice.Disk{}, false
 	}
-	// As in Prometheus, the percentile is interpolated within its bucket.
+	disk := advice.Disk{P99: syncs.quantile(0.99), Sync: syncs.mean(), Busy: min(syncs.sum()/elapsed, 1)}
+	commits := observed{before.commits, after.commits}
+	if commits.isValid() {
+		// One stall inflates the mean, and wide buckets can inflate the median.
+		disk.Commit = min(commits.mean(), commits.quantile(0.5))
+		disk.Committing = min(commits.sum()/elapsed, 1)
+	}
+	compactions := observed{before.compactions, after.compactions}
+	if compactions.isValid() {
+		disk.Compacting = min(compactions.sum()/1000/elapsed, 1)
+	}
+	return disk, true
+}
+
+// observed is what a histogram has gained between two scrapes.
+type observed struct{ before, after *dto.Histogram }
+
+// isValid reports whether both scrapes have the histogram, and it has grown.
+func (o observed) isValid() bool {
+	return o.before != nil && len(o.before.Bucket) == len(o.after.GetBucket()) && o.count() > 0 && o.sum() >= 0
+}
+
+func (o observed) count() float64 {
+	return float64(o.after.GetSampleCount()) - float64(o.before.GetSampleCount())
+}
+
+func (o observed) sum() float64 { return o.after.GetSampleSum() - o.before.GetSampleSum() }
+
+func (o observed) mean() float64 { return o.sum() / o.count() }
+
+// quantile interpolates within a bucket, as Prometheus does.
+func (o observed) quantile(q float64) float64 {
 	var bound, below float64
-	rank := 0.99 * syncs
-	for i, bucket := range now.Bucket {
-		within := float64(bucket.GetCumulativeCount()) - float64(old.Bucket[i].GetCumulativeCount())
+	rank := q * o.count()
+	for i, bucket := range o.after.Bucket {
 		if math.IsInf(bucket.GetUpperBound(), 1) {
 			break
 		}
+		within := float64(bucket.GetCumulativeCount()) - float64(o.before.Bucket[i].GetCumulativeCount())
 		if within >= rank {
-			bound += (bucket.GetUpperBound() - bound) * (rank - below) / (within - below)
-			break
+			return bound + (bucket.GetUpperBound()-bound)*(rank-below)/(within-below)
 		}
 		bound, below = bucket.GetUpperBound(), within
 	}
-	return advice.Disk{P99: bound, Busy: min(seconds/elapsed, 1)}, true
+	return bound
 }

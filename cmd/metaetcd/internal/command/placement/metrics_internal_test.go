@@ -4,9 +4,13 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/advice"
@@ -66,4 +70,63 @@ func TestAServerWithoutMetricsLeavesThemUnknown(t *testing.T) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	require.Equal(t, []metrics{{}}, newScraper([]string{server.URL}, nil).scrape(t.Context()))
+}
+
+// after10s returns the metrics of a server whose syncs, commits and batches of compactions
+// have taken the given milliseconds, each a number of times.
+func after10s(t *testing.T, syncs, commits, compactions map[float64]int) metrics {
+	t.Helper()
+	registry := prometheus.NewRegistry()
+	add := func(name string, unit float64, times map[float64]int) {
+		h := promauto.With(registry).NewHistogram(prometheus.HistogramOpts{Name: name, Buckets: prometheus.ExponentialBuckets(unit, 2, 14)})
+		for ms, n := range times {
+			for range n {
+				h.Observe(ms * unit)
+			}
+		}
+	}
+	add("etcd_disk_wal_fsync_duration_seconds", 0.001, syncs)
+	add("etcd_disk_backend_commit_duration_seconds", 0.001, commits)
+	add("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", 1, compactions)
+	server := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	defer server.Close()
+	m := newScraper([]string{server.URL}, nil).scrape(t.Context())[0]
+	m.at = time.Unix(10, 0)
+	return m
+}
+
+func TestEvidenceOfSaturation(t *testing.T) {
+	type times = map[float64]int
+	start := after10s(t, nil, nil, nil)
+	start.at = time.Unix(0, 0)
+	queued := after10s(t, times{10: 100, 300: 20}, times{380: 20}, nil)
+	slow := after10s(t, times{20: 490}, times{42: 70}, nil)
+	idle := after10s(t, times{2: 10}, times{5: 10}, nil)
+	for name, c := range map[string]struct {
+		servers []metrics
+		want    bool
+	}{
+		"commits queue":           {[]metrics{queued}, true},
+		"on two servers of three": {[]metrics{queued, slow, queued}, true},
+		"on one server of three":  {[]metrics{idle, queued, slow}, false},
+		"slow syncs":              {[]metrics{slow}, false},
+		"very slow syncs":         {[]metrics{after10s(t, times{125: 78}, times{260: 27}, nil)}, false},
+		"deletes force commits":   {[]metrics{after10s(t, times{20: 490}, times{42: 230}, nil)}, false},
+		"one stall":               {[]metrics{after10s(t, times{2: 300, 7000: 1}, times{5: 28, 7000: 1}, nil)}, false},
+		"a compaction":            {[]metrics{after10s(t, times{10: 100}, times{380: 20}, times{390: 19})}, false},
+		"no commits are reported": {[]metrics{after10s(t, times{20: 490}, nil, nil)}, false},
+	} {
+		disk := diskBetween(slices.Repeat([]metrics{start}, len(c.servers)), c.servers)
+		require.Equal(t, c.want, disk.IsSaturated(), "%s: %+v", name, disk)
+	}
+}
+
+// etcd's storage is linked in, and registers its metrics in the default registry.
+func TestEtcdHasTheMetricsOfItsDisk(t *testing.T) {
+	server := httptest.NewServer(promhttp.Handler())
+	defer server.Close()
+	m := newScraper([]string{server.URL}, nil).scrape(t.Context())[0]
+	require.NotNil(t, m.syncs)
+	require.NotNil(t, m.commits)
+	require.NotNil(t, m.compactions)
 }
