@@ -36,14 +36,13 @@ var deployments = []deployment{
 	{name: "library, a disk for each server", library: true},
 	{name: "serve, a disk for each server"},
 	{name: "library, a disk for each host", library: true, oneDisk: true},
-	{name: "serve, a disk for each host", oneDisk: true},
 }
 
 const deployedFormat = "%-32s %9s %8s %8s %7s %7s\n"
 
 func (o *options) measureDeployed(ctx context.Context, sheet *floor.Sheet) error {
 	fmt.Printf("\n%s: three hosts with TLS; the writes to each disk are limited to %s\n", o.name, o.disk)
-	fmt.Printf("3 clients, each with a watch of all keys and, for each disk of a host, %d writers of %d-byte values\n\n",
+	fmt.Printf("3 clients, each with a watch of all keys and %d writers of %d-byte values\n\n",
 		o.writers, valueSize)
 	fmt.Printf(deployedFormat, "", "per s", "p50", "p99", "cores", "× etcd")
 	var plain float64
@@ -57,6 +56,7 @@ func (o *options) measureDeployed(ctx context.Context, sheet *floor.Sheet) error
 		}
 		fmt.Printf(deployedFormat, d.name, fmt.Sprintf("%.0f", r.rate()), r.total.P50.Round(time.Millisecond),
 			r.total.P99.Round(time.Millisecond), fmt.Sprintf("%.2f", r.busy), fmt.Sprintf("%.2f", r.rate()/plain))
+		o.printDetails(r)
 		if !d.oneDisk {
 			sheet.Add(fmt.Sprintf("%s: %s, × one etcd", o.name, d.name), r.rate()/plain, o.floor(len(threehosts.Members)))
 		}
@@ -70,7 +70,7 @@ func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err
 	if err != nil {
 		return nil, err
 	}
-	h, err := threehosts.New(ctx, threehosts.Config{Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir})
+	h, err := threehosts.New(ctx, threehosts.Config{Dir: o.layout.Dir, CoordinatorDir: o.layout.CoordinatorDir, SyncDelay: o.syncDelay})
 	if err != nil {
 		return nil, err
 	}
@@ -80,9 +80,9 @@ func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err
 		with, clusters = h.WithEtcd, []string{threehosts.Plain}
 	}
 	err = with(ctx, func(ctx context.Context) (err error) {
-		var sides []*rig.Side
-		for _, ip := range h.IPs {
-			c, err := d.connect(ctx, h, ip)
+		var processes []process
+		for i := range o.processes {
+			c, err := d.connect(ctx, h, h.IPs[i%len(h.IPs)])
 			if err != nil {
 				return err
 			}
@@ -90,14 +90,27 @@ func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err
 			if err := threehosts.Await(ctx, func(ctx context.Context) error { _, err := c.Get(ctx, prefix); return err }); err != nil {
 				return err
 			}
-			sides = append(sides, &rig.Side{KV: c, Watcher: c})
+			if i == 0 {
+				if err := o.age(ctx, c, len(clusters)); err != nil {
+					return err
+				}
+			}
+			p, err := o.assign(i, len(clusters)).prepare(ctx, &rig.Side{KV: c, Watcher: c})
+			if err != nil {
+				return err
+			}
+			processes = append(processes, p)
 		}
 		defer func() { err = errors.Join(err, disks.Lift()) }()
-		count, err := d.assignDisks(h, disks, clusters)
-		if err != nil {
+		if err := d.assignDisks(h, disks, clusters); err != nil {
 			return err
 		}
-		r, err = o.loadSides(ctx, sides, o.writersOn(count/len(h.IPs)))
+		r = &result{elapsed: o.duration}
+		r.total, err = o.load(ctx, processes, func(ctx context.Context, w Window) error {
+			machine := load.StartCPU()
+			defer func() { r.busy = machine.Busy() }()
+			return syncutil.Pause(ctx, time.Until(w.until()))
+		})
 		return err
 	})
 	return r, err
@@ -115,13 +128,13 @@ func (d deployment) connect(ctx context.Context, h *threehosts.Hosts, ip string)
 	return h.Login("user", ip).Dial()
 }
 
-// assignDisks throttles the servers of clusters, and returns the number of their disks.
-func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clusters []string) (int, error) {
+// assignDisks throttles the servers of clusters.
+func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clusters []string) error {
 	groups := map[string]string{}
 	for _, cluster := range clusters {
 		pids, err := h.Servers(cluster)
 		if err != nil {
-			return 0, err
+			return err
 		}
 		for host, pid := range pids {
 			name := h.IPs[host]
@@ -130,25 +143,13 @@ func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clus
 			}
 			if groups[name] == "" {
 				if groups[name], err = disks.Group(name); err != nil {
-					return 0, err
+					return err
 				}
 			}
 			if err := throttle.Move(pid, groups[name]); err != nil {
-				return 0, err
+				return err
 			}
 		}
 	}
-	return len(groups), nil
-}
-
-// loadSides lets each client act as one process of the series.
-func (o *options) loadSides(ctx context.Context, sides []*rig.Side, writers int) (*result, error) {
-	w := Window{From: time.Now().Add(o.warmup), Duration: o.duration}
-	reports := make([]Report, len(sides))
-	machine := load.StartCPU()
-	err := syncutil.FanOut(ctx, len(sides), func(ctx context.Context, i int) (err error) {
-		reports[i], err = assignment{Process: i, Writers: writers}.measure(ctx, sides[i], w)
-		return err
-	})
-	return &result{elapsed: o.duration, total: sum(reports), busy: machine.Busy()}, err
+	return nil
 }

@@ -23,6 +23,9 @@ type limit interface {
 // newLimit returns the limit of the series, and makes the layout start the etcds
 // in its control groups.
 func (o *options) newLimit() (limit, error) {
+	o.layout.SyncDelay = o.syncDelay
+	o.layout.CoordinatorSyncDelay = o.coordinatorSyncDelay
+	o.layout.EtcdFlags = o.etcdFlags
 	if o.cores > 0 {
 		p, err := throttle.NewProcessors()
 		if err != nil {

@@ -22,6 +22,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"strings"
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
@@ -53,7 +54,14 @@ func (o *options) flags() *flag.FlagSet {
 	fs.IntVar(&o.processes, "processes", 3, "processes that write and watch")
 	fs.IntVar(&o.writers, "writers", o.writers, "concurrent writers in each process; for each member, unless the series has fixed writers")
 	fs.Int64Var(&o.disk.Bytes, "bps", o.disk.Bytes, "bytes per second that each etcd may write, where disks are the limit; 0: any")
-	fs.Int64Var(&o.disk.Operations, "iops", 0, "write operations per second of each etcd, where disks are the limit; 0: any")
+	fs.Int64Var(&o.disk.Operations, "iops", o.disk.Operations, "write operations per second of each etcd, where disks are the limit; 0: any")
+	fs.DurationVar(&o.syncDelay, "sync", o.syncDelay, "time that is added to each sync of the members and the plain etcd")
+	fs.DurationVar(&o.Compact, "compact", o.Compact, "least time between compactions; 0: none")
+	fs.IntVar(&o.keys, "keys", o.keys, "keys of all writers together")
+	fs.Func("etcd-flags", "further `flags` of the members and the plain etcd, unless they run as deployed", func(flags string) error {
+		o.etcdFlags = strings.Fields(flags)
+		return nil
+	})
 	fs.Float64Var(&o.cores, "cores", o.cores, "the quota of each etcd, which makes processors the limit; 0: disks are")
 	fs.UintVar(&o.layout.MaxTxnOps, "max-txn-ops", 0, "the etcds' --max-txn-ops, which limits the size of a batch; 0: etcd's default")
 	fs.DurationVar(&o.warmup, "warmup", o.warmup, "time for writing before the measurement")

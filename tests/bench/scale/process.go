@@ -13,13 +13,25 @@ import (
 
 const roleProcess = "process"
 
+// Workload is what each process of a series does.
+type Workload struct {
+	Mixed   bool // the writers also get and list
+	Guarded bool // each update also compares its process's leader key
+	Pairs   bool // each update changes two keys, on two members
+	Aged    bool // the database is aged before the run
+	Probed  bool // the process measures the latency of gets and lists
+
+	Compact time.Duration // the least time between compactions; 0: none
+	Pause   time.Duration // of a writer before each request, on average
+}
+
 // assignment is the work of one process.
 type assignment struct {
+	Workload
 	Target  rig.Target
 	Process int
 	Writers int
-	Mixed   bool
-	Guarded bool
+	Keys    int    // of each writer
 	Profile string // the file for a CPU profile; empty: none
 }
 
@@ -49,8 +61,12 @@ func (w Window) share(begin, end time.Time) float64 {
 type Report struct {
 	Requests float64 // by their shares of the window, including the updates
 	Updates  float64
-	Events   int64 // received by its watch
+	Early    float64 // the requests of the window's first half
+	Timeouts int
+	Events   int // received by its watch
 	P50, P99 time.Duration
+
+	Get, List, Event time.Duration // medians
 }
 
 // sum adds up the reports of several processes, and keeps the worst latencies.
@@ -58,11 +74,24 @@ func sum(reports []Report) (total Report) {
 	for _, p := range reports {
 		total.Requests += p.Requests
 		total.Updates += p.Updates
+		total.Early += p.Early
+		total.Timeouts += p.Timeouts
 		total.Events += p.Events
 		total.P50 = max(total.P50, p.P50)
 		total.P99 = max(total.P99, p.P99)
+		total.Get = max(total.Get, p.Get)
+		total.List = max(total.List, p.List)
+		total.Event = max(total.Event, p.Event)
 	}
 	return total
+}
+
+// process runs one assignment from now until the window has ended.
+type process func(context.Context, Window) (Report, error)
+
+func (a assignment) prepare(ctx context.Context, side *rig.Side) (process, error) {
+	writers, err := a.newWriters(ctx, side)
+	return func(ctx context.Context, w Window) (Report, error) { return a.measure(ctx, side, writers, w) }, err
 }
 
 // processRole opens the store, and responds with the address at which it waits
@@ -76,7 +105,11 @@ func processRole(ctx context.Context, config []byte) (string, func() error, erro
 	if err != nil {
 		return "", nil, err
 	}
-	address, stop, err := rig.Offer(ctx, func(w Window) (Report, error) { return a.measure(ctx, side, w) })
+	measure, err := a.prepare(ctx, side)
+	if err != nil {
+		return "", nil, errors.Join(err, side.Close())
+	}
+	address, stop, err := rig.Offer(ctx, func(w Window) (Report, error) { return measure(ctx, w) })
 	if err != nil {
 		return "", nil, errors.Join(err, side.Close())
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/chart"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 const rowFormat = "%-10s %9s %10s %8s %8s %10s %10s %11s %9s %9s %7s\n"
@@ -31,10 +32,10 @@ func (o *options) printTitle(l limit) {
 	fmt.Printf("\n%s: %d processors; %s\n", o.name, runtime.NumCPU(), l)
 	fmt.Printf("%d processes, each with a watch of all keys and %s that compare-and-swap %d-byte values for %s\n",
 		o.processes, writers, valueSize, o.duration)
-	if o.mixed {
+	if o.Mixed {
 		fmt.Printf("Of 100 requests, %d are gets, and %d are lists of %d keys\n", getPercent, listPercent, listedWriters*keysPerWriter)
 	}
-	if o.guarded {
+	if o.Guarded {
 		fmt.Println("Each process is a leader, and each of its updates also compares the leader's key")
 	}
 	unit := "cores"
@@ -68,6 +69,17 @@ func (o *options) printRow(r *result) {
 		fmt.Sprintf("%.2f", float64(r.total.Events)/updates), written,
 		coordinator, ofEtcd(r.used.etcds/time.Duration(max(r.members, 1))),
 		fmt.Sprintf("%.2f", cores(r.used.processes)), fmt.Sprintf("%.2f", r.busy))
+	o.printDetails(r)
+}
+
+func (o *options) printDetails(r *result) {
+	if o.Probed {
+		fmt.Printf("    the worst process's medians: get %s, list %s, write to event %s\n",
+			rig.Short(r.total.Get), rig.Short(r.total.List), rig.Short(r.total.Event))
+	}
+	if o.Aged || r.total.Timeouts > 0 {
+		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out\n", 100*r.total.Early/r.total.Requests, r.total.Timeouts)
+	}
 }
 
 // printWarning says so if the machine has limited a run.

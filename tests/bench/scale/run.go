@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/tests/internal/load"
@@ -87,7 +88,8 @@ type run struct {
 	result
 	limit    limit
 	cluster  *rig.Cluster
-	children []*rig.Child
+	children []*rig.Child // the processes, unless they are sides
+	sides    []*rig.Side
 }
 
 // run measures a plain etcd, if members is 0, or a meta cluster.
@@ -103,13 +105,19 @@ func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, r.stop()) }()
+	if o.Aged {
+		if err := r.age(ctx, o); err != nil {
+			return nil, err
+		}
+	}
 	if err := l.impose(); err != nil {
 		return nil, err
 	}
-	if err := r.connect(o); err != nil {
+	processes, err := r.connect(ctx, o)
+	if err != nil {
 		return nil, err
 	}
-	if err := r.load(ctx, Window{From: time.Now().Add(o.warmup), Duration: o.duration}); err != nil {
+	if r.total, err = o.load(ctx, processes, r.observe); err != nil {
 		return nil, err
 	}
 	if r.total.Updates == 0 {
@@ -118,42 +126,81 @@ func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err
 	return &r.result, nil
 }
 
-// connect starts the processes, and waits until all have opened the store.
-func (r *run) connect(o *options) error {
-	began := time.Now()
-	r.children = make([]*rig.Child, o.processes)
-	var g errgroup.Group
-	for i := range r.children {
-		a := assignment{Target: r.cluster.Target, Process: i, Writers: o.writersOn(r.members), Mixed: o.mixed, Guarded: o.guarded}
-		if i == 0 && o.profiles != "" {
-			a.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s, %s.prof", o.name, sizeName(r.members)))
+func (r *run) age(ctx context.Context, o *options) error {
+	side, err := r.cluster.Open(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(o.age(ctx, side, r.members), side.Close())
+}
+
+// age ages a database with the keys of all writers.
+func (o *options) age(ctx context.Context, kv clientv3.KV, members int) error {
+	var keys []string
+	for process := range o.processes {
+		a := o.assign(process, members)
+		for writer := range a.Writers {
+			keys = append(keys, a.keysOf(writer)...)
 		}
+	}
+	return load.Age(ctx, kv, keys, valueSize)
+}
+
+// assign returns the work of a process, without its target.
+func (o *options) assign(process, members int) assignment {
+	a := assignment{Workload: o.Workload, Process: process, Writers: o.writersOn(members)}
+	a.Keys = max(keysPerWriter, o.keys/(o.processes*a.Writers))
+	if process == 0 && o.profiles != "" {
+		a.Profile = filepath.Join(o.profiles, fmt.Sprintf("%s, %s.prof", o.name, sizeName(members)))
+	}
+	return a
+}
+
+// connect starts the processes, and waits until all have opened the store.
+func (r *run) connect(ctx context.Context, o *options) ([]process, error) {
+	began := time.Now()
+	processes := make([]process, o.processes)
+	r.children = make([]*rig.Child, o.processes)
+	r.sides = make([]*rig.Side, o.processes)
+	var g errgroup.Group
+	for i := range processes {
+		a := o.assign(i, r.members)
+		a.Target = r.cluster.Target
 		g.Go(func() (err error) {
-			r.children[i], err = rig.Spawn(roleProcess, a)
+			if !o.oneProgram {
+				r.children[i], err = rig.Spawn(roleProcess, a)
+				child := r.children[i]
+				processes[i] = func(ctx context.Context, w Window) (Report, error) { return rig.Call[Report](ctx, child, w) }
+				return err
+			}
+			if r.sides[i], err = a.Target.Open(ctx); err != nil {
+				return err
+			}
+			processes[i], err = a.prepare(ctx, r.sides[i])
 			return err
 		})
 	}
 	err := g.Wait()
 	r.connected = time.Since(began)
-	return err
+	r.children = slices.DeleteFunc(r.children, func(c *rig.Child) bool { return c == nil })
+	r.sides = slices.DeleteFunc(r.sides, func(s *rig.Side) bool { return s == nil })
+	return processes, err
 }
 
-// load lets the processes write, and measures them during the window.
-func (r *run) load(ctx context.Context, w Window) error {
-	reports := make([]Report, len(r.children))
+// load runs the processes and observe, all with the same window.
+func (o *options) load(ctx context.Context, processes []process, observe func(context.Context, Window) error) (Report, error) {
+	w := Window{From: time.Now().Add(o.warmup), Duration: o.duration}
+	reports := make([]Report, len(processes))
 	g, ctx := errgroup.WithContext(ctx)
-	for i, c := range r.children {
+	for i, measure := range processes {
 		g.Go(func() (err error) {
-			reports[i], err = rig.Call[Report](ctx, c, w)
+			reports[i], err = measure(ctx, w)
 			return err
 		})
 	}
-	g.Go(func() error { return r.observe(ctx, w) })
-	if err := g.Wait(); err != nil {
-		return err
-	}
-	r.total = sum(reports)
-	return nil
+	g.Go(func() error { return observe(ctx, w) })
+	err := g.Wait()
+	return sum(reports), err
 }
 
 // observe records the use of disks and processors during the window.
@@ -193,6 +240,9 @@ func (r *run) usageAt(ctx context.Context, at time.Time) (u usage, err error) {
 	for _, c := range r.children {
 		u.processes += timeOf(c.PID())
 	}
+	if len(r.sides) > 0 {
+		u.processes = timeOf(0)
+	}
 	u.written, err = r.limit.written()
 	return u, errors.Join(append(errs, err)...)
 }
@@ -201,9 +251,10 @@ func (r *run) usageAt(ctx context.Context, at time.Time) (u usage, err error) {
 func (r *run) stop() error {
 	errs := []error{r.limit.Lift()}
 	for _, c := range r.children {
-		if c != nil { // nil if it has failed to start
-			errs = append(errs, c.Stop())
-		}
+		errs = append(errs, c.Stop())
+	}
+	for _, side := range r.sides {
+		errs = append(errs, side.Close())
 	}
 	return errors.Join(append(errs, r.cluster.Stop())...)
 }

@@ -20,12 +20,17 @@ type series struct {
 	cores float64
 	disk  throttle.Limits
 
+	// syncDelay is added to each sync of the members and the plain etcd.
+	syncDelay, coordinatorSyncDelay time.Duration
+	etcdFlags                       []string // of the members and the plain etcd
+
+	Workload
 	writers int  // in each process, for each member
 	fixed   bool // the writers do not grow with the members
-	mixed   bool // the writers also get and list
-	guarded bool // each update also compares its process's leader key
+	keys    int  // of all writers together; each has at least keysPerWriter
 
-	deployed bool // the shipped three nodes are compared with an etcd of three servers
+	oneProgram bool // the processes are clients in this program, and share its scheduler
+	deployed   bool // the shipped three nodes are compared with an etcd of three servers
 
 	warmup, duration time.Duration
 
@@ -35,15 +40,26 @@ type series struct {
 
 var allSeries = []series{
 	{
+		name: "P10", members: []int{4}, disk: throttle.P10, syncDelay: throttle.SSDSync,
+		Workload: Workload{Aged: true, Compact: 10 * time.Second, Probed: true}, writers: 200, fixed: true, keys: 60_000,
+		warmup: time.Minute, duration: 2 * time.Minute, floor: perMember(0.75),
+	},
+	{
+		name: "as deployed", members: []int{3}, disk: throttle.P10, syncDelay: throttle.SSDSync, deployed: true,
+		Workload: Workload{Aged: true, Compact: 10 * time.Second, Probed: true}, writers: 200, fixed: true, keys: 60_000,
+		warmup: time.Minute, duration: 2 * time.Minute, floor: perMember(2.0 / 3),
+	},
+	{
+		name: "fresh", members: []int{4}, disk: throttle.P10, oneProgram: true,
+		Workload: Workload{Probed: true}, writers: 200, fixed: true,
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: perMember(0.2),
+	},
+	{
 		name: "disks", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128,
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.9),
 	},
 	{
-		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, guarded: true,
-		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
-	},
-	{
-		name: "as deployed", members: []int{3}, disk: throttle.Limits{Bytes: 2 << 20}, writers: 64, deployed: true,
+		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, Workload: Workload{Guarded: true},
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
 	},
 	{
@@ -64,7 +80,7 @@ var allSeries = []series{
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 	{
-		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, mixed: true,
+		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, Workload: Workload{Mixed: true},
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 }

@@ -4,13 +4,15 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
+	"slices"
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
@@ -33,49 +35,39 @@ const (
 
 // measure behaves like an API server: it watches every key, with previous
 // values, and updates its own keys by compare-and-swap.
-func (a assignment) measure(ctx context.Context, side *rig.Side, w Window) (_ Report, err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
+func (a assignment) measure(ctx context.Context, side *rig.Side, writers []*writer, w Window) (_ Report, err error) {
 	stopProfile, err := load.ProfileCPU(a.Profile)
 	if err != nil {
 		return Report{}, err
 	}
 	defer func() { err = errors.Join(err, stopProfile()) }()
 
-	var events atomic.Int64
-	watch := side.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
-	go func() {
-		for resp := range watch {
-			if err := resp.Err(); err != nil {
-				cancel(fmt.Errorf("watch: %w", err))
-			}
-			if w.contains(time.Now()) {
-				events.Add(int64(len(resp.Events)))
-			}
-		}
-	}()
-
-	var guard []clientv3.Cmp
-	if a.Guarded {
-		key := fmt.Sprint("/leaders/", a.Process)
-		elected, err := side.Put(ctx, key, "")
-		if err != nil {
-			return Report{}, err
-		}
-		guard = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", elected.Header.Revision)}
+	read := &readers{side: side, window: w}
+	g, ctx := errgroup.WithContext(ctx)
+	watching, stopWatching := context.WithCancel(ctx)
+	events := side.Watch(watching, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV())
+	g.Go(func() error { return read.watch(events) })
+	if a.Probed {
+		g.Go(func() error { return read.probe(ctx, writers) })
 	}
-
-	writers := a.newWriters(side, guard)
-	err = saturate(ctx, writers, w)
-	if err := errors.Join(context.Cause(ctx), err); err != nil {
+	if a.Compact > 0 && a.Process == 0 {
+		g.Go(func() error { return read.compact(ctx, a.Compact) })
+	}
+	g.Go(func() error {
+		defer stopWatching()
+		return saturate(ctx, writers, w)
+	})
+	if err := g.Wait(); err != nil {
 		return Report{}, err
 	}
-	r := Report{Events: events.Load()}
+	r := Report{Events: read.events.Count(), Get: read.gets.Quantile(0.5), List: read.lists.Quantile(0.5), Event: read.events.Quantile(0.5)}
 	var all load.Hist
 	for _, wr := range writers {
 		all.Merge(&wr.latencies)
 		r.Requests += wr.requests
 		r.Updates += wr.updates
+		r.Early += wr.early
+		r.Timeouts += wr.timeouts
 	}
 	if all.Count() == 0 {
 		return Report{}, errors.New("no request ended in the measured time")
@@ -108,46 +100,91 @@ func saturate(ctx context.Context, writers []*writer, w Window) error {
 
 // writer sends one request after the other.
 type writer struct {
-	kv     clientv3.KV
+	Workload
+	side   *rig.Side
 	guard  []clientv3.Cmp // further compares of each update
-	mixed  bool
 	random *rand.Rand
 	value  string
 	listed string // the prefix that it shares with the other writers of its list
-	own    string // the prefix of its keys
 
-	revisions [keysPerWriter]int64 // of each key's last update
-	last      int                  // the key of the last update
+	keys      []string
+	revisions map[string]int64 // of each key's last update
+	last      string           // the key of the last update
 
 	latencies         load.Hist // of the requests that have ended in the window
 	requests, updates float64   // by their shares of the window
+	early             float64   // the requests of its first half
+	timeouts          int       // of a saturated etcd, which gives up after 7 s
 }
 
-func (a assignment) newWriters(kv clientv3.KV, guard []clientv3.Cmp) []*writer {
+// listedBy returns the prefix that a writer lists.
+func (a assignment) listedBy(writer int) string {
+	return fmt.Sprintf("%s%d/%03d/", prefix, a.Process, writer/listedWriters)
+}
+
+// keysOf returns a writer's keys in order.
+func (a assignment) keysOf(writer int) []string {
+	keys := make([]string, a.Keys)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("%s%d/%05d", a.listedBy(writer), writer%listedWriters, i)
+	}
+	return keys
+}
+
+// newWriters prepares the writers of a process.
+func (a assignment) newWriters(ctx context.Context, side *rig.Side) ([]*writer, error) {
+	var guard []clientv3.Cmp
+	if a.Guarded {
+		key := fmt.Sprint("/leaders/", a.Process)
+		elected, err := side.Put(ctx, key, "")
+		if err != nil {
+			return nil, err
+		}
+		guard = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", elected.Header.Revision)}
+	}
 	value := load.Value(valueSize)
 	writers := make([]*writer, a.Writers)
 	for i := range writers {
-		listed := fmt.Sprintf("%s%d/%03d/", prefix, a.Process, i/listedWriters)
+		keys := a.keysOf(i)
 		writers[i] = &writer{
-			kv: kv, guard: guard, mixed: a.Mixed, random: seed.New(uint64(a.Process*a.Writers + i)), value: value,
-			listed: listed, own: fmt.Sprintf("%s%d/", listed, i%listedWriters),
+			Workload: a.Workload, side: side, guard: guard, random: seed.New(uint64(a.Process*a.Writers + i)), value: value,
+			listed: a.listedBy(i), keys: keys, revisions: map[string]int64{}, last: keys[0],
 		}
 	}
-	return writers
+	if !a.Aged {
+		return writers, nil
+	}
+	return writers, load.Each(ctx, 8, len(writers), func(ctx context.Context, i int) error { return writers[i].readRevisions(ctx) })
+}
+
+func (wr *writer) readRevisions(ctx context.Context) error {
+	resp, err := wr.side.Get(ctx, wr.keys[0], clientv3.WithRange(wr.keys[len(wr.keys)-1]+"\x00"))
+	if err != nil {
+		return err
+	}
+	for _, kv := range resp.Kvs {
+		wr.revisions[string(kv.Key)] = kv.ModRevision
+	}
+	return nil
 }
 
 // step sends the next request, and counts it.
 func (wr *writer) step(ctx context.Context, w Window) (err error) {
+	time.Sleep(time.Duration(2 * wr.random.Float64() * float64(wr.Pause)))
 	begin := time.Now()
 	var updates float64
 	switch draw := wr.random.IntN(100); {
-	case wr.mixed && draw < listPercent:
-		_, err = wr.kv.Get(ctx, wr.listed, clientv3.WithPrefix())
-	case wr.mixed && draw < listPercent+getPercent:
-		_, err = wr.kv.Get(ctx, wr.lastKey())
+	case wr.Mixed && draw < listPercent:
+		_, err = wr.side.Get(ctx, wr.listed, clientv3.WithPrefix())
+	case wr.Mixed && draw < listPercent+getPercent:
+		_, err = wr.side.Get(ctx, wr.last)
 	default:
-		err = wr.update(ctx)
+		err = wr.update(ctx, wr.drawKeys())
 		updates = 1
+	}
+	if errors.Is(err, rpctypes.ErrTimeout) { // It counts, because etcd still applies it.
+		wr.timeouts++
+		err = nil
 	}
 	end := time.Now()
 	if w.contains(end) {
@@ -155,28 +192,57 @@ func (wr *writer) step(ctx context.Context, w Window) (err error) {
 	}
 	share := w.share(begin, end)
 	wr.requests += share
+	wr.early += Window{From: w.From, Duration: w.Duration / 2}.share(begin, end)
 	wr.updates += share * updates
 	return err
 }
 
-func (wr *writer) lastKey() string { return wr.own + strconv.Itoa(wr.last) }
+// drawKeys returns the keys of the next update. The keys of a pair are on different
+// members, unless all the writer's keys are on one.
+func (wr *writer) drawKeys() []string {
+	if !wr.Pairs {
+		return []string{wr.keys[wr.random.IntN(len(wr.keys))]}
+	}
+	order := wr.random.Perm(len(wr.keys))
+	first := wr.keys[order[0]]
+	if meta := wr.side.Meta; meta != nil {
+		for _, i := range order[1:] {
+			if !slices.Equal(meta.MembersOf(first), meta.MembersOf(wr.keys[i])) {
+				return []string{first, wr.keys[i]}
+			}
+		}
+	}
+	return []string{first, wr.keys[order[1]]}
+}
 
-// update replaces the next key, if that is still at the revision of its last
-// update.
-func (wr *writer) update(ctx context.Context) error {
-	wr.last = (wr.last + 1) % keysPerWriter
-	key := wr.lastKey()
-	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", wr.revisions[wr.last])
-	resp, err := wr.kv.Txn(ctx).
-		If(append([]clientv3.Cmp{unchanged}, wr.guard...)...).
-		Then(clientv3.OpPut(key, wr.value)).
-		Commit()
-	if err != nil {
+// update replaces keys, if each is still at the revision of its last update.
+func (wr *writer) update(ctx context.Context, keys []string) error {
+	now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano()))
+	value := string(now) + wr.value[len(now):]
+	var unchanged []clientv3.Cmp
+	var puts []clientv3.Op
+	for _, key := range keys {
+		unchanged = append(unchanged, clientv3.Compare(clientv3.ModRevision(key), "=", wr.revisions[key]))
+		puts = append(puts, clientv3.OpPut(key, value))
+	}
+	resp, err := wr.side.Txn(ctx).If(append(unchanged, wr.guard...)...).Then(puts...).Commit()
+	switch {
+	case err != nil:
 		return err
+	case !resp.Succeeded && wr.timeouts > 0: // The update that timed out has committed.
+		if err := wr.readRevisions(ctx); err != nil {
+			return err
+		}
+		return wr.update(ctx, keys)
+	case !resp.Succeeded:
+		return fmt.Errorf("%s has changed, but has only one writer", keys)
 	}
-	if !resp.Succeeded {
-		return fmt.Errorf("%s has changed, but has only one writer", key)
+	for _, key := range keys {
+		wr.revisions[key] = resp.Header.Revision
 	}
-	wr.revisions[wr.last] = resp.Header.Revision
+	wr.last = keys[0]
 	return nil
 }
+
+// writtenAt returns when the update that wrote a value began.
+func writtenAt(value []byte) time.Time { return time.Unix(0, int64(binary.BigEndian.Uint64(value))) }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -26,6 +27,12 @@ const (
 
 // Limits are what each etcd's disk may write per second; 0: without limit.
 type Limits struct{ Bytes, Operations int64 }
+
+// P10 has the limits of Azure's Premium SSD of 128 GiB, without bursting.
+var P10 = Limits{Operations: 500, Bytes: 100e6}
+
+// SSDSync is the time that the benchmarks assume for a sync of such a disk.
+const SSDSync = 2 * time.Millisecond
 
 func (l Limits) String() string {
 	var of []string

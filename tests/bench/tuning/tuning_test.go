@@ -1,0 +1,22 @@
+//go:build linux
+
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/rig"
+)
+
+func TestMain(m *testing.M) {
+	rig.RunRole(nil)
+	m.Run()
+}
+
+func TestNoSettingLosesAWriteInACrash(t *testing.T) {
+	tier.Set(t, tier.BenchScale)
+	require.NoError(t, compare(t.Context(), []string{"-keys=6000", "-duration=3s"}))
+}
