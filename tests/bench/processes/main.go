@@ -1,7 +1,8 @@
 // Command processes measures the cost of many nearly idle processes next to one
 // writer. Each idle process reads one key every second and watches another. The
 // writer is offered a fixed rate of puts. Each client and each etcd runs in its
-// own process. A plain etcd and a meta cluster are measured in turn.
+// own process. Three sides are measured in turn: a plain etcd, processes that link the
+// library, and the same processes as clients of three instances of `metaetcd serve`.
 //
 //	make bench NAME=processes
 //	make bench NAME=processes BENCH='-processes 50 -side meta -round 20s'
@@ -18,10 +19,15 @@ import (
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
 
+// sideServe is the side on which no client links the library.
+const sideServe = "serve"
+
 type options struct {
-	sheet *floor.Sheet
+	sheet  *floor.Sheet
+	binary string // the command
 
 	processes []int
 	members   int
@@ -40,8 +46,8 @@ func main() { rig.Main(roles, compare) }
 func parse(args []string) (*options, error) {
 	o := &options{layout: rig.Layout{Start: rig.Process}}
 	fs := flag.NewFlagSet("processes", flag.ContinueOnError)
-	processes := fs.String("processes", "1,5,20,50", "numbers of nearly idle processes")
-	side := fs.String("side", rig.Both, "plain, meta or both")
+	processes := fs.String("processes", "1,5,10,20,50", "numbers of nearly idle processes")
+	side := fs.String("side", rig.Both, "plain, meta, serve, or both for all three")
 	fs.IntVar(&o.members, "members", 3, "members of the meta cluster")
 	fs.IntVar(&o.rate, "rate", 2000, "puts per second that the writer is offered")
 	fs.IntVar(&o.size, "size", 1024, "bytes of a value")
@@ -58,8 +64,8 @@ func parse(args []string) (*options, error) {
 	}
 	switch *side {
 	case rig.Both:
-		o.sides = []string{rig.Plain, rig.Meta}
-	case rig.Plain, rig.Meta:
+		o.sides = []string{rig.Plain, rig.Meta, sideServe}
+	case rig.Plain, rig.Meta, sideServe:
 		o.sides = []string{*side}
 	default:
 		return nil, fmt.Errorf("no side %q", *side)
@@ -73,6 +79,14 @@ func parse(args []string) (*options, error) {
 func compare(ctx context.Context, args []string) error {
 	o, err := parse(args)
 	if err != nil {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "metaetcd-processes-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	if o.binary, err = served.Build(ctx, dir); err != nil {
 		return err
 	}
 	// Each row is printed when it is known, so only a least width keeps the columns aligned.
@@ -90,7 +104,7 @@ func compare(ctx context.Context, args []string) error {
 				plain = r.Rate
 			} else if plain > 0 {
 				ratio = fmt.Sprintf("%.2f", r.Rate/plain)
-				o.sheet.Add(fmt.Sprintf("puts beside %d processes, × one etcd", n), r.Rate/plain, floorBeside(n))
+				o.sheet.Add(fmt.Sprintf("%s: puts beside %d processes, × one etcd", side, n), r.Rate/plain, floorBeside(side, n))
 			}
 			fmt.Fprintf(out, "%d\t%s\t%.0f\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%.0f\t%.0f\t%.0f\t\n", n, side, r.Rate, ratio,
 				rig.Short(r.Puts.Quantile(0.5)), rig.Short(r.Puts.Quantile(0.99)),
@@ -105,9 +119,9 @@ func compare(ctx context.Context, args []string) error {
 }
 
 // floorBeside returns the floor of the writer's rate beside n processes. More than 20
-// can fill two cores, and then the floor only guards against a collapse.
-func floorBeside(n int) floor.Floor {
-	if n > 20 {
+// linked ones can fill two cores, and then the floor only guards against a collapse.
+func floorBeside(side string, n int) floor.Floor {
+	if side == rig.Meta && n > 20 {
 		return floor.AtLeast(0.3)
 	}
 	return floor.AtLeast(0.9)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
+	"github.com/metaetcd/metaetcd/tests/internal/served"
 )
 
 const (
@@ -50,8 +51,20 @@ func (o *options) run(ctx context.Context, side string, n int) (_ *result, err e
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 
+	targets := []rig.Target{cluster.Target}
+	if side == sideServe {
+		targets = nil
+		for range 3 {
+			var s *served.Server
+			if s, err = served.Start(ctx, o.binary, cluster.ServeFlags()...); err != nil {
+				return nil, err
+			}
+			defer func() { err = errors.Join(err, s.Stop()) }()
+			targets = append(targets, rig.Target{Members: []rig.Address{{Endpoint: s.URL}}})
+		}
+	}
 	reg := prometheus.NewRegistry()
-	target := cluster.Target
+	target := targets[0]
 	target.Metrics = reg
 	writer, err := target.Open(ctx)
 	if err != nil {
@@ -61,7 +74,7 @@ func (o *options) run(ctx context.Context, side string, n int) (_ *result, err e
 	if _, err := writer.Put(ctx, readKey, "value"); err != nil {
 		return nil, err
 	}
-	idle, err := spawn(ctx, cluster.Target, dir, n)
+	idle, err := spawn(ctx, targets, dir, n)
 	if err != nil {
 		return nil, err
 	}
@@ -82,15 +95,15 @@ func (o *options) servers(side string) (*rig.Cluster, error) {
 
 func resultFile(dir string, i int) string { return filepath.Join(dir, fmt.Sprintf("%d.json", i)) }
 
-// spawn starts processes and waits until they watch.
-func spawn(ctx context.Context, target rig.Target, dir string, n int) ([]*rig.Child, error) {
+// spawn starts processes, spread over the targets, and waits until they watch.
+func spawn(ctx context.Context, targets []rig.Target, dir string, n int) ([]*rig.Child, error) {
 	children := make([]*rig.Child, n)
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(opening)
 	for i := range n {
 		g.Go(func() (err error) {
 			if gctx.Err() == nil {
-				children[i], err = rig.Spawn(roleIdle, idleConfig{Target: target, Result: resultFile(dir, i), Seed: uint64(i)})
+				children[i], err = rig.Spawn(roleIdle, idleConfig{Target: targets[i%len(targets)], Result: resultFile(dir, i), Seed: uint64(i)})
 			}
 			return err
 		})

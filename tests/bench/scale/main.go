@@ -57,6 +57,7 @@ func (o *options) flags() *flag.FlagSet {
 	fs.Int64Var(&o.disk.Operations, "iops", o.disk.Operations, "write operations per second of each etcd, where disks are the limit; 0: any")
 	fs.DurationVar(&o.syncDelay, "sync", o.syncDelay, "time that is added to each sync of the members and the plain etcd")
 	fs.DurationVar(&o.Compact, "compact", o.Compact, "least time between compactions; 0: none")
+	fs.BoolVar(&o.defaultWindows, "default-windows", o.defaultWindows, "let gRPC size the clients' flow-control windows")
 	fs.IntVar(&o.keys, "keys", o.keys, "keys of all writers together")
 	fs.Func("etcd-flags", "further `flags` of the members and the plain etcd, unless they run as deployed", func(flags string) error {
 		o.etcdFlags = strings.Fields(flags)

@@ -166,6 +166,7 @@ func (r *run) connect(ctx context.Context, o *options) ([]process, error) {
 	for i := range processes {
 		a := o.assign(i, r.members)
 		a.Target = r.cluster.Target
+		a.Target.DefaultWindows = o.defaultWindows
 		g.Go(func() (err error) {
 			if !o.oneProgram {
 				r.children[i], err = rig.Spawn(roleProcess, a)

@@ -29,8 +29,9 @@ type series struct {
 	fixed   bool // the writers do not grow with the members
 	keys    int  // of all writers together; each has at least keysPerWriter
 
-	oneProgram bool // the processes are clients in this program, and share its scheduler
-	deployed   bool // the shipped three nodes are compared with an etcd of three servers
+	defaultWindows bool // see rig.Target
+	oneProgram     bool // the processes are clients in this program, and share its scheduler
+	deployed       bool // the shipped three nodes are compared with an etcd of three servers
 
 	warmup, duration time.Duration
 

@@ -113,10 +113,7 @@ type server struct {
 }
 
 func (o *options) flags(s server, behind rig.Target) []string {
-	flags := []string{"--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://" + behind.Coordinator}
-	for _, m := range behind.Members {
-		flags = append(flags, "--member="+m.Name+"=http://"+m.Endpoint)
-	}
+	flags := behind.ServeFlags()
 	if s.auth {
 		// etcd's client logs in for each stream, which must not hide the renewals.
 		flags = append(flags, "--auth-token="+o.authToken, "--bcrypt-cost=4")

@@ -31,6 +31,8 @@ type Target struct {
 	Placement    []metaetcd.Rule
 	LogBytes     int64 // of the meta cluster's client; 0: the default
 	SpaceReserve int   // of the meta cluster's client
+	// DefaultWindows lets gRPC size the clients' flow-control windows, as clientv3 does.
+	DefaultWindows bool
 
 	Metrics  prometheus.Registerer `json:"-"` // of the meta cluster's client; nil: none
 	Received *atomic.Int64         `json:"-"` // if set, counts the bytes received from the servers
@@ -92,10 +94,22 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 	return s, nil
 }
 
+// ServeFlags returns the flags with which `metaetcd serve` offers the meta cluster on a free port.
+func (t Target) ServeFlags() []string {
+	flags := []string{"--listen-client-urls=http://127.0.0.1:0", "--coordinator=http://" + t.Coordinator}
+	for _, m := range t.Members {
+		flags = append(flags, "--member="+m.Name+"=http://"+m.Endpoint)
+	}
+	return flags
+}
+
 func (t Target) clientConfig(endpoints []string) clientv3.Config {
 	cfg := ClientConfig(endpoints[0], slices.Clone(t.Options)...)
 	cfg.Endpoints = endpoints
 	cfg.TLS = t.TLS
+	if t.DefaultWindows {
+		cfg.DialOptions = slices.Clone(t.Options)
+	}
 	return cfg
 }
 
