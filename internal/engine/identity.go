@@ -25,7 +25,8 @@ func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 }
 
 // explain replaces the error of a request that has waited in vain for a member
-// that is damaged, or whose address is wrong.
+// that is damaged, or whose address is wrong. It also names a cluster that rejects
+// the process's user, if the error names no cluster yet.
 func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
 	if err == nil || ctx.Err() == nil || errors.Is(err, commit.ErrUnknown) {
 		return err
@@ -33,7 +34,7 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 	if !errors.Is(err, ctx.Err()) && !wire.IsTransient(err) {
 		return err
 	}
-	members, _ := e.needs(req)
+	members, coordinator := e.needs(req)
 	for _, i := range members {
 		if err := e.guards[i].Err(); err != nil {
 			return err
@@ -43,6 +44,18 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 				return wire.WithMember(m.Name, r)
 			}
 		}
+	}
+	if errors.As(err, new(*wire.Error)) {
+		return err
+	}
+	for _, i := range members {
+		name := e.Members[i].Name
+		if denial := e.clusters[name].Denial(); denial != nil {
+			return wire.WithMember(name, denial)
+		}
+	}
+	if denial := e.coordinator().Denial(); coordinator && denial != nil {
+		return wire.WithMember(coordinatorName, denial)
 	}
 	return err
 }

@@ -16,13 +16,14 @@ import (
 type action func(context.Context, *world) (result string, err error)
 
 type operation struct {
-	name    string
-	creates bool         // it begins with empty clusters
-	prepare func(*world) // may be nil
-	run     action
-	result  string
-	leaves  string                        // the keys afterwards, unless they are unchanged
-	check   func(w *world, failure error) // after the fault; may be nil
+	name     string
+	creates  bool // it begins with empty clusters
+	isStream bool
+	prepare  func(*world) // may be nil
+	run      action
+	result   string
+	leaves   string                        // the keys afterwards, unless they are unchanged
+	check    func(w *world, failure error) // after the fault; may be nil
 }
 
 var (
@@ -42,7 +43,7 @@ var operations = []operation{
 	{name: "list the past", result: "a1=0", run: func(ctx context.Context, w *world) (string, error) {
 		return do(clientv3.OpGet("a", everything, clientv3.WithRev(w.first)))(ctx, w)
 	}},
-	{name: "stream a list", run: streamList, result: initial},
+	{name: "stream a list", isStream: true, run: streamList, result: initial},
 	{name: "read two members", run: ifA1Is("1", clientv3.OpGet("b1")), result: "true b1=3"},
 
 	{name: "put", run: do(clientv3.OpPut("a1", "x", previous)), result: "a1=1", leaves: "a1=x a2=2 b1=3 b2=4"},
@@ -63,7 +64,7 @@ var operations = []operation{
 		return ifA1Is("1", clientv3.OpPut("a1", "x", leased), clientv3.OpPut("b1", "x", leased))(ctx, w)
 	}},
 
-	{name: "watch the past", run: watchPast, result: "a1=0 a1=0 " + initial},
+	{name: "watch the past", isStream: true, run: watchPast, result: "a1=0 a1=0 " + initial},
 
 	{name: "grant", run: grant, result: "60"},
 	{name: "keep alive", run: keepAlive, result: "600"},

@@ -12,6 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
@@ -48,8 +50,8 @@ func sweep(t *testing.T, lasts bool) {
 						case err == nil:
 							assert.Equal(t, op.result, result)
 						case strings.Contains(err.Error(), cause):
-						default: // A request may wait for a cluster that keeps failing, if the log says why.
-							require.True(t, lasts, "the error lacks the cause: %v", err)
+						default: // A stream that its context ends has no other error, so the log must say why.
+							require.True(t, lasts && op.isStream, "the error lacks the cause: %v", err)
 							require.ErrorIs(t, err, context.DeadlineExceeded)
 							assert.Contains(t, fmt.Sprint(w.warnings.All()), cause)
 						}
@@ -59,6 +61,23 @@ func sweep(t *testing.T, lasts bool) {
 			})
 		}
 	}
+}
+
+// A write that times out may still commit, so its error must not pass for a rejection.
+func TestATimeoutNamesTheClusterThatRejectsTheUser(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		_, err := w.attempt(operation{run: do(clientv3.OpPut("a1", "x"))}, fault{"coordinator", 1, true})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "coordinator")
+		require.ErrorContains(t, err, cause)
+		require.Equal(t, codes.Unavailable, status.Code(err))
+
+		plain := w.NewEtcdClient()
+		defer plain.Close()
+		_, err = plain.Put(w.soon(), "a1", "x")
+		require.Equal(t, context.DeadlineExceeded, err, "code for etcd compares errors with ==")
+	})
 }
 
 // attempt runs an operation, and the work that it leaves behind, under a fault.

@@ -113,8 +113,10 @@ func (g *gate) admit(
 		refusal := a.refusal.Swap(nil)
 		switch {
 		case err == nil || refusal == nil:
+			g.noteDenial(err)
 			return a, err
 		case try == maxPicks || via != g.cli.ActiveConnection() || len(g.cli.Endpoints()) < 2:
+			g.noteDenial(*refusal)
 			return a, *refusal
 		}
 	}

@@ -38,7 +38,8 @@ type gate struct {
 	onRefused func(*RefusedError)   // called when an endpoint becomes wrong
 	hangUp    func(endpoint string) // closes the owner's direct connections
 	links     *syncutil.LRU[linkID, *link]
-	latency   HedgeTimer // of probes
+	latency   HedgeTimer             // of probes
+	denied    atomic.Pointer[denial] // the latest
 
 	mu      sync.Mutex
 	refused map[string]refusal // by authority, until the right server responds

@@ -1,0 +1,44 @@
+package wire
+
+import (
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// denial is a cluster's rejection of the client's user. Background work, such as the
+// allocation of stamps, retries it, because an operator may restore the permission.
+// The requests that wait for that work would otherwise never learn of it.
+type denial struct {
+	err error
+	at  time.Time
+}
+
+// noteDenial records the error of a call, if it is a denial.
+func (g *gate) noteDenial(err error) {
+	if err == nil {
+		return
+	}
+	code, known := status.Code(err), rpctypes.Error(err)
+	badLogin := errors.Is(known, rpctypes.ErrAuthFailed) || errors.Is(known, rpctypes.ErrUserEmpty)
+	if badLogin || code == codes.PermissionDenied || code == codes.Unauthenticated {
+		g.denied.Store(&denial{known, time.Now()})
+	}
+}
+
+// Denial returns an error if the cluster has rejected the client's user in the last
+// few seconds, and nil otherwise. It sends nothing. s must come from Only.
+//
+// The error has the code Unavailable, and has the rejection only in its text. It
+// explains a timeout, after which a write may still commit, so callers must not take
+// it for a rejection of their own request.
+func (s *Servers) Denial() error {
+	d := s.gate.denied.Load()
+	if d == nil || time.Since(d.at) >= refusalMemory {
+		return nil
+	}
+	return status.Error(codes.Unavailable, "the request was waiting while the cluster rejected this client: "+d.err.Error())
+}
