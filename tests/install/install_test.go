@@ -1,6 +1,7 @@
 package install
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -66,10 +67,13 @@ func withPrivateModuleCache(s shell) shell {
 			"GOFLAGS=-modcacherw", "GOSUMDB=off", "GOWORK=off")
 	}
 	mounted := caches(moved, usual)
-	mounted.prefix = []string{
-		"unshare", "--map-root-user", "--mount", "sh", "-c",
-		`mount --bind "$1" "$2" && mount --bind "$3" "$1" && shift 3 && exec "$@"`, "sh", usual, moved, private,
+	mounted.prefix = []string{"unshare", "--mount"}
+	// Under sudo, a user namespace would deny root the caches in the user's home.
+	if os.Geteuid() != 0 {
+		mounted.prefix = append(mounted.prefix, "--map-root-user")
 	}
+	mounted.prefix = append(mounted.prefix, "sh", "-c",
+		`mount --bind "$1" "$2" && mount --bind "$3" "$1" && shift 3 && exec "$@"`, "sh", usual, moved, private)
 	// The mount would hide a toolchain that the go command has downloaded.
 	if _, _, err := mounted.try("true"); err == nil && !strings.HasPrefix(goEnv("GOROOT"), usual) {
 		return mounted

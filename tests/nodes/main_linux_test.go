@@ -107,7 +107,15 @@ func isolate(t *testing.T, test func(*world)) {
 }
 
 // isolateNow is isolate without waiting for a turn.
-func isolateNow(t *testing.T, test func(*world)) { inNamespaces(t, test, 1) }
+func isolateNow(t *testing.T, test func(*world)) {
+	users := 1
+	if os.Geteuid() == 0 {
+		// Root has its privileges only for the files of users that the namespace maps.
+		// Under sudo, the checkout and the directory of -logs belong to another user.
+		users = 1 << 16
+	}
+	inNamespaces(t, test, users)
+}
 
 // isolateAsRoot is isolate for a test that mounts disk images, which a user namespace forbids.
 func isolateAsRoot(t *testing.T, test func(*world)) {
@@ -126,8 +134,10 @@ func inNamespaces(t *testing.T, test func(*world), users int) {
 		return
 	}
 	isolated.SetUp(t)
+	// On Ubuntu, resolv.conf links into /run, which is now empty. Resolvers ask 127.0.0.1
+	// whether the file is missing or empty.
 	script(t, `echo 127.0.0.1 localhost >/run/hosts; mount --bind /run/hosts /etc/hosts
-		echo nameserver 127.0.0.1 >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf
+		[ ! -e /etc/resolv.conf ] || mount --bind /dev/null /etc/resolv.conf
 		ip link add name switch address 02:00:00:00:00:01 type bridge
 		ip address add 192.0.2.100/24 dev switch; ip link set switch up`)
 	test(newWorld(t, "192.0.2", true, 3, []string{"ash", "birch"}))
