@@ -12,7 +12,7 @@ GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v
 
 # The runner finds the tests, and docs/testing.md says which part holds which.
 # RUN chooses among them by directory and name, and ARGS are the runner's flags.
-TIERS = go run ./tests/run $(if $(RUN),-run '$(value RUN)') $(ARGS)
+RUNNER = go run ./tests/run $(if $(RUN),-run '$(value RUN)') $(ARGS)
 LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/...
 
 # Collecting garbage less often saves the tools and the tests a fifth of their time.
@@ -28,38 +28,38 @@ demo: ## a ten-second tour: a coordinator and three members in one process
 
 .PHONY: test
 test: ## the quick tier: unit and model tests, and short runs on real etcd servers
-	@$(TIERS) quick
+	@$(RUNNER) quick
 
 .PHONY: test-all
 test-all: ## the rest of CI's tests: the next two targets
-	@$(TIERS) ci sample
+	@$(RUNNER) ci sample
 
 .PHONY: test-integration
 test-integration: ## the tests that name CI as their tier (RUN='integration TestBank')
-	@$(TIERS) ci
+	@$(RUNNER) ci
 
 .PHONY: test-sample
 test-sample: ## what the commit's hash chooses: a third of test-race, and a few other nightly tests
-	@$(TIERS) sample
+	@$(RUNNER) sample
 
 .PHONY: test-race
 test-race: ## the quick tests of the library and the server, with the race detector
-	@$(TIERS) race
+	@$(RUNNER) race
 
 .PHONY: test-releases
 test-releases: RUN = ^tests/releases
 test-releases: ## API, flags, metrics, behavior and data of every release (needs the git history)
-	@$(TIERS) ci releases
+	@$(RUNNER) ci releases
 
 JOURNAL = -journal bin/journal.json $(if $(RESUME),-resume)
 
 .PHONY: nightly
 nightly: ## the parts of each night, or any others (PART=nodes RUN=Clone)
-	@$(TIERS) $(JOURNAL) $(or $(PART),nightly)
+	@$(RUNNER) $(JOURNAL) $(or $(PART),nightly)
 
 .PHONY: weekly
 weekly: ## every test that CI does not run (RESUME=1 skips the parts that have passed)
-	@$(TIERS) $(JOURNAL) $(or $(PART),weekly)
+	@$(RUNNER) $(JOURNAL) $(or $(PART),weekly)
 
 .PHONY: bin/metaetcd
 bin/metaetcd:
@@ -129,7 +129,7 @@ pin: ## for maintainers: make the published modules require each other at HEAD
 	@scripts/modules.sh pin
 
 .PHONY: release
-release: ## for maintainers: check the pins and the changelog, and tag each module (VERSION=v0.8.0)
+release: ### for the release workflow: commit the pins of a version, and tag each module (VERSION=v0.8.0)
 	@scripts/release.sh "$$VERSION"
 
 .PHONY: dist

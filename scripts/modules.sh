@@ -3,6 +3,7 @@
 #
 #   modules.sh tidy [-diff]  run go mod tidy in every module of go.work
 #   modules.sh pin           move the pins to HEAD, in a new commit
+#   modules.sh require TAG   set the pins to a tag that release.sh will create
 #   modules.sh check         fail unless the pins of HEAD are current
 #   modules.sh list          print the directories of the published modules
 #
@@ -41,6 +42,9 @@ pins() {
 		!/=>/ && index($1 "/", root "/") == 1 { print ($1 == root ? "." : substr($1, length(root) + 2)), $2 }' "$1/go.mod"
 }
 
+# pin_of DIR DEP prints the version of DEP that DIR requires, if any.
+pin_of() { pins "$1" | awk -v dep="$2" '$1 == dep { print $2 }'; }
+
 # published prints the published modules, each after those that it requires.
 published() {
 	local dir dep
@@ -52,6 +56,14 @@ published() {
 		done
 	done >"$temp/edges"
 	tsort "$temp/edges" || die "published modules cannot require each other in a cycle"
+}
+
+# pinned prints the modules that a published module requires, in the same order.
+pinned() {
+	local dep dir
+	for dep in $published; do
+		[[ -z $(for dir in $published; do pin_of "$dir" "$dep"; done) ]] || echo "$dep"
+	done
 }
 
 own_sums() { grep -E "^${repository}[ /]" "$@" || [[ $? == 1 ]]; }
@@ -144,7 +156,7 @@ faults() {
 	local dep=$1 path dir version why
 	path=$(path_of "$dep")
 	for dir in $published; do
-		version=$(pins "$dir" | awk -v dep="$dep" '$1 == dep { print $2 }')
+		version=$(pin_of "$dir" "$dep")
 		[[ -n $version ]] || continue
 		why=$(stale "$dep" "$version")
 		if grep -qF "$path => " "$dir/go.mod"; then
@@ -169,26 +181,25 @@ check() {
 	done
 }
 
-# download DIR prints what the go command reports of the module at HEAD. It
-# reads this repository instead of the public one, through a temporary module
-# cache, because the commit may never be pushed.
+# download DIR SOURCE REVISION makes field describe that revision of the module. It
+# reads the local repository SOURCE instead of the public one, through a temporary
+# module cache, because the revision may never be pushed.
 download() {
 	GOMODCACHE=$temp/cache GOFLAGS=-modcacherw GOPRIVATE=$repository GONOPROXY=$repository GONOSUMDB=$repository \
-		GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$PWD.insteadOf" GIT_CONFIG_VALUE_0="https://$repository" \
-		go -C "$temp" mod download -json "$(path_of "$1")@$(git rev-parse HEAD)"
+		GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="url.file://$2.insteadOf" GIT_CONFIG_VALUE_0="https://$repository" \
+		go -C "$temp" mod download -json "$(path_of "$1")@$3" >"$temp/download.json" ||
+		die "cannot download $(path_of "$1") from this repository: $(field Error)"
 }
 
 field() { sed -n "s|^[[:space:]]*\"$1\": \"\(.*\)\".*|\1|p" "$temp/download.json"; }
 
-# move DIR makes every module require DIR at HEAD. Unpublished modules keep
-# their replace directives, but the go command demands the same version of them.
-move() {
-	local dep=$1 path dir version old
+# set_version DIR VERSION makes every module require DIR at VERSION. Unpublished modules
+# keep their replace directives, but the go command demands the same version of them.
+set_version() {
+	local dep=$1 version=$2 path dir old
 	path=$(path_of "$dep")
-	download "$dep" >"$temp/download.json" || die "cannot download $path from this repository: $(field Error)"
-	version=$(field Version)
 	for dir in $(modules_below .); do
-		old=$(pins "$dir" | awk -v dep="$dep" '$1 == dep { print $2 }')
+		old=$(pin_of "$dir" "$dep")
 		[[ -n $old ]] || continue
 		go mod edit -require="$path@$version" "$dir/go.mod"
 		grep -qxF "$dir" <<<"$published" || continue
@@ -196,12 +207,30 @@ move() {
 		# The go command reads the go.mod of a required version even if the
 		# workspace has the module. Without this line it would download it.
 		go work edit -dropreplace="$path@$old" -replace="$path@$version=./${dep#.}" go.work
+	done
+}
+
+# set_sums DIR writes the checksums of the last download, which was of DIR, to the
+# published modules that require DIR.
+set_sums() {
+	local dep=$1 path dir version
+	path=$(path_of "$dep")
+	version=$(field Version)
+	for dir in $published; do
+		[[ -n $(pin_of "$dir" "$dep") ]] || continue
 		touch "$dir/go.sum"
 		awk -v path="$path" '$1 != path' "$dir/go.sum" >"$temp/others"
 		cp "$temp/others" "$dir/go.sum"
 		printf '%s\n' "$path $version $(field Sum)" "$path $version/go.mod $(field GoModSum)" | write_sums "$dir"
 		git add "$dir/go.sum"
 	done
+}
+
+# move DIR makes every module require DIR at HEAD.
+move() {
+	download "$1" "$PWD" "$(git rev-parse HEAD)"
+	set_version "$1" "$(field Version)"
+	set_sums "$1"
 }
 
 commit() {
@@ -232,15 +261,33 @@ pin() {
 	[[ -z $(git status --porcelain) ]] || die "commit your changes first: a pin names a commit"
 	before=$(git rev-parse HEAD)
 	for dir in $published; do tidy "$dir"; done
-	for dir in $published; do
-		if [[ -n $(for user in $published; do pins "$user"; done | awk -v dep="$dir" '$1 == dep') ]]; then
-			requirable "$dir" || commit
-			[[ -z $(faults "$dir") ]] || move "$dir"
-		fi
+	for dir in $(pinned); do
+		requirable "$dir" || commit
+		[[ -z $(faults "$dir") ]] || move "$dir"
 	done
 	commit
 	check
 	git --no-pager log --oneline "$before..HEAD"
+}
+
+# require VERSION edits the working tree so that its modules require each other at
+# VERSION. The pins become valid once that tree is committed and tagged.
+#
+# A commit can hold the checksums of its own modules, because a module's checksum
+# leaves out the modules nested in it. The versions are set first, since go.work is
+# a file of the library. Then the library's checksum goes to metaetcdtest/go.sum,
+# which completes metaetcdtest, whose checksum goes to kube/go.sum.
+require() {
+	local version=$1 dir snapshot
+	for dir in $(pinned); do set_version "$dir" "$version"; done
+	# The go command computes a checksum only for a tag that exists, so a clone gets one.
+	git clone --quiet --bare --shared . "$temp/clone"
+	for dir in $(pinned); do
+		snapshot=$(git stash create) # a commit of the working tree, on no branch
+		git --git-dir="$temp/clone" update-ref "$(commit_of "$dir" "$version")" "$snapshot"
+		download "$dir" "$temp/clone" "$version"
+		set_sums "$dir"
+	done
 }
 
 published=$(published)
@@ -248,7 +295,8 @@ case $* in
 tidy) tidy_all ;;
 "tidy -diff") tidy_all -diff ;;
 pin) pin ;;
+"require v"*) require "$2" ;;
 check) check ;;
 list) echo "$published" ;;
-*) die "usage: $0 tidy [-diff] | pin | check | list" ;;
+*) die "usage: $0 tidy [-diff] | pin | require TAG | check | list" ;;
 esac

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Checks that HEAD can be released, and tags it once for each published module:
+# Checks that main can be released, adds a commit in which the modules require each
+# other at the new version, and tags that commit once for each published module:
 #
 #   scripts/release.sh v0.8.0
 #   scripts/release.sh v0.8.0-rc.1
 #
-# It creates all tags or none. It pushes nothing, because Go's module proxies
-# never forget a version.
+# If it fails, it leaves no commit and no tag. It pushes nothing, because Go's module
+# proxies never forget a version: the release workflow pushes, after the tests.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,7 +23,7 @@ readonly version=${1-} number='(0|[1-9][0-9]*)'
 readonly release=${BASH_REMATCH[1]%.0}
 
 [[ -z $(git status --porcelain) ]] || die "commit your changes first: a tag names a commit"
-git merge-base --is-ancestor HEAD refs/heads/main || die "HEAD is not on main"
+[[ $(git branch --show-current) == main ]] || die "HEAD is not on main"
 
 heading=$(grep -m1 '^## ' CHANGELOG.md || true)
 [[ $heading == "## $release" ]] || die "the first section of CHANGELOG.md must be \"## $release\", but is \"$heading\""
@@ -38,9 +39,14 @@ for dir in $modules; do
 done
 existing=$(git tag --list "$version" "${version%-*}" "${nested[@]}")
 [[ -z $existing ]] || die "already released: ${existing//$'\n'/ }"
-printf 'create refs/tags/%s HEAD\n' "$version" "${nested[@]}" | git update-ref --stdin
 
-# GitHub starts no workflow for a push of more than three tags.
-echo "Tagged $(git rev-parse --short HEAD). To publish it:"
-echo "  git push --atomic origin ${nested[*]}"
-echo "  git push origin $version"
+# The working tree was clean, so the reset undoes only this script's changes.
+before=$(git rev-parse HEAD)
+trap 'git reset --quiet --hard "$before"' EXIT
+scripts/modules.sh require "$version"
+git commit --all --quiet --message "all: release $version" \
+	--message "go get of one module selects the other modules at the same version."
+printf 'create refs/tags/%s HEAD\n' "$version" "${nested[@]}" | git update-ref --stdin
+trap - EXIT
+
+echo "Tagged $(git rev-parse --short HEAD) as $version ${nested[*]}. Nothing has been pushed."

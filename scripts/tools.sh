@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs of a tier from conda-forge, at the versions that the
+# Installs the programs that tests need from conda-forge, at the versions that the
 # docs name, and prints a PATH that begins with them:
 #
 #   PATH=$(scripts/tools.sh ci)
