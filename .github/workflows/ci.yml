@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }} # a push must not displace the run of a release
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:

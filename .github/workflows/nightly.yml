@@ -1,5 +1,5 @@
 # Runs the tests that CI does not, with one job for each part: some each night, and
-# all on Sundays, on request and before a release.
+# all on Sundays and on request. The release workflow chooses its own parts.
 name: Nightly
 
 on:
@@ -8,6 +8,11 @@ on:
     - cron: "17 2 * * 0"
   workflow_dispatch:
   workflow_call:
+    inputs:
+      parts:
+        description: A part of tests/run, or a group of parts
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -26,7 +31,7 @@ jobs:
       - id: list
         shell: bash
         env:
-          PARTS: ${{ github.event.schedule == '17 2 * * 1-6' && 'nightly' || 'weekly' }}
+          PARTS: ${{ inputs.parts || (github.event.schedule == '17 2 * * 1-6' && 'nightly') || 'weekly' }}
         run: |
           parts=$(go run ./tests/run -list "$PARTS" | cut -d' ' -f1 | uniq | jq --raw-input . | jq --slurp --compact-output .)
           echo "parts=$parts" >>"$GITHUB_OUTPUT"

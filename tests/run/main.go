@@ -1,4 +1,4 @@
-// Command run runs the tiers of docs/testing.md. It finds the tests of every
+// Command run runs the parts of docs/testing.md. It finds the tests of every
 // module, and fails if one that belongs to a part fails, is skipped or does not
 // run.
 //
@@ -7,9 +7,13 @@
 //	go run ./tests/run -list weekly
 //	go run ./tests/run -journal bin/journal.json -resume weekly
 //
-// Beside the names in parts.go, it takes nightly for the parts of each night,
-// weekly for all that CI does not run, long for those of that tier, and sample
-// for the tests that the commit's hash chooses.
+// It takes the names of the parts in parts.go, and of these groups:
+//
+//   - nightly: the parts of each night
+//   - weekly: all parts that CI does not run
+//   - untimed: weekly without the timed benchmarks, which is what a release must pass
+//   - long: the parts that run the tier long
+//   - sample: the tests that the commit's hash chooses
 package main
 
 import (
@@ -187,7 +191,7 @@ func choices() string {
 	for _, p := range parts {
 		names = append(names, p.name)
 	}
-	return "name nightly, weekly, long, sample, or any of: " + strings.Join(names, " ")
+	return "name nightly, weekly, untimed, long, sample, or any of: " + strings.Join(names, " ")
 }
 
 func (r *runner) execute(ctx context.Context, j job) error {

@@ -52,12 +52,17 @@ func (p part) isCalled(name string) bool {
 		return p.every == night
 	case "weekly":
 		return p.every != change
+	case "untimed":
+		return p.every != change && !p.isTimed()
 	case string(tier.Long):
 		return p.tier == tier.Long
 	default:
 		return p.name == name
 	}
 }
+
+// isTimed reports whether the part compares speeds with thresholds, and so needs a quiet machine.
+func (p part) isTimed() bool { return strings.HasPrefix(string(p.tier), "bench-") }
 
 func (p part) has(t test) bool {
 	if p.holds != nil {

@@ -55,7 +55,7 @@ func goFiles(t *testing.T, root string) map[string]string {
 }
 
 // The test reads the files as text, and so does not share a mistake of findTests.
-func TestEveryTestIsInATier(t *testing.T) {
+func TestEveryTestIsInAPart(t *testing.T) {
 	root, tests := repository(t)
 	held := map[string]bool{}
 	for _, p := range parts {
@@ -73,14 +73,14 @@ func TestEveryTestIsInATier(t *testing.T) {
 	seen := 0
 	for name, text := range goFiles(t, root) {
 		if build.Default.GOOS != "linux" {
-			// The tiers run on Linux. Elsewhere, a file may be left out for its system.
+			// The parts run on Linux. Elsewhere, a file may be left out for its system.
 			if builds, _ := build.Default.MatchFile(filepath.Split(filepath.Join(root, name))); !builds {
 				continue
 			}
 		}
 		for _, match := range declaration.FindAllStringSubmatch(rawString.ReplaceAllString(text, ""), -1) {
 			seen++
-			assert.True(t, held[path.Dir(name)+" "+match[1]], "%s: %s is in no tier", name, match[1])
+			assert.True(t, held[path.Dir(name)+" "+match[1]], "%s: %s is in no part", name, match[1])
 		}
 	}
 	require.Greater(t, seen, 1000)
@@ -118,6 +118,16 @@ func TestPartsAndTiersHaveTheSameNames(t *testing.T) {
 	for _, p := range parts {
 		repeatsUsualTests := p.tier == tier.Quick || p.tier == tier.CI
 		assert.True(t, repeatsUsualTests || p.isCalled(string(p.tier)), "the part %s has the tier %s", p.name, p.tier)
+	}
+}
+
+func TestUntimedLeavesOutOnlyTheTimedBenchmarks(t *testing.T) {
+	_, tests := repository(t)
+	isTimed := func(t test) bool { return !isUsual(t) && !t.isBenchmark() && strings.Contains(t.pkg.dir, "/bench") }
+	for _, p := range parts {
+		if chosen := choose(tests, p.has); len(chosen) > 0 {
+			assert.Equal(t, p.isCalled("weekly") && !slices.ContainsFunc(chosen, isTimed), p.isCalled("untimed"), p.name)
+		}
 	}
 }
 

@@ -25,7 +25,7 @@ func drawRaced(commit string, all []test) (drawn []test) {
 	return drawn
 }
 
-// drawSample chooses a part of the nightly tier and a few of its tests. The same
+// drawSample chooses a nightly or weekly part and a few of its tests. The same
 // commit always gets the same choice.
 func drawSample(commit string, all []test) (part, []test) {
 	random := randomOf(commit)
