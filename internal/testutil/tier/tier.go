@@ -17,8 +17,8 @@ import (
 // go test runs the quick tier and CI's.
 const Switch = "METAETCD_TIER"
 
-// Tier is the quick tier, CI's, or a group of nightly tests. Its value is the
-// name of the runner's part, and of its constant but for case and hyphens.
+// Tier is a named set of tests. Every test is in exactly one tier. The value is the
+// constant's name but for case and hyphens, and tests/run accepts it as an argument.
 type Tier string
 
 const (
@@ -30,7 +30,7 @@ const (
 	All Tier = "all"
 )
 
-// The groups of the nightly tier.
+// The tiers that run at night, either daily or weekly.
 const (
 	// Long holds the tests that only take too long for CI. When it runs, the
 	// packages that use [Size] run again.
@@ -153,7 +153,7 @@ func running() Tier {
 	return CI
 }
 
-// AtNight reports whether a group of the nightly tier is running.
+// AtNight reports whether a single tier other than [Quick] and [CI] is running.
 func AtNight() bool {
 	switch named() {
 	case "", Quick, CI, All:
