@@ -39,7 +39,8 @@ func openJournal(file, commit string) (*journal, error) {
 	j := &journal{file: file, commit: commit, outcomes: map[string]outcome{}}
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return j, os.MkdirAll(filepath.Dir(file), 0o750)
+		// After a run with sudo, an unreadable directory would fail the user's go build ./...
+		return j, os.MkdirAll(filepath.Dir(file), 0o755)
 	}
 	if err == nil {
 		err = json.Unmarshal(text, &j.outcomes)
@@ -55,7 +56,7 @@ func (j *journal) save() error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(j.file+".new", text, 0o600); err != nil {
+	if err := os.WriteFile(j.file+".new", text, 0o644); err != nil {
 		return err
 	}
 	return os.Rename(j.file+".new", j.file)
