@@ -130,6 +130,36 @@ func (o *options) follow(ctx context.Context, s scenario) error {
 	if a.Layout == nil {
 		return nil
 	}
+	if s.limits.Operations > 0 { // the advice names a flag for this case
+		if err := o.tryFlag(ctx, s, a, plain); err != nil {
+			return err
+		}
+	}
+	return o.tryMembers(ctx, s, a, plain)
+}
+
+var etcdFlag = regexp.MustCompile(`--backend-\S+`)
+
+// tryFlag compares an etcd that has the verdict's flag with the plain etcd's throughput.
+func (o *options) tryFlag(ctx context.Context, s scenario, a advice, plain float64) error {
+	advised := etcdFlag.FindString(a.Verdict)
+	if advised == "" {
+		return errors.New("the verdict names no flag of etcd")
+	}
+	tuned, next, err := o.measure(ctx, s, func(l rig.Layout) (*rig.Cluster, error) {
+		l.EtcdFlags = []string{advised}
+		return l.Plain()
+	})
+	if err != nil {
+		return err
+	}
+	fmt.Printf("  with %s: %.0f puts/s, %s\n", advised, tuned, next)
+	o.sheet.Add(s.name+": the advised flag × one etcd", tuned/plain, floor.AtLeast(1))
+	return nil
+}
+
+// tryMembers compares the advised layout with the plain etcd's throughput.
+func (o *options) tryMembers(ctx context.Context, s scenario, a advice, plain float64) error {
 	rules, err := metaetcd.ParseConfig([]byte(a.Layout.YAML))
 	if err != nil {
 		return err

@@ -109,6 +109,7 @@ const (
 	Disarm      Action = "disarm the alarm"
 	ReplaceDisk Action = "use a faster disk"
 	CheckDisk   Action = "check the disk"
+	CommitLess  Action = "commit less often"
 	Override    Action = "override"
 	Reserve     Action = "reserve space"
 	Import      Action = "import"

@@ -72,13 +72,23 @@ func (m model) withDisks() model {
 // checkLimits says how to find out what the metrics do not show.
 const checkLimits = "Compare w/s and wkB/s in `iostat -x 10` with the disk's limits on IOPS and bandwidth."
 
+// fewerCommits is the flag with which etcd needs fewer IOPS. docs/performance.md has its
+// gain and its cost. The metrics do not show whether an etcd already has it.
+const fewerCommits = "--backend-batch-interval=1s"
+
 // diskSteps returns what to try on the disks before any other step.
 func (m model) diskSteps() (steps []Step) {
 	for _, e := range m.etcds {
-		if e.hasDoubtfulDisk() {
-			steps = append(steps, Step{CheckDisk, e.Name, checkLimits + " Below both, only a disk with shorter syncs makes writes faster. " +
-				"At a limit, measure again at the busiest time, with a longer --watch."})
+		check := checkLimits
+		switch {
+		case e.hasDoubtfulDisk():
+			check += " Below both, only a disk with shorter syncs makes writes faster. " +
+				"At a limit, measure again at the busiest time, with a longer --watch."
+		case !e.saturatesDisk():
+			continue
 		}
+		steps = append(steps, Step{CheckDisk, e.Name, check}, Step{CommitLess, e.Name, "If IOPS are the limit, consider " + fewerCommits +
+			". It gives about a third more throughput, but can triple the 99th percentile of latency while the disk stays saturated."})
 	}
 	return steps
 }

@@ -11,7 +11,7 @@ func TestOnlyASaturatedDiskGetsMoreEtcds(t *testing.T) {
 	const (
 		keepsUp   = `^You do not need metaetcd: one etcd is enough\.$`
 		doubtful  = "^One etcd is enough, as far as the metrics tell"
-		saturated = "a faster disk, or else"
+		saturated = "^Consider --backend-batch-interval=1s if IOPS are the limit, or a faster disk, or else"
 	)
 	for name, c := range map[string]struct {
 		disk    Disk
@@ -36,9 +36,11 @@ func TestOnlyASaturatedDiskGetsMoreEtcds(t *testing.T) {
 				switch c.verdict {
 				case saturated:
 					require.Equal(t, kind, a.Kind)
+					require.Equal(t, []Action{CheckDisk, CommitLess}, actions(a)[:2])
 					require.Contains(t, a.Text(), "lacks IOPS or bandwidth")
 				case doubtful:
 					require.Equal(t, Enough, a.Kind)
+					require.Equal(t, []Action{CheckDisk, CommitLess}, actions(a))
 					require.Contains(t, a.Text(), "iostat")
 				default:
 					require.Empty(t, a.Steps)

@@ -28,7 +28,7 @@ func ForEtcds(etcds []Etcd, quota int64) *Advice {
 	switch {
 	case isSaturated && withDisks.split(a):
 		if hasSpace {
-			a.Verdict = "Use a faster disk, or else " + a.Verdict
+			a.Verdict = "consider " + fewerCommits + " if IOPS are the limit, or a faster disk, or else " + a.Verdict
 		}
 	case hasSpace:
 		m.enough(a)
