@@ -42,6 +42,7 @@ const deployedFormat = "%-32s %9s %8s %8s %7s %7s\n"
 
 func (o *options) measureDeployed(ctx context.Context, sheet *floor.Sheet) error {
 	fmt.Printf("\n%s: three hosts with TLS; the writes to each disk are limited to %s\n", o.name, o.disk)
+	o.printConditions()
 	fmt.Printf("3 clients, each with a watch of all keys and %d writers of %d-byte values\n\n",
 		o.writers, valueSize)
 	fmt.Printf(deployedFormat, "", "per s", "p50", "p99", "cores", "× etcd")

@@ -19,7 +19,18 @@ func TestMain(m *testing.M) {
 
 func TestFloors(t *testing.T) {
 	tier.Set(t, tier.BenchScale)
-	require.NoError(t, scale(t.Context(), nil))
+	runAll(t, slowEtcds)
+}
+
+func TestFloorsOnRealDisks(t *testing.T) {
+	tier.Set(t, tier.BenchDisks)
+	runAll(t, realDisks)
+}
+
+func runAll(t *testing.T, all []series) {
+	for _, s := range all {
+		t.Run(s.name, func(t *testing.T) { require.NoError(t, scale(t.Context(), []string{"-run=^" + s.name + "$"})) })
+	}
 }
 
 func TestTheRateDoesNotDependOnWhenTheWindowBegins(t *testing.T) {

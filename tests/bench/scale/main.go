@@ -9,10 +9,10 @@
 // series with their conditions and floors. A flag changes a condition of every
 // series that runs.
 //
-// It needs Linux, root, and cgroup v1 or v2.
+// It needs Linux, root, cgroup v1 or v2, and strace.
 //
 //	make bench NAME=scale
-//	make bench NAME=scale BENCH='-run "^disks" -members 4 -iops 200 -bps 0 -writers 64'
+//	make bench NAME=scale BENCH='-run "^P10\z" -members 2,4 -iops 240'
 package main
 
 import (
@@ -103,8 +103,8 @@ func (o *options) check() error {
 	switch {
 	case o.processes < 1 || o.writers < 1 || o.warmup <= 0 || o.duration <= 0:
 		return errors.New("-processes, -writers, -warmup and -duration must be positive")
-	case o.disk.Bytes < 0 || o.disk.Operations < 0:
-		return errors.New("-bps and -iops must not be negative")
+	case o.disk.Bytes < 0 || o.disk.Operations < 0 || o.syncDelay < 0 || o.Compact < 0 || o.keys < 0:
+		return errors.New("-bps, -iops, -sync, -compact and -keys must not be negative")
 	case o.cores != 0 && o.cores < throttle.MinCores:
 		return fmt.Errorf("-cores must be 0, or at least %g", throttle.MinCores)
 	}
@@ -128,9 +128,12 @@ func scale(ctx context.Context, args []string) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", o.name, err)
 		}
-		curves = append(curves, c)
+		if !o.Probed { // The chart shows the slow etcds.
+			curves = append(curves, c)
+		}
 		for _, p := range c.points {
 			sheet.Add(fmt.Sprintf("%s: %s, × one etcd", o.name, sizeName(p.members)), p.ratio, o.floor(p.members))
+			sheet.Add(fmt.Sprintf("%s: %s, latency of reads × etcd's", o.name, sizeName(p.members)), p.reads, o.readLatency)
 		}
 	}
 	if file := selected[0].chart; file != "" {

@@ -69,6 +69,11 @@ type Report struct {
 	Get, List, Event time.Duration // medians
 }
 
+// readsOver returns the highest ratio of r's medians to the same medians of base.
+func (r Report) readsOver(base Report) float64 {
+	return max(r.Get.Seconds()/base.Get.Seconds(), r.List.Seconds()/base.List.Seconds(), r.Event.Seconds()/base.Event.Seconds())
+}
+
 // sum adds up the reports of several processes, and keeps the worst latencies.
 func sum(reports []Report) (total Report) {
 	for _, p := range reports {

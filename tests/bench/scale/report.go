@@ -38,6 +38,7 @@ func (o *options) printTitle(l limit) {
 	if o.Guarded {
 		fmt.Println("Each process is a leader, and each of its updates also compares the leader's key")
 	}
+	o.printConditions()
 	unit := "cores"
 	if o.cores > 0 {
 		unit = "of quota"
@@ -45,6 +46,24 @@ func (o *options) printTitle(l limit) {
 	fmt.Println()
 	fmt.Printf(rowFormat, "", "connected", "requests", "", "", "events", "bytes", "coordinator", "each etcd", "processes", "machine")
 	fmt.Printf(rowFormat, "", "after", "per s", "p50", "p99", "per update", "per update", unit, unit, "cores", "cores")
+}
+
+func (o *options) printConditions() {
+	if o.Pairs {
+		fmt.Println("Each update changes two keys, on two members")
+	}
+	if o.Aged {
+		fmt.Printf("The database is aged, and has %d keys\n", o.keys)
+	}
+	if o.Compact > 0 {
+		fmt.Printf("It is compacted every %s, or as often as it can be\n", o.Compact)
+	}
+	if o.syncDelay > 0 {
+		fmt.Printf("Each sync takes %s longer, and on the coordinator %s\n", o.syncDelay, o.coordinatorSyncDelay)
+	}
+	if len(o.etcdFlags) > 0 && !o.deployed {
+		fmt.Println("Both sides have the flags", o.etcdFlags)
+	}
 }
 
 func (o *options) printRow(r *result) {

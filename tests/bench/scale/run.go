@@ -26,6 +26,7 @@ type curve struct {
 type point struct {
 	members int
 	ratio   float64 // the rate, as a multiple of one etcd's
+	reads   float64 // the worst median of gets, lists and events, as a multiple of etcd's
 }
 
 // measure runs the series. The plain etcd runs first and last, and its rate is
@@ -51,7 +52,8 @@ func (o *options) measure(ctx context.Context) (curve, error) {
 	plain := (results[0].rate() + results[last].rate()) / 2
 	c := curve{name: o.name}
 	for _, r := range results[1:last] {
-		c.points = append(c.points, point{r.members, r.rate() / plain})
+		reads := max(r.total.readsOver(results[0].total), r.total.readsOver(results[last].total))
+		c.points = append(c.points, point{r.members, r.rate() / plain, reads})
 	}
 	return c, nil
 }

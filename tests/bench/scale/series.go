@@ -3,6 +3,7 @@
 package main
 
 import (
+	"slices"
 	"time"
 
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
@@ -35,26 +36,72 @@ type series struct {
 
 	warmup, duration time.Duration
 
-	// floor returns that of the rate, as a multiple of one etcd's.
+	// floor returns the least throughput, as a multiple of one etcd's.
 	floor func(members int) floor.Floor
+	// readLatency limits each process's medians of gets, lists and events, as multiples of etcd's.
+	readLatency floor.Floor
 }
 
-var allSeries = []series{
-	{
-		name: "P10", members: []int{4}, disk: throttle.P10, syncDelay: throttle.SSDSync,
+var allSeries = slices.Concat(realDisks, slowEtcds)
+
+// onP10 returns the series of the headline: 600 writers on an aged database that is
+// being compacted. A compaction every 10 s frees the same share of its 60,000 keys as
+// Kubernetes' five minutes would of 1.8 million.
+func onP10(name string, atLeast float64, change func(*series)) series {
+	s := series{
+		name: name, members: []int{4}, disk: throttle.P10, syncDelay: throttle.SSDSync,
 		Workload: Workload{Aged: true, Compact: 10 * time.Second, Probed: true}, writers: 200, fixed: true, keys: 60_000,
-		warmup: time.Minute, duration: 2 * time.Minute, floor: perMember(0.75),
-	},
+		warmup: time.Minute, duration: 2 * time.Minute, floor: always(atLeast),
+	}
+	change(&s)
+	return s
+}
+
+// lightLoad is about 150 updates a second, with 10 writers in each process.
+var lightLoad = Workload{Pause: 180 * time.Millisecond, Probed: true}
+
+// realDisks are the series on disks that are sold.
+var realDisks = []series{
+	onP10("P10", 3, func(*series) {}),
+	onP10("P10, as deployed", 2, func(s *series) { s.deployed = true }),
+	onP10("P10, tuned", 2, func(s *series) {
+		s.etcdFlags = []string{"--backend-bbolt-freelist-type=array", "--backend-batch-interval=1s"}
+	}),
+	onP10("P10, no compaction", 2, func(s *series) {
+		s.Compact = 0
+		s.warmup, s.duration = 2*time.Second, 8*time.Second // Longer runs use up the scattered pages.
+	}),
+	onP10("P10, two keys", 0, func(s *series) {
+		s.Pairs = true
+		s.members, s.floor = []int{2, 4, 8}, perMember(0.3)
+		s.warmup, s.duration = 40*time.Second, time.Minute
+	}),
 	{
-		name: "as deployed", members: []int{3}, disk: throttle.P10, syncDelay: throttle.SSDSync, deployed: true,
-		Workload: Workload{Aged: true, Compact: 10 * time.Second, Probed: true}, writers: 200, fixed: true, keys: 60_000,
-		warmup: time.Minute, duration: 2 * time.Minute, floor: perMember(2.0 / 3),
-	},
-	{
-		name: "fresh", members: []int{4}, disk: throttle.P10, oneProgram: true,
+		// The cores are the limit here. It has ten runs, because a stream that lags does so by chance.
+		name: "P10, fresh", members: slices.Repeat([]int{4}, 10), disk: throttle.P10, oneProgram: true,
 		Workload: Workload{Probed: true}, writers: 200, fixed: true,
-		warmup: 2 * time.Second, duration: 8 * time.Second, floor: perMember(0.2),
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.8), readLatency: floor.AtMost(3),
 	},
+	{
+		name: "slow syncs", members: []int{4}, syncDelay: 20 * time.Millisecond,
+		Workload: Workload{Probed: true}, writers: 32, fixed: true,
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.6),
+	},
+	{
+		name: "slow syncs, light load", members: []int{3}, syncDelay: 10 * time.Millisecond,
+		Workload: lightLoad, writers: 10, fixed: true,
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.8),
+	},
+	{
+		name: "slow syncs, the coordinator too", members: []int{3}, syncDelay: 10 * time.Millisecond,
+		coordinatorSyncDelay: 10 * time.Millisecond,
+		Workload:             lightLoad, writers: 10, fixed: true,
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.6),
+	},
+}
+
+// slowEtcds are the series whose etcds are so slow that two cores can run many of them.
+var slowEtcds = []series{
 	{
 		name: "disks", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128,
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.9),
@@ -84,6 +131,10 @@ var allSeries = []series{
 		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, Workload: Workload{Mixed: true},
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
+}
+
+func always(ratio float64) func(int) floor.Floor {
+	return func(int) floor.Floor { return floor.AtLeast(ratio) }
 }
 
 func perMember(ratio float64) func(int) floor.Floor {
