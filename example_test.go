@@ -77,7 +77,9 @@ func ExampleNew() {
 		Members:     []metaetcd.Member{{Name: "ash", Client: newEtcd("ash")}, {Name: "birch", Client: newEtcd("birch")}},
 		// Without Dial, this process would block `metaetcd member add`.
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
-			return clientv3.New(clientv3.Config{Endpoints: m.Endpoints}) // with the same TLS and keep-alives as the others
+			// Give all etcd clients these windows, and the same TLS and keep-alives.
+			windows := []grpc.DialOption{grpc.WithInitialWindowSize(16 << 20), grpc.WithInitialConnWindowSize(16 << 20)}
+			return clientv3.New(clientv3.Config{Endpoints: m.Endpoints, DialOptions: windows})
 		},
 	}
 	c, err := metaetcd.New(ctx, cfg)

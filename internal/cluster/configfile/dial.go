@@ -110,9 +110,17 @@ func (d *Dialer) Recorded(f *File) DialFunc {
 	}
 }
 
-// window is the largest flow control window that gRPC would grow to. A fixed
-// size avoids the pings that gRPC sends to estimate bandwidth.
-const window = 16 << 20
+// FixedWindows returns the options that fix a client's flow-control windows at the
+// largest size that gRPC would grow them to.
+//
+// By default, gRPC grows a window only when it measures the connection's highest
+// bandwidth so far. Once a busy CPU has lengthened the round trips, that may never
+// happen again. The member's stream then falls behind, and lists and watches with it,
+// while writes go on, because their responses are small.
+func FixedWindows() []grpc.DialOption {
+	const window = 16 << 20
+	return []grpc.DialOption{grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window)}
+}
 
 // Dial creates a client for a cluster that has passed [Cluster.Resolve].
 func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) {
@@ -127,10 +135,10 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 	}
 	first := &login{timeout: d.LoginTimeout}
 	defer first.opened.Store(true)
-	options := append([]grpc.DialOption{
+	options := slices.Concat(FixedWindows(), []grpc.DialOption{
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}),
-		grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window), grpc.WithChainUnaryInterceptor(first.unary),
-	}, d.Options...)
+		grpc.WithChainUnaryInterceptor(first.unary),
+	}, d.Options)
 	if !d.Outside {
 		options = append(options, grpc.WithNoProxy())
 	}

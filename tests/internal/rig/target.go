@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/stats"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
@@ -125,16 +126,12 @@ func (s *Side) dial(ctx context.Context, t Target, endpoints string) (*clientv3.
 	return cli, err
 }
 
-// window is the flow-control window that docs/operations/configure.md
-// recommends.
-const window = 16 << 20
-
 // ClientConfig returns the configuration of all clients, including those of
 // plain etcds: the defaults with a fixed flow-control window.
 func ClientConfig(endpoint string, opts ...grpc.DialOption) clientv3.Config {
 	return clientv3.Config{
 		Endpoints: []string{endpoint}, Logger: zap.NewNop(),
-		DialOptions: append(opts, grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window)),
+		DialOptions: append(opts, configfile.FixedWindows()...),
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 // etcd is an embedded single-node etcd and its client.
@@ -86,7 +86,7 @@ func startEtcd(
 		Context:              context.WithoutCancel(ctx),
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
-		DialOptions:          []grpc.DialOption{server.LimitedClient()},
+		DialOptions:          append(configfile.FixedWindows(), server.LimitedClient()),
 	})
 	return e, err
 }
