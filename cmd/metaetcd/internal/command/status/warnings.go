@@ -33,7 +33,10 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 	}
 	certificate := func(which string, expires time.Time) {
 		if left := expires.Sub(now); !expires.IsZero() && left < certexpiry.Notice {
-			verb := map[bool]string{true: "expires", false: "has expired"}[left > 0]
+			verb := "expires"
+			if left <= 0 {
+				verb = "has expired"
+			}
 			all = append(all, fmt.Sprintf("%s %s on %s: renew it%s",
 				which, verb, expires.UTC().Format(time.RFC3339), runbook.CertificatesEnded.See()))
 		}
