@@ -65,7 +65,11 @@ func (s suite) run(t *testing.T, prepare func()) {
 	if !isolated.Inside() {
 		bin := t.TempDir()
 		env := []string{sourceEnv + "=" + s.build(t, bin), "PATH=" + bin + ":" + os.Getenv("PATH"), "TMPDIR=" + t.TempDir()}
-		isolated.Start(t, isolated.Config{Users: 1, Env: env})
+		users := 1
+		if os.Geteuid() == 0 {
+			users = 1 << 16 // Under sudo, the module cache is in another user's home.
+		}
+		isolated.Start(t, isolated.Config{Users: users, Env: env})
 		return
 	}
 	isolated.SetUp(t)

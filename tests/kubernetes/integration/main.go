@@ -21,7 +21,7 @@ import (
 func main() { rig.Main(nil, run) }
 
 // These are the packages whose tests depend on how storage behaves. Each list
-// fills a part of the nightly tier.
+// fills a weekly part.
 const (
 	serverPackages     = "apiserver,apiserver/apply,client,etcd,events"
 	controllerPackages = "deployment,replicaset,statefulset,job,garbagecollector,namespace,quota"
