@@ -56,6 +56,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: sudo apt-get update && sudo apt-get install --yes haproxy
         if: matrix.part == 'kubeadm'
+      - run: sudo apt-get update && sudo apt-get install --yes strace
+        if: startsWith(matrix.part, 'bench-')
       # The parts that boot Debian hosts make their trees with these.
       - run: sudo apt-get update && sudo apt-get install --yes debootstrap debian-archive-keyring
       # Some parts make namespaces and cgroups, which takes root.

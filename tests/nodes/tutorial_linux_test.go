@@ -78,6 +78,10 @@ func TestReadme(t *testing.T) {
 					workstation.shell("scp -q -r metaetcd.yaml pki " + h.id + ":")
 					h.shell(line)
 				}
+			case strings.HasPrefix(line, "mount "):
+				for _, h := range w.hosts {
+					h.shell(line)
+				}
 			case strings.HasPrefix(line, "metaetcd node "):
 				for _, h := range w.hosts {
 					h.shell(strings.ReplaceAll(line, "host-1", h.id) + " &>node.log &")

@@ -103,6 +103,8 @@ const (
 	BenchCapacity Tier = "bench-capacity"
 	// BenchScale holds the benchmarks that limit disks or CPUs.
 	BenchScale Tier = "bench-scale"
+	// BenchDisks holds the benchmarks on imitations of disks that are sold.
+	BenchDisks Tier = "bench-disks"
 	// BenchOverload holds the benchmarks that run with a noisy client.
 	BenchOverload Tier = "bench-overload"
 	// BenchKube holds the benchmarks of Kubernetes.
@@ -114,7 +116,7 @@ var Known = []Tier{
 	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
 	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients, Programs,
 	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, KubeConformance, Kubeadm, Chart,
-	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchOverload, BenchKube,
+	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchDisks, BenchOverload, BenchKube,
 }
 
 // Set puts a test into a tier, and skips it if that tier is not running. It must

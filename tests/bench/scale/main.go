@@ -58,6 +58,7 @@ func (o *options) flags() *flag.FlagSet {
 	fs.DurationVar(&o.syncDelay, "sync", o.syncDelay, "time that is added to each sync of the members and the plain etcd")
 	fs.DurationVar(&o.Compact, "compact", o.Compact, "least time between compactions; 0: none")
 	fs.BoolVar(&o.defaultWindows, "default-windows", o.defaultWindows, "let gRPC size the clients' flow-control windows")
+	fs.BoolVar(&o.Pairs, "pairs", o.Pairs, "change two keys, on two members, in each update")
 	fs.IntVar(&o.keys, "keys", o.keys, "keys of all writers together")
 	fs.Func("etcd-flags", "further `flags` of the members and the plain etcd, unless they run as deployed", func(flags string) error {
 		o.etcdFlags = strings.Fields(flags)

@@ -63,18 +63,17 @@ var lightLoad = Workload{Pause: 180 * time.Millisecond, Probed: true}
 // realDisks are the series on disks that are sold.
 var realDisks = []series{
 	onP10("P10", 3, func(*series) {}),
-	onP10("P10, as deployed", 2, func(s *series) { s.deployed = true }),
+	onP10("P10, as deployed", 2, func(s *series) {
+		s.deployed = true
+		s.warmup, s.duration = 40*time.Second, 80*time.Second
+	}),
 	onP10("P10, tuned", 2, func(s *series) {
 		s.etcdFlags = []string{"--backend-bbolt-freelist-type=array", "--backend-batch-interval=1s"}
+		s.warmup, s.duration = 40*time.Second, 80*time.Second
 	}),
 	onP10("P10, no compaction", 2, func(s *series) {
 		s.Compact = 0
 		s.warmup, s.duration = 2*time.Second, 8*time.Second // Longer runs use up the scattered pages.
-	}),
-	onP10("P10, two keys", 0, func(s *series) {
-		s.Pairs = true
-		s.members, s.floor = []int{2, 4, 8}, perMember(0.3)
-		s.warmup, s.duration = 40*time.Second, time.Minute
 	}),
 	{
 		// The cores are the limit here. It has ten runs, because a stream that lags does so by chance.
@@ -109,6 +108,10 @@ var slowEtcds = []series{
 	{
 		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, Workload: Workload{Guarded: true},
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
+	},
+	{
+		name: "two members in each write", members: []int{2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 16, keys: 60_000,
+		Workload: Workload{Pairs: true}, warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.3),
 	},
 	{
 		// This series and the next have slower disks, so that two cores can serve more etcds.
