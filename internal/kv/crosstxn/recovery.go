@@ -225,13 +225,11 @@ func (rs *resolver) readHeld(ctx context.Context, m *member.Member, h format.Hol
 // heldOn returns the locks of a transaction on the member, as the member's
 // stream shows them.
 func (rs *resolver) heldOn(m *member.Member, h format.Holder) (st heldState) {
-	for _, l := range rs.view.Locks() {
-		switch {
-		case l.Member != m.Index || l.ID != h.ID:
-		case l.Slot == mergedlog.WholeMember:
+	for _, slot := range rs.view.SlotsLockedBy(m.Index, h.ID) {
+		if slot == mergedlog.WholeMember {
 			st.whole = true
-		default:
-			st.slots = append(st.slots, l.Slot)
+		} else {
+			st.slots = append(st.slots, slot)
 		}
 	}
 	return st

@@ -18,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 )
 
@@ -41,6 +42,33 @@ func TestADecisionIsRolledForward(t *testing.T) {
 		require.EqualValues(t, 1, p.rolled.Load())
 		require.Zero(t, p.aborted.Load())
 		require.Zero(t, w.stamps.count("taken"))
+	})
+}
+
+// countingView counts the copies of all locks.
+type countingView struct {
+	lockView
+	copies atomic.Int64
+}
+
+func (v *countingView) Locks() []mergedlog.Lock {
+	v.copies.Add(1)
+	return v.lockView.Locks()
+}
+
+// On slow disks, hundreds of transactions are overdue at once. If each copied all locks,
+// the streams would starve, and more transactions would seem overdue.
+func TestResolvingATransactionCopiesNoOtherLocks(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		writer := w.start().locked(w.plan("never"), 0, 1)
+		require.Len(t, w.locks(), 2)
+		p := w.start()
+		view := &countingView{lockView: p.resolver.view}
+		p.resolver.view = view
+		p.resolver.finish(writer.holder)
+		time.Sleep(enough)
+		require.Empty(t, w.locks())
+		require.Zero(t, view.copies.Load())
 	})
 }
 

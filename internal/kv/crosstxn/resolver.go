@@ -26,6 +26,7 @@ type lockView interface {
 	Locked() int
 	Occupied() int
 	Locks() []mergedlog.Lock
+	SlotsLockedBy(member int, id format.TxnID) []int
 	// Partial returns the lowest stamp of a transaction of which only some
 	// parts were seen, and the number of its primary. The stamp is 0 if there
 	// is none.

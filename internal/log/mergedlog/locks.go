@@ -92,6 +92,19 @@ func (l *Log) Locks() []Lock {
 	return out
 }
 
+// SlotsLockedBy returns the slots that a transaction holds on a member, which may
+// include WholeMember. Unlike Locks, it is cheap enough to call for each transaction.
+func (l *Log) SlotsLockedBy(member int, id format.TxnID) (slots []int) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for slot, h := range l.members[member].locks {
+		if h.ID == id {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
+}
+
 // WaitUnlocked waits until the member's stream has reached member revision rev
 // and no transaction holds the member or any of the slots. It fails if ctx is
 // done or the log fails.
@@ -136,9 +149,12 @@ func (l *Log) waitWhile(ctx context.Context, member int, rev int64, held func(ls
 // unlockedUnless returns a channel that is closed when a lock is released. It
 // returns nil if the log has failed or if enough, which runs with mu held,
 // returns true.
+//
+// Each release wakes all waiters, so they share mu. If each took it exclusively, a
+// stream would queue behind all of them for every revision, and fall ever further behind.
 func (l *Log) unlockedUnless(enough func() bool) (<-chan struct{}, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	if enough() {
 		return nil, nil
 	}

@@ -205,6 +205,16 @@ func (w waiting) returned() (ok bool, err error) {
 	}
 }
 
+func TestWaitersForLocksShareTheMutex(t *testing.T) {
+	l := New(Config{Members: 1})
+	_, err := l.unlockedUnless(func() bool {
+		require.True(t, l.mu.TryRLock(), "another waiter must get in")
+		l.mu.RUnlock()
+		return true
+	})
+	require.NoError(t, err)
+}
+
 func TestWaitUnlocked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(Config{Members: 2, SlotOf: func([]byte) int { return 0 }})
@@ -240,6 +250,9 @@ func TestWaitUnlocked(t *testing.T) {
 		// unlocked.
 		require.NoError(t, l.Append(0, at(11, lockRec(WholeMember, other))))
 		require.Equal(t, 2, l.Locked())
+		require.Equal(t, []int{3}, l.SlotsLockedBy(0, one.ID))
+		require.Equal(t, []int{WholeMember}, l.SlotsLockedBy(0, other.ID))
+		require.Empty(t, l.SlotsLockedBy(1, one.ID))
 		require.NoError(t, l.Append(0, at(12, rec(format.SlotKey(3), format.Number(4)))))
 		done(slots)
 		still(slot, all)

@@ -122,8 +122,8 @@ func (l *Log) Advanced() <-chan struct{} { return l.next(l.advanced) }
 
 // next returns n's channel, or a closed channel if the log has failed.
 func (l *Log) next(n *notify.Notifier) <-chan struct{} {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.mu.RLock()
+	defer l.mu.RUnlock()
 	if l.err != nil {
 		return closedChan
 	}
