@@ -45,7 +45,7 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 			}
 		}
 	}
-	if errors.As(err, new(*wire.Error)) {
+	if errors.As(err, new(*wire.Error)) || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
 	for _, i := range members {

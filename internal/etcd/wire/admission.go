@@ -113,10 +113,8 @@ func (g *gate) admit(
 		refusal := a.refusal.Swap(nil)
 		switch {
 		case err == nil || refusal == nil:
-			g.noteDenial(err)
 			return a, err
 		case try == maxPicks || via != g.cli.ActiveConnection() || len(g.cli.Endpoints()) < 2:
-			g.noteDenial(*refusal)
 			return a, *refusal
 		}
 	}
@@ -142,6 +140,7 @@ func unary[Req, Resp any](
 		err = a.confirm(resp)
 	}
 	if err != nil {
+		g.noteDenial(in, err)
 		return nil, err
 	}
 	return resp, nil
@@ -169,6 +168,7 @@ func (c gatedConn) Invoke(ctx context.Context, method string, args, reply any, o
 		return c.via.Invoke(ctx, method, args, reply, opts...)
 	})
 	if err != nil {
+		c.gate.noteDenial(args, err)
 		return err
 	}
 	return a.confirm(reply)

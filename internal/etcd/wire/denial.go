@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -17,9 +18,12 @@ type denial struct {
 	at  time.Time
 }
 
-// noteDenial records the error of a call, if it is a denial.
-func (g *gate) noteDenial(err error) {
-	if err == nil {
+// noteDenial records the error of a read or a transaction, if it is a denial. Other
+// requests do not count: a user who is not root is routinely denied Status and Compact.
+func (g *gate) noteDenial(req any, err error) {
+	switch req.(type) {
+	case *pb.RangeRequest, *pb.TxnRequest:
+	default:
 		return
 	}
 	code, known := status.Code(err), rpctypes.Error(err)
