@@ -9,7 +9,7 @@ import (
 // Revision returns the current revision of the meta cluster. The result is at or
 // above the revision of every write that any process acknowledged before the call,
 // and can be passed to [clientv3.WithRev] at once. Like a linearizable Get, Revision
-// asks the coordinator for the latest allocated revision, and waits until every
+// reads the latest allocated revision, and waits until every
 // write up to that revision has either committed or failed.
 func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 	err = c.process.Route(ctx, func(ctx context.Context, e *engine.Engine) (err error) {

@@ -180,7 +180,7 @@ var parts = []part{
 	{name: "bench-backup", every: week, minutes: 15, tier: tier.BenchBackup, env: defaultGC, alone: true},
 	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
 	{name: "bench-scale", every: week, minutes: 26, tier: tier.BenchScale, env: defaultGC, alone: true},
-	{name: "bench-disks", every: week, minutes: 55, tier: tier.BenchDisks, env: defaultGC, alone: true},
+	{name: "bench-disks", every: week, minutes: 38, tier: tier.BenchDisks, env: defaultGC, alone: true},
 	{name: "bench-overload", every: week, minutes: 10, tier: tier.BenchOverload, env: defaultGC, alone: true},
 	{name: "bench-kube", every: week, minutes: 17, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
 }

@@ -97,7 +97,8 @@ func (o *options) printDetails(r *result) {
 			rig.Short(r.total.Get), rig.Short(r.total.List), rig.Short(r.total.Event))
 	}
 	if o.Aged || r.total.Timeouts > 0 {
-		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out\n", 100*r.total.Early/r.total.Requests, r.total.Timeouts)
+		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out, with the warm-up\n",
+			100*r.total.Early/r.total.Requests, r.total.Timeouts)
 	}
 }
 

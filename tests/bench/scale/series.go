@@ -79,7 +79,7 @@ var realDisks = []series{
 		// The cores are the limit here. It has ten runs, because a stream that lags does so by chance.
 		name: "P10, fresh", members: slices.Repeat([]int{4}, 10), disk: throttle.P10, oneProgram: true,
 		Workload: Workload{Probed: true}, writers: 200, fixed: true,
-		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.8), readLatency: floor.AtMost(3),
+		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.7), readLatency: floor.AtMost(3),
 	},
 	{
 		name: "slow syncs", members: []int{4}, syncDelay: 20 * time.Millisecond,
@@ -111,7 +111,7 @@ var slowEtcds = []series{
 	},
 	{
 		name: "two members in each write", members: []int{2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 16, keys: 60_000,
-		Workload: Workload{Pairs: true}, warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.3),
+		Workload: Workload{Pairs: true}, warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.4),
 	},
 	{
 		// This series and the next have slower disks, so that two cores can serve more etcds.

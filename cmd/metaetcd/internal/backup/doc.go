@@ -40,7 +40,7 @@
 //   - If the backup's age is reported as 5 seconds, then a state can be restored that
 //     has every write acknowledged up to 5 seconds ago.
 //   - Retention keeps the files needed to restore every point in time within --keep,
-//     the newest state, and the last state before each cut.
+//     the newest state, and the last state before each repair or replacement of a member.
 //   - Unless told to overwrite, PutBack changes no key that exists.
 //   - A run holds at most one segment in memory.
 package backup
