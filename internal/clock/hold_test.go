@@ -410,7 +410,7 @@ func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 	}
 	h := &history{issued: newIssued(), committed: map[int64]int64{}}
 	wiping, stop := context.WithCancel(t.Context())
-	var wiper, cutter, writers sync.WaitGroup
+	var wiper, writers sync.WaitGroup
 	if seed.N(t, 3) == 0 {
 		wiper.Go(func() {
 			for wiping.Err() == nil {
@@ -433,10 +433,7 @@ func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 			note(now)
 			if now && seed.N(t, 2) == 0 { // partition the holder
 				cut.Store(true)
-				cutter.Go(func() {
-					time.Sleep(time.Duration(seed.N(t, 5000)) * time.Millisecond)
-					cut.Store(false)
-				})
+				time.AfterFunc(time.Duration(seed.N(t, 5000))*time.Millisecond, func() { cut.Store(false) })
 			}
 		}
 		c := w.openConfig(cfg)
@@ -453,7 +450,6 @@ func runOwnershipChanges(t *testing.T, sum *holdCounts) {
 	writers.Wait()
 	stop()
 	wiper.Wait()
-	cutter.Wait()
 	h.check(t)
 }
 
