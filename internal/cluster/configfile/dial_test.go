@@ -15,14 +15,14 @@ import (
 func TestAClientAnnouncesLargeWindows(t *testing.T) {
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer listener.Close()
+	defer func() { _ = listener.Close() }()
 	client, err := configfile.Dialer{}.Dial(t.Context(), configfile.Cluster{Endpoints: []string{"http://" + listener.Addr().String()}})
 	require.NoError(t, err)
 	defer client.Close()
 	client.ActiveConnection().Connect()
 	conn, err := listener.Accept()
 	require.NoError(t, err)
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	require.NoError(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 
 	read := func(n int) []byte {
