@@ -106,8 +106,9 @@ var slowEtcds = []series{
 		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.9),
 	},
 	{
-		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128, Workload: Workload{Guarded: true},
-		warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
+		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128,
+		Workload: Workload{Guarded: true},
+		warmup:   6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
 	},
 	{
 		name: "two members in each write", members: []int{2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 16, keys: 60_000,
