@@ -3,8 +3,8 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20270102054050-aaed5c065204
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20261231141547-4da814af415a
+	github.com/metaetcd/metaetcd v0.0.0-20270102084024-23753579ce91
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20270102084024-23753579ce91
 	github.com/prometheus/client_golang v1.23.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.11.1
