@@ -103,7 +103,8 @@ func spawn(ctx context.Context, targets []rig.Target, dir string, n int) ([]*rig
 	for i := range n {
 		g.Go(func() (err error) {
 			if gctx.Err() == nil {
-				children[i], err = rig.Spawn(roleIdle, idleConfig{Target: targets[i%len(targets)], Result: resultFile(dir, i), Seed: uint64(i)})
+				cfg := idleConfig{Target: targets[i%len(targets)], Result: resultFile(dir, i), Seed: uint64(i)}
+				children[i], err = rig.Spawn(roleIdle, cfg)
 			}
 			return err
 		})

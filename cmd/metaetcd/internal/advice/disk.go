@@ -98,9 +98,11 @@ func (e Measured) diskNote() string {
 	switch {
 	case e.saturatesDisk():
 		return fmt.Sprintf("The disk of %q lacks IOPS or bandwidth: commits take %s of the time, and %s each, though a sync takes %s. "+
-			"More etcds help only on separate disks.", e.Name, percent(e.Disk.Committing), milliseconds(e.Disk.Commit), milliseconds(e.Disk.Sync))
+			"More etcds help only on separate disks.",
+			e.Name, percent(e.Disk.Committing), milliseconds(e.Disk.Commit), milliseconds(e.Disk.Sync))
 	case e.hasSlowDisk():
-		return fmt.Sprintf("The syncs of %q are slower than etcd's 10 ms. More etcds add IOPS and bandwidth, but do not shorten a sync.", e.Name)
+		return fmt.Sprintf("The syncs of %q are slower than etcd's 10 ms. "+
+			"More etcds add IOPS and bandwidth, but do not shorten a sync.", e.Name)
 	}
 	return ""
 }

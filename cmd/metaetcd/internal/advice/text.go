@@ -73,8 +73,9 @@ func (a *Advice) etcdTable() cli.Table {
 		if e.Disk != nil && e.Disk.Commit > 0 {
 			committing = percent(e.Disk.Committing)
 		}
-		t.Rows = append(t.Rows,
-			[]string{e.Name, sizeIfKnown(e.Size), sizeIfKnown(e.InUse), size(e.Needs), sizeIfKnown(e.Quota), written, p99, syncing, committing})
+		t.Rows = append(t.Rows, []string{
+			e.Name, sizeIfKnown(e.Size), sizeIfKnown(e.InUse), size(e.Needs), sizeIfKnown(e.Quota), written, p99, syncing, committing,
+		})
 	}
 	return t
 }
