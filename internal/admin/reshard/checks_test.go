@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -115,6 +116,24 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 		require.NoError(t, n.RemoveMember(f.bounded(), "birch", metaetcd.Rebalance{}), "a repeated call has nothing left to do")
 		require.ErrorContains(t, remove("ash")(), "last member")
 		require.ErrorContains(t, add("birch", f.etcd("spare"))(), "not reused")
+	})
+}
+
+// Each member responds well within the time that a move's checks allow, but all members
+// in turn would not.
+func TestTheChecksOfAMoveAllowForManyDistantMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var names []string
+		for i := range 16 {
+			names = append(names, fmt.Sprint("member-", i))
+		}
+		initial := layout(names[1:]...)
+		n := newFleet(t, initial).openVia(link(400*time.Millisecond, 0))
+
+		plan, err := n.PlanReshard(t.Context(), n.connect(layout(names...)))
+		assert.NoError(t, err, "a new move")
+		assert.Len(t, plan.Members, len(names))
+		assert.NoError(t, n.Reshard(t.Context(), n.connect(initial), metaetcd.Rebalance{}), "a repeated call")
 	})
 }
 

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// preflightTimeout is how long a member may take to respond before a move
-	// begins. A wrong endpoint should fail quickly.
+	// preflightTimeout limits the checks of each member before a move begins.
+	// A wrong endpoint should fail quickly.
 	preflightTimeout = 5 * time.Second
 	// spaceFactor is the space that a copy takes in a member's database, as a
 	// multiple of its size. bbolt fills its pages only partly.
@@ -77,27 +77,32 @@ func (m *Mover) rejoin(ctx context.Context, v *View, p proposal, answered bool) 
 		state.Stage == format.StageAborting:
 		return inProgress(v)
 	}
+	for name, cli := range p.clients {
+		if cli == nil {
+			continue
+		}
+		if err := m.rejoinMember(ctx, v, name, cli, answered); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rejoinMember is rejoin for one of the proposal's clients.
+func (m *Mover) rejoinMember(ctx context.Context, v *View, name string, cli *clientv3.Client, answered bool) error {
 	if !answered {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, preflightTimeout)
 		defer cancel()
 	}
-	for name, cli := range p.clients {
-		if cli == nil {
-			continue
-		}
-		given := m.Host.Wrap(ctx, name, cli)
-		if !slices.Contains(v.Joining(), name) {
-			if err := checkSameMember(ctx, v, given); err != nil {
-				return err
-			}
-			continue
-		}
-		if err := bulk.Persist.Do(ctx, func(ctx context.Context) error { return checkJoined(ctx, v, given) }); err != nil {
-			return err
-		}
-		m.Host.Adopt(v.TopologyRecord, name, cli)
+	given := m.Host.Wrap(ctx, name, cli)
+	if !slices.Contains(v.Joining(), name) {
+		return checkSameMember(ctx, v, given)
 	}
+	if err := bulk.Persist.Do(ctx, func(ctx context.Context) error { return checkJoined(ctx, v, given) }); err != nil {
+		return err
+	}
+	m.Host.Adopt(v.TopologyRecord, name, cli)
 	return nil
 }
 
@@ -183,46 +188,52 @@ func checkSize(ctx context.Context, v *View, next format.TopologyRecord, home *M
 // preflight checks the members of the current layout and of the proposal, and
 // returns them. It writes nothing.
 func (m *Mover) preflight(ctx context.Context, v *View, p proposal) (map[string]*Member, error) {
+	joining := leaving(p.layout, v.Layout())
+	for _, name := range joining {
+		if p.clients[name] == nil {
+			return nil, invalid(name, "it is not a member yet, so it needs a client")
+		}
+	}
+	members := map[string]*Member{}
+	checked := map[uint64]string{v.CoordinatorID: "the coordinator"}
+	for _, name := range append(v.Layout().Names(), joining...) {
+		member, err := m.preflightMember(ctx, v, name, p.clients[name], checked)
+		if err != nil {
+			return nil, err
+		}
+		members[name], checked[member.etcdID] = member, "member "+name
+	}
+	return members, nil
+}
+
+// preflightMember checks one member, and returns it. cli may be nil for a current member.
+// checked names the other clusters so far, by their etcd cluster IDs.
+func (m *Mover) preflightMember(
+	ctx context.Context, v *View, name string, cli *clientv3.Client, checked map[uint64]string,
+) (member *Member, err error) {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	members, err := m.connect(ctx, v, v.Layout().Names())
+	if v.Layout().Number(name) == 0 {
+		member = m.Host.Wrap(ctx, name, cli)
+	} else if member, err = m.Host.Connect(ctx, v.TopologyRecord, name); err == nil && cli != nil {
+		err = checkSameMember(ctx, v, m.Host.Wrap(ctx, name, cli))
+	}
 	if err != nil {
 		return nil, err
 	}
-	var joining []string
-	for _, name := range p.layout.Names() {
-		switch cli := p.clients[name]; {
-		case members[name] == nil && cli == nil:
-			err = invalid(name, "it is not a member yet, so it needs a client")
-		case members[name] == nil:
-			members[name], joining = m.Host.Wrap(ctx, name, cli), append(joining, name)
-		case cli != nil:
-			err = checkSameMember(ctx, v, m.Host.Wrap(ctx, name, cli))
-		}
-		if err != nil {
-			return nil, err
+	resp, err := member.etcd().Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
+	if err != nil {
+		return nil, err
+	}
+	member.etcdID = resp.Header.GetClusterId()
+	if other, ok := checked[member.etcdID]; ok {
+		return nil, &topology.Error{
+			Kind:   topology.ErrSameCluster,
+			Member: name,
+			Got:    fmt.Sprintf("%x, as %s: a new member must be an etcd of its own", member.etcdID, other),
 		}
 	}
-	clusters := map[uint64]string{v.CoordinatorID: "the coordinator"}
-	for _, name := range append(v.Layout().Names(), joining...) {
-		resp, err := members[name].etcd().Range(ctx, &pb.RangeRequest{Key: []byte(format.KeyTopology), CountOnly: true})
-		if err != nil {
-			return nil, err
-		}
-		id := resp.Header.GetClusterId()
-		if other, ok := clusters[id]; ok {
-			return nil, &topology.Error{
-				Kind:   topology.ErrSameCluster,
-				Member: name,
-				Got:    fmt.Sprintf("%x, as %s: a new member must be an etcd of its own", id, other),
-			}
-		}
-		clusters[id], members[name].etcdID = "member "+name, id
-		if err := bulk.Persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, members[name]) }); err != nil {
-			return nil, err
-		}
-	}
-	return members, nil
+	return member, bulk.Persist.Do(ctx, func(ctx context.Context) error { return checkMember(ctx, v, member) })
 }
 
 // checkMember rejects a member that cannot take part in a move.
