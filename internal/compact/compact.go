@@ -129,22 +129,19 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 		return p, rpctypes.ErrGRPCFutureRev
 	}
 	p = plan{rev: rev, memberRevs: make([]int64, len(c.Members))}
-	for i, m := range c.Members {
-		if rev <= m.Cut.Since { // Revisions before the cut cannot be read anyway.
-			p.memberRevs[i] = m.Cut.Start
-			continue
+	return p, syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) (err error) {
+		if cut := c.Members[i].Cut; rev <= cut.Since { // Revisions before the cut cannot be read anyway.
+			p.memberRevs[i] = cut.Start
+			return nil
 		}
 		p.memberRevs[i], err = wire.RetryTransient(ctx, func(ctx context.Context) (int64, error) {
 			return f.Lo(ctx, i, rev-1)
 		})
 		if errors.Is(err, rpctypes.ErrGRPCCompacted) && rev == c.Feeds.Compacted.Load() {
-			continue // An earlier call has freed a large delete here, and may have missed other members.
+			return nil // An earlier call has freed a large delete here, and may have missed other members.
 		}
-		if err != nil {
-			return p, err
-		}
-	}
-	return p, nil
+		return err
+	})
 }
 
 // keepPast applies withinPast to a plan.
