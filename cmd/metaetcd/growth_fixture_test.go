@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -18,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -30,12 +32,38 @@ type work struct {
 
 // meter adds up the work of all servers that were started with its option.
 type meter struct {
-	mu    sync.Mutex
-	total work
+	mu      sync.Mutex
+	total   work
+	excused int // how many more reads of all leases are left out
+}
+
+// excuseLeaseScans leaves out the next n reads of all leases on the coordinator.
+// Each process makes such a read every ten seconds, whatever else it does.
+func (m *meter) excuseLeaseScans(n int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.excused = n
+}
+
+// takeExcuse reports whether to leave out a request.
+func (m *meter) takeExcuse(txn *pb.TxnRequest) bool {
+	scansLeases := slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool {
+		return string(op.GetRequestRange().GetKey()) == clock.Prefix+"lease/"
+	})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !scansLeases || m.excused == 0 {
+		return false
+	}
+	m.excused--
+	return true
 }
 
 func (m *meter) option() metaetcdtest.Option {
 	unary := func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		if txn, ok := req.(*pb.TxnRequest); ok && m.takeExcuse(txn) {
+			return handle(ctx, req)
+		}
 		m.note(req, 1)
 		resp, err := handle(ctx, req)
 		if err == nil {

@@ -76,7 +76,11 @@ func measureAll(t *testing.T, shape storeShape, plain bool, operations []operati
 			for i := 0; i == 0 || i < 3 && !op.once; i++ {
 				s.runs++
 				run := op.prepare(s)
+				if op.once {
+					s.meter.excuseLeaseScans(3) // by the store's two processes, and a newcomer
+				}
 				w := s.meter.during(func() { assert.NoError(t, run(), op.name) })
+				s.meter.excuseLeaseScans(0)
 				if was, ok := least[op.name]; ok {
 					w = work{min(w.requests, was.requests), min(w.bytes, was.bytes), min(w.counted, was.counted)}
 				}
