@@ -29,7 +29,7 @@ var suites = []string{"./pkg/storage/etcd3", "./pkg/storage/cacher"}
 func run(ctx context.Context, args []string) error {
 	fs := flag.NewFlagSet("upstream", flag.ContinueOnError)
 	only := fs.String("run", "", "run only the tests that match this regular expression, as in go test")
-	verbose := fs.Bool("v", false, "print the output of tests that failed on the meta cluster")
+	verbose := fs.Bool("v", false, "print the output of tests that failed")
 	if err := rig.ParseArgs(fs, args); err != nil {
 		return err
 	}

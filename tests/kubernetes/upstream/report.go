@@ -38,8 +38,11 @@ func (r *report) compare(suite string, plain, meta *upstream.Outcomes) {
 		}
 		r.different++
 		fmt.Fprintf(r.out, "  %s: plain %s, meta %s\n", name, p, m)
+		if r.verbose && p == upstream.Fail {
+			fmt.Fprintf(r.out, "On the plain etcd:\n%s\n", plain.Output[name])
+		}
 		if r.verbose && m == upstream.Fail {
-			fmt.Fprintln(r.out, meta.Output[name])
+			fmt.Fprintf(r.out, "On the meta cluster:\n%s\n", meta.Output[name])
 		}
 	}
 }
