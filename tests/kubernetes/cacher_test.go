@@ -183,7 +183,7 @@ func TestCacherWatch(t *testing.T) {
 			storagetesting.RunTestOptionalWatchBookmarksWithCorrectResourceVersion(ctx, t, c)
 		}),
 		cacherInterface("SendInitialEventsBackwardCompatibility", storagetesting.RunSendInitialEventsBackwardCompatibility),
-		awaitedTest("WatchSemantics", storagetesting.RunWatchSemantics),
+		awaitedTest("WatchSemantics", runWatchSemantics),
 		awaitedTest("WatchSemanticInitialEventsExtended", storagetesting.RunWatchSemanticInitialEventsExtended),
 		awaitedTest("WatchListMatchSingle", storagetesting.RunWatchListMatchSingle),
 	})

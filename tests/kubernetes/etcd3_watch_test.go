@@ -67,11 +67,11 @@ func watchSemantics(stream bool) testCase {
 			return alone(name, etcdInterface(name, run).run) // they set a gate themselves
 		}
 		runOn(t, s, []testCase{
-			semantics("WatchSemantics", storagetesting.RunWatchSemantics),
+			semantics("WatchSemantics", runWatchSemantics),
 			alone("WatchSemanticsWithConcurrentDecode", func(t *testing.T, s side) {
 				setGate(t, features.ConcurrentWatchObjectDecode, true)
 				ctx, st := newEtcdStore(t, s, etcdSetup{})
-				storagetesting.RunWatchSemantics(ctx, t, st)
+				runWatchSemantics(ctx, t, st)
 			}),
 			semantics("WatchSemanticInitialEventsExtended", storagetesting.RunWatchSemanticInitialEventsExtended),
 			semantics("WatchListMatchSingle", storagetesting.RunWatchListMatchSingle),

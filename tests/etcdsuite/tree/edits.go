@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
 //go:embed meta.go.txt
@@ -66,16 +68,7 @@ func (t *Tree) substitute() error {
 
 func (t *Tree) path(name string) string { return filepath.Join(t.Dir, filepath.FromSlash(name)) }
 
-func (t *Tree) replace(e edit) error {
-	text, err := os.ReadFile(t.path(e.file))
-	if err != nil {
-		return err
-	}
-	if n := strings.Count(string(text), e.old); n != 1 {
-		return fmt.Errorf("%s of %s has the text %q %d times, not once: update package tree", e.file, module, e.old, n)
-	}
-	return os.WriteFile(t.path(e.file), []byte(strings.Replace(string(text), e.old, e.new, 1)), 0o600)
-}
+func (t *Tree) replace(e edit) error { return upstream.Replace(t.path(e.file), e.old, e.new) }
 
 const dial = "clientv3.New("
 

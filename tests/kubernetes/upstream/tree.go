@@ -45,6 +45,9 @@ func newTree(ctx context.Context) (_ *tree, err error) {
 	if err := os.CopyFS(t.apiserver, os.DirFS(source)); err != nil {
 		return nil, err
 	}
+	if err := upstream.AwaitWatchEvents(t.apiserver); err != nil {
+		return nil, err
+	}
 	module := filepath.Dir(server)
 	root := filepath.Dir(filepath.Dir(module))
 	t.workspace, err = upstream.WriteWorkspace(t.dir, root, t.apiserver, module, filepath.Join(root, "metaetcdtest"), root)

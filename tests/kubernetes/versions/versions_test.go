@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/upstream"
 )
 
 // These are the rows of the table in docs/kubernetes/fork.md. The first release
@@ -73,6 +74,7 @@ func TestStorage(t *testing.T) {
 			c.addKube()
 			tree := t.TempDir()
 			require.NoError(t, os.CopyFS(tree, os.DirFS(c.goCommand("list", "-m", "-f", "{{.Dir}}", apiserver))))
+			require.NoError(t, upstream.AwaitWatchEvents(tree))
 			c.goCommand("mod", "edit", "-replace="+apiserver+"="+tree)
 
 			// The copy's tests start a meta cluster instead of an etcd.
