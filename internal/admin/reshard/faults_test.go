@@ -154,6 +154,7 @@ var moveFaults = scenarios{
 		require.NoError(i.t, <-i.result)
 	},
 	"aborted": func(i *interruption) {
+		i.expireRegistrations() // The abort waits for every registered process, also for the stopped mover.
 		err := i.other.AbortReshard(i.bounded())
 		if !errors.Is(err, metaetcd.ErrMoveSwitched) && !errors.Is(err, metaetcd.ErrNoMove) {
 			require.NoError(i.t, err)
