@@ -70,7 +70,8 @@ func TestRandomWatches(t *testing.T) {
 		}
 		// The outage lasts until gRPC clients have noticed it, and programs have retried.
 		require.Equal(t, rpctypes.ErrNoLeader, lastError(serve(t, meta).Watch(clientv3.WithRequireLeader(within(t, waitTimeout)), keys[i])))
-		awaitRetries(t, programs, 20+random.Int64N(tier.Size[int64](1, 150)))
+		// The client paces refused watches, so each retry takes up to a second.
+		awaitRetries(t, programs, 20+random.Int64N(tier.Size[int64](1, 15)))
 		heal()
 		cluster.Coordinator.Heal()
 		awaitLeaders(t, meta, impatient)
@@ -102,7 +103,10 @@ func awaitRetries(t *testing.T, programs []*watchProgram, n int64) {
 		p.retries.Store(0)
 	}
 	for i, p := range programs {
-		require.Eventually(t, func() bool { return p.overGRPC || p.retries.Load() >= n }, waitTimeout, tick, "program %d hangs", i)
+		for done := range n {
+			hasRetried := func() bool { return p.overGRPC || p.retries.Load() > done }
+			require.Eventually(t, hasRetried, waitTimeout, tick, "program %d hangs after %d retries", i, done)
+		}
 	}
 }
 
