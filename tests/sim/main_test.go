@@ -82,7 +82,7 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
 var rareViolations = []string{
-	"xPartEpoch", "mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
+	"mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
 	"pOvertaken", "eOnce", "eWhole",
 }
 
@@ -147,7 +147,6 @@ func TestRulesAreNeeded(t *testing.T) {
 		"mLower":     "for a foreign write",
 		"mSweep":     "for a foreign write",
 		"mClockDown": "clock record",
-		"xPartEpoch": "clock record",
 		"xPartClk":   "clock record",
 		"xAbortClk":  "clock record",
 		"awDecClk":   "clock record",

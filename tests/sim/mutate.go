@@ -32,7 +32,7 @@ func mutate(r *Rule, s Settings, from, n int64) detection {
 	if r.flag[0] == 'h' || r.flag[0] == 'b' {
 		s.hold = 100
 	}
-	s.RuleSet[r.n/64] |= 1 << (r.n % 64)
+	s.disable(r)
 	for seed := from; seed < from+n; seed++ {
 		if w := run(seed, s); w.violation != "" {
 			return detection{seed - from + 1, w.violation}

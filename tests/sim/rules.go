@@ -31,7 +31,9 @@ func newRule(flag, description string) *Rule {
 type RuleSet [3]uint64
 
 // enabled reports whether a rule applies in this run.
-func (s RuleSet) enabled(r *Rule) bool { return s[r.n/64]>>(r.n%64)&1 == 0 }
+func (s *RuleSet) enabled(r *Rule) bool { return s[r.n/64]>>(r.n%64)&1 == 0 }
+
+func (s *RuleSet) disable(r *Rule) { s[r.n/64] |= 1 << (r.n % 64) }
 
 // parseRules returns the set of the rules that the flags name.
 func parseRules(flags ...string) (s RuleSet, err error) {
@@ -40,7 +42,7 @@ func parseRules(flags ...string) (s RuleSet, err error) {
 		if r == nil {
 			return s, fmt.Errorf("unknown rule %q; -rules lists the rules", f)
 		}
-		s[r.n/64] |= 1 << (r.n % 64)
+		s.disable(r)
 	}
 	return s, nil
 }
