@@ -90,8 +90,9 @@ func WithClientConfig(adjust func(*clientv3.Config)) Option {
 //
 // Servers in separate processes honor only some settings of [WithEtcdConfig]:
 // heartbeat and election timing, the quota, request limits, the snapshot count,
-// automatic compaction and, from etcd 3.7 on, distributed tracing. If a binary is
-// replaced on disk while its node is stopped, [Node.Start] runs the new binary.
+// the bcrypt cost, automatic compaction and, from etcd 3.7 on, distributed tracing.
+// If a binary is replaced on disk while its node is stopped, [Node.Start] runs the
+// new binary.
 func WithEtcdBinaries(paths ...string) Option {
 	return func(o *options) { o.binaries = paths }
 }

@@ -115,12 +115,13 @@ func flags(cfg *embed.Config, client, peer string) []string {
 		"--max-txn-ops=" + strconv.FormatUint(uint64(cfg.MaxTxnOps), 10),
 		"--max-request-bytes=" + strconv.FormatUint(uint64(cfg.MaxRequestBytes), 10),
 		"--snapshot-count=" + strconv.FormatUint(cfg.SnapshotCount, 10),
+		"--bcrypt-cost=" + strconv.FormatUint(uint64(cfg.BcryptCost), 10),
 		"--log-level=error",
 	}
 	if files := cfg.ClientTLSInfo; files.ClientCertAuth {
 		args = append(
 			args, "--client-cert-auth", "--trusted-ca-file="+files.TrustedCAFile, "--cert-file="+files.CertFile,
-			"--key-file="+files.KeyFile, "--bcrypt-cost="+strconv.FormatUint(uint64(cfg.BcryptCost), 10),
+			"--key-file="+files.KeyFile,
 		)
 	}
 	if cfg.AutoCompactionRetention != "" {

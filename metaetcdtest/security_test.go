@@ -2,6 +2,8 @@ package metaetcdtest_test
 
 import (
 	"fmt"
+	"io"
+	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -94,5 +96,25 @@ func TestProcessesStaySecure(t *testing.T) {
 		kv := pb.NewKVClient(dial(clientv3.Config{TLS: anonymous}).ActiveConnection())
 		_, err = kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("k")})
 		require.Equal(t, codes.Unavailable, status.Code(err), "%v", err)
+	}
+}
+
+// With etcd's default cost, each password takes seconds under the race detector.
+func TestPasswordsHaveTheLowestCost(t *testing.T) {
+	t.Parallel()
+	for name, opts := range map[string][]metaetcdtest.Option{"embedded": nil, "process": {metaetcdtest.WithProcesses()}} {
+		t.Run(name, func(t *testing.T) {
+			cli := metaetcdtest.Plain(t, append(opts, metaetcdtest.WithUnsafeNoFsync())...).Client(t)
+			_, err := cli.UserAdd(t.Context(), "ann", "secret")
+			require.NoError(t, err)
+
+			// No request returns a hash, but a snapshot has it. "$2a$10$…" has the cost 10.
+			snapshot, err := cli.SnapshotWithVersion(t.Context())
+			require.NoError(t, err)
+			database, err := io.ReadAll(snapshot.Snapshot)
+			require.NoError(t, err)
+			require.NoError(t, snapshot.Snapshot.Close())
+			require.Equal(t, "$2a$04$", string(regexp.MustCompile(`\$2a\$\d\d\$`).Find(database)))
+		})
 	}
 }
