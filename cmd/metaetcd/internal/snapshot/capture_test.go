@@ -116,19 +116,24 @@ func (w *compactingWriter) requireState(t *testing.T, snap *snapshot.Snapshot) {
 	require.NoError(t, snap.Close())
 }
 
+// bounded returns the context for one step of a test. Its timeout only detects a hang.
+func bounded(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
 // A snapshot has the state of one revision, however often another process
 // writes and compacts.
 func TestTakeOutlastsCompactions(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync())
 	cli, w := cluster.Client(t), &compactingWriter{t: t, cli: cluster.Client(t)}
 	for range 4 {
-		require.NoError(t, w.write(ctx))
+		require.NoError(t, w.write(bounded(t)))
 	}
 	writing := afterEachPage(cli, w.write)
 	take := func(t *testing.T, from snapshot.Cluster) *snapshot.Snapshot {
-		snap, err := snapshot.Take(ctx, from, service.AuthOf(cli), t.TempDir())
+		snap, err := snapshot.Take(bounded(t), from, service.AuthOf(cli), t.TempDir())
 		require.NoError(t, err)
 		return snap
 	}
@@ -142,7 +147,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 		writing.Go(func() (err error) {
 			defer close(written)
 			for i := 0; i < 5 && err == nil; i++ {
-				err = w.write(ctx)
+				err = w.write(bounded(t))
 			}
 			return err
 		})
@@ -197,9 +202,9 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 		require.Empty(t, once)
 	})
 	t.Run("hash", func(t *testing.T) {
-		got, revision, err := snapshot.HashCurrent(ctx, disturbed{Client: cli, Scanner: writing}, t.TempDir())
+		got, revision, err := snapshot.HashCurrent(bounded(t), disturbed{Client: cli, Scanner: writing}, t.TempDir())
 		require.NoError(t, err)
-		want, err := snapshot.Hash(ctx, cli, revision, t.TempDir())
+		want, err := snapshot.Hash(bounded(t), cli, revision, t.TempDir())
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	})
@@ -214,7 +219,7 @@ func TestTakeOutlastsCompactions(t *testing.T) {
 		for _, id := range slices.Sorted(maps.Keys(leases)) {
 			want = append(want, snapshot.Lease{ID: id, TTL: 1, Remaining: 1})
 		}
-		got, err := snapshot.Leases(ctx, restore(t, save(t, snap), false), nil)
+		got, err := snapshot.Leases(bounded(t), restore(t, save(t, snap), false), nil)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 		w.requireState(t, snap)
