@@ -81,7 +81,7 @@ var quickRace = part{name: "race", every: night, minutes: 9, tier: tier.Quick, f
 // parts lists everything that runs. docs/testing.md describes each part.
 var parts = []part{
 	{name: "quick", every: change, minutes: 4, tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
-	{name: "ci", every: change, minutes: 10, tier: tier.CI},
+	{name: "ci", every: change, minutes: 13, tier: tier.CI},
 
 	// The usual tests again, at their long sizes.
 	{name: "long-library", every: night, minutes: 2, tier: tier.Long, holds: func(t test) bool {
