@@ -16,15 +16,15 @@ import (
 
 // These are cases that TestProgress draws only once in a few hundred scenarios.
 
-// repeat makes the first process send a request without a pause, until the test ends.
-func (w *world) repeat(op clientv3.Op) {
+// repeatIn makes a process send a request without a pause, until the test ends.
+func (w *world) repeatIn(process int, op clientv3.Op) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	var worker sync.WaitGroup
 	w.t.Cleanup(worker.Wait)
 	w.t.Cleanup(cancel)
 	worker.Go(func() {
 		for ctx.Err() == nil {
-			_, _ = w.p[0].Do(ctx, op)
+			_, _ = w.p[process].Do(ctx, op)
 		}
 	})
 }
@@ -38,7 +38,7 @@ func TestADistantProcessGetsAContendedLock(t *testing.T) {
 		putBoth := func() clientv3.Op {
 			return clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut(w.keyOn(0), "v"), clientv3.OpPut(key, "v")}, nil)
 		}
-		w.repeat(putBoth())
+		w.repeatIn(0, putBoth())
 		for range 3 {
 			time.Sleep(time.Second)
 			_, err := distant.Do(clienttest.Within(t, 20*time.Second), putBoth())
@@ -58,7 +58,7 @@ func TestAGuardedWritePassesQueuesThatStallInTurns(t *testing.T) {
 		}
 		w.slowDown(slowCommit, 0, 1)
 		for _, key := range keys {
-			w.repeat(clientv3.OpPut(key, "v"))
+			w.repeatIn(0, clientv3.OpPut(key, "v"))
 			time.Sleep(slowCommit / 2)
 		}
 		_, err := w.p[0].Txn(clienttest.Within(t, 30*slowCommit)).If(guard).Then(clientv3.OpPut(w.keyOn(0), "v")).Commit()

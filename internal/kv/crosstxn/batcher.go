@@ -256,7 +256,7 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait b
 		latchWait = feed.MaxLockTTL
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, latchWait)
-	x.latches, err = x.runner.latches.Acquire(waitCtx, x.claims)
+	x.latches, err = x.runner.latches.Acquire(waitCtx, x.claims())
 	cancel()
 	if err != nil {
 		return txns, err

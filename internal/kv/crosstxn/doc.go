@@ -33,7 +33,8 @@
 // the primary is locked, before the other participants. The writer falls back to
 // locking all participants, in the fixed order of the members, in two cases: a pin
 // has failed, or the writer needs locks on several members and has met another
-// transaction's lock.
+// transaction's lock. A participant that is far slower than the others is always
+// locked first (order.go).
 //
 // Simple transactions that run concurrently share their requests (batcher.go). If a
 // transaction writes on one member and only compares keys on the others, those others
@@ -57,8 +58,8 @@
 //     abort record where the decision would be stored. So a transaction cannot have
 //     both a decision and an abort record.
 //   - A transaction that waits for a lock holds no locks, unless it is reserving a
-//     whole member for itself. Transactions that reserve whole members all lock the
-//     members in the same order, so there is no deadlock.
+//     whole member for itself, or has locked a slow member. Both waits have a time
+//     limit, after which it releases its locks, so there is no deadlock.
 //   - A decision is removed only after all its parts are applied. A leftover
 //     decision is harmless, because applying it again changes nothing.
 //   - Resolvers leave a transaction alone until the TTL of its locks has passed, and

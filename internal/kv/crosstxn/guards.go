@@ -30,7 +30,7 @@ func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey
 // is unavailable, so a batch's primary must be a member that all of the batch's
 // transactions need anyway.
 func (x *twoPhaseTxn) decideOn(member int) {
-	i := slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == member })
+	i := x.participantOn(member)
 	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
 }
 

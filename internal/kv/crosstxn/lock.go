@@ -4,12 +4,10 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
@@ -39,41 +37,6 @@ func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lo
 	return x.wait(ctx, f, held)
 }
 
-// lockParticipants locks the primary and then the others concurrently, so that
-// one of two competing transactions gets all its locks. A pinned primary is
-// read concurrently with the others. After a conflict, it locks one participant
-// at a time; otherwise two transactions with different primaries could collide
-// forever. It returns a *lockConflictError if another transaction holds a lock.
-func (x *twoPhaseTxn) lockParticipants(ctx context.Context, f *feed.Feed) error {
-	if x.conflicted || slices.ContainsFunc(x.participants, func(s translate.Participant) bool { return s.Whole }) { // see reserveMember
-		return x.lockInMemberOrder(ctx, f)
-	}
-	rest := 0 // the first participant to lock concurrently
-	if !x.participants[0].Pinned {
-		if err := x.lockParticipant(ctx, f, 0); err != nil {
-			return err
-		}
-		rest = 1
-	}
-	// Do not cancel on error: that would leave the outcome of a request
-	// unknown.
-	var others errgroup.Group
-	for i := rest; i < len(x.participants); i++ {
-		others.Go(func() error { return x.lockParticipant(ctx, f, i) })
-	}
-	return others.Wait()
-}
-
-func (x *twoPhaseTxn) lockInMemberOrder(ctx context.Context, f *feed.Feed) error {
-	for _, m := range x.plan.Members {
-		i := slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == m })
-		if err := x.lockParticipant(ctx, f, i); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // pin reads a participant instead of locking it.
 func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
 	s := &x.participants[i]
@@ -82,7 +45,9 @@ func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
 	m := x.runner.cfg.Members[s.Member]
 	// Read linearizably: if a server without a leader responded, the other
 	// locks would be held while the decision waits for it.
+	began := time.Now()
 	rd, err := m.ReadKeys(reqCtx, s.Keys, true)
+	x.runner.waitTimes.record(s.Member, began)
 	switch {
 	case err == nil:
 		x.locked[i] = s.Pin(rd.States)
@@ -223,9 +188,8 @@ func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int)
 }
 
 // reserveMember locks a whole member on which slots are still locked, and waits
-// briefly for their release. This is the only case in which a transaction waits
-// while it holds locks. It cannot deadlock, because such transactions lock in
-// member order.
+// briefly for their release, while it keeps its locks. Such transactions lock in the
+// same order, so they do not wait for each other; see order.go.
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]
 	l, err := x.sendLockRequest(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
@@ -282,6 +246,7 @@ func (x *twoPhaseTxn) sendLockRequest(
 	m := x.runner.cfg.Members[s.Member]
 	began := time.Now()
 	resp, err := m.Send(x.callers.In(ctx), req)
+	x.runner.waitTimes.record(s.Member, began)
 	if err != nil {
 		if commit.Definite(err) {
 			return nil, err
@@ -297,7 +262,7 @@ func (x *twoPhaseTxn) sendLockRequest(
 		m.MarkSuspect()
 		return nil, errUnavailable
 	}
-	x.runner.lockTimes[s.Member].Store(&timing{took: time.Since(began), ended: time.Now()})
+	x.runner.lockTimes.record(s.Member, began)
 	l, err := decode(x.epoch, resp)
 	if errors.As(err, new(*translate.WrongEpochError)) {
 		if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {

@@ -28,8 +28,9 @@ type Runner struct {
 	latches     *syncutil.Latches
 	batchers    sync.Map // *planBatcher by batchKey
 	cleaner     *decisionCleaner
-	emptyWrites []emptyWrites            // by member
-	lockTimes   []atomic.Pointer[timing] // by member; see lockTime
+	emptyWrites []emptyWrites // by member
+	lockTimes   timings       // see lockTime
+	waitTimes   timings       // like lockTimes, but also of pins and of requests that timed out
 	// chunkedReads is set once a lock response has exceeded the message size
 	// limit. From then on, values are read in separate requests.
 	chunkedReads atomic.Bool
@@ -89,7 +90,8 @@ type Reads interface {
 
 // New returns a Runner. It starts no goroutines.
 func New(cfg Config) *Runner {
-	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members)), lockTimes: make([]atomic.Pointer[timing], len(cfg.Members))}
+	r := &Runner{cfg: cfg, latches: syncutil.NewLatches(len(cfg.Members))}
+	r.lockTimes, r.waitTimes = make(timings, len(cfg.Members)), make(timings, len(cfg.Members))
 	r.cleaner = newDecisionCleaner(r)
 	for _, m := range cfg.Members {
 		r.emptyWrites = append(r.emptyWrites, newEmptyWrites(cfg.Stopper, m))
@@ -113,17 +115,27 @@ type timing struct {
 // long TTLs would otherwise keep delaying the recovery from a dead writer.
 const timingLife = 10
 
-// lockTime returns how long the slowest of some members took to answer its last request for
-// locks. Timeouts and TTLs start from it. On slow disks, each transaction would otherwise lose
-// several attempts before its own had grown enough, and block others meanwhile.
-func (r *Runner) lockTime(members ...int) (longest time.Duration) {
+// timings has the last timing of each member.
+type timings []atomic.Pointer[timing]
+
+func (ts timings) record(member int, began time.Time) {
+	ts[member].Store(&timing{took: time.Since(began), ended: time.Now()})
+}
+
+// longest returns the longest of some members' timings that still count, or 0.
+func (ts timings) longest(members ...int) (longest time.Duration) {
 	for _, m := range members {
-		if t := r.lockTimes[m].Load(); t != nil && time.Since(t.ended) < timingLife*t.took {
+		if t := ts[m].Load(); t != nil && time.Since(t.ended) < timingLife*t.took {
 			longest = max(longest, t.took)
 		}
 	}
 	return longest
 }
+
+// lockTime returns how long the slowest of some members took to answer its last request for
+// locks. Timeouts and TTLs start from it. On slow disks, each transaction would otherwise lose
+// several attempts before its own had grown enough, and block others meanwhile.
+func (r *Runner) lockTime(members ...int) time.Duration { return r.lockTimes.longest(members...) }
 
 // newTimeout returns the timeout for requests to some members.
 func (r *Runner) newTimeout(members ...int) *wire.RetryTimeout {

@@ -76,9 +76,6 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		timeout:      r.newTimeout(plan.Members...),
 	}
 	x.values, x.simple = make([]values, len(x.participants)), simple
-	for _, s := range x.participants {
-		x.claims = append(x.claims, syncutil.LatchClaim{Member: s.Member, Slots: s.Slots})
-	}
 	return x
 }
 
@@ -88,7 +85,6 @@ type twoPhaseTxn struct {
 	runner       *Runner
 	plan         *translate.Plan
 	participants []translate.Participant
-	claims       []syncutil.LatchClaim
 	lockTTL      time.Duration
 	timeout      *wire.RetryTimeout // of each request
 	simple       bool               // the plan is simple and fits into a batch
@@ -173,7 +169,7 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 			}
 		}
 		wereAvailable := x.runner.allAvailable(x.plan.Members) // A member without a stream may still respond.
-		x.latches, err = x.runner.latches.Acquire(ctx, x.claims)
+		x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
 		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
 			return err
 		}

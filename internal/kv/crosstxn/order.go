@@ -1,0 +1,132 @@
+package crosstxn
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file decides in which order a transaction locks its participants. The order affects
+// speed and fairness, never results.
+
+// lockParticipants locks the primary and then the others concurrently, so that
+// one of two competing transactions gets all its locks. A pinned primary is
+// read concurrently with the others. After a conflict, it locks one participant
+// at a time; otherwise two transactions with different primaries could collide
+// forever. It returns a *lockConflictError if another transaction holds a lock.
+func (x *twoPhaseTxn) lockParticipants(ctx context.Context, f *feed.Feed) error {
+	if slow, quick := x.splitBySpeed(); len(slow) > 0 {
+		return x.lockSlowFirst(ctx, f, slow, quick)
+	}
+	if x.conflicted || slices.ContainsFunc(x.participants, func(s translate.Participant) bool { return s.Whole }) { // see reserveMember
+		return x.lockInOrder(ctx, f, x.plan.Members)
+	}
+	rest := 0 // the first participant to lock concurrently
+	if !x.participants[0].Pinned {
+		if err := x.lockParticipant(ctx, f, 0); err != nil {
+			return err
+		}
+		rest = 1
+	}
+	// Do not cancel on error: that would leave the outcome of a request
+	// unknown.
+	var others errgroup.Group
+	for i := rest; i < len(x.participants); i++ {
+		others.Go(func() error { return x.lockParticipant(ctx, f, i) })
+	}
+	return others.Wait()
+}
+
+func (x *twoPhaseTxn) lockInOrder(ctx context.Context, f *feed.Feed, members []int) error {
+	for _, m := range members {
+		if err := x.lockParticipant(ctx, f, x.participantOn(m)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// participantOn returns a member's index in x.participants.
+func (x *twoPhaseTxn) participantOn(member int) int {
+	return slices.IndexFunc(x.participants, func(s translate.Participant) bool { return s.Member == member })
+}
+
+// slowFactor is how many times longer than the quickest participant a slow one takes to
+// answer. Members that differ by less are locked in the same order by every process.
+const slowFactor = 4
+
+// splitBySpeed divides the participants' members, and keeps their order. A member is slow
+// if a lock on another participant would be held far longer by waiting for it.
+func (x *twoPhaseTxn) splitBySpeed() (slow, quick []int) {
+	quickest := lockTTLLimit
+	for _, s := range x.participants {
+		if !s.Pinned {
+			quickest = min(quickest, x.runner.lockTime(s.Member))
+		}
+	}
+	for _, m := range x.plan.Members {
+		if x.runner.answerTime(m) > slowFactor*max(quickest, feed.MinLockTTL) {
+			slow = append(slow, m)
+		} else {
+			quick = append(quick, m)
+		}
+	}
+	return slow, quick
+}
+
+// answerTime returns how long the slowest of some members took to lock or to read keys.
+func (r *Runner) answerTime(members ...int) time.Duration {
+	return max(r.lockTime(members...), r.waitTimes.longest(members...))
+}
+
+// lockSlowFirst holds nothing on the quick members while it waits for the slow ones.
+//
+// For example, the workers of a leader compare its key on ash, and delete ranges on birch, whose
+// commits take 5 s. If each locked ash first, they would pass the key's lock on without a gap, and
+// a request that needs only ash would starve.
+//
+// Locking a slow member again is expensive. So the transaction keeps its locks while it waits for a
+// lock on a quick member, for as long as one request to the slow members takes.
+func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, quick []int) error {
+	for _, m := range quick {
+		x.releaseLatches(x.latches, m)
+	}
+	if err := x.lockInOrder(ctx, f, slow); err != nil {
+		return err
+	}
+	waiting, cancel := context.WithTimeout(ctx, x.runner.answerTime(slow...))
+	defer cancel()
+	for len(quick) > 0 {
+		err := x.lockParticipant(ctx, f, x.participantOn(quick[0]))
+		if err == nil {
+			quick = quick[1:]
+			continue
+		}
+		held, conflict := errors.AsType[*lockConflictError](err)
+		if !conflict || held.timedOut || x.wait(waiting, f, held) != errRetry || waiting.Err() != nil { //nolint:errorlint // not errUnavailable
+			return err
+		}
+	}
+	return nil
+}
+
+// claims returns the latches that the transaction needs. If it has a slow participant, it
+// claims nothing on the quick ones, because it may wait long for the slow one's latch.
+func (x *twoPhaseTxn) claims() []syncutil.LatchClaim {
+	slow, _ := x.splitBySpeed()
+	claims := make([]syncutil.LatchClaim, len(x.plan.Members))
+	for i, m := range x.plan.Members {
+		claims[i] = syncutil.LatchClaim{Member: m, Slots: x.participants[x.participantOn(m)].Slots}
+		if len(slow) > 0 && !slices.Contains(slow, m) {
+			claims[i] = syncutil.LatchClaim{Member: m, Shared: true}
+		}
+	}
+	return claims
+}
