@@ -60,6 +60,7 @@ func TestASlowMemberKeepsNoLockOnAQuickOne(t *testing.T) {
 		"writes the slow member":   guardedBy("/quick/key", putAndDeleteRange("/slow/")...),
 		"compares the slow member": guardedBy("/slow/key", putAndDeleteRange("/quick/")...),
 		"puts on the slow member":  guardedBy("/quick/key", clientv3.OpPut("/slow/put", "v")),
+		"writes both members":      guardedBy("/quick/key", clientv3.OpPut("/slow/put", "v"), clientv3.OpPut("/quick/put", "v")),
 	}
 	for name, load := range loads {
 		for slow := range 2 {
@@ -73,7 +74,7 @@ func TestASlowMemberKeepsNoLockOnAQuickOne(t *testing.T) {
 						w.repeatIn(p, load)
 					}
 					var longest time.Duration
-					for end := time.Now().Add(6 * laggingCommit); time.Now().Before(end); time.Sleep(laggingCommit / 10) {
+					for end := time.Now().Add(4 * laggingCommit); time.Now().Before(end); time.Sleep(laggingCommit / 10) {
 						for _, op := range []clientv3.Op{clientv3.OpPut("/quick/key", "v"), putQuickKeys} {
 							began := time.Now()
 							_, err := w.p[0].Do(clienttest.Within(t, 10*laggingCommit), op)

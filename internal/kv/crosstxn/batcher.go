@@ -304,8 +304,8 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait b
 	return rest, nil
 }
 
-// lockBatch locks the batch's participants. On a conflict it fails, or, if wait
-// is set, waits and retries. It always fails if a reservation times out,
+// lockBatch locks the batch's participants. If that ends in a conflict, it fails, or, if
+// wait is set, waits and retries. It always fails if a reservation times out,
 // because its transactions may not need the slots that stayed locked. On error
 // it holds no locks.
 func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {

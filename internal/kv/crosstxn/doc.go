@@ -33,8 +33,8 @@
 // the primary is locked, before the other participants. The writer falls back to
 // locking all participants, in the fixed order of the members, in two cases: a pin
 // has failed, or the writer needs locks on several members and has met another
-// transaction's lock. A participant that is far slower than the others is always
-// locked first (order.go).
+// transaction's lock. A participant that is far slower than the others comes before
+// them, so that their locks need not wait for it (order.go).
 //
 // Simple transactions that run concurrently share their requests (batcher.go). If a
 // transaction writes on one member and only compares keys on the others, those others

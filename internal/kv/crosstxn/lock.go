@@ -17,8 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// lock locks all participants. On a conflict, it releases its own locks and
-// then waits for the conflicting ones.
+// lock locks all participants. If that ends in a conflict, it releases its own locks
+// and then waits for the conflicting ones.
 func (x *twoPhaseTxn) lock(ctx context.Context, f *feed.Feed) error {
 	err := x.lockParticipants(ctx, f)
 	if held, ok := errors.AsType[*lockConflictError](err); ok {
@@ -188,8 +188,8 @@ func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int)
 }
 
 // reserveMember locks a whole member on which slots are still locked, and waits
-// briefly for their release, while it keeps its locks. Such transactions lock in the
-// same order, so they do not wait for each other; see order.go.
+// briefly for their release, while it keeps its locks. Such transactions normally lock
+// in the same order (order.go), and the time limit ends a deadlock if they do not.
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]
 	l, err := x.sendLockRequest(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended

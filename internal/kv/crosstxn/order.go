@@ -59,7 +59,8 @@ func (x *twoPhaseTxn) participantOn(member int) int {
 }
 
 // slowFactor is how many times longer than the quickest participant a slow one takes to
-// answer. Members that differ by less are locked in the same order by every process.
+// answer. A member without a recent timing counts as quick, so processes can disagree about the
+// order until they have used each member.
 const slowFactor = 4
 
 // splitBySpeed divides the participants' members, and keeps their order. A member is slow
@@ -103,18 +104,36 @@ func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, qui
 	}
 	waiting, cancel := context.WithTimeout(ctx, x.runner.answerTime(slow...))
 	defer cancel()
-	for len(quick) > 0 {
-		err := x.lockParticipant(ctx, f, x.participantOn(quick[0]))
-		if err == nil {
-			quick = quick[1:]
-			continue
-		}
-		held, conflict := errors.AsType[*lockConflictError](err)
-		if !conflict || held.timedOut || x.wait(waiting, f, held) != errRetry || waiting.Err() != nil { //nolint:errorlint // not errUnavailable
+	for _, m := range quick {
+		if err := x.lockOrWait(ctx, waiting, f, x.participantOn(m)); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// lockOrWait is lockParticipant, but waits for other transactions' locks until waiting ends.
+func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i int) error {
+	for {
+		err := x.lockParticipant(ctx, f, i)
+		held, conflict := errors.AsType[*lockConflictError](err)
+		if !conflict || held.timedOut {
+			return err
+		}
+		x.runner.cfg.OnLockWait()
+		mayBeFree := errors.Is(x.wait(waiting, f, held), errRetry)
+		if !mayBeFree || waiting.Err() != nil || f.Ended() {
+			return err
+		}
+	}
+}
+
+// decideOnAQuickMember changes the primary if that is slow. The locks on the other members
+// stay until the primary has committed the decision.
+func (x *twoPhaseTxn) decideOnAQuickMember() {
+	if slow, quick := x.splitBySpeed(); len(quick) > 0 && slices.Contains(slow, x.primary()) {
+		x.decideOn(quick[0])
+	}
 }
 
 // claims returns the latches that the transaction needs. If it has a slow participant, it

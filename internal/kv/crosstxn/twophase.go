@@ -76,6 +76,7 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		timeout:      r.newTimeout(plan.Members...),
 	}
 	x.values, x.simple = make([]values, len(x.participants)), simple
+	x.decideOnAQuickMember()
 	return x
 }
 
