@@ -8,11 +8,14 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"sync/atomic"
 	"text/tabwriter"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/tests/internal/floor"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 )
@@ -31,8 +34,9 @@ placement:
 
 // outcome is how the quiet tenant has fared beside a load.
 type outcome struct {
-	p99 time.Duration
-	err error
+	p99     time.Duration
+	expired int64 // leases that ended before their put
+	err     error
 }
 
 func (o outcome) String() string {
@@ -82,6 +86,9 @@ func (o *options) reportTenants(plain, nodes outcomes) error {
 		}
 		ours := nodes[l.name]
 		fmt.Fprintf(out, "%s\t%s\t%v\t%v\n", l.name, l.probe.name, base, ours)
+		if l.probe.name == lockProbe.name {
+			o.sheet.Add("tenants, "+l.name+": leases that expired before their put", float64(ours.expired), floor.AtMost(0))
+		}
 		switch {
 		case ours.err != nil:
 			errs = append(errs, fmt.Errorf("%s, nodes: %w", l.name, ours.err))
@@ -145,10 +152,25 @@ func (t *tenants) measureAll(ctx context.Context) (err error) {
 		if viaAPIServer, ok := probes[l.probe.name]; ok {
 			l.probe.call = viaAPIServer
 		}
+		var expired atomic.Int64
+		l.probe.call = repeatIfExpired(l.probe.call, &expired)
 		p99, err := t.measureLoad(ctx, l, root, quiet)
-		t.results[l.name] = outcome{p99, err}
+		t.results[l.name] = outcome{p99, expired.Load(), err}
 	}
 	return ctx.Err()
+}
+
+// repeatIfExpired starts a call again, as a client would, if its lease has ended before its put.
+// The repetition counts towards the call's latency, and expired counts the leases.
+func repeatIfExpired(once call, expired *atomic.Int64) call {
+	return func(ctx context.Context, cli *clientv3.Client, i int) error {
+		for {
+			if err := once(ctx, cli, i); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				return err
+			}
+			expired.Add(1)
+		}
+	}
 }
 
 // admitTenants follows docs/kubernetes/tenants.md.

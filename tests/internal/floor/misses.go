@@ -14,6 +14,7 @@ const (
 	throughRaft = "an import writes each key through Raft and reads it back, and etcdutl only copies a file"
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
+	reapsFill   = "the reaps fill the two cores for seconds, and fewer reaps at once would not keep up on distant or slow members"
 )
 
 // knownMisses has the misses by the names of their figures. A ceiling leaves about a
@@ -44,4 +45,7 @@ var knownMisses = map[string]miss{
 	"tenants, different lists: p99 × etcd": {36, listsFill},
 	"tenants, streamed lists: p99 × etcd":  {22, listsFill},
 	"tenants, unread lists: p99 × etcd":    {38, listsFill},
+	"tenants, leaked leases: p99 × etcd":   {7, reapsFill},
+
+	"tenants, leaked leases: leases that expired before their put": {20, reapsFill},
 }
