@@ -2,6 +2,7 @@ package roundtrips
 
 import (
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,6 +53,20 @@ func putAndDeleteRange(prefix string) []clientv3.Op {
 // putQuickKeys locks /quick/key, and needs only quick members.
 var putQuickKeys = clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("/quick/key", "v"), clientv3.OpPut("/other/key", "v")}, nil)
 
+// longestQuickWrite writes /quick/key for four commits of the slow member, which the writes do not need.
+func longestQuickWrite(w *world) time.Duration {
+	var longest time.Duration
+	for end := time.Now().Add(4 * laggingCommit); time.Now().Before(end); time.Sleep(laggingCommit / 10) {
+		for _, op := range []clientv3.Op{clientv3.OpPut("/quick/key", "v"), putQuickKeys} {
+			began := time.Now()
+			_, err := w.p[0].Do(clienttest.Within(w.t, 10*laggingCommit), op)
+			require.NoError(w.t, err)
+			longest = max(longest, time.Since(began))
+		}
+	}
+	return longest
+}
+
 // Three processes repeat a transaction that needs a slow member and locks /quick/key. If each held
 // that lock while it waited for the slow member, they would pass it on without a gap.
 func TestASlowMemberKeepsNoLockOnAQuickOne(t *testing.T) {
@@ -73,20 +88,33 @@ func TestASlowMemberKeepsNoLockOnAQuickOne(t *testing.T) {
 						w.repeatIn(p, load)
 						w.repeatIn(p, load)
 					}
-					var longest time.Duration
-					for end := time.Now().Add(4 * laggingCommit); time.Now().Before(end); time.Sleep(laggingCommit / 10) {
-						for _, op := range []clientv3.Op{clientv3.OpPut("/quick/key", "v"), putQuickKeys} {
-							began := time.Now()
-							_, err := w.p[0].Do(clienttest.Within(t, 10*laggingCommit), op)
-							require.NoError(t, err)
-							longest = max(longest, time.Since(began))
-						}
-					}
-					assert.Less(t, longest, laggingCommit, "the longest write on quick members")
+					assert.Less(t, longestQuickWrite(w), laggingCommit)
 				})
 			})
 		}
 	}
+}
+
+// One transaction holds /quick/key for long, so that the workers wait for it in vain. If
+// they then locked the quick member first, they would keep the next ones waiting, without an end.
+func TestFailedWaitsKeepNoLockOnAQuickMember(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newLaggingWorld(t, 1)
+		lease, err := w.p[0].Grant(w.ctx, 3600) // With a lease, the transactions are not batched.
+		require.NoError(t, err)
+		for worker := range 9 {
+			put := clientv3.OpPut(fmt.Sprint("/slow/", worker), "v", clientv3.WithLease(lease.ID))
+			w.repeatIn(worker%len(w.p), guardedBy("/quick/key", put))
+		}
+		time.Sleep(5 * laggingCommit)
+		w.members[2].setCommit(2 * laggingCommit)
+		_, err = w.p[0].Do(w.ctx, guardedBy("/quick/key", putAndDeleteRange("/other/")...)) // The process has not timed that member.
+		require.NoError(t, err)
+		w.members[2].setCommit(0)
+		time.Sleep(15 * laggingCommit)
+		assert.Less(t, longestQuickWrite(w), laggingCommit)
+	})
 }
 
 // A transaction that has locked a slow member must not start again each time that it finds a lock
@@ -111,4 +139,50 @@ func TestASlowTransactionGetsABusyLock(t *testing.T) {
 		commits := float64(time.Since(began)) / float64(laggingCommit) / writes
 		assert.LessOrEqual(t, commits, 3.0, "commits of the slow member: one attempt takes two")
 	})
+}
+
+// The link between two zones is slow, and each zone has a process and a member. Each process locks
+// the other zone's member first, so two simultaneous transactions wait for each other. They also
+// give up at the same time, and must not repeat that forever.
+func TestTransactionsThatLockInOppositeOrdersEnd(t *testing.T) {
+	tier.Set(t, tier.CI)
+	const inZone, betweenZones = 20 * time.Millisecond, 500 * time.Millisecond
+	loads := map[string][]clientv3.Op{
+		"puts":          {clientv3.OpPut("/a/key", "v"), clientv3.OpPut("/b/key", "v")},
+		"range deletes": append(putAndDeleteRange("/a/"), putAndDeleteRange("/b/")...),
+	}
+	zones := func(cfg *metaetcd.Config) {
+		cfg.Placement = []metaetcd.Rule{
+			{Prefix: "/a/", Members: []string{memberName(0)}},
+			{Prefix: "/b/", Members: []string{memberName(1)}},
+		}
+	}
+	for name, ops := range loads {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newDistantWorld(t, 2, inZone, zones)
+				var processes []*metaetcd.Client
+				for remote, member := range w.members {
+					processes = append(processes, w.open(inZone, zones, func(cfg *metaetcd.Config) {
+						cfg.Members[remote].Client = member.dial(t, betweenZones, w.random)
+					}))
+				}
+				for _, process := range processes {
+					_, err := process.Txn(w.ctx).Then(ops...).Commit() // It learns which member is slow.
+					require.NoError(t, err)
+				}
+				time.Sleep(2 * betweenZones) // The last transaction applies its parts.
+				var both sync.WaitGroup
+				for _, process := range processes {
+					both.Go(func() {
+						for range 3 {
+							_, err := process.Txn(clienttest.Within(t, 100*betweenZones)).Then(ops...).Commit()
+							assert.NoError(t, err)
+						}
+					})
+				}
+				both.Wait()
+			})
+		})
+	}
 }

@@ -3,6 +3,7 @@ package crosstxn
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -95,6 +96,10 @@ func (r *Runner) answerTime(members ...int) time.Duration {
 //
 // Locking a slow member again is expensive. So the transaction keeps its locks while it waits for a
 // lock on a quick member, for as long as one request to the slow members takes.
+//
+// If that wait fails, the lock's holder may be waiting for this transaction: across a slow link
+// between two zones, each process finds the other zone's member slow. Both give up together, so a
+// random backoff lets one of them go first.
 func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, quick []int) error {
 	for _, m := range quick {
 		x.releaseLatches(x.latches, m)
@@ -102,10 +107,14 @@ func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, qui
 	if err := x.lockInOrder(ctx, f, slow); err != nil {
 		return err
 	}
-	waiting, cancel := context.WithTimeout(ctx, x.runner.answerTime(slow...))
+	slowRequest := x.runner.answerTime(slow...)
+	waiting, cancel := context.WithTimeout(ctx, slowRequest)
 	defer cancel()
 	for _, m := range quick {
 		if err := x.lockOrWait(ctx, waiting, f, x.participantOn(m)); err != nil {
+			if held, ok := errors.AsType[*lockConflictError](err); ok {
+				held.backoff = rand.N(2*slowRequest + 1)
+			}
 			return err
 		}
 	}
