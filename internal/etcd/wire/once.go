@@ -115,6 +115,8 @@ func (g *onceCodec) callError(err error) (*attempt, error) {
 		return nil, status.Error(codes.ResourceExhausted, status.Convert(g.err).Message())
 	case g.err != nil:
 		return &g.attempt, g.err
+	case status.Code(err) == codes.Canceled, status.Code(err) == codes.DeadlineExceeded:
+		return nil, err // Like Unknown, these leave the write in doubt, but callers try again after them.
 	}
 	return nil, status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
 }

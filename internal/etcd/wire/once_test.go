@@ -191,6 +191,21 @@ func TestTransactionsThatWriteAreSentOnce(t *testing.T) {
 	}
 }
 
+// A call may be canceled while a middleware handles its response. Callers must see that as they see
+// a cancellation on the network: the write is in doubt, and they may try again.
+func TestACancellationAfterTheResponseIsTransient(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	withhold := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		require.NoError(t, invoke(ctx, method, req, reply, cc, opts...))
+		cancel()
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	_, err := wire.KV(startServer(t).dial(t, clientv3.Config{}, grpc.WithChainUnaryInterceptor(withhold))).Txn(ctx, put)
+	require.Equal(t, codes.Canceled, status.Code(err), "%v", err)
+	require.True(t, wire.IsTransient(err))
+}
+
 // gRPC's own retry policy must not resend a write either.
 func TestRetryPoliciesDoNotRepeatWrites(t *testing.T) {
 	s := startServer(t)
