@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,6 +20,9 @@ import (
 
 // link connects a server or a process to the network. The zero value works.
 type link struct {
+	// carried counts the bytes that a process has sent and received.
+	carried atomic.Int64
+
 	mu       sync.Mutex
 	repaired chan struct{} // nil unless the link hangs
 	refusing bool
@@ -109,6 +113,7 @@ func (r route) carry(to, from net.Conn, server *link) {
 		if now := time.Now(); now.After(sent) {
 			sent, due = now, now.Add(r.roundTrip*49/100+time.Duration(r.random.Int64N(int64(r.roundTrip/50))))
 		}
+		r.process.carried.Add(int64(n))
 		wire <- packet{due, slices.Clone(buf[:n])}
 	}
 }
