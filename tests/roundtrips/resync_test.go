@@ -1,0 +1,51 @@
+package roundtrips
+
+import (
+	"math"
+	"testing"
+	"testing/synctest"
+	_ "unsafe" // for go:linkname
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// After a round that leaves work, etcd's syncWatchersLoop pauses for as long as the round took,
+// and panics if that is no time. Without these two limits, a round serves all watchers in full.
+var (
+	//go:linkname maxWatchersPerSync go.etcd.io/etcd/server/v3/storage/mvcc.maxWatchersPerSync
+	maxWatchersPerSync int
+	//go:linkname watchBatchMaxRevs go.etcd.io/etcd/server/v3/storage/mvcc.watchBatchMaxRevs
+	watchBatchMaxRevs int
+)
+
+func init() {
+	maxWatchersPerSync = math.MaxInt
+	watchBatchMaxRevs = math.MaxInt
+}
+
+// With etcd's limits, one round would bring a watcher up to date, and leave work for another.
+func TestWatchersCatchUpInSimulatedTime(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		const revisions = 1100 // A round sends a watcher at most 1,000.
+		e := startEtcd(t, "m0")
+		key := []byte("/key")
+		for range revisions {
+			_, err := e.Server.Put(t.Context(), &pb.PutRequest{Key: key})
+			require.NoError(t, err)
+		}
+		last := e.Server.KV().Rev()
+		stream := e.Server.Watchable().NewWatchStream()
+		defer stream.Close()
+		for _, from := range []int64{1, last} {
+			_, err := stream.Watch(t.Context(), 0, key, nil, from)
+			require.NoError(t, err)
+		}
+		for events := 0; events < revisions+1; {
+			events += len((<-stream.Chan()).Events)
+		}
+	})
+}
