@@ -47,12 +47,12 @@ var (
 // TestAPI fails if apidiff finds an incompatible change in a public package.
 func TestAPI(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testAPI(t, release.First, release.Second, release.Seventh, release.Eighth)
+	testAPI(t, release.First, release.Second, release.Eighth, release.Ninth)
 }
 
 func TestEarlierAPI(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	testAPI(t, release.Third, release.Fourth, release.Fifth, release.Sixth)
+	testAPI(t, release.Third, release.Fourth, release.Fifth, release.Sixth, release.Seventh)
 }
 
 func testAPI(t *testing.T, commits ...release.Commit) {

@@ -32,13 +32,13 @@ func buildBinaries(t *testing.T, commits ...release.Commit) binaries {
 
 func TestEarlierLibraryMetrics(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	buildBinaries(t, release.Third, release.Fourth, release.Fifth, release.Sixth).testLibraryMetrics(t)
+	buildBinaries(t, release.Third, release.Fourth, release.Fifth, release.Sixth, release.Seventh).testLibraryMetrics(t)
 }
 
 // TestData links the programs once for all tests that need them.
 func TestData(t *testing.T) {
 	tier.Set(t, tier.CI)
-	b := buildBinaries(t, release.First, release.Second, release.Seventh, release.Eighth)
+	b := buildBinaries(t, release.First, release.Second, release.Eighth, release.Ninth)
 	t.Run("ReadBack", b.testReadBack)
 	t.Run("UpgradeKilledAtEveryStep", b.testUpgradeKilledAtEveryStep)
 	t.Run("UpgradeBesideRunningProcess", b.testUpgradeWithRunningProcess)

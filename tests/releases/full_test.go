@@ -72,7 +72,7 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 // released one is not disturbed by the stamps that today's has left on the coordinator.
 func TestAllMembersFullBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	for _, commit := range []release.Commit{release.Sixth, release.Seventh, release.Eighth} {
+	for _, commit := range []release.Commit{release.Sixth, release.Seventh, release.Eighth, release.Ninth} {
 		t.Run(commit.String(), func(t *testing.T) { testAllMembersFull(t, commit) })
 	}
 }

@@ -20,12 +20,13 @@ var releasedModules = map[release.Commit][]string{
 	release.Sixth:   {"metaetcdtest", "kube"},
 	release.Seventh: {"metaetcdtest", "kube"},
 	release.Eighth:  {"metaetcdtest", "kube"},
+	release.Ninth:   {"metaetcdtest", "kube"},
 }
 
-// Earlier releases use no internal name that 0.5 does not. TestReleasedModulesRun covers 0.6.
+// Earlier releases use no internal name that 0.5 does not. TestReleasedModulesRun covers 0.6 and 0.7.
 func TestReleasedModulesCompile(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for _, commit := range []release.Commit{release.Fifth, release.Seventh, release.Eighth} {
+	for _, commit := range []release.Commit{release.Fifth, release.Eighth, release.Ninth} {
 		t.Run(commit.String(), func(t *testing.T) {
 			succeeds(t, release.Export(t, commit).GoOnToday(t, releasedModules[commit], "build"))
 		})

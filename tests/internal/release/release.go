@@ -46,10 +46,19 @@ const (
 	Seventh Commit = "55000ca45095b12ce9370c52d0e5071c815c5147"
 	// Eighth is release 0.8. It stores the same as 0.7.
 	Eighth Commit = "da11aa9354f0829f56eee1117744d3159b10efd3"
+	// Ninth is release 0.9. It stores the same as 0.8.
+	Ninth Commit = "ee01761a35bfeeb2b383a76bbc31f8915e2dcceb"
 )
 
 // String returns the short hash.
 func (c Commit) String() string { return string(c[:7]) }
+
+// Resolve returns the commit that a name such as "main" or "da11aa93" stands for.
+func Resolve(tb testing.TB, name string) Commit {
+	tb.Helper()
+	hash := output(tb, exec.CommandContext(tb.Context(), "git", "rev-parse", "--verify", "--end-of-options", name))
+	return Commit(bytes.TrimSpace(hash))
+}
 
 // Tree is an exported commit. Its files, and the programs built from it, are
 // removed when the test that exported it ends.
