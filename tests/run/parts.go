@@ -219,7 +219,10 @@ func changesOwners(t test) bool {
 	return t.below("tests/ownership") && t.name == "TestOwnershipChanges"
 }
 
-func checksProgress(t test) bool { return t.below("tests/roundtrips") && t.name == "TestProgress" }
+// checksProgress chooses the tests that generate loads in simulated time.
+func checksProgress(t test) bool {
+	return t.below("tests/roundtrips") && (t.name == "TestProgress" || t.name == "TestComparison")
+}
 
 func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
 

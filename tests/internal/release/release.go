@@ -107,6 +107,24 @@ func (t *Tree) Program(tb testing.TB, dir string) string {
 	return t.build(tb, pkg)
 }
 
+// Tests builds some of today's test files against the tree's library, and returns
+// the test binary's path. The files may import today's version of this package.
+func (t *Tree) Tests(tb testing.TB, files ...string) string {
+	tb.Helper()
+	const self, pkg = "tests/internal/release", "tests/today"
+	require.NoError(tb, os.RemoveAll(filepath.Join(t.Dir, self)))
+	require.NoError(tb, os.CopyFS(filepath.Join(t.Dir, self), os.DirFS(filepath.Join(t.checkout, self))))
+	require.NoError(tb, os.Mkdir(filepath.Join(t.Dir, pkg), 0o700))
+	for _, file := range files {
+		content, err := os.ReadFile(file)
+		require.NoError(tb, err)
+		require.NoError(tb, os.WriteFile(filepath.Join(t.Dir, pkg, filepath.Base(file)), content, 0o600))
+	}
+	binary := filepath.Join(tb.TempDir(), "today.test")
+	output(tb, t.Go(tb, "test", "-c", "-vet=off", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "github.com/metaetcd/metaetcd/"+pkg))
+	return binary
+}
+
 func (t *Tree) build(tb testing.TB, pkg string) string {
 	tb.Helper()
 	binary := filepath.Join(tb.TempDir(), filepath.Base(pkg))
