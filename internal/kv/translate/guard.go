@@ -27,6 +27,21 @@ type State struct {
 	Own bool
 }
 
+// AfterPut returns the state that a put at a stamp and a member revision leaves. s must
+// be absent or have its value. The result shares no memory with the request.
+func (s State) AfterPut(put *pb.PutRequest, stamp, rev int64) State {
+	h, value := headerAndValue(put, s, stamp)
+	after := State{MemberMod: rev, MemberCreate: s.MemberCreate, VersionBase: h.VersionBase, HasValue: true}
+	if s.KV == nil {
+		after.MemberCreate = rev
+	}
+	after.KV = &mvccpb.KeyValue{
+		Key: bytes.Clone(put.Key), Value: bytes.Clone(value),
+		CreateRevision: h.Create, ModRevision: stamp, Version: s.KV.GetVersion() + 1, Lease: h.Lease,
+	}
+	return after
+}
+
 // ErrStale reports that a state is newer than the stamp. The stamp cannot
 // commit, and the caller must take a new one.
 var ErrStale = errors.New("state is newer than the stamp")
@@ -248,6 +263,12 @@ func userRange(d *pb.DeleteRangeRequest) (r Range, empty bool) {
 // lease is stored only in the header, so the member never expires the key
 // itself.
 func storedPut(put *pb.PutRequest, s State, stamp int64) *pb.PutRequest {
+	h, value := headerAndValue(put, s, stamp)
+	return &pb.PutRequest{Key: put.Key, Value: h.Value(value), PrevKv: put.PrevKv}
+}
+
+// headerAndValue returns what a put at stamp gives a key that is in state s.
+func headerAndValue(put *pb.PutRequest, s State, stamp int64) (format.Header, []byte) {
 	h := format.Header{Stamp: stamp, Create: stamp, Lease: put.Lease}
 	value := put.Value
 	if s.KV != nil {
@@ -259,5 +280,5 @@ func storedPut(put *pb.PutRequest, s State, stamp int64) *pb.PutRequest {
 			value = s.KV.Value
 		}
 	}
-	return &pb.PutRequest{Key: put.Key, Value: h.Value(value), PrevKv: put.PrevKv}
+	return h, value
 }
