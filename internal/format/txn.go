@@ -18,6 +18,18 @@ func NewTxnID() (id TxnID) {
 	return id
 }
 
+// WithAge returns the ID with its first 32 bits replaced by the time at which its
+// transaction began, in milliseconds.
+func (id TxnID) WithAge(began time.Time) TxnID {
+	binary.BigEndian.PutUint32(id[:], uint32(began.UnixMilli()))
+	return id
+}
+
+// Older reports whether id is lower than other. Of two different IDs, exactly one is
+// older. It is the one that began first, unless the writers' clocks differ, the 32 bits
+// have wrapped around, or an ID is entirely random, as in releases up to 0.9.
+func (id TxnID) Older(other TxnID) bool { return bytes.Compare(id[:], other[:]) < 0 }
+
 // TxnKey returns the key of a transaction's decision on its primary.
 func TxnKey(id TxnID) []byte { return append([]byte(txnPrefix), id[:]...) }
 

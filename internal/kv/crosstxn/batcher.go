@@ -11,6 +11,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -328,14 +329,34 @@ func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
 	}
 }
 
-// mayBatch reports whether the members that a batch depends on are available.
-// A large batch depends on all members: it needs every slot of its participants
-// unlocked, and a lock stays for as long as its primary is down.
-func (r *Runner) mayBatch(plan *translate.Plan, large bool) bool {
-	if large && slices.ContainsFunc(r.cfg.Members, func(m *member.Member) bool { return !m.Up() }) {
+// Batches reports whether Run would now let a transaction share a batch.
+func (r *Runner) Batches(plan *translate.Plan) bool { return r.fitsABatch(plan) && r.batchesRun(plan) }
+
+func (r *Runner) isLarge(plan *translate.Plan) bool { return plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps) }
+
+// fitsABatch reports whether a transaction is simple, and an empty batch has room for it.
+func (r *Runner) fitsABatch(plan *translate.Plan) bool {
+	return plan.Simple() && r.newBatch(r.isLarge(plan)).Fits(plan)
+}
+
+// batchesRun reports whether the members that a plan's batch depends on are available. A
+// large batch needs every slot of its participants unlocked, so it also depends on the
+// primaries of the locks there.
+func (r *Runner) batchesRun(plan *translate.Plan) bool {
+	return r.allAvailable(plan.Members) && (!r.isLarge(plan) || !r.hasStrandedLock(plan.Members))
+}
+
+// hasStrandedLock reports whether one of some members has a lock whose primary is down.
+// Such a lock stays until the primary is back.
+func (r *Runner) hasStrandedLock(members []int) bool {
+	f := r.cfg.Feeds.Now()
+	if f == nil || !slices.ContainsFunc(r.cfg.Members, func(m *member.Member) bool { return !m.Up() }) {
 		return false
 	}
-	return r.allAvailable(plan.Members)
+	return slices.ContainsFunc(f.Log.Locks(), func(l mergedlog.Lock) bool {
+		primary, err := r.cfg.Ring.Member(l.Primary)
+		return err == nil && !r.cfg.Members[primary].Up() && slices.Contains(members, l.Member)
+	})
 }
 
 // allAvailable reports whether none of the members is known to be unavailable.

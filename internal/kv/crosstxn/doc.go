@@ -59,7 +59,8 @@
 //     both a decision and an abort record.
 //   - A transaction that waits for a lock holds no locks, unless it is reserving a
 //     whole member for itself, or has locked a slow member. Both waits have a time
-//     limit, after which it releases its locks, so there is no deadlock.
+//     limit, after which it releases its locks, so there is no deadlock. With a slow
+//     member, the younger of two such transactions does not wait at all (order.go).
 //   - A decision is removed only after all its parts are applied. A leftover
 //     decision is harmless, because applying it again changes nothing.
 //   - Resolvers leave a transaction alone until the TTL of its locks has passed, and

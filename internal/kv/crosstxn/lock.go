@@ -34,7 +34,6 @@ func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lo
 	x.unlock()                                                          //nolint:contextcheck // locks are released even if ctx has ended
 	x.unblockBatcher()
 	x.runner.cfg.OnLockWait()
-	_ = syncutil.Pause(ctx, held.backoff)
 	return x.wait(ctx, f, held)
 }
 
@@ -67,9 +66,8 @@ type lockConflictError struct {
 	member   int
 	rev      int64
 	slots    []int
-	timedOut bool          // the slots stayed locked throughout a reservation
-	occupied bool          // see legacy_occupation.go
-	backoff  time.Duration // before the next attempt; see lockSlowFirst
+	timedOut bool // the slots stayed locked throughout a reservation
+	occupied bool // see legacy_occupation.go
 }
 
 func (e *lockConflictError) Error() string { return "another transaction holds a lock" }

@@ -3,14 +3,15 @@ package crosstxn
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -95,11 +96,8 @@ func (r *Runner) answerTime(members ...int) time.Duration {
 // a request that needs only ash would starve.
 //
 // Locking a slow member again is expensive. So the transaction keeps its locks while it waits for a
-// lock on a quick member, for as long as one request to the slow members takes.
-//
-// If that wait fails, the lock's holder may be waiting for this transaction: across a slow link
-// between two zones, each process finds the other zone's member slow. Both give up together, so a
-// random backoff lets one of them go first.
+// lock on a quick member, for as long as two requests to the slow members take. A holder that must
+// yield needs a little more than one: the response to its lock, and the release, cross the slow link.
 func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, quick []int) error {
 	for _, m := range quick {
 		x.releaseLatches(x.latches, m)
@@ -107,26 +105,26 @@ func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, qui
 	if err := x.lockInOrder(ctx, f, slow); err != nil {
 		return err
 	}
-	slowRequest := x.runner.answerTime(slow...)
-	waiting, cancel := context.WithTimeout(ctx, slowRequest)
+	waiting, cancel := context.WithTimeout(ctx, 2*x.runner.answerTime(slow...))
 	defer cancel()
 	for _, m := range quick {
 		if err := x.lockOrWait(ctx, waiting, f, x.participantOn(m)); err != nil {
-			if held, ok := errors.AsType[*lockConflictError](err); ok {
-				held.backoff = rand.N(2*slowRequest + 1)
-			}
 			return err
 		}
 	}
 	return nil
 }
 
-// lockOrWait is lockParticipant, but waits for other transactions' locks until waiting ends.
+// lockOrWait is lockParticipant, but waits for other transactions' locks until waiting ends,
+// unless the transaction must yield to their holders.
 func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i int) error {
 	for {
 		err := x.lockParticipant(ctx, f, i)
 		held, conflict := errors.AsType[*lockConflictError](err)
 		if !conflict || held.timedOut {
+			return err
+		}
+		if f.Log.WaitReached(waiting, held.member, held.rev) != nil || x.mustYield(f, held) {
 			return err
 		}
 		x.runner.cfg.OnLockWait()
@@ -135,6 +133,35 @@ func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i i
 			return err
 		}
 	}
+}
+
+// mustYield reports whether the transaction must release its locks before it waits for the
+// conflicting ones. It must if one of their holders is older, and may be waiting for this
+// transaction. This is wait-die: of two transactions that wait for each other, exactly one
+// yields, and it keeps its age for the next attempt.
+//
+// For example, across a slow link between two zones, each process finds the other zone's member
+// slow, and locks it first. If both transactions waited, they would give up together, and collide
+// again.
+func (x *twoPhaseTxn) mustYield(f *feed.Feed, held *lockConflictError) bool {
+	return slices.ContainsFunc(f.Log.Holders(held.member, held.slots...), func(holder format.TxnID) bool {
+		return holder.Older(x.holder.ID) && x.mayBlock(f, holder)
+	})
+}
+
+// mayBlock reports whether another transaction may need one of this transaction's locks. It
+// needs none on a member on which it has locked its slots, because one request locks them all.
+func (x *twoPhaseTxn) mayBlock(f *feed.Feed, other format.TxnID) bool {
+	for i, l := range x.locked {
+		if l == nil || x.participants[i].Pinned {
+			continue
+		}
+		slots := f.Log.SlotsLockedBy(x.participants[i].Member, other)
+		if len(slots) == 0 || slices.Contains(slots, mergedlog.WholeMember) { // The latter is a reservation.
+			return true
+		}
+	}
+	return false
 }
 
 // decideOnAQuickMember changes the primary if that is slow. The locks on the other members

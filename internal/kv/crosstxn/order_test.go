@@ -12,11 +12,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// startBesideASlowMember starts a process which has learned that member 1 takes a second to answer.
-func (w *txnHarness) startBesideASlowMember() *process {
+// startWithASlowMember starts a process which has learned that member 0 or 1 takes a second to answer.
+func (w *txnHarness) startWithASlowMember(slow int) *process {
 	p := w.start()
-	p.latency = map[int]time.Duration{0: time.Millisecond, 1: time.Second}
-	p.locked(w.planOver("never", 1), 0).abandon()
+	p.latency = map[int]time.Duration{1 - slow: time.Millisecond, slow: time.Second}
+	p.locked(w.planOver("never", slow), 0).abandon()
 	return p
 }
 
@@ -25,7 +25,7 @@ func (w *txnHarness) startBesideASlowMember() *process {
 func TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTxnHarness(t, "a", "b", "c")
-		p := w.startBesideASlowMember()
+		p := w.startWithASlowMember(1)
 		var queued sync.WaitGroup
 		for range 2 {
 			queued.Go(func() {
@@ -41,13 +41,48 @@ func TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne(t *testing.T) {
 	})
 }
 
+// Each of two processes locks the member that it finds slow, and then needs the other's lock.
+func TestOnlyTheYoungerOfTwoWaitingTransactionsYields(t *testing.T) {
+	for name, olderSlow := range map[string]int{"the older locks a first": 0, "the older locks b first": 1} {
+		t.Run(name, func(t *testing.T) {
+			within(t, func(t *testing.T, w *txnHarness) {
+				older, younger := w.startWithASlowMember(olderSlow), w.startWithASlowMember(1-olderSlow)
+				first, firstEnded := older.begin(w.plan("older"))
+				time.Sleep(time.Millisecond)
+				_, secondEnded := younger.begin(w.plan("younger"))
+				require.NoError(t, <-firstEnded)
+				require.Empty(t, secondEnded, "the younger waits for the older")
+				first.abandon()
+				require.ErrorIs(t, <-secondEnded, errRetry)
+			})
+		})
+	}
+}
+
+// A transaction that has yielded must not yield again to one that began after its first attempt.
+func TestATransactionKeepsItsAge(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		older := w.start().locked(w.plan("older"))
+		for range 20 {
+			time.Sleep(time.Millisecond)
+			younger := w.start().locked(w.plan("younger"))
+			time.Sleep(time.Millisecond)
+			last := older.holder.ID
+			older.begin(w.feed)
+			require.NotEqual(t, last, older.holder.ID)
+			require.True(t, older.holder.ID.Older(younger.holder.ID))
+		}
+	})
+}
+
 // A log that has ended shows no release. The transaction must continue with the next log, and not
 // repeat its request for the lock until its time is over.
 func TestTheWaitForAQuickMemberEndsWithTheLog(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
-		p := w.startBesideASlowMember()
-		w.start().locked(w.planOver("other", 0), 0)
+		p := w.startWithASlowMember(1)
 		_, ended := p.begin(w.plan("never"))
+		time.Sleep(time.Millisecond)
+		w.start().locked(w.planOver("younger", 0), 0)
 		time.Sleep(p.latency[1] * 3 / 2)
 		require.ElementsMatch(t, []int{0, 1}, w.locks(), "it keeps the slow member's lock while it waits")
 

@@ -25,11 +25,10 @@ import (
 // outcome cannot be determined. If ctx ends, the transaction winds down in the
 // background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
-	batch := batchKey{members: fmt.Sprint(plan.Members), large: plan.Large(r.cfg.Ring, r.cfg.MaxTxnOps), written: r.soleWritten(plan)}
-	simple := plan.Simple() && r.newBatch(batch.large).Fits(plan)
-	x := r.newTwoPhaseTxn(plan, simple)
+	batch := batchKey{members: fmt.Sprint(plan.Members), large: r.isLarge(plan), written: r.soleWritten(plan)}
+	x := r.newTwoPhaseTxn(plan, r.fitsABatch(plan))
 	x.writeOnly(batch.written)
-	if simple && r.mayBatch(plan, batch.large) {
+	if x.simple && r.batchesRun(plan) {
 		if guard, found := r.contendedGuard(plan, batch.written); found && !batch.large {
 			batch = guard
 		}
@@ -72,6 +71,7 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		runner:       r,
 		plan:         plan,
 		participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps),
+		firstBegan:   time.Now(),
 		lockTTL:      feed.MinLockTTL,
 		timeout:      r.newTimeout(plan.Members...),
 	}
@@ -86,6 +86,7 @@ type twoPhaseTxn struct {
 	runner       *Runner
 	plan         *translate.Plan
 	participants []translate.Participant
+	firstBegan   time.Time // gives all attempts the same age; see mustYield
 	lockTTL      time.Duration
 	timeout      *wire.RetryTimeout // of each request
 	simple       bool               // the plan is simple and fits into a batch
@@ -281,8 +282,10 @@ func (x *twoPhaseTxn) begin(f *feed.Feed) {
 		commits *= reserveCommits
 		x.lockTTL = max(x.lockTTL, min(feed.MinLockTTL+reserved, feed.MaxLockTTL))
 	}
-	x.lockTTL = max(x.lockTTL, min(commits*x.runner.lockTime(x.plan.Members...), lockTTLLimit))
-	x.holder = format.Holder{ID: format.NewTxnID(), Primary: x.runner.cfg.Ring.Number(x.primary()), TTL: x.lockTTL}
+	// One timing may be of a stall that is over, and the locks of a dead writer stay for
+	// their TTL. So only lost attempts raise the TTL beyond feed.MaxLockTTL.
+	x.lockTTL = max(x.lockTTL, min(commits*x.runner.lockTime(x.plan.Members...), feed.MaxLockTTL))
+	x.holder = format.Holder{ID: format.NewTxnID().WithAge(x.firstBegan), Primary: x.runner.cfg.Ring.Number(x.primary()), TTL: x.lockTTL}
 	x.epoch = x.runner.cfg.Clock.Epoch()
 	x.locked = make([]*translate.Locked, len(x.participants))
 	x.began = time.Now()

@@ -1,0 +1,16 @@
+package mergedlog
+
+import "github.com/metaetcd/metaetcd/internal/format"
+
+// Holders returns the transactions for which WaitUnlocked would wait: those that hold
+// the member or one of the slots. A transaction appears once for each of its locks.
+func (l *Log) Holders(member int, slots ...int) (holders []format.TxnID) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for _, slot := range append([]int{WholeMember}, slots...) {
+		if h, held := l.members[member].locks[slot]; held && !h.Occupies() {
+			holders = append(holders, h.ID)
+		}
+	}
+	return holders
+}

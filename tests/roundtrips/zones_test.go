@@ -1,0 +1,200 @@
+package roundtrips
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+const (
+	withinAZone  = 10 * time.Millisecond
+	betweenZones = 500 * time.Millisecond
+)
+
+// newWorldWithoutProcesses is for tests that give each process routes of its own.
+func newWorldWithoutProcesses(t *testing.T, members int) *world {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
+	t.Cleanup(cancel)
+	w := &world{t: t, ctx: ctx, random: seed.Rand(t), coordinator: startEtcd(t, "coordinator")}
+	for i := range members {
+		w.members = append(w.members, startEtcd(t, memberName(i)))
+	}
+	return w
+}
+
+// routedProcess starts a process whose requests pass a link, and take a round trip that
+// depends on the etcd. The keys below /m0/ are on the first member, and so on. Those below
+// /pair/ are on the last two.
+func (w *world) routedProcess(through *link, roundTripTo func(*etcd) time.Duration) *clientv3.Client {
+	dial := func(e *etcd) *clientv3.Client {
+		return e.dialOver(w.t, route{roundTrip: roundTripTo(e), endpoints: 1, process: through, random: w.random})
+	}
+	last := len(w.members) - 1
+	cfg := metaetcd.Config{
+		Coordinator: dial(w.coordinator),
+		Placement:   []metaetcd.Rule{{Prefix: "/pair/", Members: []string{memberName(last - 1), memberName(last)}}},
+	}
+	for i, m := range w.members {
+		name := memberName(i)
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: name, Client: dial(m)})
+		cfg.Placement = append(cfg.Placement, metaetcd.Rule{Prefix: "/" + name + "/", Members: []string{name}})
+	}
+	meta, err := metaetcd.New(w.ctx, cfg)
+	w.must(err)
+	w.t.Cleanup(func() { meta.Close() })
+	client := meta.NewEtcdClient()
+	w.t.Cleanup(func() { client.Close() })
+	return client
+}
+
+// processAt starts a process that has the same round trip to every etcd.
+func (w *world) processAt(roundTrip time.Duration) *clientv3.Client {
+	return w.routedProcess(new(link), func(*etcd) time.Duration { return roundTrip })
+}
+
+// processInZone starts a process that is near one member and the coordinator.
+func (w *world) processInZone(zone int) *clientv3.Client {
+	return w.routedProcess(new(link), func(e *etcd) time.Duration {
+		if e == w.members[zone] || e == w.coordinator {
+			return withinAZone
+		}
+		return betweenZones
+	})
+}
+
+// pace is how many requests finished in a period, and how long the slowest took. A
+// request that is still waiting at the end counts for the latter.
+type pace struct {
+	finished int
+	longest  time.Duration
+}
+
+func (p pace) String() string {
+	return fmt.Sprintf("%d finished, and the longest took %.2f s", p.finished, p.longest.Seconds())
+}
+
+// repeatFor has concurrent workers repeat a request without a pause.
+func (w *world) repeatFor(period time.Duration, workers int, request func(ctx context.Context, worker int) error) (p pace) {
+	ctx, cancel := context.WithTimeout(w.ctx, period)
+	defer cancel()
+	end := time.Now().Add(period)
+	var mu sync.Mutex
+	var running sync.WaitGroup
+	for worker := range workers {
+		running.Go(func() {
+			for time.Now().Before(end) {
+				began := time.Now()
+				err := request(ctx, worker)
+				inTime := time.Now().Before(end)
+				mu.Lock()
+				p.longest = max(p.longest, time.Since(began))
+				if inTime {
+					p.finished++
+				}
+				mu.Unlock()
+				if inTime && !assert.NoError(w.t, err) {
+					return
+				}
+			}
+		})
+	}
+	running.Wait()
+	return p
+}
+
+// replacePrefix deletes a worker's prefix below a parent. It also puts a key, so that it always writes.
+func replacePrefix(parent string, worker int) []clientv3.Op {
+	return []clientv3.Op{
+		clientv3.OpDelete(fmt.Sprint(parent, worker, "/"), clientv3.WithPrefix()),
+		clientv3.OpPut(fmt.Sprint(parent, worker, "-done"), "v"),
+	}
+}
+
+// putOnEach puts one key on each of the first members.
+func putOnEach(members int, name string) (ops []clientv3.Op) {
+	for i := range members {
+		ops = append(ops, clientv3.OpPut(fmt.Sprintf("/%s/%s", memberName(i), name), "v"))
+	}
+	return ops
+}
+
+// Each zone has a member, and each process locks the other zones' members first. So the
+// transactions of different zones keep meeting each other's locks while they hold their own.
+func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
+	tier.Set(t, tier.Long)
+	deletes := func(_, process int) []clientv3.Op { return replacePrefix("/k/", process) }
+	puts := func(zones, _ int) []clientv3.Op { return putOnEach(zones, "hot") }
+	both := func(zones, process int) []clientv3.Op {
+		if process%zones == 0 {
+			return deletes(zones, process)
+		}
+		return puts(zones, process)
+	}
+	for _, c := range []struct {
+		name             string
+		zones, processes int
+		ops              func(zones, process int) []clientv3.Op
+		limit            pace
+	}{
+		{"prefix deletes", 2, 6, deletes, pace{160, 20 * time.Second}},
+		{"prefix deletes", 2, 2, deletes, pace{75, 10 * time.Second}},
+		{"the same keys", 2, 6, puts, pace{110, 25 * time.Second}},
+		{"the same keys", 2, 2, puts, pace{110, 10 * time.Second}},
+		{"deletes and puts", 2, 6, both, pace{130, 45 * time.Second}},
+		{"prefix deletes", 3, 6, deletes, pace{35, 90 * time.Second}},
+		{"the same keys", 3, 6, puts, pace{35, 90 * time.Second}},
+	} {
+		t.Run(fmt.Sprintf("%s, %d zones, %d processes", c.name, c.zones, c.processes), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWithoutProcesses(t, c.zones)
+				var clients []*clientv3.Client
+				for process := range c.processes {
+					clients = append(clients, w.processInZone(process%c.zones))
+				}
+				got := w.repeatFor(2*time.Minute, c.processes, func(ctx context.Context, process int) error {
+					_, err := clients[process].Txn(ctx).Then(c.ops(c.zones, process)...).Commit()
+					return err
+				})
+				t.Log(got)
+				assert.GreaterOrEqual(t, got.finished, c.limit.finished)
+				assert.LessOrEqual(t, got.longest, c.limit.longest)
+			})
+		})
+	}
+}
+
+// The transactions lock separate slots of a slow member, and then the same slot of a quick one.
+// None waits for an earlier one's lock on the slow member, so none has a reason to yield.
+func TestTransactionsKeepTheirLocksOnASlowMember(t *testing.T) {
+	tier.Set(t, tier.Long)
+	synctest.Test(t, func(t *testing.T) {
+		const workers = 32
+		w := newWorldWithoutProcesses(t, 2)
+		clients := []*clientv3.Client{w.processAt(withinAZone), w.processAt(withinAZone)}
+		lease, err := clients[0].Grant(w.ctx, 3600)
+		w.must(err)
+		w.members[1].setCommit(slowCommit)
+		write := func(worker int) {
+			own := clientv3.OpPut(fmt.Sprint("/m1/", worker), "v", clientv3.WithLease(lease.ID)) // A lease rules out batches.
+			_, err := clients[worker%len(clients)].Txn(w.ctx).Then(clientv3.OpPut("/m0/hot", "v"), own).Commit()
+			assert.NoError(t, err)
+		}
+		for process := range clients {
+			write(workers + process) // The process times the slow member.
+		}
+		commits := w.together(workers, workers, write).trips * float64(roundTrip) / float64(slowCommit)
+		t.Logf("a transaction takes %.1f commits of the slow member", commits)
+		assert.LessOrEqual(t, commits, 2.0)
+	})
+}
