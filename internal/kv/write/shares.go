@@ -24,8 +24,8 @@ const (
 	queueBytes   = 4 << 20
 	// Transactions with ranges on the same members share rangeTurns. A range compare
 	// takes all, because any of the others would fail its guards. A range delete takes
-	// deleteTurns, so that two run at once. A delete across members that has had to
-	// wait takes one turn, because crosstxn commits such deletes in batches.
+	// deleteTurns, so that two run at once. A delete that has had to wait takes one
+	// turn if crosstxn will commit it in a batch.
 	rangeTurns  = 32
 	deleteTurns = 12
 )
@@ -83,7 +83,7 @@ func (w *Writer) awaitRangeTurn(
 	if err != nil || !writes {
 		return turn, resp, err
 	}
-	if len(plan.Members) > 1 && plan.Simple() {
+	if len(plan.Members) > 1 && w.cfg.Cross.Batches(plan) {
 		turns = 1
 	}
 	turn, err = w.shares.ranges.Acquire(ctx, flow.Members, flow, turns)

@@ -3,6 +3,7 @@ package write_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -71,6 +72,26 @@ func putOwnKey(i int) *pb.TxnRequest { return kvtest.PutTxn(fmt.Sprint("/own/", 
 
 func compareOwnRange(i int) *pb.TxnRequest {
 	return putIf(request.Absent(fmt.Append(nil, "/", i, "/"), fmt.Append(nil, "/", i, "0")), fmt.Sprint("/", i, "/key"))
+}
+
+// replaceOwnRange deletes a range, and puts a value that is too large for a batch.
+func replaceOwnRange(i int) *pb.TxnRequest {
+	txn := kvtest.DeleteTxn(fmt.Sprint("p", i, "-"), fmt.Sprint("p", i, "."))
+	txn.Success = append(txn.Success, kvtest.Put(fmt.Sprint("/own/", i), strings.Repeat("v", 300<<10)))
+	return txn
+}
+
+// Deletes that run alone lock their members one after another. Another transaction waits for
+// all deletes that have been admitted.
+func TestFewDeletesAreAdmittedUnlessTheyShareBatches(t *testing.T) {
+	slowly(t, 2, func(t *testing.T, w *world) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer w.burst(ctx, 16, replaceOwnRange)()
+		defer cancel()
+		time.Sleep(10 * commitTime)
+		both := kvtest.Txn(kvtest.Put(w.Key(0, 0), "v"), kvtest.Put(w.Key(1, 0), "v"))
+		require.LessOrEqual(t, commitsDuring(func() { fakemeta.Do(t, w.Engine, both) }), 12)
+	})
 }
 
 func TestBacklogDelaysNoOtherWrite(t *testing.T) {
