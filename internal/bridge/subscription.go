@@ -23,7 +23,7 @@ type subscription struct {
 	end    context.CancelCauseFunc // makes deliver return the error
 
 	out       chan clientv3.WatchResponse
-	ready     chan struct{} // closed when the watch is created or out is closed
+	ready     chan struct{} // closed when the watch is created or bound to fail
 	markReady func()
 	wake      chan struct{}
 

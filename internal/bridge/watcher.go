@@ -9,8 +9,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
-
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // WatchService is a Watch service that can also say why it cannot serve one
@@ -37,6 +35,7 @@ type watcher struct {
 	lifecycle *Lifecycle
 	running   sync.WaitGroup // the goroutines of all streams and watches
 	refusals  refusals
+	closed    chan struct{} // closed by Close
 
 	mu      sync.Mutex              // acquire it before a stream's
 	streams map[string]*watchStream // by streamKey; nil after Close
@@ -45,7 +44,7 @@ type watcher struct {
 // NewWatcher returns a Watcher of a service. Its watches fail when the lifecycle
 // ends, which may be nil.
 func NewWatcher(service WatchService, lifecycle *Lifecycle) clientv3.Watcher {
-	return &watcher{service: service, lifecycle: lifecycle, streams: map[string]*watchStream{}}
+	return &watcher{service: service, lifecycle: lifecycle, closed: make(chan struct{}), streams: map[string]*watchStream{}}
 }
 
 func streamKey(ctx context.Context) string {
@@ -54,20 +53,39 @@ func streamKey(ctx context.Context) string {
 }
 
 // Watch implements clientv3.Watcher. It returns once the service has created the
-// watch, so that no later write is missed, or once the watch has ended. A
-// repeated refusal waits for up to checkInterval, and the watch is then tried again.
+// watch, so that no later write is missed, or once the watch is bound to fail.
 func (w *watcher) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
 	sub := newSubscription(ctx, clientv3.OpWatch(key, opts...))
-	err := w.start(ctx, sub)
-	if over := w.refusals.note(sub.request, err); over != nil && syncutil.Await(ctx, over) == nil {
-		err = w.start(ctx, sub)
-		w.refusals.note(sub.request, err)
-	}
-	if err != nil {
-		sub.close(err)
+	if err := w.start(ctx, sub); err != nil {
+		w.refuse(sub, err)
 	}
 	<-sub.ready
 	return sub.out
+}
+
+// refuse ends a watch that could not start. If the refusal is a repeated one, Watch
+// returns at once, and the channel gets the error after up to checkInterval. The watch
+// is not tried again then, because it would miss the writes since Watch returned.
+func (w *watcher) refuse(sub *subscription, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	over := w.refusals.note(sub.request, err)
+	if over == nil || w.streams == nil {
+		sub.close(err)
+		return
+	}
+	sub.markReady()
+	w.running.Go(func() {
+		select {
+		case <-over:
+			w.refusals.note(sub.request, err) // The caller's next attempt is a repeated one too.
+			sub.close(err)
+		case <-sub.ctx.Done():
+			sub.close(nil)
+		case <-w.closed:
+			sub.close(nil)
+		}
+	})
 }
 
 // start adds a watch to its stream, and starts its goroutine.
@@ -152,6 +170,9 @@ func (w *watcher) RequestProgress(ctx context.Context) error {
 // Close implements clientv3.Watcher. When it returns, all channels are closed.
 func (w *watcher) Close() error {
 	w.mu.Lock()
+	if w.streams != nil {
+		close(w.closed)
+	}
 	for _, stream := range w.streams {
 		stream.end(errWatcherClosed)
 	}

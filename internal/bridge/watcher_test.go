@@ -170,10 +170,50 @@ func TestOnlyRepeatedRefusalsForLackOfALeaderWait(t *testing.T) {
 		}
 		require.Zero(t, refuse("b", rpctypes.ErrGRPCNoLeader), "its last refusal is old")
 
-		time.AfterFunc(time.Second/2, func() { s.failures.Delete("a") })
+		refused := s.watcher.Watch(t.Context(), "a")
+		s.failures.Delete("a")
 		recovered := s.watch(t.Context(), "a")
 		recovered.send(at(recovered.id, 1))
 		require.EqualValues(t, 1, recovered.nextRevision())
+		require.Equal(t, rpctypes.ErrNoLeader, lastError(refused), "it has missed a write, so it must not start late")
+	})
+}
+
+func TestARepeatedRefusalDelaysOnlyItsError(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		s.failures.Store("a", rpctypes.ErrGRPCNoLeader)
+		began := time.Now()
+		var refused []clientv3.WatchChan
+		for range 30 {
+			refused = append(refused, s.watcher.Watch(t.Context(), "a"))
+		}
+		require.Zero(t, time.Since(began))
+		for _, c := range refused {
+			require.Equal(t, rpctypes.ErrNoLeader, lastError(c))
+		}
+		require.Equal(t, time.Second, time.Since(began))
+	})
+}
+
+func TestADelayedRefusalEndsWithItsContextOrItsWatcher(t *testing.T) {
+	runScript(t, func(t *testing.T, s *scriptedService) {
+		s.failures.Store("a", rpctypes.ErrGRPCNoLeader)
+		began := time.Now()
+		require.Error(t, lastError(s.watcher.Watch(t.Context(), "a")))
+		ctx, cancel := context.WithCancel(t.Context())
+		canceled := s.watcher.Watch(ctx, "a")
+		closed := s.watcher.Watch(context.Background(), "a")
+		cancel()
+		require.NoError(t, lastError(canceled))
+		require.NoError(t, s.watcher.Close())
+		require.NoError(t, s.watcher.Close())
+		select {
+		case _, open := <-closed:
+			require.False(t, open)
+		default:
+			t.Error("Close has left a channel open")
+		}
+		require.Zero(t, time.Since(began))
 	})
 }
 
