@@ -10,9 +10,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// maxFills is how many unread events a reader fills, one revision at a time, before it
-// widens its scope. Readers of quiet ranges stay below it, and so share one watch of the
-// manifests whatever their keys.
+// maxFills is how many unread events a reader fills before it widens its scope. Readers of
+// quiet ranges stay below it, and so share one watch of the manifests whatever their keys.
+// A reader may fill all these events at once, so a page can exceed its size by that many.
 const maxFills = 16
 
 // reader reads one member's events for some keys, with stamps in [from, to]. It
@@ -60,12 +60,10 @@ func (t *reader) read(ctx context.Context, bytes int64) (err error) {
 		if err != nil {
 			return err
 		}
-		for _, r := range revs {
-			size, err := t.add(ctx, r)
-			bytes -= size
-			if err != nil || bytes <= 0 || t.pos >= t.target {
-				return err
-			}
+		size, err := t.add(ctx, revs, bytes)
+		bytes -= size
+		if err != nil || bytes <= 0 || t.pos >= t.target {
+			return err
 		}
 	}
 }
@@ -121,37 +119,71 @@ func (t *reader) widen() {
 	t.fills = 0
 }
 
-// add buffers the reader's events of the next revision, and returns their size.
-func (t *reader) add(ctx context.Context, r parsedRevision) (bytes int64, err error) {
+// add buffers the reader's events of the next revisions, until it has about maxBytes or
+// has reached the target, and returns their size. It fills the unread events of all these
+// revisions together, so that they share their round trips.
+func (t *reader) add(ctx context.Context, revs []parsedRevision, maxBytes int64) (int64, error) {
 	var own []*mergedlog.Event
-	unread := 0
+	var bytes int64
+	var compacted error
+	pos := t.pos
+	for _, r := range revs {
+		evs := t.eventsOf(r)
+		if slices.ContainsFunc(evs, lacksPrevKV) {
+			compacted = &MemberCompactedError{Rev: r.rev}
+			break
+		}
+		own = append(own, evs...)
+		bytes += sizeOf(evs)
+		pos = r.rev
+		if bytes >= maxBytes || pos >= t.target {
+			break
+		}
+	}
+	own, err := t.fill(ctx, own)
+	if err != nil {
+		return 0, err
+	}
+	t.events = append(t.events, own...)
+	t.pos = pos
+	return sizeOf(own), compacted
+}
+
+// eventsOf returns the events of a revision that concern the reader, and advances last.
+func (t *reader) eventsOf(r parsedRevision) (own []*mergedlog.Event) {
 	for i := range r.events {
 		e := &r.events[i]
 		if e.Rev <= t.to {
 			t.last = r.rev
 		}
-		switch {
-		case !t.wants(e):
-			continue
-		case e.Unread != nil:
-			unread++
-		case e.MissingPrevKV():
-			return 0, &MemberCompactedError{Rev: r.rev}
-		}
-		own = append(own, e)
-	}
-	if unread > 0 {
-		t.fills += unread
-		if own, err = t.h.Fill(ctx, own, t.keys); err != nil {
-			return 0, err
+		if t.wants(e) {
+			own = append(own, e)
 		}
 	}
-	for _, e := range own {
+	return own
+}
+
+// fill reads the contents of the unread events among evs, and counts them.
+func (t *reader) fill(ctx context.Context, evs []*mergedlog.Event) ([]*mergedlog.Event, error) {
+	before := t.fills
+	for _, e := range evs {
+		if e.Unread != nil {
+			t.fills++
+		}
+	}
+	if t.fills == before {
+		return evs, nil
+	}
+	return t.h.Fill(ctx, evs, t.keys)
+}
+
+func lacksPrevKV(e *mergedlog.Event) bool { return e.Unread == nil && e.MissingPrevKV() }
+
+func sizeOf(evs []*mergedlog.Event) (bytes int64) {
+	for _, e := range evs {
 		bytes += e.Size()
 	}
-	t.events = append(t.events, own...)
-	t.pos = r.rev
-	return bytes, nil
+	return bytes
 }
 
 // rebase handles an error from read. If compaction removed only stamps <= r, it

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/bridge"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -67,6 +68,26 @@ func TestReplayWatchesNoOtherValues(t *testing.T) {
 		require.False(t, watched.Contains([]byte(other)), "%d writes", writes)
 		require.Equal(t, writes > maxFills, watched.Contains([]byte(own)), "%d writes", writes)
 	}
+}
+
+// slowPoints is a member whose point reads take a second.
+type slowPoints struct{ Member }
+
+func (s slowPoints) Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyValue, error) {
+	time.Sleep(time.Second)
+	return s.Member.Point(ctx, rev, key)
+}
+
+func TestReplayFillsItsEventsTogether(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := directed(t, 1, puts(maxFills/2), func(*historyModel) {})
+		p.h.pageBytes = pageBytes
+		p.h.members[0].Member = slowPoints{p.h.members[0].Member}
+		began := time.Now()
+		q := query{key: []byte(logmodel.Key(0, 0)), end: []byte(logmodel.Key(0, 3)), to: p.log.Closed()}
+		require.NoError(t, p.checkQuery(t.Context(), q))
+		require.Equal(t, 2*time.Second, time.Since(began), "one round trip for the values, and one for the previous values")
+	})
 }
 
 func TestReadersOfManyRangesShareFewWatches(t *testing.T) {
