@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // A list without values must read the values for their headers, but only a few at a time.
@@ -51,6 +54,44 @@ func TestHeadersAreReadInSmallResponses(t *testing.T) {
 			require.EqualValues(t, 1, dropped.Load())
 			require.Less(t, largest.Load(), int64(3<<20))
 			require.InEpsilon(t, large*size, received.Load(), 0.01)
+		})
+	}
+}
+
+// The members share one limit on the bytes in flight, and a list comes close to it.
+func TestHeadersAreReadInFewRoundsOfBoundedSize(t *testing.T) {
+	tier.Set(t, tier.Long)
+	const keys, size = 120, 256 << 10
+	for _, members := range []int{1, 3} {
+		fakemeta.Run(t, members, func(t *testing.T, w fakemeta.World) {
+			value := strings.Repeat("v", size)
+			for i := range keys {
+				w.Put(fmt.Sprint(w.Key(i%members, 0), i), value)
+			}
+			e := w.Open()
+			var mu sync.Mutex
+			rounds := map[time.Time]int{} // the bytes that have arrived, without dropped responses
+			for _, gate := range w.Gates {
+				gate.Set(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					time.Sleep(time.Millisecond)
+					resp, err := do()
+					mu.Lock()
+					defer mu.Unlock()
+					if n := proto.Size(resp); size < n && n <= 8<<20 {
+						rounds[time.Now()] += n
+					}
+					return resp, err
+				})
+			}
+			req := everything()
+			req.KeysOnly = true
+			resp, err := e.Reads.Range(t.Context(), req)
+			require.NoError(t, err)
+			require.Len(t, resp.Kvs, keys)
+			require.LessOrEqual(t, len(rounds), 5, "%d members", members)
+			for _, bytes := range rounds {
+				require.LessOrEqual(t, bytes, 9<<20, "%d members", members)
+			}
 		})
 	}
 }
