@@ -2,10 +2,12 @@ package read_test
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -54,4 +56,49 @@ func TestSpeculativeGetIsKeptUnlessItsKeyWasWritten(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Another process puts one key and deletes another while a transaction of many gets
+// waits for the clock.
+func TestSpeculativeTransactionRereadsOnlyWrittenKeys(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		const gets = 40
+		key := func(i int) string { return fmt.Sprint(w.Key(0, 0), i) }
+		other, txn := w.OpenWithGate(new(fakemeta.Gate)), kvtest.Txn()
+		want := make([][]string, gets)
+		for i := range gets {
+			w.Put(key(i), "old")
+			want[i] = []string{"old"}
+			txn.Success = append(txn.Success, kvtest.Get(key(i), ""))
+		}
+		synctest.Wait()
+		var reads atomic.Int64
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if batch, ok := req.(*pb.TxnRequest); ok {
+				reads.Add(int64(len(batch.Success)))
+			} else {
+				reads.Add(1)
+			}
+			return do()
+		})
+		thaw := w.Cluster.Clock.Freeze(nil)
+		done := make(chan *pb.TxnResponse)
+		go func() {
+			resp, err := w.Writes.Do(t.Context(), txn)
+			assert.NoError(t, err)
+			done <- resp
+		}()
+		synctest.Wait()
+		require.EqualValues(t, gets, reads.Load(), "the transaction has not speculated")
+		rev := fakemeta.Do(t, other, kvtest.Txn(kvtest.Put(key(7), "new"), kvtest.Delete(key(8), "")))
+		want[7], want[8] = []string{"new"}, nil
+		thaw()
+
+		resp := <-done
+		require.Equal(t, rev, resp.Header.Revision)
+		for i, r := range resp.Responses {
+			require.Equal(t, want[i], rangeResult{RangeResponse: r.GetResponseRange()}.values(t), "key %d", i)
+		}
+		require.LessOrEqual(t, reads.Load(), int64(gets+2))
+	})
 }

@@ -1,0 +1,44 @@
+package read
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// maxConcurrentReads limits the concurrent reads of one transaction. Reads of
+	// single keys share requests, so it allows as many as etcd's default
+	// --max-txn-ops.
+	maxConcurrentReads = 128
+	// maxConcurrentRanges limits the ranges among those reads. Each range takes
+	// its own request on each member, and the response can have any size.
+	maxConcurrentRanges = 16
+)
+
+// readGroup runs the reads of one transaction concurrently.
+type readGroup struct {
+	*errgroup.Group
+	ranges chan struct{} // has an element for each range that is being read
+}
+
+// newReadGroup returns a group, and a context that ends when a read fails.
+func newReadGroup(ctx context.Context) (readGroup, context.Context) {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxConcurrentReads)
+	return readGroup{Group: g, ranges: make(chan struct{}, maxConcurrentRanges)}, ctx
+}
+
+// Read waits until the limits allow req, and then calls read in a new goroutine.
+func (g readGroup) Read(req *pb.RangeRequest, read func() error) {
+	if len(req.RangeEnd) == 0 {
+		g.Go(read)
+		return
+	}
+	g.ranges <- struct{}{}
+	g.Go(func() error {
+		defer func() { <-g.ranges }()
+		return read()
+	})
+}
