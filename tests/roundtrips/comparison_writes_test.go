@@ -19,10 +19,24 @@ func (k *drawnKind) String() string { return k.name }
 
 // drawnKinds repeats the kinds that have many options.
 var drawnKinds = []*drawnKind{
-	{"txn", drawTxn}, {"list", drawList}, {"put", drawPut}, {"resume", drawResume}, {"get", drawGet},
-	{"txn", drawTxn}, {"list", drawList}, {"delete", drawDelete}, {"notify", drawNotify}, {"mutex", drawMutex},
-	{"txn", drawTxn}, {"list", drawList}, {"stm", drawSTM}, {"resume", drawResume}, {"lease", drawLease},
-	{"txn", drawTxn}, {"history", drawHistory}, {"compact", drawCompact},
+	{"txn", drawTxn},
+	{"list", drawList},
+	{"put", drawPut},
+	{"resume", drawResume},
+	{"get", drawGet},
+	{"txn", drawTxn},
+	{"list", drawList},
+	{"delete", drawDelete},
+	{"notify", drawNotify},
+	{"mutex", drawMutex},
+	{"txn", drawTxn},
+	{"list", drawList},
+	{"stm", drawSTM},
+	{"resume", drawResume},
+	{"lease", drawLease},
+	{"txn", drawTxn},
+	{"history", drawHistory},
+	{"compact", drawCompact},
 }
 
 const (
