@@ -331,8 +331,12 @@ func (a *actor) run() {
 	}
 }
 
-// pauseUntil begins the round later, at a phase of the period of etcd's watchers.
+// pauseUntil begins the round later, at a phase of the period of etcd's watchers. A process
+// shares the reads of replays for a second, so the round would otherwise repeat none of them.
 func (a *actor) pauseUntil(phase time.Duration) {
+	if a.round > 0 {
+		time.Sleep(time.Second)
+	}
 	time.Sleep(untilPhase(phase))
 	a.began = time.Now()
 }
