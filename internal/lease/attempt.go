@@ -28,7 +28,7 @@ const (
 	// the available members is done.
 	stateMemberDown
 	// stateMemberFull fails a call. The work on the other members is done, and
-	// the background reapers poll for space.
+	// the background reapers continue once the member has space.
 	stateMemberFull
 )
 

@@ -18,10 +18,10 @@
 // A member has no etcd leases, so it never deletes a key by itself. When the timer
 // expires or is revoked, a process reaps the lease: it marks the lease's record dead
 // on every member, deletes the attached keys with ordinary metaetcd writes, and
-// removes the records (reap.go, mark.go, reaper.go, slots.go). For example, if an
-// expired lease has /a on one member and /b on another, one transaction deletes both,
-// and watchers see both deletes at the same revision. [Call.Revoke] lists the steps.
-// Concurrent calls share the requests that write their records (group.go).
+// removes the records (reap.go, mark.go, reaper.go, schedule.go, slots.go). For example,
+// if an expired lease has /a on one member and /b on another, one transaction deletes
+// both, and watchers see both deletes at the same revision. [Call.Revoke] lists the
+// steps. Concurrent calls share the requests that write their records (group.go).
 //
 // If the coordinator loses its data, a rebuild restores the sentinels from the
 // members' records. Each rebuild begins a new epoch, and a member rejects the writes
@@ -59,6 +59,7 @@
 //   - A lease's keys are deleted in one transaction, unless there are too many, a
 //     member has reached its quota, or a member has been unavailable for
 //     wire.NoLeaderAfter.
+//   - An ended lease that waits for a member costs no goroutine and no request.
 //   - A reap deletes a key only if it saw the key attached to the lease after the
 //     record was marked dead, and the key has not changed since.
 //   - ErrLeaseNotFound is returned only when the lease has neither a sentinel

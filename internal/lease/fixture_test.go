@@ -273,6 +273,7 @@ func newMember(name string, txn txnFunc) *member.Member {
 	return member.New(member.Config{
 		Name:       name,
 		KV:         txnKV{txn: txn},
+		Timeout:    requestTimeout,
 		Stopper:    syncutil.NewStopper(context.Background()),
 		Logger:     zap.NewNop(),
 		Stopped:    func() error { return nil },

@@ -101,9 +101,10 @@ type Lessor struct {
 	// to their own timer; see adoptSentinel.
 	adopted sync.Map
 
-	mu        sync.Mutex
-	scheduled map[grant]struct{}
-	unknown   map[int64][]waiter // callers of renewUnknown, by lease
+	mu             sync.Mutex
+	scheduled      map[grant]reapStatus
+	awaitsRecovery bool               // resumeParked is running
+	unknown        map[int64][]waiter // callers of renewUnknown, by lease
 }
 
 // requestTimeout limits one attempt of a request, which is then retried.
@@ -127,7 +128,7 @@ func New(cfg Config) *Lessor {
 	}
 	l := &Lessor{
 		cfg: cfg, cache: NewCache(len(cfg.Members)), slots: newReapSlots(len(cfg.Members)),
-		scheduled: map[grant]struct{}{}, unknown: map[int64][]waiter{},
+		scheduled: map[grant]reapStatus{}, unknown: map[int64][]waiter{},
 	}
 	l.ended, l.timerless = &endedGrants{}, make(chan struct{}, 1)
 	if old != nil {

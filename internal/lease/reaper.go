@@ -90,6 +90,7 @@ func (l *Lessor) watchSentinels(ctx context.Context) error {
 			}
 			l.renew.prune()
 			l.ended.prune()
+			l.pruneParked()
 			again.Reset(reconcileInterval)
 		case <-news:
 			news = nil // ignore further signals until the timer fires
@@ -172,15 +173,17 @@ func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb
 	if err != nil {
 		return err
 	}
+	var ended []grant
 	for _, g := range grants {
 		if sentinels[g.id].Grant != g.grant {
-			l.schedule(g) //nolint:contextcheck // the reap outlives the call
+			ended = append(ended, g)
 			continue
 		}
 		for member, rev := range reached {
 			l.cache.confirm(member, g, rev)
 		}
 	}
+	l.schedule(ended...) //nolint:contextcheck // the reaps outlive the call
 	for _, s := range sentinels {
 		if s.timer == 0 {
 			syncutil.Wake(l.timerless)
@@ -188,32 +191,6 @@ func (l *Lessor) scheduleEnded(ctx context.Context, grants []grant, reads ...*pb
 		}
 	}
 	return nil
-}
-
-// schedule ensures that this process or another reaps a grant that appears to
-// have ended.
-func (l *Lessor) schedule(g grant) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if _, ok := l.scheduled[g]; ok {
-		return
-	}
-	spawned := l.stopper.Spawn(func() {
-		l.ensureReaped(g)
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		delete(l.scheduled, g)
-	})
-	if spawned {
-		l.scheduled[g] = struct{}{}
-	}
-}
-
-// takeOver has a grant reaped without the wait for other processes, because they
-// leave it to this one.
-func (l *Lessor) takeOver(g grant) {
-	l.ended.note(g, 0).reaping.Store(true)
-	l.schedule(g)
 }
 
 // leaveToOthers waits for the given time, or until a grant is gone or this process
@@ -232,10 +209,10 @@ func (l *Lessor) leaveToOthers(g grant, end *endedGrant, wait time.Duration) boo
 	return false
 }
 
-// ensureReaped returns when a grant is gone or turns out to be alive. It reaps
-// the grant after giving other processes a chance. Marking a record dead is the
+// ensureReaped returns when a grant is gone, is parked, or turns out to be alive. It
+// reaps the grant after giving other processes a chance. Marking a record dead is the
 // election: a process that finds only the marks of others yields, once.
-func (l *Lessor) ensureReaped(g grant) {
+func (l *Lessor) ensureReaped(g grant) (parked bool) {
 	ctx := l.stopper.Context()
 	end := l.ended.note(g, 0)
 	mode := reapIfFirst
@@ -251,7 +228,7 @@ func (l *Lessor) ensureReaped(g grant) {
 		}
 		slot, err := l.acquireSlot(ctx, g.id, last)
 		if err != nil {
-			return
+			return false
 		}
 		if present, dead := l.cache.state(g); !present || (dead && mode == reapIfFirst) { // Another process was quicker.
 			slot.Release(1)
@@ -259,7 +236,7 @@ func (l *Lessor) ensureReaped(g grant) {
 			continue
 		}
 		end.reaping.Store(true)
-		before := l.availability()
+		before := l.recoveries()
 		began := time.Now()
 		out, err := l.tryReap(ctx, g, mode)
 		slot.Release(1) // The waits below may last as long as an outage.
@@ -270,7 +247,7 @@ func (l *Lessor) ensureReaped(g grant) {
 			if l.reapOutage.End() {
 				l.cfg.Logger.Info("leases are reaped again")
 			}
-			return
+			return false
 		case out.state == stateTaken:
 			end.reaping.Store(false)
 			// The winner has up to four times as many requests left, which are as slow.
@@ -284,10 +261,11 @@ func (l *Lessor) ensureReaped(g grant) {
 			if !brief && !l.retired() && l.reapOutage.Begin() {
 				l.cfg.Logger.Warn("failed to reap a lease; retrying", zap.Int64("lease", g.id), zap.Error(last))
 			}
-			if out.state == stateMemberDown {
-				l.awaitRecovery(ctx, before)
+			if l.waitsForMember(out, last) && l.park(g, before) {
+				return true
 			}
 			_ = syncutil.Pause(ctx, reapRetryDelay+rand.N(reapRetryDelay))
 		}
 	}
+	return false
 }

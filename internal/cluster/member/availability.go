@@ -57,6 +57,7 @@ func (m *Member) transition(next health, from ...health) bool {
 	switch {
 	case a.health == down:
 		a.silence.End()
+		m.recoveries.Add(1)
 		a.up, a.cancelUp = context.WithCancelCause(context.Background())
 		if a.timer != nil && !a.timer.Stop() {
 			a.timeout, a.expire = context.WithCancelCause(context.Background())
@@ -85,6 +86,10 @@ func (m *Member) MarkDown() bool { return m.transition(down, healthy, suspect) }
 // MarkUp records that the member's stream is up, and reports whether it was
 // down before.
 func (m *Member) MarkUp() bool { return m.transition(healthy, down) }
+
+// Recoveries counts how often the member has returned after it was down, or StillFull
+// has found that it has space again.
+func (m *Member) Recoveries() int64 { return m.recoveries.Load() }
 
 // Unavailable reports whether the member is suspect or down.
 func (m *Member) Unavailable() bool {

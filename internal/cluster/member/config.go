@@ -30,6 +30,7 @@ type Member struct {
 
 	availability *availability
 	refused      atomic.Pointer[time.Time] // see RefusesWrites
+	recoveries   atomic.Int64              // see Recoveries
 	highest      *history.HighestReader
 
 	mu   sync.Mutex

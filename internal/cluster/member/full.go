@@ -32,9 +32,13 @@ func (m *Member) RefusesWrites() bool {
 	return at != nil && time.Since(*at) < refusalLasts
 }
 
+// HasRefused reports whether the member has refused a write because of an alarm or its
+// quota, and StillFull has not found space since.
+func (m *Member) HasRefused() bool { return m.refused.Load() != nil }
+
 // Full reports whether the member rejects puts because of an alarm or its
 // quota. It writes nothing and needs no permission beyond that for the keys.
-func (m *Member) Full(ctx context.Context) bool { return wire.IsFull(m.tryPut(ctx)) }
+func (m *Member) Full(ctx context.Context) bool { return wire.IsFull(m.TryPut(ctx)) }
 
 // StillFull returns the member's refusal if it has refused a write, and still rejects
 // puts. Only after a refusal does it send a request.
@@ -45,18 +49,20 @@ func (m *Member) StillFull(ctx context.Context) error {
 	}
 	trying, cancel := context.WithTimeout(ctx, m.Timeout)
 	defer cancel()
-	err := wire.WhileTransient.Do(trying, m.tryPut)
+	err := wire.WhileTransient.Do(trying, m.TryPut)
 	switch {
 	case err == nil:
-		m.refused.CompareAndSwap(refused, nil)
+		if m.refused.CompareAndSwap(refused, nil) {
+			m.recoveries.Add(1)
+		}
 	case wire.IsFull(err):
 		return err
 	}
 	return ctx.Err() // If the member is unavailable, the write waits for it like any other.
 }
 
-// tryPut sends a put on a branch that is never taken.
-func (m *Member) tryPut(ctx context.Context) error {
+// TryPut sends a put on a branch that is never taken, which a full member refuses.
+func (m *Member) TryPut(ctx context.Context) error {
 	_, err := m.Txn(ctx, request.TrialPut(format.KeyFence))
 	return err
 }
