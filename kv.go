@@ -87,9 +87,10 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // half of its quota, Compact frees the deleted data too. A watch that has not yet
 // received the events of rev may then fail with ErrCompacted.
 //
-// Compact waits for all members. If ctx ends before a member responds, the next
-// compaction discards that member's history. With
-// [clientv3.WithCompactPhysical], Compact also waits until the space is free.
+// Compact succeeds without a member that has been unavailable for five seconds.
+// Any process compacts that member about 30 seconds after its return. With
+// [clientv3.WithCompactPhysical], Compact waits until the space is free on all
+// members, but it compacts the available ones first.
 func (c *Client) Compact(
 	ctx context.Context, rev int64, opts ...clientv3.CompactOption,
 ) (*clientv3.CompactResponse, error) {

@@ -52,9 +52,9 @@ func (a Auto) ByAge(period time.Duration) {
 	a.Stopper.Spawn(func() {
 		for {
 			if c := a.Now(); len(still.grown(c, minGrowth)) > 0 {
-				a.endStandstill(c, still.rev)
+				a.endStandstill(c, &still)
 			}
-			noted.add(a.Now().Feeds.Known())
+			noted.add(a.Now().newest())
 			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && a.compactTo(rev) {
 				next = time.Now().Add(interval)
 			}
@@ -75,7 +75,7 @@ func (a Auto) ByCount(n int64) {
 	a.Stopper.Spawn(func() {
 		for syncutil.Pause(a.Stopper.Context(), revisionInterval) == nil {
 			c := a.Now()
-			a.compactTo(c.Record.Before(c.Feeds.Known(), n))
+			a.compactTo(c.Record.Before(c.newest(), n))
 
 			isShort := func(m *member.Member) bool { return c.isShortOfSpace(a.Stopper.Context(), m) }
 			if slices.ContainsFunc(still.grown(c, minGrowth), isShort) {
@@ -85,18 +85,23 @@ func (a Auto) ByCount(n int64) {
 	})
 }
 
-// endStandstill takes the revision after rev, unless rev is empty; see standstill.go.
-func (a Auto) endStandstill(c *Compactor, rev int64) {
-	if c.isEmpty(rev) {
+// newest returns the highest revision that the process knows of. In a process that
+// serves no requests, Known alone stands still while a member is out of service.
+func (c *Compactor) newest() int64 { return max(c.Feeds.Known(), c.Feeds.Highest()) }
+
+// endStandstill takes the revision after the one that stands still, unless that is empty;
+// see standstill.go.
+func (a Auto) endStandstill(c *Compactor, still *standstill) {
+	if c.isEmpty(still.rev) {
 		return
 	}
-	if err := c.takeEmptyRevision(c.Stopper.Context(), rev); err != nil && !c.Stopper.Stopped() {
+	if err := c.takeEmptyRevision(c.Stopper.Context(), still.rev); err != nil && !c.Stopper.Stopped() && still.failing.Begin() {
 		a.Logger.Warn("failed to advance the revision for a compaction; trying again later", zap.Error(err))
 	}
 }
 
-// compactTo compacts to rev, and reports whether the history below rev is
-// gone. It is no failure if another process has compacted further. It repeats a
+// compactTo compacts to rev, and reports whether the compaction is
+// recorded. It is no failure if another process has compacted further. It repeats a
 // compaction at an empty revision, which frees what the members have written since.
 func (a Auto) compactTo(rev int64) bool {
 	c := a.Now()
@@ -115,7 +120,7 @@ func (a Auto) compactTo(rev int64) bool {
 			a.Logger.Warn("failed to compact automatically; trying again later",
 				zap.Int64("revision", rev), zap.Error(err))
 		}
-		return false
+		return c.Feeds.Compacted.Load() >= rev // catchup.go finishes a compaction that is recorded.
 	}
 	return true
 }

@@ -1,14 +1,19 @@
 package compact
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
@@ -43,68 +48,102 @@ type Config struct {
 // concurrent use.
 type Compactor struct {
 	Config
-	pendingCompacted atomic.Int64 // see raiseHomeLater
+	// finished has, by member, the last compaction that this process knows to be done there.
+	finished []atomic.Int64
+	// owedToHome is the last compaction that this process could not record on the home member.
+	owedToHome syncutil.Watermark
 }
 
-// New returns a Compactor. Its background tasks end with the Stopper.
-func New(cfg Config) *Compactor { return &Compactor{Config: cfg} }
+// New returns a Compactor. Call Run once the engine is open.
+func New(cfg Config) *Compactor {
+	return &Compactor{Config: cfg, finished: make([]atomic.Int64, len(cfg.Members))}
+}
+
+// pollInterval is how often a compaction checks whether a member is full or unreachable,
+// or has recovered.
+const pollInterval = 500 * time.Millisecond
 
 func (c *Compactor) isDamaged(m *member.Member) bool { return c.Guards[m.Index].Damage() != nil }
 
 // Compact discards the history below a revision. It first raises the record of
 // the compacted revision by compare-and-swap, so that every process rejects
-// older reads, and then compacts each member. It works even if clusters are out
-// of space. It leaves out a damaged member, and then returns that one's error.
-// Repeating it at the same revision finishes an interrupted call.
+// older reads, and then compacts each member that it can reach. It works even if
+// clusters are out of space. Repeating it at the same revision finishes an
+// interrupted call.
 //
-// Compact returns once all members have responded, with a header that covers
-// the current revision. Errors are ErrCompacted, ErrFutureRev, or name the
-// member.
+// Compact waits for an unreachable member only if it can reach no member, or if the
+// request is physical. It leaves out a damaged member, and then returns that member's
+// error. Other errors are ErrCompacted, ErrFutureRev, or name the member. The header
+// covers the current revision.
 func (c *Compactor) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
-	h := c.Feeds.KnownHeader()
-	// Every step is idempotent, so it is retried while a member is down or
+	call := &call{req: r, header: c.Feeds.KnownHeader()}
+	// Every step is idempotent, so it is retried while a member restarts or
 	// elects a leader.
 	ctx, cancel := c.Stopper.WithContext(ctx)
 	defer cancel()
 	err := c.Reads.Serve(ctx, func(f *feed.Feed) error {
-		for {
-			err := c.planAndCompact(ctx, f, r, h)
-			if !errors.Is(err, member.ErrFrozen) {
-				return err
+		return c.retry(ctx, func() error { return c.planAndCompact(ctx, f, call) })
+	})
+	if call.begun && errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		err = nil // A later compaction has overtaken this one.
+	}
+	return call.header, err
+}
+
+// call is what the attempts of one Compact share.
+type call struct {
+	req    *pb.CompactionRequest
+	header *pb.ResponseHeader
+	begun  bool // an attempt may have recorded the revision
+}
+
+// retry repeats an attempt for as long as it fails with an unreachableError or ErrFrozen.
+func (c *Compactor) retry(ctx context.Context, attempt func() error) error {
+	for {
+		err := attempt()
+		switch unreachable, ok := errors.AsType[unreachableError](err); {
+		case ok:
+			if syncutil.Pause(ctx, pollInterval) != nil {
+				last := wire.WithMember(unreachable.member, status.FromContextError(ctx.Err()).Err())
+				return fmt.Errorf("%w (last error: %w)", ctx.Err(), last)
 			}
+		case errors.Is(err, member.ErrFrozen):
 			if _, err := c.Clock.Sync(ctx); err != nil {
 				return err
 			}
+		default:
+			return err
 		}
-	})
-	return h, err
+	}
 }
 
-// planAndCompact makes one attempt of Compact, and raises the revision in h.
-func (c *Compactor) planAndCompact(
-	ctx context.Context, f *feed.Feed, r *pb.CompactionRequest, h *pb.ResponseHeader,
-) error {
-	current, err := c.currentUnlessFull(ctx, f, r.Revision)
+// planAndCompact makes one attempt of Compact.
+func (c *Compactor) planAndCompact(ctx context.Context, f *feed.Feed, call *call) error {
+	rev := call.req.Revision
+	current, err := c.currentUnlessBlocked(ctx, f, rev)
 	var p plan
 	switch {
-	case errors.Is(err, errMemberFull):
-		p, err = c.planFromMembers(ctx, r.Revision)
+	case errors.Is(err, errNoFence):
+		p, err = c.planFromMembers(ctx, rev)
 	case err == nil:
-		p, err = c.planFromLog(ctx, f, r.Revision, current)
+		p, err = c.planFromLog(ctx, f, rev, current)
 	default:
 		return err
 	}
-	if err == nil && max(p.epoch, f.Log.Epoch()) >= format.FreezeEpoch(c.Clock.Epoch()) {
-		// The plan may reach beyond the end of this period.
+	if err == nil && c.isFrozen(max(p.epoch, f.Log.Epoch())) {
 		return member.ErrFrozen
 	}
 	if err == nil {
-		h.Revision = max(h.Revision, current, p.rev)
+		call.header.Revision = max(call.header.Revision, current, p.rev)
 		c.keepPast(p)
-		err = c.compact(ctx, f, p, r)
+		err = c.compact(ctx, f, p, call)
 	}
 	return read.WrapIfRequested(err, true)
 }
+
+// isFrozen reports whether a member's epoch shows that this period is ending. A plan
+// for that member may reach beyond the end of the period.
+func (c *Compactor) isFrozen(epoch int64) bool { return epoch >= format.FreezeEpoch(c.Clock.Epoch()) }
 
 // plan says how far to compact each member.
 type plan struct {
@@ -114,9 +153,12 @@ type plan struct {
 	// see deleted.go.
 	memberRevs []int64
 	epoch      int64 // the highest that was read from a member directly
-	// damaged has the errors of the members that are left out, by index. A repair
-	// needs their history.
-	damaged map[int]error
+	// leftOut says, by member, why it is not compacted; see unreachable.go.
+	leftOut []error
+}
+
+func (c *Compactor) newPlan(rev int64) plan {
+	return plan{rev: rev, memberRevs: make([]int64, len(c.Members)), leftOut: make([]error, len(c.Members))}
 }
 
 // planFromLog plans a compaction at rev, given the current revision, which must
@@ -128,9 +170,10 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 	if rev > current {
 		return p, rpctypes.ErrGRPCFutureRev
 	}
-	p = plan{rev: rev, memberRevs: make([]int64, len(c.Members))}
-	return p, syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) (err error) {
-		if cut := c.Members[i].Cut; rev <= cut.Since { // Revisions before the cut cannot be read anyway.
+	p = c.newPlan(rev)
+	return p, c.planEach(ctx, p, func(ctx context.Context, m *member.Member) (err error) {
+		i := m.Index
+		if cut := m.Cut; rev <= cut.Since { // Revisions before the cut cannot be read anyway.
 			p.memberRevs[i] = cut.Start
 			return nil
 		}
@@ -162,77 +205,93 @@ func withinPast(t format.TopologyRecord, name string, rev, memberRev int64) int6
 	return memberRev
 }
 
-func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, r *pb.CompactionRequest) error {
-	if compacted := c.Feeds.Compacted.Load(); p.rev <= compacted { // the record may lag if its member was full
-		if p.rev > 0 && r.Revision >= compacted {
-			c.repeatCompaction(ctx, p, compacted, r.Physical)
+// compact records a plan, and carries it out.
+func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, call *call) error {
+	if compacted := c.Feeds.Compacted.Load(); p.rev <= compacted && !call.begun {
+		if p.rev > 0 && call.req.Revision >= compacted {
+			c.repeat(ctx, p, compacted, call.req.Physical)
 		}
 		return rpctypes.ErrGRPCCompacted
 	}
-	if err := c.recordCompacted(ctx, p.rev); err != nil {
+	err := c.record(ctx, p, p.rev)
+	if call.begun && errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		err = nil
+	}
+	call.begun = call.begun || err == nil || isUnreachable(err)
+	if err != nil {
 		return err
 	}
 	c.Feeds.Compacted.Raise(p.rev)
 	f.Forget()
 	c.recordClosed(ctx)
-	// A failure on one member must not keep the others from freeing space.
-	return syncutil.FanOutAll(len(c.Members)+1, func(i int) error {
-		if i == len(c.Members) {
-			return c.compactFullCoordinator(ctx, r.Physical)
-		}
-		if err := p.damaged[i]; err != nil {
-			return err
-		}
-		return c.compactMember(ctx, c.Members[i], p, r.Physical)
-	})
+	return c.compactAll(ctx, p, call.req.Physical)
 }
 
-// recordCompacted stores the compacted revision. It returns ErrCompacted if the
-// record is already at or above rev.
-func (c *Compactor) recordCompacted(ctx context.Context, rev int64) error {
-	if c.isDamaged(c.Home) {
-		return c.recordCompactedElsewhere(ctx, rev)
+// compactAll compacts the members as planned. A failure on one member does not keep the
+// others from freeing space.
+func (c *Compactor) compactAll(ctx context.Context, p plan, physical bool) error {
+	err := syncutil.FanOutAll(len(c.Members)+1, func(i int) (err error) {
+		if i == len(c.Members) {
+			return c.compactFullCoordinator(ctx, physical)
+		}
+		m := c.Members[i]
+		compact := func(ctx context.Context) error { return c.compactMember(ctx, m, p.rev, p.memberRevs[i], physical) }
+		if !physical {
+			err = c.step(ctx, p, m, compact)
+		} else if c.awaitMember(ctx, p, m); p.leftOut[i] == nil {
+			err = compact(ctx)
+		}
+		if isUnreachable(p.leftOut[i]) {
+			return nil
+		}
+		if err = cmp.Or(err, p.leftOut[i]); err == nil {
+			c.finished[i].Store(p.rev)
+		}
+		return err
+	})
+	return cmp.Or(err, p.noneRemains())
+}
+
+// awaitMember takes a member that was unreachable back into a plan, once it has returned.
+// If that fails, the member stays left out with the new error.
+func (c *Compactor) awaitMember(ctx context.Context, p plan, m *member.Member) {
+	if !isUnreachable(p.leftOut[m.Index]) {
+		return
 	}
-	err := c.Home.RaiseCompacted(ctx, rev)
-	if wire.IsFull(err) {
-		return c.recordCompactedElsewhere(ctx, rev)
-	}
-	return err
+	p.leftOut[m.Index] = c.retry(ctx, func() error {
+		if err := c.Guards[m.Index].Err(); err != nil {
+			return err
+		}
+		return whileReachable(ctx, m, func(ctx context.Context) (err error) {
+			p.memberRevs[m.Index], _, err = c.planMember(ctx, m, p.rev)
+			return err
+		})
+	})
 }
 
 // repeatWait limits how long a repeated Compact waits for a cluster that is
 // slow, or unavailable without being known as such.
 const repeatWait = time.Second
 
-// repeatCompaction runs the steps of the latest compaction again, because the
-// first call may have been interrupted. Most repeats have nothing left to do,
-// so it skips members that are down, and continues in the background after
-// repeatWait.
-func (c *Compactor) repeatCompaction(ctx context.Context, p plan, compacted int64, physical bool) {
-	waiting, finished := context.WithTimeout(ctx, repeatWait)
-	defer finished()
-	c.Stopper.Spawn(func() { //nolint:contextcheck // it may outlive the request
-		defer finished()
-		ctx, cancel := context.WithTimeout(c.Stopper.Context(), c.Timeout)
-		defer cancel()
-		err := syncutil.FanOutAll(len(c.Members)+1, func(i int) (err error) {
-			if i == len(c.Members) {
-				return c.compactFullCoordinator(ctx, physical)
-			}
-			m := c.Members[i]
-			if _, damaged := p.damaged[i]; damaged || !m.Up() {
-				return nil
-			}
-			if m == c.Home {
-				if err = c.recordCompacted(ctx, compacted); errors.Is(err, rpctypes.ErrGRPCCompacted) {
-					err = nil
-				}
-			}
-			return errors.Join(err, c.compactMember(ctx, m, p, physical))
-		})
-		if err != nil && !c.Stopper.Stopped() {
-			c.Logger.Warn("failed to repeat a compaction", zap.Int64("revision", compacted), zap.Error(err))
+// repeat runs the steps of the latest compaction again, because the first call may have
+// been interrupted. Most repeats have nothing left to do, so it skips the members that
+// are down. What fails or takes longer than repeatWait is left to catchup.go.
+func (c *Compactor) repeat(ctx context.Context, p plan, compacted int64, physical bool) {
+	ctx, cancel := context.WithTimeout(ctx, repeatWait)
+	defer cancel()
+	for i, m := range c.Members {
+		c.finished[i].Store(0)
+		if !m.Up() {
+			p.leftOut[i] = wire.Unavailable(m.Name)
+		}
+	}
+	var recording sync.WaitGroup
+	defer recording.Wait()
+	unshared := plan{leftOut: slices.Clone(p.leftOut)}
+	recording.Go(func() {
+		if err := c.record(ctx, unshared, compacted); err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			c.owedToHome.Raise(compacted)
 		}
 	})
-	<-waiting.Done()
+	_ = c.compactAll(ctx, p, physical)
 }

@@ -34,10 +34,10 @@ const (
 	maxSizeKeys  = wire.MaxScanValues
 )
 
-// compactMember compacts a member as planned, or further if that frees a large delete.
-func (c *Compactor) compactMember(ctx context.Context, m *member.Member, p plan, physical bool) error {
-	at := p.memberRevs[m.Index]
-	deleted, last, err := m.DeletesAfter(ctx, at, p.rev)
+// compactMember compacts a member at the member revision that is planned for rev, or
+// further if that frees a large delete.
+func (c *Compactor) compactMember(ctx context.Context, m *member.Member, rev, at int64, physical bool) error {
+	deleted, last, err := m.DeletesAfter(ctx, at, rev)
 	var large bool
 	if err == nil {
 		large, err = isLarge(ctx, m, deleted, at)

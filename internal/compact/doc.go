@@ -6,7 +6,10 @@
 // automatic compaction.
 //
 //   - compact.go translates the revision, and compacts the members.
-//   - nospace.go does so while members have reached their quota or are damaged.
+//     record.go stores the compacted revision.
+//   - nospace.go plans without the closed revision, while a member takes no writes.
+//   - unreachable.go leaves out the members that are damaged or unreachable.
+//   - catchup.go lets every process finish the recorded compaction in the background.
 //   - deleted.go also frees the values that were deleted at the compacted revision
 //     itself.
 //   - auto.go compacts on the same schedules as etcd's auto-compaction. standstill.go
@@ -21,5 +24,8 @@
 //     must begin at R+1 instead: after a [Direct] compaction, and if R was a large
 //     delete on a member that is short of space.
 //   - If a compaction is interrupted, repeating the call finishes it.
-//   - A member that is full or damaged does not keep the others from freeing space.
+//   - A member that is full, damaged or unreachable does not keep the others from
+//     freeing space.
+//   - A recorded compaction reaches every member that some process can reach, without
+//     another call, unless the member is damaged.
 package compact

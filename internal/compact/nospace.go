@@ -5,41 +5,36 @@ import (
 	"errors"
 	"slices"
 	"sync"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file lets Compact work while clusters are out of space. A full etcd
-// accepts compactions but no puts, so it takes neither the fence that closes a
-// revision nor the record of the compacted revision. A damaged member takes
-// neither, and the others must not fill up until somebody has repaired it.
+// This file lets Compact work while a member takes no writes. A full etcd accepts
+// compactions but no puts, so it does not take the fence that closes a revision.
+// Neither does a damaged or unreachable member, and the others must not fill up until
+// it is back.
 
-// spaceCheckInterval is how often a compaction checks whether a member is full,
-// or has space again.
-const spaceCheckInterval = 500 * time.Millisecond
+var errNoFence = errors.New("metaetcd: a full, damaged or unavailable member blocks the closed revision")
 
-var errMemberFull = errors.New("metaetcd: a full or damaged member holds up the closed revision")
-
-// currentUnlessFull is Reader.RevisionFor, but fails with errMemberFull if it
-// has to wait while a member is full, or if one is damaged.
-func (c *Compactor) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
+// currentUnlessBlocked is Reader.RevisionFor, but fails with errNoFence if it has to
+// wait while a member is full or unreachable, or if one is damaged.
+func (c *Compactor) currentUnlessBlocked(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	if rev > 0 && slices.ContainsFunc(c.Members, c.isDamaged) {
-		return 0, errMemberFull
+		return 0, errNoFence
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	var checks sync.WaitGroup
 	for _, m := range c.Members {
 		checks.Go(func() {
-			for syncutil.Pause(ctx, spaceCheckInterval) == nil {
-				if c.isDamaged(m) || m.Full(ctx) {
-					cancel(errMemberFull)
+			for syncutil.Pause(ctx, pollInterval) == nil {
+				if c.takesNoFence(ctx, m) {
+					cancel(errNoFence)
 				}
 			}
 		})
@@ -47,10 +42,19 @@ func (c *Compactor) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int
 	current, err := c.Reads.RevisionFor(ctx, f, rev)
 	cancel(nil)
 	checks.Wait()
-	if err != nil && errors.Is(context.Cause(ctx), errMemberFull) {
-		return 0, errMemberFull
+	if err != nil && errors.Is(context.Cause(ctx), errNoFence) {
+		return 0, errNoFence
 	}
 	return current, err
+}
+
+// takesNoFence reports whether a member is damaged, unreachable or full.
+func (c *Compactor) takesNoFence(ctx context.Context, m *member.Member) bool {
+	if c.isDamaged(m) {
+		return true
+	}
+	err := whileReachable(ctx, m, m.TryPut)
+	return wire.IsFull(err) || isUnreachable(err)
 }
 
 // planFromMembers plans a compaction at a revision that is not closed. A write
@@ -59,23 +63,21 @@ func (c *Compactor) currentUnlessFull(ctx context.Context, f *feed.Feed, rev int
 //
 // The plan stops at the highest revision that a member has recorded. Revisions
 // above it are empty, and a rebuilt clock may allocate them again.
-func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (p plan, err error) {
-	var highest int64
-	p.memberRevs, p.damaged = make([]int64, len(c.Members)), map[int]error{}
-	for i, m := range c.Members {
-		if err := c.Guards[i].Err(); err != nil {
-			p.damaged[i] = err
-			continue
-		}
-		r, err := wire.RetryTransient(ctx, m.ReadRecords)
-		if err != nil {
-			return p, err
-		}
-		highest, p.memberRevs[i], p.epoch = max(highest, r.Clock, r.Fence), r.Rev, max(p.epoch, r.Epoch)
-		c.Feeds.Compacted.Raise(r.Compacted)
+func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (plan, error) {
+	p := c.newPlan(rev)
+	records := make([]member.Records, len(c.Members))
+	err := c.planEach(ctx, p, func(ctx context.Context, m *member.Member) (err error) {
+		records[m.Index], err = wire.RetryTransient(ctx, m.ReadRecords)
+		return err
+	})
+	if err != nil {
+		return p, err
 	}
-	if len(p.damaged) == len(c.Members) {
-		return p, p.damaged[0]
+	highest := c.Feeds.Highest() // It may be on a member that is left out.
+	for _, r := range records {
+		highest = max(highest, r.Clock, r.Fence)
+		p.epoch = max(p.epoch, r.Epoch)
+		c.Feeds.Compacted.Raise(r.Compacted)
 	}
 	if rev > max(highest, c.Feeds.Known()) {
 		now, _, err := c.Clock.Read(ctx)
@@ -87,68 +89,10 @@ func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (p plan, err
 		}
 	}
 	p.rev = min(rev, highest)
-	return p, syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) (err error) {
-		if _, damaged := p.damaged[i]; damaged {
-			return nil
-		}
-		p.memberRevs[i], err = c.Members[i].LastRevisionUpTo(ctx, p.rev-1, p.memberRevs[i])
+	return p, c.planEach(ctx, p, func(ctx context.Context, m *member.Member) (err error) {
+		p.memberRevs[m.Index], err = m.LastRevisionUpTo(ctx, p.rev-1, records[m.Index].Rev)
 		return err
 	})
-}
-
-// recordCompactedElsewhere records the compacted revision while the member that
-// keeps it is full or damaged: on the first other member that has space, because processes
-// follow the highest record of all members. If all are full, other processes
-// learn of the compaction only when a member rejects their reads.
-//
-// Either way the home member's record is raised in the background once it has space.
-func (c *Compactor) recordCompactedElsewhere(ctx context.Context, rev int64) error {
-	for _, m := range c.Members {
-		if m == c.Home || !m.Up() || c.isDamaged(m) {
-			continue
-		}
-		err := m.RaiseCompacted(ctx, rev)
-		if wire.IsFull(err) {
-			continue
-		}
-		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			c.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
-		}
-		return err
-	}
-	c.raiseHomeLater(rev) //nolint:contextcheck // it outlives the request
-	return nil
-}
-
-// raiseHomeLater raises the home member's record to rev once the home member has space,
-// unless a later compaction comes first. Repeated calls share one goroutine.
-func (c *Compactor) raiseHomeLater(rev int64) {
-	if c.pendingCompacted.Swap(rev) == rev {
-		return
-	}
-	c.Stopper.Spawn(func() {
-		defer c.pendingCompacted.CompareAndSwap(rev, 0)
-		ctx := c.Stopper.Context()
-		for syncutil.Pause(ctx, spaceCheckInterval) == nil && c.Feeds.Compacted.Load() <= rev {
-			if !wire.IsFull(c.Home.RaiseCompacted(ctx, rev)) {
-				return
-			}
-		}
-	})
-}
-
-// recordWait limits how long a compaction waits for recordClosed.
-const recordWait = 500 * time.Millisecond
-
-// recordClosed stores the closed revision on the coordinator. A compaction discards
-// the marks, and a process that starts while a member is full needs one or the other.
-// A coordinator that is full or unavailable does not fail the compaction.
-func (c *Compactor) recordClosed(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, recordWait)
-	defer cancel()
-	if err := c.Clock.RecordClosed(ctx, c.Feeds.Closed()); err != nil {
-		c.Logger.Debug("failed to record the closed revision of a compaction", zap.Error(err))
-	}
 }
 
 // compactFullCoordinator drops the coordinator's whole history if it reports

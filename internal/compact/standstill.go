@@ -31,7 +31,8 @@ const minGrowth = 1000
 type standstill struct {
 	compactor *Compactor
 	rev       int64
-	since     []int64 // each member's revision when rev was first seen, or 0
+	since     []int64         // each member's revision when rev was first seen, or 0
+	failing   syncutil.Outage // no revision after rev can be taken
 }
 
 // grown returns the members that have had at least n revisions since the first call
@@ -41,7 +42,7 @@ func (s *standstill) grown(c *Compactor, n int64) (members []*member.Member) {
 	if f == nil {
 		return nil
 	}
-	if rev := max(c.Feeds.Known(), c.Feeds.Highest()); c != s.compactor || rev != s.rev {
+	if rev := c.newest(); c != s.compactor || rev != s.rev {
 		*s = standstill{compactor: c, rev: rev, since: make([]int64, len(c.Members))}
 	}
 	for i, m := range c.Members {
@@ -73,8 +74,8 @@ func (c *Compactor) takeEmptyRevision(ctx context.Context, rev int64) error {
 	}
 	// Without a fence on every member, each attempt would use up a revision in vain.
 	err = syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) error {
-		if m := c.Members[i]; c.isDamaged(m) || m.Full(ctx) {
-			return errMemberFull
+		if c.takesNoFence(ctx, c.Members[i]) {
+			return errNoFence
 		}
 		_, err := c.Members[i].ReadFence(ctx)
 		return err

@@ -211,7 +211,7 @@ func TestWrongEtcdAtMembersAddress(t *testing.T) {
 				requireNamed(cli.Get(s.within(5*time.Second), "a/k"))
 				requireNamed(cli.Get(s.within(5*time.Second), "a/k", clientv3.WithSerializable()))
 				requireNamed(cli.Get(s.within(5*time.Second), "a/", clientv3.WithPrefix(), clientv3.WithRev(first)))
-				requireNamed(cli.Compact(s.within(5*time.Second), last))
+				requireNamed(cli.Compact(s.within(5*time.Second), last, clientv3.WithCompactPhysical()))
 				health := cli.Health(s.within(5 * time.Second))
 				requireNamed(nil, health)
 				require.NotErrorIs(t, health, metaetcd.ErrWrongEndpoint, "that is only a warning")

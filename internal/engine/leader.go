@@ -82,6 +82,9 @@ func (e *Engine) lostLeader(req proto.Message) (cluster string, lost bool) {
 		return "", false
 	}
 	members, coordinator := e.needs(req)
+	if r, ok := req.(*pb.CompactionRequest); ok && !r.Physical && e.anyHasLeader() {
+		members = nil // It leaves out the members without a leader.
+	}
 	for _, i := range members {
 		if m := e.Members[i]; m.NoLeader() {
 			return m.Name, true
@@ -90,7 +93,11 @@ func (e *Engine) lostLeader(req proto.Message) (cluster string, lost bool) {
 	return coordinatorName, coordinator && e.Clock.NoLeader()
 }
 
-// needs returns the clusters without which a request cannot be served.
+func (e *Engine) anyHasLeader() bool {
+	return slices.ContainsFunc(e.Members, func(m *member.Member) bool { return !m.NoLeader() })
+}
+
+// needs returns the clusters that a request waits for.
 func (e *Engine) needs(req proto.Message) (members []int, coordinator bool) {
 	_, held := e.Clock.Counted()
 	all := e.Reads.MembersOf([]byte{0}, []byte{0})
@@ -105,7 +112,7 @@ func (e *Engine) needs(req proto.Message) (members []int, coordinator bool) {
 	case *pb.CompactionRequest:
 		return all, !held
 	case *pb.LeaseGrantRequest:
-		if slices.ContainsFunc(e.Members, func(m *member.Member) bool { return !m.NoLeader() }) {
+		if e.anyHasLeader() {
 			return nil, true // any member will do
 		}
 	case *pb.LeaseTimeToLiveRequest:

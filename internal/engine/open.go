@@ -80,8 +80,8 @@ const coordinatorName = ""
 //     clock and the leases.
 //  4. Open the first feed. It resolves the unfinished work of earlier
 //     processes, and closes every revision up to the clock's current one.
-//  5. Start reaping leases, which uses the read and write paths, and
-//     supervising the feed.
+//  5. Start reaping leases, which uses the read and write paths,
+//     finishing compactions, and supervising the feed.
 func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error) {
 	if err := e.openTopology(ctx, t); err != nil {
 		return err
@@ -101,6 +101,7 @@ func (e *Engine) open(ctx context.Context, t *format.TopologyRecord) (err error)
 	e.useFeed(f) //nolint:contextcheck // the feed outlives the call
 	e.opened = time.Now()
 	e.Leases.Run()
+	e.compactor.Run()                          //nolint:contextcheck // it outlives the call
 	e.Stopper.Spawn(func() { e.supervise(f) }) //nolint:contextcheck // the engine outlives the call
 	return nil
 }
