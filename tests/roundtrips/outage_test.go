@@ -1,0 +1,288 @@
+package roundtrips
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+var outages = flag.Int("outages", 10, "how many outages TestLongOutage draws")
+
+// outageKind is what happens to the member. The test takes the kinds in turn.
+type outageKind string
+
+const (
+	outageDown    outageKind = "refuses connections"
+	outageHung    outageKind = "hangs"
+	outageFull    outageKind = "has the alarm NOSPACE"
+	outageDamaged outageKind = "runs on an empty disk"
+	outageCutOff  outageKind = "is unreachable for the process that compacts"
+)
+
+var outageKinds = []outageKind{outageDown, outageHung, outageFull, outageDamaged, outageCutOff}
+
+const (
+	outageMembers   = 3
+	outageProcesses = 3 // the first compacts, and the last restarts
+	retention       = 10 * time.Second
+	// An outage has three phases of this length. The last is compared with the second.
+	outagePhase = 6 * retention
+	// returnBound is how soon after its return the member must be compacted.
+	returnBound = 2 * time.Minute
+)
+
+// TestLongOutage keeps one member out of service for 18 retentions, under writes, leases,
+// watches and restarts of a process. The healthy members' history and the processes' costs
+// must level off, and watchers of healthy members must miss nothing. Nothing calls Compact
+// after the member's return, and it must be compacted all the same.
+//
+// To repeat only outage 7 of a run, add -run 'TestLongOutage/^7$' to its seed.
+func TestLongOutage(t *testing.T) {
+	tier.Set(t, tier.Long)
+	sampleAllocations(t)
+	for i := range *outages {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				random := seed.Rand(t)
+				o := &outage{
+					t: t, random: random,
+					kind: outageKinds[i%len(outageKinds)], automatic: i%2 == 0, faulty: random.IntN(outageMembers),
+				}
+				t.Logf("%s %s; automatic compaction: %t", memberName(o.faulty), o.kind, o.automatic)
+				o.deploy()
+				o.run()
+			})
+		})
+	}
+}
+
+// outage is one run of TestLongOutage. Member i has the keys below /i/.
+type outage struct {
+	t      *testing.T
+	random *rand.Rand
+
+	kind      outageKind
+	faulty    int  // the member
+	automatic bool // Config.AutoCompaction, or else calls as kube-apiserver makes them
+
+	coordinator *etcd
+	members     []*etcd
+	cutOff      link // from the first process to the faulty member
+	processes   [outageProcesses]*outageProcess
+
+	logLines, endedLeases atomic.Int64
+}
+
+// outageProcess is a process with its loads.
+type outageProcess struct {
+	*metaetcd.Client
+	ctx     context.Context // ends the loads
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+	clients []*clientv3.Client
+}
+
+func (o *outage) deploy() {
+	o.t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
+	o.coordinator = startEtcd(o.t, "coordinator")
+	for i := range outageMembers {
+		o.members = append(o.members, startEtcd(o.t, memberName(i)))
+	}
+	o.t.Cleanup(func() {
+		for _, p := range o.processes {
+			p.stop()
+		}
+	})
+	for p := range outageProcesses {
+		o.start(p, o.automatic && p == 0)
+	}
+}
+
+// start starts process p, without loads.
+func (o *outage) start(p int, compacts bool) {
+	process := &outageProcess{}
+	dial := func(e *etcd, from *link) *clientv3.Client {
+		cli := e.dialOver(o.t, route{roundTrip: 10 * time.Millisecond, endpoints: 1, process: from, random: o.random})
+		process.clients = append(process.clients, cli)
+		return cli
+	}
+	cfg := metaetcd.Config{
+		Coordinator: dial(o.coordinator, new(link)), Logger: o.logger(), SpaceReserve: 10, LogBytes: 1 << 16, CacheEntries: 64,
+	}
+	if compacts {
+		cfg.AutoCompaction.Period = retention
+	}
+	for i, e := range o.members {
+		from := new(link)
+		if p == 0 && i == o.faulty {
+			from = &o.cutOff
+		}
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: memberName(i), Client: dial(e, from)})
+		cfg.Placement = append(cfg.Placement, metaetcd.Rule{Prefix: areaOf(i), Members: []string{memberName(i)}})
+	}
+	process.ctx, process.cancel = context.WithCancel(o.t.Context())
+	var err error
+	process.Client, err = metaetcd.New(process.ctx, cfg)
+	require.NoError(o.t, err)
+	o.processes[p] = process
+}
+
+func areaOf(member int) string { return fmt.Sprintf("/%d/", member) }
+
+// logger counts the lines, and keeps none: they would count as the processes' heap.
+func (o *outage) logger() *zap.Logger {
+	core := zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()), zapcore.AddSync(o.t.Output()), zap.InfoLevel)
+	return zap.New(zapcore.RegisterHooks(core, func(zapcore.Entry) error {
+		o.logLines.Add(1)
+		return nil
+	}))
+}
+
+func (p *outageProcess) stop() {
+	if p == nil {
+		return
+	}
+	p.cancel()
+	p.workers.Wait()
+	_ = p.Close()
+	for _, cli := range p.clients {
+		_ = cli.Close()
+	}
+}
+
+func (o *outage) run() {
+	for p := range outageProcesses {
+		o.startLoads(p)
+	}
+	time.Sleep(3*retention + time.Duration(o.random.Int64N(int64(retention))))
+
+	store := o.members[o.faulty].Server.KV()
+	beforeFault := store.Rev()
+	end := sync.OnceFunc(o.inflict())
+	o.t.Cleanup(end)
+	o.phase()
+	middle := o.phase()
+	o.phase().requireLevelWith(o.t, middle)
+
+	o.processes[0].stop() // the only one that compacts
+	o.processes[0] = nil
+	end()
+	returned := time.Now()
+	for store.FirstRev() < beforeFault {
+		require.Less(o.t, time.Since(returned), returnBound, "the member is not compacted")
+		time.Sleep(time.Second)
+	}
+	o.t.Logf("compacted %v after the return", time.Since(returned))
+	o.requireRecovered()
+}
+
+// inflict begins the fault while a write is on its way to the member, and returns the
+// function that ends it.
+func (o *outage) inflict() (end func()) {
+	e := o.members[o.faulty]
+	at := &e.endpoints[0]
+	at.hang()
+	time.Sleep(2 * writeInterval)
+	switch o.kind {
+	case outageHung:
+		return at.repair
+	case outageDown:
+		at.refuse()
+		return at.repair
+	case outageDamaged:
+		own := at.pipe
+		at.refuse()
+		at.pipe = startEtcd(o.t, "empty").endpoints[0].pipe
+		at.repair()
+		return func() {
+			at.refuse()
+			at.pipe = own
+			at.repair()
+		}
+	case outageFull:
+		o.setAlarm(e, pb.AlarmRequest_ACTIVATE)
+		at.repair()
+		return func() { o.setAlarm(e, pb.AlarmRequest_DEACTIVATE) }
+	default:
+		o.cutOff.hang()
+		at.repair()
+		return o.cutOff.repair
+	}
+}
+
+func (o *outage) setAlarm(e *etcd, action pb.AlarmRequest_AlarmAction) {
+	req := &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_NOSPACE, MemberID: uint64(e.Server.MemberID())}
+	_, err := e.Server.Alarm(context.Background(), req)
+	require.NoError(o.t, err)
+}
+
+func (o *outage) healthy() (members []int) {
+	for i := range outageMembers {
+		if i != o.faulty {
+			members = append(members, i)
+		}
+	}
+	return members
+}
+
+// phase restarts the last process, and measures each retention of one phase.
+func (o *outage) phase() (costs outageCosts) {
+	const restarts = outageProcesses - 1
+	o.processes[restarts].stop()
+	o.start(restarts, false)
+	o.startLoads(restarts)
+	for range outagePhase / retention {
+		o.timeOutConnections()
+		costs = append(costs, o.measure(retention))
+	}
+	return costs
+}
+
+// timeOutConnections closes the connections that hang, as gRPC's keep-alive does with the
+// shipped settings. gRPC would otherwise queue every request on them.
+func (o *outage) timeOutConnections() {
+	for _, l := range []*link{&o.members[o.faulty].endpoints[0].link, &o.cutOff} {
+		l.mu.Lock()
+		if l.repaired != nil {
+			for _, c := range l.conns {
+				_ = c.Close()
+			}
+			l.conns = nil
+		}
+		l.mu.Unlock()
+	}
+}
+
+// requireRecovered checks that all keys can be listed, and that the leases of the outage are gone.
+func (o *outage) requireRecovered() {
+	p := o.processes[1]
+	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
+	defer cancel()
+	time.Sleep(retention)
+	all, err := p.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	require.NoError(o.t, err)
+	require.Less(o.t, len(all.Kvs), 50)
+	for _, e := range o.members {
+		key, end := format.LeaseRange()
+		records, err := e.Server.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
+		require.NoError(o.t, err)
+		require.Less(o.t, records.Count, int64(30), "records of leases on %s", e.Config().Name)
+	}
+}
