@@ -88,7 +88,7 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // received the events of rev may then fail with ErrCompacted.
 //
 // Compact succeeds without a member that has been unavailable for five seconds.
-// Any process compacts that member about 30 seconds after its return. With
+// Any process compacts that member within a minute of its return. With
 // [clientv3.WithCompactPhysical], Compact waits until the space is free on all
 // members, but it compacts the available ones first.
 func (c *Client) Compact(

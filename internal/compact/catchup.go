@@ -3,6 +3,7 @@ package compact
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,7 +24,11 @@ import (
 // catchUpDelay is how long a process waits before it looks at a member: after a compaction,
 // so that the caller can finish, and after an outage, so that the streams of all processes
 // can resume before their revisions are compacted. It is also the pause after a failure.
-const catchUpDelay = 30 * time.Second
+// Each process adds up to catchUpJitter, so that the first does the work for all.
+const (
+	catchUpDelay  = 30 * time.Second
+	catchUpJitter = 10 * time.Second
+)
 
 // Run starts to keep the members up with the recorded compaction, until the Stopper stops.
 func (c *Compactor) Run() {
@@ -37,7 +42,8 @@ func (c *Compactor) Run() {
 func (c *Compactor) keepUp(ctx context.Context, m *member.Member) {
 	var failing syncutil.Outage
 	var paid int64 // of owedToHome
-	for due := time.Now().Add(catchUpDelay); syncutil.Pause(ctx, pollInterval) == nil; {
+	delay := catchUpDelay + rand.N(catchUpJitter)
+	for due := time.Now().Add(delay); syncutil.Pause(ctx, pollInterval) == nil; {
 		inService := !m.NoLeader() && !c.isDamaged(m)
 		if owed := c.owedToHome.Load(); m == c.Home && inService && owed > paid && c.raiseHome(ctx, owed) == nil {
 			paid = owed
@@ -55,7 +61,7 @@ func (c *Compactor) keepUp(ctx context.Context, m *member.Member) {
 					zap.String("member", m.Name), zap.Int64("revision", rev), zap.Error(err))
 			}
 		}
-		due = time.Now().Add(catchUpDelay)
+		due = time.Now().Add(delay)
 	}
 }
 

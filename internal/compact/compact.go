@@ -275,23 +275,26 @@ const repeatWait = time.Second
 
 // repeat runs the steps of the latest compaction again, because the first call may have
 // been interrupted. Most repeats have nothing left to do, so it skips the members that
-// are down. What fails or takes longer than repeatWait is left to catchup.go.
+// are down, and continues in the background after repeatWait. What fails is left to
+// catchup.go.
 func (c *Compactor) repeat(ctx context.Context, p plan, compacted int64, physical bool) {
-	ctx, cancel := context.WithTimeout(ctx, repeatWait)
-	defer cancel()
 	for i, m := range c.Members {
 		c.finished[i].Store(0)
 		if !m.Up() {
 			p.leftOut[i] = wire.Unavailable(m.Name)
 		}
 	}
-	var recording sync.WaitGroup
-	defer recording.Wait()
-	unshared := plan{leftOut: slices.Clone(p.leftOut)}
-	recording.Go(func() {
-		if err := c.record(ctx, unshared, compacted); err != nil && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			c.owedToHome.Raise(compacted)
-		}
+	waiting, finished := context.WithTimeout(ctx, repeatWait)
+	defer finished()
+	c.Stopper.Spawn(func() { //nolint:contextcheck // it may outlive the request
+		defer finished()
+		ctx, cancel := context.WithTimeout(c.Stopper.Context(), c.Timeout)
+		defer cancel()
+		var recording sync.WaitGroup
+		defer recording.Wait()
+		unshared := plan{leftOut: slices.Clone(p.leftOut)}
+		recording.Go(func() { _ = c.record(ctx, unshared, compacted) })
+		_ = c.compactAll(ctx, p, physical)
 	})
-	_ = c.compactAll(ctx, p, physical)
+	<-waiting.Done()
 }

@@ -53,7 +53,7 @@ func (c *Compactor) takesNoFence(ctx context.Context, m *member.Member) bool {
 	if c.isDamaged(m) {
 		return true
 	}
-	err := whileReachable(ctx, m, m.TryPut)
+	err := whileReachable(ctx, m, func(ctx context.Context) error { return wire.WhileTransient.Do(ctx, m.TryPut) })
 	return wire.IsFull(err) || isUnreachable(err)
 }
 

@@ -1,6 +1,7 @@
 package compact_test
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"testing"
@@ -16,13 +17,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/lease"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 // catchUpBound is how soon after its return a member must be compacted.
-const catchUpBound = 40 * time.Second
+const catchUpBound = 50 * time.Second
 
 // failUnderAWrite takes a member down just as a write reaches it, so that the closed
 // revision stands still. It then writes to the other members.
@@ -97,15 +99,18 @@ func TestCompactLeavesOutAMemberThatIsDown(t *testing.T) {
 	}
 }
 
-// The member's watch stream lives, so it never counts as down.
+// The member's watch stream lives, so it never counts as down. Like etcd, it gives up on each
+// request after a while.
 func TestCompactLeavesOutAMemberWhoseDisksHaveStalled(t *testing.T) {
 	tier.Set(t, tier.Long)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpaceTest(t)
-		defer s.Gates[0].Freeze(func(req proto.Message) bool {
-			read, isRange := req.(*pb.RangeRequest)
-			return !isRange || !read.Serializable
-		})()
+		s.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if read, isRange := req.(*pb.RangeRequest); isRange && read.Serializable {
+				return do()
+			}
+			return nil, cmp.Or(syncutil.Pause(ctx, wire.CommitTimeout), rpctypes.ErrGRPCTimeout)
+		})
 		go func() { _, _ = s.put(s.writer, 0, "in doubt") }()
 		time.Sleep(time.Second)
 		s.writeExcept(0)

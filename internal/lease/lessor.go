@@ -102,7 +102,7 @@ type Lessor struct {
 	adopted sync.Map
 
 	mu             sync.Mutex
-	scheduled      map[grant]reapStatus
+	scheduled      map[grant]awaited
 	awaitsRecovery bool               // resumeParked is running
 	unknown        map[int64][]waiter // callers of renewUnknown, by lease
 }
@@ -128,7 +128,7 @@ func New(cfg Config) *Lessor {
 	}
 	l := &Lessor{
 		cfg: cfg, cache: NewCache(len(cfg.Members)), slots: newReapSlots(len(cfg.Members)),
-		scheduled: map[grant]reapStatus{}, unknown: map[int64][]waiter{},
+		scheduled: map[grant]awaited{}, unknown: map[int64][]waiter{},
 	}
 	l.ended, l.timerless = &endedGrants{}, make(chan struct{}, 1)
 	if old != nil {

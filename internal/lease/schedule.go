@@ -14,15 +14,11 @@ import (
 // This file keeps track of the ended grants that a process has yet to see reaped. A grant
 // is parked while the rest of its reap needs a member that is down or full. Every lease
 // that ends during an outage gets there, so a parked grant is only an entry in a map. One
-// goroutine waits for the members, and resumes all parked grants when any member recovers.
+// goroutine waits for the members, and resumes a grant when one of its members recovers.
 
-// reapStatus is the status of a grant in Lessor.scheduled.
-type reapStatus int
-
-const (
-	reapRunning reapStatus = iota // or waiting in a backlog
-	reapParked
-)
+// awaited has the indices of the members that a parked grant waits for. It is empty for a
+// grant that is being reaped, or is in a backlog.
+type awaited []int
 
 // maxBacklogReaps limits the goroutines for grants that are scheduled together, such as
 // the leases of a weekend's outage. It is enough to fill all slots.
@@ -36,7 +32,7 @@ func (l *Lessor) schedule(grants ...grant) {
 	backlog := make(chan grant, len(grants))
 	for _, g := range grants {
 		if _, known := l.scheduled[g]; !known {
-			l.scheduled[g] = reapRunning
+			l.scheduled[g] = nil
 			backlog <- g
 		}
 	}
@@ -79,51 +75,71 @@ func (l *Lessor) waitsForMember(out outcome, err error) bool {
 	})
 }
 
-// recoveries returns a number that grows whenever a member recovers.
-func (l *Lessor) recoveries() (n int64) {
+// recoveries returns each member's number of recoveries.
+func (l *Lessor) recoveries() (counts []int64) {
 	for _, m := range l.cfg.Members {
-		n += m.Recoveries()
+		counts = append(counts, m.Recoveries())
 	}
-	return n
+	return counts
 }
 
 // park parks a grant, unless a member has recovered since recoveries returned before.
-func (l *Lessor) park(g grant, before int64) (parked bool) {
+// Every member that the attempt has skipped is then still down or full.
+func (l *Lessor) park(g grant, before []int64) (parked bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.recoveries() != before {
+	var members awaited
+	for i, m := range l.cfg.Members {
+		if !m.Up() || m.HasRefused() {
+			members = append(members, i)
+		}
+	}
+	if len(members) == 0 || !slices.Equal(l.recoveries(), before) {
 		return false
 	}
-	l.scheduled[g] = reapParked
+	l.scheduled[g] = members
 	if !l.awaitsRecovery {
 		l.awaitsRecovery = l.stopper.Spawn(func() { l.resumeParked(before) })
 	}
 	return true
 }
 
-// resumeParked waits until a member recovers, and then schedules the parked grants again.
-// Nothing announces that a full member has space, so it asks.
-func (l *Lessor) resumeParked(before int64) {
+// resumeParked schedules parked grants again as their members recover, until none is
+// parked. Nothing announces that a full member has space, so it asks.
+func (l *Lessor) resumeParked(seen []int64) {
 	ctx := l.stopper.Context()
-	for l.recoveries() == before {
-		if syncutil.Pause(ctx, reapRetryDelay/2+rand.N(reapRetryDelay)) != nil || l.retired() {
-			return
-		}
+	for syncutil.Pause(ctx, reapRetryDelay/2+rand.N(reapRetryDelay)) == nil && !l.retired() {
 		_ = syncutil.FanOutAll(len(l.cfg.Members), func(i int) error {
 			return l.whileAvailable(ctx, []int{i}, l.cfg.Members[i].StillFull)
 		})
-	}
-	var parked []grant
-	l.mu.Lock()
-	for g, status := range l.scheduled {
-		if status == reapParked {
-			parked = append(parked, g)
-			delete(l.scheduled, g)
+		if slices.Equal(l.recoveries(), seen) {
+			continue
+		}
+		resumed, more := l.unpark(seen)
+		l.takeOver(resumed...)
+		if !more {
+			return
 		}
 	}
-	l.awaitsRecovery = false
-	l.mu.Unlock()
-	l.takeOver(parked...)
+}
+
+// unpark removes the grants that wait for a member which has recovered, and updates seen.
+// more reports whether any grant stays parked.
+func (l *Lessor) unpark(seen []int64) (grants []grant, more bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := l.recoveries()
+	for g, members := range l.scheduled {
+		if slices.ContainsFunc(members, func(i int) bool { return now[i] != seen[i] }) {
+			grants = append(grants, g)
+			delete(l.scheduled, g)
+		} else if len(members) > 0 {
+			more = true
+		}
+	}
+	copy(seen, now)
+	l.awaitsRecovery = more
+	return grants, more
 }
 
 // pruneParked forgets the parked grants that are gone, because another process can reach
@@ -131,8 +147,8 @@ func (l *Lessor) resumeParked(before int64) {
 func (l *Lessor) pruneParked() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.scheduled, func(g grant, status reapStatus) bool {
+	maps.DeleteFunc(l.scheduled, func(g grant, members awaited) bool {
 		present, _ := l.cache.state(g)
-		return status == reapParked && !present
+		return len(members) > 0 && !present
 	})
 }

@@ -48,6 +48,9 @@ func TestEndedLeasesWaitForAMemberAtNoCost(t *testing.T) {
 				time.Sleep(time.Minute)
 				require.Nil(t, w.members[0].Get("healthy"))
 				before := requests.Load()
+				members[0].hang() // A healthy member's stream breaks briefly.
+				members[0].markUnavailable()
+				members[0].heal()
 				time.Sleep(5 * time.Minute)
 				require.Equal(t, before, requests.Load())
 				require.Less(t, runtime.NumGoroutine(), idle+leases/4)

@@ -52,9 +52,8 @@ func (m *Member) StillFull(ctx context.Context) error {
 	err := wire.WhileTransient.Do(trying, m.TryPut)
 	switch {
 	case err == nil:
-		if m.refused.CompareAndSwap(refused, nil) {
-			m.recoveries.Add(1)
-		}
+		m.recoveries.Add(1) // first, so that it has changed for whoever sees no refusal
+		m.refused.CompareAndSwap(refused, nil)
 	case wire.IsFull(err):
 		return err
 	}
