@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // outageCost is what TestLongOutage measures in one retention. All processes count together.
 type outageCost struct {
-	history            int64 // the most revisions that a member has kept
 	goroutines, heap   int64
 	requests, logLines int64
 	endedLeases        int64 // since the start
@@ -28,17 +28,10 @@ const heapPerEndedLease = 1000
 
 // measure lets some time pass, and returns its cost.
 func (o *outage) measure(d time.Duration) (c outageCost) {
-	members := o.healthy()
-	if o.kind == outageCutOff {
-		members = append(members, o.faulty)
-	}
 	requests, logLines := o.requests(), o.logLines.Load()
 	for range d / time.Second {
 		time.Sleep(time.Second)
-		for _, i := range members {
-			store := o.members[i].Server.KV()
-			c.history = max(c.history, store.Rev()-store.FirstRev())
-		}
+		o.checkHistories()
 	}
 	c.requests = o.requests() - requests
 	c.logLines = o.logLines.Load() - logLines
@@ -51,6 +44,26 @@ func (o *outage) measure(d time.Duration) (c outageCost) {
 	return c
 }
 
+// checkHistories fails if a member that some process can reach keeps too much history. It
+// must be called every second.
+func (o *outage) checkHistories() {
+	for i, e := range o.members {
+		store := e.Server.KV()
+		o.revisions[i] = append(o.revisions[i], store.Rev())
+		// Both compactors keep up to two retentions. A third is for noticing the fault.
+		limit := 3 * retention
+		if i == o.faulty {
+			if o.kind != outageCutOff {
+				continue
+			}
+			limit += 45 * time.Second // until another process looks at the member
+		}
+		if then := len(o.revisions[i]) - 1 - int(limit/time.Second); then >= 0 {
+			require.GreaterOrEqual(o.t, store.FirstRev(), o.revisions[i][then], "%s keeps over %v of history", memberName(i), limit)
+		}
+	}
+}
+
 func (o *outage) requests() int64 {
 	n := o.coordinator.requests.Load()
 	for _, e := range o.members {
@@ -60,20 +73,19 @@ func (o *outage) requests() int64 {
 }
 
 // requireLevelWith fails if a phase has cost more than an earlier one. Each phase begins
-// with a restart, so its cheapest retention counts, except for the history.
+// with a restart, so its cheapest retention counts.
 func (costs outageCosts) requireLevelWith(t *testing.T, earlier outageCosts) {
-	compare := func(name string, of func(outageCost) int64, choose func(outageCosts, func(a, b outageCost) int) outageCost, slack int64) {
+	compare := func(name string, slack int64, of func(outageCost) int64) {
 		order := func(a, b outageCost) int { return cmp.Compare(of(a), of(b)) }
-		was, is := of(choose(earlier, order)), of(choose(costs, order))
+		was, is := of(slices.MinFunc(earlier, order)), of(slices.MinFunc(costs, order))
 		t.Logf("%s: %d, then %d", name, was, is)
 		assert.LessOrEqual(t, is, was+was/5+slack, "%s do not level off", name)
 	}
 	leases := costs[0].endedLeases - earlier[0].endedLeases
-	compare("revisions of history", func(c outageCost) int64 { return c.history }, slices.MaxFunc, 100)
-	compare("goroutines", func(c outageCost) int64 { return c.goroutines }, slices.MinFunc, 10)
-	compare("bytes of heap", func(c outageCost) int64 { return c.heap }, slices.MinFunc, leases*outageProcesses*heapPerEndedLease)
-	compare("requests in a retention", func(c outageCost) int64 { return c.requests }, slices.MinFunc, 0)
-	compare("log lines in a retention", func(c outageCost) int64 { return c.logLines }, slices.MinFunc, 1)
+	compare("goroutines", 10, func(c outageCost) int64 { return c.goroutines })
+	compare("bytes of heap", leases*outageProcesses*heapPerEndedLease, func(c outageCost) int64 { return c.heap })
+	compare("requests in a retention", 0, func(c outageCost) int64 { return c.requests })
+	compare("log lines in a retention", 1, func(c outageCost) int64 { return c.logLines })
 	for site, bytes := range costs[len(costs)-1].heapBySite {
 		if grown := bytes - earlier[len(earlier)-1].heapBySite[site]; grown > 10*heapSample {
 			t.Logf("%d more bytes from %s", grown, site)

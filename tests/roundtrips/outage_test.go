@@ -87,6 +87,7 @@ type outage struct {
 	cutOff      link // from the first process to the faulty member
 	processes   [outageProcesses]*outageProcess
 
+	revisions             [outageMembers][]int64 // of each member, by second
 	logLines, endedLeases atomic.Int64
 }
 
