@@ -80,13 +80,18 @@ func currentCommand(t *testing.T) string {
 	})
 }
 
-// buildEtcdctl puts etcdctl beside the command.
-func buildEtcdctl(t *testing.T) {
-	program("etcdctl", func(path string) {
-		module := filepath.Join(top, "cmd", "metaetcd") // it names the tool
-		_, err := upstream.Go(t.Context(), module, nil, "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/etcdctl/v3")
-		require.NoError(t, err)
-	})
+// etcdTools are the programs of etcd that the pages use.
+var etcdTools = []string{"etcdctl", "etcdutl"}
+
+// buildEtcdTools puts them beside the command.
+func buildEtcdTools(t *testing.T) {
+	for _, name := range etcdTools {
+		program(name, func(path string) {
+			module := filepath.Join(top, "cmd", "metaetcd") // it requires both
+			_, err := upstream.Go(t.Context(), module, nil, "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/"+name+"/v3")
+			require.NoError(t, err)
+		})
+	}
 }
 
 // etcdOf returns the newest etcd of a minor version.

@@ -46,7 +46,7 @@ func onDebian(t *testing.T, test func(*world)) {
 	config := hosts.Config{
 		Prepare: func(string) {
 			currentPackage(t)
-			buildEtcdctl(t)
+			buildEtcdTools(t)
 		},
 		Flags: inheritedFlags(),
 		Env:   []string{isolatedEnv + "=" + programDir},
@@ -69,9 +69,11 @@ func (w *world) newDebianHost(name string) *host {
 	return h
 }
 
-// provision gives a new machine what its operator brings: etcdctl, and the package's file.
+// provision gives a new machine what its operator brings: etcd's tools, and the package's file.
 func (h *host) provision() {
-	require.NoError(h, os.Symlink("/programs/etcdctl", h.system.Path("/usr/local/bin/etcdctl")))
+	for _, name := range etcdTools {
+		require.NoError(h, os.Symlink("/programs/"+name, h.system.Path("/usr/local/bin/"+name)))
+	}
 	h.download(currentPackage(h.T))
 	// A world has a dozen processes.
 	h.write(h.system.Path("/etc/systemd/system.conf"), "[Manager]\nDefaultEnvironment=GOMAXPROCS=1\n")

@@ -23,7 +23,7 @@ func blocksIn(text, language string) (blocks []string) {
 
 func TestTutorial(t *testing.T) {
 	tier.Set(t, tier.Runbooks)
-	buildEtcdctl(t)
+	buildEtcdTools(t)
 	isolate(t, func(w *world) {
 		page, dir := readPage(t, "tutorial.md"), w.spareDir()
 		w.write(filepath.Join(dir, "metaetcd.yaml"), blocksIn(page, "yaml")[0])
