@@ -29,7 +29,7 @@ const (
 type placement string
 
 const (
-	noKey         placement = "none"
+	noKey         placement = ""
 	onSameMember  placement = "same"
 	onOtherMember placement = "other"
 )
@@ -120,20 +120,20 @@ func (w *world) increment(l swapLoad, process int, c counter, guards []clientv3.
 	}
 }
 
-// allAtOnce returns the round trips until all callers have returned, and the Raft entries for each.
-func (w *world) allAtOnce(callers int, call func(caller int)) cost {
+// allAtOnce returns the round trips until all callers have returned.
+func (w *world) allAtOnce(callers int, call func(caller int)) float64 {
 	time.Sleep(10 * roundTrip)
-	began, before := time.Now(), w.commits()
+	began := time.Now()
 	var wg sync.WaitGroup
 	for i := range callers {
 		wg.Go(func() { call(i) })
 	}
 	wg.Wait()
-	return cost{float64(time.Since(began)) / float64(roundTrip), (w.commits() - before) / float64(callers)}
+	return float64(time.Since(began)) / float64(roundTrip)
 }
 
 // run also checks that no two callers have got the same number.
-func (l swapLoad) run(w *world) cost {
+func (l swapLoad) run(w *world) (trips float64) {
 	var guards []clientv3.Cmp
 	if l.leader != noKey {
 		key := w.keyOn(l.leader.member())
@@ -147,7 +147,7 @@ func (l swapLoad) run(w *world) cost {
 		counters[i] = w.newCounter(l)
 	}
 	got, want := make([]string, l.callers), make([]string, l.callers)
-	spent := w.allAtOnce(l.callers, func(i int) {
+	trips = w.allAtOnce(l.callers, func(i int) {
 		var puts []clientv3.Op
 		if l.ownKey != noKey {
 			puts = append(puts, clientv3.OpPut(w.keyOn(l.ownKey.member()), "v"))
@@ -157,13 +157,13 @@ func (l swapLoad) run(w *world) cost {
 		want[i] = fmt.Sprint(c, "=", i/l.counters+1)
 	})
 	assert.ElementsMatch(w.t, want, got, "%+v", l)
-	return spent
+	return trips
 }
 
 // stmIncrements lets callers of concurrency.STM each change one shared key and two keys of their own.
-func (w *world) stmIncrements(callers, processes int) cost {
+func (w *world) stmIncrements(callers, processes int) (trips float64) {
 	shared := w.newCounter(swapLoad{})[0]
-	spent := w.allAtOnce(callers, func(i int) {
+	trips = w.allAtOnce(callers, func(i int) {
 		own := []string{w.key(), w.key()}
 		_, err := concurrency.NewSTM(w.p[i%processes], func(s concurrency.STM) error {
 			s.Put(shared, strconv.Itoa(w.numberIn(s.Get(shared))+1))
@@ -175,7 +175,7 @@ func (w *world) stmIncrements(callers, processes int) cost {
 		w.must(err)
 	})
 	assert.Equal(w.t, callers, w.numberIn(string(w.get(0, shared).Kvs[0].Value)))
-	return spent
+	return trips
 }
 
 // ringUpdates lets 30 callers swap one key by version at once, and then 20 a second. Each

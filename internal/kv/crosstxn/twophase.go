@@ -9,9 +9,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -28,7 +26,7 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: r.isLarge(plan), written: r.soleWritten(plan)}
 	x := r.newTwoPhaseTxn(plan, r.fitsABatch(plan))
 	x.writeOnly(batch.written)
-	if x.simple && r.batchesRun(plan) {
+	if x.simple && r.batchesRun(plan) && !x.predictor.predictsNoWrite() {
 		if guard, found := r.contendedGuard(plan, batch.written); found && !batch.large {
 			batch = guard
 		}
@@ -71,6 +69,7 @@ func (r *Runner) newTwoPhaseTxn(plan *translate.Plan, simple bool) *twoPhaseTxn 
 		runner:       r,
 		plan:         plan,
 		participants: plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps),
+		predictor:    newPredictor(r.cfg.Cache, plan),
 		firstBegan:   time.Now(),
 		lockTTL:      feed.MinLockTTL,
 		timeout:      r.newTimeout(plan.Members...),
@@ -92,6 +91,7 @@ type twoPhaseTxn struct {
 	simple       bool               // the plan is simple and fits into a batch
 	conflicted   bool               // an attempt conflicted with another writer
 	races        lockRaces
+	predictor    predictor
 	callers      tracing.Callers
 	// caller is the context of run's caller. Unlike the context of an attempt, it is not
 	// canceled when the topology changes, because a decided transaction must still
@@ -125,15 +125,22 @@ func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
 	ctx, cancel := x.runner.cfg.Stopper.WithContext(ctx)
 	defer cancel()
 	defer x.unblockBatcher()
-	if x.predictsNoWrite() {
-		if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
-			return resp, err
-		}
-	}
 	defer x.unlatch()
 	for {
-		if err := x.latch(ctx); err != nil {
-			return nil, err
+		doomed := x.predictor.predictsNoWrite() // The holder of a lock may have changed a key.
+		if !doomed {
+			if err := x.latch(ctx); err != nil {
+				return nil, err
+			}
+			doomed = x.predictor.predictsNoWrite() // So may the holder of a latch.
+		}
+		if doomed {
+			x.unlatch()
+			if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
+				return resp, err
+			}
+			x.predictor.wrong = true
+			continue
 		}
 		resp, decided, err := x.attempt(ctx)
 		switch {
@@ -189,33 +196,6 @@ func (x *twoPhaseTxn) unlatch() {
 	x.latches.Release()
 	x.latches = nil
 }
-
-// predictsNoWrite reports whether the state cache shows that the transaction
-// would write nothing. A snapshot can then confirm that without locks.
-func (x *twoPhaseTxn) predictsNoWrite() bool {
-	if x.plan.NeedValue || x.plan.Exclusive() {
-		return false
-	}
-	v := cacheView{x.runner, new(bool)}
-	run, err := x.plan.Evaluate(v)
-	return err == nil && !run.Writes(v) && !*v.unknown
-}
-
-// cacheView is a translate.View of the state cache. It has no ranges.
-type cacheView struct {
-	runner  *Runner
-	unknown *bool // set when Get misses the cache
-}
-
-// Get implements translate.View.
-func (v cacheView) Get(key []byte) *mvccpb.KeyValue {
-	s, ok := v.runner.cfg.Cache.Get(key)
-	*v.unknown = *v.unknown || !ok
-	return member.FromCached(key, s).KV
-}
-
-// Range implements translate.View.
-func (v cacheView) Range(translate.Range) []*mvccpb.KeyValue { return nil }
 
 // attempt locks, evaluates and decides once. If decided is true, the latches
 // are released as the parts are applied.

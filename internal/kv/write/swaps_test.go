@@ -146,7 +146,85 @@ func TestSwapsThatKeepTheValueAllSucceed(t *testing.T) {
 	}
 }
 
-// The first swap stands for one that waits for a lock whose holder needs a hung member.
+// swapByValue swaps a key, and calls meanwhile once, before the first request that matches.
+func (w *world) swapByValue(key string, gate *fakemeta.Gate, matches func(proto.Message) bool, meanwhile func()) *pb.TxnResponse {
+	var called atomic.Bool
+	gate.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		if matches(req) && !called.Swap(true) {
+			meanwhile()
+		}
+		return do()
+	})
+	req := kvtest.PutTxn(key, "mine")
+	req.Compare = []*pb.Compare{valueIs(key, "old")}
+	resp, err := w.Writes.Do(w.t.Context(), req)
+	require.NoError(w.t, err)
+	return resp
+}
+
+// The other process puts the key while the swap takes its stamp.
+func TestASwapThatHasLostToAnotherProcessIsNotSent(t *testing.T) {
+	for theirs, succeeds := range map[string]bool{"new": false, "old": true} {
+		run(t, func(t *testing.T, w *world) {
+			key, other := w.Key(0, 0), w.Open()
+			fakemeta.Do(t, other, kvtest.PutTxn(key, "old"))
+			var s *sent
+			resp := w.swapByValue(key, w.Cluster.Clock, etcdfake.Writes, func() {
+				fakemeta.Do(t, other, kvtest.PutTxn(key, theirs))
+				time.Sleep(time.Millisecond) // in simulated time, until the stream has shown the put
+				s = w.delayRequests("mine")
+			})
+			require.Equal(t, succeeds, resp.Succeeded)
+			require.Equal(t, succeeds, s.writes.Load() > 0)
+		})
+	}
+}
+
+func TestARejectedSwapThatHasLostDoesNotBackOff(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, other := w.Key(0, 0), w.Open()
+		for range 2 { // Only the second rejection is of a nested batch, and so a conflict.
+			fakemeta.Do(t, other, kvtest.PutTxn(key, "old"))
+			var rejected time.Time
+			resp := w.swapByValue(key, w.Gates[0], func(req proto.Message) bool { return mentions(req, "mine") }, func() {
+				fakemeta.Do(t, other, kvtest.PutTxn(key, "new"))
+				time.Sleep(time.Millisecond) // A backoff is a multiple of an attempt's latency.
+				rejected = time.Now()
+			})
+			require.False(t, resp.Succeeded)
+			require.Zero(t, time.Since(rejected))
+		}
+	})
+}
+
+func TestAConflictDelaysNoWriteOfTheOtherKeys(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		key, own, other := w.Key(0, 0), w.Key(0, 1), w.Open()
+		var called atomic.Bool
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if mentions(req, "mine") && !called.Swap(true) {
+				fakemeta.Do(t, other, kvtest.PutTxn(key, "theirs"))
+				time.Sleep(time.Millisecond)
+			}
+			return do()
+		})
+		create := func(absent string, puts ...*pb.RequestOp) bool {
+			resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{request.Absent([]byte(absent), nil)}, Success: puts})
+			require.NoError(t, err)
+			return resp.Succeeded
+		}
+		for _, suffix := range []string{"a", "b"} { // Only the second rejection is of a nested batch, and so a conflict.
+			key = w.Key(0, 0) + suffix
+			called.Store(false)
+			require.False(t, create(key, kvtest.Put(key, "mine"), kvtest.Put(own, "v")))
+		}
+		began := time.Now()
+		require.True(t, create(own, kvtest.Put(own, "v")))
+		require.Zero(t, time.Since(began))
+	})
+}
+
+// The holder of the turn stands for a swap that waits for a lock whose holder needs a hung member.
 func TestASwapThatHangsDoesNotKeepItsTurn(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, own := w.Key(0, 0), w.Key(1, 0)
