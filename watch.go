@@ -21,8 +21,9 @@ import (
 // With [clientv3.WithRequireLeader], the watch ends with rpctypes.ErrNoLeader once a
 // member that stores part of its range has been unavailable for five to six seconds.
 // Watches that do not need that member continue. New watches of the same range with
-// WithRequireLeader fail too. The first new watch fails at once, and further
-// attempts fail at a rate of one a second, so that a retry loop does not spin.
+// WithRequireLeader fail too. The first new watch fails at once. For further attempts,
+// Watch returns at once, but the error takes up to a second, so that a retry loop does
+// not spin.
 //
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications, and [clientv3.WithWatchBufLog] has no effect.
