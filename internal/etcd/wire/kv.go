@@ -126,7 +126,7 @@ func read[Req proto.Message, Resp any](
 			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil):
 				copies := latency.scanCopies.Add(1)
 				defer latency.scanCopies.Add(-1)
-				if !mayHedge(ctx, cli, in, attempt, copies) {
+				if !mayHedge(ctx, cli, latency, in, attempt, copies) {
 					return none, errNoHungServer
 				}
 			}
@@ -148,11 +148,12 @@ const (
 
 // mayHedge reports whether to send a further attempt of a read that may be large. copies
 // counts such attempts of all reads, with this one.
-func mayHedge(ctx context.Context, cli *clientv3.Client, in proto.Message, attempt, copies int32) bool {
+func mayHedge(ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in proto.Message, attempt, copies int32) bool {
 	if page := scanPageOf(ctx); page != nil {
 		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli, in)
 	}
-	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, in, minSuspectDelay)
+	timeout := max(minSuspectDelay, latency.Delay()) // A healthy server of a distant cluster must be able to respond.
+	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, in, timeout)
 }
 
 // someHang reports whether another server might serve a late read sooner. It sends two

@@ -277,6 +277,41 @@ func TestManyScansPassAHungServer(t *testing.T) {
 	})
 }
 
+// The cluster is 400 ms away. Both blind attempts of a list reach a server that hangs, and so
+// does every third trivial read.
+func TestAScanPassesAHungServerOfADistantCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var pings, lists atomic.Int32
+		cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			latency := 400 * time.Millisecond
+			switch string(req.(*pb.RangeRequest).Key) {
+			case "usual":
+			case "unlucky":
+				if lists.Add(1) <= 2 {
+					latency = time.Hour
+				}
+			default:
+				if pings.Add(1)%3 == 0 {
+					latency = time.Hour
+				}
+			}
+			if err := syncutil.Pause(ctx, latency); err != nil {
+				return nil, err
+			}
+			return do()
+		})
+		require.NoError(t, err)
+		defer stop()
+		cli.SetEndpoints("http://fake", "http://other", "http://third")
+		kv, began := wire.KV(cli), time.Now()
+		for _, key := range []string{"usual", "unlucky"} {
+			_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte("z")})
+			require.NoError(t, err)
+		}
+		require.Less(t, time.Since(began), 10*time.Second)
+	})
+}
+
 func TestKeysThatDoNotFitComeInPages(t *testing.T) {
 	s := etcdfake.New(1)
 	s.KeepHistory()
