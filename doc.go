@@ -151,6 +151,8 @@
 //
 //  1. Configure TLS and credentials. Set DialKeepAliveTime and
 //     DialKeepAliveTimeout, so that the clients detect a silent network partition.
+//     Fix gRPC's flow-control windows as the example of [New] does, or lists and
+//     watches can lag under load.
 //  2. Set Config.Dial, which creates etcd clients for clusters that join later.
 //     Without it, adding a member cannot finish while this process runs, and the
 //     process cannot reach a cluster that replaces a member or the coordinator.

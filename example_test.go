@@ -78,7 +78,7 @@ func ExampleNew() {
 		// Without Dial, this process would block `metaetcd member add`.
 		Dial: func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 			// Give all etcd clients these windows, and the same TLS and keep-alives.
-			windows := []grpc.DialOption{grpc.WithInitialWindowSize(16 << 20), grpc.WithInitialConnWindowSize(16 << 20)}
+			windows := []grpc.DialOption{grpc.WithStaticStreamWindowSize(16 << 20), grpc.WithStaticConnWindowSize(16 << 20)}
 			return clientv3.New(clientv3.Config{Endpoints: m.Endpoints, DialOptions: windows})
 		},
 	}

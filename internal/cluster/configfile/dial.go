@@ -119,7 +119,7 @@ func (d *Dialer) Recorded(f *File) DialFunc {
 // while writes go on, because their responses are small.
 func FixedWindows() []grpc.DialOption {
 	const window = 16 << 20
-	return []grpc.DialOption{grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window)}
+	return []grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)}
 }
 
 // Dial creates a client for a cluster that has passed [Cluster.Resolve].

@@ -35,7 +35,7 @@ const h1, h2 = "http/1.1", "h2"
 func TestServesGRPCLibrariesDirectly(t *testing.T) {
 	calls := make(chan context.Context, 1)
 	url := start(t, &stub{put: func(ctx context.Context) { calls <- ctx }}, plainAndTLS(t)...).URLs()[1]
-	fixedWindows := []grpc.DialOption{grpc.WithInitialWindowSize(16 * mib), grpc.WithInitialConnWindowSize(16 * mib)}
+	fixedWindows := []grpc.DialOption{grpc.WithStaticStreamWindowSize(16 * mib), grpc.WithStaticConnWindowSize(16 * mib)}
 	for conn, direct := range map[*grpc.ClientConn]bool{
 		dialWith(t, url, credentials.NewTLS(clientTLS())):                  true,
 		dialWith(t, url, credentials.NewTLS(clientTLS(h1))):                true,
