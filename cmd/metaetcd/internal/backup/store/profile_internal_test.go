@@ -51,6 +51,42 @@ func TestProfilesAsPeopleWriteThem(t *testing.T) {
 	}
 }
 
+// The test only reads settings.
+func TestDestination(t *testing.T) {
+	const profiles = `[default]
+endpoint_url = http://default.invalid
+[profile second]
+endpoint_url = http://second.invalid/
+[profile third]
+endpoint_url = http://third.invalid
+role_arn = some-role
+use_fips_endpoint = True
+ignore_configured_endpoint_urls = false
+`
+	for name, c := range map[string]struct {
+		variables []string
+		want      Destination
+	}{
+		"no variable":         {nil, Destination{"http://default.invalid", "default", nil}},
+		"AWS_DEFAULT_PROFILE": {[]string{"AWS_DEFAULT_PROFILE", "second"}, Destination{"http://second.invalid", "second", nil}},
+		"ignored settings": {
+			[]string{"AWS_PROFILE", "third", "AWS_DEFAULT_PROFILE", "second", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true"},
+			Destination{
+				"http://third.invalid", "third",
+				[]string{"use_fips_endpoint", "ignore_configured_endpoint_urls", "role_arn", "AWS_DEFAULT_PROFILE"},
+			},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			stubS3(t, http.NotFound)
+			setenv(t, append(c.variables, "AWS_ENDPOINT_URL", "", "AWS_CONFIG_FILE", tempFile(t, profiles))...)
+			s, err := readSettings()
+			require.NoError(t, err)
+			require.Equal(t, c.want, s.destination())
+		})
+	}
+}
+
 func TestKeysInCapitalsAreRotated(t *testing.T) {
 	signed := make(chan string, 1)
 	url := stubS3(t, func(_ http.ResponseWriter, r *http.Request) { signed <- r.Header.Get("Authorization") })

@@ -30,6 +30,8 @@ type bucket struct {
 	name       string
 	prefix     string             // empty, or ends with a slash
 	encryption encrypt.ServerSide // nil leaves it to the bucket
+
+	destination Destination
 }
 
 // attempts limits the retries without progress, so that a failure soon reaches the
@@ -85,6 +87,7 @@ func openBucket(location string) (Store, error) {
 	}
 	b.client.SetS3EnableDualstack(s.dualStack)
 	b.encryption = s.encryption
+	b.destination = s.destination()
 	return b, nil
 }
 

@@ -107,7 +107,7 @@ func isOnlyHost(u *url.URL) bool {
 
 // readProfile finds the profile in the credentials file and in the config file.
 func (s *settings) readProfile() error {
-	name := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
+	name := cmp.Or(namedProfile(), "default")
 	for _, source := range []struct {
 		variable, path string
 		sections       []string
@@ -137,10 +137,13 @@ func (s *settings) readProfile() error {
 	return nil
 }
 
-var errNoProfile = errors.New("AWS_PROFILE names no profile of ~/.aws/credentials or ~/.aws/config")
+// namedProfile returns the profile that a variable asks for, or "".
+func namedProfile() string { return cmp.Or(os.Getenv("AWS_PROFILE"), os.Getenv("AWS_DEFAULT_PROFILE")) }
+
+var errNoProfile = errors.New("AWS_PROFILE or AWS_DEFAULT_PROFILE names no profile of ~/.aws/credentials or ~/.aws/config")
 
 // lacksProfile reports whether a profile was asked for, and not found.
-func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && os.Getenv("AWS_PROFILE") != "" }
+func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && namedProfile() != "" }
 
 // key returns a key of the profile, without quotes around it.
 func (s *settings) key(name string) (value string) {
