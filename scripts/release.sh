@@ -29,6 +29,7 @@ heading=$(grep -m1 '^## ' CHANGELOG.md || true)
 [[ $heading == "## $release" ]] || die "the first section of CHANGELOG.md must be \"## $release\", but is \"$heading\""
 awk '/^## / { section++ } section == 1 && /^[^#]/ { found = 1 } END { exit !found }' CHANGELOG.md ||
 	die "the section $release of CHANGELOG.md is empty"
+[[ $(grep -cxF "$heading" CHANGELOG.md) == 1 ]] || die "CHANGELOG.md has an earlier release $release"
 
 scripts/modules.sh check
 
