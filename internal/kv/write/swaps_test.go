@@ -24,6 +24,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 func valueIs(key, value string) *pb.Compare { return request.ValueIs([]byte(key), []byte(value)) }
@@ -242,6 +243,7 @@ func TestASwapThatHangsDoesNotKeepItsTurn(t *testing.T) {
 // Callers put, delete and swap one key. In the order of the revisions, every compare must
 // have had the result that it reported, at a revision that was current during its call.
 func TestSwapsAreLinearizable(t *testing.T) {
+	tier.Set(t, tier.CI)
 	for _, processes := range []int{1, 3} {
 		synctest.Test(t, func(t *testing.T) { checkSwaps(t, runSwaps(t, processes)) })
 	}
@@ -263,7 +265,7 @@ func runSwaps(t *testing.T, processes int) (calls []guardedCall) {
 	var wg sync.WaitGroup
 	for caller := range 9 {
 		wg.Go(func() {
-			for range 50 {
+			for range tier.Size(30, 300) {
 				req := kvtest.PutTxn(key, strconv.Itoa(random.IntN(2)))
 				switch random.IntN(12) {
 				case 0:
