@@ -2,12 +2,14 @@ package roundtrips
 
 import (
 	"context"
+	"math"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
-	_ "unsafe" // for go:linkname
+	"unsafe"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -15,6 +17,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 
@@ -33,8 +36,34 @@ const roundTrip = 2 * time.Millisecond
 //go:linkname neverClosed go.etcd.io/etcd/client/v3.valCtxCh
 var neverClosed chan struct{}
 
+// watchResyncPeriod is how long etcd's syncWatchersLoop pauses after an idle round. After a round
+// that leaves work, the loop pauses for as long as the round took, and panics if that is no
+// time. TestMain therefore makes the first pause last forever, and resyncWatchers does the work.
+//
+//go:linkname watchResyncPeriod go.etcd.io/etcd/server/v3/storage/mvcc.watchResyncPeriod
+var watchResyncPeriod time.Duration
+
+// syncWatchers sends past events to the watchers that lag, and returns how many still do.
+//
+//go:linkname syncWatchers go.etcd.io/etcd/server/v3/storage/mvcc.(*watchableStore).syncWatchers
+func syncWatchers(store unsafe.Pointer) int
+
+// resyncWatchers replaces etcd's syncWatchersLoop, and has its period.
+func (e *etcd) resyncWatchers() {
+	store := reflect.ValueOf(e.Server.KV()).UnsafePointer()
+	for {
+		select {
+		case <-time.After(100 * time.Millisecond):
+			syncWatchers(store)
+		case <-e.Server.StoppingNotify():
+			return
+		}
+	}
+}
+
 func TestMain(m *testing.M) {
 	neverClosed = nil
+	watchResyncPeriod = math.MaxInt64
 	wal.SegmentSizeBytes = 4 << 20 // Each server allocates two segments when it starts.
 	m.Run()
 }
@@ -97,12 +126,14 @@ func startEtcd(t *testing.T, name string) *etcd {
 	<-started.Server.ReadyNotify()
 	e := &etcd{Etcd: started}
 	t.Cleanup(e.Close)
+	e.Server.GoAttach(e.resyncWatchers)
 	for i := range e.endpoints {
 		at := &e.endpoints[i]
 		at.id = uint64(e.Server.MemberID()) + uint64(i)
 		at.pipe = bufconn.Listen(1 << 16)
 		server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window),
-			grpc.ChainUnaryInterceptor(at.signUnary), grpc.ChainStreamInterceptor(at.signStream))
+			grpc.ChainUnaryInterceptor(at.signUnary), grpc.ChainStreamInterceptor(at.signStream),
+			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: cfg.GRPCKeepAliveMinTime}))
 		go func() { _ = server.Serve(at.pipe) }()
 		t.Cleanup(server.Stop)
 	}

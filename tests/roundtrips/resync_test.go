@@ -1,10 +1,8 @@
 package roundtrips
 
 import (
-	"math"
 	"testing"
 	"testing/synctest"
-	_ "unsafe" // for go:linkname
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,21 +10,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// After a round that leaves work, etcd's syncWatchersLoop pauses for as long as the round took,
-// and panics if that is no time. Without these two limits, a round serves all watchers in full.
-var (
-	//go:linkname maxWatchersPerSync go.etcd.io/etcd/server/v3/storage/mvcc.maxWatchersPerSync
-	maxWatchersPerSync int
-	//go:linkname watchBatchMaxRevs go.etcd.io/etcd/server/v3/storage/mvcc.watchBatchMaxRevs
-	watchBatchMaxRevs int
-)
-
-func init() {
-	maxWatchersPerSync = math.MaxInt
-	watchBatchMaxRevs = math.MaxInt
-}
-
-// With etcd's limits, one round would bring a watcher up to date, and leave work for another.
+// One round brings a watcher up to date, and leaves work for another. etcd's own loop would panic.
 func TestWatchersCatchUpInSimulatedTime(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
