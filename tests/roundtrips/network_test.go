@@ -131,7 +131,7 @@ func (e *etcd) dial(t *testing.T, roundTrip time.Duration, random *rand.Rand) *c
 	return e.dialOver(t, route{roundTrip: roundTrip, endpoints: 1, process: new(link), random: random})
 }
 
-func (e *etcd) dialOver(t *testing.T, r route) *clientv3.Client {
+func (e *etcd) dialOver(t *testing.T, r route, options ...grpc.DialOption) *clientv3.Client {
 	var endpoints []string
 	byHost := map[string]*endpoint{}
 	for i := range r.endpoints {
@@ -155,10 +155,10 @@ func (e *etcd) dialOver(t *testing.T, r route) *clientv3.Client {
 	}
 	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: endpoints, Logger: zap.NewNop(),
-		DialOptions: []grpc.DialOption{
+		DialOptions: append([]grpc.DialOption{
 			grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
 			grpc.WithChainUnaryInterceptor(e.countRequest),
-		},
+		}, options...),
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() { cli.Close() })

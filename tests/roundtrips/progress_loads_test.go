@@ -3,6 +3,7 @@ package roundtrips
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,19 +20,20 @@ import (
 
 // loadKind is what each worker of a load repeats.
 type loadKind struct {
-	name   string
-	writes bool // it can have a lease and a guard
-	step   func(*worker)
+	name     string
+	writes   bool // it can have a lease and a guard
+	competes bool // its workers may wait for each other
+	step     func(*worker)
 }
 
 var loadKinds = []loadKind{
-	{"puts", true, func(w *worker) { w.write("put", w.put(w.ownKey(0))) }},
-	{"puts of one key", true, func(w *worker) { w.write("put", w.put(w.prefix(0)+"hot")) }},
-	{"puts of two keys", true, func(w *worker) { w.write("two puts", w.put(w.ownKey(0)), w.put(w.ownKey(1))) }},
-	{"range deletes", true, (*worker).deleteRange},
-	{"mutexes", false, (*worker).lockAndUnlock},
-	{"lease cycles", false, (*worker).cycleLease},
-	{"lists and watches", false, (*worker).observe},
+	{name: "puts", writes: true, step: func(w *worker) { w.write("put", w.put(w.ownKey(0))) }},
+	{name: "puts of one key", writes: true, competes: true, step: func(w *worker) { w.write("put", w.put(w.prefix(0)+"hot")) }},
+	{name: "puts of two keys", writes: true, competes: true, step: (*worker).putTwoKeys},
+	{name: "range deletes", writes: true, competes: true, step: (*worker).deleteRange},
+	{name: "mutexes", competes: true, step: (*worker).lockAndUnlock},
+	{name: "lease cycles", competes: true, step: (*worker).cycleLease},
+	{name: "lists and watches", step: (*worker).observe},
 }
 
 const (
@@ -39,6 +41,8 @@ const (
 	longTTL  = 3600 // outlasts every fault
 	// idleSessions have TTLs from shortTTL to three times that.
 	idleSessions = 11
+	// burstSpread is the time within which the workers begin a burst.
+	burstSpread = 40 * time.Millisecond
 )
 
 // team is the state that the workers of one load share.
@@ -63,49 +67,85 @@ func (g *grantedLease) mayHaveEnded() bool {
 // worker is one goroutine of a team.
 type worker struct {
 	*team
-	number, process int
-	client          *clientv3.Client
-	session         *concurrency.Session
-	carried         *grantedLease      // by the puts of this step
-	events          clientv3.WatchChan // of the first area; nil until observe needs it
+	number  int
+	process *process
+	carried *grantedLease        // by the puts of this step
+	own     clientv3.LeaseID     // of its session
+	session *concurrency.Session // nil until lockAndUnlock needs it
+	events  clientv3.WatchChan   // of the first area; nil until observe needs it
 }
 
-// startLoads starts the scenario's loads, idle sessions, and a probe of each area.
+// loop is a worker and what it repeats.
+type loop struct {
+	*worker
+	step func(*worker)
+}
+
+// startLoads starts the scenario's loads, idle sessions and leases, and a probe of each area.
 func (tr *trial) startLoads() {
-	var loops []func()
+	var loops []loop
 	for i, l := range tr.loads {
 		loops = append(loops, tr.newTeam(l, fmt.Sprint("load", i)).prepare()...)
 	}
 	for _, area := range areas {
-		probe := tr.newTeam(load{areas: [3]string{area}}, "probe").newWorker(0, tr.random.IntN(tr.processes))
-		loops = append(loops, func() {
-			probe.observe()
-			time.Sleep(time.Second)
-		})
+		probe := tr.newTeam(load{areas: [3]string{area}}, "probe").newWorker(0, tr.random.IntN(len(tr.hosts)))
+		loops = append(loops, loop{probe, (*worker).probe})
 	}
+	// No load uses these leases, so no request prompts a process to reap them.
+	area := oneOf(tr.random, areas...)
+	unused := tr.newTeam(load{areas: [3]string{area, area}, lease: expiringLease}, "unused")
+	loops = append(loops, loop{unused.newWorker(0, tr.random.IntN(len(tr.hosts))), (*worker).grantAndEnd})
 	for i := range idleSessions {
-		tr.newSession(i%tr.processes, shortTTL+i)
+		tr.newSession(tr.running[i%len(tr.hosts)].Load(), shortTTL+i)
 	}
-	for _, step := range loops {
-		tr.workers.Go(func() {
-			for tr.ctx.Err() == nil {
-				step()
-			}
-		})
+	for _, l := range loops {
+		tr.workers.Go(l.run)
 	}
 }
 
-// newSession returns a session that must live, unless its process loses the coordinator.
-func (tr *trial) newSession(process, ttl int) *concurrency.Session {
-	session, err := concurrency.NewSession(tr.clients[process], concurrency.WithTTL(ttl), concurrency.WithContext(tr.ctx))
+func (l loop) run() {
+	for l.awaitTurn() {
+		for range max(l.burst, 1) {
+			if l.awaitProcess() {
+				l.carried = l.current.Load()
+				l.step(l.worker)
+			}
+		}
+	}
+}
+
+// awaitTurn waits while the loads are silent. It returns false once the trial has ended.
+func (tr *trial) awaitTurn() bool {
+	released := tr.released.Receive()
+	if !tr.steady.Load() {
+		select {
+		case <-released:
+			time.Sleep(tr.upTo(burstSpread))
+		case <-tr.ctx.Done():
+		}
+	}
+	return tr.ctx.Err() == nil
+}
+
+// awaitProcess waits while the worker's process is dead, and moves the worker to its successor.
+// It returns false once the trial has ended.
+func (w *worker) awaitProcess() bool {
+	for w.process.ended() && syncutil.Pause(w.ctx, 100*time.Millisecond) == nil {
+		w.process = w.running[w.process.number].Load()
+		w.session = nil
+		w.events = nil
+	}
+	return w.ctx.Err() == nil
+}
+
+// newSession returns a session that must live, unless its process ends or loses the coordinator.
+func (tr *trial) newSession(p *process, ttl int) *concurrency.Session {
+	session, err := concurrency.NewSession(p.client, concurrency.WithTTL(ttl), concurrency.WithContext(p.ctx))
 	require.NoError(tr.t, err)
-	f := tr.fault
-	coordinatorFails := f.cluster == tr.coordinator() && (f.kind == clusterHangs || f.kind == clusterRefuses)
-	mayEnd := coordinatorFails || (f.kind == processCutOff && f.process == process)
 	tr.workers.Go(func() {
 		<-session.Done()
-		if tr.ctx.Err() == nil && !mayEnd {
-			tr.t.Errorf("a session of process %d with a TTL of %d s has ended", process, ttl)
+		if !p.ended() && !p.lostCoordinator.Load() {
+			tr.t.Errorf("a session of process %d with a TTL of %d s has ended", p.number, ttl)
 		}
 	})
 	return session
@@ -118,11 +158,11 @@ func (tr *trial) newTeam(l load, name string) *team {
 }
 
 func (t *team) newWorker(number, process int) *worker {
-	return &worker{team: t, number: number, process: process, client: t.clients[process], carried: t.current.Load()}
+	return &worker{team: t, number: number, process: t.running[process].Load(), carried: t.current.Load()}
 }
 
 // prepare takes the team's leases and its mutex, and returns what each goroutine repeats.
-func (t *team) prepare() (loops []func()) {
+func (t *team) prepare() (loops []loop) {
 	first := t.newWorker(0, t.senders[0])
 	session := t.newSession(first.process, longTTL)
 	if t.guard != noGuard {
@@ -130,24 +170,19 @@ func (t *team) prepare() (loops []func()) {
 		require.NoError(t.t, t.leader.Lock(t.ctx))
 	}
 	if t.guard == rewrittenGuard {
-		rewriter := t.newWorker(0, t.random.IntN(len(t.clients)))
-		loops = append(loops, func() {
-			rewriter.do("rewrite", clientv3.OpPut(t.leader.Key(), "", clientv3.WithLease(session.Lease())))
-		})
+		rewriter := t.newWorker(0, t.random.IntN(len(t.hosts)))
+		loops = append(loops, loop{rewriter, func(w *worker) {
+			w.do("rewrite", clientv3.OpPut(t.leader.Key(), "", clientv3.WithLease(session.Lease())))
+		}})
 	}
 	switch t.lease {
 	case renewedLease:
 		t.current.Store(&grantedLease{id: session.Lease()})
 	case expiringLease, revokedLease:
-		loops = append(loops, first.grantAndEnd)
+		loops = append(loops, loop{first, (*worker).grantAndEnd})
 	}
 	for number, process := range t.senders {
-		w := t.newWorker(number, process)
-		w.session = t.newSession(process, longTTL)
-		loops = append(loops, func() {
-			w.carried = t.current.Load()
-			t.kind.step(w)
-		})
+		loops = append(loops, loop{t.newWorker(number, process), t.kind.step})
 	}
 	return loops
 }
@@ -176,7 +211,7 @@ func (w *worker) do(name string, op clientv3.Op) (resp clientv3.OpResponse, ok b
 		r.reads, r.writes = nil, r.reads
 	}
 	ok = w.track(r, func() (err error) {
-		resp, err = w.client.Do(w.ctx, op)
+		resp, err = w.process.client.Do(w.process.ctx, op)
 		return err
 	})
 	return resp, ok
@@ -194,7 +229,7 @@ func (w *worker) write(name string, ops ...clientv3.Op) {
 		r.compares = []span{{key: []byte(w.leader.Key())}}
 	}
 	w.track(r, func() error {
-		resp, err := w.client.Txn(w.ctx).If(guards...).Then(ops...).Commit()
+		resp, err := w.process.client.Txn(w.process.ctx).If(guards...).Then(ops...).Commit()
 		switch {
 		case errors.Is(err, rpctypes.ErrLeaseNotFound) && w.carried.mayHaveEnded():
 			return nil
@@ -205,27 +240,48 @@ func (w *worker) write(name string, ops ...clientv3.Op) {
 	})
 }
 
+func (w *worker) putTwoKeys() { w.write("two puts", w.put(w.ownKey(0)), w.put(w.ownKey(1))) }
+
 func (w *worker) deleteRange() {
 	w.write("put", w.put(w.ownKey(0)))
 	w.write("range delete", clientv3.OpDelete(w.ownPrefix(0), clientv3.WithPrefix()))
 }
 
+// openSession reports whether the worker has a session. Its lease survives a restart.
+func (w *worker) openSession() bool {
+	if w.own == clientv3.NoLease {
+		w.own, _ = w.grant(longTTL)
+	}
+	if w.own != clientv3.NoLease && w.session == nil {
+		w.session, _ = concurrency.NewSession(w.process.client, concurrency.WithLease(w.own), concurrency.WithContext(w.process.ctx))
+	}
+	return w.session != nil
+}
+
 func (w *worker) lockAndUnlock() {
+	if !w.openSession() {
+		return
+	}
 	prefix := w.prefix(0) + "mutex"
-	if w.fault.kind == processCutOff && w.fault.process == w.process {
+	if slices.ContainsFunc(w.faults, func(f fault) bool { return f.hits(w.process.number) }) {
 		prefix += "-apart" // The others would rightly wait for this holder.
 	}
 	mutex := concurrency.NewMutex(w.session, prefix)
-	key := fmt.Sprintf("%s/%x", prefix, w.session.Lease())
+	key := fmt.Sprintf("%s/%x", prefix, w.own)
 	// Lock also needs the members on which earlier holders must delete their keys.
 	lock := &request{name: "Lock", process: w.process, compares: prefixSpan(prefix + "/"), writes: []span{{key: []byte(key)}}}
-	w.track(lock, func() error { return mutex.Lock(w.ctx) })
-	w.do("Unlock", clientv3.OpDelete(key))
+	w.track(lock, func() error { return mutex.Lock(w.process.ctx) })
+	for w.awaitProcess() { // A worker must not fall silent while it has the mutex.
+		if _, ok := w.do("Unlock", clientv3.OpDelete(key)); ok {
+			return
+		}
+		time.Sleep(time.Second)
+	}
 }
 
 func (w *worker) grant(ttl int64) (id clientv3.LeaseID, ok bool) {
 	ok = w.track(&request{name: "Grant", process: w.process}, func() error {
-		resp, err := w.client.Grant(w.ctx, ttl)
+		resp, err := w.process.client.Grant(w.process.ctx, ttl)
 		if err == nil {
 			id = resp.ID
 		}
@@ -236,7 +292,7 @@ func (w *worker) grant(ttl int64) (id clientv3.LeaseID, ok bool) {
 
 func (w *worker) revoke(id clientv3.LeaseID) {
 	w.track(&request{name: "Revoke", process: w.process, everyMember: func() bool { return true }}, func() error {
-		_, err := w.client.Revoke(w.ctx, id)
+		_, err := w.process.client.Revoke(w.process.ctx, id)
 		return err
 	})
 }
@@ -248,7 +304,7 @@ func (w *worker) cycleLease() {
 	}
 	w.do("put", clientv3.OpPut(w.ownKey(0), "v", clientv3.WithLease(id)))
 	w.track(&request{name: "TimeToLive", process: w.process}, func() error {
-		_, err := w.client.TimeToLive(w.ctx, id)
+		_, err := w.process.client.TimeToLive(w.process.ctx, id)
 		return err
 	})
 	w.revoke(id)
@@ -276,27 +332,40 @@ func (w *worker) grantAndEnd() {
 
 	var ending sync.WaitGroup
 	defer ending.Wait()
-	reaper := anyProcess
+	var reaper *process
 	if w.lease == revokedLease {
-		reaper = (w.process + 1) % len(w.clients)
-		ending.Go(func() { w.newWorker(0, reaper).revoke(id) })
+		revoker := w.newWorker(0, (w.process.number+1)%len(w.hosts))
+		reaper = revoker.process
+		ending.Go(func() { revoker.revoke(id) })
 	}
 	for _, key := range keys {
 		r := &request{name: "the deletion of an ended lease's key", process: reaper, writes: []span{{key: []byte(key)}}, reap: true}
-		ending.Go(func() { w.track(r, func() error { return w.awaitDeletion([]byte(key)) }) })
+		ending.Go(func() { w.track(r, func() error { return w.awaitDeletion(r) }) })
 	}
 }
 
 // awaitDeletion polls the key's member directly, so that no process is prompted to reap.
-func (tr *trial) awaitDeletion(key []byte) error {
-	for {
-		resp, err := tr.clusters[tr.ring.MemberOf(key)].Server.Range(tr.ctx, &pb.RangeRequest{Key: key, Serializable: true})
+func (tr *trial) awaitDeletion(r *request) error {
+	ctx := tr.ctx
+	if r.process != nil {
+		ctx = r.process.ctx // It may die before it has revoked the lease.
+	}
+	for key := r.writes[0].key; ; {
+		resp, err := tr.clusters[tr.ring.Load().MemberOf(key)].Server.Range(ctx, &pb.RangeRequest{Key: key, Serializable: true})
 		if err != nil || resp.Count == 0 {
 			return err
 		}
-		if err := syncutil.Pause(tr.ctx, 100*time.Millisecond); err != nil {
+		if err := syncutil.Pause(ctx, 100*time.Millisecond); err != nil {
 			return err
 		}
+	}
+}
+
+// probe observes once a second, or in each burst.
+func (w *worker) probe() {
+	w.observe()
+	if w.burst == 0 {
+		time.Sleep(time.Second)
 	}
 }
 
@@ -305,7 +374,7 @@ func (w *worker) observe() {
 	area, key := w.areas[0], w.ownKey(0)
 	if w.events == nil {
 		w.track(&request{name: "Watch", process: w.process, reads: prefixSpan(area)}, func() error {
-			w.events = w.client.Watch(w.ctx, area, clientv3.WithPrefix())
+			w.events = w.process.client.Watch(w.process.ctx, area, clientv3.WithPrefix())
 			return nil
 		})
 	}

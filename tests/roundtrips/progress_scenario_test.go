@@ -9,25 +9,41 @@ import (
 	"github.com/metaetcd/metaetcd"
 )
 
+const (
+	maxMembers = 4
+	crowd      = 16 // workers of one load, or more
+)
+
 // areas are the prefixes that the loads use, and that rules place.
 var areas = []string{"/a/", "/b/", "/c/", "/d/"}
 
 // scenario is everything that TestProgress draws for one run.
 type scenario struct {
-	sites     []site // the members, and then the coordinator
-	endpoints int    // of each cluster
-	rules     []metaetcd.Rule
-	reserve   int
-	processes int             // those without a load are idle
-	detours   []time.Duration // by process; added to each of its round trips
-	loads     []load
-	fault     fault
+	sites        []site // the members, and then the coordinator
+	endpoints    int    // of each cluster
+	rules        []metaetcd.Rule
+	reserve      int
+	hosts        []host        // by process; processes without a load are idle
+	betweenZones time.Duration // added to each round trip from one zone to another
+	loads        []load
+	// burst is how many steps each worker takes before all fall silent, or 0 if they never pause.
+	burst  int
+	faults []fault // one after the other, with a recovery in between
 }
 
 // site is the distance and the disk of a cluster.
-type site struct{ roundTrip, commit time.Duration }
+type site struct {
+	roundTrip, commit time.Duration
+	zone              int
+}
 
-// load is a group of workers that repeat one kind of request without a pause.
+// host is where a process runs.
+type host struct {
+	detour time.Duration // added to each of its round trips
+	zone   int
+}
+
+// load is a group of workers that repeat one kind of request.
 type load struct {
 	kind    loadKind
 	senders []int     // the process of each worker
@@ -53,29 +69,6 @@ const (
 	rewrittenGuard guardUse = "guarded by a mutex whose key is rewritten"
 )
 
-// fault is what goes wrong, and where.
-type fault struct {
-	kind    faultKind
-	cluster int // an index of sites
-	server  int
-	process int
-	after   time.Duration // from the start of the loads
-}
-
-type faultKind string
-
-const (
-	noFault        faultKind = "nothing fails"
-	clusterHangs   faultKind = "the cluster hangs"
-	clusterRefuses faultKind = "the cluster refuses connections"
-	serverHangs    faultKind = "one server of the cluster hangs"
-	serverRefuses  faultKind = "one server of the cluster refuses connections"
-	memberFull     faultKind = "the member has the alarm NOSPACE"
-	memberSlow     faultKind = "the member's commits take seconds"
-	membersSlow    faultKind = "all members' commits take seconds"
-	processCutOff  faultKind = "the process is cut off"
-)
-
 // oneOf draws a choice. Repeating one makes it more likely.
 func oneOf[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
 
@@ -85,35 +78,60 @@ func (s *scenario) coordinator() int { return len(s.sites) - 1 }
 
 func drawScenario(random *rand.Rand) scenario {
 	s := scenario{
-		endpoints: oneOf(random, 1, 3, 3),
-		reserve:   oneOf(random, 0, 10),
-		processes: oneOf(random, 1, 2, 2, 3, 3, 3, 4+random.IntN(9)),
+		endpoints:    oneOf(random, 1, 3, 3),
+		reserve:      oneOf(random, 0, 10),
+		betweenZones: oneOf[time.Duration](random, 200, 500) * time.Millisecond,
+		burst:        oneOf(random, 0, 0, 1, 1, 3),
 	}
-	members := oneOf(random, 2, 3, 3, 4)
-	for range members + 1 {
-		// Shorter distances would cost more CPU for each simulated second.
-		s.sites = append(s.sites, site{
-			roundTrip: oneOf[time.Duration](random, 10, 20, 20, 40, 150) * time.Millisecond,
-			commit:    oneOf[time.Duration](random, 0, 0, 4, 10, 60) * time.Millisecond,
-		})
-	}
-	for i, area := range areas {
-		rule := metaetcd.Rule{Prefix: area, Segments: oneOf(random, 0, 0, 3)}
-		for n := range oneOf(random, 0, 1, 1, 1, 1, 2) {
-			rule.Members = append(rule.Members, memberName((i+n)%members))
-		}
-		if len(rule.Members) > 0 {
-			s.rules = append(s.rules, rule)
-		}
+	zones := oneOf(random, 1, 1, 1, 1, 1, 1, 2, 3)
+	for p := range oneOf(random, 1, 2, 2, 3, 3, 3, 4+random.IntN(9)) {
+		s.hosts = append(s.hosts, host{oneOf[time.Duration](random, 0, 0, 4, 30) * time.Millisecond, p % zones})
 	}
 	for range 1 + random.IntN(4) {
 		s.loads = append(s.loads, s.drawLoad(random))
 	}
-	s.fault = s.drawFault(random)
-	for range s.processes {
-		s.detours = append(s.detours, oneOf[time.Duration](random, 0, 0, 4, 30)*time.Millisecond)
+	if len(s.loads[0].senders) > crowd { // Across a slow link, one turn of each could take ten minutes.
+		s.betweenZones /= 10
 	}
+	s.drawSites(random, zones)
+	s.rules = s.drawRules(random, 0)
+	s.faults = s.drawFaults(random)
 	return s
+}
+
+func (s *scenario) drawSites(random *rand.Rand, zones int) {
+	// The CPU for a simulated second grows with the workers, and falls with their distance.
+	nearest := 10 * time.Millisecond
+	if s.burst == 0 {
+		nearest = max(2*nearest, time.Duration(s.workers())*3*time.Millisecond)
+	}
+	uneven := random.IntN(3) == 0
+	for i := range oneOf(random, 2, 3, 3, maxMembers) + 1 {
+		at := site{
+			roundTrip: nearest + oneOf[time.Duration](random, 0, 0, 10)*time.Millisecond,
+			commit:    oneOf[time.Duration](random, 0, 0, 4, 10) * time.Millisecond,
+			zone:      i % zones,
+		}
+		if uneven {
+			at.roundTrip += oneOf[time.Duration](random, 0, 30, 140) * time.Millisecond
+			at.commit += oneOf[time.Duration](random, 0, 0, 60) * time.Millisecond
+		}
+		s.sites = append(s.sites, at)
+	}
+}
+
+// drawRules places the first area from the given member on, the second from the next, and so on.
+func (s *scenario) drawRules(random *rand.Rand, first int) (rules []metaetcd.Rule) {
+	for i, area := range areas {
+		rule := metaetcd.Rule{Prefix: area, Segments: oneOf(random, 0, 0, 3)}
+		for n := range oneOf(random, 0, 1, 1, 1, 1, 2) {
+			rule.Members = append(rule.Members, memberName((first+i+n)%s.coordinator()))
+		}
+		if len(rule.Members) > 0 {
+			rules = append(rules, rule)
+		}
+	}
+	return rules
 }
 
 func (s *scenario) drawLoad(random *rand.Rand) load {
@@ -121,9 +139,13 @@ func (s *scenario) drawLoad(random *rand.Rand) load {
 	for i := range l.areas {
 		l.areas[i] = oneOf(random, areas...)
 	}
-	first, spread := random.IntN(s.processes), oneOf(random, 1, 1, 3)
-	for worker := range oneOf(random, 1, 2, 4) {
-		l.senders = append(l.senders, (first+worker%spread)%s.processes)
+	first, spread := random.IntN(len(s.hosts)), oneOf(random, 1, 1, 3, len(s.hosts))
+	workers := oneOf(random, 1, 2, 4)
+	if len(s.loads) == 0 && random.IntN(4) == 0 {
+		workers = crowd * oneOf(random, 1, 2, 4)
+	}
+	for worker := range workers {
+		l.senders = append(l.senders, (first+worker%spread)%len(s.hosts))
 	}
 	if l.kind.writes {
 		l.lease = oneOf(random, noLease, noLease, renewedLease, expiringLease, revokedLease)
@@ -132,22 +154,23 @@ func (s *scenario) drawLoad(random *rand.Rand) load {
 	return l
 }
 
-func (s *scenario) drawFault(random *rand.Rand) fault {
-	kinds := []faultKind{noFault, clusterHangs, clusterHangs, clusterRefuses, memberFull, memberSlow, membersSlow, processCutOff}
-	if s.endpoints > 1 {
-		kinds = append(kinds, serverHangs, serverHangs, serverRefuses)
+func (s *scenario) workers() (n int) {
+	for _, l := range s.loads {
+		n += len(l.senders)
 	}
-	f := fault{
-		kind:    oneOf(random, kinds...),
-		cluster: random.IntN(len(s.sites)),
-		server:  random.IntN(s.endpoints),
-		process: random.IntN(s.processes),
-		after:   time.Second + time.Duration(random.Int64N(int64(2*time.Second))),
+	return n
+}
+
+// hasCrowd reports whether a load is a crowd. Only the first can be.
+func (s *scenario) hasCrowd() bool { return len(s.loads[0].senders) >= crowd }
+
+// distance returns the round trip from a process to a cluster.
+func (s *scenario) distance(process, cluster int) time.Duration {
+	from, to := s.hosts[process], s.sites[cluster]
+	if from.zone != to.zone {
+		return to.roundTrip + from.detour + s.betweenZones
 	}
-	if f.kind == memberFull || f.kind == memberSlow {
-		f.cluster = random.IntN(s.coordinator())
-	}
-	return f
+	return to.roundTrip + from.detour
 }
 
 func (s *scenario) clusterName(i int) string {
@@ -159,9 +182,12 @@ func (s *scenario) clusterName(i int) string {
 
 func (s *scenario) describe() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "processes at %v, %d endpoints, a reserve of %d %%\n", s.detours, s.endpoints, s.reserve)
+	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, s.reserve, s.burst, s.betweenZones)
+	for p, at := range s.hosts {
+		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)
+	}
 	for i, at := range s.sites {
-		fmt.Fprintf(&b, "%s: %v + %v a commit; ", s.clusterName(i), at.roundTrip, at.commit)
+		fmt.Fprintf(&b, "%s: %v + %v a commit in zone %d; ", s.clusterName(i), at.roundTrip, at.commit, at.zone)
 	}
 	for _, r := range s.rules {
 		fmt.Fprintf(&b, "%s on %v by %d segments; ", r.Prefix, r.Members, r.Segments)
@@ -169,6 +195,9 @@ func (s *scenario) describe() string {
 	for i, l := range s.loads {
 		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
-	fmt.Fprintf(&b, "\nfault: %s (%s, process %d)", s.fault.kind, s.clusterName(s.fault.cluster), s.fault.process)
+	for _, f := range s.faults {
+		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t)",
+			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete)
+	}
 	return b.String()
 }

@@ -1,0 +1,62 @@
+package roundtrips
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
+)
+
+// newOfLastRelease is metaetcd.New of the last release. It is nil unless
+// TestProgressWithTheLastRelease has built this binary.
+var newOfLastRelease func(context.Context, metaetcd.Config) (library, error)
+
+// TestProgressWithTheLastRelease runs TestProgress with the last release in every second process.
+// Simulated time exists only within one program, so the release gets another import path there.
+func TestProgressWithTheLastRelease(t *testing.T) {
+	tier.Set(t, tier.Long)
+	here, err := os.Getwd()
+	require.NoError(t, err)
+	files := renameLibrary(t, release.Export(t, lastRelease).Dir, filepath.Join(here, "lastrelease"))
+	files[filepath.Join(here, "lastrelease_test.go")] = filepath.Join(here, "testdata", "lastrelease.go")
+	encoded, err := json.Marshal(struct{ Replace map[string]string }{files})
+	require.NoError(t, err)
+	overlay := filepath.Join(t.TempDir(), "overlay.json")
+	require.NoError(t, os.WriteFile(overlay, encoded, 0o600))
+
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-v", "-run", "^TestProgress$", "-scenarios", "20")
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), runsTheLastRelease)
+}
+
+// renameLibrary changes the imports of the library in a tree, and returns the overlay that shows it in dir.
+func renameLibrary(t *testing.T, tree, dir string) map[string]string {
+	const module = `"github.com/metaetcd/metaetcd`
+	files := map[string]string{}
+	require.NoError(t, fs.WalkDir(os.DirFS(tree), ".", func(name string, _ fs.DirEntry, err error) error {
+		inLibrary := !strings.Contains(name, "/") || strings.HasPrefix(name, "internal/")
+		if err != nil || !inLibrary || !strings.HasSuffix(name, ".go") {
+			return err
+		}
+		file := filepath.Join(tree, name)
+		code, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		files[filepath.Join(dir, name)] = file
+		return os.WriteFile(file, bytes.ReplaceAll(code, []byte(module), []byte(module+"/tests/roundtrips/lastrelease")), 0o600)
+	}))
+	return files
+}
