@@ -17,29 +17,36 @@ import (
 // holds the lock of another member. The stall must not prolong that lock.
 func TestAPastStallDoesNotProlongADeadWritersLocks(t *testing.T) {
 	tier.Set(t, tier.Long)
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorldWithoutProcesses(t, 3)
-		var cable link
-		writer := w.routedProcess(&cable, func(*etcd) time.Duration { return roundTrip })
-		other := w.processAt(roundTrip)
-		t.Cleanup(cable.repair)
+	for _, c := range []struct{ afterStall, limit time.Duration }{
+		{slowCommit + time.Second, 3 * time.Second}, // The last request of the stall has just ended.
+		{11 * slowCommit, 1500 * time.Millisecond},  // The process has forgotten the stall.
+	} {
+		t.Run(c.afterStall.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWithoutProcesses(t, 3)
+				var cable link
+				writer := w.routedProcess(&cable, func(*etcd) time.Duration { return roundTrip })
+				other := w.processAt(roundTrip)
+				t.Cleanup(cable.repair)
 
-		w.members[1].setCommit(slowCommit)
-		_, err := writer.Txn(w.ctx).Then(putOnEach(2, "key")...).Commit()
-		require.NoError(t, err)
-		w.members[1].setCommit(0)
-		time.Sleep(slowCommit + time.Second) // The last request of the stall ends.
+				w.members[1].setCommit(slowCommit)
+				_, err := writer.Txn(w.ctx).Then(putOnEach(2, "key")...).Commit()
+				require.NoError(t, err)
+				w.members[1].setCommit(0)
+				time.Sleep(c.afterStall)
 
-		go func() { _, _ = writer.Delete(w.ctx, "/", clientv3.WithPrefix()) }()
-		w.awaitLock(0)
-		cable.hang()
+				go func() { _, _ = writer.Delete(w.ctx, "/", clientv3.WithPrefix()) }()
+				w.awaitLock(0)
+				cable.hang()
 
-		began := time.Now()
-		_, err = other.Put(w.ctx, "/m0/other", "v")
-		require.NoError(t, err)
-		t.Logf("the put took %.2f s", time.Since(began).Seconds())
-		require.LessOrEqual(t, time.Since(began), 3*time.Second)
-	})
+				began := time.Now()
+				_, err = other.Put(w.ctx, "/m0/other", "v")
+				require.NoError(t, err)
+				t.Logf("the put took %.2f s", time.Since(began).Seconds())
+				require.LessOrEqual(t, time.Since(began), c.limit)
+			})
+		})
+	}
 }
 
 // awaitLock returns as soon as a member or one of its slots is locked. It polls the server
