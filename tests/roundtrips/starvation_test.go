@@ -2,6 +2,7 @@ package roundtrips
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -44,6 +45,37 @@ func TestADistantProcessGetsAContendedLock(t *testing.T) {
 			_, err := distant.Do(clienttest.Within(t, 20*time.Second), putBoth())
 			require.NoError(t, err)
 		}
+	})
+}
+
+// The other transactions hold their slots for several commits, and some slot is always locked.
+func TestARangeDeletePassesTransactionsOnSlowDisks(t *testing.T) {
+	tier.Set(t, tier.Long)
+	synctest.Test(t, func(t *testing.T) {
+		const commit = 2 * time.Second
+		w := newWorldWithoutProcesses(t, 3)
+		deleter, writer := w.processAt(20*time.Millisecond), w.processAt(20*time.Millisecond)
+		lease, err := writer.Grant(w.ctx, 3600) // With a lease, the transactions are not batched.
+		require.NoError(t, err)
+		for _, m := range w.members {
+			m.setCommit(commit)
+		}
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		writers.Go(func() {
+			w.repeatFor(60*commit, 12, func(ctx context.Context, worker int) error {
+				time.Sleep(time.Duration(w.random.Int64N(int64(commit))))
+				leased := clientv3.OpPut(fmt.Sprint("/m0/leased", worker), "v", clientv3.WithLease(lease.ID))
+				_, err := writer.Txn(ctx).Then(append(putOnEach(3, fmt.Sprint(worker)), leased)...).Commit()
+				return err
+			})
+		})
+		deletes := w.repeatFor(60*commit, 1, func(ctx context.Context, _ int) error {
+			_, err := deleter.Txn(ctx).Then(putAndDeleteRange("/m0/")...).Commit()
+			return err
+		})
+		t.Log(deletes)
+		require.GreaterOrEqual(t, deletes.finished, 3)
 	})
 }
 

@@ -15,7 +15,8 @@ import (
 // A transaction that writes on one member needs no atomic commit, even if it locks keys that
 // it compares on other members. The written member is its primary, and the others get no part.
 // Their locks are released as soon as the transaction has its stamp, so they do not wait for a
-// primary that fails, unless the writer dies too.
+// primary that fails, unless the writer dies too. Otherwise an outage of the primary would block
+// the compared keys; see TestGuardedWriteUnderLocksDoesNotBlockTheHealthyMember in package write.
 //
 // For example, a leader's key is on ash, and a put that it guards is on birch:
 //
@@ -80,7 +81,7 @@ func (x *twoPhaseTxn) releaseCompared() {
 }
 
 // releaseOn reports whether its first request has unlocked a member. It repeats a lost request
-// in the background, because the resolvers would need the primary.
+// in the background, because the resolvers would need the primary; see TestALostReleaseIsRepeated.
 func (x *twoPhaseTxn) releaseOn(m *member.Member, held heldState) bool {
 	r, holder := x.runner, x.holder
 	try := func() (unlocked, lost bool) {

@@ -75,7 +75,9 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	if !commit.Definite(err) {
 		// Later transactions check the member before they lock.
 		x.runner.cfg.Members[primary].MarkSuspect()
-		x.unlatch() // The outcome may take as long as an outage.
+		// The outcome may take as long as an outage, which other transactions need not
+		// share; see TestADecisionInDoubtBlocksNoLatchOfAnotherMember.
+		x.unlatch()
 	}
 	out, err := x.runner.cfg.Commit.Resolve(primary, s, err)
 	switch {

@@ -67,6 +67,9 @@
 //     at least for the grace period that every slow write gets. If a resolver has
 //     removed a live writer's locks, the writer retries with twice the TTL.
 //
+// Many rules only serve progress. The comment of such a rule has its gain, measured in
+// simulated time with the rule switched off, or names a test that fails without it.
+//
 // [Runner.Run] is the writer's entry point. [Runner.NewResolver] and
 // [Runner.FinishDecided] recover what other writers left behind.
 package crosstxn

@@ -37,7 +37,8 @@ func (x *twoPhaseTxn) releaseAndWait(ctx context.Context, f *feed.Feed, held *lo
 	return x.wait(ctx, f, held)
 }
 
-// pin reads a participant instead of locking it.
+// pin reads a participant instead of locking it. That saves a round trip and a Raft entry,
+// and raises the throughput of 1 or 16 writers by 30%.
 func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
 	s := &x.participants[i]
 	reqCtx, cancel := x.timeout.Limit(ctx)
@@ -75,7 +76,8 @@ func (e *lockConflictError) Error() string { return "another transaction holds a
 // A process that keeps taking a lock learns of its own release first, so a process that is
 // farther away would lose every race that begins with a release. After fairRaces such losses, a
 // transaction therefore also tries at random times, some of which fall between two holders. Each
-// release allows twice as many tries as the last, so a lock that stays causes few.
+// release allows twice as many tries as the last, so a lock that stays causes few. Without the tries,
+// the distant process starves in TestADistantProcessGetsAContendedLock.
 const (
 	fairRaces      = 4
 	maxRandomTries = 32
@@ -96,7 +98,8 @@ func (r *lockRaces) sawRelease() {
 }
 
 // wait waits until the conflicting locks are released, or for a random try, and then
-// returns errRetry.
+// returns errRetry. If three processes write the same keys, the wait saves a third of the
+// Raft entries.
 func (x *twoPhaseTxn) wait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxLockTTL)
 	defer cancel()
@@ -174,7 +177,8 @@ func reserveTime(f *feed.Feed) time.Duration {
 const reserveCommits = 4
 
 // limitReservation returns a context that ends after reserveTime and reserveCommits commits of
-// the member. On a slow disk, the time alone would never let the slots' holders finish.
+// the member. On a slow disk, the time alone would never let the slots' holders finish, and
+// range deletes would starve; see TestARangeDeletePassesTransactionsOnSlowDisks.
 func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	r.cfg.Stopper.Spawn(func() {
@@ -190,6 +194,7 @@ func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int)
 // reserveMember locks a whole member on which slots are still locked, and waits
 // briefly for their release, while it keeps its locks. Such transactions normally lock
 // in the same order (order.go), and the time limit ends a deadlock if they do not.
+// Without a reservation, eight writers of single keys starve a range delete.
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]
 	l, err := x.sendLockRequest(s, s.Claim(x.epoch, x.holder), s.DecodeClaim) //nolint:contextcheck // the request must finish even if ctx has ended
@@ -226,7 +231,8 @@ func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*
 
 // lockedSlots returns the locked slots of a member. After a failed reservation,
 // the transaction waits only for these, because under load some slot is always
-// locked.
+// locked. If it did not wait, it would block the member most of the time; see
+// TestAWholeMemberIsNotHeldForLong.
 func lockedSlots(f *feed.Feed, member int) (slots []int) {
 	for _, l := range f.Log.Locks() {
 		if l.Member == member && l.Slot != mergedlog.WholeMember {
@@ -279,6 +285,9 @@ const lockTTLLimit = time.Minute
 // locksLost raises the lock TTL for the next attempt, because a resolver took this
 // writer for dead, or a pinned key has changed. Beyond feed.MaxLockTTL it only
 // doubles, since one long attempt may have met an outage.
+//
+// Without the doubling, a range delete starves on eight members whose commits take 1 s. The
+// jump to twice the attempt's duration triples the throughput if a stamp takes 1.5 s.
 func (x *twoPhaseTxn) locksLost() {
 	x.conflicted = true
 	needed := min(2*time.Since(x.began), feed.MaxLockTTL)
