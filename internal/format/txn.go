@@ -25,10 +25,15 @@ func (id TxnID) WithAge(began time.Time) TxnID {
 	return id
 }
 
-// Older reports whether id is lower than other. Of two different IDs, exactly one is
-// older. It is the one that began first, unless the writers' clocks differ, the 32 bits
-// have wrapped around, or an ID is entirely random, as in releases up to 0.9.
-func (id TxnID) Older(other TxnID) bool { return bytes.Compare(id[:], other[:]) < 0 }
+// Older reports whether id's transaction began before other's, by the writers' clocks and
+// modulo 2^32 ms. The random bits break a tie. An ID of releases up to 0.9 is entirely random,
+// and so counts as older half of the time.
+func (id TxnID) Older(other TxnID) bool {
+	if ahead := int32(binary.BigEndian.Uint32(id[:]) - binary.BigEndian.Uint32(other[:])); ahead != 0 {
+		return ahead < 0
+	}
+	return bytes.Compare(id[:], other[:]) < 0
+}
 
 // TxnKey returns the key of a transaction's decision on its primary.
 func TxnKey(id TxnID) []byte { return append([]byte(txnPrefix), id[:]...) }

@@ -141,6 +141,11 @@ func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
 		}
 		return puts(zones, process)
 	}
+	// Each process locks a slot in the other zone, and then reserves its own zone's member.
+	reservations := func(zones, process int) []clientv3.Op {
+		near, far := memberName(process%zones), memberName((process+1)%zones)
+		return append(replacePrefix("/"+near+"/", process), clientv3.OpPut(fmt.Sprint("/", far, "/far", process), "v"))
+	}
 	for _, c := range []struct {
 		name             string
 		zones, processes int
@@ -152,6 +157,7 @@ func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
 		{"the same keys", 2, 6, puts, pace{110, 25 * time.Second}},
 		{"the same keys", 2, 2, puts, pace{110, 10 * time.Second}},
 		{"deletes and puts", 2, 6, both, pace{130, 45 * time.Second}},
+		{"reservations", 2, 2, reservations, pace{45, 10 * time.Second}},
 		{"prefix deletes", 3, 6, deletes, pace{35, 90 * time.Second}},
 		{"the same keys", 3, 6, puts, pace{35, 90 * time.Second}},
 	} {

@@ -310,7 +310,7 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait b
 }
 
 // lockBatch locks the batch's participants. If that ends in a conflict, it fails, or, if
-// wait is set, waits and retries. It always fails if a reservation times out,
+// wait is set, waits and retries. It always fails if it gives up a reservation,
 // because its transactions may not need the slots that stayed locked. On error
 // it holds no locks.
 func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
@@ -323,7 +323,7 @@ func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
 		if err = x.lockParticipants(ctx, f); err == nil {
 			return nil
 		}
-		if held, ok := errors.AsType[*lockConflictError](err); ok && wait && !held.timedOut {
+		if held, ok := errors.AsType[*lockConflictError](err); ok && wait && !held.gaveUp {
 			err = x.releaseAndWait(ctx, f, held)
 		}
 		x.abandon() //nolint:contextcheck // locks are released even if ctx has ended

@@ -67,7 +67,7 @@ type lockConflictError struct {
 	member   int
 	rev      int64
 	slots    []int
-	timedOut bool // the slots stayed locked throughout a reservation
+	gaveUp   bool // a reservation ended while the slots were still locked
 	occupied bool // see legacy_occupation.go
 }
 
@@ -103,7 +103,7 @@ func (r *lockRaces) sawRelease() {
 func (x *twoPhaseTxn) wait(ctx context.Context, f *feed.Feed, held *lockConflictError) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*feed.MaxLockTTL)
 	defer cancel()
-	if x.races.left > 0 && !held.timedOut && !held.occupied {
+	if x.races.left > 0 && !held.gaveUp && !held.occupied {
 		x.races.left--
 		_ = syncutil.Pause(ctx, rand.N(x.runner.lockTime(held.member)+1))
 		return errRetry
@@ -193,7 +193,7 @@ func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int)
 
 // reserveMember locks a whole member on which slots are still locked, and waits
 // briefly for their release, while it keeps its locks. Such transactions normally lock
-// in the same order (order.go), and the time limit ends a deadlock if they do not.
+// in the same order (order.go). If they do not, wait-die or the time limit ends a deadlock.
 // Without a reservation, eight writers of single keys starve a range delete.
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]
@@ -202,17 +202,20 @@ func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*
 	defer cancel()
 	for err == nil && !l.Rejected {
 		x.locked[i] = l
+		giveUp := func() *lockConflictError {
+			return &lockConflictError{member: s.Member, rev: l.MemberRev, slots: lockedSlots(f, s.Member), gaveUp: true}
+		}
+		if x.holdsSlowMembers && f.Log.WaitReached(waiting, s.Member, l.MemberRev) == nil {
+			if held := giveUp(); x.mustYield(f, held) {
+				return nil, held
+			}
+		}
 		if err := f.Log.WaitSlotsUnlocked(waiting, s.Member, l.MemberRev); err != nil {
 			switch {
 			case f.Ended():
 				err = errRetry
 			case ctx.Err() == nil && waiting.Err() != nil:
-				err = &lockConflictError{
-					member:   s.Member,
-					rev:      l.MemberRev,
-					slots:    lockedSlots(f, s.Member),
-					timedOut: true,
-				}
+				err = giveUp()
 			}
 			return nil, err
 		}

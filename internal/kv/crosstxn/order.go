@@ -120,6 +120,8 @@ func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, qui
 	if err := x.lockInOrder(ctx, f, slow); err != nil {
 		return err
 	}
+	x.holdsSlowMembers = true
+	defer func() { x.holdsSlowMembers = false }()
 	waiting, cancel := context.WithTimeout(ctx, 2*x.runner.answerTime(slow...))
 	defer cancel()
 	for _, m := range quick {
@@ -136,7 +138,7 @@ func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i i
 	for {
 		err := x.lockParticipant(ctx, f, i)
 		held, conflict := errors.AsType[*lockConflictError](err)
-		if !conflict || held.timedOut {
+		if !conflict || held.gaveUp {
 			return err
 		}
 		if f.Log.WaitReached(waiting, held.member, held.rev) != nil || x.mustYield(f, held) {
@@ -152,8 +154,9 @@ func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i i
 
 // mustYield reports whether the transaction must release its locks before it waits for the
 // conflicting ones. It must if one of their holders is older, and may be waiting for this
-// transaction. This is wait-die: of two transactions that wait for each other, exactly one
-// yields, and it keeps its age for the next attempt.
+// transaction. This is wait-die: of two transactions that wait for each other, the younger
+// yields, and it keeps its age for the next attempt. If an older holder appears only during
+// the wait, the time limit ends it.
 //
 // For example, across a slow link between two zones, each process finds the other zone's member
 // slow, and locks it first. If both transactions waited, they would give up together, and collide
