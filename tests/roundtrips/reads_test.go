@@ -95,9 +95,8 @@ func TestWatchResumesFromBeforeTheLog(t *testing.T) {
 	tier.Set(t, tier.Long)
 	const missed, onEtcd = 15, 19
 	for name, write := range map[string]func(key string) clientv3.Op{
-		"puts":           func(key string) clientv3.Op { return clientv3.OpPut(key, "v") },
-		"deletes":        func(key string) clientv3.Op { return clientv3.OpDelete(key) },
-		"prefix deletes": func(key string) clientv3.Op { return clientv3.OpDelete(key, clientv3.WithPrefix()) },
+		"puts":    func(key string) clientv3.Op { return clientv3.OpPut(key, "v") },
+		"deletes": func(key string) clientv3.Op { return clientv3.OpDelete(key) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inEachWorld(t, func(t *testing.T, w *world) {

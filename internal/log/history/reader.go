@@ -121,7 +121,8 @@ func (t *reader) widen() {
 
 // add buffers the reader's events of the next revisions, until it has about maxBytes or
 // has reached the target, and returns their size. It fills the unread events of all these
-// revisions together, so that they share their round trips.
+// revisions together, so that they share their round trips. It stops after an unread range
+// delete, whose size is unknown until it is filled.
 func (t *reader) add(ctx context.Context, revs []parsedRevision, maxBytes int64) (int64, error) {
 	var own []*mergedlog.Event
 	var bytes int64
@@ -136,7 +137,7 @@ func (t *reader) add(ctx context.Context, revs []parsedRevision, maxBytes int64)
 		own = append(own, evs...)
 		bytes += sizeOf(evs)
 		pos = r.rev
-		if bytes >= maxBytes || pos >= t.target {
+		if bytes >= maxBytes || pos >= t.target || slices.ContainsFunc(evs, isUnreadRange) {
 			break
 		}
 	}
@@ -148,6 +149,8 @@ func (t *reader) add(ctx context.Context, revs []parsedRevision, maxBytes int64)
 	t.pos = pos
 	return sizeOf(own), compacted
 }
+
+func isUnreadRange(e *mergedlog.Event) bool { return e.Unread != nil && !e.Unread.Keys().Single() }
 
 // eventsOf returns the events of a revision that concern the reader, and advances last.
 func (t *reader) eventsOf(r parsedRevision) (own []*mergedlog.Event) {

@@ -90,6 +90,38 @@ func TestReplayFillsItsEventsTogether(t *testing.T) {
 	})
 }
 
+// slowRanges is a member whose reads of ranges take a second.
+type slowRanges struct{ Member }
+
+func (s slowRanges) Range(ctx context.Context, rev int64, keys keyspace.Range) ([]*mvccpb.KeyValue, error) {
+	time.Sleep(time.Second)
+	return s.Member.Range(ctx, rev, keys)
+}
+
+func TestReplayLoadsOneRangeDeleteAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const deletes = 4
+		p := directed(t, 1, func(w *historyModel) {
+			for i := range 2 * deletes {
+				w.Clock++
+				c := w.members[0].Begin()
+				if i%2 == 0 {
+					c.Put(logmodel.Key(0, 0), w.Clock)
+				} else {
+					c.DelRange(0, 1, w.Clock)
+				}
+				c.Commit()
+			}
+		}, func(*historyModel) {})
+		p.h.pageBytes = pageBytes
+		p.h.members[0].Member = slowRanges{p.h.members[0].Member}
+		began := time.Now()
+		q := query{key: []byte(logmodel.Key(0, 0)), end: []byte(logmodel.Key(0, 3)), to: p.log.Closed()}
+		require.NoError(t, p.checkQuery(t.Context(), q))
+		require.Equal(t, deletes*2*time.Second, time.Since(began), "each delete reads the range before and after it")
+	})
+}
+
 func TestReadersOfManyRangesShareFewWatches(t *testing.T) {
 	onSharedHistory(t, func(t *testing.T, h *History, _ *countedWatches) {
 		p := h.members[0]
