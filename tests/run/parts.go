@@ -102,7 +102,7 @@ var parts = []part{
 		return isLong(t) && t.below(conformance)
 	}},
 	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, holds: changesOwners},
-	{name: "long-progress", every: night, minutes: 4, tier: tier.Long, holds: checksProgress},
+	{name: "long-progress", every: night, minutes: 8, tier: tier.Long, holds: checksProgress},
 	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
 		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) ||
 			changesOwners(t) || checksProgress(t)
