@@ -54,7 +54,8 @@ func (tr *trial) newProcess(number int) *process {
 	p.cfg = metaetcd.Config{SpaceReserve: tr.reserve, Logger: tr.logger.Named(p.String())}
 	for i, e := range tr.clusters {
 		options := tr.countSent(p, i)
-		if tr.needsKeepAlive() {
+		// A server may hang before a restarted process has identified it. Only the keep-alive ends that wait.
+		if restarts := tr.running[number].Load() != nil; restarts || tr.needsKeepAlive() {
 			options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
 		}
 		way := route{roundTrip: tr.distance(number, i), endpoints: tr.endpoints, process: &p.link, random: tr.random}
