@@ -87,7 +87,8 @@ func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
 	unary := func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, do grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) (err error) {
-		if _, repeated := failedReplies.Load(reply); !repeated {
+		_, repeated := failedReplies.Load(reply)
+		if !repeated {
 			count()
 		}
 		p.retries.follow(func() bool {
@@ -97,7 +98,7 @@ func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
 			failedReplies.Store(reply, nil)
 			time.Sleep(time.Millisecond)
 			// Only a server's rejection counts. Calls to an unreachable cluster are so many that they chain by chance.
-			return !slices.Contains([]codes.Code{codes.DeadlineExceeded, codes.Canceled, codes.Unavailable}, status.Code(err))
+			return !repeated && !slices.Contains([]codes.Code{codes.DeadlineExceeded, codes.Canceled, codes.Unavailable}, status.Code(err))
 		})
 		return err
 	}
