@@ -98,7 +98,9 @@ func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
 			failedReplies.Store(reply, nil)
 			time.Sleep(time.Millisecond)
 			// Only a server's rejection counts. Calls to an unreachable cluster are so many that they chain by chance.
-			return !repeated && !slices.Contains([]codes.Code{codes.DeadlineExceeded, codes.Canceled, codes.Unavailable}, status.Code(err))
+			// The code Internal marks a call that package wire has held back, to pick another connection.
+			unanswered := []codes.Code{codes.DeadlineExceeded, codes.Canceled, codes.Unavailable, codes.Internal}
+			return !repeated && !slices.Contains(unanswered, status.Code(err))
 		})
 		return err
 	}
