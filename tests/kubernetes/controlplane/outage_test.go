@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -12,6 +13,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -31,11 +34,12 @@ func TestStockCompactsWithoutTheMemberOfEvents(t *testing.T) {
 func testCompactionDuringOutage(t *testing.T, p procedure) {
 	w := newWorld(t, p, 2)
 	step(t, "start the API servers", w.startServers)
-	down, healthy := w.memberOf(t, events.prefix), w.memberOf(t, "compact_rev_key")
+	down := w.memberOf(t, events.prefix)
+	ofEvents, healthy := w.clientOf(t, down), w.clientOf(t, w.memberOf(t, "compact_rev_key"))
 	var eventsWritten int64
 	step(t, "the member fails under a write", func(t *testing.T) {
 		require.NoError(t, w.createDefaultEvent(t.Context(), "before"))
-		eventsWritten = revisionOf(t, down)
+		eventsWritten = revisionOf(t, ofEvents)
 		down.Cut()
 		ctx, cancel := context.WithTimeout(t.Context(), blockedFor)
 		defer cancel()
@@ -57,7 +61,7 @@ func testCompactionDuringOutage(t *testing.T, p procedure) {
 	step(t, "the member is compacted after its return", func(t *testing.T) {
 		down.Heal()
 		down.Start()
-		awaitCompacted(t, down, eventsWritten-1)
+		awaitCompacted(t, ofEvents, eventsWritten-1)
 	})
 }
 
@@ -70,20 +74,33 @@ func (w *world) createDefaultEvent(ctx context.Context, name string) error {
 	return err
 }
 
-// revisionOf returns a member's own revision.
-func revisionOf(t *testing.T, member *metaetcdtest.Node) int64 {
+// clientOf returns a client of one member, with the processes' credentials.
+func (s *site) clientOf(t *testing.T, member *metaetcdtest.Node) *clientv3.Client {
 	t.Helper()
-	resp, err := member.DirectClient(t).Get(t.Context(), "any")
+	clusters, err := s.file(t).Connect(t.Context(), nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = clusters.Close() })
+	members := fromfile.Config(clusters.Config).Members
+	return members[slices.IndexFunc(members, func(m metaetcd.Member) bool { return s.etcds[m.Name] == member })].Client
+}
+
+// revisionOf returns a member's own revision.
+func revisionOf(t *testing.T, member *clientv3.Client) int64 {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	resp, err := member.Get(ctx, "any")
 	require.NoError(t, err)
 	return resp.Header.Revision
 }
 
 // awaitCompacted waits until a member has discarded one of its own revisions.
-func awaitCompacted(t *testing.T, member *metaetcdtest.Node, revision int64) {
+func awaitCompacted(t *testing.T, member *clientv3.Client, revision int64) {
 	t.Helper()
-	client := member.DirectClient(t)
-	eventually(t, fmt.Sprintf("%s is compacted", member.Name()), func() error {
-		if _, err := client.Get(t.Context(), "any", clientv3.WithRev(revision)); !errors.Is(err, rpctypes.ErrCompacted) {
+	eventually(t, "the member is compacted", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), blockedFor)
+		defer cancel()
+		if _, err := member.Get(ctx, "any", clientv3.WithRev(revision)); !errors.Is(err, rpctypes.ErrCompacted) {
 			return errors.Join(fmt.Errorf("its revision %d may still be readable", revision), err)
 		}
 		return nil
