@@ -102,8 +102,8 @@ var parts = []part{
 		return isLong(t) && t.below(conformance)
 	}},
 	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, holds: changesOwners},
-	{name: "long-progress", every: night, minutes: 8, tier: tier.Long, holds: checksProgress},
-	{name: "long-suites", every: week, minutes: 13, tier: tier.Long, holds: func(t test) bool {
+	{name: "long-progress", every: night, minutes: 14, tier: tier.Long, holds: checksProgress},
+	{name: "long-suites", every: week, minutes: 17, tier: tier.Long, holds: func(t test) bool {
 		inAnotherPart := t.below(slices.Concat(faultSuites, historySuites)...) || t.below(conformance) ||
 			changesOwners(t) || checksProgress(t)
 		return isLong(t) && t.below("tests") && !inAnotherPart
@@ -168,7 +168,7 @@ var parts = []part{
 	{name: "kube-integration", every: week, minutes: 20, tier: tier.KubeIntegration, make: "bin/metaetcd", alone: true},
 	{name: "kube-controllers", every: week, minutes: 44, tier: tier.KubeControllers, make: "bin/metaetcd", alone: true},
 	{name: "kube-resources", every: week, minutes: 29, tier: tier.KubeResources, make: "bin/metaetcd", alone: true},
-	{name: "kube", every: week, minutes: 13, tier: tier.Kube, make: "kube-binaries", alone: true},
+	{name: "kube", every: week, minutes: 17, tier: tier.Kube, make: "kube-binaries", alone: true},
 	{name: "kube-conformance", every: week, minutes: 24, tier: tier.KubeConformance, make: "kube-conformance-binaries", alone: true},
 	{name: "kubeadm", every: week, minutes: 10, tier: tier.Kubeadm, make: "kube-binaries", alone: true},
 	{name: "chart", every: week, minutes: 12, tier: tier.Chart, make: "kube-binaries", alone: true},
@@ -221,7 +221,8 @@ func changesOwners(t test) bool {
 
 // checksProgress chooses the tests that generate loads in simulated time.
 func checksProgress(t test) bool {
-	return t.below("tests/roundtrips") && (t.name == "TestProgress" || t.name == "TestComparison")
+	generated := []string{"TestProgress", "TestProgressWithTheLastRelease", "TestComparison", "TestLongOutage"}
+	return t.below("tests/roundtrips") && slices.Contains(generated, t.name)
 }
 
 func stallsTheMover(t test) bool { return t.below(mover) && t.name == "TestStallAtEveryStepOfAMove" }
