@@ -70,7 +70,7 @@ func (c *Call) Revoke(ctx context.Context, l *Lessor, log Log, id int64) (rev in
 	switch {
 	case err != nil:
 		if c.grant != 0 {
-			l.takeOver(grant{id, c.grant}) //nolint:contextcheck // the reap outlives the call
+			l.takeOver(grant{id, c.grant}) // The reap outlives the call.
 		}
 		return 0, err
 	case c.grant == 0:
