@@ -18,6 +18,8 @@ const (
 	requestsPerAnswer = 16
 
 	idlePerSecond = 20
+	// waitingPerSecond is added for each call that still waits for a member.
+	waitingPerSecond = 2
 	// troubledPerSecond is for a slow or full member, and for each cluster during a start or a move.
 	troubledPerSecond = 40
 	// lockedPerSecond is added for each lock on a full member: every process retries its part.
@@ -181,6 +183,7 @@ func (tr *trial) checkSilence() {
 	time.Sleep(seconds * time.Second)
 	now := tr.effort()
 	answers := now.answers - before.answers
+	waiting := float64(tr.ledger.callers())
 	var worst, mostFailures float64
 	for p := range tr.hosts {
 		failures := float64(tr.running[p].Load().retries.reset())
@@ -188,7 +191,7 @@ func (tr *trial) checkSilence() {
 		mostFailures = max(mostFailures, failures)
 		for i := range tr.sites {
 			requests := now.sent[p][i] - before.sent[p][i]
-			allowed := tr.rate(p, i)*seconds + requestsPerAnswer*answers
+			allowed := (tr.rate(p, i)+waitingPerSecond*waiting)*seconds + requestsPerAnswer*answers
 			assert.LessOrEqual(tr.t, requests, allowed, "requests of process %d to %s in silence", p, tr.clusterName(i))
 			worst = max(worst, requests/allowed)
 		}

@@ -23,6 +23,9 @@ const (
 	// and rivalTrips more for each worker that competes for locks or for a key.
 	baseTrips  = 24
 	rivalTrips = 20
+	// unlockedTrips is added for a guarded write while all members are slow. It may lose its
+	// three attempts without locks, and only then take locks.
+	unlockedTrips = 24
 	// Without a crowd, no bound exceeds maxTrips and maxDetection together.
 	maxTrips = 100
 	// timers is added for the library's pauses, which do not shrink with the distance.
@@ -269,6 +272,9 @@ func (tr *trial) bound(r *request, rivals int) time.Duration {
 		bound += expiry
 	case r.reap:
 		bound += expiry + reapRetry
+	}
+	if f.is(membersSlow) && len(r.compares) > 0 && len(r.writes) > 0 {
+		bound += unlockedTrips * trip
 	}
 	if !tr.hasCrowd() {
 		bound = min(bound, maxTrips*trip+maxDetection)

@@ -25,7 +25,9 @@ const (
 	// by a lock or an unavailable member. It gains 60% with four writers at a
 	// round trip of 100 ms.
 	maxBatchWait = 20 * time.Millisecond
-	// maxLatchWait limits how long a batch waits for latches.
+	// maxLatchWait limits how long a batch waits for latches. It gains no throughput in
+	// TestComparison. But a latch can be taken just after busy has found it free, by a
+	// transaction that then waits for a hung member, and the whole batch would wait too.
 	maxLatchWait = 50 * time.Millisecond
 	// After a batch has failed, between minCooldown and maxCooldown
 	// transactions skip batching. A single conflict is chance and must cost
