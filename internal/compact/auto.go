@@ -89,8 +89,8 @@ func (a Auto) ByCount(n int64) {
 // serves no requests, Known alone stands still while a member is out of service.
 func (c *Compactor) newest() int64 { return max(c.Feeds.Known(), c.Feeds.Highest()) }
 
-// endStandstill takes the revision after the one that stands still, unless that is empty;
-// see standstill.go.
+// endStandstill takes the revision after still.rev, unless still.rev is empty; see
+// standstill.go.
 func (a Auto) endStandstill(c *Compactor, still *standstill) {
 	if c.isEmpty(still.rev) {
 		return
