@@ -11,9 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
-	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 	"github.com/metaetcd/metaetcd/tests/internal/threehosts"
 	"github.com/metaetcd/metaetcd/tests/internal/throttle"
@@ -30,7 +28,7 @@ type deployment struct {
 	oneDisk bool // the servers of a host share it; otherwise each has its own
 }
 
-// The others are compared with the first.
+// The others are compared with the first. A steady series runs only the first two.
 var deployments = []deployment{
 	{name: "plain etcd", plain: true, oneDisk: true},
 	{name: "library, a disk for each server", library: true},
@@ -47,7 +45,11 @@ func (o *options) measureDeployed(ctx context.Context, sheet *floor.Sheet) error
 		o.writers, valueSize)
 	fmt.Printf(deployedFormat, "", "per s", "p50", "p99", "cores", "× etcd")
 	var plain float64
-	for _, d := range deployments {
+	selected := deployments
+	if o.steady {
+		selected = deployments[:2]
+	}
+	for _, d := range selected {
 		r, err := o.runDeployed(ctx, d)
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.name, err)
@@ -67,7 +69,7 @@ func (o *options) measureDeployed(ctx context.Context, sheet *floor.Sheet) error
 
 // runDeployed measures a deployment on new hosts.
 func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err error) {
-	disks, err := throttle.New(o.layout.Dir, o.disk)
+	throttled, err := throttle.New(o.layout.Dir, o.disk)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +77,7 @@ func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, h.Remove(), disks.Remove()) }()
+	defer func() { err = errors.Join(err, h.Remove(), throttled.Remove()) }()
 	with, clusters := h.WithNodes, threehosts.Members
 	if d.plain {
 		with, clusters = h.WithEtcd, []string{threehosts.Plain}
@@ -102,16 +104,15 @@ func (o *options) runDeployed(ctx context.Context, d deployment) (r *result, err
 			}
 			processes = append(processes, p)
 		}
-		defer func() { err = errors.Join(err, disks.Lift()) }()
-		if err := d.assignDisks(h, disks, clusters); err != nil {
+		defer func() { err = errors.Join(err, throttled.Lift()) }()
+		r = &result{elapsed: o.duration}
+		if r.disks, err = d.assignDisks(h, throttled, clusters); err != nil {
 			return err
 		}
-		r = &result{elapsed: o.duration}
-		r.total, err = o.load(ctx, processes, func(ctx context.Context, w Window) error {
-			machine := load.StartCPU()
-			defer func() { r.busy = machine.Busy() }()
-			return syncutil.Pause(ctx, time.Until(w.until()))
-		})
+		r.total, err = o.load(ctx, processes, r.observer(func() (u usage, err error) {
+			u.written, err = disks{Disks: throttled}.written()
+			return u, err
+		}))
 		return err
 	})
 	return r, err
@@ -129,13 +130,13 @@ func (d deployment) connect(ctx context.Context, h *threehosts.Hosts, ip string)
 	return h.Login("user", ip).Dial()
 }
 
-// assignDisks throttles the servers of clusters.
-func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clusters []string) error {
+// assignDisks throttles the servers of clusters, and returns the number of disks.
+func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clusters []string) (int, error) {
 	groups := map[string]string{}
 	for _, cluster := range clusters {
 		pids, err := h.Servers(cluster)
 		if err != nil {
-			return err
+			return 0, err
 		}
 		for host, pid := range pids {
 			name := h.IPs[host]
@@ -144,13 +145,13 @@ func (d deployment) assignDisks(h *threehosts.Hosts, disks *throttle.Disks, clus
 			}
 			if groups[name] == "" {
 				if groups[name], err = disks.Group(name); err != nil {
-					return err
+					return 0, err
 				}
 			}
 			if err := throttle.Move(pid, groups[name]); err != nil {
-				return err
+				return 0, err
 			}
 		}
 	}
-	return nil
+	return len(groups), nil
 }

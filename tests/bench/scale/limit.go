@@ -16,9 +16,12 @@ type limit interface {
 	Lift() error
 	// Remove removes the control groups of etcds that have stopped.
 	Remove() error
-	// written returns the bytes that all etcds have written, or 0 if unknown.
-	written() (int64, error)
+	// written returns what all etcds have written, or zeros if that is unknown.
+	written() (writes, error)
 }
+
+// writes is what the etcds have written to their disks.
+type writes struct{ bytes, operations int64 }
 
 // newLimit returns the limit of the series, and makes the layout start the etcds
 // in its control groups.
@@ -54,7 +57,7 @@ func (p processors) String() string {
 
 func (p processors) impose() error { return p.Limit(p.cores) }
 
-func (processors) written() (int64, error) { return 0, nil }
+func (processors) written() (writes, error) { return writes{}, nil }
 
 type disks struct {
 	*throttle.Disks
@@ -67,10 +70,15 @@ func (d disks) String() string {
 
 func (d disks) impose() error { return d.Limit(d.limits) }
 
-func (d disks) written() (total int64, err error) {
-	each, err := d.Written()
-	for _, bytes := range each {
-		total += bytes
+func (d disks) written() (total writes, err error) {
+	bytes, err := d.Written()
+	if err != nil {
+		return total, err
+	}
+	operations, err := d.Operations()
+	for name := range bytes {
+		total.bytes += bytes[name]
+		total.operations += operations[name]
 	}
 	return total, err
 }

@@ -12,6 +12,7 @@
 // It needs Linux, root, cgroup v1 or v2, and strace.
 //
 //	make bench NAME=scale
+//	make bench NAME=scale BENCH='-run steady'
 //	make bench NAME=scale BENCH='-run "^P10\z" -members 2,4 -iops 240'
 package main
 
@@ -46,7 +47,7 @@ func main() { rig.Main(roles, scale) }
 // flags returns the flags, whose defaults are the conditions of o's series.
 func (o *options) flags() *flag.FlagSet {
 	fs := flag.NewFlagSet("scale", flag.ContinueOnError)
-	fs.StringVar(&o.selected, "run", ".", "only the series whose name this regular expression matches")
+	fs.StringVar(&o.selected, "run", "", "only the series whose name this regular expression matches; by default, all but the steady ones")
 	fs.Func("members", "`sizes` of the meta clusters, such as 1,2,4", func(list string) (err error) {
 		o.members, err = rig.Numbers("members", list, 1)
 		return err
@@ -89,7 +90,7 @@ func parse(args []string) (selected []*options, sheet *floor.Sheet, err error) {
 		if err != nil {
 			return nil, nil, fmt.Errorf("-run: %w", err)
 		}
-		if matches {
+		if matches && (!s.steady || o.selected != "") {
 			selected = append(selected, o)
 			sheet = floor.NewSheet(fs)
 		}

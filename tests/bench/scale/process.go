@@ -67,6 +67,9 @@ type Report struct {
 	P50, P99 time.Duration
 
 	Get, List, Event time.Duration // medians
+
+	Compactions int           // that overlap the window
+	Compacting  time.Duration // their time within the window
 }
 
 // readsOver returns the highest ratio of r's medians to the same medians of base.
@@ -82,6 +85,8 @@ func sum(reports []Report) (total Report) {
 		total.Early += p.Early
 		total.Timeouts += p.Timeouts
 		total.Events += p.Events
+		total.Compactions += p.Compactions
+		total.Compacting += p.Compacting
 		total.P50 = max(total.P50, p.P50)
 		total.P99 = max(total.P99, p.P99)
 		total.Get = max(total.Get, p.Get)

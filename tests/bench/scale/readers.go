@@ -31,6 +31,9 @@ type readers struct {
 
 	events load.Hist // from the start of a write
 
+	compactions int           // that overlap the window
+	compacting  time.Duration // their time within the window
+
 	mu          sync.Mutex
 	gets, lists load.Hist
 }
@@ -85,11 +88,20 @@ func (r *readers) compact(ctx context.Context, interval time.Duration) error {
 	return r.every(ctx, interval, func(ctx context.Context) (err error) {
 		current := r.revision.Load()
 		if previous > 0 && current > previous {
+			begin := time.Now()
 			_, err = r.side.Compact(ctx, previous, clientv3.WithCompactPhysical())
+			r.countCompaction(begin, time.Now())
 		}
 		previous = current
 		return unlessTimeout(err)
 	})
+}
+
+func (r *readers) countCompaction(begin, end time.Time) {
+	if share := r.window.share(begin, end); share > 0 {
+		r.compactions++
+		r.compacting += time.Duration(share * float64(end.Sub(begin)))
+	}
 }
 
 // unlessTimeout drops the error with which a saturated etcd gives up.

@@ -77,8 +77,8 @@ func (o *options) printRow(r *result) {
 	}
 	updates := r.total.Updates
 	written, coordinator := "-", "-"
-	if r.used.written > 0 {
-		written = fmt.Sprintf("%.0f", float64(r.used.written)/updates)
+	if r.used.written.bytes > 0 {
+		written = fmt.Sprintf("%.0f", float64(r.used.written.bytes)/updates)
 	}
 	if r.members > 0 {
 		coordinator = ofEtcd(r.used.coordinator)
@@ -99,6 +99,14 @@ func (o *options) printDetails(r *result) {
 	if o.Aged || r.total.Timeouts > 0 {
 		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out, with the warm-up\n",
 			100*r.total.Early/r.total.Requests, r.total.Timeouts)
+	}
+	if r.used.written.operations > 0 {
+		seconds := float64(r.disks) * r.elapsed.Seconds()
+		fmt.Printf("    disks: %d, each with %.0f write operations and %.1f MB per second\n",
+			r.disks, float64(r.used.written.operations)/seconds, float64(r.used.written.bytes)/seconds/1e6)
+	}
+	if o.Compact > 0 {
+		fmt.Printf("    compactions: %d, for %.0f%% of the time\n", r.total.Compactions, 100*r.total.Compacting.Seconds()/r.elapsed.Seconds())
 	}
 }
 

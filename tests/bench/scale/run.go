@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -30,15 +31,19 @@ type point struct {
 }
 
 // measure runs the series. The plain etcd runs first and last, and its rate is
-// the mean of both runs.
+// the mean of both runs. A steady series is long enough to run it only first.
 func (o *options) measure(ctx context.Context) (curve, error) {
 	l, err := o.newLimit()
 	if err != nil {
 		return curve{}, err
 	}
 	o.printTitle(l)
+	sizes := slices.Concat([]int{0}, o.members)
+	if !o.steady {
+		sizes = append(sizes, 0)
+	}
 	var results []*result
-	for _, members := range slices.Concat([]int{0}, o.members, []int{0}) {
+	for _, members := range sizes {
 		r, err := o.run(ctx, l, members)
 		if err != nil {
 			return curve{}, fmt.Errorf("%s: %w", sizeName(members), err)
@@ -48,11 +53,14 @@ func (o *options) measure(ctx context.Context) (curve, error) {
 	}
 	printWarning(results)
 
-	last := len(results) - 1
-	plain := (results[0].rate() + results[last].rate()) / 2
+	first, last := results[0], results[len(results)-1]
+	if o.steady {
+		last = first
+	}
+	plain := (first.rate() + last.rate()) / 2
 	c := curve{name: o.name}
-	for _, r := range results[1:last] {
-		reads := max(r.total.readsOver(results[0].total), r.total.readsOver(results[last].total))
+	for _, r := range results[1 : 1+len(o.members)] {
+		reads := max(r.total.readsOver(first.total), r.total.readsOver(last.total))
 		c.points = append(c.points, point{r.members, r.rate() / plain, reads})
 	}
 	return c, nil
@@ -61,6 +69,7 @@ func (o *options) measure(ctx context.Context) (curve, error) {
 // result is what one run has measured.
 type result struct {
 	members   int           // 0: a plain etcd
+	disks     int           // that are throttled
 	connected time.Duration // until all processes had connected
 	elapsed   time.Duration // the measured time
 	total     Report        // sums over the processes, and the worst latencies
@@ -73,7 +82,7 @@ func (r *result) rate() float64 { return r.total.Requests / r.elapsed.Seconds() 
 // usage is what the parts of a run have consumed.
 type usage struct {
 	coordinator, etcds, processes time.Duration // processor times; etcds are the members, or the plain etcd
-	written                       int64         // bytes
+	written                       writes
 }
 
 func (u usage) since(before usage) usage {
@@ -81,7 +90,7 @@ func (u usage) since(before usage) usage {
 		coordinator: u.coordinator - before.coordinator,
 		etcds:       u.etcds - before.etcds,
 		processes:   u.processes - before.processes,
-		written:     u.written - before.written,
+		written:     writes{u.written.bytes - before.written.bytes, u.written.operations - before.written.operations},
 	}
 }
 
@@ -97,7 +106,7 @@ type run struct {
 // run measures a plain etcd, if members is 0, or a meta cluster.
 func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err error) {
 	defer func() { err = errors.Join(err, l.Remove()) }()
-	r := &run{result: result{members: members, elapsed: o.duration}, limit: l}
+	r := &run{result: result{members: members, disks: max(members, 1), elapsed: o.duration}, limit: l}
 	if members == 0 {
 		r.cluster, err = o.layout.Plain()
 	} else {
@@ -119,7 +128,7 @@ func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err
 	if err != nil {
 		return nil, err
 	}
-	if r.total, err = o.load(ctx, processes, r.observe); err != nil {
+	if r.total, err = o.load(ctx, processes, r.observer(r.usage)); err != nil {
 		return nil, err
 	}
 	if r.total.Updates == 0 {
@@ -206,26 +215,29 @@ func (o *options) load(ctx context.Context, processes []process, observe func(co
 	return sum(reports), err
 }
 
-// observe records the use of disks and processors during the window.
-func (r *run) observe(ctx context.Context, w Window) error {
-	before, err := r.usageAt(ctx, w.From)
-	if err != nil {
+// observer returns a function that records the use of disks and processors during a window.
+func (r *result) observer(soFar func() (usage, error)) func(context.Context, Window) error {
+	return func(ctx context.Context, w Window) error {
+		if err := syncutil.Pause(ctx, time.Until(w.From)); err != nil {
+			return err
+		}
+		before, err := soFar()
+		if err != nil {
+			return err
+		}
+		machine := load.StartCPU()
+		if err := syncutil.Pause(ctx, time.Until(w.until())); err != nil {
+			return err
+		}
+		after, err := soFar()
+		r.busy = machine.Busy()
+		r.used = after.since(before)
 		return err
 	}
-	machine := load.StartCPU()
-	after, err := r.usageAt(ctx, w.until())
-	r.busy = machine.Busy()
-	r.used = after.since(before)
-	return err
 }
 
-// usageAt waits until the given time, and returns what has been used so far.
-func (r *run) usageAt(ctx context.Context, at time.Time) (u usage, err error) {
-	select {
-	case <-time.After(time.Until(at)):
-	case <-ctx.Done():
-		return u, ctx.Err()
-	}
+// usage returns what has been used so far.
+func (r *run) usage() (u usage, err error) {
 	var errs []error
 	timeOf := func(pid int) time.Duration {
 		d, err := load.ProcessTime(pid)

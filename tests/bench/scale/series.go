@@ -33,6 +33,7 @@ type series struct {
 	defaultWindows bool // see rig.Target
 	oneProgram     bool // the processes are clients in this program, and share its scheduler
 	deployed       bool // the shipped three nodes are compared with an etcd of three servers
+	steady         bool // it takes most of an hour, so it runs only if -run selects it, and in no tier
 
 	warmup, duration time.Duration
 
@@ -42,11 +43,9 @@ type series struct {
 	readLatency floor.Floor
 }
 
-var allSeries = slices.Concat(realDisks, slowEtcds)
+var allSeries = slices.Concat(steadyRuns, realDisks, slowEtcds)
 
-// onP10 returns the series of the headline: 600 writers on an aged database that is
-// being compacted. A compaction every 10 s frees the same share of its 60,000 keys as
-// Kubernetes' five minutes would of 1.8 million.
+// onP10 returns a series of 600 writers on an aged database under constant compaction.
 func onP10(name string, atLeast float64, change func(*series)) series {
 	s := series{
 		name: name, members: []int{4}, disk: throttle.P10, syncDelay: throttle.SSDSync,
@@ -56,6 +55,25 @@ func onP10(name string, atLeast float64, change func(*series)) series {
 	change(&s)
 	return s
 }
+
+// compactionInterval is kube-apiserver's default.
+const compactionInterval = 5 * time.Minute
+
+// steadily returns a series of the headline, which has no floor. A compaction keeps
+// the last interval's history, so the first one ends the second interval. The
+// measurement begins there, and lasts for three intervals.
+func steadily(name string, deployed bool) series {
+	return onP10(name, 0, func(s *series) {
+		s.steady = true
+		s.deployed = deployed
+		s.Compact = compactionInterval
+		s.warmup = 2 * compactionInterval
+		s.duration = 3 * compactionInterval
+		s.floor = func(int) floor.Floor { return floor.Floor{} }
+	})
+}
+
+var steadyRuns = []series{steadily("steady", false), steadily("steady, as deployed", true)}
 
 // lightLoad is about 150 updates a second, with 10 writers in each process.
 var lightLoad = Workload{Pause: 180 * time.Millisecond, Probed: true}

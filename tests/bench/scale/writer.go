@@ -60,7 +60,10 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, writers []*writ
 	if err := g.Wait(); err != nil {
 		return Report{}, err
 	}
-	r := Report{Events: read.events.Count(), Get: read.gets.Quantile(0.5), List: read.lists.Quantile(0.5), Event: read.events.Quantile(0.5)}
+	r := Report{
+		Events: read.events.Count(), Get: read.gets.Quantile(0.5), List: read.lists.Quantile(0.5), Event: read.events.Quantile(0.5),
+		Compactions: read.compactions, Compacting: read.compacting,
+	}
 	var all load.Hist
 	for _, wr := range writers {
 		all.Merge(&wr.latencies)

@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	bpsFile    = "blkio.throttle.write_bps_device"
-	iopsFile   = "blkio.throttle.write_iops_device"
-	servedFile = "blkio.throttle.io_service_bytes"
+	bpsFile        = "blkio.throttle.write_bps_device"
+	iopsFile       = "blkio.throttle.write_iops_device"
+	bytesFile      = "blkio.throttle.io_service_bytes"
+	operationsFile = "blkio.throttle.io_serviced"
 
 	// cgroup v2 has these instead.
 	ioMaxFile  = "io.max"
@@ -116,11 +117,23 @@ func orMax(limit int64) string {
 
 // Written is how many bytes each etcd has written to the device so far.
 func (t *Disks) Written() (map[string]int64, error) {
-	file, label := servedFile, " Write "
 	if t.v2 {
-		file, label = ioStatFile, " wbytes="
+		return t.count(ioStatFile, " wbytes=")
 	}
-	bytes := map[string]int64{}
+	return t.count(bytesFile, " Write ")
+}
+
+// Operations is how many write operations each etcd has sent to the device so far.
+func (t *Disks) Operations() (map[string]int64, error) {
+	if t.v2 {
+		return t.count(ioStatFile, " wios=")
+	}
+	return t.count(operationsFile, " Write ")
+}
+
+// count returns, for each group, the number that follows label in the device's line of file.
+func (t *Disks) count(file, label string) (map[string]int64, error) {
+	counts := map[string]int64{}
 	for name, dir := range t.dirs {
 		stat, err := os.ReadFile(filepath.Join(dir, file))
 		if err != nil {
@@ -132,12 +145,12 @@ func (t *Disks) Written() (map[string]int64, error) {
 				continue
 			}
 			count, _, _ := strings.Cut(rest, " ")
-			if bytes[name], err = strconv.ParseInt(count, 10, 64); err != nil {
+			if counts[name], err = strconv.ParseInt(count, 10, 64); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return bytes, nil
+	return counts, nil
 }
 
 // Lift ends the limits, so that etcds stop quickly.

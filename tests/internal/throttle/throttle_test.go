@@ -37,6 +37,10 @@ func TestDisksAreThrottledAndCounted(t *testing.T) {
 	written, err := disks.Written()
 	require.NoError(t, err)
 	require.InEpsilon(t, 4<<20, written["ash"], 0.25)
+	operations, err := disks.Operations()
+	require.NoError(t, err)
+	require.Positive(t, operations["ash"])
+	require.Less(t, operations["ash"], written["ash"]/4096, "an operation writes several pages")
 	require.NoError(t, disks.Lift())
 }
 
