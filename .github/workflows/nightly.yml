@@ -1,5 +1,6 @@
 # Runs the tests that CI does not, with one job for each part: some each night, and
-# all on Sundays and on request. The release workflow chooses its own parts.
+# on Sundays all but the timed benchmarks, which can fail merely because the runner is
+# shared. A request, such as the release workflow's, chooses its own parts.
 name: Nightly
 
 on:
@@ -7,6 +8,11 @@ on:
     - cron: "17 2 * * 1-6"
     - cron: "17 2 * * 0"
   workflow_dispatch:
+    inputs:
+      parts:
+        description: A part of tests/run, or a group of parts
+        type: string
+        default: untimed
   workflow_call:
     inputs:
       parts:
@@ -23,15 +29,15 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-go@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
           cache-dependency-path: "**/go.sum"
       - id: list
         shell: bash
         env:
-          PARTS: ${{ inputs.parts || (github.event.schedule == '17 2 * * 1-6' && 'nightly') || 'weekly' }}
+          PARTS: ${{ inputs.parts || (github.event.schedule == '17 2 * * 1-6' && 'nightly') || 'untimed' }}
         run: |
           parts=$(go run ./tests/run -list "$PARTS" | cut -d' ' -f1 | uniq | jq --raw-input . | jq --slurp --compact-output .)
           echo "parts=$parts" >>"$GITHUB_OUTPUT"
@@ -45,15 +51,15 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # tests build the released and the pinned commits
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
           cache-dependency-path: "**/go.sum"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: sudo apt-get update && sudo apt-get install --yes haproxy
         if: matrix.part == 'kubeadm'
       - run: sudo apt-get update && sudo apt-get install --yes strace
@@ -74,7 +80,7 @@ jobs:
       # A job that times out counts as cancelled.
       - run: sudo chown --recursive "$USER" "$RUNNER_TEMP/logs"
         if: failure() || cancelled()
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure() || cancelled()
         with:
           name: logs-${{ matrix.part }}

@@ -1,6 +1,7 @@
 # Releases main. Go's module proxies never forget a version, so the tags become
 # public only after the tests have passed and everything has been built. The rules
-# of the branch and of the tags must let this workflow push.
+# of the branch and of the tags must let this workflow push. Jobs that can write name
+# third-party actions by commit, because a tag can be moved.
 name: Release
 run-name: Release ${{ inputs.version }}
 
@@ -31,11 +32,11 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
           fetch-depth: 0 # for the pins
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod
           cache-dependency-path: "**/go.sum"
@@ -59,21 +60,21 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4 # the commit that was tested, even if main has moved
+      - uses: actions/checkout@v6 # the commit that was tested, even if main has moved
         with:
           persist-credentials: false
           fetch-depth: 0
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: "1.26" # its latest patch release
           check-latest: true
           cache: false
       - run: make release
       - run: make dist IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
-      - uses: docker/setup-buildx-action@v3
+      - uses: docker/setup-buildx-action@37fe631027851001ddb9b187196cc803df7f5f0e # v4.3.0
       - name: Check that the image builds
         run: docker buildx build --platform "$IMAGE_PLATFORMS" --build-arg VERSION .
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -97,17 +98,17 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           ref: refs/tags/${{ inputs.version }}
           persist-credentials: false
-      - uses: docker/setup-buildx-action@v3
+      - uses: docker/setup-buildx-action@37fe631027851001ddb9b187196cc803df7f5f0e # v4.3.0
       - name: Publish the image
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker buildx build --push --platform "$IMAGE_PLATFORMS" --build-arg VERSION \
             --tag "ghcr.io/${GITHUB_REPOSITORY,,}:$VERSION" .
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist

@@ -20,10 +20,10 @@ jobs:
       matrix:
         module: [cmd/metaetcd, cmd/kube-apiserver]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: "1.26" # its latest patch release, as in release.yml
           check-latest: true
