@@ -15,7 +15,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchOne)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, bench(t.Context(), nil))
 }
 

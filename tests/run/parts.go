@@ -54,15 +54,15 @@ func (p part) isCalled(name string) bool {
 		return p.every != change
 	case "untimed":
 		return p.every != change && !p.isTimed()
-	case string(tier.Long):
-		return p.tier == tier.Long
+	case string(tier.Long), string(tier.Bench):
+		return string(p.tier) == name
 	default:
 		return p.name == name
 	}
 }
 
 // isTimed reports whether the part compares speeds with thresholds, and so needs a quiet machine.
-func (p part) isTimed() bool { return strings.HasPrefix(string(p.tier), "bench-") }
+func (p part) isTimed() bool { return p.tier == tier.Bench }
 
 func (p part) has(t test) bool {
 	if p.holds != nil {
@@ -175,18 +175,41 @@ var parts = []part{
 
 	// Benchmarks. Those of package testing have no floors, and must only work.
 	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, flags: []string{"-bench=.", "-benchtime=10x"}, holds: test.isBenchmark},
-	{name: "bench-one", every: week, minutes: 26, tier: tier.BenchOne, env: defaultGC, alone: true},
-	{name: "bench-moves", every: week, minutes: 22, tier: tier.BenchMoves, env: defaultGC, alone: true},
-	{name: "bench-backup", every: week, minutes: 15, tier: tier.BenchBackup, env: defaultGC, alone: true},
-	{name: "bench-capacity", every: week, minutes: 17, tier: tier.BenchCapacity, env: defaultGC, alone: true},
-	{name: "bench-scale", every: week, minutes: 26, tier: tier.BenchScale, env: defaultGC, alone: true},
-	{name: "bench-disks", every: week, minutes: 38, tier: tier.BenchDisks, env: defaultGC, alone: true},
-	{name: "bench-overload", every: week, minutes: 10, tier: tier.BenchOverload, env: defaultGC, alone: true},
-	{name: "bench-kube", every: week, minutes: 17, tier: tier.BenchKube, env: defaultGC, make: "kube-binaries", alone: true},
+	timed("bench-one", 26, func(t test) bool {
+		return t.pkg.dir == "tests/bench" || t.below("tests/bench/serve", "tests/bench/processes", "tests/bench/away")
+	}),
+	timed("bench-moves", 22, in("tests/bench/reshard", "tests/bench/resume")),
+	timed("bench-backup", 15, in("tests/bench/backup", "tests/bench/fleet")),
+	timed("bench-capacity", 17, in("tests/bench/capacity")),
+	timed("bench-scale", 26, func(t test) bool {
+		throttled := t.below("tests/bench/scale", "tests/bench/tuning", "tests/bench/advice", "tests/bench/neighbour", "tests/internal/throttle")
+		return throttled && !imitatesRealDisks(t)
+	}),
+	timed("bench-disks", 38, imitatesRealDisks),
+	timed("bench-overload", 10, in("tests/bench/overload")),
+	timed("bench-kube", 17, in("tests/kubernetes")).after("kube-binaries"),
 }
 
-// The benchmarks' floors assume Go's default for the garbage collector.
-var defaultGC = []string{"GOGC=100"}
+// timed returns the part that holds the chosen tests of the tier of benchmarks.
+// Their floors assume Go's default for the garbage collector.
+func timed(name string, minutes int, chosen func(test) bool) part {
+	return part{
+		name: name, every: week, minutes: minutes, tier: tier.Bench, env: []string{"GOGC=100"}, alone: true,
+		holds: func(t test) bool { return t.tier == tier.Bench && chosen(t) },
+	}
+}
+
+// after returns the part with a target that builds its programs.
+func (p part) after(target string) part {
+	p.make = target
+	return p
+}
+
+func in(dirs ...string) func(test) bool { return func(t test) bool { return t.below(dirs...) } }
+
+func imitatesRealDisks(t test) bool {
+	return t.below("tests/bench/scale") && t.name == "TestFloorsOnRealDisks"
+}
 
 // mover has two parts of its own, because it meets each fault at every step of a move.
 const mover = "internal/admin/reshard"

@@ -93,30 +93,15 @@ const (
 	Kubeadm Tier = "kubeadm"
 	// Chart holds the Helm chart on a real control plane.
 	Chart Tier = "chart"
-	// BenchOne holds the benchmarks of requests on shared cores.
-	BenchOne Tier = "bench-one"
-	// BenchMoves holds the benchmarks of moves, and of reading history.
-	BenchMoves Tier = "bench-moves"
-	// BenchBackup holds the benchmarks of backups, and of a fleet.
-	BenchBackup Tier = "bench-backup"
-	// BenchCapacity holds the benchmark of each command on 2 GB.
-	BenchCapacity Tier = "bench-capacity"
-	// BenchScale holds the benchmarks that limit disks or CPUs.
-	BenchScale Tier = "bench-scale"
-	// BenchDisks holds the benchmarks on imitations of disks that are sold.
-	BenchDisks Tier = "bench-disks"
-	// BenchOverload holds the benchmarks that run with a noisy client.
-	BenchOverload Tier = "bench-overload"
-	// BenchKube holds the benchmarks of Kubernetes.
-	BenchKube Tier = "bench-kube"
+	// Bench holds the benchmarks that compare speeds with thresholds.
+	Bench Tier = "bench"
 )
 
 // Known lists the tiers that a test can be in.
 var Known = []Tier{
 	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
 	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients, Programs,
-	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, KubeConformance, Kubeadm, Chart,
-	BenchOne, BenchMoves, BenchBackup, BenchCapacity, BenchScale, BenchDisks, BenchOverload, BenchKube,
+	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, KubeConformance, Kubeadm, Chart, Bench,
 }
 
 // Set puts a test into a tier, and skips it if that tier is not running. It must

@@ -17,6 +17,6 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchScale)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), nil))
 }

@@ -17,6 +17,6 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchBackup)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, measure(t.Context(), nil))
 }

@@ -17,11 +17,11 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchOverload)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), nil))
 }
 
 func TestFloorsOfTenants(t *testing.T) {
-	tier.Set(t, tier.BenchOverload)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), []string{"-tenants"}))
 }

@@ -18,12 +18,12 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchScale)
+	tier.Set(t, tier.Bench)
 	runAll(t, slowEtcds)
 }
 
 func TestFloorsOnRealDisks(t *testing.T) {
-	tier.Set(t, tier.BenchDisks)
+	tier.Set(t, tier.Bench)
 	runAll(t, realDisks)
 }
 

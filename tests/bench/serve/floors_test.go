@@ -15,11 +15,11 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchOne)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), nil))
 }
 
 func TestAsDeployed(t *testing.T) {
-	tier.Set(t, tier.BenchOne)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), []string{"-deployed"}))
 }

@@ -17,6 +17,6 @@ func TestMain(m *testing.M) {
 }
 
 func TestNoSettingLosesAWriteInACrash(t *testing.T) {
-	tier.Set(t, tier.BenchScale)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, compare(t.Context(), []string{"-keys=6000", "-duration=3s"}))
 }

@@ -25,7 +25,7 @@ func runIn(t *testing.T, group, command string) (time.Duration, *os.ProcessState
 }
 
 func TestDisksAreThrottledAndCounted(t *testing.T) {
-	tier.Set(t, tier.BenchScale)
+	tier.Set(t, tier.Bench)
 	disks, err := New(t.TempDir(), Limits{Bytes: 1 << 20})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, disks.Remove()) }()
@@ -45,7 +45,7 @@ func TestDisksAreThrottledAndCounted(t *testing.T) {
 }
 
 func TestProcessorsAreThrottled(t *testing.T) {
-	tier.Set(t, tier.BenchScale)
+	tier.Set(t, tier.Bench)
 	processors, err := NewProcessors()
 	require.NoError(t, err)
 	defer func() { require.NoError(t, processors.Remove()) }()

@@ -20,17 +20,17 @@ func TestMain(m *testing.M) {
 }
 
 func TestFloors(t *testing.T) {
-	tier.Set(t, tier.BenchKube)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, bench(t.Context(), build(t)))
 }
 
 func TestFloorsOfTheAdvice(t *testing.T) {
-	tier.Set(t, tier.BenchKube)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, bench(t.Context(), append(build(t), "-advice")))
 }
 
 func TestFloorsOfLists(t *testing.T) {
-	tier.Set(t, tier.BenchKube)
+	tier.Set(t, tier.Bench)
 	require.NoError(t, bench(t.Context(), append(build(t), "-lists")))
 }
 
