@@ -95,6 +95,10 @@
 // configuration file stays valid as long as at least one member in the file still
 // runs at the listed endpoints.
 //
+// The API has three names for that one operation: Reshard starts a move, [Rebalance]
+// holds its options, and [Move] describes a move in progress. Likewise, a member that
+// is "away", as in Config.AwayTimeout, is what the manual calls unavailable.
+//
 // [Client.Topology] lists the members and the running processes, and [Client.Health]
 // checks every etcd cluster. Set Logger, Metrics and Tracing in [Config] to observe
 // a Client. The manual explains [what to monitor].

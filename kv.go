@@ -18,6 +18,8 @@ import (
 // If ctx ends or the client is closed before Put returns, the write may still
 // commit. See [ErrUnknownOutcome].
 func (c *Client) Put(ctx context.Context, key, val string, opts ...clientv3.OpOption) (*clientv3.PutResponse, error) {
+	// clientv3 builds the request, and package bridge hands it to service.KV.Put in
+	// internal/service/kv.go. The other methods of KV end in that file too.
 	return c.KV.Put(ctx, key, val, opts...)
 }
 

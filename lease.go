@@ -21,6 +21,8 @@ const firstKeepAliveTimeout = time.Second
 // etcd, including rpctypes.ErrLeaseTTLTooLarge, and ErrNoSpace if no member has
 // space.
 func (c *Client) Grant(ctx context.Context, ttl int64) (*clientv3.LeaseGrantResponse, error) {
+	// clientv3 builds the request, and package bridge hands it to service.Lease.LeaseGrant
+	// in internal/service/lease.go.
 	return c.lessor.Grant(ctx, ttl)
 }
 

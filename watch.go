@@ -28,6 +28,8 @@ import (
 // Options are as in etcd. Config.ProgressInterval sets the interval of progress
 // notifications, and [clientv3.WithWatchBufLog] has no effect.
 func (c *Client) Watch(ctx context.Context, key string, opts ...clientv3.OpOption) clientv3.WatchChan {
+	// Package bridge sends the request on a stream that service.Watch.Watch serves, in
+	// internal/service/watch.go.
 	return c.watcher.Watch(ctx, key, opts...)
 }
 
