@@ -3,29 +3,19 @@
 // Package service calls this package for the Lease API, and package write for puts
 // that attach a key. See docs/architecture/leases.md for the protocol.
 //
-// A lease consists of:
+// The page also defines the terms below: a lease has a timer and a sentinel key on the
+// coordinator, a record on every member, and an entry beside each attached key. To reap
+// an ended lease is to delete its keys and records.
 //
-//   - A timer, which is an etcd lease on the coordinator, and the sentinel, a
-//     key attached to the timer. The lease is alive while its sentinel exists.
-//     Keep-alives go only to the timer (timer.go, renew.go, renewers.go).
-//   - A record, which is a key on every member. It holds the TTL, whether the lease
-//     is live or dead, and a number that identifies this grant of the lease ID. A put
-//     that attaches a key checks the record with a compare (member.go, cache.go).
-//   - An entry for each attached key: an index key on the same member, by which the
-//     lease's keys can be listed. The entry is written and deleted together with the
-//     attached key.
+// # Files
 //
-// A member has no etcd leases, so it never deletes a key by itself. When the timer
-// expires or is revoked, a process reaps the lease: it marks the lease's record dead
-// on every member, deletes the attached keys with ordinary metaetcd writes, and
-// removes the records (reap.go, mark.go, reaper.go, schedule.go, slots.go). For example,
-// if an expired lease has /a on one member and /b on another, one transaction deletes
-// both, and watchers see both deletes at the same revision. [Call.Revoke] lists the
-// steps. Concurrent calls share the requests that write their records (group.go).
-//
-// If the coordinator loses its data, a rebuild restores the sentinels from the
-// members' records. Each rebuild begins a new epoch, and a member rejects the writes
-// of earlier epochs.
+//   - Granting and renewing: grant.go, timer.go, renew.go, renewers.go.
+//   - Checking the record when a put attaches a key: member.go, cache.go, holds.go.
+//   - Reaping: revoke.go, reap.go, mark.go. [Call.Revoke] lists the steps.
+//   - Noticing that leases have ended, and pacing their reaps: reaper.go, schedule.go,
+//     slots.go.
+//   - Sharing the requests of concurrent calls: group.go.
+//   - Restoring leases after the coordinator's loss, in a new epoch: restore.go.
 //
 // # Invariants
 //

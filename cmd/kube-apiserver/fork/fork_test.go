@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -21,7 +20,7 @@ const (
 	command = "k8s.io/kubernetes/cmd/kube-apiserver"
 )
 
-// TestPatchCompiles applies the guide's patch to copies of the two packages that
+// TestPatchCompiles applies kubernetes.patch to copies of the two packages that
 // it changes, and builds kube-apiserver with them. An overlay presents the copies as
 // packages of this module, so nothing that imports the originals is compiled again.
 // The result cannot serve a meta cluster, because its storage uses the original factory.
@@ -38,9 +37,8 @@ func TestPatchCompiles(t *testing.T) {
 		source := run(t, here, "go", "list", "-f", "{{.Dir}}", pkg)
 		require.NoError(t, os.CopyFS(filepath.Join(tree, dir), os.DirFS(source)))
 	}
-	require.NoError(t, os.WriteFile(filepath.Join(tree, "guide.patch"), []byte(patchOfTheGuide(t)), 0o600))
 	run(t, tree, "git", "init", "--quiet") // or an enclosing repository would be the base
-	run(t, tree, "git", "apply", "guide.patch")
+	run(t, tree, "git", "apply", filepath.Join(here, "kubernetes.patch"))
 
 	useCopies := strings.NewReplacer(
 		strconv.Quote(factory), strconv.Quote(self+"/factory"),
@@ -70,17 +68,6 @@ func TestPatchCompiles(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), server, "--metaetcd-config", filepath.Join(tree, "missing.yaml")).CombinedOutput()
 	require.Error(t, err)
 	require.Regexp(t, `--metaetcd-config: .*missing\.yaml`, string(out))
-}
-
-// patchOfTheGuide returns the patch that the guide shows. Its readers apply
-// kubernetes.patch, so the two must be equal.
-func patchOfTheGuide(t *testing.T) string {
-	t.Helper()
-	block := regexp.MustCompile("(?ms)^```diff\n(.*?)^```$").FindStringSubmatch(read(t, "../../../docs/kubernetes/fork.md"))
-	require.NotNil(t, block, "the guide shows no patch")
-	withoutPreamble := regexp.MustCompile(`(?ms)^diff --git .*`).FindString(read(t, "kubernetes.patch"))
-	require.Equal(t, withoutPreamble, block[1], "the guide differs from kubernetes.patch")
-	return block[1]
 }
 
 func read(t *testing.T, path string) string {

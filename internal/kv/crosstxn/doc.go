@@ -10,22 +10,16 @@
 // the transaction has committed, and lets any process apply the remaining parts. The
 // participant that stores the decision is the primary.
 //
-// # Protocol
+// docs/architecture/transactions.md has the protocol, with an example.
 //
-// The writer locks the keys on each participant and reads them under the locks
-// (lock.go). It evaluates the transaction's compares, and reserves a revision, called
-// a stamp. It then writes the decision to the primary, in the same request as the
-// primary's first part (decide.go). This request is the commit point. The writer then
-// applies the other parts, and the last part on each member releases the locks there
-// (apply.go). Finally the decision is removed (cleaner.go).
+// # Files
 //
-//	primary   read ──────── decision + first part ──────────── remove decision
-//	others    lock, read ─────────────────────────── parts
-//
-// For example, a transaction puts /a on member A, the primary, and /b on member B.
-// The writer locks /b and takes stamp 50. It sends A the decision and the put of /a,
-// and then sends B the put of /b with the release of the lock. Clients see both puts
-// at revision 50.
+//   - Locking and reading the keys: lock.go. Which participant comes first: order.go.
+//   - Writing the decision, which is the commit point: decide.go.
+//   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
+//   - Sharing requests among simple transactions: batcher.go.
+//   - Transactions that write on one member, and only compare on others: compared.go.
+//   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
 //
 // The primary is normally not locked. Instead, the request that writes the decision
 // has pins: compares which check that the primary's keys have not changed since they
@@ -33,17 +27,7 @@
 // the primary is locked, before the other participants. The writer falls back to
 // locking all participants, in the fixed order of the members, in two cases: a pin
 // has failed, or the writer needs locks on several members and has met another
-// transaction's lock. A participant that is far slower than the others comes before
-// them, so that their locks need not wait for it (order.go).
-//
-// Simple transactions that run concurrently share their requests (batcher.go). If a
-// transaction writes on one member and only compares keys on the others, those others
-// get no part (compared.go).
-//
-// The writer may die at any point. Every process watches the members, and so sees the
-// locks that were left behind. Each process has a resolver, which finishes such a
-// transaction if it has a decision, and aborts it otherwise (resolver.go,
-// recovery.go).
+// transaction's lock.
 //
 // # Invariants
 //

@@ -1,12 +1,8 @@
 // Package watch implements etcd's Watch service for keys that are spread over several
 // members (etcd clusters). A [Hub] serves all watches of one process from the merged
 // log, in which package feed collects the members' events in revision order. Package
-// engine creates the hub. See docs/architecture/watches.md.
-//
-// For example, a client watches /pods/. Member A reports a put of /pods/x at revision
-// 10, and then member B reports a put of /pods/y at revision 9. The client receives 9
-// and then 10, as it would from one etcd. A thousand more watches of /pods/ would
-// share the same streams from the members.
+// engine creates the hub. docs/architecture/watches.md explains delivery, replays and
+// outages, with an example.
 //
 // # From the member to the channel
 //
@@ -77,10 +73,6 @@
 // The hub tells the log which revision the slowest watcher needs next. After a burst
 // of writes, the log keeps those events, as far as its memory limit allows, until the
 // watchers have received them.
-//
-// While a member is slow or unavailable, watchers whose keys are all on other members
-// keep receiving events. They are grouped by the members that they need, and each
-// group advances separately (group.go).
 //
 // A merged log ends when the topology changes, or when a member compacts revisions
 // that the log has not received yet. The hub then continues on a new log, and its
