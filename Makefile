@@ -10,7 +10,7 @@ IN_KUBE_APISERVER := cd cmd/kube-apiserver && GOWORK=off
 
 GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 
-# The runner finds the tests, and docs/testing.md says which part holds which.
+# The runner finds the tests, and docs/maturity.md says what each part checks.
 # RUN chooses among them by directory and name, and ARGS are the runner's flags.
 RUNNER = go run ./tests/run $(if $(RUN),-run '$(value RUN)') $(ARGS)
 LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/...

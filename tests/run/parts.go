@@ -78,7 +78,7 @@ var race = []string{"-race", "-cpu=1"}
 // quickRace is the part of which CI runs a share for every commit.
 var quickRace = part{name: "race", every: night, minutes: 9, tier: tier.Quick, flags: race, holds: isInRace}
 
-// parts lists everything that runs. docs/testing.md describes each part.
+// parts lists everything that runs. docs/maturity.md describes each part.
 var parts = []part{
 	{name: "quick", every: change, minutes: 4, tier: tier.Quick, env: []string{"METAETCDTEST_SMALL_WAL=1"}},
 	{name: "ci", every: change, minutes: 13, tier: tier.CI},

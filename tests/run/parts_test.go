@@ -132,10 +132,10 @@ func TestUntimedLeavesOutOnlyTheTimedBenchmarks(t *testing.T) {
 }
 
 func TestThePageNamesEveryPart(t *testing.T) {
-	page, err := os.ReadFile("../../docs/testing.md")
+	page, err := os.ReadFile("../../docs/maturity.md")
 	require.NoError(t, err)
 	for _, p := range parts {
-		assert.True(t, strings.Contains(string(page), "`"+p.name+"`"), "docs/testing.md does not name the part %s", p.name)
+		assert.True(t, strings.Contains(string(page), "`"+p.name+"`"), "docs/maturity.md does not name the part %s", p.name)
 	}
 }
 
