@@ -63,6 +63,7 @@ type Report struct {
 	Updates  float64
 	Early    float64 // the requests of the window's first half
 	Timeouts int
+	Refusals int
 	Events   int // received by its watch
 	P50, P99 time.Duration
 
@@ -84,6 +85,7 @@ func sum(reports []Report) (total Report) {
 		total.Updates += p.Updates
 		total.Early += p.Early
 		total.Timeouts += p.Timeouts
+		total.Refusals += p.Refusals
 		total.Events += p.Events
 		total.Compactions += p.Compactions
 		total.Compacting += p.Compacting

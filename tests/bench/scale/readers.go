@@ -13,7 +13,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
 
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
@@ -89,7 +91,10 @@ func (r *readers) compact(ctx context.Context, interval time.Duration) error {
 		current := r.revision.Load()
 		if previous > 0 && current > previous {
 			begin := time.Now()
-			_, err = r.side.Compact(ctx, previous, clientv3.WithCompactPhysical())
+			err = syncutil.RetryPolicy{Retryable: isRefusal}.Do(ctx, func(ctx context.Context) error {
+				_, err := r.side.Compact(ctx, previous, clientv3.WithCompactPhysical())
+				return err
+			})
 			r.countCompaction(begin, time.Now())
 		}
 		previous = current
@@ -104,9 +109,18 @@ func (r *readers) countCompaction(begin, end time.Time) {
 	}
 }
 
-// unlessTimeout drops the error with which a saturated etcd gives up.
+// isTimeout reports whether a saturated etcd has given up on a request. It can also
+// lose its leader over that.
+func isTimeout(err error) bool {
+	failure, ok := errors.AsType[rpctypes.EtcdError](err)
+	return ok && failure.Code() == codes.Unavailable
+}
+
+// isRefusal reports whether a server lags too far behind its cluster to accept a write.
+func isRefusal(err error) bool { return errors.Is(err, rpctypes.ErrTooManyRequests) }
+
 func unlessTimeout(err error) error {
-	if errors.Is(err, rpctypes.ErrTimeout) {
+	if isTimeout(err) {
 		return nil
 	}
 	return err

@@ -96,9 +96,9 @@ func (o *options) printDetails(r *result) {
 		fmt.Printf("    the worst process's medians: get %s, list %s, write to event %s\n",
 			rig.Short(r.total.Get), rig.Short(r.total.List), rig.Short(r.total.Event))
 	}
-	if o.Aged || r.total.Timeouts > 0 {
-		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out, with the warm-up\n",
-			100*r.total.Early/r.total.Requests, r.total.Timeouts)
+	if o.Aged || r.total.Timeouts+r.total.Refusals > 0 {
+		fmt.Printf("    the first half had %.0f%% of the requests; %d timed out and %d were refused, with the warm-up\n",
+			100*r.total.Early/r.total.Requests, r.total.Timeouts, r.total.Refusals)
 	}
 	if r.used.written.operations > 0 {
 		seconds := float64(r.disks) * r.elapsed.Seconds()

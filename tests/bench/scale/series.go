@@ -3,6 +3,7 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -67,6 +68,8 @@ func steadily(name string, deployed bool) series {
 		s.steady = true
 		s.deployed = deployed
 		s.Compact = compactionInterval
+		// One etcd fills 8 GiB before its first compaction, and space is not what this measures.
+		s.etcdFlags = []string{fmt.Sprint("--quota-backend-bytes=", int64(32<<30))}
 		s.warmup = 2 * compactionInterval
 		s.duration = 3 * compactionInterval
 		s.floor = func(int) floor.Floor { return floor.Floor{} }

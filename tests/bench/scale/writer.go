@@ -12,10 +12,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/tests/internal/load"
 	"github.com/metaetcd/metaetcd/tests/internal/rig"
@@ -25,6 +25,7 @@ const (
 	prefix        = "/bench/"
 	valueSize     = 2 << 10
 	keysPerWriter = 4
+	refusedPause  = 100 * time.Millisecond // of a writer whose request was refused
 
 	// The reads of a mixed load. A list has the keys of ten writers, which are
 	// spread over all members.
@@ -71,6 +72,7 @@ func (a assignment) measure(ctx context.Context, side *rig.Side, writers []*writ
 		r.Updates += wr.updates
 		r.Early += wr.early
 		r.Timeouts += wr.timeouts
+		r.Refusals += wr.refusals
 	}
 	if all.Count() == 0 {
 		return Report{}, errors.New("no request ended in the measured time")
@@ -118,6 +120,7 @@ type writer struct {
 	requests, updates float64   // by their shares of the window
 	early             float64   // the requests of its first half
 	timeouts          int       // of a saturated etcd, which gives up after 7 s
+	refusals          int       // of a server that lags; they do not count as requests
 }
 
 // listedBy returns the prefix that a writer lists.
@@ -185,7 +188,11 @@ func (wr *writer) step(ctx context.Context, w Window) (err error) {
 		err = wr.update(ctx, wr.drawKeys())
 		updates = 1
 	}
-	if errors.Is(err, rpctypes.ErrTimeout) { // It counts, because etcd still applies it.
+	switch {
+	case isRefusal(err):
+		wr.refusals++
+		return syncutil.Pause(ctx, refusedPause)
+	case isTimeout(err): // It counts, because etcd still applies it.
 		wr.timeouts++
 		err = nil
 	}

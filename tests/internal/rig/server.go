@@ -62,6 +62,7 @@ func Embed(cfg ServerConfig) (*Server, error) {
 	}
 	loopback := url.URL{Scheme: "http", Host: "127.0.0.1:0"}
 	ec := embed.NewConfig()
+	ec.QuotaBackendBytes = quotaBytes // A flag may change it.
 	if len(cfg.Flags) > 0 {
 		flags := flag.NewFlagSet("etcd", flag.ContinueOnError)
 		ec.AddFlags(flags)
@@ -77,7 +78,6 @@ func Embed(cfg ServerConfig) (*Server, error) {
 	ec.AdvertisePeerUrls = []url.URL{loopback}
 	ec.InitialCluster = cfg.Name + "=" + loopback.String()
 	ec.InitialClusterToken = cfg.Dir // makes the cluster ids differ
-	ec.QuotaBackendBytes = quotaBytes
 	ec.EnableGRPCGateway = false
 	if cfg.MaxTxnOps > 0 {
 		ec.MaxTxnOps = cfg.MaxTxnOps

@@ -139,8 +139,8 @@ func (h *Hosts) nodeArgs(ip string) []string {
 }
 
 // etcdArgs returns the command line of a host's server of the plain etcd. It has the
-// port and the certificates of serve. Like the members, it has no HTTP on that port, and
-// a quota of 8 GiB.
+// port and the certificates of serve. Like the members, it has no HTTP on that port. Its
+// quota is that of the three members together.
 func (h *Hosts) etcdArgs(ip string) []string {
 	peer := func(ip string) string { return "https://" + ip + ":2380" }
 	var peers []string
@@ -150,7 +150,7 @@ func (h *Hosts) etcdArgs(ip string) []string {
 	return []string{
 		h.etcd(), "--name=" + ip, "--data-dir=" + filepath.Join(h.dir, "plain-"+ip), "--log-level=warn",
 		"--listen-client-urls=" + ClientURL(ip), "--advertise-client-urls=" + ClientURL(ip),
-		"--listen-client-http-urls=https://" + ip + ":0", "--enable-grpc-gateway=false", fmt.Sprint("--quota-backend-bytes=", int64(8<<30)),
+		"--listen-client-http-urls=https://" + ip + ":0", "--enable-grpc-gateway=false", fmt.Sprint("--quota-backend-bytes=", int64(24<<30)),
 		"--cert-file=" + h.pki("serve.pem"), "--key-file=" + h.pki("serve.pem"),
 		"--trusted-ca-file=" + h.pki("users-ca.crt"), "--client-cert-auth",
 		"--listen-peer-urls=" + peer(ip), "--initial-advertise-peer-urls=" + peer(ip), "--initial-cluster=" + strings.Join(peers, ","),
