@@ -234,6 +234,26 @@ func TestWritesThatKeepFailingEndTheRepair(t *testing.T) {
 	})
 }
 
+// A repair that could not read a member's log does not know all foreign writes.
+func TestAFailureToFollowTheLogEndsTheRepair(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		p, want := w.damaged()
+		var failed atomic.Bool
+		_, err := repair.Run(w.bounded(), w.config(
+			func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				txn, _ := req.(*pb.TxnRequest)
+				follows := len(txn.GetSuccess()) == 1 && string(txn.Success[0].GetRequestRange().GetKey()) == format.KeyMove
+				if follows && !failed.Swap(true) {
+					return nil, errors.New("the disk is on fire")
+				}
+				return do()
+			}))
+		require.ErrorContains(t, err, "the disk is on fire")
+		w.repair()
+		require.Equal(t, want, p.list("a/"))
+	})
+}
+
 // The members allow only a few operations in a transaction.
 func TestManyKeysInSmallRequests(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {

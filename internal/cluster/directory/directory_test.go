@@ -117,6 +117,26 @@ func TestConnectionsReachOnlyTheirCluster(t *testing.T) {
 	})
 }
 
+// The configured address of a replaced member may lead to its predecessor, or through
+// a proxy to the new etcd.
+func TestAReplacedMemberIsFoundAtEitherAddress(t *testing.T) {
+	for configured, want := range map[string]string{"old": "new", "proxy": "proxy"} {
+		onSite(t, []string{"a=a", "b=" + configured}, func(s *site) {
+			replaced := version(3, "a=a", "b=new")
+			replaced.Resharding.Cuts = map[string]format.Cut{"b": {Run: "run"}}
+			s.start("old", "b", version(2, "a=a", "b=old"))
+			etcd := etcdfake.New(2)
+			etcdfake.Seed(s.t, etcd, format.KeyImport, []byte(`{"run":"run"}`))
+			s.Point("new:2379", etcd)
+			s.Point("proxy:2379", etcd)
+
+			conn, err := s.Member(s.t.Context(), replaced, "b")
+			require.NoError(s.t, err)
+			require.Equal(s.t, url(want), conn.Endpoints())
+		})
+	}
+}
+
 func TestClientsAreDialedOnceAndClosedWhenUnused(t *testing.T) {
 	onSite(t, []string{"a=a"}, func(s *site) {
 		before, moved, left := version(2, "a=a", "b=old"), version(3, "a=a", "b=new"), version(4, "a=a")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -32,6 +33,7 @@ type coordinator struct {
 	loseResponses atomic.Bool   // of KV requests, which are applied all the same
 	hung          atomic.Bool   // renewals and revocations get no response
 	foreign       atomic.Bool   // the guard fails
+	full          atomic.Bool   // grants fail
 	commitTime    time.Duration // of grants and KV requests
 }
 
@@ -70,6 +72,9 @@ func (c *coordinator) LeaseGrant(
 	ctx context.Context, r *pb.LeaseGrantRequest, opts ...grpc.CallOption,
 ) (*pb.LeaseGrantResponse, error) {
 	time.Sleep(c.commitTime)
+	if c.full.Load() {
+		return nil, rpctypes.ErrGRPCNoSpace
+	}
 	return c.LeaseClient.LeaseGrant(ctx, r, opts...)
 }
 
@@ -232,6 +237,21 @@ func TestRecordIsStoredOnlyWhileTheGuardHolds(t *testing.T) {
 		c.foreign.Store(false)
 		time.Sleep(renewInterval)
 		require.Len(t, c.list(), 1)
+	})
+}
+
+// A record without a lease would outlive its process, and every move would wait for it.
+func TestRecordIsStoredOnlyWithALease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCoordinator(t)
+		c.full.Store(true)
+		r, _ := c.register(1)
+		require.Empty(t, c.list())
+
+		c.full.Store(false)
+		time.Sleep(renewInterval)
+		require.Len(t, c.list(), 1)
+		require.NotZero(t, c.LeaseOf(string(r.key)))
 	})
 }
 

@@ -2,6 +2,8 @@ package crosstxn_test
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,5 +107,34 @@ func TestMemberFailureUnderLocksFreesTheOthers(t *testing.T) {
 		thaw()
 		require.NoError(t, <-waits)
 		require.Contains(t, string(w.Cluster.Members[0].Get(a)), "late")
+	})
+}
+
+// A compare of a range must not be evaluated without the headers of its keys.
+func TestAFailedReadUnderLocksCommitsNothing(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		a, b := w.Key(0, 0), w.Key(1, 0)
+		writable(t, w.Engine, a, b)
+		stranger := w.Open() // It does not know the versions of keys that it has not written.
+		var locked atomic.Bool
+		w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if etcdfake.Writes(req) {
+				locked.Store(true)
+			} else if locked.Load() {
+				return nil, errors.New("the disk is on fire")
+			}
+			return do()
+		})
+		_, err := stranger.Writes.Do(t.Context(), &pb.TxnRequest{
+			Compare: []*pb.Compare{{
+				Key: []byte("k"), RangeEnd: []byte("l"), Target: pb.Compare_VERSION, Result: pb.Compare_GREATER, TargetUnion: &pb.Compare_Version{},
+			}},
+			Success: []*pb.RequestOp{kvtest.Put(a, "late")},
+			Failure: []*pb.RequestOp{kvtest.Put(a, "late")},
+		})
+		require.ErrorContains(t, err, "the disk is on fire")
+		w.Gates[1].Set(nil)
+		require.NotContains(t, string(w.Cluster.Members[0].Get(a)), "late")
+		writable(t, stranger, a, b)
 	})
 }

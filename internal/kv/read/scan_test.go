@@ -80,3 +80,12 @@ func TestScanContinuesAfterACompaction(t *testing.T) {
 		require.Greater(t, pages.Load(), int64(2))
 	})
 }
+
+func TestScanOfAFutureRevisionVisitsNothing(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		_, rev := w.putMany(4)
+		got, err := w.scan(rev + 1)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCFutureRev)
+		require.Empty(t, got)
+	})
+}

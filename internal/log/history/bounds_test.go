@@ -2,6 +2,7 @@ package history
 
 import (
 	"context"
+	"errors"
 	"math/bits"
 	"testing"
 
@@ -63,6 +64,44 @@ func TestSnapshotsReadWhatTheyNeed(t *testing.T) {
 	_, err = New(cfg).Snapshot(t.Context(), 999, []int{0}, []byte{0}, []byte{0})
 	require.Equal(t, rpctypes.ErrGRPCCompacted, err)
 	require.Zero(t, m.watches, "compaction is detected without a watch")
+}
+
+// failingClock fails its nth read of the clock record.
+type failingClock struct {
+	*member
+	n, clocks int
+}
+
+var errOnFire = errors.New("the disk is on fire")
+
+func (f *failingClock) Clock(ctx context.Context, rev int64) (format.ClockRecord, error) {
+	if f.clocks++; f.clocks == f.n {
+		return format.ClockRecord{}, errOnFire
+	}
+	return f.member.Clock(ctx, rev)
+}
+
+// Each read of a bisection fails in turn, with and without an index of the history.
+func TestAFailedReadOfTheClockFailsTheSnapshot(t *testing.T) {
+	for _, indexed := range []bool{false, true} {
+		for n := 1; ; n++ {
+			p := directed(t, 1, puts(100), puts(5))
+			p.h.indexBound = 4 // A thinned index leaves a range to bisect.
+			if indexed {
+				_, _, err := p.h.members[0].bounds(t.Context(), 2)
+				require.NoError(t, err)
+			}
+			m := &failingClock{member: p.members[0], n: n}
+			p.h.members[0].Member = m
+			_, err := p.h.Snapshot(t.Context(), 101, []int{0}, []byte{0}, []byte{0})
+			if m.clocks < n {
+				require.NoError(t, err)
+				require.Greater(t, n, 1, "the snapshot has read no clock")
+				break
+			}
+			require.ErrorIs(t, err, errOnFire, "read %d, indexed: %t", n, indexed)
+		}
+	}
 }
 
 // The keys that a range delete removed are read from the preceding revision.

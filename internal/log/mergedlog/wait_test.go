@@ -47,6 +47,17 @@ func TestWaitClosed(t *testing.T) {
 	require.False(t, l.Blocked())
 }
 
+// An event below the missing stamp waits for nothing, even if it has committed last.
+func TestOnlyEventsAboveAMissingStampWait(t *testing.T) {
+	l := testLog(t, 1)
+	require.NoError(t, l.Append(0, at(11, put("a", 11, 11, 8))))
+	require.NoError(t, l.Append(0, at(12, put("b", 12, 12, 6))))
+	sure, evs := l.Waiting(0, 7, 1)
+	require.False(t, sure)
+	require.Len(t, evs, 1)
+	require.EqualValues(t, 8, evs[0].Rev)
+}
+
 func (l *Log) waiting() int {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
