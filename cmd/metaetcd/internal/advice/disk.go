@@ -3,6 +3,7 @@ package advice
 import (
 	"cmp"
 	"fmt"
+	"time"
 )
 
 // This file tells a saturated disk from a slow disk. More etcds multiply IOPS and
@@ -16,6 +17,10 @@ import (
 // On a disk with IOPS and bandwidth to spare, it takes about as long as two syncs of
 // the log, whatever the load. On a saturated disk the pages queue, so commits lengthen
 // with the load until they take most of the time. etcd applies no write during a commit.
+//
+// A compaction fills a disk for a while under any load, so a short measurement cannot
+// count it. A measurement of a whole interval between compactions must: their work grows
+// with the writes, and more etcds divide it.
 
 const (
 	// slowSync is the 99th percentile of syncs that etcd's FAQ tolerates, in seconds.
@@ -24,10 +29,15 @@ const (
 	mostOfTheTime = 0.5
 	// queuedCommit is the length, in syncs, above which a commit's pages have queued.
 	queuedCommit = 3
+	// compactionInterval is kube-apiserver's default.
+	compactionInterval = 5 * time.Minute
 )
 
 // Disk describes how an etcd used its disk while its writes were counted.
 type Disk struct {
+	// Seconds is how long the disk was measured.
+	Seconds float64 `json:"seconds"`
+
 	// These describe the syncs of the write-ahead log.
 	P99  float64 `json:"fsync_p99_seconds"`
 	Sync float64 `json:"fsync_mean_seconds"`
@@ -37,14 +47,26 @@ type Disk struct {
 	Commit float64 `json:"commit_seconds"`
 	// Committing is the part of the time that the commits took.
 	Committing float64 `json:"committing"`
-	// Compacting is the part of the time that compactions took, with their commits.
+	// Compacting is the part of the time that compactions took, with their commits. It is
+	// an upper bound: those commits also write the clients' pages, and wait for their lock.
 	Compacting float64 `json:"compacting"`
 }
 
 // IsSaturated reports whether there is evidence that the disk lacks IOPS or bandwidth.
-// Compactions are no evidence: they saturate a disk for a while under any load.
 func (d Disk) IsSaturated() bool {
-	return d.Committing-d.Compacting > mostOfTheTime && d.Commit > queuedCommit*d.Sync
+	pagesQueue := d.Commit > queuedCommit*d.Sync
+	if !d.coversAnInterval() {
+		return d.Committing-d.Compacting > mostOfTheTime && pagesQueue
+	}
+	return d.Committing > mostOfTheTime && (pagesQueue || d.Compacting > mostOfTheTime)
+}
+
+func (d Disk) coversAnInterval() bool { return d.Seconds >= compactionInterval.Seconds() }
+
+// isMaskedByCompaction reports whether a compaction ran for so much of a short
+// measurement that the commits cannot show saturation.
+func (d Disk) isMaskedByCompaction() bool {
+	return !d.coversAnInterval() && max(d.Committing, d.Compacting) > mostOfTheTime && d.Committing-d.Compacting <= mostOfTheTime
 }
 
 func (e Etcd) hasSlowDisk() bool { return e.Disk != nil && e.Disk.P99 > slowSync }
@@ -55,7 +77,7 @@ func (e Measured) saturatesDisk() bool { return e.Disk != nil && e.Disk.IsSatura
 // saturated. The cause may be the disk's latency, a stall, a compaction, or a limit
 // that the load only just reaches.
 func (e Measured) hasDoubtfulDisk() bool {
-	return e.hasSlowDisk() && max(e.Disk.Busy, e.Disk.Committing) > mostOfTheTime && !e.saturatesDisk()
+	return e.hasSlowDisk() && max(e.Disk.Busy, e.Disk.Committing, e.Disk.Compacting) > mostOfTheTime && !e.saturatesDisk()
 }
 
 // withDisks returns a model in which each etcd has the slowest of the saturated disks.
@@ -81,6 +103,10 @@ func (m model) diskSteps() (steps []Step) {
 	for _, e := range m.etcds {
 		check := checkLimits
 		switch {
+		case e.hasDoubtfulDisk() && e.Disk.isMaskedByCompaction():
+			check = fmt.Sprintf("A compaction took up to %s of the time, and hides whether the disk keeps up. "+
+				"Measure again with --watch %.0fm, or for the time between your compactions if that is longer.",
+				percent(e.Disk.Compacting), compactionInterval.Minutes())
 		case e.hasDoubtfulDisk():
 			check += " Below both, only a disk with shorter syncs makes writes faster. " +
 				"At a limit, measure again at the busiest time, with a longer --watch."
@@ -96,6 +122,9 @@ func (m model) diskSteps() (steps []Step) {
 // diskNote explains the verdict on an etcd's disk. It is empty if the disk keeps up.
 func (e Measured) diskNote() string {
 	switch {
+	case e.saturatesDisk() && e.Disk.Compacting > mostOfTheTime:
+		return fmt.Sprintf("The disk of %q lacks IOPS or bandwidth: commits take %s of the time, and compactions up to %s. "+
+			"More etcds help only on separate disks.", e.Name, percent(e.Disk.Committing), percent(e.Disk.Compacting))
 	case e.saturatesDisk():
 		return fmt.Sprintf("The disk of %q lacks IOPS or bandwidth: commits take %s of the time, and %s each, though a sync takes %s. "+
 			"More etcds help only on separate disks.",

@@ -78,7 +78,7 @@ With KEY, show the member and the rule of that key, whether or not it exists.
 Only one member needs to be available.`,
 		Example: `  metaetcd placement --config metaetcd.yaml
   metaetcd placement --config metaetcd.yaml --tenants
-  metaetcd placement --from https://old-etcd:2379 --watch 1m
+  metaetcd placement --from https://old-etcd:2379 --watch 5m
   metaetcd placement --from snapshot.db
   metaetcd placement /registry/pods/default/web-0 --config metaetcd.yaml`,
 		Args: cobra.MaximumNArgs(1),

@@ -124,7 +124,7 @@ func serverDisk(before, after metrics) (_ advice.Disk, ok bool) {
 	if !syncs.isValid() || elapsed <= 0 {
 		return advice.Disk{}, false
 	}
-	disk := advice.Disk{P99: syncs.quantile(0.99), Sync: syncs.mean(), Busy: min(syncs.sum()/elapsed, 1)}
+	disk := advice.Disk{Seconds: elapsed, P99: syncs.quantile(0.99), Sync: syncs.mean(), Busy: min(syncs.sum()/elapsed, 1)}
 	commits := observed{before.commits, after.commits}
 	if commits.isValid() {
 		// One stall inflates the mean, and wide buckets can inflate the median.

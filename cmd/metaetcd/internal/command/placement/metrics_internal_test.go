@@ -118,6 +118,7 @@ func TestEvidenceOfSaturation(t *testing.T) {
 	} {
 		disk := diskBetween(slices.Repeat([]metrics{start}, len(c.servers)), c.servers)
 		require.Equal(t, c.want, disk.IsSaturated(), "%s: %+v", name, disk)
+		require.InDelta(t, 10, disk.Seconds, 1e-9, name)
 	}
 }
 
