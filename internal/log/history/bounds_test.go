@@ -88,7 +88,7 @@ func TestAFailedReadOfTheClockFailsTheSnapshot(t *testing.T) {
 			p := directed(t, 1, puts(100), puts(5))
 			p.h.indexBound = 4 // A thinned index leaves a range to bisect.
 			if indexed {
-				_, _, err := p.h.members[0].bounds(t.Context(), 2)
+				_, err := p.h.members[0].cover(t.Context(), 2)
 				require.NoError(t, err)
 			}
 			m := &failingClock{member: p.members[0], n: n}
