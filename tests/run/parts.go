@@ -182,8 +182,7 @@ var parts = []part{
 	timed("bench-backup", 15, in("tests/bench/backup", "tests/bench/fleet")),
 	timed("bench-capacity", 17, in("tests/bench/capacity")),
 	timed("bench-scale", 26, func(t test) bool {
-		throttled := t.below("tests/bench/scale", "tests/bench/tuning", "tests/bench/advice", "tests/bench/neighbour", "tests/internal/throttle")
-		return throttled && !imitatesRealDisks(t)
+		return t.below(throttledSuites...) && !imitatesRealDisks(t)
 	}),
 	timed("bench-disks", 38, imitatesRealDisks),
 	timed("bench-overload", 10, in("tests/bench/overload")),
@@ -220,6 +219,10 @@ const conformance = "tests/conformance"
 var (
 	faultSuites   = []string{"tests/faults", "tests/reshard"}
 	historySuites = []string{"tests/linearizability", "tests/integration"}
+	// throttledSuites limit the disks or the CPUs of their etcds.
+	throttledSuites = []string{
+		"tests/bench/scale", "tests/bench/tuning", "tests/bench/advice", "tests/bench/neighbour", "tests/internal/throttle",
+	}
 	// clockSuites are the suites whose processes may hold the clock.
 	clockSuites = []string{
 		"tests/faults", "tests/client", "tests/conformance", "tests/ownership", "tests/integration", "tests/linearizability", "tests/recipes",

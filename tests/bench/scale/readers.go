@@ -109,8 +109,8 @@ func (r *readers) countCompaction(begin, end time.Time) {
 	}
 }
 
-// isTimeout reports whether a saturated etcd has given up on a request. It can also
-// lose its leader over that.
+// isTimeout reports whether a saturated etcd has given up on a request, because the
+// request timed out or the cluster lost its leader.
 func isTimeout(err error) bool {
 	failure, ok := errors.AsType[rpctypes.EtcdError](err)
 	return ok && failure.Code() == codes.Unavailable

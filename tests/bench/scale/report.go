@@ -106,7 +106,8 @@ func (o *options) printDetails(r *result) {
 			r.disks, float64(r.used.written.operations)/seconds, float64(r.used.written.bytes)/seconds/1e6)
 	}
 	if o.Compact > 0 {
-		fmt.Printf("    compactions: %d, for %.0f%% of the time\n", r.total.Compactions, 100*r.total.Compacting.Seconds()/r.elapsed.Seconds())
+		share := r.total.Compacting.Seconds() / r.elapsed.Seconds()
+		fmt.Printf("    compactions: %d, for %.0f%% of the time\n", r.total.Compactions, 100*share)
 	}
 }
 

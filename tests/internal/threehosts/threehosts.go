@@ -140,7 +140,7 @@ func (h *Hosts) nodeArgs(ip string) []string {
 
 // etcdArgs returns the command line of a host's server of the plain etcd. It has the
 // port and the certificates of serve. Like the members, it has no HTTP on that port. Its
-// quota is that of the three members together.
+// quota is the sum of the three members' quotas.
 func (h *Hosts) etcdArgs(ip string) []string {
 	peer := func(ip string) string { return "https://" + ip + ":2380" }
 	var peers []string
