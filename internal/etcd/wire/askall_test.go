@@ -153,6 +153,9 @@ func TestOneServerHoldsUpNoOther(t *testing.T) {
 				}
 				require.EqualValues(t, 6, voters[0].writes.Load()+voters[2].writes.Load())
 
+				// A write waits for the first server that answers, and a survey for each: after it, all are connected.
+				servers.Survey(t.Context(), wire.Briefly)
+				synctest.Wait()
 				connections := voters[0].connections.Load()
 				for range 30 {
 					begin := time.Now()
