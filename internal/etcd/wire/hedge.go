@@ -57,6 +57,10 @@ const maxAttempts = 8
 type HedgedRequest[T any] struct {
 	Timer *HedgeTimer
 	Send  func(ctx context.Context) (T, error)
+	// Permit, if not nil, runs before Send in each attempt, of which the first has the
+	// number 1. Its error ends the attempt. Otherwise, done is called after Send. Its time
+	// does not count as latency, so it may wait for evidence that the attempt is needed.
+	Permit func(ctx context.Context, attempt int) (done func(), err error)
 	// IsTransient reports whether an error may affect only one attempt, so that
 	// another in flight may still succeed.
 	IsTransient func(err error) bool
@@ -128,24 +132,37 @@ func (c *call[T]) start(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	c.cancels = append(c.cancels, cancel)
 	c.inFlight++
+	attempt := len(c.cancels)
 	run := c.Go
 	if run == nil {
 		run = func(f func()) { go f() }
 	}
 	run(func() {
 		defer cancel()
-		began := time.Now()
-		v, err := c.Send(ctx)
+		a := c.try(ctx, attempt)
 		c.mu.Lock()
 		over := c.finished
 		if !over {
-			c.results <- attemptResult[T]{v, err, time.Since(began)}
+			c.results <- a
 		}
 		c.mu.Unlock()
-		if over && err == nil && c.OnLate != nil {
-			c.OnLate(v)
+		if over && a.err == nil && c.OnLate != nil {
+			c.OnLate(a.v)
 		}
 	})
+}
+
+func (c *call[T]) try(ctx context.Context, attempt int) attemptResult[T] {
+	if c.Permit != nil {
+		done, err := c.Permit(ctx, attempt)
+		if err != nil {
+			return attemptResult[T]{err: err}
+		}
+		defer done()
+	}
+	began := time.Now()
+	v, err := c.Send(ctx)
+	return attemptResult[T]{v, err, time.Since(began)}
 }
 
 // finish hands the attempts in flight to Late, or cancels them.

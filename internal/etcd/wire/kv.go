@@ -113,22 +113,16 @@ func read[Req proto.Message, Resp any](
 		return send(ctx, in)
 	}
 	in = proto.CloneOf(in) // attempts may outlive the call
-	var attempts atomic.Int32
+	var sent atomic.Bool
 	resp, err := HedgedRequest[Resp]{
 		Timer:       latency,
 		IsTransient: IsTransient,
-		Send: func(ctx context.Context) (none Resp, _ error) {
-			switch attempt := attempts.Add(1); {
-			case attempt == 1 && isLinearizable(in): // If no server has a leader, the later ones wait for the election.
+		Permit: func(ctx context.Context, attempt int) (done func(), _ error) {
+			return permitAttempt(ctx, cli, latency, in, attempt)
+		},
+		Send: func(ctx context.Context) (Resp, error) {
+			if first := !sent.Swap(true); first && isLinearizable(in) { // If no server has a leader, the later ones wait for the election.
 				return skipRejecting(ctx, cli, func(ctx context.Context) (Resp, error) { return send(ctx, in) })
-			case attempt > 1 && cli.ActiveConnection().GetState() == connectivity.TransientFailure:
-				return none, errNoHungServer // No server is connected, and clientv3 is retrying the first attempt.
-			case attempt > 1 && (scans(in) || scanPageOf(ctx) != nil):
-				copies := latency.scanCopies.Add(1)
-				defer latency.scanCopies.Add(-1)
-				if !mayHedge(ctx, cli, latency, in, attempt, copies) {
-					return none, errNoHungServer
-				}
 			}
 			return onAnyServer(func() (Resp, error) { return send(ctx, in) })
 		},
@@ -137,6 +131,23 @@ func read[Req proto.Message, Resp any](
 		err = status.FromContextError(err).Err()
 	}
 	return resp, err
+}
+
+// permitAttempt implements HedgedRequest.Permit for a read.
+func permitAttempt(ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in proto.Message, attempt int) (done func(), _ error) {
+	if attempt > 1 && cli.ActiveConnection().GetState() == connectivity.TransientFailure {
+		return nil, errNoHungServer // No server is connected, and clientv3 is retrying the first attempt.
+	}
+	if attempt == 1 || (!scans(in) && scanPageOf(ctx) == nil) {
+		return func() {}, nil
+	}
+	copies := latency.scanCopies.Add(1)
+	done = func() { latency.scanCopies.Add(-1) }
+	if !mayHedge(ctx, cli, latency, in, attempt, copies) {
+		done()
+		return nil, errNoHungServer
+	}
+	return done, nil
 }
 
 // These limit hedging without evidence of a hung server. A scan may be late because it
@@ -148,7 +159,7 @@ const (
 
 // mayHedge reports whether to send a further attempt of a read that may be large. copies
 // counts such attempts of all reads, with this one.
-func mayHedge(ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in proto.Message, attempt, copies int32) bool {
+func mayHedge(ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in proto.Message, attempt int, copies int32) bool {
 	if page := scanPageOf(ctx); page != nil {
 		return (attempt <= maxBlindAttempts && page.suspectsServer()) || page.findsHungServer(ctx, cli, in)
 	}

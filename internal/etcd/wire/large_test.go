@@ -277,38 +277,58 @@ func TestManyScansPassAHungServer(t *testing.T) {
 	})
 }
 
-// The cluster is 400 ms away. Both blind attempts of a list reach a server that hangs, and so
-// does every third trivial read.
+// dialWithHungServer returns a cluster of three servers. Both blind attempts of each list of
+// the key "unlucky" reach the one that hangs, and so does every third trivial read.
+func dialWithHungServer(t *testing.T, roundTrip time.Duration) pb.KVClient {
+	var pings, lists atomic.Int32
+	cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+		latency := roundTrip
+		switch string(req.(*pb.RangeRequest).Key) {
+		case "usual":
+		case "unlucky":
+			if lists.Add(1)%3 != 0 {
+				latency = time.Hour
+			}
+		default:
+			if pings.Add(1)%3 == 0 {
+				latency = time.Hour
+			}
+		}
+		if err := syncutil.Pause(ctx, latency); err != nil {
+			return nil, err
+		}
+		return do()
+	})
+	require.NoError(t, err)
+	t.Cleanup(stop)
+	cli.SetEndpoints("http://fake", "http://other", "http://third")
+	return wire.KV(cli)
+}
+
+func timeList(t *testing.T, kv pb.KVClient, key string) time.Duration {
+	began := time.Now()
+	_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte("z")})
+	require.NoError(t, err)
+	return time.Since(began)
+}
+
 func TestAScanPassesAHungServerOfADistantCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var pings, lists atomic.Int32
-		cli, stop, err := etcdfake.New(1).Dial(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
-			latency := 400 * time.Millisecond
-			switch string(req.(*pb.RangeRequest).Key) {
-			case "usual":
-			case "unlucky":
-				if lists.Add(1) <= 2 {
-					latency = time.Hour
-				}
-			default:
-				if pings.Add(1)%3 == 0 {
-					latency = time.Hour
-				}
-			}
-			if err := syncutil.Pause(ctx, latency); err != nil {
-				return nil, err
-			}
-			return do()
-		})
-		require.NoError(t, err)
-		defer stop()
-		cli.SetEndpoints("http://fake", "http://other", "http://third")
-		kv, began := wire.KV(cli), time.Now()
-		for _, key := range []string{"usual", "unlucky"} {
-			_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(key), RangeEnd: []byte("z")})
-			require.NoError(t, err)
+		kv := dialWithHungServer(t, 400*time.Millisecond)
+		require.Less(t, timeList(t, kv, "usual")+timeList(t, kv, "unlucky"), 10*time.Second)
+	})
+}
+
+// The wait for evidence lasts for one hedge delay or more. If it counted as latency, each
+// unlucky list would prolong the next one.
+func TestEvidenceOfAHungServerDoesNotDelayLaterScans(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kv := dialWithHungServer(t, 20*time.Millisecond)
+		timeList(t, kv, "usual")
+		first := timeList(t, kv, "unlucky")
+		for range 10 {
+			require.LessOrEqual(t, timeList(t, kv, "unlucky"), first)
 		}
-		require.Less(t, time.Since(began), 10*time.Second)
 	})
 }
 
