@@ -31,6 +31,8 @@ import (
 // starvedEnv gives the child of TestStarvedProcessBlamesNoCluster its configuration file.
 const starvedEnv = "METAETCD_TEST_STARVED"
 
+const streamBroke = "a member's stream broke"
+
 // A process that is stopped, or gets a twentieth of a core, takes no healthy cluster
 // for down. It still notices a partition.
 func TestStarvedProcessBlamesNoCluster(t *testing.T) {
@@ -60,7 +62,7 @@ func TestStarvedProcessBlamesNoCluster(t *testing.T) {
 
 	began := time.Now()
 	c.Members[0].Cut()
-	child.awaitMore("a member's stream broke", 1)
+	child.awaitMore(streamBroke, 1)
 	t.Logf("a partition was noticed after %v", time.Since(began))
 	c.Members[0].Heal()
 }
@@ -110,11 +112,15 @@ func (s *starved) awaitMore(text string, n int) {
 	require.Eventually(s.t, func() bool { return strings.Count(s.output(), text) >= want }, workload.Timeout, pace, text)
 }
 
-// requireCalm waits for some more requests. The child must have reported nothing else.
+// requireCalm waits for some more requests. The child must have reported nothing else, except
+// that gRPC has closed a stream's connection: its keep-alive counts real time.
 func (s *starved) requireCalm(when string) {
 	s.awaitMore("served\n", 10)
-	others := strings.Lines(strings.ReplaceAll(s.output(), "served\n", ""))
-	assert.Empty(s.t, slices.Compact(slices.Sorted(others)), when)
+	others := slices.DeleteFunc(slices.Sorted(strings.Lines(s.output())), func(line string) bool {
+		closedByGRPC := strings.Contains(line, streamBroke) && strings.Contains(line, "keepalive ping failed")
+		return line == "served\n" || closedByGRPC
+	})
+	assert.Empty(s.t, slices.Compact(others), when)
 }
 
 // runStarved is the child. It prints its warnings, and the result of each request. Each
