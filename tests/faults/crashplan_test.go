@@ -128,6 +128,8 @@ func (d *crashPlan) blocks(req, reply any) bool {
 		switch at {
 		case afterLock:
 			f.locks++
+		case beforeDecision: // A process that holds the clock takes its stamp without a request.
+			sticks = sticks || f.at == beforeTxnStamp
 		case afterDecision, beforePart:
 			f.decided = true
 		case beforeCleanup:
