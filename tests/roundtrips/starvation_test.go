@@ -48,6 +48,37 @@ func TestADistantProcessGetsAContendedLock(t *testing.T) {
 	})
 }
 
+// A near reader fences the distant writer's stamp, and the member's grace period grows. Dozens of
+// the near writers' marks arrive before the retry, and must not shorten it again.
+func TestADistantWriterPassesNearReadersAndWriters(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		const period = 30 * betweenZones
+		w := newWorldWithoutProcesses(t, 2)
+		near, distant := w.processAt(withinAZone), w.processAt(betweenZones)
+		put := func(through clientv3.KV, key string) func(context.Context, int) error {
+			return func(ctx context.Context, worker int) error {
+				_, err := through.Put(ctx, fmt.Sprint(key, worker), "v")
+				return err
+			}
+		}
+		var nearby sync.WaitGroup
+		var lists pace
+		nearby.Go(func() { w.repeatFor(period, 3, put(near, "/m0/near")) })
+		nearby.Go(func() {
+			lists = w.repeatFor(period, 1, func(ctx context.Context, _ int) error {
+				_, err := near.Get(ctx, "/m0/", clientv3.WithPrefix())
+				return err
+			})
+		})
+		puts := w.repeatFor(period, 1, put(distant, "/m0/distant"))
+		nearby.Wait()
+		t.Log("distant puts:", puts, "; near lists:", lists)
+		require.Less(t, puts.longest, 10*betweenZones)
+		require.Less(t, lists.longest, 2*betweenZones)
+	})
+}
+
 // The other transactions hold their slots for several commits, and some slot is always locked.
 func TestARangeDeletePassesTransactionsOnSlowDisks(t *testing.T) {
 	tier.Set(t, tier.Long)

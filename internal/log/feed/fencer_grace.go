@@ -15,6 +15,10 @@ const (
 	minHalfLife = 100 * time.Millisecond
 	// peakMarks is about how many quicker marks a peak outlasts.
 	peakMarks = 16
+	// retryFactor is how long a fenced writer's retry may take, as a multiple of the lateness
+	// of its stamp. It gets the response, asks for a new stamp, and is as late again. Each
+	// step may wait for an earlier request.
+	retryFactor = 4
 	// freeLateness is how high one mark can raise even the lowest peak.
 	freeLateness = 6 * time.Millisecond
 )
@@ -23,10 +27,13 @@ const (
 // bound for that member would have arrived. It is a quarter above the peak
 // lateness of the member's marks. The peak decays, and a high one more slowly,
 // so that it lasts through a few commits of a slow member. Quicker marks lower it
-// too, or a member that has recovered would long wait for its neighbours.
+// too, or a member that has recovered would long wait for its neighbours. But
+// they leave it until a fenced writer has had time to retry, or near writers
+// would starve a distant one.
 type grace struct {
-	peak time.Duration
-	at   time.Time // when peak was set
+	peak    time.Duration
+	at      time.Time // when peak was set
+	retryBy time.Time // when the retries of fenced writers should have arrived
 }
 
 // observe records marks that arrived late after their stamps were sighted. They
@@ -36,7 +43,14 @@ type grace struct {
 func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 	peak := g.decayed(now)
 	late = min(max(min(late, max(2*peak, freeLateness)), 2*fenced), maxGrace)
-	g.peak, g.at = max(late, peak-(peak-late)/peakMarks), now
+	// No grace period would let a writer through that is later than maxGrace.
+	if retryBy := now.Add(retryFactor * fenced); fenced <= maxGrace && retryBy.After(g.retryBy) {
+		g.retryBy = retryBy
+	}
+	if !now.Before(g.retryBy) {
+		peak -= (peak - late) / peakMarks
+	}
+	g.peak, g.at = max(late, peak), now
 }
 
 func (g *grace) decayed(now time.Time) time.Duration {

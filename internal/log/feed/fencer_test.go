@@ -120,6 +120,24 @@ func TestGraceRecoversWithQuickMarks(t *testing.T) {
 	require.Less(t, g.period(now, leastGrace), 2*leastGrace)
 }
 
+// Other writers' quick marks shorten the grace period only after a fenced writer's retry was due.
+func TestGraceLastsUntilAFencedWriterHasRetried(t *testing.T) {
+	for _, late := range []time.Duration{20 * time.Millisecond, 150 * time.Millisecond, time.Second} {
+		var g grace
+		now := time.Now()
+		quickMarksFor := func(d time.Duration) {
+			for end := now.Add(d); now.Before(end); now = now.Add(time.Millisecond) {
+				g.observe(now, time.Millisecond, 0)
+			}
+		}
+		g.observe(now, late, late)
+		quickMarksFor(3 * late)
+		require.Greater(t, g.period(now, leastGrace), late)
+		quickMarksFor(late + 200*time.Millisecond)
+		require.Less(t, g.period(now, leastGrace), 2*leastGrace)
+	}
+}
+
 // Dead stamps say nothing about commit latency, so they do not extend the grace
 // period.
 func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
