@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -30,6 +31,7 @@ type runaway struct {
 	t       *testing.T
 	clients []*metaetcd.Client
 	metrics *prometheus.Registry // of the last process
+	sent    atomic.Int64         // numbers the keys of fill
 	keys    atomic.Int64         // acknowledged by fill
 }
 
@@ -74,9 +76,9 @@ func (r *runaway) fill(callers, size int) {
 	var writers errgroup.Group
 	for caller := range callers {
 		writers.Go(func() error {
-			for i, refused := 0, 0; refused < 30; i++ {
+			for refused := 0; refused < 30; {
 				ctx, cancel := context.WithTimeout(r.t.Context(), workload.Timeout)
-				_, err := r.clients[caller%3].Put(ctx, fmt.Sprint("junk/", caller, "/", i), value)
+				_, err := r.clients[caller%3].Put(ctx, fmt.Sprint("junk/", r.sent.Add(1)), value)
 				cancel()
 				switch {
 				case err == nil:
@@ -124,10 +126,17 @@ func (r *runaway) cleanUpWithinTheReserve() {
 	require.NoError(t, err)
 	_, err = cli.Put(requestContext(t), "neighbour", "v", clientv3.WithLease(lease.ID))
 	require.NoError(t, err)
-	r.fill(12, 64<<10)
-	require.Equal(t, []float64{1, 1}, r.spaceLevels())
+	// etcd frees the pages of earlier commits late, so a member may get some room again.
+	var levels []float64
+	for range 5 {
+		r.fill(12, 64<<10)
+		if levels = r.spaceLevels(); !slices.Contains(levels, 0) {
+			break
+		}
+	}
+	require.Equal(t, []float64{1, 1}, levels)
 
-	_, err = cli.Put(requestContext(t), "junk/0/0", strings.Repeat("v", 64<<10)+"deletionTimestamp")
+	_, err = cli.Put(requestContext(t), "junk/1", strings.Repeat("v", 64<<10)+"deletionTimestamp")
 	require.NoError(t, err)
 	_, err = cli.Revoke(requestContext(t), lease.ID)
 	require.NoError(t, err)
