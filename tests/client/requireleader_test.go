@@ -103,14 +103,20 @@ func TestRequireLeaderKeepAlive(t *testing.T) {
 
 	cluster.Coordinator.Cut()
 	defer cluster.Coordinator.Heal()
+	// clientv3 repeats a keep-alive every 500 ms until it has a response, so more may have come.
 	for _, c := range ending {
-		require.Nil(t, <-c)
+		for open := true; open; {
+			_, open = <-c
+		}
 	}
 	require.NoError(t, ctx.Err())
 	for _, c := range continuing {
+		for len(c) > 0 {
+			<-c
+		}
 		select {
-		case <-c:
-			t.Error("a keep-alive ended that requires no leader")
+		case _, open := <-c:
+			require.True(t, open, "a keep-alive ended that requires no leader")
 		default:
 		}
 	}
