@@ -80,10 +80,15 @@ func acquiring(w *world, holder, _ *process, s step) *process {
 	return holder
 }
 
+// holding tries again if the hold has ended before the step, as an idle one does on a busy machine.
 func holding(w *world, holder, _ *process, s step) *process {
 	w.write(holder)
-	w.await("the clock is acquired", holder.holds)
-	w.await("the step is reached", holder.freezeAt(s))
+	w.await("the clock is held at the step", func() bool {
+		holder.thaw()
+		w.await("the clock is acquired", holder.holds)
+		w.await("the step is reached", holder.freezeAt(s))
+		return holder.holds()
+	})
 	return holder
 }
 
