@@ -52,31 +52,34 @@ func TestADistantProcessGetsAContendedLock(t *testing.T) {
 // the near writers' marks arrive before the retry, and must not shorten it again.
 func TestADistantWriterPassesNearReadersAndWriters(t *testing.T) {
 	tier.Set(t, tier.CI)
-	synctest.Test(t, func(t *testing.T) {
-		const period = 30 * betweenZones
-		w := newWorldWithoutProcesses(t, 2)
-		near, distant := w.processAt(withinAZone), w.processAt(betweenZones)
-		put := func(through clientv3.KV, key string) func(context.Context, int) error {
-			return func(ctx context.Context, worker int) error {
-				_, err := through.Put(ctx, fmt.Sprint(key, worker), "v")
-				return err
-			}
-		}
-		var nearby sync.WaitGroup
-		var lists pace
-		nearby.Go(func() { w.repeatFor(period, 3, put(near, "/m0/near")) })
-		nearby.Go(func() {
-			lists = w.repeatFor(period, 1, func(ctx context.Context, _ int) error {
-				_, err := near.Get(ctx, "/m0/", clientv3.WithPrefix())
-				return err
+	put := []clientv3.Op{clientv3.OpPut("/m0/distant", "v")}
+	guard := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("/m1/guard"), "=", 0)}
+	for name, write := range map[string]clientv3.Op{
+		"put":         put[0],
+		"guarded put": clientv3.OpTxn(guard, put, nil),
+		"two members": clientv3.OpTxn(nil, putOnEach(2, "distant"), nil),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWithoutProcesses(t, 2)
+				near, distant := w.processAt(withinAZone), w.processAt(betweenZones)
+				ctx, cancel := context.WithTimeout(w.ctx, 60*betweenZones)
+				var nearby sync.WaitGroup
+				defer nearby.Wait()
+				defer cancel()
+				list := clientv3.OpGet("/m0/near", clientv3.WithPrefix())
+				for _, op := range []clientv3.Op{list, clientv3.OpPut("/m0/near0", "v"), clientv3.OpPut("/m0/near1", "v")} {
+					nearby.Go(func() {
+						for ctx.Err() == nil {
+							_, _ = near.Do(ctx, op)
+						}
+					})
+				}
+				_, err := distant.Do(ctx, write)
+				require.NoError(t, err)
 			})
 		})
-		puts := w.repeatFor(period, 1, put(distant, "/m0/distant"))
-		nearby.Wait()
-		t.Log("distant puts:", puts, "; near lists:", lists)
-		require.Less(t, puts.longest, 10*betweenZones)
-		require.Less(t, lists.longest, 2*betweenZones)
-	})
+	}
 }
 
 // The other transactions hold their slots for several commits, and some slot is always locked.

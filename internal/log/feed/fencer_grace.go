@@ -15,10 +15,10 @@ const (
 	minHalfLife = 100 * time.Millisecond
 	// peakMarks is about how many quicker marks a peak outlasts.
 	peakMarks = 16
-	// retryFactor is how long a fenced writer's retry may take, as a multiple of the lateness
-	// of its stamp. It gets the response, asks for a new stamp, and is as late again. Each
-	// step may wait for an earlier request.
-	retryFactor = 4
+	// retryPeaks is how long a fenced writer's retry may take, as a multiple of the peak
+	// that it has caused. That is eight of its round trips: a put needs two or three, and a
+	// guarded write that takes its locks again needs six.
+	retryPeaks = 4
 	// freeLateness is how high one mark can raise even the lowest peak.
 	freeLateness = 6 * time.Millisecond
 )
@@ -28,12 +28,11 @@ const (
 // lateness of the member's marks. The peak decays, and a high one more slowly,
 // so that it lasts through a few commits of a slow member. Quicker marks lower it
 // too, or a member that has recovered would long wait for its neighbours. But
-// they leave it until a fenced writer has had time to retry, or near writers
+// the peak stays until a fenced writer has had time to retry, or near writers
 // would starve a distant one.
 type grace struct {
-	peak    time.Duration
-	at      time.Time // when peak was set
-	retryBy time.Time // when the retries of fenced writers should have arrived
+	peak time.Duration
+	at   time.Time // when peak begins to fall
 }
 
 // observe records marks that arrived late after their stamps were sighted. They
@@ -43,19 +42,20 @@ type grace struct {
 func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 	peak := g.decayed(now)
 	late = min(max(min(late, max(2*peak, freeLateness)), 2*fenced), maxGrace)
-	// No grace period would let a writer through that is later than maxGrace.
-	if retryBy := now.Add(retryFactor * fenced); fenced <= maxGrace && retryBy.After(g.retryBy) {
-		g.retryBy = retryBy
-	}
-	if !now.Before(g.retryBy) {
+	if !now.Before(g.at) {
 		peak -= (peak - late) / peakMarks
+		g.at = now
 	}
-	g.peak, g.at = max(late, peak), now
+	g.peak = max(late, peak)
+	// No grace period would let a writer through that is later than maxGrace.
+	if retryBy := now.Add(retryPeaks * min(2*fenced, maxGrace)); fenced <= maxGrace && retryBy.After(g.at) {
+		g.at = retryBy
+	}
 }
 
 func (g *grace) decayed(now time.Time) time.Duration {
 	halfLife := max(4*g.peak, minHalfLife)
-	return time.Duration(float64(g.peak) * math.Exp2(-float64(now.Sub(g.at))/float64(halfLife)))
+	return time.Duration(float64(g.peak) * math.Exp2(-float64(max(now.Sub(g.at), 0))/float64(halfLife)))
 }
 
 // period returns the grace period. least is its lower bound.

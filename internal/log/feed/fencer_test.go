@@ -122,7 +122,7 @@ func TestGraceRecoversWithQuickMarks(t *testing.T) {
 
 // Other writers' quick marks shorten the grace period only after a fenced writer's retry was due.
 func TestGraceLastsUntilAFencedWriterHasRetried(t *testing.T) {
-	for _, late := range []time.Duration{20 * time.Millisecond, 150 * time.Millisecond, time.Second} {
+	for _, late := range []time.Duration{20 * time.Millisecond, 150 * time.Millisecond, time.Second, 1900 * time.Millisecond} {
 		var g grace
 		now := time.Now()
 		quickMarksFor := func(d time.Duration) {
@@ -131,9 +131,9 @@ func TestGraceLastsUntilAFencedWriterHasRetried(t *testing.T) {
 			}
 		}
 		g.observe(now, late, late)
-		quickMarksFor(3 * late)
+		quickMarksFor(min(8*late, 8*time.Second))
 		require.Greater(t, g.period(now, leastGrace), late)
-		quickMarksFor(late + 200*time.Millisecond)
+		quickMarksFor(200 * time.Millisecond)
 		require.Less(t, g.period(now, leastGrace), 2*leastGrace)
 	}
 }
