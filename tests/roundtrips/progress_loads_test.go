@@ -313,7 +313,7 @@ func (w *worker) cycleLease() {
 // grantAndEnd gives the team a new lease, which ends while the team keeps using it. It returns
 // once the lease has lost a key in each of the written areas.
 func (w *worker) grantAndEnd() {
-	end := time.Now().Add(shortTTL * time.Second)
+	earliestEnd := time.Now().Add(shortTTL * time.Second)
 	ttl := int64(shortTTL)
 	if w.lease == revokedLease {
 		ttl = longTTL
@@ -322,13 +322,14 @@ func (w *worker) grantAndEnd() {
 	if !ok {
 		return
 	}
-	w.carried = &grantedLease{id, end}
+	latestEnd := time.Now().Add(shortTTL * time.Second) // Grant may have waited for a fault to end.
+	w.carried = &grantedLease{id, earliestEnd}
 	keys := []string{w.prefix(0) + "leased", w.prefix(1) + "leased"}
 	for _, key := range keys {
 		w.write("put", w.put(key))
 	}
 	w.current.Store(w.carried)
-	_ = syncutil.Pause(w.ctx, time.Until(end))
+	_ = syncutil.Pause(w.ctx, time.Until(latestEnd))
 
 	var ending sync.WaitGroup
 	defer ending.Wait()
