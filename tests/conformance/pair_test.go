@@ -3,6 +3,7 @@ package conformance
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -64,6 +66,24 @@ func (p *pair) reset(ctx context.Context) error {
 		return fmt.Errorf("reset meta: %w", err)
 	}
 	p.revs, p.compacted = &revisions{base: plain, meta: []int64{meta}, mixed: map[int64]bool{}}, plain
+	return p.awaitCompaction(ctx)
+}
+
+// awaitCompaction waits until each process knows of the last compaction. Before that, it may
+// serve a compacted revision, as docs/compatibility.md says.
+func (p *pair) awaitCompaction(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, opTimeout)
+	defer cancel()
+	gone := p.revs.toMeta(p.compacted) - 1
+	for i, client := range p.clients {
+		var err error
+		for err == nil {
+			_, err = client.Get(ctx, keys[0], clientv3.WithRev(gone))
+		}
+		if !errors.Is(err, rpctypes.ErrCompacted) {
+			return fmt.Errorf("client %d reads the compacted revision %d: %w", i, gone, err)
+		}
+	}
 	return nil
 }
 
@@ -144,6 +164,9 @@ func (p *pair) run(t *rapid.T, s step) {
 	}
 	if c, ok := s.req.(*pb.CompactionRequest); ok && plain.err == nil {
 		p.compacted = c.Revision
+		if err := p.awaitCompaction(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 
