@@ -47,9 +47,10 @@ func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 		g.at = now
 	}
 	g.peak = max(late, peak)
-	// No grace period would let a writer through that is later than maxGrace.
-	if retryBy := now.Add(retryPeaks * min(2*fenced, maxGrace)); fenced <= maxGrace && retryBy.After(g.at) {
-		g.at = retryBy
+	// Only the writer that has set the peak needs it. No grace period would let one
+	// through that is later than maxGrace.
+	if 2*fenced >= g.peak && fenced <= maxGrace {
+		g.at = now.Add(retryPeaks * g.peak)
 	}
 }
 

@@ -138,6 +138,17 @@ func TestGraceLastsUntilAFencedWriterHasRetried(t *testing.T) {
 	}
 }
 
+// Range deletes raise the fence too, so quick writers may be fenced without a pause.
+func TestQuickFencedWritersKeepNoLongGracePeriod(t *testing.T) {
+	var g grace
+	now := time.Now()
+	g.observe(now, time.Second, time.Second)
+	for end := now.Add(9 * time.Second); now.Before(end); now = now.Add(5 * time.Millisecond) {
+		g.observe(now, time.Millisecond, time.Millisecond)
+	}
+	require.Less(t, g.period(now, leastGrace), 2*leastGrace)
+}
+
 // Dead stamps say nothing about commit latency, so they do not extend the grace
 // period.
 func TestDeadStampsDoNotMakeTheGraceGrow(t *testing.T) {
