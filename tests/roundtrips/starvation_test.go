@@ -54,16 +54,21 @@ func TestADistantWriterPassesNearReadersAndWriters(t *testing.T) {
 	tier.Set(t, tier.CI)
 	put := []clientv3.Op{clientv3.OpPut("/m0/distant", "v")}
 	guard := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision("/m1/guard"), "=", 0)}
-	for name, write := range map[string]clientv3.Op{
-		"put":         put[0],
-		"guarded put": clientv3.OpTxn(guard, put, nil),
-		"two members": clientv3.OpTxn(nil, putOnEach(2, "distant"), nil),
+	for name, c := range map[string]struct {
+		write     clientv3.Op
+		roundTrip time.Duration
+	}{
+		"put":         {put[0], betweenZones},
+		"guarded put": {clientv3.OpTxn(guard, put, nil), betweenZones},
+		"two members": {clientv3.OpTxn(nil, putOnEach(2, "distant"), nil), betweenZones},
+		// The put is 1.5 s late, and its mark 3 s, which is above the longest grace period.
+		"late mark": {put[0], 1500 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorldWithoutProcesses(t, 2)
-				near, distant := w.processAt(withinAZone), w.processAt(betweenZones)
-				ctx, cancel := context.WithTimeout(w.ctx, 60*betweenZones)
+				near, distant := w.processAt(withinAZone), w.processAt(c.roundTrip)
+				ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 				var nearby sync.WaitGroup
 				defer nearby.Wait()
 				defer cancel()
@@ -75,7 +80,7 @@ func TestADistantWriterPassesNearReadersAndWriters(t *testing.T) {
 						}
 					})
 				}
-				_, err := distant.Do(ctx, write)
+				_, err := distant.Do(ctx, c.write)
 				require.NoError(t, err)
 			})
 		})

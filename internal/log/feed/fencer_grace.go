@@ -48,8 +48,9 @@ func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 	}
 	g.peak = max(late, peak)
 	// Only the writer that has set the peak needs it. No grace period would let one
-	// through that is later than maxGrace.
-	if 2*fenced >= g.peak && fenced <= maxGrace {
+	// through that is later than maxGrace, but a rejected batch is marked by a second
+	// request, so its mark can be twice as late.
+	if 2*fenced >= g.peak && fenced <= 2*maxGrace {
 		g.at = now.Add(retryPeaks * g.peak)
 	}
 }
