@@ -125,6 +125,7 @@ func (s *Side) list(ctx context.Context, pkg string) ([]Test, error) {
 func (s *Side) command(ctx context.Context, pkg string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, s.binary(pkg), args...)
 	cmd.Dir = filepath.Join(s.tree.Dir, pkg)
+	cmd.Env = append(cmd.Environ(), "TMPDIR="+s.binaries) // etcd's examples do not remove their directories.
 	return cmd
 }
 
