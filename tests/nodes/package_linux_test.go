@@ -32,7 +32,7 @@ func onOneHost(t *testing.T, test func(*drill, *host)) {
 // In these releases the configuration file is a conffile, and the example has changed since.
 func TestPackageUpgradeKeepsTheConfiguration(t *testing.T) {
 	tier.Set(t, tier.Hosts)
-	released := []string{releasedPackage(t, release.Fifth, "v0.5.0"), releasedPackage(t, release.Sixth, "v0.6.0")}
+	released := []string{releasedPackage(t, release.V0_5, "v0.5.0"), releasedPackage(t, release.V0_6, "v0.6.0")}
 	onDebian(t, func(w *world) {
 		h := w.hosts[0]
 		for _, old := range released {

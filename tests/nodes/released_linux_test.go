@@ -16,7 +16,7 @@ import (
 
 func sixthCommand(t *testing.T) string {
 	return program("metaetcd-0.6", func(path string) {
-		script(t, `cp "$1" "$2"`, release.Export(t, release.Sixth).Command(t), path)
+		script(t, `cp "$1" "$2"`, release.Export(t, release.V0_6).Command(t), path)
 	})
 }
 

@@ -27,7 +27,7 @@ import (
 // 0.2 that occupies the members, and after that process has died.
 func TestOccupierOfRelease(t *testing.T) {
 	tier.Set(t, tier.CI)
-	binary := release.Export(t, release.Second).Program(t, "testdata/occupier")
+	binary := release.Export(t, release.V0_2).Program(t, "testdata/occupier")
 	run := func(name string, test func(c *mixedCluster)) {
 		t.Run(name, func(t *testing.T) {
 			test(newMixedCluster(t, binary))

@@ -47,12 +47,12 @@ var (
 // TestAPI fails if apidiff finds an incompatible change in a public package.
 func TestAPI(t *testing.T) {
 	tier.Set(t, tier.CI)
-	testAPI(t, release.First, release.Second, release.Eighth, release.Ninth)
+	testAPI(t, release.V0_1, release.V0_2, release.V0_9, release.V0_10)
 }
 
 func TestEarlierAPI(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	testAPI(t, release.Third, release.Fourth, release.Fifth, release.Sixth, release.Seventh)
+	testAPI(t, release.V0_3, release.V0_4, release.V0_5, release.V0_6, release.V0_7, release.V0_8)
 }
 
 func testAPI(t *testing.T, commits ...release.Commit) {
@@ -72,7 +72,7 @@ func testAPI(t *testing.T, commits ...release.Commit) {
 		for _, pkg := range packages {
 			apidiff := exec.CommandContext(t.Context(), filepath.Join(dir, "apidiff"), "-incompatible", released[pkg], today[pkg])
 			for change := range strings.Lines(succeeds(t, apidiff)) {
-				if commit != release.First || !acceptedSinceFirst.MatchString(strings.TrimSpace(change)) {
+				if commit != release.V0_1 || !acceptedSinceFirst.MatchString(strings.TrimSpace(change)) {
 					t.Errorf("%s since %s: %s", pkg, commit, change)
 				}
 			}

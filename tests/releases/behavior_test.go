@@ -22,13 +22,13 @@ import (
 
 // behaviors are what the command of a release does, and users may rely on.
 var behaviors = map[release.Commit]map[string]func(s *site, binary string){
-	release.Sixth: {
+	release.V0_6: {
 		"OneClientGetsAllOfALimit":     (*site).oneClientGetsAllOfALimit,
 		"StreamsThatFitIntoMemory":     (*site).streamsThatFitIntoMemory,
 		"SerializableListsNeedNoClock": (*site).serializableListsNeedNoClock,
 		"LoopOverAListKeepsItsInput":   (*site).loopOverAListKeepsItsInput,
 	},
-	release.Seventh: {
+	release.V0_7: {
 		"LimitIsForAllClients":   (*site).limitIsForAllClients,
 		"LeakedStreamsLeaveRoom": (*site).leakedStreamsLeaveRoom,
 		"PipedNoIsObeyed":        (*site).pipedNoIsObeyed,

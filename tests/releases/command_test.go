@@ -18,9 +18,9 @@ import (
 func TestCommand(t *testing.T) {
 	tier.Set(t, tier.CI)
 	today := buildCommand(t)
-	second, third := release.Export(t, release.Second).Command(t), release.Export(t, release.Third).Command(t)
-	eighth, ninth := release.Export(t, release.Eighth).Command(t), release.Export(t, release.Ninth).Command(t)
-	testNames(t, today, second, third, eighth, ninth)
+	second, third := release.Export(t, release.V0_2).Command(t), release.Export(t, release.V0_3).Command(t)
+	ninth, tenth := release.Export(t, release.V0_9).Command(t), release.Export(t, release.V0_10).Command(t)
+	testNames(t, today, second, third, ninth, tenth)
 	t.Run("Auth", func(t *testing.T) { testAuthExcludesTheRelease(t, second) })
 	t.Run("ImportWithAuth", func(t *testing.T) { testImportWithAuthExcludesTheRelease(t, today, second) })
 	t.Run("0.3", func(t *testing.T) {
@@ -31,21 +31,23 @@ func TestCommand(t *testing.T) {
 		t.Run("UsersSideBySide", both.testUsersSideBySide)
 		t.Run("Cut", both.testCutExcludesTheRelease)
 	})
-	t.Run("0.8", commands{today: today, released: eighth}.testSharedData)
 	t.Run("0.9", commands{today: today, released: ninth}.testSharedData)
+	t.Run("0.10", commands{today: today, released: tenth}.testSharedData)
 }
 
 // TestEarlierCommand covers the releases for which TestCommand has no time.
 func TestEarlierCommand(t *testing.T) {
 	tier.Set(t, tier.Releases)
 	today := buildCommand(t)
-	fourth, fifth := release.Export(t, release.Fourth).Command(t), release.Export(t, release.Fifth).Command(t)
-	sixth, seventh := release.Export(t, release.Sixth).Command(t), release.Export(t, release.Seventh).Command(t)
-	testNames(t, today, fourth, fifth, sixth, seventh)
+	fourth, fifth := release.Export(t, release.V0_4).Command(t), release.Export(t, release.V0_5).Command(t)
+	sixth, seventh := release.Export(t, release.V0_6).Command(t), release.Export(t, release.V0_7).Command(t)
+	eighth := release.Export(t, release.V0_8).Command(t)
+	testNames(t, today, fourth, fifth, sixth, seventh, eighth)
 	t.Run("0.4", commands{today: today, released: fourth}.testSharedData)
 	t.Run("0.5", commands{today: today, released: fifth}.testSharedData)
 	t.Run("0.6", commands{today: today, released: sixth}.testSharedData)
 	t.Run("0.7", commands{today: today, released: seventh}.testSharedData)
+	t.Run("0.8", commands{today: today, released: eighth}.testSharedData)
 }
 
 // testNames checks that today's command has the flags and metrics of released ones.

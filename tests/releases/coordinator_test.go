@@ -16,7 +16,7 @@ import (
 func TestReplacedCoordinatorBesideARelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
 	s := newSite(t, 0)
-	today, binary := s.Client(t), release.Export(t, release.Third).Program(t, "testdata/proxy")
+	today, binary := s.Client(t), release.Export(t, release.V0_3).Program(t, "testdata/proxy")
 	old, next := s.startProxy(binary), s.Spare()
 	lease, err := old.Grant(s.ctx, 600)
 	require.NoError(t, err)

@@ -32,13 +32,13 @@ func buildBinaries(t *testing.T, commits ...release.Commit) binaries {
 
 func TestEarlierLibraryMetrics(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	buildBinaries(t, release.Third, release.Fourth, release.Fifth, release.Sixth, release.Seventh).testLibraryMetrics(t)
+	buildBinaries(t, release.V0_3, release.V0_4, release.V0_5, release.V0_6, release.V0_7, release.V0_8).testLibraryMetrics(t)
 }
 
 // TestData links the programs once for all tests that need them.
 func TestData(t *testing.T) {
 	tier.Set(t, tier.CI)
-	b := buildBinaries(t, release.First, release.Second, release.Eighth, release.Ninth)
+	b := buildBinaries(t, release.V0_1, release.V0_2, release.V0_9, release.V0_10)
 	t.Run("ReadBack", b.testReadBack)
 	t.Run("UpgradeKilledAtEveryStep", b.testUpgradeKilledAtEveryStep)
 	t.Run("UpgradeBesideRunningProcess", b.testUpgradeWithRunningProcess)
@@ -56,16 +56,16 @@ func (b binaries) testReadBack(t *testing.T) {
 		segments, format int
 		compact          bool
 	}{
-		{release.First, 0, 1, true},
-		{release.First, 1, 1, false},
-		{release.Second, 0, 2, true},
-		{release.Second, 1, 3, true},
+		{release.V0_1, 0, 1, true},
+		{release.V0_1, 1, 1, false},
+		{release.V0_2, 0, 2, true},
+		{release.V0_2, 1, 3, true},
 	} {
 		t.Run(fmt.Sprintf("format=%d,segments=%d", tc.format, tc.segments), func(t *testing.T) {
 			s := newSite(t, tc.segments)
 			w := s.newWriter(b.proxies[tc.commit])
 			w.fill(tc.compact)
-			commit := w.crash(tc.commit == release.First)
+			commit := w.crash(tc.commit == release.V0_1)
 			require.Equal(t, tc.format, s.format())
 
 			spool := "--spool=" + filepath.Join(t.TempDir(), "spool")

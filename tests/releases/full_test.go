@@ -20,7 +20,7 @@ import (
 // in turn are not disturbed by the record that today's compaction leaves.
 func TestFullMemberBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	today, released := buildCommand(t), release.Export(t, release.Fifth).Command(t)
+	today, released := buildCommand(t), release.Export(t, release.V0_5).Command(t)
 	s := newSite(t, 0,
 		metaetcd.Rule{Prefix: "/full/", Members: []string{"member-0"}}, metaetcd.Rule{Prefix: "/other/", Members: []string{"member-1"}})
 	require.NoError(t, s.Client(t).Close())
@@ -72,7 +72,7 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 // released one is not disturbed by the stamps that today's has left on the coordinator.
 func TestAllMembersFullBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	for _, commit := range []release.Commit{release.Sixth, release.Seventh, release.Eighth, release.Ninth} {
+	for _, commit := range []release.Commit{release.V0_6, release.V0_7, release.V0_8, release.V0_9, release.V0_10} {
 		t.Run(commit.String(), func(t *testing.T) { testAllMembersFull(t, commit) })
 	}
 }
@@ -97,7 +97,7 @@ func testAllMembersFull(t *testing.T, commit release.Commit) {
 		require.ErrorIs(t, err, rpctypes.ErrNoSpace)
 	}
 	require.Contains(t, succeeds(t, s.command(today, "snapshot", "save", filepath.Join(t.TempDir(), "saved.db"))), ": 1 key")
-	if commit != release.Sixth { // each needs the stamp that the other has abandoned
+	if commit != release.V0_6 { // each needs the stamp that the other has abandoned
 		require.Len(t, get(s.ctx, t, old, "/", clientv3.WithPrefix()), 1)
 		require.Len(t, get(s.ctx, t, current, "/", clientv3.WithPrefix()), 1)
 	}

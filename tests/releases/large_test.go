@@ -22,8 +22,8 @@ func (b binaries) testUpgradeLargeHistory(t *testing.T) {
 	const writers = 60
 	value := strings.Repeat("v", 3<<10)
 	s := newSite(t, 0)
-	w := s.newWriter(b.proxies[release.First])
-	processes := []*process{w.process, s.startProxy(b.proxies[release.First])}
+	w := s.newWriter(b.proxies[release.V0_1])
+	processes := []*process{w.process, s.startProxy(b.proxies[release.V0_1])}
 	var g errgroup.Group
 	for i := range writers {
 		g.Go(func() error {

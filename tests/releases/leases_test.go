@@ -22,7 +22,7 @@ import (
 // learn of the next revoke.
 func TestReleaseFinishesARevoke(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	today, released := buildCommand(t), release.Export(t, release.Seventh).Command(t)
+	today, released := buildCommand(t), release.Export(t, release.V0_7).Command(t)
 	s := newNumberedSite(t)
 	revoker := s.serve(s.command(today, "serve"))
 	grant := func(keys ...string) clientv3.LeaseID {

@@ -27,7 +27,7 @@ import (
 // code releases that member early. Both must respect the other's locks and lease holds.
 func TestLocksBesideTheRelease(t *testing.T) {
 	tier.Set(t, tier.Releases)
-	c := commands{today: buildCommand(t), released: release.Export(t, release.Eighth).Command(t)}
+	c := commands{today: buildCommand(t), released: release.Export(t, release.V0_8).Command(t)}
 	for name, test := range map[string]func(*mixed){
 		"GuardIsRewritten":     (*mixed).contendForGuard,
 		"RewriteArrivesLate":   (*mixed).rewriteArrivesLate,

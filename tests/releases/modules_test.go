@@ -12,21 +12,22 @@ import (
 // A program may upgrade the library and keep its other modules. These are the ones
 // that each release has.
 var releasedModules = map[release.Commit][]string{
-	release.First:   {"metaetcdtest"},
-	release.Second:  {"metaetcdtest"},
-	release.Third:   {"metaetcdtest", "kube"},
-	release.Fourth:  {"metaetcdtest", "kube"},
-	release.Fifth:   {"metaetcdtest", "kube"},
-	release.Sixth:   {"metaetcdtest", "kube"},
-	release.Seventh: {"metaetcdtest", "kube"},
-	release.Eighth:  {"metaetcdtest", "kube"},
-	release.Ninth:   {"metaetcdtest", "kube"},
+	release.V0_1:  {"metaetcdtest"},
+	release.V0_2:  {"metaetcdtest"},
+	release.V0_3:  {"metaetcdtest", "kube"},
+	release.V0_4:  {"metaetcdtest", "kube"},
+	release.V0_5:  {"metaetcdtest", "kube"},
+	release.V0_6:  {"metaetcdtest", "kube"},
+	release.V0_7:  {"metaetcdtest", "kube"},
+	release.V0_8:  {"metaetcdtest", "kube"},
+	release.V0_9:  {"metaetcdtest", "kube"},
+	release.V0_10: {"metaetcdtest", "kube"},
 }
 
-// Earlier releases use no internal name that 0.5 does not. TestReleasedModulesRun covers 0.6 and 0.7.
+// Earlier releases use no internal name that 0.5 does not. TestReleasedModulesRun covers 0.6 to 0.8.
 func TestReleasedModulesCompile(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for _, commit := range []release.Commit{release.Fifth, release.Eighth, release.Ninth} {
+	for _, commit := range []release.Commit{release.V0_5, release.V0_9, release.V0_10} {
 		t.Run(commit.String(), func(t *testing.T) {
 			succeeds(t, release.Export(t, commit).GoOnToday(t, releasedModules[commit], "build"))
 		})

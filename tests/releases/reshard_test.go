@@ -35,7 +35,7 @@ func (b binaries) testReshardKeepsHistory(t *testing.T) {
 		t.Run(fmt.Sprint("format=", format), func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, segments)
-			w := s.newWriter(b.proxies[release.Second])
+			w := s.newWriter(b.proxies[release.V0_2])
 			w.fill(format == 2)
 			commit := w.crash(false)
 			require.Equal(t, format, s.format())
@@ -65,7 +65,7 @@ func (b binaries) testFrozenThroughAMove(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSite(t, 0)
-			w := s.newWriter(b.proxies[release.Second])
+			w := s.newWriter(b.proxies[release.V0_2])
 			w.round("first")
 			lease, old, today := w.grant(3600), w.process, s.Client(t)
 			last := w.writeUntilHeld(tc.holds, today)
@@ -110,7 +110,7 @@ func (b binaries) testFrozenThroughAMove(t *testing.T) {
 				require.Empty(t, resp.Events)
 			}
 			require.NoError(t, s.ctx.Err(), "the watch has not ended")
-			fails(t, s.proxyCommand(b.proxies[release.Second]), "resharded")
+			fails(t, s.proxyCommand(b.proxies[release.V0_2]), "resharded")
 			s.requireOnlyCleanUp(before)
 			s.verify(w.model)
 		})

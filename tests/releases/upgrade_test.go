@@ -78,7 +78,7 @@ func (s *site) upgradeRecord(member clientv3.KV) string {
 // In between, neither the old nor today's library may open the meta cluster.
 func (b binaries) testUpgradeKilledAtEveryStep(t *testing.T) {
 	s := newSite(t, 0)
-	w := s.newWriter(b.proxies[release.First])
+	w := s.newWriter(b.proxies[release.V0_1])
 	w.fill(true)
 	commit := w.crash(true)
 	s.expireTimers()
@@ -97,7 +97,7 @@ func (b binaries) testUpgradeKilledAtEveryStep(t *testing.T) {
 			require.NotEmpty(t, s.upgradeRecord(first))
 			require.NoError(t, os.Remove(spool))
 		case 1, 30:
-			fails(t, s.proxyCommand(b.proxies[release.First]), "upgrading")
+			fails(t, s.proxyCommand(b.proxies[release.V0_1]), "upgrading")
 		case 40:
 			before := s.revisions()
 			fails(t, s.command(b.today, "upgrade", "--spool", spool+"-other"), "name that file with --spool")
@@ -128,7 +128,7 @@ func (s *site) expireTimers() {
 // members are frozen is stopped, and its acknowledged writes are kept.
 func (b binaries) testUpgradeWithRunningProcess(t *testing.T) {
 	s := newSite(t, 0)
-	w := s.newWriter(b.proxies[release.First])
+	w := s.newWriter(b.proxies[release.V0_1])
 	w.round("first")
 	spool := filepath.Join(t.TempDir(), "spool")
 
@@ -200,7 +200,7 @@ func (b binaries) testUpgradeRejectsBadInput(t *testing.T) {
 	spool := "--spool=" + filepath.Join(dir, "spool")
 	fails(t, s.command(b.today, "upgrade", spool), "there is no meta cluster")
 
-	w := s.newWriter(b.proxies[release.First])
+	w := s.newWriter(b.proxies[release.V0_1])
 	w.do(puts("key", "value", 0, 12)...)
 	w.process.kill()
 	other := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
@@ -242,7 +242,7 @@ func (b binaries) testUpgradeRejectsBadInput(t *testing.T) {
 // works: the history then begins where that member was compacted.
 func (b binaries) testUpgradeAfterForeignWrite(t *testing.T) {
 	s := newSite(t, 0)
-	w := s.newWriter(b.proxies[release.First])
+	w := s.newWriter(b.proxies[release.V0_1])
 	w.round("first")
 	rev := w.do(puts("key", "last", 0, 12)...)
 	w.process.kill()

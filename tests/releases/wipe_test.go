@@ -24,7 +24,7 @@ func TestWipedCoordinatorBesideARelease(t *testing.T) {
 	const leases, kept, keptTTL = 50_000, 20, 30
 	s := newSite(t, 0)
 	today := s.Client(t)
-	old := s.startProxy(release.Export(t, release.Third).Program(t, "testdata/proxy"))
+	old := s.startProxy(release.Export(t, release.V0_3).Program(t, "testdata/proxy"))
 	require.NoError(t, load.Each(s.ctx, 512, leases-kept, func(ctx context.Context, _ int) error {
 		_, err := today.Grant(ctx, 3600)
 		return err

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	lastRelease  = release.Ninth
+	lastRelease  = release.V0_10
 	nightlyDraws = 360
 )
 

@@ -28,26 +28,31 @@ import (
 // Commit is the full hash of a released commit.
 type Commit string
 
+// The releases, named by their versions: V0_7 is release 0.7.
+//
+//nolint:staticcheck // the underscore stands for the dot
 const (
-	// First is release 0.1. It stores format 1 and has no command.
-	First Commit = "883acb00d3c2eb64fd67d42556a7c9b9d6102be0"
-	// Second is release 0.2. It stores formats 2 and 3.
-	Second Commit = "087d8586ce15531440791f8f941cb745277aab3c"
-	// Third is release 0.3. It also stores formats 4 and 5, and users and roles.
-	Third Commit = "4716c5da6d7dfff36352ddf2c23a819d53d7d6b4"
-	// Fourth is release 0.4. It also stores format 6, and continuous backups.
-	Fourth Commit = "97a912520bc89245af11bca15a78f7930411d795"
-	// Fifth is release 0.5. It also stores gap marks in backups, witnesses on
+	// V0_1 stores format 1 and has no command.
+	V0_1 Commit = "883acb00d3c2eb64fd67d42556a7c9b9d6102be0"
+	// V0_2 stores formats 2 and 3.
+	V0_2 Commit = "087d8586ce15531440791f8f941cb745277aab3c"
+	// V0_3 also stores formats 4 and 5, and users and roles.
+	V0_3 Commit = "4716c5da6d7dfff36352ddf2c23a819d53d7d6b4"
+	// V0_4 also stores format 6, and continuous backups.
+	V0_4 Commit = "97a912520bc89245af11bca15a78f7930411d795"
+	// V0_5 also stores gap marks in backups, witnesses on
 	// members, and a node's own files.
-	Fifth Commit = "721148b3b13780075cdb162eacbb3731433fa5d4"
-	// Sixth is release 0.6. It also stores a closed revision on the coordinator.
-	Sixth Commit = "6f55d3d4f8124fc525ceee95c7826d2fc6be0d9f"
-	// Seventh is release 0.7. It also stores abandoned stamps on the coordinator.
-	Seventh Commit = "55000ca45095b12ce9370c52d0e5071c815c5147"
-	// Eighth is release 0.8. It stores the same as 0.7.
-	Eighth Commit = "da11aa9354f0829f56eee1117744d3159b10efd3"
-	// Ninth is release 0.9. It stores the same as 0.8.
-	Ninth Commit = "ee01761a35bfeeb2b383a76bbc31f8915e2dcceb"
+	V0_5 Commit = "721148b3b13780075cdb162eacbb3731433fa5d4"
+	// V0_6 also stores a closed revision on the coordinator.
+	V0_6 Commit = "6f55d3d4f8124fc525ceee95c7826d2fc6be0d9f"
+	// V0_7 also stores abandoned stamps on the coordinator.
+	V0_7 Commit = "55000ca45095b12ce9370c52d0e5071c815c5147"
+	// V0_8 stores the same as 0.7.
+	V0_8 Commit = "da11aa9354f0829f56eee1117744d3159b10efd3"
+	// V0_9 stores the same as 0.8.
+	V0_9 Commit = "ee01761a35bfeeb2b383a76bbc31f8915e2dcceb"
+	// V0_10 stores the same as 0.9.
+	V0_10 Commit = "847ea2f2bb07e825c50fb1aa6ded495c98e3dd48"
 )
 
 // String returns the short hash.

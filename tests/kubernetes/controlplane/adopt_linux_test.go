@@ -18,7 +18,7 @@ import (
 func TestKubeadmAdoptsTheReleasedPods(t *testing.T) {
 	tier.Set(t, tier.Kubeadm)
 	isolate(t, func(t *testing.T) {
-		s, old := newKubeadmSite(t), release.Export(t, release.Fourth).Dir+"/deploy"
+		s, old := newKubeadmSite(t), release.Export(t, release.V0_4).Dir+"/deploy"
 		first := s.hosts[0]
 		execute(t, "sh", old+"/certificates.sh", first.path("/etc/metaetcd/pki"), "192.0.2.1", "192.0.2.2", "192.0.2.3")
 		copyPKI := func() {

@@ -26,7 +26,7 @@ func TestChartChanges(t *testing.T) {
 	onChartSite(t, func(t *testing.T, s *chartSite) {
 		dir := t.TempDir()
 		step(t, "install the chart of 0.5", func(t *testing.T) {
-			old := release.Export(t, release.Fifth).Dir + "/deploy/helm/metaetcd"
+			old := release.Export(t, release.V0_5).Dir + "/deploy/helm/metaetcd"
 			s.runHelm(t, "install", "metaetcd", old, members("ash"),
 				"--set=etcd.servers=1,etcd.storage.size=20480Mi,serve.replicas=1,certificates.hosts={etcd.example.com}")
 			s.awaitPods(t)
