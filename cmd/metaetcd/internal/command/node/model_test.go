@@ -15,7 +15,12 @@ import (
 )
 
 // The model runs decide against an abstract raft, with random faults. This file has
-// its runs, and what must hold in them. docs/architecture/node.md lists its limits.
+// its runs, and what must hold in them. With an intact majority, the cluster must heal by
+// itself. Under any faults, no node may discard acknowledged writes, and a cluster that
+// does not heal must have a stuck node.
+//
+// The model has no real etcd, disk or clock, and its coordinator assumes that the members
+// have lost no data. The tests in tests/nodes cover what it leaves out.
 
 // What a run can find.
 const (
