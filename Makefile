@@ -129,7 +129,7 @@ pin: ## for maintainers: make the published modules require each other at HEAD
 	@scripts/modules.sh pin
 
 .PHONY: release
-release: ### for the release workflow: commit the pins of a version, and tag each module (VERSION=v0.8.0)
+release: ### for the release workflow: commit the pins of a version, and tag each module (VERSION=v0.11.0)
 	@scripts/release.sh "$$VERSION"
 
 .PHONY: dist

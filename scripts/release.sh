@@ -2,8 +2,8 @@
 # Checks that main can be released, adds a commit in which the modules require each
 # other at the new version, and tags that commit once for each published module:
 #
-#   scripts/release.sh v0.8.0
-#   scripts/release.sh v0.8.0-rc.1
+#   scripts/release.sh v0.11.0
+#   scripts/release.sh v0.11.0-rc.1
 #
 # If it fails, it leaves no commit and no tag. It pushes nothing, because Go's module
 # proxies never forget a version: the release workflow pushes, after the tests.
@@ -18,8 +18,8 @@ die() {
 # From v2 on, the modules would need other paths.
 readonly version=${1-} number='(0|[1-9][0-9]*)'
 [[ $version =~ ^v([01]\.$number\.$number)(-(alpha|beta|rc)\.$number)?$ ]] ||
-	die "VERSION must be below v2, and look like v0.8.0 or v0.8.0-rc.1"
-# The changelog calls both of those 0.8.
+	die "VERSION must be below v2, and look like v0.11.0 or v0.11.0-rc.1"
+# The changelog calls both of those 0.11.
 readonly release=${BASH_REMATCH[1]%.0}
 
 [[ -z $(git status --porcelain) ]] || die "commit your changes first: a tag names a commit"

@@ -9,7 +9,7 @@ on:
   workflow_dispatch:
     inputs:
       version:
-        description: Such as v0.8.0 or v0.8.0-rc.1
+        description: Such as v0.11.0 or v0.11.0-rc.1
         type: string
         required: true
 
