@@ -1,7 +1,9 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -72,6 +74,21 @@ func TestDevWritesItsConfig(t *testing.T) {
 		require.Contains(t, succeed(t, "status", "--config="+written), "oak")
 		require.Zero(t, running.stop())
 	}
+}
+
+func TestDevSaysWhatEndsWithIt(t *testing.T) {
+	t.Parallel()
+	banner := func(flag string) string {
+		ctx, cancel := context.WithCancel(bounded(t))
+		defer cancel()
+		stdout := &interrupter{at: "Ctrl-C", cancel: cancel}
+		run(ctx, []string{"dev", anyPort, "--members=1", "--unsafe-no-fsync", flag}, stdout, io.Discard)
+		require.Contains(t, stdout.String(), "Ctrl-C")
+		return stdout.String()
+	}
+	file := filepath.Join(t.TempDir(), "metaetcd.yaml")
+	require.Regexp(t, `(?s)keys are lost.*metaetcd.yaml works only during this run`, banner("--write-config="+file))
+	require.NotRegexp(t, `keys are lost|this run`, banner("--data-dir="+t.TempDir()))
 }
 
 func TestDevKeepsAReserveOnTopOfTheQuota(t *testing.T) {

@@ -33,8 +33,9 @@ func connectionLimits(files uint64, clientPorts, metricsPorts int) (client, metr
 }
 
 // warnOfEnvironment logs what will fail later, when its cause is harder to find.
-func (o *Options) warnOfEnvironment(ports *Ports, lg *zap.Logger) {
-	if ports.maxConnections < o.maxConnections {
+func (o *Options) warnOfEnvironment(ports *Ports, cfg Config) {
+	lg := cfg.Logger
+	if ports.maxConnections < o.maxConnections && !cfg.FewClients {
 		lg.Warn("the limit of open files allows fewer clients than --max-connections; further ones wait; raise `ulimit -n`",
 			zap.Int("connections", ports.maxConnections))
 	}

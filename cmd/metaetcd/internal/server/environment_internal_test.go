@@ -34,7 +34,7 @@ func TestWarningsAtTheStart(t *testing.T) {
 		require.NoError(t, err)
 		defer func() { require.NoError(t, ports.Close()) }()
 		core, logs := observer.New(zap.WarnLevel)
-		o.warnOfEnvironment(ports, zap.New(core))
+		o.warnOfEnvironment(ports, Config{Logger: zap.New(core)})
 		return logs
 	}
 	const local, everywhere = "--listen-client-urls=http://127.0.0.1:0", "--listen-client-urls=http://0.0.0.0:0"
@@ -43,4 +43,13 @@ func TestWarningsAtTheStart(t *testing.T) {
 	require.Equal(t, 1, warnings(everywhere).FilterMessageSnippet("--advertise-client-urls").Len())
 	t.Setenv("TMPDIR", filepath.Join(t.TempDir(), "missing"))
 	require.Equal(t, 1, warnings(local).FilterMessageSnippet("TMPDIR").Len())
+}
+
+func TestOnlyAServerForManyClientsWarnsOfTheLimitOfFiles(t *testing.T) {
+	o := parse(t, "--max-connections=1000")
+	for fewClients, warnings := range map[bool]int{false: 1, true: 0} {
+		core, logs := observer.New(zap.WarnLevel)
+		o.warnOfEnvironment(&Ports{maxConnections: 100}, Config{Logger: zap.New(core), FewClients: fewClients})
+		require.Equal(t, warnings, logs.FilterMessageSnippet("--max-connections").Len())
+	}
 }

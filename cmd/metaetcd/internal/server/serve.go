@@ -42,7 +42,7 @@ func (o *Options) Serve(ctx context.Context, ports *Ports, cfg Config) error {
 		defer cancel()
 		s.Stop(stopping)
 	}()
-	o.warnOfEnvironment(ports, cfg.Logger)
+	o.warnOfEnvironment(ports, cfg)
 	cfg.Logger.Info("serving", zap.Strings("urls", ports.URLs()), zap.String("version", buildinfo.Version()))
 	if cfg.OnServing != nil {
 		cfg.OnServing()

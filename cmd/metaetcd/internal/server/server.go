@@ -46,6 +46,9 @@ type Config struct {
 	Tracing  *sdktrace.TracerProvider // nil disables tracing
 	Audit    io.Writer                // the output of the audit log, or nil
 
+	// FewClients omits the warning that the limit of open files lowers
+	// --max-connections, which a development server never reaches.
+	FewClients bool
 	// OnServing, if not nil, is called once Serve accepts requests.
 	OnServing func()
 }

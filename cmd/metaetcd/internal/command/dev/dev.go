@@ -153,16 +153,31 @@ func (c *command) run(ctx context.Context, cfg metaetcd.Config, names []string, 
 	if err := c.writeConfig(etcds); err != nil {
 		return fmt.Errorf("--write-config: %w", err)
 	}
-	etcdctl := "etcdctl"
-	if url := ports.URLs()[0]; url != "http://127.0.0.1:2379" {
-		etcdctl += " --endpoints " + url
-	}
-	fmt.Fprintf(stdout, "A meta cluster of %d members is served at %s. Try\n\n", len(names), strings.Join(ports.URLs(), ", "))
-	fmt.Fprintf(stdout, "  %s put /greeting hello\n  %[1]s get --prefix /\n\nPress Ctrl-C to stop.\n", etcdctl)
+	fmt.Fprint(stdout, c.banner(len(names), ports.URLs()))
 	served = true
 	return c.server.Serve(ctx, ports, server.Config{
-		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg, Audit: audited,
+		Meta: meta, Clusters: server.Clusters(meta), Metrics: registry, Logger: lg, Audit: audited, FewClients: true,
 	})
+}
+
+// banner says how to try the meta cluster, and what ends with the process.
+func (c *command) banner(members int, urls []string) string {
+	etcdctl := "etcdctl"
+	if urls[0] != "http://127.0.0.1:2379" {
+		etcdctl += " --endpoints " + urls[0]
+	}
+	var text strings.Builder
+	fmt.Fprintf(&text, "A meta cluster of %d members is served at %s. Try\n\n", members, strings.Join(urls, ", "))
+	fmt.Fprintf(&text, "  %s put /greeting hello\n  %[1]s get --prefix /\n\n", etcdctl)
+	if c.dir == "" {
+		text.WriteString("The keys are lost when this command stops. --data-dir keeps them.\n")
+	}
+	if c.output != "" {
+		fmt.Fprintf(&text, "%s works only during this run. Afterwards, a program that uses it\n", c.output)
+		text.WriteString("waits until its deadline. Restart your programs with each new run.\n")
+	}
+	text.WriteString("Press Ctrl-C to stop.\n")
+	return text.String()
 }
 
 // directory returns the data directory, for this process's exclusive use until
