@@ -11,7 +11,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -47,7 +46,7 @@ func faultyCluster(t *testing.T) *metaetcdtest.Cluster {
 }
 
 func TestReplicasOutlastAMemberAndTheCoordinator(t *testing.T) {
-	tier.Set(t, tier.CI)
+	t.Parallel()
 	const ttl = 600 // no lease expires in this test
 	cluster := faultyCluster(t)
 	file, user := cluster.ConfigFile(t), cluster.Client(t)
@@ -77,7 +76,7 @@ func TestReplicasOutlastAMemberAndTheCoordinator(t *testing.T) {
 }
 
 func TestLeaderStepsDownWithoutTheCoordinator(t *testing.T) {
-	tier.Set(t, tier.CI)
+	t.Parallel()
 	cluster := faultyCluster(t)
 	user, r := cluster.Client(t), startReplica(t, cluster.ConfigFile(t), "one", 2)
 	want(t, user, "web", "1")

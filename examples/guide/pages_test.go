@@ -1,9 +1,11 @@
 package guide
 
 import (
+	"go/build"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -39,5 +41,16 @@ func TestPagesShowCompiledCode(t *testing.T) {
 			found := strings.Contains(code, "\n"+omitted.ReplaceAllString(block, ""))
 			require.True(t, found, "%s has code that the examples lack:\n%s", page, block)
 		}
+	}
+}
+
+// The README tells its reader to copy the controller into another module, which can
+// import neither an internal package nor another example.
+func TestTheControllerCanBeCopied(t *testing.T) {
+	controller, err := build.ImportDir("../controller", 0)
+	require.NoError(t, err)
+	require.NotEmpty(t, controller.TestImports)
+	for _, path := range slices.Concat(controller.Imports, controller.TestImports, controller.XTestImports) {
+		require.NotRegexp(t, `/metaetcd/(internal|examples|tests)/`, path)
 	}
 }

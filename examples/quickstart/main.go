@@ -64,7 +64,7 @@ func run(ctx context.Context, out io.Writer, slice time.Duration) (err error) {
 	}{
 		{"Writes spread over the members, and there is one revision", t.spread},
 		{"A list is sorted, and complete at its revision", t.list},
-		{"Compare-and-swap: a race without a loser", t.race},
+		{"Compare-and-swap: eight workers, and no lost update", t.race},
 		{"A watch sees all clients' writes, in order", t.watch},
 		{"The past stays readable", t.history},
 		{"The coordinator loses everything, and nothing is lost", t.disaster},
