@@ -137,7 +137,8 @@
 //     [clientv3.WithRequireLeader]. Config.AwayTimeout also limits how long
 //     reads and watches wait for a member.
 //  4. Set Config.AutoCompaction, or call [Client.Compact] regularly from any
-//     process.
+//     process. Leave etcd's own auto-compaction off on the members, because it
+//     removes history that metaetcd still needs.
 //  5. Drain the channels of watches and keep-alives, as with clientv3.
 //  6. Never restore the coordinator from a backup; start it empty. If a member was
 //     wiped or restored from its own snapshot, metaetcd treats it as unavailable
