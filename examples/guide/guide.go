@@ -1,5 +1,5 @@
-// Package guide holds the code of docs/library.md and of the README. Its tests run
-// that code, and keep the pages equal to it.
+// Package guide holds the code that docs/library.md and the README show or name. Its
+// tests run that code, and keep the pages equal to it.
 package guide
 
 import (

@@ -12,6 +12,7 @@
 //   - deploy_linux_test.go installs the hosts as docs/operations/deploy.md says.
 //   - TestRunbooks causes each incident of incidents_linux_test.go, and follows its page
 //     in docs/runbooks. With `-hold DIRECTORY`, it lets a person do that instead.
-//   - TestTutorial and TestReadme follow those pages. The tutorial needs no Debian host.
+//   - TestTutorial, TestReadme and TestThreeHostsByHand follow those texts. The tutorial
+//     needs no Debian host.
 //   - procedures_linux_test.go follows the planned changes of docs/operations/node.md.
 package nodes

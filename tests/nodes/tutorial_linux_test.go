@@ -45,13 +45,22 @@ func (t *terminal) revisionOfDelete() (revision int64) {
 	return revision
 }
 
+// shellLines returns the commands of a text's sh blocks, without their comments.
+func shellLines(text string) (lines []string) {
+	for line := range strings.Lines(strings.Join(blocksIn(text, "sh"), "")) {
+		line, _, _ = strings.Cut(line, " #")
+		lines = append(lines, strings.TrimSpace(line))
+	}
+	return lines
+}
+
 // The README's commands have no prompts, and show no output. This test knows for each
-// where it runs, and how to tell that it has worked.
+// how to tell that it has worked.
 func TestReadme(t *testing.T) {
 	tier.Set(t, tier.Runbooks)
 	onDebian(t, func(w *world) {
 		workstation := w.newDebianHost("workstation")
-		each(w.machines, func(h *host) { h.installUnattended(currentPackage(t)) })
+		workstation.installUnattended(currentPackage(t))
 		shell := workstation.console()
 		succeeds := func(line string) bool {
 			_, failed := shell.enter(line)
@@ -59,41 +68,54 @@ func TestReadme(t *testing.T) {
 		}
 		// The examples' tests, CI itself and tests/install run these.
 		elsewhere := regexp.MustCompile(`^(make (demo|test)|go install)`)
-		for line := range strings.Lines(strings.Join(blocksIn(readPage(t, "../README.md"), "sh"), "")) {
-			line, _, _ = strings.Cut(line, " #")
-			switch line = strings.TrimSpace(line); {
+		for _, line := range shellLines(readPage(t, "../README.md")) {
+			switch {
 			case elsewhere.MatchString(line):
 			case strings.HasPrefix(line, "metaetcd dev "):
 				shell.expect(exchange{line: line + " &>dev.log &"})
 				w.await("dev", func() bool { return succeeds("etcdctl endpoint health") })
 				require.True(t, succeeds("metaetcd status --config metaetcd.yaml"), "the Go code reads that file")
-			case strings.HasPrefix(line, "metaetcd certificates "):
-				workstation.shell("cp /usr/share/metaetcd/systemd/three-hosts.yaml metaetcd.yaml")
-				require.True(t, succeeds(line), line)
 			case strings.Contains(line, "snapshot.db"): // The reader brings that file.
 				require.True(t, succeeds("etcdctl snapshot save snapshot.db"))
 				require.True(t, succeeds(line), line)
-			case strings.HasPrefix(line, "mkdir "):
+			default:
+				require.True(t, succeeds(line), line)
+			}
+		}
+		shell.expect(exchange{line: "etcdctl get /greeting", shown: "/greeting\nhello"})
+	})
+}
+
+// The section's commands have no prompts either. This test knows for each where it runs.
+func TestThreeHostsByHand(t *testing.T) {
+	tier.Set(t, tier.Runbooks)
+	onDebian(t, func(w *world) {
+		workstation := w.newDebianHost("workstation")
+		each(w.machines, func(h *host) { h.installUnattended(currentPackage(t)) })
+		for _, line := range shellLines(sectionOf(t, deployPage, "On three hosts, by hand")) {
+			switch {
+			case strings.HasPrefix(line, "metaetcd certificates "):
+				workstation.shell("cp /usr/share/metaetcd/systemd/three-hosts.yaml metaetcd.yaml")
+				workstation.shell(line)
 				for _, h := range w.hosts {
 					workstation.shell("scp -q -r metaetcd.yaml pki " + h.id + ":")
-					h.shell(line)
-				}
-			case strings.HasPrefix(line, "mount "):
-				for _, h := range w.hosts {
-					h.shell(line)
 				}
 			case strings.HasPrefix(line, "metaetcd node "):
 				for _, h := range w.hosts {
 					h.shell(strings.ReplaceAll(line, "host-1", h.id) + " &>node.log &")
 				}
 			default:
-				require.True(t, succeeds(line), line)
+				for _, h := range w.hosts {
+					h.shell(line)
+				}
 			}
 		}
-		shell.expect(exchange{line: "etcdctl get /greeting", shown: "/greeting\nhello"})
+		const credentials = " --cacert pki/users-ca.crt --cert pki/user.pem --key pki/user.pem"
+		shell := workstation.console()
 		for _, h := range w.hosts {
 			w.await("a write through "+h.id, func() bool {
-				return succeeds("metaetcd probe https://" + h.id + ":2379 --cacert pki/users-ca.crt --cert pki/user.pem --key pki/user.pem")
+				_, failed := shell.enter("metaetcd probe https://" + h.id + ":2379" + credentials)
+				return !failed
 			})
 		}
 	})
