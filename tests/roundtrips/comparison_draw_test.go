@@ -23,6 +23,8 @@ type draw struct {
 	// oldData says that the processes start after the keys were written, so that
 	// neither their caches nor their logs have those keys.
 	oldData bool
+	// bystanderApart gives the bystander a process of its own. Otherwise it uses the first caller's.
+	bystanderApart bool
 
 	random  *rand.Rand
 	forced  map[string]string
@@ -59,7 +61,7 @@ func newDraw(number int, forced map[string]string) *draw {
 	// The kinds take turns, so that a few dozen draws have them all.
 	kind := settle(d, "kind", drawnKinds[number%len(drawnKinds)], drawnKinds)
 	d.script = kind.draw(d)
-	d.members = choose(d, "members", 1, 3, 3)
+	d.members = choose(d, "members", 1, 3, 3, 3, 8)
 	conditions := []drawnCondition{whileHealthy, whileHealthy, whileHealthy, inNewProcess, withSlowMember, inTwoZones}
 	conditions = append(conditions, afterMemberStall, afterClockStall)
 	if !d.needsAllMembers {
@@ -67,6 +69,7 @@ func newDraw(number int, forced map[string]string) *draw {
 	}
 	d.condition = choose(d, "condition", conditions...)
 	d.oldData = d.condition == inNewProcess || choose(d, "data", "old", "recent") == "old"
+	d.bystanderApart = choose(d, "bystander", "same-process", "same-process", "own-process") == "own-process"
 	return d
 }
 

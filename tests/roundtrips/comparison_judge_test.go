@@ -12,8 +12,10 @@ const (
 	// attempts is how often a figure must be worse before its draw fails. The order in
 	// which goroutines run differs from run to run, and decides who wins a contended key.
 	attempts = 5
-	// etcdMultiple is the multiple of etcd's time above which a draw is reported.
-	etcdMultiple = 8
+	// nearEtcd and farFromEtcd are multiples of etcd's time. The test reports the share of
+	// the draws within each, and lists the draws above farFromEtcd.
+	nearEtcd    = 3
+	farFromEtcd = 8
 )
 
 // tradeOff accepts that some draws are worse than on the last release.
@@ -38,6 +40,8 @@ type gauge struct {
 var gauges = []gauge{
 	{"time", func(f figures) float64 { return float64(f.Time) }, float64(roundTrip / 2)},
 	{"longest", func(f figures) float64 { return float64(f.Longest) }, float64(roundTrip / 2)},
+	{"bystander's get", func(f figures) float64 { return float64(f.BystanderGet) }, float64(roundTrip)},
+	{"bystander's put", func(f figures) float64 { return float64(f.BystanderPut) }, float64(roundTrip)},
 	{"entries", func(f figures) float64 { return float64(f.Entries) }, 4},
 	{"bytes", func(f figures) float64 { return float64(f.Bytes) }, 4_000},
 	{"failed", func(f figures) float64 { return float64(f.Failed) }, 0},

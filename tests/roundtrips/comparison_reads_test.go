@@ -53,15 +53,20 @@ func (m readMode) options(a *actor) []clientv3.OpOption {
 }
 
 func drawGet(d *draw) script {
-	gets := choose(d, "gets", 1, 1, 8, 128) // More than one are a transaction.
-	data := dataSet{gets, 16}
-	if gets == 128 {
-		d.chooseCallers(1, 4)
-	} else {
-		d.chooseCallers(1, 4, 20)
-		data.size = d.chooseValueSize()
-	}
+	d.chooseCallers(1, 4, 20)
 	d.rounds = choose(d, "rounds", 1, 4)
+	return d.getEach(dataSet{choose(d, "gets", 1, 1, 8), d.chooseValueSize()})
+}
+
+// drawManyGets reads as many keys as a transaction may.
+func drawManyGets(d *draw) script {
+	d.chooseCallers(1, 4, 4)
+	d.rounds = 1
+	return d.getEach(dataSet{choose(d, "gets", 32, 128, 128), choose(d, "value", 16, 10_000, 100_000)})
+}
+
+// getEach gets all keys of a data set. More than one get are a transaction.
+func (d *draw) getEach(data dataSet) script {
 	mode := d.chooseReadMode()
 	keysOnly := optionIf(d.sometimes("keysonly", 4), clientv3.WithKeysOnly())
 	return script{
@@ -71,11 +76,11 @@ func drawGet(d *draw) script {
 		},
 		round: func(a *actor) error {
 			var ops []clientv3.Op
-			for i := range gets {
+			for i := range data.keys {
 				ops = append(ops, clientv3.OpGet(listedKey(i), slices.Concat(keysOnly, mode.options(a))...))
 			}
 			op := ops[0]
-			if gets > 1 {
+			if data.keys > 1 {
 				op = clientv3.OpTxn(nil, ops, nil)
 			}
 			_, err := a.Do(a.ctx, op)

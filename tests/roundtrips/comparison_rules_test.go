@@ -32,6 +32,8 @@ func TestADrawFailsOnlyIfEachAttemptIsWorse(t *testing.T) {
 		"periodic entries":        {attempts: []figures{changed(func(f *figures) { f.Entries = 6 })}},
 		"slower":                  {attempts: always(slower), want: "time"},
 		"longer wait":             {attempts: always(changed(func(f *figures) { f.Longest *= 2 })), want: "longest"},
+		"slower get of others":    {attempts: always(changed(func(f *figures) { f.BystanderGet = 2 * roundTrip })), want: "bystander's get"},
+		"slower put of others":    {attempts: always(changed(func(f *figures) { f.BystanderPut = 2 * roundTrip })), want: "bystander's put"},
 		"more entries":            {attempts: always(changed(func(f *figures) { f.Entries = 7 })), want: "entries"},
 		"more bytes":              {attempts: always(larger), want: "bytes"},
 		"an error":                {attempts: always(changed(func(f *figures) { f.Failed = 1 })), want: "failed"},

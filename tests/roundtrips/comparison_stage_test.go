@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
@@ -41,15 +42,18 @@ const (
 type figures struct {
 	Time    time.Duration // that the slowest caller needs for all its rounds
 	Longest time.Duration // of any round
-	Entries int64         // in the Raft logs of all clusters, with the coordinator
-	Bytes   int64         // between the processes and the clusters
+	Entries int64         // in the Raft logs of all clusters, with the coordinator, less the bystander's
+	Bytes   int64         // between the callers' processes and the clusters
 	Failed  int64         // callers that got an error, or reached drawLimit
 	Error   string        `json:",omitempty"` // of one such caller
+
+	BystanderGet, BystanderPut time.Duration // the longest of each
 }
 
 func (f figures) String() string {
 	const digits = 100 * time.Microsecond
 	text := fmt.Sprintf("%v, longest %v, %d entries, %d kB", f.Time.Round(digits), f.Longest.Round(digits), f.Entries, f.Bytes/1000)
+	text += fmt.Sprintf(", bystander's get %v and put %v", f.BystanderGet.Round(digits), f.BystanderPut.Round(digits))
 	if f.Failed > 0 {
 		text += fmt.Sprintf(", %d callers failed (%s)", f.Failed, f.Error)
 	}
@@ -66,6 +70,7 @@ type stage struct {
 	network link
 	clients []*clientv3.Client // by process
 	writer  *clientv3.Client   // prepares the keys
+	quiet   bystander
 
 	lease    clientv3.LeaseID
 	revision int64 // that the script has noted
@@ -104,6 +109,9 @@ func (s *stage) coordinator() *etcd { return s.servers[len(s.servers)-1] }
 // plain etcd, and every other member. The first process is in the second zone.
 func (s *stage) dial(process int, e *etcd) *clientv3.Client {
 	r := route{roundTrip: roundTrip, endpoints: 1, process: &s.network, random: s.random}
+	if process == s.d.processes { // the bystander's own
+		r.process = new(link)
+	}
 	zone := slices.Index(s.servers, e) % 2
 	if e == s.coordinator() {
 		zone = 0
@@ -169,6 +177,10 @@ func (s *stage) startProcesses() {
 		cli, _ := s.startProcess(process)
 		s.clients = append(s.clients, cli)
 	}
+	s.quiet.cli = s.clients[0]
+	if s.d.bystanderApart {
+		s.quiet.cli, _ = s.startProcess(s.d.processes)
+	}
 }
 
 // prepare writes the draw's keys, and starts its processes before or after that.
@@ -181,6 +193,7 @@ func (s *stage) prepare() {
 		s.writer = s.clients[len(s.clients)-1]
 	}
 	s.lease = s.grant()
+	s.fillBystander()
 	s.d.prepare(s)
 	stopWriter()
 	if s.d.oldData {
@@ -236,7 +249,7 @@ func (s *stage) entries() (n int64) {
 	return n
 }
 
-// measure runs all callers at once.
+// measure runs all callers and the bystander at once.
 func (s *stage) measure() (got figures) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), drawLimit)
 	defer cancel()
@@ -248,16 +261,33 @@ func (s *stage) measure() (got figures) {
 		actors = append(actors, a)
 		running.Go(a.run)
 	}
-	running.Wait()
+	done := make(chan struct{})
+	go func() {
+		running.Wait()
+		close(done)
+	}()
+	s.quiet.run(ctx, done)
+	<-done
 	time.Sleep(120 * time.Millisecond) // includes the work that the rounds leave behind
 	got.Entries = s.entries() - entries
+	if s.plain {
+		got.Entries -= int64(s.quiet.puts.count)
+	} else {
+		got.Entries = max(got.Entries-entriesOfAPut*int64(s.quiet.puts.count), 0)
+	}
 	got.Bytes = s.network.carried.Load() - bytes
+	got.BystanderGet = s.quiet.gets.longest
+	got.BystanderPut = s.quiet.puts.longest
+	failures := []error{s.quiet.gets.err, s.quiet.puts.err}
 	for _, a := range actors {
 		got.Time = max(got.Time, a.total)
 		got.Longest = max(got.Longest, a.longest)
-		if a.err != nil {
+		failures = append(failures, a.err)
+	}
+	for _, err := range failures {
+		if err != nil {
 			got.Failed++
-			got.Error = a.err.Error()
+			got.Error = err.Error()
 		}
 	}
 	return got
@@ -314,6 +344,7 @@ type actor struct {
 	*clientv3.Client
 	ctx          context.Context
 	index, round int
+	written      *mvccpb.KeyValue // the shared key, as the caller's last transaction has left it
 
 	began          time.Time // of the round
 	total, longest time.Duration

@@ -24,7 +24,7 @@ import (
 
 const (
 	lastRelease  = release.V0_10
-	nightlyDraws = 360
+	nightlyDraws = 414
 )
 
 var (
@@ -33,12 +33,13 @@ var (
 	withFlag    = flag.String("with", "", "replace choices of the draws, such as kind=txn,callers=20")
 	againstFlag = flag.String("against", string(lastRelease), "compare with a commit, with a .jsonl file of -save, or with none")
 	saveFlag    = flag.String("save", "", "write the figures of each draw to this .jsonl file")
-	etcdFlag    = flag.Bool("etcd", true, "run each draw on a plain etcd too")
+	etcdFlag    = flag.Bool("etcd", true, "run each draw on a plain etcd too; otherwise a file of -against gives etcd's figures")
 )
 
 // TestComparison runs generated loads on a plain etcd, on today's library and on the last
 // release. A draw fails if one of its figures is more than 1.5 times the release's in each
-// of five attempts, unless tradeOffs accepts that. Draws above 8 times etcd's time are logged.
+// of five attempts, unless tradeOffs accepts that. The figures include the latencies of a bystander.
+// The test logs the shares of the draws within 3 and 8 times etcd's time, and the slower draws.
 //
 // To see what a change does, save the figures before it, and compare after it:
 //
@@ -52,7 +53,8 @@ func TestComparison(t *testing.T) {
 	draws, network := chosenDraws(t), seed.Rand(t)
 	base := newBaseline(t, draws)
 	saved := json.NewEncoder(createResults(t))
-	var slow, better []string
+	var results []drawResult
+	var better []string
 	for _, d := range draws {
 		t.Run(strconv.Itoa(d.number), func(t *testing.T) {
 			t.Log(d)
@@ -61,10 +63,10 @@ func TestComparison(t *testing.T) {
 				got.Etcd = d.play(t, network, true)
 				t.Logf("etcd:  %v", got.Etcd)
 				assert.Zero(t, got.Etcd.Failed, "the draw fails on a plain etcd")
-				if got.Meta.Time > etcdMultiple*got.Etcd.Time {
-					slow = append(slow, fmt.Sprintf("%d: %.1f times: %v", d.number, float64(got.Meta.Time)/float64(got.Etcd.Time), d))
-				}
+			} else if base != nil {
+				got.Etcd = base.results[d.number].Etcd
 			}
+			results = append(results, got)
 			t.Logf("today: %v", got.Meta)
 			require.NoError(t, saved.Encode(got))
 			if base == nil {
@@ -85,8 +87,30 @@ func TestComparison(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("%d of %d draws take more than %d times etcd's time:\n%s", len(slow), len(draws), etcdMultiple, strings.Join(slow, "\n"))
+	logAgainstEtcd(t, results)
 	t.Logf("%d were more than %g times better than the base, in one attempt:\n%s", len(better), tolerance, strings.Join(better, "\n"))
+}
+
+// logAgainstEtcd reports how the draws' times compare with a plain etcd's, where that is known.
+func logAgainstEtcd(t *testing.T, results []drawResult) {
+	var known, near int
+	var slow []string
+	for _, r := range results {
+		if r.Etcd.Time == 0 {
+			continue
+		}
+		known++
+		switch multiple := float64(r.Meta.Time) / float64(r.Etcd.Time); {
+		case multiple <= nearEtcd:
+			near++
+		case multiple > farFromEtcd:
+			slow = append(slow, fmt.Sprintf("%d: %.1f times: %s", r.Number, multiple, r.Draw))
+		}
+	}
+	if known > 0 {
+		t.Logf("of %d draws, %d %% are within %d times etcd's time, and %d %% within %d times. The other %d are:\n%s",
+			known, 100*near/known, nearEtcd, 100*(known-len(slow))/known, farFromEtcd, len(slow), strings.Join(slow, "\n"))
+	}
 }
 
 func chosenDraws(t *testing.T) (draws []*draw) {

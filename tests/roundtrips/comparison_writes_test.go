@@ -2,6 +2,7 @@ package roundtrips
 
 import (
 	"fmt"
+	"math"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -37,6 +38,11 @@ var drawnKinds = []*drawnKind{
 	{"txn", drawTxn},
 	{"history", drawHistory},
 	{"compact", drawCompact},
+	{"swap", drawSwap},
+	{"election", drawElection},
+	{"swap", drawSwap},
+	{"gets", drawManyGets},
+	{"swap", drawSwap},
 }
 
 const (
@@ -99,7 +105,10 @@ func drawDelete(d *draw) script {
 
 // txnShape is a transaction that puts a shared key.
 type txnShape struct {
-	compare string // of the shared key
+	// compare is of the shared key. With "kept-value" the transaction puts back the value that
+	// it compares, and with "bound" it requires a revision below a far limit. Both always hold.
+	compare string
+	chained bool   // A caller compares its own last write, and gets the key only if that fails.
 	guard   string // a compare of a leader's key, which always holds
 	also    string // what else it writes
 	read    string
@@ -117,22 +126,49 @@ func drawTxn(d *draw) script {
 		read:    choose(d, "read", "none", "on-failure", "on-failure", "on-success", "prevkv"),
 		leased:  d.sometimes("lease", 4),
 		size:    d.chooseValueSize(),
+		chained: d.sometimes("chained", 3),
 	}
+	return shape.script()
+}
+
+// drawSwap is drawTxn with fewer options, so that each way to compare and swap occurs often.
+func drawSwap(d *draw) script {
+	d.chooseCallers(1, 4, 20, 20)
+	d.keys = choose(d, "keys", 1, d.callers)
+	shape := txnShape{
+		compare: choose(d, "compare", "revision", "revision", "version", "value", "kept-value", "bound"),
+		chained: d.sometimes("chained", 2),
+		also:    choose(d, "also", "none", "puts", "puts"),
+		read:    choose(d, "read", "none", "on-failure"),
+		size:    16,
+	}
+	d.rounds = 6
+	mayLose := shape.compare != "kept-value" && shape.compare != "bound"
+	if mayLose && d.callers > 4*d.keys {
+		d.rounds = 2 // Attempts grow with the square of a key's callers.
+	}
+	return shape.script()
+}
+
+func (x txnShape) script() script {
 	return script{
 		prepare: func(s *stage) {
-			s.fillShared(shape.size)
+			s.fillShared(x.size)
 			s.revision = s.write(clientv3.OpPut(leaderKey, "leader"))
-			if shape.also == "delete" || shape.also == "delete-prefix" {
-				s.fillOwn(shape.size, "a", "a/1")
+			if x.also == "delete" || x.also == "delete-prefix" {
+				s.fillOwn(x.size, "a", "a/1")
 			}
 		},
-		round: shape.commit,
+		round: x.commit,
 	}
 }
 
 // commit reads the shared key if it has to, and repeats the transaction until it succeeds.
 func (x txnShape) commit(a *actor) error {
 	var seen *mvccpb.KeyValue
+	if x.chained {
+		seen = a.written
+	}
 	for {
 		if seen == nil && x.compare != "none" {
 			resp, err := a.Get(a.ctx, a.sharedKey())
@@ -141,13 +177,21 @@ func (x txnShape) commit(a *actor) error {
 			}
 			seen = resp.Kvs[0]
 		}
-		txn := a.Txn(a.ctx).If(x.compares(a, seen)...).Then(x.operations(a)...)
+		value := a.value(x.size)
+		if x.compare == "kept-value" {
+			value = string(seen.Value)
+		}
+		txn := a.Txn(a.ctx).If(x.compares(a, seen)...).Then(x.operations(a, value)...)
 		if x.read == "on-failure" {
 			txn = txn.Else(clientv3.OpGet(a.sharedKey()))
 		}
 		resp, err := txn.Commit()
-		if err != nil || resp.Succeeded {
+		if err != nil {
 			return err
+		}
+		if resp.Succeeded {
+			a.written = &mvccpb.KeyValue{ModRevision: resp.Header.Revision, Version: seen.GetVersion() + 1, Value: []byte(value)}
+			return nil
 		}
 		seen = nil
 		if x.read == "on-failure" {
@@ -162,8 +206,10 @@ func (x txnShape) compares(a *actor, seen *mvccpb.KeyValue) (all []clientv3.Cmp)
 		all = append(all, clientv3.Compare(clientv3.ModRevision(key), "=", seen.ModRevision))
 	case "version":
 		all = append(all, clientv3.Compare(clientv3.Version(key), "=", seen.Version))
-	case "value":
+	case "value", "kept-value":
 		all = append(all, clientv3.Compare(clientv3.Value(key), "=", string(seen.Value)))
+	case "bound":
+		all = append(all, clientv3.Compare(clientv3.ModRevision(key), "<", math.MaxInt32))
 	}
 	switch x.guard {
 	case "revision":
@@ -179,9 +225,8 @@ func (x txnShape) compares(a *actor, seen *mvccpb.KeyValue) (all []clientv3.Cmp)
 	return all
 }
 
-func (x txnShape) operations(a *actor) []clientv3.Op {
+func (x txnShape) operations(a *actor, value string) []clientv3.Op {
 	opts := slices.Concat(optionIf(x.read == "prevkv", clientv3.WithPrevKV()), optionIf(x.leased, clientv3.WithLease(a.lease)))
-	value := a.value(x.size)
 	all := []clientv3.Op{clientv3.OpPut(a.sharedKey(), value, opts...)}
 	switch x.also {
 	case "puts":
@@ -225,6 +270,44 @@ func drawMutex(d *draw) script {
 	d.chooseCallers(1, 4, 20)
 	d.chooseKeys()
 	writes := choose(d, "writes", 0, 2)
+	return d.inSessions(func(a *actor, session *concurrency.Session) error {
+		mutex := concurrency.NewMutex(session, a.sharedKey())
+		if err := mutex.Lock(a.ctx); err != nil {
+			return err
+		}
+		for i := range writes {
+			if _, err := a.Txn(a.ctx).If(mutex.IsOwner()).Then(clientv3.OpPut(a.ownKey(fmt.Sprint(i)), "v")).Commit(); err != nil {
+				return err
+			}
+		}
+		return mutex.Unlock(a.ctx)
+	})
+}
+
+// drawElection lets each caller lead once in each round.
+func drawElection(d *draw) script {
+	d.chooseCallers(1, 4, 20)
+	d.chooseKeys()
+	proclaims := choose(d, "proclaims", 0, 2)
+	return d.inSessions(func(a *actor, session *concurrency.Session) error {
+		election := concurrency.NewElection(session, a.sharedKey())
+		if err := election.Campaign(a.ctx, a.value(16)); err != nil {
+			return err
+		}
+		for i := range proclaims {
+			if err := election.Proclaim(a.ctx, fmt.Sprint(i)); err != nil {
+				return err
+			}
+		}
+		if _, err := election.Leader(a.ctx); err != nil {
+			return err
+		}
+		return election.Resign(a.ctx)
+	})
+}
+
+// inSessions runs each round in a session with the caller's own lease.
+func (d *draw) inSessions(round func(*actor, *concurrency.Session) error) script {
 	var leases []clientv3.LeaseID
 	return script{
 		prepare: func(s *stage) {
@@ -239,16 +322,7 @@ func drawMutex(d *draw) script {
 				return err
 			}
 			defer session.Orphan()
-			mutex := concurrency.NewMutex(session, a.sharedKey())
-			if err := mutex.Lock(a.ctx); err != nil {
-				return err
-			}
-			for i := range writes {
-				if _, err := a.Txn(a.ctx).If(mutex.IsOwner()).Then(clientv3.OpPut(a.ownKey(fmt.Sprint(i)), "v")).Commit(); err != nil {
-					return err
-				}
-			}
-			return mutex.Unlock(a.ctx)
+			return round(a, session)
 		},
 	}
 }
