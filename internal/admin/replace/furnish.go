@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -31,10 +32,12 @@ func (r *Replacement) furnish(ctx context.Context) error {
 	}
 	r.intent.Placement = r.placementIn(v)
 	r.intent.Floor = max(r.intent.Floor, v.highest())
-	survivors := map[string]pb.KVClient{}
+	survivors, kept := map[string]pb.KVClient{}, map[string]pb.KVClient{}
 	for _, m := range v.members {
 		if r.targets[m.Name] == nil {
 			survivors[m.Name] = m.KV
+		} else if r.cfg.asIs(m.Name) {
+			kept[m.Name] = m.KV
 		}
 	}
 	leases, err := lease.TakeCensus(ctx, r.coordinator, survivors)
@@ -42,11 +45,13 @@ func (r *Replacement) furnish(ctx context.Context) error {
 		return err
 	}
 	limit := v.limit()
+	writers := map[int]*bulk.Writer{} // of the targets
 	for i, name := range r.Names {
 		if r.targets[name] == nil {
 			continue
 		}
 		w := r.writer(i)
+		writers[i] = w
 		if err := w.Settle(ctx); err != nil {
 			return err
 		}
@@ -58,10 +63,18 @@ func (r *Replacement) furnish(ctx context.Context) error {
 		if err == nil {
 			err = r.writeRecords(ctx, w, r.Ring.SlotsOf(i), limit)
 		}
-		if err == nil {
-			err = r.writeLeases(ctx, w, leases, v.States[i].ClaimRev)
-		}
 		if err != nil {
+			return err
+		}
+	}
+	// A lease may live only in the records of a target that keeps its data. Those can be
+	// read now that writeRecords has deleted the invalid ones.
+	keptLeases, err := lease.TakeCensus(ctx, r.coordinator, kept)
+	if err != nil {
+		return err
+	}
+	for i, w := range writers {
+		if err := r.writeLeases(ctx, w, leases, keptLeases, v.States[i].ClaimRev); err != nil {
 			return err
 		}
 	}
@@ -110,7 +123,11 @@ func (r *Replacement) writeRecords(ctx context.Context, w *bulk.Writer, slots []
 
 // writeLeases gives a target a record of every live lease, and of every lease that its
 // keys name. Its records from after the revision claimed may be newer than the census.
-func (r *Replacement) writeLeases(ctx context.Context, w *bulk.Writer, leases lease.Census, claimed int64) error {
+//
+// leases is the census of the survivors, and kept that of the targets that keep their data.
+// Their data may be old, so kept only adds the leases that the survivors do not know, and
+// never ends a lease that the target has a record of.
+func (r *Replacement) writeLeases(ctx context.Context, w *bulk.Writer, leases, kept lease.Census, claimed int64) error {
 	var ops []*pb.RequestOp
 	has := map[int64]bool{}
 	key, end := format.LeaseRange()
@@ -133,8 +150,10 @@ func (r *Replacement) writeLeases(ctx context.Context, w *bulk.Writer, leases le
 	if err != nil {
 		return err
 	}
+	all := maps.Clone(kept)
+	maps.Copy(all, leases)
 	create := func(id int64) {
-		rec := leases.RecordOf(id)
+		rec := all.RecordOf(id)
 		ops = append(ops, request.Create(&pb.PutRequest{Key: format.LeaseKey(id), Value: rec.Encode()}))
 		has[id] = true
 		if rec.Dead {
@@ -153,7 +172,7 @@ func (r *Replacement) writeLeases(ctx context.Context, w *bulk.Writer, leases le
 	if err != nil {
 		return err
 	}
-	for id, known := range leases {
+	for id, known := range all {
 		if !has[id] && !known.Dead {
 			create(id)
 		}
