@@ -26,10 +26,33 @@ type ListedSpan struct {
 	Gaps         []Gap     `json:"gaps,omitempty"`
 }
 
+// Lost is a range of revisions between two spans, which cannot be restored.
+type Lost struct {
+	FromRevision int64     `json:"fromRevision"` // the first that is lost
+	ToRevision   int64     `json:"toRevision"`   // the last that is lost
+	FromTime     time.Time `json:"fromTime"`
+	ToTime       time.Time `json:"toTime"`
+}
+
+// lostBetween returns the revisions that are between spans, and in none.
+func lostBetween(all []*span) (lost []Lost) {
+	var reached position
+	for _, s := range slices.SortedFunc(slices.Values(all), func(a, b *span) int { return a.first().compare(b.first()) }) {
+		if first := s.first(); reached.revision > 0 && first.revision > reached.revision+1 {
+			lost = append(lost, Lost{reached.revision + 1, first.revision - 1, reached.time, first.time})
+		}
+		if s.shownEnd().compare(reached) > 0 {
+			reached = s.shownEnd()
+		}
+	}
+	return lost
+}
+
 // Listing is the output of `backup list`.
 type Listing struct {
 	MetaCluster string       `json:"metaCluster"`
 	Spans       []ListedSpan `json:"spans"`
+	Lost        []Lost       `json:"lost,omitempty"`
 	Problems    []string     `json:"problems,omitempty"`
 }
 
@@ -41,12 +64,13 @@ func (c *Catalog) List() Listing {
 		Problems:    c.problems(),
 	}
 	all := c.spans()
+	l.Lost = lostBetween(all)
 	for _, s := range all {
 		listed := ListedSpan{
 			FromRevision: s.first().revision,
 			ToRevision:   s.last().revision,
 			FromTime:     s.first().time,
-			ToTime:       s.last().time,
+			ToTime:       s.shownEnd().time,
 			Snapshots:    len(s.bases),
 			Directory:    s.chain.name,
 			Kept:         s.beforeCut(all),
@@ -137,6 +161,6 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	fmt.Fprintf(out, "%d files with %s are intact; the newest state is revision %d of %s\n",
-		files, humanize.Bytes(uint64(bytes)), newest.last().revision, ShowTime(newest.last().time))
+		files, humanize.Bytes(uint64(bytes)), newest.last().revision, ShowTime(newest.shownEnd().time))
 	return nil
 }

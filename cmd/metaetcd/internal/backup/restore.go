@@ -86,6 +86,7 @@ type pass struct {
 	visit func(kv *mvccpb.KeyValue, deleted bool) error
 
 	at         position // of the keys so far
+	atFile     *file    // that has led there
 	leases     map[int64]restoredLease
 	awaited    map[int64]bool // leases of keys, which the run had yet to ask about
 	guessed    int            // leases that got unknownTTL
@@ -102,13 +103,32 @@ type restoredLease struct {
 // the run could ask for its TTL. It gives the holder time to renew it.
 const unknownTTL = 60
 
+// behindSince reports whether the state was received in a gap, and so lacks writes
+// that were made before it was received. It has all writes up to the returned time.
+func (r *replay) behindSince() (complete time.Time, behind bool) {
+	if _, late := r.span.chain.gapBefore(r.atFile); !late {
+		return time.Time{}, false
+	}
+	if r.end == len(r.span.segments) {
+		complete = r.span.completeBy()
+	} else if complete, behind = r.span.chain.gapBefore(r.span.segments[r.end]); !behind {
+		return time.Time{}, false // atFile has ended the gap
+	}
+	complete = later(complete, r.base.time)
+	return complete, complete.Before(r.at.time)
+}
+
 // describe tells the user which state r has opened, and how far to trust it.
 func (r *replay) describe(out io.Writer) {
+	meaning, at := "received by", r.at.time
+	if complete, behind := r.behindSince(); behind {
+		meaning, at = "complete up to", complete
+	}
 	var age string
 	if !r.until.IsZero() {
-		age = fmt.Sprintf(", %s before --to-time", max(0, r.until.Sub(r.at.time)).Round(time.Millisecond))
+		age = fmt.Sprintf(", %s before --to-time", max(0, r.until.Sub(at)).Round(time.Millisecond))
 	}
-	fmt.Fprintf(out, "backup: revision %d, received by %s%s\n", r.revision, ShowTime(r.at.time), age)
+	fmt.Fprintf(out, "backup: revision %d, %s %s%s\n", r.revision, meaning, ShowTime(at), age)
 	if r.inGap() {
 		fmt.Fprintf(out, "warning: --to-time is in a gap of the backup, so this state may lack the writes of the %s since %s; "+
 			"find later ones with `metaetcd backup log`, and use --to-revision\n",
@@ -130,7 +150,7 @@ func (r *replay) describe(out io.Writer) {
 
 // read applies the files. With an error, it returns the file that it was reading.
 func (r *replay) read(ctx context.Context) (*file, error) {
-	r.at = r.base.position
+	r.at, r.atFile = r.base.position, r.base.file
 	if err := r.apply(ctx, r.base.file, true, time.Time{}); err != nil {
 		return r.base.file, err
 	}
@@ -144,7 +164,7 @@ func (r *replay) read(ctx context.Context) (*file, error) {
 			return f, err
 		}
 		if f.revision > r.base.revision || f.revision == r.base.revision && f.time.After(r.at.time) {
-			r.at = f.position
+			r.at, r.atFile = f.position, f
 		}
 	}
 	rest := r.span.segments[r.end:]
@@ -173,7 +193,7 @@ func (r *replay) apply(ctx context.Context, f *file, whole bool, usersBy time.Ti
 				if rec.pair.ModRevision <= r.base.revision || rec.pair.ModRevision > r.revision {
 					return nil
 				}
-				r.at = position{rec.pair.ModRevision, received}
+				r.at, r.atFile = position{rec.pair.ModRevision, received}, f
 			}
 			return r.change(rec)
 		case recordLease:

@@ -121,11 +121,7 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	if all := c.spans(); len(all) > 0 {
 		s := all[len(all)-1]
-		complete := s.last().time
-		if s.tip() != nil {
-			complete = s.completeBy()
-		}
-		r.metrics.restorable(position{s.last().revision, r.clock.monotonic(complete)})
+		r.metrics.restorable(position{s.last().revision, r.clock.monotonic(s.completeBy())})
 		r.metrics.snapshot(r.clock.monotonic(s.newestBase().time))
 	}
 	for ctx.Err() == nil {

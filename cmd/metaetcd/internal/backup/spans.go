@@ -39,8 +39,8 @@ func (s *span) end() position {
 	return end
 }
 
-// last returns the newest state, with the last time at which it is known to have
-// been the newest.
+// last returns the newest state, with the last time that the span has recorded. The
+// state may have been incomplete by then; see completeBy.
 func (s *span) last() position {
 	end := s.end()
 	return position{end.revision, later(end.time, s.current)}
@@ -68,12 +68,21 @@ func (s *span) lastBase(fits func(base) bool) (_ base, ok bool) {
 }
 
 // completeBy returns a time by which the span's end had every acknowledged write,
-// give or take the lag of a run that keeps up. The span must have a segment.
+// give or take the lag of a run that keeps up. The time of the last segment can be much
+// later: a run whose watch stands still goes on recording the changes of leases.
 func (s *span) completeBy() time.Time {
+	if s.tip() == nil {
+		return s.newestBase().time
+	}
 	if since, ok := s.chain.gapBefore(s.tip()); ok {
 		return later(since, s.current)
 	}
 	return later(s.tip().time, s.current)
+}
+
+// shownEnd returns the newest state, with the time that users are told it is of.
+func (s *span) shownEnd() position {
+	return position{s.end().revision, later(s.completeBy(), s.newestBase().time)}
 }
 
 // unmarkedGap is the least pause between two runs of release 0.4 that counts as a
@@ -223,7 +232,7 @@ func (c *Catalog) lacks(all []*span, p Point) error {
 	var has []string
 	for _, s := range all[max(0, len(all)-3):] {
 		has = append(has, fmt.Sprintf("revisions %d to %d (%s to %s)",
-			s.first().revision, s.last().revision, ShowTime(s.first().time), ShowTime(s.last().time)))
+			s.first().revision, s.last().revision, ShowTime(s.first().time), ShowTime(s.shownEnd().time)))
 	}
 	return fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`",
 		c.store, p, strings.Join(has, " and "))

@@ -221,6 +221,37 @@ func TestGaps(t *testing.T) {
 	})
 }
 
+// A run whose watch stands still goes on writing segments, with the changes of leases.
+func TestTimesOfABackupThatStandsStill(t *testing.T) {
+	target := newMemory()
+	w, _ := begin(t, target, 0, 10)
+	w.segment(10, 20)
+	for at := 20; at <= 40; at += 10 {
+		w.late(11, at, 21)
+		w.head(11)
+	}
+	complete := ShowTime(minute(11))
+	var verified strings.Builder
+	require.NoError(t, catalogOf(t, target).Verify(t.Context(), &verified))
+	require.Contains(t, verified.String(), "revision 21 of "+complete)
+	require.Equal(t, minute(11), catalogOf(t, target).List().Spans[0].ToTime)
+	for _, p := range []Point{{}, {Revision: 21}, {Time: minute(35)}} {
+		require.Contains(t, restoreOutput(t, target, p), "revision 21, complete up to "+complete, "%s", p)
+	}
+	require.Contains(t, restoreError(t, target, Point{Revision: 22}), " to "+complete)
+	require.Empty(t, catalogOf(t, target).List().Lost)
+
+	caughtUp := *w
+	caughtUp.target = target.clone()
+	caughtUp.late(11, 41, 30)
+	caughtUp.segment(42, 40)
+	require.Contains(t, restoreOutput(t, caughtUp.target, Point{Revision: 25}), "complete up to "+complete)
+	require.Contains(t, restoreOutput(t, caughtUp.target, Point{Revision: 30}), "received by "+ShowTime(minute(41)))
+
+	begin(t, target, 41, 2700)
+	require.Equal(t, []Lost{{22, 2699, minute(11), minute(41)}}, catalogOf(t, target).List().Lost)
+}
+
 // A full target takes no segment, and must still get room. An outage of the meta
 // cluster costs no history.
 func TestRetentionOfABackupThatStandsStill(t *testing.T) {

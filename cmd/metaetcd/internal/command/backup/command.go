@@ -39,7 +39,8 @@ A span is marked "kept" if a member was replaced or repaired after it. It stays
 until you delete its directory.
 
 A gap is a time in which a run was stopped or behind. Its revisions can be
-restored, but --to-time cannot tell them apart.`,
+restored, but --to-time cannot tell them apart. The revisions between two spans
+are "lost": they cannot be restored.`,
 		Args: cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
@@ -64,6 +65,12 @@ restored, but --to-time cannot tell them apart.`,
 			table.Rows = append(table.Rows, []string{
 				fmt.Sprintf("%d-%d", s.FromRevision, s.ToRevision), backup.ShowTime(s.FromTime), backup.ShowTime(s.ToTime),
 				strconv.Itoa(s.Snapshots), humanize.Bytes(uint64(s.Bytes)), s.Directory,
+			})
+		}
+		for _, lost := range l.Lost {
+			gaps.Rows = append(gaps.Rows, []string{
+				fmt.Sprintf("lost %d-%d", lost.FromRevision, lost.ToRevision), backup.ShowTime(lost.FromTime), backup.ShowTime(lost.ToTime),
+				lost.ToTime.Sub(lost.FromTime).Round(time.Second).String(), "-",
 			})
 		}
 		tables := []cli.Table{table}
