@@ -18,8 +18,6 @@ const runbooksURL = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbook
 var (
 	runbooks = filepath.Join(operations, "..", "runbooks")
 
-	// alertRow matches a row with an alert's name, its severity, and a link to a runbook.
-	alertRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (\\w+) \\| \\[.*\\]\\(\\.\\./runbooks/(.*)\\) \\|$")
 	// summaryRow matches a row with an alert's name, and an example of its summary.
 	summaryRow = regexp.MustCompile("(?m)^\\| `(Metaetcd\\w+)` \\| (.*?) \\|")
 )
@@ -28,19 +26,6 @@ func readPage(t *testing.T, dir, name string) string {
 	text, err := os.ReadFile(filepath.Join(dir, name))
 	require.NoError(t, err)
 	return string(text)
-}
-
-func TestManualListsExactlyTheAlerts(t *testing.T) {
-	tier.Set(t, tier.CI)
-	var shipped, listed []string
-	for _, rule := range rules(t) {
-		shipped = append(shipped, rule.Alert+" "+rule.Labels["severity"]+" "+rule.Annotations["runbook_url"])
-	}
-	require.NotEmpty(t, shipped)
-	for _, row := range alertRow.FindAllStringSubmatch(readPage(t, operations, "monitor.md"), -1) {
-		listed = append(listed, row[1]+" "+row[2]+" "+runbooksURL+row[3])
-	}
-	require.ElementsMatch(t, shipped, listed, "alerts.yaml (A) and the table in docs/operations/monitor.md (B) differ")
 }
 
 // The test of the manual's links checks the anchors.

@@ -102,7 +102,7 @@ func TestUpgrade(t *testing.T) {
 				h.download(currentPackage(t))
 				p.run(1, "host-1", h.id)
 				p.run(2, "host-1", h.id)
-				p.run(3, "host-1", h.id)
+				w.restartInTurn(h)
 			})
 			require.Equal(t, before, identities(h))
 			if i == len(w.hosts)-1 {

@@ -3,8 +3,23 @@
 // A [Census] samples the keys and the writes of one etcd, in bounded memory.
 // [ForEtcds] and [ForMembers] are pure functions of such measurements. They
 // predict each member's share by passing the sampled keys through the ring that
-// the meta cluster would use. docs/operations/placement.md gives the source of
-// each threshold.
+// the meta cluster would use.
+//
+// The largest quota and the default quota come from [etcd's limits], the 10 ms of a
+// slow disk from [etcd's FAQ], and the size of one resource from [SIG Scalability].
+// The other thresholds are ours:
+//
+//   - An etcd should use 70% of its quota. That is below the 80% of the alerts, and the
+//     90% at which a space reserve of 10 begins.
+//   - It should take 70% of the bytes per second that saturated its disk.
+//   - History is ten minutes of writes, because kube-apiserver compacts every five
+//     minutes, up to the revision of the time before.
+//   - Pages that are not full take up to twice the space of their records. The factor is
+//     measured from the bytes in use, and is two if those are unknown.
+//
+// [etcd's limits]: https://etcd.io/docs/latest/dev-guide/limit/
+// [etcd's FAQ]: https://etcd.io/docs/v3.5/faq/
+// [SIG Scalability]: https://github.com/kubernetes/community/blob/main/sig-scalability/configs-and-limits/thresholds.md
 package advice
 
 import "github.com/metaetcd/metaetcd/internal/format"

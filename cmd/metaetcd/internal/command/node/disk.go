@@ -15,7 +15,26 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 )
 
-// The names of the node's own files. docs/operations/node.md describes them.
+// The names of the node's own files, which later releases must keep reading. In the
+// etcd directory of the cluster NAME:
+//
+//   - new marks a new server that has committed nothing, whose files may be deleted.
+//   - alone marks a server that has started as the only voter, and whose data the node
+//     therefore never discards. If init or force has allowed that, it holds the peer URL.
+//   - aside-TIME is the data of a server that was removed, or could not run.
+//   - discarded is data of the coordinator, or of an interrupted join, while it is being
+//     deleted.
+//
+// In .node:
+//
+//   - lock is locked while a node runs.
+//   - NAME.force is an order, obeyed once: the cluster ID and member ID to force, in
+//     hex, or "0 0" for init.
+//   - NAME.new is the directory NAME, while it is being created.
+//   - NAME.sock is the only address for clients of a server while it is being forced.
+//   - NAME.http is the socket on which an etcd with TLS serves HTTP, and .serve.sock is
+//     where the node asks serve whether it is ready. If such a path is too long for a
+//     socket, the socket is in TMPDIR.
 const (
 	ownDir      = ".node" // in the node's directory
 	newMarker   = "new"   // in etcd's directory, like the rest

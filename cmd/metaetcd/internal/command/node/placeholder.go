@@ -16,7 +16,9 @@ import (
 	"time"
 )
 
-// The headers of a placeholder's response. Nodes of different versions read them.
+// The headers of a placeholder's response, whose status is 503: its state, its server's
+// endpoint, and all endpoints of its cluster, sorted. Nodes of different versions read
+// them.
 const (
 	stateHeader     = "Metaetcd-State"
 	serverHeader    = "Metaetcd-Server"
