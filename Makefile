@@ -16,7 +16,7 @@ RUNNER = go run ./tests/run $(if $(RUN),-run '$(value RUN)') $(ARGS)
 LIBRARY := github.com/metaetcd/metaetcd,github.com/metaetcd/metaetcd/internal/...
 
 # Collecting garbage less often saves the tools and the tests a fifth of their time.
-test test-all test-race test-integration test-releases test-sample nightly weekly vet: export GOGC ?= 400
+test test-all test-race test-integration test-releases nightly weekly vet: export GOGC ?= 400
 
 .PHONY: help
 help: ## list the usual targets; with ALL=1, every one
@@ -31,16 +31,12 @@ test: ## the quick tier: unit and model tests, and short runs on real etcd serve
 	@$(RUNNER) quick
 
 .PHONY: test-all
-test-all: ## the rest of CI's tests: the next two targets
-	@$(RUNNER) ci sample
+test-all: ## the rest of CI's tests: test-integration, and the most concurrent packages of test-race
+	@$(RUNNER) ci ci-race
 
 .PHONY: test-integration
 test-integration: ## the tests that name CI as their tier (RUN='integration TestBank')
 	@$(RUNNER) ci
-
-.PHONY: test-sample
-test-sample: ## what the commit's hash chooses: a third of test-race, and a few other nightly tests
-	@$(RUNNER) sample
 
 .PHONY: test-race
 test-race: ## the quick tests of the library and the server, with the race detector

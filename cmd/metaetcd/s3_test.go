@@ -58,7 +58,7 @@ func (s *s3Server) start() {
 }
 
 func TestS3(t *testing.T) {
-	tier.Set(t, tier.S3)
+	tier.Set(t, tier.Tools)
 	server := startS3(t)
 
 	t.Run("commands", func(t *testing.T) { backUpAndRestore(t, "s3://backups/a/b/") })

@@ -60,7 +60,7 @@ func TestForeignDeletesAfterARollback(t *testing.T) {
 }
 
 func TestEveryPairOfFaults(t *testing.T) {
-	tier.Set(t, tier.Pairs)
+	tier.Set(t, tier.Long)
 	// A power cut ends the processes and empties the coordinator, so it counts as one.
 	cases := []string{"coordinator+dead+rollback", "coordinator+dead+foreign", "coordinator+dead+erase", "coordinator+dead+wipe"}
 	names := slices.Sorted(maps.Keys(faults))

@@ -18,7 +18,7 @@ import (
 // Patroni and two client libraries use the shipped meta cluster over TLS. Each
 // logs in as a user who may only use its own prefix.
 func TestClients(t *testing.T) {
-	tier.Set(t, tier.Clients)
+	tier.Set(t, tier.Debian)
 	cache, err := os.UserCacheDir()
 	require.NoError(t, err)
 	modules := filepath.Join(cache, "metaetcd", "npm", "node_modules")

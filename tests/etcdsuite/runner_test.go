@@ -34,6 +34,6 @@ func TestSome(t *testing.T) {
 }
 
 func TestAll(t *testing.T) {
-	tier.Set(t, tier.EtcdSuite)
+	tier.Set(t, tier.Long)
 	require.NoError(t, run(t.Context(), []string{"-v", "-side=meta"}))
 }

@@ -41,7 +41,7 @@ func (h *host) plainEtcd(cluster, dir, peer, peers string) *process {
 }
 
 func TestAdoptsKubeadm(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Root)
 	isolate(t, func(w *world) {
 		w.withScript()
 		plain := map[*host][]*process{}
@@ -71,7 +71,7 @@ func TestAdoptsKubeadm(t *testing.T) {
 
 // Each cluster has one server on a host of its own, whose peer URL is on loopback.
 func TestAdoptsSystemdAndGrows(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Root)
 	isolate(t, func(w *world) {
 		w.withScript()
 		sole := w.file(w.hosts...)
@@ -127,7 +127,7 @@ func TestAdoptsSystemdAndGrows(t *testing.T) {
 }
 
 func TestRenewalAndDefragmentation(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Root)
 	isolate(t, func(w *world) {
 		l := w.running()
 		l.survive("the certificates are renewed", nothing, func() {

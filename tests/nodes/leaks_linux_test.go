@@ -23,7 +23,7 @@ import (
 // One meta cluster meets random faults under a load whose data does not grow. A restart
 // would hide a leak, so one host is only ever cut off, and both serves keep running.
 func TestResourcesLevelOff(t *testing.T) {
-	tier.Set(t, tier.Soak)
+	tier.Set(t, tier.Root)
 	isolate(t, func(w *world) {
 		s := newSoak(w)
 		s.spared = w.hosts[0]

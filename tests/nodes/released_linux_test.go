@@ -22,7 +22,7 @@ func sixthCommand(t *testing.T) string {
 
 // A node of 0.6 defragments only while its server leads. Here it follows, and has the first turn.
 func TestNodesBesideOneOfTheSixthRelease(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Root)
 	sixth := sixthCommand(t)
 	isolate(t, func(w *world) {
 		w.clusters = w.clusters[:2]
@@ -43,7 +43,7 @@ func TestNodesBesideOneOfTheSixthRelease(t *testing.T) {
 }
 
 func TestGzipSnapshotNeedsLittleTemporarySpace(t *testing.T) {
-	tier.Set(t, tier.NodeChanges)
+	tier.Set(t, tier.Root)
 	sixth := sixthCommand(t)
 	// The small ones are too many to be sorted in memory.
 	for name, size := range map[string]struct{ keys, valueBytes int }{"large": {500, 50_000}, "small": {300_000, 1}} {

@@ -39,7 +39,7 @@ func runbook(page string) string { return "runbooks/" + page }
 
 // Each incident happens on three hosts, and its page fixes it.
 func TestRunbooks(t *testing.T) {
-	tier.Set(t, tier.Runbooks)
+	tier.Set(t, tier.Debian)
 	t.Parallel()
 	for _, in := range incidents {
 		t.Run(in.name, func(t *testing.T) { onDebian(t, in.play) })

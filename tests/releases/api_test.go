@@ -51,7 +51,7 @@ func TestAPI(t *testing.T) {
 }
 
 func TestEarlierAPI(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	testAPI(t, release.V0_3, release.V0_4, release.V0_5, release.V0_6, release.V0_7, release.V0_8)
 }
 

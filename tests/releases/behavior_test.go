@@ -45,7 +45,7 @@ func TestBehavior(t *testing.T) {
 
 // TestBehaviorWasReleased is the control of TestBehavior.
 func TestBehaviorWasReleased(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	for commit := range behaviors {
 		testBehaviors(t, commit, release.Export(t, commit).Command(t))
 	}
@@ -106,7 +106,7 @@ func (s *site) serializableListsNeedNoClock(binary string) { s.listBesideWaiting
 
 // The lists that wait for the coordinator use up each limit.
 func TestSerializableListsPassFullLimits(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	for _, limit := range []string{"--max-concurrent-requests=8", "--max-inflight-response-bytes=1000000"} {
 		newSite(t, 0).listBesideWaitingLists(buildCommand(t), limit)
 	}

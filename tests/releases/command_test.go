@@ -37,7 +37,7 @@ func TestCommand(t *testing.T) {
 
 // TestEarlierCommand covers the releases for which TestCommand has no time.
 func TestEarlierCommand(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	today := buildCommand(t)
 	fourth, fifth := release.Export(t, release.V0_4).Command(t), release.Export(t, release.V0_5).Command(t)
 	sixth, seventh := release.Export(t, release.V0_6).Command(t), release.Export(t, release.V0_7).Command(t)

@@ -14,7 +14,7 @@ import (
 // A process of 0.3 cannot follow a new coordinator. It stops, and works again
 // once it is started with the new endpoints.
 func TestReplacedCoordinatorBesideARelease(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	s := newSite(t, 0)
 	today, binary := s.Client(t), release.Export(t, release.V0_3).Program(t, "testdata/proxy")
 	old, next := s.startProxy(binary), s.Spare()

@@ -31,7 +31,7 @@ func buildBinaries(t *testing.T, commits ...release.Commit) binaries {
 }
 
 func TestEarlierLibraryMetrics(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	buildBinaries(t, release.V0_3, release.V0_4, release.V0_5, release.V0_6, release.V0_7, release.V0_8).testLibraryMetrics(t)
 }
 

@@ -19,7 +19,7 @@ import (
 // Today's command saves a full member that only processes of 0.5 have written to. They
 // in turn are not disturbed by the record that today's compaction leaves.
 func TestFullMemberBesideTheRelease(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	today, released := buildCommand(t), release.Export(t, release.V0_5).Command(t)
 	s := newSite(t, 0,
 		metaetcd.Rule{Prefix: "/full/", Members: []string{"member-0"}}, metaetcd.Rule{Prefix: "/other/", Members: []string{"member-1"}})
@@ -71,7 +71,7 @@ func TestFullMemberBesideTheRelease(t *testing.T) {
 // All members refuse the writes of both releases. Today's command saves them, and the
 // released one is not disturbed by the stamps that today's has left on the coordinator.
 func TestAllMembersFullBesideTheRelease(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	for _, commit := range []release.Commit{release.V0_6, release.V0_7, release.V0_8, release.V0_9, release.V0_10} {
 		t.Run(commit.String(), func(t *testing.T) { testAllMembersFull(t, commit) })
 	}

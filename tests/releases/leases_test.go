@@ -21,7 +21,7 @@ import (
 // its data. Release 0.7 must finish both, although only one has lost a key, and must
 // learn of the next revoke.
 func TestReleaseFinishesARevoke(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	today, released := buildCommand(t), release.Export(t, release.V0_7).Command(t)
 	s := newNumberedSite(t)
 	revoker := s.serve(s.command(today, "serve"))

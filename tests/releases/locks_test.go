@@ -26,7 +26,7 @@ import (
 // Release 0.8 gives a part to a member where a transaction only compares keys. Today's
 // code releases that member early. Both must respect the other's locks and lease holds.
 func TestLocksBesideTheRelease(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	c := commands{today: buildCommand(t), released: release.Export(t, release.V0_8).Command(t)}
 	for name, test := range map[string]func(*mixed){
 		"GuardIsRewritten":     (*mixed).contendForGuard,

@@ -36,7 +36,7 @@ func TestReleasedModulesCompile(t *testing.T) {
 
 // The released modules pass their own tests on today's library.
 func TestReleasedModulesRun(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	for commit, modules := range releasedModules {
 		t.Run(commit.String(), func(t *testing.T) {
 			cmd := release.Export(t, commit).GoOnToday(t, modules, "test", "-v", "-vet=off", "-count=1", "-ldflags=-s -w")

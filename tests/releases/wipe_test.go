@@ -20,7 +20,7 @@ import (
 // Today's process creates the clock before the timers. The released one does not
 // know that, and must neither reap such a lease nor fail a request for it.
 func TestWipedCoordinatorBesideARelease(t *testing.T) {
-	tier.Set(t, tier.Releases)
+	tier.Set(t, tier.Long)
 	const leases, kept, keptTTL = 50_000, 20, 30
 	s := newSite(t, 0)
 	today := s.Client(t)

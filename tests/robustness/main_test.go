@@ -2,6 +2,9 @@
 // cluster while its clusters and processes fail. etcd's model and validators
 // then check the responses for linearizability, watch guarantees and reads at
 // past revisions.
+//
+// METAETCD_REPORT=DIR keeps a history that the model rejects. A run in which the model
+// times out counts as not applicable, and the test fails if there are many.
 package robustness
 
 import (

@@ -19,7 +19,7 @@ import (
 // TestRobustnessDuringMoves changes the members and the sharding under traffic,
 // which also compacts. A single etcd must be able to produce all responses.
 func TestRobustnessDuringMoves(t *testing.T) {
-	tier.Set(t, tier.Robustness)
+	tier.Set(t, tier.Long)
 	t.Run("puts, deletes, leases, transactions across members", func(t *testing.T) { runMoves(t, traffic.EtcdPutDeleteLease, "key") })
 	t.Run("Kubernetes", func(t *testing.T) { runMoves(t, traffic.Kubernetes, "/registry/pods/") })
 }

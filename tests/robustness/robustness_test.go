@@ -34,7 +34,7 @@ var futureRev = mvcc.ErrFutureRev.Error()
 // TestRobustness injects faults into processes and clusters while a process
 // holds the clock. A single etcd must be able to produce all responses.
 func TestRobustness(t *testing.T) {
-	tier.Set(t, tier.Robustness)
+	tier.Set(t, tier.Long)
 	onOne := []phase.Phase{phase.Get, phase.Batch}
 	across := []phase.Phase{phase.Get, phase.Batch, phase.Lock, phase.Decide, phase.Part, phase.Tidy}
 	for name, tt := range map[string]struct {

@@ -29,8 +29,6 @@ type goPackage struct {
 	// module is the directory of the package's module if that is outside the
 	// workspace, and empty otherwise.
 	module string
-	// library says that the package is in the root module.
-	library bool
 	// grows says that its tests do more at night.
 	grows bool
 	// testBytes is the size of its test files.
@@ -59,11 +57,6 @@ type test struct {
 func (t test) String() string { return t.pkg.dir + " " + t.name }
 
 func (t test) isBenchmark() bool { return strings.HasPrefix(t.name, "Benchmark") }
-
-// below reports whether the test is in one of the directories, or below it.
-func (t test) below(dirs ...string) bool {
-	return slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(t.pkg.dir+"/", dir+"/") })
-}
 
 // findTests returns the tests of every module below root that build on this system.
 func findTests(ctx context.Context, root string) ([]test, error) {
@@ -127,7 +120,7 @@ func findInModule(ctx context.Context, root, module string, inWorkspace bool) ([
 		if err != nil {
 			return nil, err
 		}
-		pkg := &goPackage{path: listed.ImportPath, dir: filepath.ToSlash(dir), library: module == "."}
+		pkg := &goPackage{path: listed.ImportPath, dir: filepath.ToSlash(dir)}
 		if !inWorkspace {
 			pkg.module = module
 		}
@@ -204,7 +197,7 @@ func declaredTier(function *ast.FuncDecl) (set ast.Node, declared tier.Tier) {
 		return nil, ""
 	}
 	for _, known := range tier.Known {
-		if strings.EqualFold(nameInTier(call.Args[1]), strings.ReplaceAll(string(known), "-", "")) {
+		if strings.EqualFold(nameInTier(call.Args[1]), string(known)) {
 			return call.Fun, known
 		}
 	}

@@ -12,11 +12,11 @@
 //   - nightly: the parts of each night
 //   - weekly: all parts that CI does not run
 //   - untimed: weekly without the timed benchmarks, which is what a release must pass
-//   - long: the parts that run the tier long
-//   - sample: the tests that the commit's hash chooses
+//   - long, tools, root, debian, bench: the parts of that tier
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -27,7 +27,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -154,30 +153,16 @@ func (r *runner) plan(ctx context.Context, names []string, filter *regexp.Regexp
 		return nil, err
 	}
 	var jobs []job
-	add := func(p part, tests []test) {
-		if tests = choose(tests, func(t test) bool { return filter.MatchString(t.String()) }); len(tests) > 0 {
-			jobs = append(jobs, job{part: p, tests: tests, whole: len(tests) == len(choose(all, p.has))})
-		}
-	}
 	for _, name := range names {
-		if name == "sample" {
-			commit, err := exec.CommandContext(ctx, "git", "-C", r.root, "rev-parse", "HEAD").Output()
-			if err != nil {
-				return nil, fmt.Errorf("the sample needs a commit: %w", err)
-			}
-			add(quickRace, drawRaced(string(commit), all))
-			add(drawSample(string(commit), all))
-			continue
-		}
-		known := false
-		for _, p := range parts {
-			if p.isCalled(name) {
-				known = true
-				add(p, choose(all, p.has))
-			}
-		}
-		if !known {
+		named := choose(parts, func(p part) bool { return p.isCalled(name) })
+		if len(named) == 0 {
 			return nil, fmt.Errorf("no part is called %q; %s", name, choices())
+		}
+		for _, p := range named {
+			its := choose(all, p.has)
+			if tests := choose(its, func(t test) bool { return filter.MatchString(t.String()) }); len(tests) > 0 {
+				jobs = append(jobs, job{part: p, tests: tests, whole: len(tests) == len(its)})
+			}
 		}
 	}
 	if len(jobs) == 0 {
@@ -191,7 +176,7 @@ func choices() string {
 	for _, p := range parts {
 		names = append(names, p.name)
 	}
-	return "name nightly, weekly, untimed, long, sample, or any of: " + strings.Join(names, " ")
+	return "name nightly, weekly, untimed, a tier, or any of: " + strings.Join(names, " ")
 }
 
 func (r *runner) execute(ctx context.Context, j job) error {
@@ -209,8 +194,8 @@ func (r *runner) execute(ctx context.Context, j job) error {
 		modules = appendNew(modules, t.pkg.module)
 	}
 	results := newResults(r.out, r.verbose || j.part.alone, j.tests)
-	if j.whole {
-		results.awaited = j.part.mustLog
+	if j.whole && j.part.mode != nil {
+		results.awaited = j.part.mode.mustLog
 	}
 	var failures []error
 	for _, module := range modules {
@@ -235,16 +220,17 @@ func (r *runner) goTest(ctx context.Context, p part, module string, tests []test
 	switch {
 	case p.alone:
 		parallel = 1
-	case p.fillsACore:
-		parallel = min(parallel, runtime.NumCPU())
+	case p.packagesAtOnce > 0:
+		parallel = min(parallel, p.packagesAtOnce)
 	}
 	// make vet runs go vet, so the tests do not.
 	args := []string{
 		"test", "-json", "-vet=off", "-count=1", fmt.Sprint("-p=", parallel), fmt.Sprint("-timeout=", r.timeout),
 		"-run=^(" + strings.Join(names, "|") + ")$",
 	}
-	cmd := r.command(ctx, module, "go", slices.Concat(args, p.flags, packages)...)
-	cmd.Env = slices.Concat(cmd.Environ(), p.env, []string{tier.Switch + "=" + string(p.tier)})
+	m := cmp.Or(p.mode, &mode{})
+	cmd := r.command(ctx, module, "go", slices.Concat(args, m.flags, packages)...)
+	cmd.Env = slices.Concat(cmd.Environ(), m.env, []string{tier.Switch + "=" + string(p.tier)})
 	if module != "" {
 		cmd.Env = append(cmd.Env, "GOWORK=off")
 	}
@@ -267,6 +253,10 @@ func (r *runner) command(ctx context.Context, dir, name string, args ...string) 
 	cmd.Stderr = os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	return cmd
+}
+
+func choose[T any](list []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(item T) bool { return !keep(item) })
 }
 
 func appendNew(list []string, item string) []string {

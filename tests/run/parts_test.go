@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"go/build"
 	"io/fs"
 	"os"
@@ -111,19 +110,11 @@ func TestNoTestHasASwitchOrUnseededRandomnessOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestPartsAndTiersHaveTheSameNames(t *testing.T) {
-	for _, known := range tier.Known {
-		assert.True(t, slices.ContainsFunc(parts, func(p part) bool { return p.isCalled(string(known)) }), "no part is called %s", known)
-	}
-	for _, p := range parts {
-		repeatsUsualTests := p.tier == tier.Quick || p.tier == tier.CI
-		assert.True(t, repeatsUsualTests || p.isCalled(string(p.tier)), "the part %s has the tier %s", p.name, p.tier)
-	}
-}
-
 func TestUntimedLeavesOutOnlyTheTimedBenchmarks(t *testing.T) {
 	_, tests := repository(t)
-	isTimed := func(t test) bool { return !isUsual(t) && !t.isBenchmark() && strings.Contains(t.pkg.dir, "/bench") }
+	isTimed := func(t test) bool {
+		return t.tier != tier.Quick && t.tier != tier.CI && strings.Contains(t.pkg.dir, "/bench")
+	}
 	for _, p := range parts {
 		if chosen := choose(tests, p.has); len(chosen) > 0 {
 			assert.Equal(t, p.isCalled("weekly") && !slices.ContainsFunc(chosen, isTimed), p.isCalled("untimed"), p.name)
@@ -148,43 +139,44 @@ func TestSmallButSlowPackagesStartFirst(t *testing.T) {
 	assert.ElementsMatch(t, smallButSlow, order[:len(smallButSlow)])
 }
 
-func TestTheSampleRotatesWithTheCommit(t *testing.T) {
-	_, tests := repository(t)
-	drawn := map[string]bool{}
-	for commit := range 100 {
-		p, sample := drawSample(fmt.Sprint(commit), tests)
-		_, again := drawSample(fmt.Sprint(commit), tests)
-		require.Equal(t, sample, again)
-		require.Len(t, sample, p.sample)
-		drawn[p.name] = true
+// A directory that is renamed would otherwise hand its tests to a later part, or to none.
+func TestEachEntryOfAPartHasATest(t *testing.T) {
+	if build.Default.GOOS != "linux" {
+		tier.NotApplicable(t, "the parts run on Linux")
 	}
+	_, tests := repository(t)
 	for _, p := range parts {
-		assert.Equal(t, p.sample > 0, drawn[p.name], p.name)
+		for _, entry := range p.in {
+			assert.True(t, slices.ContainsFunc(tests, in{entry}.has), "the part %s has no test in %s", p.name, entry)
+		}
 	}
 }
 
-func TestEachCommitRacesAShareOfEveryPackage(t *testing.T) {
-	_, tests := repository(t)
-	raced := choose(tests, quickRace.has)
-	perPackage := func(tests []test) map[string]int {
-		counts := map[string]int{}
-		for _, test := range tests {
-			counts[test.pkg.path]++
+func TestWhichPartsRunATest(t *testing.T) {
+	for _, row := range []struct {
+		dir, name string
+		tier      tier.Tier
+		grows     bool
+		want      string
+	}{
+		{dir: ".", name: "ExampleNew", tier: tier.Quick, want: "quick lowest"},
+		{dir: "internal/clock", name: "TestA", tier: tier.Quick, want: "quick ci-race race lowest"},
+		{dir: "internal/clock", name: "TestA", tier: tier.CI, grows: true, want: "ci race-library long-library"},
+		{dir: "internal/clock", name: "BenchmarkA", tier: tier.Quick, grows: true, want: "bench-go"},
+		{dir: "tests/client", name: "TestMetrics", tier: tier.CI, want: "ci canary"},
+		{dir: "tests/releases", name: "TestA", tier: tier.Long, want: "releases"},
+		{dir: "tests/nodes", name: "TestRandomFaults", tier: tier.Root, want: "soak"},
+		{dir: "tests/nodes", name: "TestA", tier: tier.Root, want: "nodes"},
+		{dir: "tests/nodes", name: "TestA", tier: tier.Debian, want: "hosts"},
+	} {
+		var got []string
+		for _, p := range parts {
+			if p.has(test{pkg: &goPackage{dir: row.dir, grows: row.grows}, name: row.name, tier: row.tier}) {
+				got = append(got, p.name)
+			}
 		}
-		return counts
+		assert.Equal(t, row.want, strings.Join(got, " "), "%+v", row)
 	}
-	drawn := map[string]bool{}
-	for commit := range 30 {
-		share := drawRaced(fmt.Sprint(commit), tests)
-		counts := perPackage(share)
-		for name, all := range perPackage(raced) {
-			require.InDelta(t, float64(all)/raceShares, counts[name], 0.99, name)
-		}
-		for _, test := range share {
-			drawn[test.String()] = true
-		}
-	}
-	require.Len(t, drawn, len(raced))
 }
 
 func TestReadingATestFile(t *testing.T) {
@@ -200,9 +192,9 @@ func TestReadingATestFile(t *testing.T) {
 		return pkg, tiers, err
 	}
 	pkg, tiers, err := read("func TestMain(m *M) {}\nfunc Testify() {}\nfunc TestA(t *T) {}\n" +
-		"func TestB(t *T) { tier.Set(t, tier.KubeStorage) }\nfunc ExampleC() {}\nfunc ExampleD() {\n// Output: d\n}\n")
+		"func TestB(t *T) { tier.Set(t, tier.Root) }\nfunc ExampleC() {}\nfunc ExampleD() {\n// Output: d\n}\n")
 	require.NoError(t, err)
-	require.Equal(t, map[string]tier.Tier{"TestA": tier.Quick, "TestB": tier.KubeStorage, "ExampleD": tier.Quick}, tiers)
+	require.Equal(t, map[string]tier.Tier{"TestA": tier.Quick, "TestB": tier.Root, "ExampleD": tier.Quick}, tiers)
 	require.False(t, pkg.grows)
 
 	pkg, _, err = read("func rounds() int { return tier.Size(1, 2) }")

@@ -15,7 +15,7 @@ import (
 
 // Concurrent grants share a request, in which their puts are nested.
 func TestOldestPatchReleasesRefuseLeasesWhenFull(t *testing.T) {
-	tier.Set(t, tier.Versions)
+	tier.Set(t, tier.Long)
 	binaries, err := buildServers(t.Context(), t.TempDir(), oldestPatches)
 	require.NoError(t, err)
 	for version, binary := range binaries {

@@ -1,4 +1,5 @@
-// Package tier says when a test runs: before each commit, in CI, or at night.
+// Package tier sorts tests by what they need: only Go, more time, other programs,
+// root or a quiet machine.
 //
 // A test is in the quick tier unless its first statement is a call of [Set].
 // The runner in tests/run finds those calls in the source, so a new test needs
@@ -17,92 +18,32 @@ import (
 // go test runs the quick tier and CI's.
 const Switch = "METAETCD_TIER"
 
-// Tier is a named set of tests. Every test is in exactly one tier. The value is the
-// constant's name but for case and hyphens, and tests/run accepts it as an argument.
+// Tier is a set of tests that need the same. Every test is in exactly one tier. The value
+// is the constant's name in lower case, and tests/run accepts it as an argument.
 type Tier string
 
 const (
-	// Quick is what a contributor runs before each commit. It needs only Go.
+	// Quick needs only Go. A contributor runs it before each commit.
 	Quick Tier = "quick"
-	// CI is what every change must pass besides.
+	// CI needs a few minutes more, the git history, helm and openssl. Every change must pass it.
 	CI Tier = "ci"
+	// Long needs more time than CI has. When it runs, the packages that use [Size] run again.
+	Long Tier = "long"
+	// Tools needs the programs that scripts/tools.sh installs: Kubernetes' and rclone.
+	Tools Tier = "tools"
+	// Root also needs Linux and root, to make namespaces, mounts and cgroups.
+	Root Tier = "root"
+	// Debian also needs the tree of scripts/debian.sh, from which it boots hosts.
+	Debian Tier = "debian"
+	// Bench needs a quiet machine, because it compares speeds with thresholds.
+	Bench Tier = "bench"
+
 	// All is a value of [Switch] that lets every test run, at its usual size.
 	All Tier = "all"
 )
 
-// The tiers that run at night, either daily or weekly.
-const (
-	// Long holds the tests that only take too long for CI. When it runs, the
-	// packages that use [Size] run again.
-	Long Tier = "long"
-	// Pairs holds every pair of faults.
-	Pairs Tier = "pairs"
-	// Nodes holds the nodes' cases on real etcds.
-	Nodes Tier = "nodes"
-	// NodeChanges holds the nodes' planned changes.
-	NodeChanges Tier = "nodechanges"
-	// PowerCuts holds the nodes and the commands on disks that lose unsynced writes.
-	PowerCuts Tier = "powercuts"
-	// Hosts holds the package, its units and the manual's procedures on Debian hosts.
-	Hosts Tier = "hosts"
-	// Soak holds the nodes under random faults.
-	Soak Tier = "soak"
-	// Runbooks holds the pages of the manual whose commands run as they stand.
-	Runbooks Tier = "runbooks"
-	// Space holds the tests of nodes with full members and full disks.
-	Space Tier = "space"
-	// Releases holds the long comparisons with earlier releases.
-	Releases Tier = "releases"
-	// Install holds what a user does outside the checkout.
-	Install Tier = "install"
-	// Container holds what a newcomer runs, under the limits of a container.
-	Container Tier = "container"
-	// Robustness holds etcd's robustness traffic and model.
-	Robustness Tier = "robustness"
-	// EtcdSuite holds etcd's integration tests.
-	EtcdSuite Tier = "etcdsuite"
-	// Versions holds the runs on each supported version of etcd.
-	Versions Tier = "versions"
-	// VersionsMixed holds the run on a mixture of those versions.
-	VersionsMixed Tier = "versions-mixed"
-	// S3 holds the backup to a real S3 server.
-	S3 Tier = "s3"
-	// Prometheus holds the alerts and the dashboard on a real Prometheus.
-	Prometheus Tier = "prometheus"
-	// Image holds the image and Compose on podman.
-	Image Tier = "image"
-	// Clients holds Patroni, and the client libraries of other languages.
-	Clients Tier = "clients"
-	// Programs holds the tests of Cilium and Vitess.
-	Programs Tier = "programs"
-	// KubeStorage holds the storage tests of k8s.io/apiserver.
-	KubeStorage Tier = "kube-storage"
-	// KubeVersions holds the runs on each supported version of Kubernetes.
-	KubeVersions Tier = "kube-versions"
-	// KubeIntegration holds Kubernetes' integration tests of the API server.
-	KubeIntegration Tier = "kube-integration"
-	// KubeControllers holds Kubernetes' integration tests of controllers.
-	KubeControllers Tier = "kube-controllers"
-	// KubeResources holds Kubernetes' integration tests of resources.
-	KubeResources Tier = "kube-resources"
-	// Kube holds the tests on real control planes.
-	Kube Tier = "kube"
-	// KubeConformance holds Kubernetes' conformance tests that need no container.
-	KubeConformance Tier = "kube-conformance"
-	// Kubeadm holds the control planes that kubeadm sets up.
-	Kubeadm Tier = "kubeadm"
-	// Chart holds the Helm chart on a real control plane.
-	Chart Tier = "chart"
-	// Bench holds the benchmarks that compare speeds with thresholds.
-	Bench Tier = "bench"
-)
-
 // Known lists the tiers that a test can be in.
-var Known = []Tier{
-	Quick, CI, Long, Pairs, Nodes, NodeChanges, PowerCuts, Hosts, Soak, Runbooks, Space, Releases, Install, Container,
-	Robustness, EtcdSuite, Versions, VersionsMixed, S3, Prometheus, Image, Clients, Programs,
-	KubeStorage, KubeVersions, KubeIntegration, KubeControllers, KubeResources, Kube, KubeConformance, Kubeadm, Chart, Bench,
-}
+var Known = []Tier{Quick, CI, Long, Tools, Root, Debian, Bench}
 
 // Set puts a test into a tier, and skips it if that tier is not running. It must
 // be the first statement of a top-level test.
@@ -125,7 +66,7 @@ func (t Tier) runsIn(running Tier) bool {
 func named() Tier {
 	name := Tier(os.Getenv(Switch))
 	if name != "" && name != All && !slices.Contains(Known, name) {
-		panic(fmt.Sprintf("%s is %q, but must be %s or one of %s. For any other part, use make nightly PART=NAME", Switch, name, All, Known))
+		panic(fmt.Sprintf("%s is %q, but must be %s or one of %s. For a part, use make nightly PART=NAME", Switch, name, All, Known))
 	}
 	return name
 }

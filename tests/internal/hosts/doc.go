@@ -7,4 +7,10 @@
 // sysctls read-only, no disk device, and only a cgroup of their own. That keeps a
 // well-behaved system from changing the machine; it is no sandbox for hostile code.
 // Their processes, mounts, cgroups and files end with the test, even if that is killed.
+//
+// The hosts differ from real machines in these ways:
+//
+//   - They share the machine's kernel and clock.
+//   - A disk is a bind mount, and fsync does nothing.
+//   - A power cut kills all processes and empties each tmpfs, but loses no write.
 package hosts

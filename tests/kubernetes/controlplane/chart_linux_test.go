@@ -36,7 +36,7 @@ type chartSite struct {
 }
 
 func TestChart(t *testing.T) {
-	tier.Set(t, tier.Chart)
+	tier.Set(t, tier.Root)
 	onChartSite(t, func(t *testing.T, s *chartSite) {
 		step(t, "install", func(t *testing.T) { s.helm(t, "install") })
 		step(t, "helm test", func(t *testing.T) { s.runHelm(t, "test", "metaetcd") })

@@ -23,7 +23,7 @@ const conformanceTests = 221
 // while the pods move to a new member. The controllers use one linked API server, and
 // the tests another. The network has no way out.
 func TestConformance(t *testing.T) {
-	tier.Set(t, tier.KubeConformance)
+	tier.Set(t, tier.Tools)
 	if _, err := os.Stat(built("conformance/e2e.test")); err != nil {
 		tier.Missing(t, err.Error()+"; run make kube-conformance-binaries")
 	}

@@ -22,12 +22,12 @@ const oldServer = "kube-apiserver --etcd-servers=" + oldURL + " --etcd-cafile=/e
 	" --etcd-compaction-interval=0 --event-ttl=30s"
 
 func TestMigrationToLinked(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testMigration(t, linked)
 }
 
 func TestMigrationToStock(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testMigration(t, stock)
 }
 

@@ -20,12 +20,12 @@ import (
 )
 
 func TestLinkedCompactsWithoutTheMemberOfEvents(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testCompactionDuringOutage(t, linked)
 }
 
 func TestStockCompactsWithoutTheMemberOfEvents(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testCompactionDuringOutage(t, stock)
 }
 

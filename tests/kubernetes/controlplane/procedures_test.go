@@ -17,12 +17,12 @@ import (
 )
 
 func TestLinked(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testProcedure(t, linked)
 }
 
 func TestStock(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testProcedure(t, stock)
 }
 

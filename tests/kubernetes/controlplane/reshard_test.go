@@ -15,12 +15,12 @@ import (
 )
 
 func TestMovePodsUnderLinked(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testMovePods(t, linked)
 }
 
 func TestMovePodsUnderStock(t *testing.T) {
-	tier.Set(t, tier.Kube)
+	tier.Set(t, tier.Tools)
 	testMovePods(t, stock)
 }
 

@@ -1,10 +1,10 @@
 // Command integration runs Kubernetes' own integration tests against `metaetcd
 // dev`, and those that fail against a plain etcd too. It fails if a test passes
-// only there.
+// only there. Two tests of the package apiserver start their own etcd from PATH.
+// Kubernetes' test server leaves /tmp/insecure_test_key*, whatever TMPDIR says.
 //
 //	make nightly PART=kube-integration
 //	make nightly PART=kube-controllers
-//	make nightly PART=kube-resources
 package main
 
 import (

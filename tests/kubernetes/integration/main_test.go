@@ -9,17 +9,17 @@ import (
 )
 
 func TestServerTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeIntegration)
+	tier.Set(t, tier.Tools)
 	requireAsOnEtcd(t, serverPackages)
 }
 
 func TestControllerTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeControllers)
+	tier.Set(t, tier.Tools)
 	requireAsOnEtcd(t, controllerPackages)
 }
 
 func TestResourceTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeResources)
+	tier.Set(t, tier.Tools)
 	requireAsOnEtcd(t, resourcePackages)
 }
 

@@ -9,6 +9,6 @@ import (
 )
 
 func TestStorageTestsEndAsOnEtcd(t *testing.T) {
-	tier.Set(t, tier.KubeStorage)
+	tier.Set(t, tier.Long)
 	require.NoError(t, run(t.Context(), []string{"-v"}))
 }

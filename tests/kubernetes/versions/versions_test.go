@@ -2,6 +2,7 @@ package versions
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -27,7 +28,7 @@ var (
 
 // Before 1.37, Kubernetes has etcd's client 3.6, and 3.7 raises other modules.
 func TestAddingKubeKeepsVersions(t *testing.T) {
-	tier.Set(t, tier.KubeVersions)
+	tier.Set(t, tier.Long)
 	for _, r := range releases {
 		t.Run(r.version, func(t *testing.T) {
 			c := newConsumer(t, r)
@@ -48,7 +49,7 @@ func TestAddingKubeKeepsVersions(t *testing.T) {
 // The tests of package kube create, list and watch through an API server's
 // storage and watch cache, also during outages.
 func TestKube(t *testing.T) {
-	tier.Set(t, tier.KubeVersions)
+	tier.Set(t, tier.Long)
 	for _, r := range releases {
 		t.Run(r.version, func(t *testing.T) {
 			c := newConsumer(t, r)
@@ -64,7 +65,7 @@ const callsStorageTests = `storagetesting\.Run|correctness\.Run|testWatch\(`
 // TestStorage runs those tests of k8s.io/apiserver that call its exported storage
 // tests or, from 1.38, its storage model. Package upstream does more on 1.37.
 func TestStorage(t *testing.T) {
-	tier.Set(t, tier.KubeVersions)
+	tier.Set(t, tier.Long)
 	for r, suites := range map[release][]string{
 		v136: {"etcd3", "cacher"},
 		v138: {"etcd3", "cacher", "cacher/delegator"},
@@ -86,6 +87,37 @@ func TestStorage(t *testing.T) {
 					dir := "/pkg/storage/" + suite
 					c.in(t).test(apiserver+dir, findTests(t, tree+dir, callsStorageTests))
 				})
+			}
+		})
+	}
+}
+
+// TestPatchApplies tries the fork's patch on the source of each minor version.
+func TestPatchApplies(t *testing.T) {
+	tier.Set(t, tier.Long)
+	patch, err := filepath.Abs(filepath.Join(top, "cmd/kube-apiserver/fork/kubernetes.patch"))
+	require.NoError(t, err)
+	for _, r := range []release{
+		{version: "v0.34.4"}, {version: "v0.35.12"}, {version: "v0.36.8"}, {version: "v0.37.2"},
+		{version: "v0.38.0-rc.0", toolchain: v138.toolchain},
+	} {
+		t.Run(r.version, func(t *testing.T) {
+			c := newConsumer(t, r)
+			kubernetes := "k8s.io/kubernetes@v1" + strings.TrimPrefix(r.version, "v0")
+			c.goCommand("mod", "download", kubernetes)
+			tree := t.TempDir()
+			for dir, source := range map[string]string{
+				"cmd":                      c.goCommand("list", "-m", "-f", "{{.Dir}}", kubernetes) + "/cmd",
+				"staging/src/" + apiserver: c.goCommand("list", "-m", "-f", "{{.Dir}}", apiserver),
+			} {
+				require.NoError(t, os.CopyFS(filepath.Join(tree, dir), os.DirFS(source)))
+			}
+			// Without a repository of its own, git would apply the patch to an enclosing one.
+			for _, args := range [][]string{{"init", "--quiet"}, {"apply", patch}} {
+				git := exec.CommandContext(t.Context(), "git", args...)
+				git.Dir = tree
+				out, err := git.CombinedOutput()
+				require.NoError(t, err, "%s", out)
 			}
 		})
 	}

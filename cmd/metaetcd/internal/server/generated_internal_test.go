@@ -51,7 +51,13 @@ func TestGeneratedRequests(t *testing.T) {
 	}
 }
 
-// FuzzRequests lets the fuzzer make the choices of TestGeneratedRequests.
+// FuzzRequests lets the fuzzer make the choices of TestGeneratedRequests:
+//
+//	METAETCD_TIER=long go test ./cmd/metaetcd/internal/server -run '^$' -fuzz FuzzRequests \
+//		-parallel 1 -fuzztime 15m -fuzzminimizetime 0
+//
+// Prefer one long run to several short ones. The servers' background work makes most
+// inputs look new, and each run first replays them all.
 func FuzzRequests(f *testing.F) {
 	tier.Set(f, tier.Long)
 	random, s := seed.Rand(f), startStores(f)
