@@ -321,3 +321,28 @@ func TestRepairDuringAMove(t *testing.T) {
 		})
 	}
 }
+
+// The repair has recognized the member by its past, but can no longer learn which records to restore.
+func TestRecordsThatAreCompactedDuringARepairAreRefused(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		p := w.open()
+		p.put("b/k", "v")
+		require.NoError(t, p.Close())
+		w.direct("b").delete(format.KeyTopology, "")
+		w.direct("b").put("b/k", "theirs")
+		const clusterOfB = 2
+		var compacted atomic.Bool
+		_, err := repair.Run(w.bounded(), w.config(
+			func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				txn, _ := req.(*pb.TxnRequest)
+				followsLog := len(txn.GetSuccess()) == 1 && string(txn.Success[0].GetRequestRange().GetKey()) == format.KeyMove
+				resp, err := do()
+				if answer, _ := resp.(*pb.TxnResponse); followsLog && answer.GetHeader().GetClusterId() == clusterOfB && !compacted.Swap(true) {
+					w.compactB()
+				}
+				return resp, err
+			}))
+		require.True(t, compacted.Load())
+		require.ErrorContains(t, err, "member b cannot be repaired from its history")
+	})
+}
