@@ -83,21 +83,26 @@ func revisions(ctx context.Context, members []*Member) ([]int64, error) {
 	})
 }
 
-// record notes one revision of the i-th source.
+// record notes one revision of the i-th source, once there is room for more keys.
 func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) error {
 	defer f.moved.Notify()
 	for {
 		taken := f.moved.Receive()
-		f.mu.Lock()
-		if len(f.changed) < maxChanged {
-			break
+		if f.tryRecord(i, r, routes) {
+			return nil
 		}
-		f.mu.Unlock()
 		if err := syncutil.Await(f.stopper.Context(), taken); err != nil {
 			return err
 		}
 	}
+}
+
+func (f *follower) tryRecord(i int, r mergedlog.MemberRevision, routes router) bool {
+	f.mu.Lock()
 	defer f.mu.Unlock()
+	if len(f.changed) >= maxChanged {
+		return false
+	}
 	for _, ev := range r.Events {
 		switch key := ev.Kv.Key; format.KindOf(key) {
 		case format.KindUser:
@@ -110,7 +115,7 @@ func (f *follower) record(i int, r mergedlog.MemberRevision, routes router) erro
 		}
 	}
 	f.reached[i] = r.Rev
-	return nil
+	return true
 }
 
 // take waits until the watches have reached the sources' revisions, if any are
