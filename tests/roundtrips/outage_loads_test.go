@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -48,6 +49,41 @@ func (o *outage) startLoads(index int) {
 	})
 	if index == 0 && !o.automatic {
 		p.workers.Go(func() { o.compactLikeAnAPIServer(p) })
+	}
+}
+
+// leaveWritesInDoubt sends each kind of write to the faulty member, and gives up on them.
+func (o *outage) leaveWritesInDoubt(p *outageProcess) {
+	lease, err := p.Grant(p.ctx, int64(outagePhase/time.Second))
+	require.NoError(o.t, err)
+	keyOn := func(member int) func(string) string {
+		return func(name string) string { return areaOf(member) + "doubt/" + name }
+	}
+	for _, write := range eachKindOfWrite(keyOn(o.faulty), keyOn(o.healthy()[0]), lease.ID) {
+		p.workers.Go(func() {
+			ctx, cancel := context.WithTimeout(p.ctx, outageDeadline)
+			defer cancel()
+			_ = write.send(ctx, p)
+		})
+	}
+}
+
+// checkPresent puts a key on a healthy member. Every process must show it after presentBound.
+func (o *outage) checkPresent() {
+	key := areaOf(oneOf(o.random, o.healthy()...)) + "present"
+	put, err := o.processes[1].Put(o.t.Context(), key, "")
+	require.NoError(o.t, err)
+	for index, p := range o.processes {
+		g := oneOf(o.random, glances...)
+		p.workers.Go(func() {
+			time.Sleep(presentBound)
+			ctx, cancel := context.WithTimeout(p.ctx, outageDeadline)
+			defer cancel()
+			seen, err := g.revision(ctx, p.etcd, key)
+			if p.ctx.Err() == nil && assert.NoError(o.t, err) {
+				assert.GreaterOrEqual(o.t, seen, put.Header.Revision, "%s in process %d", g.name, index)
+			}
+		})
 	}
 }
 

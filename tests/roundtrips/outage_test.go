@@ -40,7 +40,9 @@ var outageKinds = []outageKind{outageDown, outageHung, outageFull, outageDamaged
 
 const (
 	outageMembers   = 3
-	outageProcesses = 3 // the first compacts, and the last restarts
+	outageProcesses = 4 // the first compacts
+	outageRestarts  = 2 // this process starts anew in each phase
+	outageReader    = 3 // this process only reads
 	retention       = 10 * time.Second
 	// An outage has three phases of this length. The last is compared with the second.
 	outagePhase = 6 * retention
@@ -50,8 +52,9 @@ const (
 
 // TestLongOutage keeps one member out of service for 18 retentions, under writes, leases,
 // watches and restarts of a process. The healthy members' history and the processes' costs
-// must level off, and watchers of healthy members must miss nothing. Nothing calls Compact
-// after the member's return, and it must be compacted all the same.
+// must level off, and watchers of healthy members must miss nothing. Every process must see
+// the healthy members' writes. Nothing calls Compact after the member's return, and it must be
+// compacted all the same. Every process must then serve it.
 //
 // To repeat only outage 7 of a run, add -run 'TestLongOutage/^7$' to its seed.
 func TestLongOutage(t *testing.T) {
@@ -94,7 +97,8 @@ type outage struct {
 // outageProcess is a process with its loads.
 type outageProcess struct {
 	*metaetcd.Client
-	ctx     context.Context // ends the loads
+	etcd    *clientv3.Client // for the calls that Client lacks
+	ctx     context.Context  // ends the loads
 	cancel  context.CancelFunc
 	workers sync.WaitGroup
 	clients []*clientv3.Client
@@ -142,6 +146,8 @@ func (o *outage) start(p int, compacts bool) {
 	var err error
 	process.Client, err = metaetcd.New(process.ctx, cfg)
 	require.NoError(o.t, err)
+	process.etcd = process.NewEtcdClient()
+	process.clients = append(process.clients, process.etcd)
 	o.processes[p] = process
 }
 
@@ -169,7 +175,7 @@ func (p *outageProcess) stop() {
 }
 
 func (o *outage) run() {
-	for p := range outageProcesses {
+	for p := range outageReader {
 		o.startLoads(p)
 	}
 	time.Sleep(3*retention + time.Duration(o.random.Int64N(int64(retention))))
@@ -243,14 +249,15 @@ func (o *outage) healthy() (members []int) {
 	return members
 }
 
-// phase restarts the last process, and measures each retention of one phase.
+// phase restarts a process, and measures each retention of one phase.
 func (o *outage) phase() (costs outageCosts) {
-	const restarts = outageProcesses - 1
-	o.processes[restarts].stop()
-	o.start(restarts, false)
-	o.startLoads(restarts)
+	o.processes[outageRestarts].stop()
+	o.start(outageRestarts, false)
+	o.leaveWritesInDoubt(o.processes[outageRestarts])
+	o.startLoads(outageRestarts)
 	for range outagePhase / retention {
 		o.timeOutConnections()
+		o.checkPresent()
 		costs = append(costs, o.measure(retention))
 	}
 	return costs
@@ -271,15 +278,22 @@ func (o *outage) timeOutConnections() {
 	}
 }
 
-// requireRecovered checks that all keys can be listed, and that the leases of the outage are gone.
+// requireRecovered checks that every process serves every member, and that the leases of the
+// outage are gone.
 func (o *outage) requireRecovered() {
-	p := o.processes[1]
-	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
+	ctx, cancel := context.WithTimeout(o.t.Context(), time.Minute)
 	defer cancel()
 	time.Sleep(retention)
-	all, err := p.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
-	require.NoError(o.t, err)
-	require.Less(o.t, len(all.Kvs), 50)
+	for index := 1; index < outageProcesses; index++ {
+		p := o.processes[index]
+		all, err := p.Get(ctx, "/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+		require.NoError(o.t, err, "a list by process %d", index)
+		require.Less(o.t, len(all.Kvs), 50)
+		if index != outageReader {
+			_, err = p.Put(ctx, areaOf(o.faulty)+"recovered", "")
+			require.NoError(o.t, err, "a put by process %d", index)
+		}
+	}
 	for _, e := range o.members {
 		key, end := format.LeaseRange()
 		records, err := e.Server.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})

@@ -176,8 +176,8 @@ func (tr *trial) checkEffortSince(before effort) {
 func (tr *trial) checkSilence() {
 	time.Sleep(time.Second) // for the work that requests leave behind
 	before := tr.effort()
-	for p := range tr.hosts {
-		tr.running[p].Load().retries.reset()
+	for _, p := range tr.processes() {
+		p.retries.reset()
 	}
 	const seconds = 2
 	time.Sleep(seconds * time.Second)
@@ -185,8 +185,9 @@ func (tr *trial) checkSilence() {
 	answers := now.answers - before.answers
 	waiting := float64(tr.ledger.callers())
 	var worst, mostFailures float64
-	for p := range tr.hosts {
-		failures := float64(tr.running[p].Load().retries.reset())
+	for _, process := range tr.processes() {
+		p := process.number
+		failures := float64(process.retries.reset())
 		assert.LessOrEqual(tr.t, failures, failuresWithoutPause+answers, "failures of process %d without a pause", p)
 		mostFailures = max(mostFailures, failures)
 		for i := range tr.sites {

@@ -37,6 +37,8 @@ type fault struct {
 	rules   []metaetcd.Rule // after a move
 	// meetsDelete says that the process locks all members for a prefix delete as the fault begins.
 	meetsDelete bool
+	// meetsStart says that the scenario's late process starts during the fault.
+	meetsStart bool
 	// rest is for how long new requests begin between the fault's end and the next fault.
 	rest time.Duration
 }
@@ -200,12 +202,15 @@ func (tr *trial) inflict(f *fault) {
 		tr.move(p, f.rules)
 	}
 	if f.cluster == tr.coordinator() && f.is(clusterHangs, clusterRefuses) {
-		for i := range tr.running {
-			tr.running[i].Load().lostCoordinator.Store(true)
+		for _, p := range tr.processes() {
+			p.lostCoordinator.Store(true)
 		}
 	}
 	if f.meetsDelete && slow {
 		tr.beginDelete(f.process)
+	}
+	if f.meetsStart {
+		tr.workers.Go(func() { tr.startLate(f) })
 	}
 }
 
@@ -279,8 +284,8 @@ func (tr *trial) heal() {
 			e.endpoints[i].repair()
 		}
 	}
-	for i := range tr.running {
-		if p := tr.running[i].Load(); !p.ended() {
+	for _, p := range tr.processes() {
+		if !p.ended() {
 			p.link.repair()
 		}
 	}

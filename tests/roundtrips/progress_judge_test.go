@@ -152,7 +152,7 @@ func (tr *trial) needsWhatFails(r *request) bool {
 	case memberFull:
 		return needsAll || slices.Contains(tr.membersOf(r.compares, r.writes), f.cluster)
 	case processCutOff, processKilled:
-		return (r.process != nil && r.process.number == f.process) || len(tr.hosts) == 1
+		return (r.process != nil && r.process.number == f.process) || (r.process == nil && tr.writers == 1)
 	default:
 		return false
 	}

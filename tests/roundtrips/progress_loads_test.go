@@ -88,15 +88,15 @@ func (tr *trial) startLoads() {
 		loops = append(loops, tr.newTeam(l, fmt.Sprint("load", i)).prepare()...)
 	}
 	for _, area := range areas {
-		probe := tr.newTeam(load{areas: [3]string{area}}, "probe").newWorker(0, tr.random.IntN(len(tr.hosts)))
+		probe := tr.newTeam(load{areas: [3]string{area}}, "probe").newWorker(0, tr.random.IntN(tr.writers))
 		loops = append(loops, loop{probe, (*worker).probe})
 	}
 	// No load uses these leases, so no request prompts a process to reap them.
 	area := oneOf(tr.random, areas...)
 	unused := tr.newTeam(load{areas: [3]string{area, area}, lease: expiringLease}, "unused")
-	loops = append(loops, loop{unused.newWorker(0, tr.random.IntN(len(tr.hosts))), (*worker).grantAndEnd})
+	loops = append(loops, loop{unused.newWorker(0, tr.random.IntN(tr.writers)), (*worker).grantAndEnd})
 	for i := range idleSessions {
-		tr.newSession(tr.running[i%len(tr.hosts)].Load(), shortTTL+i)
+		tr.newSession(tr.running[i%tr.writers].Load(), shortTTL+i)
 	}
 	for _, l := range loops {
 		tr.workers.Go(l.run)
@@ -170,7 +170,7 @@ func (t *team) prepare() (loops []loop) {
 		require.NoError(t.t, t.leader.Lock(t.ctx))
 	}
 	if t.guard == rewrittenGuard {
-		rewriter := t.newWorker(0, t.random.IntN(len(t.hosts)))
+		rewriter := t.newWorker(0, t.random.IntN(t.writers))
 		loops = append(loops, loop{rewriter, func(w *worker) {
 			w.do("rewrite", clientv3.OpPut(t.leader.Key(), "", clientv3.WithLease(session.Lease())))
 		}})
@@ -335,7 +335,7 @@ func (w *worker) grantAndEnd() {
 	defer ending.Wait()
 	var reaper *process
 	if w.lease == revokedLease {
-		revoker := w.newWorker(0, (w.process.number+1)%len(w.hosts))
+		revoker := w.newWorker(0, (w.process.number+1)%w.writers)
 		reaper = revoker.process
 		ending.Go(func() { revoker.revoke(id) })
 	}

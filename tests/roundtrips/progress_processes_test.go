@@ -54,8 +54,8 @@ func (tr *trial) newProcess(number int) *process {
 	p.cfg = metaetcd.Config{SpaceReserve: tr.reserve, Logger: tr.logger.Named(p.String())}
 	for i, e := range tr.clusters {
 		options := tr.countSent(p, i)
-		// A server may hang before a restarted process has identified it. Only the keep-alive ends that wait.
-		if restarts := tr.running[number].Load() != nil; restarts || tr.needsKeepAlive() {
+		// A server may hang before a new process has identified it. Only the keep-alive ends that wait.
+		if isNew := tr.running[number].Load() != nil || number == tr.late; isNew || tr.needsKeepAlive() {
 			options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
 		}
 		way := route{roundTrip: tr.distance(number, i), endpoints: tr.endpoints, process: &p.link, random: tr.random}
@@ -94,9 +94,9 @@ func (tr *trial) open(p *process) (err error) {
 
 const runsTheLastRelease = "runs the last release"
 
-// newLibrary chooses a process's release. The process that fails or moves keys runs today's.
+// newLibrary chooses a process's release. The process that fails, moves keys or starts late runs today's.
 func (tr *trial) newLibrary(p *process) (library, error) {
-	if newOfLastRelease != nil && p.number%2 != tr.faults[0].process%2 {
+	if newOfLastRelease != nil && p.number != tr.late && p.number%2 != tr.faults[0].process%2 {
 		tr.t.Log(p, runsTheLastRelease)
 		return newOfLastRelease(p.ctx, p.cfg)
 	}

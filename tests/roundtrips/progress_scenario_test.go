@@ -23,7 +23,10 @@ type scenario struct {
 	endpoints    int    // of each cluster
 	rules        []metaetcd.Rule
 	reserve      int
+	compacted    bool          // once, before the loads begin
 	hosts        []host        // by process; processes without a load are idle
+	writers      int           // how many processes, from the first on, the loads may use
+	reader, late int           // the process that only reads and the one that starts during a fault, or noProcess
 	betweenZones time.Duration // added to each round trip from one zone to another
 	loads        []load
 	// burst is how many steps each worker takes before all fall silent, or 0 if they never pause.
@@ -96,6 +99,7 @@ func drawScenario(random *rand.Rand) scenario {
 	s.drawSites(random, zones)
 	s.rules = s.drawRules(random, 0)
 	s.faults = s.drawFaults(random)
+	s.drawNewcomers(random, zones)
 	return s
 }
 
@@ -183,6 +187,7 @@ func (s *scenario) clusterName(i int) string {
 func (s *scenario) describe() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, s.reserve, s.burst, s.betweenZones)
+	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late\n", s.compacted, s.reader, s.late)
 	for p, at := range s.hosts {
 		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)
 	}
@@ -196,8 +201,8 @@ func (s *scenario) describe() string {
 		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
 	for _, f := range s.faults {
-		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t)",
-			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete)
+		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t)",
+			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart)
 	}
 	return b.String()
 }

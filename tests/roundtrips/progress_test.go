@@ -34,7 +34,8 @@ const longestSilence = 2 * time.Second
 // TestProgress holds the library to the table "What each request needs" of
 // docs/compatibility.md. It draws a deployment, loads, and one or two faults. Each fault stays
 // until every request that the table does not excuse has finished. The fault then ends, and all
-// other requests must finish too.
+// other requests must finish too. During the fault, every process must see the healthy members'
+// writes, and afterwards it must serve every member.
 //
 // Loads that never pause reveal starvation. Bursts reveal lost wake-ups, because no new
 // request comes until the last burst has finished.
@@ -96,6 +97,9 @@ func deploy(t *testing.T, s scenario, random *rand.Rand) *trial {
 		tr.clusters = append(tr.clusters, startEtcd(t, s.clusterName(i)))
 	}
 	for number := range s.hosts {
+		if number == s.late {
+			continue
+		}
 		p := tr.newProcess(number)
 		p.cfg.Placement = s.rules
 		require.NoError(t, tr.open(p))
@@ -123,6 +127,9 @@ func (tr *trial) newRing(placement []metaetcd.Rule) *keyspace.Ring {
 
 func (tr *trial) run() {
 	defer tr.heal()
+	if tr.compacted {
+		tr.compactOnce()
+	}
 	tr.startLoads()
 	tr.resume()
 	tr.released.Notify()
@@ -139,10 +146,12 @@ func (tr *trial) run() {
 		tr.steady.Store(false)
 		tr.judge(fmt.Sprint("in silence while ", f.kind), 0)
 		tr.checkSilence()
+		tr.checkPresent()
 
 		tr.resume()
 		tr.repair()
 		tr.judge(fmt.Sprint("after ", f.kind), f.rest)
+		tr.checkService(f.kind)
 	}
 	if tr.burst > 0 {
 		tr.judge("after the faults", time.Until(tr.noticed)+time.Second)
