@@ -28,13 +28,16 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 		if !missing {
 			return nil
 		}
-		err := f.observeState(ctx, m, u, u.After)
+		// After is 0 if the process had never heard from the member, and etcd would
+		// take that for its current revision. An empty etcd is at revision 1.
+		after := max(u.After, 1)
+		err := f.observeState(ctx, m, u, after)
 		if err == nil {
-			err = past.Watch(ctx, u.After+1, false, func(r mergedlog.MemberRevision) (bool, error) {
+			err = past.Watch(ctx, after+1, false, func(r mergedlog.MemberRevision) (bool, error) {
 				return inDoubt.ObserveRevision(m.Index, r), nil
 			})
 		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // A watch reports the compacted revision.
-			err = past.Watch(ctx, u.After, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
+			err = past.Watch(ctx, after, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
 			if err == nil { // a lagging server
 				err = syncutil.Pause(ctx, streamRetry)
 			}
@@ -50,7 +53,6 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 
 // observeState reports the member's state at rev to the in-doubt writes.
 func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
-	rev = max(rev, 1) // 0 would read the current revision
 	keys, marks, marksEnd := mergedlog.MarkRecords()
 	asks := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}
 	for _, key := range slices.Concat(keys, u.Keys) {

@@ -67,3 +67,28 @@ func TestInDoubtWriteIsResolvedAcrossFeeds(t *testing.T) {
 		})
 	}
 }
+
+// A process that has never heard from a member must search its history from the start.
+func TestInDoubtWriteIsResolvedOnAMemberThatWasNeverSeen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFeedHarness(t)
+		s := w.members[0]
+		s.KeepHistory()
+		w.write(0, "earlier")
+		stamp, epoch, err := w.cfg.Clock.Take(t.Context(), 1)
+		require.NoError(t, err)
+		w.cfg.InDoubt.Track(0, epoch, mergedlog.Sent{Stamp: stamp, Txn: &pb.TxnRequest{Success: putOps("k", epoch, stamp)}})
+		defer w.cfg.InDoubt.Untrack(0, epoch, stamp)
+		_, err = s.Client(nil).Compact(t.Context(), &pb.CompactionRequest{Revision: s.Revision()})
+		require.NoError(t, err)
+		w.streams[0].disconnect(s.Revision())
+
+		f := w.open()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		out, err := w.cfg.InDoubt.Outcome(ctx, 0, epoch, stamp)
+		require.NoError(t, err)
+		require.Equal(t, mergedlog.Dead, out.Kind)
+		require.NoError(t, f.Log.WaitClosed(ctx, stamp))
+	})
+}
