@@ -341,3 +341,18 @@ func TestLocksHideAKey(t *testing.T) {
 		})
 	}
 }
+
+// If a member is compacted above the base that a snapshot has chosen, the compacted
+// revision becomes the base, provided that it has no later stamp.
+func TestTailContinuesAboveACompaction(t *testing.T) {
+	p := directed(t, 1, puts(5), puts(5))
+	m := p.members[0]
+	m.compacted = m.rev() - 6
+	snap, _, err := p.h.members[0].watchTail(t.Context(), m.origin, m.rev(), p.log.Closed(), keyspace.From([]byte{0}))
+	require.NoError(t, err)
+	require.Equal(t, m.compacted, snap.Lo)
+	require.NotEmpty(t, snap.Tail)
+	for _, e := range snap.Tail {
+		require.Greater(t, e.MemberRev, snap.Lo)
+	}
+}

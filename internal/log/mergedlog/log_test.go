@@ -306,6 +306,10 @@ func TestOnRecord(t *testing.T) {
 		at(12, put("a", 12, 12, 6), rec([]byte(format.KeyLock), nil))...),
 		at(13, del(format.KeyLock, 13), rec([]byte(format.KeyTopology), nil))...)))
 	require.Equal(t, []string{"0@11 compacted=x"}, seen)
+
+	lease := format.LeaseKey(7)
+	require.NoError(t, l.Append(0, append(at(14, rec(lease, []byte("y"))), at(15, del(string(lease), 15))...)))
+	require.Equal(t, []string{fmt.Sprintf("0@14 %s=y", lease[1:]), fmt.Sprintf("0@15 %s=", lease[1:])}, seen[1:])
 }
 
 // The log returns events as etcd would show them.
