@@ -54,7 +54,7 @@ func (a Auto) ByAge(period time.Duration) {
 			if c := a.Now(); len(still.grown(c, minGrowth)) > 0 {
 				a.endStandstill(c, &still)
 			}
-			noted.add(a.Now().newest())
+			noted.add(a.Now().Feeds.Present())
 			if rev := noted.olderThan(period); rev > 0 && !time.Now().Before(next) && a.compactTo(rev) {
 				next = time.Now().Add(interval)
 			}
@@ -75,7 +75,7 @@ func (a Auto) ByCount(n int64) {
 	a.Stopper.Spawn(func() {
 		for syncutil.Pause(a.Stopper.Context(), revisionInterval) == nil {
 			c := a.Now()
-			a.compactTo(c.Record.Before(c.newest(), n))
+			a.compactTo(c.Record.Before(c.Feeds.Present(), n))
 
 			isShort := func(m *member.Member) bool { return c.isShortOfSpace(a.Stopper.Context(), m) }
 			if slices.ContainsFunc(still.grown(c, minGrowth), isShort) {
@@ -84,10 +84,6 @@ func (a Auto) ByCount(n int64) {
 		}
 	})
 }
-
-// newest returns the highest revision that the process knows of. In a process that
-// serves no requests, Known alone stands still while a member is out of service.
-func (c *Compactor) newest() int64 { return max(c.Feeds.Known(), c.Feeds.Highest()) }
 
 // endStandstill takes the revision after still.rev, unless still.rev is empty; see
 // standstill.go.

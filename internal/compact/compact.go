@@ -76,7 +76,7 @@ func (c *Compactor) isDamaged(m *member.Member) bool { return c.Guards[m.Index].
 // error. Other errors are ErrCompacted, ErrFutureRev, or name the member. The header
 // covers the current revision.
 func (c *Compactor) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
-	call := &call{req: r, header: c.Feeds.KnownHeader()}
+	call := &call{req: r, header: c.Feeds.PresentHeader()}
 	// Every step is idempotent, so it is retried while a member restarts or
 	// elects a leader.
 	ctx, cancel := c.Stopper.WithContext(ctx)

@@ -42,7 +42,7 @@ func (s *standstill) grown(c *Compactor, n int64) (members []*member.Member) {
 	if f == nil {
 		return nil
 	}
-	if rev := c.newest(); c != s.compactor || rev != s.rev {
+	if rev := c.Feeds.Present(); c != s.compactor || rev != s.rev {
 		*s = standstill{compactor: c, rev: rev, since: make([]int64, len(c.Members))}
 	}
 	for i, m := range c.Members {

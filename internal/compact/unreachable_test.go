@@ -229,6 +229,14 @@ func TestAutoCompactionContinuesDuringAnOutage(t *testing.T) {
 		s.other.Process.AutoCompact().ByAge(2 * time.Second)
 		s.failUnderAWrite(0)
 		time.Sleep(10 * time.Second)
-		require.Equal(t, s.last, s.writer.Feeds.Compacted.Load())
+		require.Equal(t, []bool{false, true, true}, s.compacted())
+		for member := 1; member < 3; member++ {
+			oldest := &pb.RangeRequest{Key: []byte(s.Key(member, 0)), Revision: s.Members[member].Compacted()}
+			resp, err := s.Members[member].Client(nil).Range(s.ctx, oldest)
+			require.NoError(t, err)
+			require.Contains(t, string(resp.Kvs[0].Value), "later", "member %d keeps values from before the outage", member)
+			_, err = s.writer.Reads.Range(s.ctx, &pb.RangeRequest{Key: oldest.Key, Revision: s.last - 1})
+			require.ErrorIs(t, err, rpctypes.ErrGRPCCompacted)
+		}
 	})
 }

@@ -80,7 +80,7 @@ func (s *Lease) renewFor(ctx context.Context, out *outbox, id int64, a *pendingR
 	// As in etcd, the header is taken before the renewal. A successful response
 	// then never has a later revision than the lease's revocation.
 	e := s.Process.Now()
-	h := e.Feeds.KnownHeader()
+	h := e.Feeds.PresentHeader()
 	e.Leases.Renew(ctx, id, func(ttl int64, err error) {
 		if err = e.RequestError(ctx, err); errors.Is(err, clock.ErrSuperseded) {
 			return // see outbox.restart

@@ -62,7 +62,7 @@ func (s *Lease) LeaseTimeToLive(
 		left, ttl, keys, err := e.Leases.TimeToLive(ctx, r.ID, r.Keys)
 		if err == nil {
 			resp = &pb.LeaseTimeToLiveResponse{
-				Header:     e.Feeds.KnownHeader(),
+				Header:     e.Feeds.PresentHeader(),
 				ID:         r.ID,
 				TTL:        left,
 				GrantedTTL: ttl,
@@ -87,7 +87,7 @@ func (s *Lease) LeaseLeases(ctx context.Context, r *pb.LeaseLeasesRequest) (_ *p
 		return nil, s.Errors.OfRequest(ctx, err)
 	}
 	resp := &pb.LeaseLeasesResponse{
-		Header: s.Process.Now().Feeds.KnownHeader(),
+		Header: s.Process.Now().Feeds.PresentHeader(),
 		Leases: make([]*pb.LeaseStatus, len(ids)),
 	}
 	for i, id := range ids {

@@ -26,7 +26,7 @@ func (s *Status) Register(server grpc.ServiceRegistrar) {
 	shared := &maintenance.Service{
 		Clusters: s.clusters,
 		Err:      func() error { return s.Errors.Status(s.Process.Err()) },
-		Header:   func(context.Context) *pb.ResponseHeader { return s.Process.Now().Feeds.KnownHeader() },
+		Header:   func(context.Context) *pb.ResponseHeader { return s.Process.Now().Feeds.PresentHeader() },
 		Name:     "metaetcd",
 		URLs:     []string{s.Endpoint},
 		Logger:   s.Logger,
@@ -34,6 +34,17 @@ func (s *Status) Register(server grpc.ServiceRegistrar) {
 	server.RegisterService(only(pb.Maintenance_ServiceDesc, "Status", "Alarm"), partialServer{Service: shared})
 	server.RegisterService(only(pb.Cluster_ServiceDesc, "MemberList"), partialServer{Service: shared})
 	grpc_health_v1.RegisterHealthServer(server, maintenance.NewHealth(shared))
+}
+
+// HeaderOf returns a header with a client's present revision. It sends no request.
+func HeaderOf(client Holder) *pb.ResponseHeader {
+	return KVOf(client).Process.Now().Feeds.PresentHeader()
+}
+
+// ErrOf returns why a client has stopped, or nil.
+func ErrOf(client Holder) error {
+	kv := KVOf(client)
+	return kv.Errors.Status(kv.Process.Err())
 }
 
 func (s *Status) clusters() []maintenance.Cluster {

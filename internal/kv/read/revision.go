@@ -243,11 +243,11 @@ func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Conte
 		defer cancel()
 		f, err := r.cfg.Feeds.Wait(ctx)
 		if err != nil {
-			return r.cfg.Feeds.KnownHeader()
+			return r.cfg.Feeds.PresentHeader()
 		}
 		h := r.cfg.Feeds.Header()
 		if h.Revision, err = r.linearizeFrom(ctx, f, nil, reading); err != nil {
-			return r.cfg.Feeds.KnownHeader()
+			return r.cfg.Feeds.PresentHeader()
 		}
 		return h
 	}

@@ -21,17 +21,15 @@ func (r *Reader) serializableRevision(
 		at, err = r.serialize(ctx, f, set)
 		return at, constant(at), err
 	}
-	known := r.cfg.Feeds.Known()
-	if req.Revision > known {
+	if req.Revision > r.cfg.Feeds.Known() {
 		if err := r.checkRevision(ctx, f, set, req.Revision); err != nil {
 			return 0, nil, WrapIfRequested(err, true)
 		}
-		known = r.cfg.Feeds.Known()
 	}
 	if req.Revision < r.cfg.Feeds.Compacted.Load() {
 		return 0, nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 	}
-	return req.Revision, constant(known), r.waitKnown(ctx, f, set, req.Revision)
+	return req.Revision, constant(r.towardsPresent(f, set, r.cfg.Feeds.Known())), r.waitKnown(ctx, f, set, req.Revision)
 }
 
 func constant(rev int64) headerRevision {
@@ -45,5 +43,18 @@ func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int6
 	if err := r.waitKnown(ctx, f, set, at); err != nil {
 		return 0, err
 	}
-	return max(at, f.Log.Closed()), nil
+	return r.towardsPresent(f, set, max(at, f.Log.Closed())), nil
+}
+
+// towardsPresent raises a known revision to the present, as far as that is closed for
+// the set, and records the result as returned. It does not wait for the present,
+// because the set may have a full member or a stranded lock.
+func (r *Reader) towardsPresent(f *feed.Feed, set readSet, known int64) int64 {
+	present := r.cfg.Feeds.Present()
+	if present <= known {
+		return known
+	}
+	at := max(known, min(present, set.closed(f)))
+	r.cfg.Feeds.RecordReturned(at)
+	return at
 }

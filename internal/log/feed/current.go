@@ -23,6 +23,9 @@ import (
 // no W while the log reopens. So Current keeps the highest returned revision.
 // It keeps one for the whole process, because it cannot know which callers talk
 // to each other.
+//
+// Known is therefore the least revision that a response may have. Present is the
+// revision that the process gives when a caller asks what is current.
 type Current struct {
 	*Shared
 	stopper *syncutil.Stopper
@@ -42,6 +45,7 @@ type Shared struct {
 	Compacted    Compacted
 	Revokes      Revokes
 	returned     syncutil.Watermark // see RecordReturned
+	present      syncutil.Watermark // see Present
 	closedBefore syncutil.Watermark // closed revision of earlier feeds
 }
 
@@ -127,6 +131,19 @@ func (c *Current) Returned() int64 { return c.returned.Load() }
 // and so will close.
 func (c *Current) Known() int64 { return max(c.Closed(), c.returned.Load(), c.Compacted.Load()) }
 
+// Present returns the current revision, as far as the process can tell without the
+// coordinator. It never decreases.
+//
+// While W advances, that is Known. A response with a higher revision would make later
+// serializable reads wait for the writes that are in flight. Once a gap has blocked W
+// for stalledAfter, Present follows the highest stamp on any member. For example, W
+// stays at 22 because the write of 23 went to a member that is down, and other
+// processes have since committed up to 134. Present is then 134.
+//
+// A member has stored that stamp, so no rebuilt clock allocates it again. Like Known,
+// it need not be closed: a read at it waits, and a watch from above it misses nothing.
+func (c *Current) Present() int64 { return max(c.Known(), c.present.Load()) }
+
 // CompactedRevision returns the highest known compacted revision.
 func (c *Current) CompactedRevision() int64 { return c.Compacted.Load() }
 
@@ -168,9 +185,6 @@ func (c *Current) HeaderAt(rev int64) *pb.ResponseHeader {
 	return h
 }
 
-// KnownHeader returns a header with the revision Known.
-func (c *Current) KnownHeader() *pb.ResponseHeader {
-	h := c.Header()
-	h.Revision = c.Known()
-	return h
-}
+// PresentHeader returns a header with the revision Present, for a response that reads
+// no keys.
+func (c *Current) PresentHeader() *pb.ResponseHeader { return c.HeaderAt(c.Present()) }

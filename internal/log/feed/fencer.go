@@ -15,6 +15,8 @@ const (
 	// unwantedDelay is added to the grace period for a gap that nothing in this
 	// process waits for. The fencer closes such a gap only to bound memory.
 	unwantedDelay = time.Second
+	// stalledAfter is the age of a gap at which W no longer stands for the present.
+	stalledAfter = time.Second
 	// maxRecheck limits the interval at which the fencer looks again at an
 	// overdue gap that it has left alone.
 	maxRecheck = 50 * time.Millisecond
@@ -52,6 +54,9 @@ type fencerHost interface {
 	raiseFence(ctx context.Context, member int, epoch, rev int64) (member.Fence, error)
 	// becameUneven is called when Uneven becomes true.
 	becameUneven()
+	// stalled is called with the highest stamp, whenever that may have changed while
+	// a gap is older than stalledAfter.
+	stalled(highest int64)
 }
 
 // gapFencer closes gaps, on each member separately. A missing stamp that was
@@ -239,7 +244,24 @@ func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait ti
 		ahead = ahead || missing > closed+1 && f.log.Closed() == closed
 		wait = soonest(wait, r.check(ctx, raising, missing))
 	}
+	wait = soonest(wait, f.noteStall(closed, highest))
 	return soonest(wait, f.noteUneven(ahead))
+}
+
+// noteStall tells the host if the gap above W is older than stalledAfter. Otherwise it
+// returns the time until then, or 0 if there is no gap.
+func (f *gapFencer) noteStall(closed, highest int64) time.Duration {
+	f.mu.Lock()
+	age, isGap := f.sighted.age(time.Now(), closed+1)
+	f.mu.Unlock()
+	switch {
+	case !isGap:
+		return 0
+	case age < stalledAfter:
+		return stalledAfter - age
+	}
+	f.host.stalled(highest)
+	return 0
 }
 
 // noteUneven updates Uneven, and returns the time until it may end, or 0.

@@ -250,6 +250,8 @@ func (p *process) wanted(m int, _ int64) bool {
 
 func (*process) becameUneven() {}
 
+func (*process) stalled(int64) {}
+
 // set runs f with the harness locked.
 func (w *fencerHarness) set(f func()) {
 	w.mu.Lock()

@@ -36,6 +36,8 @@ func (f *Feed) wanted(member int, missing int64) bool {
 
 func (f *Feed) becameUneven() { f.cfg.Watchers.Wake() }
 
+func (f *Feed) stalled(highest int64) { f.cfg.Feeds.present.Raise(highest) }
+
 func (f *Feed) readFence(ctx context.Context, i int) (member.Fence, error) {
 	fence, err := f.cfg.Members[i].ReadFence(ctx)
 	if err != nil {

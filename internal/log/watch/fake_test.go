@@ -147,6 +147,8 @@ func (f *fakeSource) Known() int64 {
 	return max(f.returned, f.recorded.Load(), f.closed, f.compacted)
 }
 
+func (f *fakeSource) Present() int64 { return f.Known() }
+
 func (f *fakeSource) Passed(rev int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -89,6 +89,9 @@ type Revisions interface {
 	// Known returns the highest revision that a client may have seen, whether
 	// closed or not. It is at least CompactedRevision.
 	Known() int64
+	// Present returns the revision above which a watch begins by default. It is at
+	// least Known, and need not be closed either.
+	Present() int64
 	// HeaderAt returns a new response header, and raises Known to its revision.
 	HeaderAt(rev int64) *pb.ResponseHeader
 	// CompactedRevision returns the revision below which no watch may start.
@@ -165,7 +168,7 @@ type source struct {
 // next.
 func (s *source) Closed() int64 { return max(s.Log.Closed(), s.before) }
 
-// Returned returns the revision above which a watch begins by default.
+// Returned returns the revision that a progress notification must reach.
 func (s *source) Returned() int64 { return max(s.Known(), s.Closed()) }
 
 func (s *source) Floor() int64 { return max(s.Log.Floor(), s.before+1) }
