@@ -11,13 +11,16 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// Health reads the clock and each member's records, and checks for alarms and
-// foreign keys. It joins the problems that it finds, each naming its cluster.
-// If there are none, it warns of wrong endpoints and outdated servers.
+// Health reads the clock and each member's records, and checks for alarms, foreign
+// keys, and members that respond but that this process cannot serve. It joins the
+// problems that it finds, each naming its cluster. If there are none, it warns of
+// wrong endpoints and outdated servers.
 func (s *Subject) Health(ctx context.Context) error {
-	if _, err := s.Feeds.Wait(ctx); err != nil {
+	f, err := s.Feeds.Wait(ctx)
+	if err != nil {
 		return err
 	}
 	within, cancel := s.Stopper.WithContext(ctx)
@@ -25,7 +28,7 @@ func (s *Subject) Health(ctx context.Context) error {
 	errs := make([]error, len(s.Members)+1)
 	var wg sync.WaitGroup
 	for i, m := range s.Members {
-		wg.Go(func() { errs[i] = s.memberHealth(within, m) })
+		wg.Go(func() { errs[i] = s.memberHealth(within, f, m) })
 	}
 	for _, servers := range s.Clusters {
 		wg.Go(func() { _, _ = servers.Version(within) }) // the other checks report an outage
@@ -74,7 +77,7 @@ func (s *Subject) coordinatorHealth(ctx context.Context) error {
 	return alarm
 }
 
-func (s *Subject) memberHealth(ctx context.Context, m *member.Member) error {
+func (s *Subject) memberHealth(ctx context.Context, f *feed.Feed, m *member.Member) error {
 	var records, alarm, foreign error
 	var wg sync.WaitGroup
 	wg.Go(func() { records = s.Guards[m.Index].Examine(ctx) })
@@ -91,7 +94,7 @@ func (s *Subject) memberHealth(ctx context.Context, m *member.Member) error {
 	if records != nil { // the other checks would add nothing
 		return records
 	}
-	return errors.Join(alarm, foreign)
+	return errors.Join(alarm, foreign, f.Unserved(m))
 }
 
 // ErrWrongEndpoint is Health's warning about an endpoint that leads to another

@@ -19,6 +19,7 @@
 //   - stream.go runs one member's stream, and the scope files choose the key ranges
 //     that the stream watches.
 //   - The fencer files close gaps. abandoned.go helps them while a member is full.
+//   - unserved.go notices a member that the feed cannot serve.
 //   - view.go provides the snapshots that reads use.
 //   - watched.go and replay.go provide the events that package watch sends to
 //     clients.
@@ -50,7 +51,7 @@
 //     the cause wraps.
 //   - When Close returns, the feed's goroutines have exited. Its log remains
 //     readable.
-//   - Current.Known and Current.Closed never decrease, even between feeds.
+//   - Current.Closed, Known and Present never decrease, even between feeds.
 //   - An event updates the process's cache of key states before the event is visible
 //     in the log. Only keys that are already cached are updated.
 package feed

@@ -36,6 +36,7 @@ type Feed struct {
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
 	opened         []atomic.Bool      // by member, whether its stream is open
 	refusing       []syncutil.Outage  // by member; see noteFence
+	service        []memberService    // by member; see unserved.go
 	abandonedReads wire.RetryTimeout  // see learnAbandoned
 
 	stopper *syncutil.Stopper // stops with the feed's cause

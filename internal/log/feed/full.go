@@ -245,6 +245,7 @@ const FullMessage = "a member has an alarm or is out of space, and refuses fence
 
 // noteFence logs the first of a series of fences that a full member refuses.
 func (f *Feed) noteFence(m *member.Member, err error) {
+	_ = f.noteError(m, err)
 	switch {
 	case err == nil:
 		f.refusing[m.Index].End()

@@ -209,6 +209,7 @@ type streams struct {
 	mu        sync.Mutex
 	broken    chan struct{} // closed to break the open streams
 	compacted int64
+	refusal   error   // ends each new stream
 	noLeader  bool    // fail the next history watch
 	startRevs []int64 // start revisions of all watchers
 	denied    string  // watches of this key are denied
@@ -225,10 +226,20 @@ func (s *streams) disconnect(compacted int64) {
 	s.broken = make(chan struct{})
 }
 
+// refuse makes new streams fail with err, unless it is nil.
+func (s *streams) refuse(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.refusal = err
+}
+
 func (s *streams) Watch(stream pb.Watch_WatchServer) error {
 	s.mu.Lock()
-	broken := s.broken
+	broken, refusal := s.broken, s.refusal
 	s.mu.Unlock()
+	if refusal != nil {
+		return refusal
+	}
 	ctx, cancel := context.WithCancelCause(stream.Context())
 	defer cancel(nil)
 	go func() {

@@ -30,6 +30,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
 	f.abandonedReads.First = abandonedTimeout
 	f.refusing = make([]syncutil.Outage, len(cfg.Members))
+	f.service = make([]memberService, len(cfg.Members))
 	numbers := make([]int, len(cfg.Members))
 	for i := range numbers {
 		numbers[i] = cfg.Ring.Number(i)
@@ -62,7 +63,7 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 		}
 		return nil, err
 	}
-	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run} {
+	for _, run := range []func(context.Context){f.Fencer.Run, f.locks.Run, f.checkService} {
 		f.Go(run) //nolint:contextcheck // bound to the feed, not to the call
 	}
 	f.locks.Kick()
@@ -280,12 +281,14 @@ func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err e
 // addLateMember begins a member that was unavailable or out of space, retrying
 // until it succeeds.
 func (f *Feed) addLateMember(ctx context.Context, o openResult) error {
+	open := func(ctx context.Context) error { return f.noteError(o.m, f.openMember(ctx, o.m)) }
+	begin := func(ctx context.Context) error { return f.noteError(o.m, f.begin(ctx, o.m, f.fenceOrSettle)) }
 	if o.err != nil {
-		if err := f.retryStep(ctx, func(ctx context.Context) error { return f.openMember(ctx, o.m) }); err != nil {
+		if err := f.retryStep(ctx, open); err != nil {
 			return err
 		}
 	}
-	return f.retryStep(ctx, func(ctx context.Context) error { return f.begin(ctx, o.m, f.fenceOrSettle) })
+	return f.retryStep(ctx, begin)
 }
 
 // retryStep retries a step of opening a member while the others are served. It

@@ -94,6 +94,7 @@ func (s *stream) run() {
 		if errors.Is(err, errRevisionSkipped) {
 			continue // the next stream delivers the skipped revision
 		}
+		_ = f.noteError(m, err)
 		if m.MarkDown() && s.guard.Damage() == nil {
 			f.cfg.Logger.Warn("a member's stream broke; retrying", zap.String("member", m.Name), zap.Error(err))
 		}

@@ -1,0 +1,110 @@
+package feed
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A member may answer every request, and still be of no use to this process: for
+// example, a proxy lets no watch through. So the feed checks what a read of the member
+// needs, whatever the cause may be. It only reports, and changes nothing.
+
+const (
+	serviceInterval = 2 * time.Second
+	// unservedChecks is how many checks in a row must fail. With the check that has
+	// chosen the revision, they take less than 30 s.
+	unservedChecks = 12
+)
+
+// memberService is the state of the checks of one member.
+type memberService struct {
+	mu       sync.Mutex
+	rev      int64 // the present at the last check that has passed
+	failures int   // checks since then
+	lastErr  error // of the member's stream, opening or fences since then
+}
+
+// noteError keeps an error that may explain why a member is not served, and returns it.
+func (f *Feed) noteError(m *member.Member, err error) error {
+	if err != nil {
+		s := &f.service[m.Index]
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.lastErr = err
+	}
+	return err
+}
+
+// checkService checks all members until ctx ends.
+func (f *Feed) checkService(ctx context.Context) {
+	for syncutil.Pause(ctx, serviceInterval) == nil {
+		for _, m := range f.cfg.Members {
+			f.checkMember(m)
+		}
+	}
+}
+
+func (f *Feed) checkMember(m *member.Member) {
+	s := &f.service[m.Index]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	reason := f.obstacle(m, s.rev)
+	if reason == "" {
+		if s.failures >= unservedChecks {
+			f.cfg.Logger.Info("this process serves a member again", zap.String("member", m.Name))
+		}
+		s.rev = f.cfg.Feeds.Present()
+		s.failures = 0
+		s.lastErr = nil
+		return
+	}
+	// The fencer may have left the revision open because no read has asked for it.
+	f.Fencer.Await(f.cfg.Clock.Epoch(), s.rev, []int{m.Index})
+	s.failures++
+	if s.failures == unservedChecks {
+		f.cfg.Logger.Warn("this process cannot serve a member", zap.String("member", m.Name), zap.String("reason", reason), zap.Error(s.lastErr))
+	}
+}
+
+// obstacle returns why the member's unlocked keys cannot be read at rev, or "".
+func (f *Feed) obstacle(m *member.Member, rev int64) string {
+	switch { // in the order in which a member joins the feed
+	case f.Log.Position(m.Index).Rev == 0:
+		return "its records and leases have not been read"
+	case !m.Up():
+		return "its watch stream is down"
+	case !f.opened[m.Index].Load():
+		return "its history has not shown the outcome of this process's writes"
+	case f.Log.Began(m.Index) == 0:
+		return "its fence has not been raised to the coordinator's revision"
+	case f.Log.MissingOn(m.Index) <= rev:
+		return fmt.Sprintf("revision %d cannot be closed there", rev)
+	}
+	return ""
+}
+
+// Unserved returns an error that names the member, if the feed has been unable to serve
+// it for unservedChecks and still is.
+func (f *Feed) Unserved(m *member.Member) error {
+	s := &f.service[m.Index]
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	reason := f.obstacle(m, s.rev)
+	if s.failures < unservedChecks || reason == "" {
+		return nil
+	}
+	if s.lastErr != nil { // as text: a caller that ignores NOSPACE must not ignore this
+		reason += fmt.Sprintf(" (last error: %v)", s.lastErr)
+	}
+	err := fmt.Errorf("this process cannot serve it: %s", reason)
+	return wire.WithMember(m.Name, wire.FinalError{Err: err, Code: codes.Unavailable})
+}
