@@ -16,9 +16,7 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/status"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -79,15 +77,12 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 			err = errors.Join(err, ports.Close())
 		}
 	}()
-	headers, err := newHeaders(ctx, cfg.Meta)
-	if err != nil {
-		return nil, err
-	}
+	header := func(context.Context) *pb.ResponseHeader { return service.HeaderOf(cfg.Meta) }
 	cfg.Meta.Install(s.own) //nolint:contextcheck,staticcheck // redirects an existing client, which lives as long as the server
 	s.auth, err = o.auth.New(ctx, auth.Config{
 		Storage:          service.AuthOf(cfg.Meta),
 		Leases:           service.AuthOf(cfg.Meta),
-		Header:           headers.now,
+		Header:           header,
 		CertificateLogin: o.tls.ClientCertAuth,
 		Logger:           cfg.Logger,
 	})
@@ -97,7 +92,7 @@ func (o *Options) New(ctx context.Context, ports *Ports, cfg Config) (_ *Server,
 	shared := &maintenance.Service{
 		Clusters: s.clusters.current,
 		Err:      func() error { return nil }, // The server stops with its client; see Failed.
-		Header:   headers.now,
+		Header:   header,
 		Name:     o.name,
 		URLs:     ports.URLs(),
 		Logger:   cfg.Logger,
@@ -141,7 +136,7 @@ func monitor(ctx context.Context, meta *metaetcd.Client) error {
 			return nil
 		case <-tick.C:
 		}
-		if _, err := probe(ctx, meta); status.Code(err) == codes.FailedPrecondition {
+		if err := service.ErrOf(meta); err != nil {
 			return err
 		}
 	}
@@ -170,10 +165,7 @@ func (s *Server) registrar(cfg Config, shared *maintenance.Service) func(grpc.Se
 func (s *Server) checks(cfg Config, clientTLS func(context.Context) error) *checks {
 	return &checks{
 		ctx: s.own.Ctx(), clusters: cfg.Meta.Health, clientTLS: clientTLS,
-		alive: func(ctx context.Context) error {
-			_, err := probe(ctx, cfg.Meta)
-			return err
-		},
+		alive: func(context.Context) error { return service.ErrOf(cfg.Meta) },
 		coordinator: func(ctx context.Context) error {
 			if _, err := s.clusters.current()[0].Servers.Ping(ctx); err != nil {
 				return fmt.Errorf("coordinator: %w", err)
