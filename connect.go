@@ -280,7 +280,7 @@ func (cc *ConnConfig) clusters() (_ *configfile.File, err error) {
 
 func (c ClusterConfig) internal() (configfile.Cluster, error) {
 	credentials, err := c.Credentials.internal()
-	return configfile.Cluster{Endpoints: c.Endpoints, Credentials: credentials}, err
+	return configfile.Cluster{Endpoints: slices.Clone(c.Endpoints), Credentials: credentials}, err
 }
 
 func (c Credentials) internal() (configfile.Credentials, error) {
@@ -373,6 +373,7 @@ func specOf(s Sharding, placement []Rule) topology.Spec {
 // placementOf is the inverse of specOf.
 func placementOf(spec topology.Spec) (s Sharding, placement []Rule) {
 	for _, r := range spec.Rules {
+		r.Members = slices.Clone(r.Members)
 		placement = append(placement, Rule(r))
 	}
 	return Sharding{Segments: spec.Policy.Segments, Separator: spec.Policy.Separator, Slots: spec.Slots}, placement

@@ -349,3 +349,23 @@ func TestParseConfigMakesPathsAbsolute(t *testing.T) {
 	require.Equal(t, metaetcd.Credentials{CertFile: dir + "/b", KeyFile: dir + "/c"}, cfg.Coordinator.Credentials)
 	require.Equal(t, dir+"/d", cfg.Members[0].Credentials.PasswordFile)
 }
+
+func TestCallersOwnTheirConfigurationAndTopology(t *testing.T) {
+	cfg := mustReadConfig(t, configFile())
+	cfg.Placement = []metaetcd.Rule{{Prefix: "/app/", Members: []string{"ash"}}}
+	c, err := metaetcd.ConnectConfig(bounded(t), cfg)
+	require.NoError(t, err)
+	defer c.Close()
+	first, err := c.Topology(bounded(t))
+	require.NoError(t, err)
+	want := fmt.Sprint(first.Members, first.Placement)
+
+	clear(cfg.Placement[0].Members)
+	clear(cfg.Members[0].Endpoints)
+	clear(first.Placement[0].Members)
+	clear(first.Members[0].Endpoints)
+	second, err := c.Topology(bounded(t))
+	require.NoError(t, err)
+	require.Equal(t, want, fmt.Sprint(second.Members, second.Placement))
+	require.NotContains(t, c.MemberClients()[0].Client.Endpoints(), "")
+}

@@ -1,6 +1,8 @@
 package metaetcd
 
 import (
+	"slices"
+
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -97,8 +99,10 @@ type Rule struct {
 // String names the rule by the keys that it covers.
 func (r Rule) String() string { return keyspace.Rule(r).String() }
 
+// rules returns a copy of the rules that shares no memory with the caller's.
 func rules(placement []Rule) (out []keyspace.Rule) {
 	for _, r := range placement {
+		r.Members = slices.Clone(r.Members)
 		out = append(out, keyspace.Rule(r))
 	}
 	return out

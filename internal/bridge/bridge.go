@@ -7,9 +7,8 @@
 //
 // The bridge behaves like a connection, with these exceptions:
 //
-//   - Messages are passed by pointer. The sender must not change a message
-//     after sending it, and the receiver owns it. Two receivers share a message
-//     only if the server returns the same one twice.
+//   - Messages are copied instead of encoded; see copy.go. Only [WatchClient], which
+//     no user of the library gets, passes them by pointer.
 //   - Values in the caller's context, such as trace spans, reach the server.
 //     Metadata does not leak: outgoing metadata becomes incoming, and the
 //     server's context has no outgoing metadata.
@@ -33,12 +32,15 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 )
 
 // KVClient returns a client that calls s. It is safe for concurrent use if s is.
 func KVClient(s pb.KVServer) pb.KVClient { return kvClient{s, nil} }
 
-// WatchClient returns a client that calls s. It is safe for concurrent use if s is.
+// WatchClient returns a client that calls s. Its caller must modify neither a request
+// that it has sent, nor the keys and values of an event. It is safe for concurrent use
+// if s is.
 func WatchClient(s pb.WatchServer) pb.WatchClient { return watchClient{s} }
 
 // LeaseClient returns a client that calls s. It is safe for concurrent use if s is.
@@ -76,6 +78,7 @@ func (c kvClient) Compact(
 func (c kvClient) RangeStream(
 	ctx context.Context, in *pb.RangeRequest, _ ...grpc.CallOption,
 ) (pb.KV_RangeStreamClient, error) {
+	in = proto.CloneOf(in) // The responses are those of a list.
 	cs, err := open(ctx, c.lifecycle, pb.KV_RangeStream_FullMethodName,
 		func(ss serverEnd[pb.RangeRequest, pb.RangeStreamResponse]) error { return c.s.RangeStream(in, ss) })
 	if err != nil {
@@ -133,5 +136,5 @@ func (c leaseClient) LeaseKeepAlive(ctx context.Context, _ ...grpc.CallOption) (
 	if err != nil {
 		return nil, err
 	}
-	return cs, nil
+	return keepAliveStream{cs}, nil
 }

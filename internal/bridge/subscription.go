@@ -1,6 +1,7 @@
 package bridge
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"sync"
@@ -13,7 +14,7 @@ import (
 
 // subscription is one watch of a watcher. Its stream calls push, and one goroutine
 // calls deliver and then close. As in clientv3, the responses that the caller has
-// not read wait in memory without a limit.
+// not read wait in memory without a limit. They are copied only for delivery.
 type subscription struct {
 	request       *pb.WatchCreateRequest
 	createdNotify bool
@@ -52,8 +53,8 @@ func newSubscription(caller context.Context, op clientv3.Op) *subscription {
 // the bridge has no size limit and clientv3's callers never see fragments.
 func createRequest(op clientv3.Op) *pb.WatchCreateRequest {
 	req := &pb.WatchCreateRequest{
-		Key:            op.KeyBytes(),
-		RangeEnd:       op.RangeBytes(),
+		Key:            bytes.Clone(op.KeyBytes()),
+		RangeEnd:       bytes.Clone(op.RangeBytes()),
 		StartRevision:  op.Rev(),
 		PrevKv:         op.IsPrevKV(),
 		ProgressNotify: op.IsProgressNotify(),
@@ -99,12 +100,16 @@ func (s *subscription) pop() *pb.WatchResponse {
 // deliver passes the responses to the caller until the watch ends. It returns the
 // error that the caller has yet to be told, or nil.
 func (s *subscription) deliver() error {
+	var resp, rest *pb.WatchResponse
 	for s.ctx.Err() == nil {
-		resp := s.pop()
-		if resp == nil {
+		if rest == nil {
+			rest = s.pop()
+		}
+		if rest == nil {
 			_ = syncutil.Await(s.ctx, s.wake) // the loop checks the context
 			continue
 		}
+		resp, rest = copyFirstEvents(rest)
 		select {
 		case s.out <- clientResponse(resp):
 			if resp.Canceled {

@@ -8,28 +8,30 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // invoke runs one unary call on the caller's goroutine. method is a method
 // expression, because a method value would allocate on every call.
-func invoke[S, Req, Resp any](ctx context.Context, lifecycle *Lifecycle, name string, s S, method func(S, context.Context, *Req) (*Resp, error),
-	in *Req, opts []grpc.CallOption,
-) (*Resp, error) {
+func invoke[S any, Req, Resp proto.Message](
+	ctx context.Context, lifecycle *Lifecycle, name string, s S, method func(S, context.Context, Req) (Resp, error),
+	in Req, opts []grpc.CallOption,
+) (none Resp, _ error) {
 	if err := ctx.Err(); err != nil {
-		return nil, toStatus(err)
+		return none, toStatus(err)
 	}
 	if lifecycle.ended() {
-		return nil, errClosing
+		return none, errClosing
 	}
 	call := &call{method: name}
 	callCtx, stop := lifecycle.withContext(call.serverContext(ctx))
 	defer stop()
-	out, err := method(s, callCtx, in)
+	out, err := method(s, callCtx, proto.CloneOf(in))
 	call.fillCallOptions(opts)
 	if err != nil {
-		return nil, lifecycle.toStatus(ctx, err)
+		return none, lifecycle.toStatus(ctx, err)
 	}
-	return out, nil
+	return copyResponse(in, out), nil
 }
 
 // errHeaderSent matches the error of gRPC's own transport.

@@ -19,7 +19,7 @@ func TestModel(t *testing.T) {
 			t.Parallel()
 			p := newPair(t, l)
 			rapid.Check(t, p.sequence)
-			t.Logf("%d requests; %d revisions passed without an event", p.ops, p.passed)
+			t.Logf("%d requests; %d writes timed out; %d revisions passed without an event", p.ops, p.timedOut, p.passed)
 		})
 	}
 }
@@ -76,6 +76,7 @@ func (p *pair) actions(ws *watches) map[string]func(*rapid.T) {
 		},
 		"delete":     request(func(g *generator) any { return g.del(g.among()) }),
 		"get stream": request(func(g *generator) any { return g.stream() }),
+		"time out":   p.timeOut,
 		"broken or crowd": func(t *rapid.T) {
 			if rapid.IntRange(0, 9).Draw(t, "crowd") < 9 {
 				p.run(t, p.draw(t, (*generator).broken))

@@ -9,11 +9,11 @@ import (
 func requestOp(req any) (clientv3.Op, error) {
 	switch req := req.(type) {
 	case *pb.RangeRequest:
-		return clientv3.OpGet(string(req.Key), getOpts(req)...), nil
+		return clientv3.OpGet("", getOpts(req)...), nil
 	case *pb.PutRequest:
-		return clientv3.OpPut(string(req.Key), string(req.Value), putOpts(req)...), nil
+		return clientv3.OpPut("", "", putOpts(req)...), nil
 	case *pb.DeleteRangeRequest:
-		return clientv3.OpDelete(string(req.Key), deleteOpts(req)...), nil
+		return clientv3.OpDelete("", deleteOpts(req)...), nil
 	case *pb.TxnRequest:
 		cmps, then, otherwise, err := txnOps(req)
 		return clientv3.OpTxn(cmps, then, otherwise), err
@@ -23,13 +23,10 @@ func requestOp(req any) (clientv3.Op, error) {
 
 func getOpts(req *pb.RangeRequest) []clientv3.OpOption {
 	opts := []clientv3.OpOption{
-		clientv3.WithRev(req.Revision), clientv3.WithLimit(req.Limit),
+		withBuffers(req.Key, req.RangeEnd, nil), clientv3.WithRev(req.Revision), clientv3.WithLimit(req.Limit),
 		clientv3.WithSort(clientv3.SortTarget(req.SortTarget), clientv3.SortOrder(req.SortOrder)),
 		clientv3.WithMinModRev(req.MinModRevision), clientv3.WithMaxModRev(req.MaxModRevision),
 		clientv3.WithMinCreateRev(req.MinCreateRevision), clientv3.WithMaxCreateRev(req.MaxCreateRevision),
-	}
-	if len(req.RangeEnd) > 0 {
-		opts = append(opts, clientv3.WithRange(string(req.RangeEnd)))
 	}
 	if req.Serializable {
 		opts = append(opts, clientv3.WithSerializable())
@@ -44,7 +41,7 @@ func getOpts(req *pb.RangeRequest) []clientv3.OpOption {
 }
 
 func putOpts(req *pb.PutRequest) []clientv3.OpOption {
-	opts := []clientv3.OpOption{clientv3.WithLease(clientv3.LeaseID(req.Lease))}
+	opts := []clientv3.OpOption{withBuffers(req.Key, nil, req.Value), clientv3.WithLease(clientv3.LeaseID(req.Lease))}
 	if req.PrevKv {
 		opts = append(opts, clientv3.WithPrevKV())
 	}
@@ -58,10 +55,7 @@ func putOpts(req *pb.PutRequest) []clientv3.OpOption {
 }
 
 func deleteOpts(req *pb.DeleteRangeRequest) []clientv3.OpOption {
-	var opts []clientv3.OpOption
-	if len(req.RangeEnd) > 0 {
-		opts = append(opts, clientv3.WithRange(string(req.RangeEnd)))
-	}
+	opts := []clientv3.OpOption{withBuffers(req.Key, req.RangeEnd, nil)}
 	if req.PrevKv {
 		opts = append(opts, clientv3.WithPrevKV())
 	}

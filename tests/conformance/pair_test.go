@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
@@ -38,18 +40,24 @@ type pair struct {
 
 	compacted int64 // on the plain etcd
 
+	deadline atomic.Pointer[deadline] // of the latest call that was to time out
+
 	ops, passed int // requests sent; revisions without an event
+	timedOut    int // writes whose caller gave up
 }
 
 func newPair(t *testing.T, l layout) *pair {
 	t.Helper()
 	p := &pair{layout: l, plain: plainStore(t), ids: make([]*pb.ResponseHeader, 2)}
-	cluster := metaetcdtest.New(t, l.members, metaetcdtest.WithSharding(l.sharding), metaetcdtest.WithPlacement(l.rules...), metaetcdtest.WithUnsafeNoFsync())
-	for range p.ids {
-		cli := cluster.Client(t)
-		p.clients = append(p.clients, cli)
-		p.metas = append(p.metas, metaStore(t, cli))
-	}
+	cluster := metaetcdtest.New(t, l.members, metaetcdtest.WithSharding(l.sharding), metaetcdtest.WithPlacement(l.rules...),
+		metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
+			cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(p.holdAtDeadline))
+		}))
+	first, second := cluster.Client(t), cluster.Client(t)
+	p.clients = []*metaetcd.Client{first, second}
+	p.metas = []*store{metaStore(t, first), metaStore(t, second)}
+	etcdClient := second.NewEtcdClient()
+	p.metas[1].kv, p.metas[1].watcher, p.metas[1].lessor = etcdClient, etcdClient, etcdClient
 	return p
 }
 
@@ -170,18 +178,23 @@ func (p *pair) run(t *rapid.T, s step) {
 	}
 }
 
-// askMeta translates the request's revisions and sends it to the meta cluster.
-func (p *pair) askMeta(ctx context.Context, s step) result {
-	var translated any
+// askMeta translates the request's revisions and sends it to the meta cluster. It then
+// overwrites what it has sent and received.
+func (p *pair) askMeta(ctx context.Context, s step) (r result) {
 	switch req := s.req.(type) {
 	case streamed:
-		translated = streamed{p.revs.request(req.RangeRequest).(*pb.RangeRequest)}
+		r = ask(ctx, p.metas[s.client], streamed{p.revs.request(req.RangeRequest).(*pb.RangeRequest)}, s.wire)
 	case renewed:
-		translated = req
-	default:
-		translated = p.revs.request(s.req.(proto.Message))
+		r = ask(ctx, p.metas[s.client], req, s.wire)
+	case proto.Message:
+		translated := p.revs.request(req)
+		r = ask(ctx, p.metas[s.client], translated, s.wire)
+		overwrite(translated)
 	}
-	return ask(ctx, p.metas[s.client], translated, s.wire)
+	if r.err == nil {
+		r.resp = consume(r.resp)
+	}
+	return r
 }
 
 // askPlain sends a request to the plain etcd. A response to KeysOnly has the leases.
@@ -224,7 +237,6 @@ func (p *pair) refreshRevision(t *rapid.T) {
 // compare fails the test if the responses differ. It first adds a write's
 // revision to the mapping.
 func (p *pair) compare(t *rapid.T, client int, plain, meta proto.Message) {
-	meta = proto.Clone(meta) // the meta cluster may share its responses
 	ph, mh := headerOf(plain), headerOf(meta)
 	if mh == nil || ph == nil {
 		t.Fatalf("response without a header\nplain: %s\nmeta:  %s", format(plain), format(meta))

@@ -185,10 +185,8 @@ func (r *revisions) keyValue(kv *mvccpb.KeyValue) {
 	}
 }
 
-// eventOf translates a meta cluster's event to the plain etcd's revisions. It
-// returns a copy because watches can share events.
+// eventOf translates a meta cluster's event to the plain etcd's revisions.
 func (r *revisions) eventOf(ev *mvccpb.Event) *mvccpb.Event {
-	ev = proto.Clone(ev).(*mvccpb.Event)
 	r.keyValue(ev.Kv)
 	r.keyValue(ev.PrevKv)
 	return ev

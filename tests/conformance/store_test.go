@@ -195,14 +195,19 @@ func (s *store) renew(ctx context.Context, req renewed) (proto.Message, error) {
 }
 
 func (s *store) getStream(ctx context.Context, req *pb.RangeRequest) (proto.Message, error) {
-	chunks, err := s.kv.GetStream(ctx, string(req.Key), getOpts(req)...)
+	req = proto.CloneOf(req)
+	chunks, err := s.kv.GetStream(ctx, "", getOpts(req)...)
+	overwrite(req)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := clientv3.GetStreamToGetResponse(chunks)
-	for range chunks { // the producer blocks until the channel is drained
+	resp := &pb.RangeResponse{}
+	for chunk := range chunks {
+		if err = chunk.Err(); err == nil {
+			proto.Merge(resp, consume(chunk.RangeResponse))
+		}
 	}
-	return (*pb.RangeResponse)(resp), err
+	return resp, err
 }
 
 // collect merges the chunks of a stream.

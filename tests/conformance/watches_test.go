@@ -32,13 +32,14 @@ type watched struct {
 	ended     bool
 	err       error
 	compacted int64
+	// overwrites is false for the plain etcd, because clientv3 gives the header of a
+	// progress notification to all watches of a stream.
+	overwrites bool
 }
 
 func startWatch(ctx context.Context, w clientv3.Watcher, req *pb.WatchCreateRequest) (*watched, error) {
-	opts := []clientv3.OpOption{clientv3.WithRev(req.StartRevision), clientv3.WithCreatedNotify()}
-	if len(req.RangeEnd) > 0 {
-		opts = append(opts, clientv3.WithRange(string(req.RangeEnd)))
-	}
+	req = proto.CloneOf(req)
+	opts := []clientv3.OpOption{withBuffers(req.Key, req.RangeEnd, nil), clientv3.WithRev(req.StartRevision), clientv3.WithCreatedNotify()}
 	if req.PrevKv {
 		opts = append(opts, clientv3.WithPrevKV())
 	}
@@ -52,7 +53,8 @@ func startWatch(ctx context.Context, w clientv3.Watcher, req *pb.WatchCreateRequ
 			opts = append(opts, clientv3.WithFilterDelete())
 		}
 	}
-	one := &watched{ctx: ctx, responses: w.Watch(ctx, string(req.Key), opts...), from: req.StartRevision, fragment: req.Fragment}
+	one := &watched{ctx: ctx, responses: w.Watch(ctx, "", opts...), from: req.StartRevision, fragment: req.Fragment}
+	overwrite(req)
 	select {
 	case resp, open := <-one.responses:
 		if resp.Created {
@@ -75,6 +77,9 @@ func (w *watched) take(resp clientv3.WatchResponse, open bool) error {
 		w.ended = true
 		return nil
 	}
+	if w.overwrites {
+		defer overwrite(&pb.WatchResponse{Header: resp.Header, Events: resp.Events})
+	}
 	if resp.IsProgressNotify() {
 		w.progress = max(w.progress, resp.Header.Revision)
 		return nil
@@ -92,7 +97,7 @@ func (w *watched) take(resp clientv3.WatchResponse, open bool) error {
 		case rev > resp.Header.Revision:
 			return fmt.Errorf("an event of revision %d under a header of %d", rev, resp.Header.Revision)
 		}
-		w.events, w.last = append(w.events, ev), rev
+		w.events, w.last = append(w.events, proto.CloneOf(ev)), rev
 	}
 	return nil
 }
@@ -157,6 +162,7 @@ func (ws *watches) start(t *rapid.T, client int, req *pb.WatchCreateRequest) {
 	if w.meta, err = startWatch(ctx, ws.metas[w.client].watcher, metaReq); err != nil {
 		t.Fatalf("meta: %v", err)
 	}
+	w.meta.overwrites = true
 	if rank := ws.revs.rank(w.meta.created); rank != w.plain.created && w.meta.created+w.plain.created > 0 {
 		t.Fatalf("created at revision %d, on plain at %d", rank, w.plain.created)
 	}

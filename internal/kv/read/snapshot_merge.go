@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -86,15 +85,15 @@ func (c *cursor) next() bool {
 
 func (c *cursor) step() { c.kv, c.base = c.base[0], c.base[1:] }
 
-// copyOf copies a pair from the log, which all readers share. The bytes of key
-// and value stay shared and must not be modified.
+// copyOf copies a pair from the log, which all readers share. The caller of a list
+// owns its pairs, and package bridge does not copy them again.
 func copyOf(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return &mvccpb.KeyValue{
-		Key:            slices.Clip(kv.Key), // an append must not write to shared memory
+		Key:            bytes.Clone(kv.Key),
 		CreateRevision: kv.CreateRevision,
 		ModRevision:    kv.ModRevision,
 		Version:        kv.Version,
-		Value:          slices.Clip(kv.Value),
+		Value:          bytes.Clone(kv.Value),
 		Lease:          kv.Lease,
 	}
 }

@@ -28,7 +28,7 @@ type State struct {
 }
 
 // AfterPut returns the state that a put at a stamp and a member revision leaves. s must
-// be absent or have its value. The result shares no memory with the request.
+// be absent or have its value.
 func (s State) AfterPut(put *pb.PutRequest, stamp, rev int64) State {
 	h, value := headerAndValue(put, s, stamp)
 	after := State{MemberMod: rev, MemberCreate: s.MemberCreate, VersionBase: h.VersionBase, HasValue: true}
@@ -36,7 +36,7 @@ func (s State) AfterPut(put *pb.PutRequest, stamp, rev int64) State {
 		after.MemberCreate = rev
 	}
 	after.KV = &mvccpb.KeyValue{
-		Key: bytes.Clone(put.Key), Value: bytes.Clone(value),
+		Key: put.Key, Value: value,
 		CreateRevision: h.Create, ModRevision: stamp, Version: s.KV.GetVersion() + 1, Lease: h.Lease,
 	}
 	return after

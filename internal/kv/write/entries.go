@@ -1,7 +1,6 @@
 package write
 
 import (
-	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -50,7 +49,7 @@ func (d *rangeDeletes) collect(req *pb.TxnRequest, resp *pb.TxnResponse) {
 		d.collect(ops[i].GetRequestTxn(), r.GetResponseTxn())
 		del := ops[i].GetRequestDeleteRange()
 		if n := r.GetResponseDeleteRange().GetDeleted(); n > 0 && len(del.RangeEnd) > 0 {
-			d.ranges = append(d.ranges, keyspace.RangeOf(bytes.Clone(del.Key), bytes.Clone(del.RangeEnd)))
+			d.ranges = append(d.ranges, keyspace.RangeOf(del.Key, del.RangeEnd))
 			d.keys += n
 		}
 	}

@@ -101,34 +101,6 @@ func TestSwapsThatHaveLostAreNotSent(t *testing.T) {
 	})
 }
 
-// A caller gives up on a put that is in flight, and reuses its buffer. The put commits.
-func TestASharedValueIsTheOneThatWasSent(t *testing.T) {
-	run(t, func(t *testing.T, w *world) {
-		key := w.Key(1, 0)
-		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "0"))
-		thaw := w.Gates[1].Freeze(etcdfake.Writes)
-		ctx, giveUp := context.WithTimeout(t.Context(), time.Second)
-		defer giveUp()
-		put := kvtest.Put(key, "1")
-		var swapping sync.WaitGroup
-		swapping.Go(func() {
-			time.Sleep(time.Second / 2)
-			unlessOne := &pb.Compare{Key: []byte(key), Target: pb.Compare_VALUE, Result: pb.Compare_NOT_EQUAL}
-			unlessOne.TargetUnion = &pb.Compare_Value{Value: []byte("1")}
-			resp, err := w.Writes.Do(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{unlessOne}, Success: []*pb.RequestOp{kvtest.Put(key, "3")}})
-			if assert.NoError(t, err) {
-				assert.False(t, resp.Succeeded)
-			}
-		})
-		_, err := w.Writes.Do(ctx, &pb.TxnRequest{Compare: []*pb.Compare{valueIs(key, "0")}, Success: []*pb.RequestOp{put}})
-		require.Error(t, err)
-		put.GetRequestPut().Value[0] = '2'
-		thaw()
-		swapping.Wait()
-		require.Equal(t, "1", string(w.get(key).Value))
-	})
-}
-
 // Each caller also puts a key whose state is read while its stamp is allocated.
 func TestGuardedSwapsThatHaveLostTakeNoStamps(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {

@@ -54,13 +54,6 @@ func (v *sharedValues) release(keys []string) {
 	}
 }
 
-// isHeld reports whether a running transaction needs a key's value.
-func (v *sharedValues) isHeld(key []byte) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.entries[string(key)] != nil
-}
-
 // get returns a key's latest known state, and a member revision at which it was current.
 func (v *sharedValues) get(key []byte) (_ translate.State, rev int64, found bool) {
 	v.mu.Lock()
