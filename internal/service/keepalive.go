@@ -14,8 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// LeaseKeepAlive renews leases concurrently. The response for an expired lease
-// waits until its keys are deleted, which must not delay the other leases.
+// LeaseKeepAlive renews leases concurrently, so unlike etcd it keeps the order of
+// responses only for each lease. The response for an expired lease waits until its keys
+// are deleted on every member, and the other leases would expire behind it.
 func (s *Lease) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
 	// Both goroutines end with the stream, when this method returns.

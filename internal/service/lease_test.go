@@ -154,3 +154,23 @@ func TestKeepAliveForNewGrantSupersedesEarlierOne(t *testing.T) {
 		}
 	})
 }
+
+// Responses in the order of their requests would let the live lease expire.
+func TestKeepAliveOvertakesOneThatWaitsForAMember(t *testing.T) {
+	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
+		const unknown, live = 7, 8
+		s := leasesOf(w)
+		_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: live, TTL: 30})
+		require.NoError(t, err)
+		w.Cluster.Members[1].SetDown(true)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		stream, err := bridge.LeaseClient(s).LeaseKeepAlive(ctx)
+		require.NoError(t, err)
+		require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: unknown}))
+		require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: live}))
+		resp, err := stream.Recv()
+		require.NoError(t, err)
+		require.EqualValues(t, live, resp.ID)
+	})
+}
