@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -52,6 +51,8 @@ type Compactor struct {
 	finished []atomic.Int64
 	// owedToHome is the last compaction that this process could not record on the home member.
 	owedToHome syncutil.Watermark
+	// permitted is when checkPermission has last asked the members with success, or nil.
+	permitted atomic.Pointer[time.Time]
 }
 
 // New returns a Compactor. Call Run once the engine is open.
@@ -72,7 +73,8 @@ func (c *Compactor) isDamaged(m *member.Member) bool { return c.Guards[m.Index].
 // interrupted call.
 //
 // Compact waits for an unreachable member only if it can reach no member, or if the
-// request is physical. It leaves out a damaged member, and then returns that member's
+// request is physical. As in etcd, a physical request returns even ErrCompacted only once
+// the space is free. Compact leaves out a damaged member, and then returns that member's
 // error. Other errors are ErrCompacted, ErrFutureRev, or name the member. The header
 // covers the current revision.
 func (c *Compactor) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.ResponseHeader, error) {
@@ -84,6 +86,9 @@ func (c *Compactor) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.R
 	err := c.Reads.Serve(ctx, func(f *feed.Feed) error {
 		return c.retry(ctx, func() error { return c.planAndCompact(ctx, f, call) })
 	})
+	if r.Physical && errors.Is(err, rpctypes.ErrGRPCCompacted) {
+		err = cmp.Or(c.finishRecorded(ctx), err)
+	}
 	if call.begun && errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		err = nil // A later compaction has overtaken this one.
 	}
@@ -121,7 +126,7 @@ func (c *Compactor) retry(ctx context.Context, attempt func() error) error {
 func (c *Compactor) planAndCompact(ctx context.Context, f *feed.Feed, call *call) error {
 	rev := call.req.Revision
 	current, err := c.currentUnlessBlocked(ctx, f, rev)
-	var p plan
+	var p *plan
 	switch {
 	case errors.Is(err, errNoFence):
 		p, err = c.planFromMembers(ctx, rev)
@@ -145,7 +150,8 @@ func (c *Compactor) planAndCompact(ctx context.Context, f *feed.Feed, call *call
 // for that member may reach beyond the end of the period.
 func (c *Compactor) isFrozen(epoch int64) bool { return epoch >= format.FreezeEpoch(c.Clock.Epoch()) }
 
-// plan says how far to compact each member.
+// plan says how far to compact each member. The steps of a compaction update it, each
+// goroutine at the index of its own member.
 type plan struct {
 	rev int64
 	// memberRevs has each member's last revision before any stamp at or above
@@ -157,18 +163,18 @@ type plan struct {
 	leftOut []error
 }
 
-func (c *Compactor) newPlan(rev int64) plan {
-	return plan{rev: rev, memberRevs: make([]int64, len(c.Members)), leftOut: make([]error, len(c.Members))}
+func (c *Compactor) newPlan(rev int64) *plan {
+	return &plan{rev: rev, memberRevs: make([]int64, len(c.Members)), leftOut: make([]error, len(c.Members))}
 }
 
 // planFromLog plans a compaction at rev, given the current revision, which must
 // be closed.
-func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current int64) (p plan, err error) {
+func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current int64) (p *plan, err error) {
 	if rev < 1 {
-		return p, rpctypes.ErrGRPCCompacted
+		return nil, rpctypes.ErrGRPCCompacted
 	}
 	if rev > current {
-		return p, rpctypes.ErrGRPCFutureRev
+		return nil, rpctypes.ErrGRPCFutureRev
 	}
 	p = c.newPlan(rev)
 	return p, c.planEach(ctx, p, func(ctx context.Context, m *member.Member) (err error) {
@@ -188,7 +194,7 @@ func (c *Compactor) planFromLog(ctx context.Context, f *feed.Feed, rev, current 
 }
 
 // keepPast applies withinPast to a plan.
-func (c *Compactor) keepPast(p plan) {
+func (c *Compactor) keepPast(p *plan) {
 	for i, m := range c.Members {
 		p.memberRevs[i] = withinPast(c.Record, m.Name, p.rev, p.memberRevs[i])
 	}
@@ -206,14 +212,17 @@ func withinPast(t format.TopologyRecord, name string, rev, memberRev int64) int6
 }
 
 // compact records a plan, and carries it out.
-func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, call *call) error {
+func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p *plan, call *call) error {
 	if compacted := c.Feeds.Compacted.Load(); p.rev <= compacted && !call.begun {
 		if p.rev > 0 && call.req.Revision >= compacted {
-			c.repeat(ctx, p, compacted, call.req.Physical)
+			c.repeat(ctx, p, compacted)
 		}
 		return rpctypes.ErrGRPCCompacted
 	}
-	err := c.record(ctx, p, p.rev)
+	if err := c.checkPermission(ctx, p); err != nil {
+		return err
+	}
+	err := c.record(ctx, p)
 	if call.begun && errors.Is(err, rpctypes.ErrGRPCCompacted) {
 		err = nil
 	}
@@ -229,7 +238,7 @@ func (c *Compactor) compact(ctx context.Context, f *feed.Feed, p plan, call *cal
 
 // compactAll compacts the members as planned. A failure on one member does not keep the
 // others from freeing space.
-func (c *Compactor) compactAll(ctx context.Context, p plan, physical bool) error {
+func (c *Compactor) compactAll(ctx context.Context, p *plan, physical bool) error {
 	err := syncutil.FanOutAll(len(c.Members)+1, func(i int) (err error) {
 		if i == len(c.Members) {
 			return c.compactFullCoordinator(ctx, physical)
@@ -254,7 +263,7 @@ func (c *Compactor) compactAll(ctx context.Context, p plan, physical bool) error
 
 // awaitMember takes a member that was unreachable back into a plan, once it has returned.
 // If that fails, the member stays left out with the new error.
-func (c *Compactor) awaitMember(ctx context.Context, p plan, m *member.Member) {
+func (c *Compactor) awaitMember(ctx context.Context, p *plan, m *member.Member) {
 	if !isUnreachable(p.leftOut[m.Index]) {
 		return
 	}
@@ -277,11 +286,13 @@ const repeatWait = time.Second
 // been interrupted. Most repeats have nothing left to do, so it skips the members that
 // are down, and continues in the background after repeatWait. What fails is left to
 // catchup.go.
-func (c *Compactor) repeat(ctx context.Context, p plan, compacted int64, physical bool) {
+func (c *Compactor) repeat(ctx context.Context, p *plan, compacted int64) {
+	toRecord := c.newPlan(compacted) // Recording runs beside compacting, and leaves out members by itself.
 	for i, m := range c.Members {
 		c.finished[i].Store(0)
 		if !m.Up() {
 			p.leftOut[i] = wire.Unavailable(m.Name)
+			toRecord.leftOut[i] = p.leftOut[i]
 		}
 	}
 	waiting, finished := context.WithTimeout(ctx, repeatWait)
@@ -292,9 +303,22 @@ func (c *Compactor) repeat(ctx context.Context, p plan, compacted int64, physica
 		defer cancel()
 		var recording sync.WaitGroup
 		defer recording.Wait()
-		unshared := plan{leftOut: slices.Clone(p.leftOut)}
-		recording.Go(func() { _ = c.record(ctx, unshared, compacted) })
-		_ = c.compactAll(ctx, p, physical)
+		recording.Go(func() { _ = c.record(ctx, toRecord) })
+		_ = c.compactAll(ctx, p, false)
 	})
 	<-waiting.Done()
+}
+
+// finishRecorded waits until every member has freed the space of the recorded compaction,
+// whichever process has begun it. Scripts defragment after a physical Compact, and take
+// ErrCompacted for the success of an earlier attempt.
+func (c *Compactor) finishRecorded(ctx context.Context) error {
+	if err := member.ReadCompacted(ctx, c.Members, func(rev int64) { c.Feeds.Compacted.Raise(rev) }); err != nil {
+		return err
+	}
+	p := c.newPlan(c.Feeds.Compacted.Load())
+	for i, m := range c.Members {
+		p.leftOut[i] = unreachableError{m.Name} // so that awaitMember plans for it
+	}
+	return c.compactAll(ctx, p, true)
 }

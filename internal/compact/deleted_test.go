@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -117,10 +116,7 @@ func TestRepeatFreesALargeDeleteOnTheOtherMembers(t *testing.T) {
 			w.Put(w.Key(i, 0), strings.Repeat("v", 300<<10))
 		}
 		compaction := &pb.CompactionRequest{Revision: fakemeta.Do(t, w.Engine, kvtest.DeleteTxn("k", "l"))}
-		thaw := w.Gates[1].Freeze(func(req proto.Message) bool {
-			_, compacts := req.(*pb.CompactionRequest)
-			return compacts
-		})
+		thaw := w.Gates[1].Freeze(discardsHistory)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := w.Compact(ctx, compaction)

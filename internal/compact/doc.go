@@ -6,7 +6,7 @@
 // automatic compaction.
 //
 //   - compact.go translates the revision, and compacts the members.
-//     record.go stores the compacted revision.
+//     permission.go checks that they allow it, and record.go stores the compacted revision.
 //   - nospace.go plans without the closed revision, while a member takes no writes.
 //   - unreachable.go leaves out the members that are damaged or unreachable.
 //   - catchup.go lets every process finish the recorded compaction in the background.
@@ -24,6 +24,7 @@
 //     must begin at R+1 instead: after a [Direct] compaction, and if R was a large
 //     delete on a member that is short of space.
 //   - If a compaction is interrupted, repeating the call finishes it.
+//   - A compaction that a member does not permit changes nothing.
 //   - A member that is full, damaged or unreachable does not keep the others from
 //     freeing space.
 //   - A recorded compaction reaches every member that some process can reach, without

@@ -63,7 +63,7 @@ func (c *Compactor) takesNoFence(ctx context.Context, m *member.Member) bool {
 //
 // The plan stops at the highest revision that a member has recorded. Revisions
 // above it are empty, and a rebuilt clock may allocate them again.
-func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (plan, error) {
+func (c *Compactor) planFromMembers(ctx context.Context, rev int64) (*plan, error) {
 	p := c.newPlan(rev)
 	records := make([]member.Records, len(c.Members))
 	err := c.planEach(ctx, p, func(ctx context.Context, m *member.Member) (err error) {

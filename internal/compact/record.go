@@ -15,20 +15,20 @@ import (
 
 // record stores the compacted revision on the home member, and leaves out the members
 // that turn out to be unreachable. It returns ErrCompacted if the record is already at
-// or above rev.
+// or above the plan's revision.
 //
 // If the home member is full or left out, every other member stores the revision,
 // because processes follow the highest record of all members. One copy would not do: its
 // member may fail just as the home member returns. If no member has space, other
 // processes learn of the compaction only when a member rejects their reads.
-func (c *Compactor) record(ctx context.Context, p plan, rev int64) error {
-	if answered, err := c.recordOn(ctx, p, c.Home.Index, rev); answered {
+func (c *Compactor) record(ctx context.Context, p *plan) error {
+	if answered, err := c.recordOn(ctx, p, c.Home.Index); answered {
 		return err
 	}
 	answered, errs := make([]bool, len(c.Members)), make([]error, len(c.Members))
 	_ = syncutil.FanOutAll(len(c.Members), func(i int) error {
 		if i != c.Home.Index {
-			answered[i], errs[i] = c.recordOn(ctx, p, i, rev)
+			answered[i], errs[i] = c.recordOn(ctx, p, i)
 		}
 		return nil
 	})
@@ -37,15 +37,15 @@ func (c *Compactor) record(ctx context.Context, p plan, rev int64) error {
 		err = errs[first] // One member must decide between two concurrent calls.
 	}
 	if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
-		c.owedToHome.Raise(rev)
+		c.owedToHome.Raise(p.rev)
 	}
 	return err
 }
 
 // recordOn raises one member's record. answered is false if the member is full or left out.
-func (c *Compactor) recordOn(ctx context.Context, p plan, i int, rev int64) (answered bool, err error) {
+func (c *Compactor) recordOn(ctx context.Context, p *plan, i int) (answered bool, err error) {
 	m := c.Members[i]
-	err = c.step(ctx, p, m, func(ctx context.Context) error { return m.RaiseCompacted(ctx, rev) })
+	err = c.step(ctx, p, m, func(ctx context.Context) error { return m.RaiseCompacted(ctx, p.rev) })
 	return p.leftOut[i] == nil && !wire.IsFull(err), err
 }
 

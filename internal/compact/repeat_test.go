@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
@@ -25,6 +26,12 @@ func overwriteOnEachMember(w fakemeta.World) (last int64) {
 		last = w.Put(w.Key(i%len(w.Gates), 0), "v")
 	}
 	return last
+}
+
+// discardsHistory reports whether a request is a compaction, and not the check of the permission.
+func discardsHistory(req proto.Message) bool {
+	compaction, _ := req.(*pb.CompactionRequest)
+	return compaction.GetRevision() > 0
 }
 
 func compactWithinAMinute(t *testing.T, e *engine.Engine, rev int64) error {
@@ -39,7 +46,7 @@ func TestRepeatedCompactFinishesAnInterruptedOne(t *testing.T) {
 		last := overwriteOnEachMember(w)
 		for i, m := range w.Cluster.Members {
 			m.SetFull(true)
-			w.Gates[i].Freeze(func(req proto.Message) bool { _, ok := req.(*pb.CompactionRequest); return ok })
+			w.Gates[i].Freeze(discardsHistory)
 		}
 		require.Error(t, compactWithinAMinute(t, w.Engine, last))
 		for i, m := range w.Cluster.Members {
@@ -69,11 +76,33 @@ func TestRepeatedCompactRaisesTheHomeMembersRecord(t *testing.T) {
 
 			home.SetFull(stillFull)
 			require.ErrorIs(t, compactWithinAMinute(t, other, last), rpctypes.ErrGRPCCompacted)
+			time.Sleep(2 * time.Second) // If it is still full, the attempts in the background fail.
 			home.SetFull(false)
 			time.Sleep(time.Second)
 			require.Equal(t, format.Number(last), home.Get(format.KeyCompacted))
 		})
 	}
+}
+
+// The home member rejects the record once, as it does while a move freezes it.
+func TestCompactThatMeetsAFreezeTriesAgain(t *testing.T) {
+	fakemeta.Run(t, 3, func(t *testing.T, w fakemeta.World) {
+		last, frozen := overwriteOnEachMember(w), false
+		w.Gates[0].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if txn, _ := req.(*pb.TxnRequest); len(txn.GetCompare()) == 2 && string(txn.Compare[0].Key) == format.KeyCompacted {
+				w.Gates[0].Set(nil)
+				txn.Compare[1] = request.EpochBelow(0)
+				frozen = true
+			}
+			return do()
+		})
+		require.NoError(t, compactWithinAMinute(t, w.Engine, last))
+		require.True(t, frozen)
+		require.Equal(t, format.Number(last), w.Cluster.Members[0].Get(format.KeyCompacted))
+		for _, m := range w.Cluster.Members {
+			require.Positive(t, m.Compacted())
+		}
+	})
 }
 
 func TestRepeatedCompactDoesNotWaitForUnavailableClusters(t *testing.T) {

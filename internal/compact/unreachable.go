@@ -58,7 +58,7 @@ func whileReachable(ctx context.Context, m *member.Member, step func(context.Con
 
 // step runs a step of a compaction for a member, unless the plan leaves the member out.
 // If the member is damaged or unreachable, step leaves it out and returns nil.
-func (c *Compactor) step(ctx context.Context, p plan, m *member.Member, step func(context.Context) error) error {
+func (c *Compactor) step(ctx context.Context, p *plan, m *member.Member, step func(context.Context) error) error {
 	if p.leftOut[m.Index] == nil {
 		p.leftOut[m.Index] = c.Guards[m.Index].Err()
 	}
@@ -74,7 +74,7 @@ func (c *Compactor) step(ctx context.Context, p plan, m *member.Member, step fun
 }
 
 // planEach runs a step of planning for all members at once.
-func (c *Compactor) planEach(ctx context.Context, p plan, step func(context.Context, *member.Member) error) error {
+func (c *Compactor) planEach(ctx context.Context, p *plan, step func(context.Context, *member.Member) error) error {
 	err := syncutil.FanOut(ctx, len(c.Members), func(ctx context.Context, i int) error {
 		return c.step(ctx, p, c.Members[i], func(ctx context.Context) error { return step(ctx, c.Members[i]) })
 	})
@@ -83,7 +83,7 @@ func (c *Compactor) planEach(ctx context.Context, p plan, step func(context.Cont
 
 // noneRemains returns an error if all members are left out: an unreachableError, unless
 // all are damaged.
-func (p plan) noneRemains() error {
+func (p *plan) noneRemains() error {
 	if slices.Contains(p.leftOut, nil) {
 		return nil
 	}

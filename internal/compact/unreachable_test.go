@@ -102,7 +102,7 @@ func TestCompactLeavesOutAMemberThatIsDown(t *testing.T) {
 // The member's watch stream lives, so it never counts as down. Like etcd, it gives up on each
 // request after a while.
 func TestCompactLeavesOutAMemberWhoseDisksHaveStalled(t *testing.T) {
-	tier.Set(t, tier.Long)
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpaceTest(t)
 		s.Gates[0].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
@@ -120,24 +120,33 @@ func TestCompactLeavesOutAMemberWhoseDisksHaveStalled(t *testing.T) {
 	})
 }
 
+// So does a call that is repeated meanwhile, or that names an older revision.
 func TestPhysicalCompactionWaitsForAMemberAfterTheOthers(t *testing.T) {
-	tier.Set(t, tier.Long)
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpaceTest(t)
 		s.failUnderAWrite(0)
-		result := s.start(s.other, &pb.CompactionRequest{Revision: s.last, Physical: true})
-		time.Sleep(30 * time.Second)
-		require.Empty(t, result)
+		first := s.start(s.other, &pb.CompactionRequest{Revision: s.last, Physical: true})
+		time.Sleep(15 * time.Second)
 		require.Equal(t, []bool{false, true, true}, s.compacted())
+		repeated := s.start(s.writer, &pb.CompactionRequest{Revision: s.last, Physical: true})
+		older := s.start(s.writer, &pb.CompactionRequest{Revision: s.first, Physical: true})
+		time.Sleep(15 * time.Second)
+		require.Empty(t, first)
+		require.Empty(t, repeated)
+		require.Empty(t, older)
+
 		s.Members[0].SetDown(false)
-		require.NoError(t, <-result)
+		require.ErrorIs(t, <-repeated, rpctypes.ErrGRPCCompacted)
 		require.Positive(t, s.Members[0].Compacted())
+		require.ErrorIs(t, <-older, rpctypes.ErrGRPCCompacted)
+		require.NoError(t, <-first)
 	})
 }
 
 // All members fail: before the call, or just after the home member has applied the record.
 func TestCompactWaitsWhileItCanReachNoMember(t *testing.T) {
-	tier.Set(t, tier.Long)
+	tier.Set(t, tier.CI)
 	for name, recorded := range map[string]bool{"before the record": false, "after the record": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -172,7 +181,7 @@ func TestCompactWaitsWhileItCanReachNoMember(t *testing.T) {
 
 // Every process that knew of the compaction is gone, and so is the first member that has recorded it.
 func TestARecordOutlastsASecondFault(t *testing.T) {
-	tier.Set(t, tier.Long)
+	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpaceTest(t)
 		s.failUnderAWrite(0)

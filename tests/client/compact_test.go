@@ -74,6 +74,6 @@ func raisesCompacted(req any) bool {
 }
 
 func compacts(req any) bool {
-	_, ok := req.(*pb.CompactionRequest)
-	return ok
+	compaction, _ := req.(*pb.CompactionRequest)
+	return compaction.GetRevision() > 0 // not the check of the permission
 }

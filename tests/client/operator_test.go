@@ -214,6 +214,8 @@ func TestAuth(t *testing.T) {
 	_, err = cli.Compact(within(t, waitTimeout), 2)
 	require.ErrorIs(t, err, rpctypes.ErrPermissionDenied, "etcd allows only root to compact")
 	require.ErrorContains(t, err, "to compact, the role root")
+	_, err = cli.Get(within(t, waitTimeout), "k", clientv3.WithRev(1))
+	require.NoError(t, err, "a compaction that is refused changes nothing")
 	_, err = login(t, cluster.Members[0], "other").Put(within(t, waitTimeout), "k", "stray")
 	require.Equal(t, rpctypes.ErrPermissionDenied, err)
 }
