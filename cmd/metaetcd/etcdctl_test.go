@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -127,7 +128,10 @@ func alarms(t *testing.T, ctl etcdctl, cluster *metaetcdtest.Cluster) {
 		Action: pb.AlarmRequest_ACTIVATE, MemberID: status.Header.MemberId, Alarm: pb.AlarmType_NOSPACE,
 	})
 	require.NoError(t, err)
-	want := fmt.Sprintf(`^memberID:%d +alarm:NOSPACE\n$`, status.Header.MemberId)
+	hexID, _, _ := strings.Cut(ctl.run("member", "list"), ",")
+	id, err := strconv.ParseUint(hexID, 16, 64)
+	require.NoError(t, err)
+	want := fmt.Sprintf(`^memberID:%d +alarm:NOSPACE\n$`, id)
 	require.Regexp(t, want, ctl.run("alarm", "list"))
 	out, err := ctl.try("", "endpoint", "health")
 	require.Error(t, err)

@@ -56,6 +56,8 @@ func TestHealthChecksOfEtcdClients(t *testing.T) {
 		st, err := c.status()
 		require.NoError(t, err)
 		require.Zero(t, st.Leader)
+		require.Contains(t, st.Errors, rpctypes.ErrNoLeader.Error())
+		require.Greater(t, st.DbSizeQuota, st.DbSize, "of the member that responds")
 		require.ErrorIs(t, c.listMembers(&pb.MemberListRequest{Linearizable: true}), rpctypes.ErrGRPCNoLeader)
 		require.NoError(t, c.listMembers(&pb.MemberListRequest{}))
 	}

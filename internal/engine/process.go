@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -24,6 +23,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/watch"
+	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/observe"
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -91,7 +91,7 @@ func newProcess(cfg Config) (_ *Process, err error) {
 		cfg:      cfg,
 		timeout:  cfg.Timeout,
 		logger:   cfg.Logger,
-		memberID: rand.Uint64() | 1,
+		memberID: maintenance.NewMemberID(),
 		stopper:  syncutil.NewStopper(context.Background()),
 		replaced: notify.NewNotifier(),
 		dir:      directory.New(cfg.Clusters()),

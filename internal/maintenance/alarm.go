@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -15,8 +16,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Alarm implements pb.MaintenanceServer. It covers the alarms of all clusters,
-// which carry the IDs of the etcd servers that raised them.
+// Alarm implements pb.MaintenanceServer. It presents the alarms of all clusters as
+// those of this process, one for each type. Disarming with the ID of any process, or
+// with 0, covers all clusters. The ID of a server within a cluster covers that server.
 //
 // A response cannot name a cluster that was skipped, and an error cannot carry
 // the alarms of the others, which clientv3 must list before it can disarm them.
@@ -33,9 +35,19 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 	}
 	h := s.Header(ctx)
 	resp := &pb.AlarmResponse{Header: h}
+	id := h.MemberId
+	if r.Action == pb.AlarmRequest_DEACTIVATE && r.MemberID != 0 {
+		id = r.MemberID
+	}
+	var types []pb.AlarmType
 	var problems []string
 	for _, found := range syncutil.OnEach(s.Clusters(), func(c Cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
-		resp.Alarms, problems = append(resp.Alarms, found.alarms...), append(problems, found.problems...)
+		types = append(types, found.types...)
+		problems = append(problems, found.problems...)
+	}
+	slices.Sort(types)
+	for _, alarm := range slices.Compact(types) {
+		resp.Alarms = append(resp.Alarms, &pb.AlarmMember{MemberID: id, Alarm: alarm})
 	}
 	if len(problems) > 0 {
 		s.Logger.Warn("skipped the alarms of a cluster", zap.Strings("problems", problems))
@@ -47,7 +59,7 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 }
 
 type clusterAlarms struct {
-	alarms   []*pb.AlarmMember // listed or disarmed
+	types    []pb.AlarmType // of the alarms that were listed or disarmed
 	problems []string
 }
 
@@ -66,19 +78,28 @@ func (s *Service) alarmsOf(ctx context.Context, c Cluster, r *pb.AlarmRequest) (
 	defer cancel()
 	listed, err := c.Servers.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
 	for _, a := range listed.GetAlarms() {
+		if !covers(r, a) {
+			continue
+		}
 		if r.Action == pb.AlarmRequest_DEACTIVATE {
-			if r.MemberID != 0 && r.MemberID != a.MemberID || r.Alarm != pb.AlarmType_NONE && r.Alarm != a.Alarm {
-				continue
-			}
 			s.Logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
 			if _, err = c.Servers.Alarm(ctx, &pb.AlarmRequest{Action: r.Action, MemberID: a.MemberID, Alarm: a.Alarm}); err != nil {
 				break
 			}
 		}
-		found.alarms = append(found.alarms, a)
+		found.types = append(found.types, a.Alarm)
 	}
 	if err != nil {
 		found.problems = []string{fmt.Sprintf("%s: %v", c, wire.Plain(err))}
 	}
 	return found
+}
+
+// covers reports whether a request applies to the alarm of a server. As in etcd, a list
+// ignores the request's member ID.
+func covers(r *pb.AlarmRequest, a *pb.AlarmMember) bool {
+	if r.Alarm != pb.AlarmType_NONE && r.Alarm != a.Alarm {
+		return false
+	}
+	return r.Action == pb.AlarmRequest_GET || r.MemberID == 0 || isProcess(r.MemberID) || r.MemberID == a.MemberID
 }

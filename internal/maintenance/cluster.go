@@ -3,6 +3,7 @@ package maintenance
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -68,6 +69,32 @@ func SpaceOf(replies []wire.Reply[wire.Report]) (s Space) {
 		}
 	}
 	return s
+}
+
+// Combine returns the space of a meta cluster. Size is the sum of the members' sizes. Sums
+// would hide that one member is nearly full, so the other two fields follow the worst:
+//
+//   - Size by Quota is the highest such ratio of any member. Quota is 0 if any member's is.
+//   - InUse is the sum, or more if InUse by Quota would be below the ratio of a member.
+//
+// For example, sizes of 90 and 10 with quotas of 100 each give a size of 100 and a quota of 111.
+func Combine(members []Space) (total Space) {
+	for _, m := range members {
+		total.Size += m.Size
+		total.InUse += m.InUse
+	}
+	if total.Size == 0 || slices.ContainsFunc(members, func(m Space) bool { return m.Quota == 0 }) {
+		return total
+	}
+	var size, inUse float64 // the highest shares of a quota
+	for _, m := range members {
+		size = max(size, float64(m.Size)/float64(m.Quota))
+		inUse = max(inUse, float64(m.InUse)/float64(m.Quota))
+	}
+	quota := float64(total.Size) / size
+	total.Quota = int64(math.Round(quota))
+	total.InUse = max(total.InUse, int64(math.Round(inUse*quota)))
+	return total
 }
 
 // responds reports whether any of a cluster's servers has responded.

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -14,8 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Status implements pb.MaintenanceServer. Sizes are summed over the members.
-// Errors lists the problems of each cluster, prefixed with its name.
+// Status implements pb.MaintenanceServer. Its sizes combine the members that respond;
+// see [Combine]. Errors lists the problems of each cluster, prefixed with its name.
 //
 // The response has the version of etcd that metaetcd behaves like, whatever the
 // members run. Clients choose features by that version. For example, Kubernetes
@@ -32,14 +34,14 @@ func (s *Service) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRe
 		RaftTerm: h.RaftTerm, RaftIndex: uint64(h.Revision), RaftAppliedIndex: uint64(h.Revision),
 		DowngradeInfo: &pb.DowngradeInfo{},
 	}
-	noQuota := false // a member has none, or does not report it
+	var members []Space
 	for i, st := range found {
 		resp.Errors = append(resp.Errors, st.problems...)
-		if clusters[i].Member != "" {
-			resp.DbSize += st.Size
-			resp.DbSizeInUse += st.InUse
-			resp.DbSizeQuota += st.Quota
-			noQuota = noQuota || st.Quota == 0
+		for _, alarm := range presentedAlarms(st.alarms, h.MemberId) {
+			resp.Errors = append(resp.Errors, fmt.Sprintf("%s: %s", clusters[i], alarm))
+		}
+		if clusters[i].Member != "" && st.responds {
+			members = append(members, st.Space)
 		}
 	}
 	if !slices.ContainsFunc(found, func(st clusterStatus) bool { return st.responds }) {
@@ -47,13 +49,29 @@ func (s *Service) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusRe
 	}
 	if found[0].hasLeader && slices.ContainsFunc(found[1:], func(st clusterStatus) bool { return st.hasLeader }) {
 		resp.Leader = h.MemberId
+	} else {
+		resp.Errors = append(resp.Errors, rpctypes.ErrNoLeader.Error())
 	}
-	if noQuota { // The sum of the others could be below the size.
-		resp.DbSizeQuota = 0
-	}
-	// etcdctl divides by the size, which is unknown if no member has responded.
-	resp.DbSize = max(resp.DbSize, 1)
+	space := Combine(members)
+	resp.DbSize = max(space.Size, 1) // etcdctl divides by the size, which is unknown if no member has responded.
+	resp.DbSizeInUse = space.InUse
+	resp.DbSizeQuota = space.Quota
 	return resp, nil
+}
+
+var alarmMemberID = regexp.MustCompile(`memberID:\d+`)
+
+// presentedAlarms takes the errors in the statuses of a cluster's servers, and returns
+// each alarm once, under the member ID that Alarm lists it with.
+func presentedAlarms(errs []string, memberID uint64) (alarms []string) {
+	for _, text := range errs {
+		if text != rpctypes.ErrNoLeader.Error() {
+			text = strings.Join(strings.Fields(text), " ") // The spacing differs between builds of etcd.
+			alarms = append(alarms, alarmMemberID.ReplaceAllString(text, fmt.Sprint("memberID:", memberID)))
+		}
+	}
+	slices.Sort(alarms)
+	return slices.Compact(alarms)
 }
 
 type clusterStatus struct {
@@ -61,32 +79,26 @@ type clusterStatus struct {
 	responds  bool
 	hasLeader bool
 	problems  []string
+	alarms    []string // as the servers report them
 }
 
 func (c Cluster) status(ctx context.Context) clusterStatus {
 	replies := c.Survey(ctx, wire.Briefly)
 	st := clusterStatus{Space: SpaceOf(replies), responds: responds(replies), hasLeader: HasLeader(replies)}
-	var alarms []string
 	restricted := false
 	for _, r := range replies {
 		if !r.Value.HasLeader {
 			st.problems = append(st.problems, c.Problem(r.Endpoint, cmp.Or(r.Err, rpctypes.ErrNoLeader)))
 		}
 		if r.Value.HasLeader == st.hasLeader { // a server that is cut off from the others has outdated alarms
-			alarms = append(alarms, r.Value.Status.GetErrors()...)
+			st.alarms = append(st.alarms, r.Value.Status.GetErrors()...)
 			restricted = restricted || (st.hasLeader && r.Value.Status == nil)
 		}
 	}
 	if restricted {
 		ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 		defer cancel()
-		alarms = append(alarms, c.Servers.RestrictedAlarms(ctx)...)
-	}
-	slices.Sort(alarms)
-	for _, alarm := range slices.Compact(alarms) {
-		if alarm != rpctypes.ErrNoLeader.Error() {
-			st.problems = append(st.problems, fmt.Sprintf("%s: %s", c, alarm))
-		}
+		st.alarms = append(st.alarms, c.Servers.RestrictedAlarms(ctx)...)
 	}
 	return st
 }

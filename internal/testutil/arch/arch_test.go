@@ -76,7 +76,7 @@ var layers = []layer{
 		"etcd/wire lease log/feed log/watch"},
 	{name: "engine", imports: "admin/replace admin/reshard authstore bridge clock cluster/damage cluster/directory " +
 		"cluster/member cluster/registry cluster/topology compact etcd/wire kv/commit kv/crosstxn kv/read kv/translate kv/write " +
-		"lease log/feed log/history log/mergedlog log/watch observe"},
+		"lease log/feed log/history log/mergedlog log/watch maintenance observe"},
 	{name: "admin/repair", imports: "admin/bulk admin/freeze clock cluster/damage cluster/registry cluster/topology " +
 		"etcd/wire log/history log/mergedlog"},
 	{name: "service", imports: "authstore clock engine kv/read kv/translate lease log/watch maintenance"},

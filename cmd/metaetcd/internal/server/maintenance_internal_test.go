@@ -20,7 +20,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
-	"github.com/metaetcd/metaetcd/internal/maintenance"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -140,11 +139,4 @@ func TestDefragmentOutlastsItsCaller(t *testing.T) {
 		require.NoError(t, within(time.Hour))
 		require.Equal(t, []int32{3, 2, 2, 2}, counts())
 	})
-}
-
-func TestQuotaShowsTheFullestMember(t *testing.T) {
-	full, roomy := maintenance.Space{Size: 768, InUse: 100, Quota: 1024}, maintenance.Space{Size: 132, InUse: 100, Quota: 1024}
-	require.Equal(t, maintenance.Space{Size: 900, InUse: 200, Quota: 1200}, combine([]maintenance.Space{full, roomy}))
-	require.Equal(t, maintenance.Space{Size: 769, InUse: 101}, combine([]maintenance.Space{full, {Size: 1, InUse: 1}}))
-	require.Zero(t, combine([]maintenance.Space{full, {}}), "a member does not respond")
 }

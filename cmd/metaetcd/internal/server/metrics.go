@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"runtime"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -67,33 +68,13 @@ func (m etcdMetrics) Collect(ch chan<- prometheus.Metric) {
 		}
 	}
 	gauge(hasLeaderDesc, led)
-	total := combine(members)
+	if slices.ContainsFunc(members, func(m maintenance.Space) bool { return m.Size == 0 }) {
+		return
+	}
+	total := maintenance.Combine(members)
 	for d, bytes := range map[*prometheus.Desc]int64{sizeDesc: total.Size, inUseDesc: total.InUse, quotaDesc: total.Quota} {
 		if bytes > 0 {
 			gauge(d, bytes)
 		}
 	}
-}
-
-// combine returns the space of a meta cluster. The ratio of its size to its quota is
-// the fullest member's ratio, because a sum of the quotas would hide that one member
-// is nearly full.
-func combine(members []maintenance.Space) (total maintenance.Space) {
-	fullest, quotasKnown := 0.0, true
-	for _, m := range members {
-		if m.Size == 0 {
-			return maintenance.Space{}
-		}
-		total.Size += m.Size
-		total.InUse += m.InUse
-		if m.Quota == 0 {
-			quotasKnown = false
-		} else {
-			fullest = max(fullest, float64(m.Size)/float64(m.Quota))
-		}
-	}
-	if quotasKnown && fullest > 0 {
-		total.Quota = int64(float64(total.Size) / fullest)
-	}
-	return total
 }
