@@ -60,6 +60,7 @@ mkdir "$temp/chart"
 cp -RL deploy/helm/metaetcd "$chart"
 sed "/^#/d; s/^version: .*/version: ${version#v}/; s/^appVersion: .*/appVersion: ${version/+/_}/" deploy/helm/metaetcd/Chart.yaml >"$chart/Chart.yaml"
 sed "s|localhost/metaetcd|${IMAGE:-&}|" deploy/helm/metaetcd/values.yaml >"$chart/values.yaml"
+cp "$chart/values.yaml" "$chart/files/defaults.yaml"
 files=("metaetcd-${version#v}.tgz")
 COPYFILE_DISABLE=1 tar -C "$temp/chart" "${owner[@]}" --numeric-owner -czf "$dist/${files[0]}" metaetcd
 

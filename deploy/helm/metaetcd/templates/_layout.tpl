@@ -5,7 +5,7 @@ has none by default, because the chart cannot add it to that etcd's quota.
 {{- define "metaetcd.spaceReserve" -}}
 {{- $percent := ternary 0 10 (hasKey .Values.coordinator "endpoints") }}
 {{- range list .Values.config .Values.serve.flags }}
-  {{- $percent = dig "space-reserve" $percent (. | default dict) }}
+  {{- $percent = dig "space-reserve" $percent . }}
 {{- end }}
 {{- if not (regexMatch "^([1-4]?[0-9]|50)$" (toString $percent)) }}
   {{- fail "space-reserve must be a whole number from 0 to 50" }}
@@ -93,7 +93,7 @@ never had. Once all those members are gone, the wanted layout takes its place.
 
 {{/* The keys of the file from which the nodes derive the members' limits, whichever value sets them. */}}
 {{- define "metaetcd.limits" -}}
-{{- $flags := .Values.serve.flags | default dict }}
+{{- $flags := .Values.serve.flags }}
 {{- $limits := merge (pick $flags "member-max-txn-ops") (pick .Values.config "member-max-txn-ops") }}
 {{- with pick $flags "max-request-bytes" }}{{ $_ := set $limits "serve" . }}{{ end }}
 {{- toJson $limits }}

@@ -23,7 +23,7 @@ app.kubernetes.io/component: {{ last . }}
 
 {{/* Not empty while the release imports, and so runs neither `serve` nor the backup. */}}
 {{- define "metaetcd.importing" -}}
-{{ (.Values.import).from | default "" }}
+{{ .Values.import.from | default "" }}
 {{- end }}
 
 {{/* Takes the root and the values of a component. */}}

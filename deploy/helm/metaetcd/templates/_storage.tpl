@@ -9,7 +9,7 @@ storageClassName: {{ quote . }}
 
 {{/* Takes the root. The volume is for a pod whose temporary files grow with the data. */}}
 {{- define "metaetcd.tempVolume" -}}
-{{- if (.Values.tempStorage).size -}}
+{{- if .Values.tempStorage.size -}}
 - name: tmp
   ephemeral:
     volumeClaimTemplate:

@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- if and .Values.backup.enabled (not (include "metaetcd.importing" .)) }}
 {{- $backup := .Values.backup }}
 {{- $onVolume := not (hasPrefix "s3://" $backup.to) }}

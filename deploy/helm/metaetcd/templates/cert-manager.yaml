@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- if eq .Values.certificates.source "cert-manager" }}
 {{- $name := include "metaetcd.name" . }}
 {{- $labels := include "metaetcd.labels" (list . "certificates") }}

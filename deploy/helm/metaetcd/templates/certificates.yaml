@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- $authorities := include "metaetcd.authorities" . | fromJson }}
 {{- if eq .Values.certificates.source "chart" }}
 {{- $name := include "metaetcd.name" . }}

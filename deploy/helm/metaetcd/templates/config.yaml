@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- if not .Values.coordinator.endpoints }}
 {{- $name := include "metaetcd.name" . }}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- /*
 `helm rollback` and Argo CD apply objects without the chart's checks, but they
 run hooks first. This one does nothing but start. The scheduler refuses it a

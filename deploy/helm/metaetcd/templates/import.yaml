@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- $name := include "metaetcd.name" . }}
 {{- $labels := include "metaetcd.labels" (list . "import") }}
 {{- if include "metaetcd.importing" . }}
@@ -41,7 +42,7 @@ spec:
           {{- include "metaetcd.container" (list . "512Mi" $import) | nindent 10 }}
           args:
             - import
-            {{- include "metaetcd.flags" (mergeOverwrite $flags ($import.flags | default dict)) | indent 12 }}
+            {{- include "metaetcd.flags" (mergeOverwrite $flags $import.flags) | indent 12 }}
             {{- range $prefix, $from := $import.prefixes }}
             - {{ printf "--from-prefix=%s=%s" $prefix $from | quote }}
             {{- end }}

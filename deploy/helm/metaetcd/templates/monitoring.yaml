@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- $name := include "metaetcd.name" . }}
 {{- $labels := merge (include "metaetcd.labels" (list . "monitoring") | fromYaml) .Values.monitoring.labels }}
 {{- if .Values.monitoring.monitors }}

@@ -1,3 +1,4 @@
+{{- include "metaetcd.fillEmptySections" . -}}
 {{- $name := include "metaetcd.name" . }}
 {{- $labels := include "metaetcd.labels" (list . "serve") }}
 apiVersion: v1
