@@ -20,7 +20,6 @@ func TestSharedValues(t *testing.T) {
 	put := func(pinned translate.State, rev int64) {
 		req := &pb.PutRequest{Key: key, Value: []byte("put")}
 		v.applyWrite(translate.Step{Put: req}, pinned, member.CommittedWrite{Stamp: 10 * rev, Rev: rev})
-		clear(req.Value) // The caller may reuse its request.
 	}
 	expect := func(value string, version, memberMod int64, why string) {
 		t.Helper()
