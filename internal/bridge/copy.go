@@ -37,7 +37,7 @@ func (s keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 // maxCopiedBytes limits the keys and values in one response of a watch, unless one
 // revision is larger. A watch that nobody reads holds two copied responses: one in its
 // channel, and one that waits to be sent. All others share the server's memory.
-const maxCopiedBytes = 32 << 10
+const maxCopiedBytes = 8 << 10
 
 // copyFirstEvents returns a copy of resp with the events of its first revisions. rest
 // has the other events, which are not copied. It is nil if there are none.
