@@ -113,9 +113,7 @@ func (e *Engine) wire() {
 		ClusterID: e.id.ClusterID, MemberID: e.Process.memberID, Epoch: func() int64 { return e.Clock.Epoch() },
 	})
 	e.cache = member.NewStateCache(e.Process.cfg.CacheEntries)
-	// The clock hedges slow allocations itself, so it does not need hung-server
-	// detection.
-	e.Clock = clock.New(e.clockConfig(e.Process.Tracer.KV(e.coordinator().PlainKV(), tracing.Coordinator)))
+	e.Clock = clock.New(e.clockConfig(e.Process.Tracer.KV(e.coordinator().KV(), tracing.Coordinator)))
 	e.Leases = lease.New(e.leaseConfig())
 	e.commit = commit.New(e.commitConfig())
 	// Once the process has stopped, limit the wait for the outcomes of writes.

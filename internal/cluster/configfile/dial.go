@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // Clusters holds an etcd client for each cluster of a meta cluster.
@@ -161,7 +162,7 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 	if user != "" && (to.Cert != "" || to.TLS != nil) {
 		options = append(options, grpc.WithChainUnaryInterceptor(new(preferPassword).unary))
 	}
-	return clientv3.New(clientv3.Config{
+	cli, err := clientv3.New(clientv3.Config{
 		Endpoints: to.Endpoints, TLS: fixedTLS, Username: user, Password: password,
 		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
@@ -169,6 +170,11 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 		Logger:             lg,
 		Context:            context.WithoutCancel(ctx), // the client must outlive its users
 	})
+	if err != nil {
+		return nil, err
+	}
+	wire.ShareLogins(cli)
+	return cli, nil
 }
 
 // isPlain reports whether clientv3 would reach an endpoint of c without TLS.

@@ -34,6 +34,9 @@ type admission struct {
 var errNotSent = status.Error(codes.Internal,
 	"metaetcd: not sent, because the server has not passed the check of its identity")
 
+// errLinkInUse is the refusal of a connection that another attempt of a hedged request uses.
+var errLinkInUse = status.Error(codes.Unavailable, "metaetcd: the server has the request already")
+
 // GetRequestMetadata implements credentials.PerRPCCredentials.
 func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
 	g := a.gate
@@ -47,8 +50,15 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 	if err != nil || a.via == nil {
 		return nil, err
 	}
+	if c := claimOf(ctx); c != nil && a.via == g.cli.ActiveConnection() && !c.accepts(l, len(g.cli.Endpoints())) {
+		a.refusal.Store(&errLinkInUse)
+		return nil, errNotSent
+	}
 	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g { // An Examiner may ask another cluster.
 		r.admission.Store(a)
+	}
+	if g.id == nil {
+		return nil, nil
 	}
 	v, err := g.verdictOn(ctx, a.via, l)
 	switch {
@@ -102,7 +112,7 @@ func (r *route) serves(ctx context.Context) bool {
 }
 
 // admit makes a call through a gate, and again while gRPC picks connections
-// that are refused and may have others.
+// that are refused or in use by another attempt, and may have others.
 func (g *gate) admit(
 	via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error,
 ) (*admission, error) {
@@ -124,14 +134,11 @@ func (g *gate) admit(
 // three servers are wrong, it misses the third once in 400,000 calls.
 const maxPicks = 32
 
-// unary makes a unary call through a gate, which may be nil.
+// unary makes a unary call through a gate.
 func unary[Req, Resp any](
 	ctx context.Context, g *gate, method func(context.Context, Req, ...grpc.CallOption) (*Resp, error),
 	in Req, opts ...grpc.CallOption,
 ) (resp *Resp, err error) {
-	if g == nil {
-		return method(ctx, in, opts...)
-	}
 	a, err := g.admit(g.cli.ActiveConnection(), opts, func(opts ...grpc.CallOption) (err error) {
 		resp, err = method(ctx, in, opts...)
 		return err
@@ -150,11 +157,8 @@ func (a *admission) confirm(resp any) error {
 	return a.gate.confirm(a.link.Load(), a.clusterID.Load(), resp)
 }
 
-// around returns a connection whose calls pass the gate, which may be nil.
+// around returns a connection whose calls pass the gate.
 func (g *gate) around(via *grpc.ClientConn) grpc.ClientConnInterface {
-	if g == nil {
-		return via
-	}
 	return gatedConn{g, via}
 }
 
@@ -208,8 +212,7 @@ func (s gatedStream) RecvMsg(m any) error {
 	return err
 }
 
-// kv returns clientv3's KV service, which retries reads, behind the gate, which
-// may be nil.
+// kv returns clientv3's KV service, which retries reads, behind the gate.
 func (g *gate) kv(cli *clientv3.Client) pb.KVClient {
 	return gatedKV{pb.NewKVClient(g.around(cli.ActiveConnection())), g, clientv3.RetryKVClient(cli)}
 }

@@ -112,6 +112,8 @@ func (d direct) stale() bool {
 	return d.conn.GetState() == connectivity.TransientFailure && time.Since(d.dialed) >= reconnectInterval
 }
 
+func (d direct) ready() bool { return d.conn.GetState() == connectivity.Ready }
+
 // dial returns a connection for each endpoint. They have the client's settings,
 // and are kept.
 func (c *cluster) dial() []direct {
@@ -138,7 +140,7 @@ func (c *cluster) dial() []direct {
 		if !kept {
 			d = direct{endpoint: name, err: errClosed, dialed: time.Now()}
 			if !c.closed {
-				d.conn, d.err = c.cli.Dial(endpoint)
+				d.conn, d.err = dialWithAuth(c.cli, c.auth, endpoint)
 			}
 			if d.err == nil {
 				c.conns[name] = d

@@ -12,7 +12,9 @@
 // The files divide the work:
 //
 //   - once.go sends a write at most once.
-//   - hedge.go sends a slow read again while the first attempt is still running.
+//   - hedge.go sends a slow read again while the first attempt is still running, and
+//     spread.go sends each attempt to another server.
+//   - login.go lets concurrent calls share a login.
 //   - chunked.go splits a read whose response is too large.
 //   - servers.go avoids servers that hang, learner.go servers that have no leader,
 //     and gate.go servers that are not what the configuration says they are.

@@ -58,11 +58,11 @@ const (
 	refusalTime = time.Second
 )
 
-// newGate returns a gate, or nil if id is nil.
+// anyServer returns a gate that checks nothing.
+func anyServer(cli *clientv3.Client) *gate { return newGate(cli, nil, nil, nil) }
+
+// newGate returns a gate. If id is nil, the gate admits any server.
 func newGate(cli *clientv3.Client, id Identity, onRefused func(*RefusedError), hangUp func(string)) *gate {
-	if id == nil {
-		return nil
-	}
 	links := syncutil.NewLRU[linkID, *link](maxLinks)
 	return &gate{cli: cli, id: id, onRefused: onRefused, hangUp: hangUp, links: links, refused: map[string]refusal{}}
 }
@@ -305,7 +305,7 @@ func (g *gate) replace(l *link) {
 // when it was checked. A write may have been applied.
 func (g *gate) confirm(l *link, clusterID uint64, resp any) error {
 	r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader })
-	if !ok || l == nil {
+	if !ok || l == nil || g.id == nil {
 		return nil
 	}
 	if got := r.GetHeader().GetClusterId(); got != clusterID && got != 0 {

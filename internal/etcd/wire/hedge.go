@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,7 +22,7 @@ const (
 	minHedgeDelay = 50 * time.Millisecond
 	// initialHedgeDelay applies until a latency has been observed.
 	initialHedgeDelay = 250 * time.Millisecond
-	// maxHedgeDelay is the longest wait before the first hedge.
+	// maxHedgeDelay is the longest wait before the first hedge. An election takes about as long.
 	maxHedgeDelay = 2 * time.Second
 )
 
@@ -72,8 +73,9 @@ type HedgedRequest[T any] struct {
 }
 
 // Do sends the request, and adds a concurrent attempt each time the delay
-// passes. The delay grows by half with each attempt, which limits the extra
-// load on a slow server.
+// passes. The delay grows by half each time. If Send calls a service of this
+// package, each attempt goes to another server. Once all servers have one, a
+// further attempt helps only after an election, so it waits for maxHedgeDelay.
 //
 // Do returns the first response or the first permanent error. It returns a
 // transient error only if no other attempt is in flight. When ctx ends, all
@@ -100,7 +102,7 @@ func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
 		case <-late.C:
 			wait += wait / 2
 			late.Reset(wait)
-			if c.inFlight < maxAttempts {
+			if c.inFlight < maxAttempts && (!c.spread.everywhere() || time.Since(c.lastStart) >= maxHedgeDelay) {
 				c.start(ctx)
 			}
 		case <-ctx.Done():
@@ -120,9 +122,11 @@ type attemptResult[T any] struct {
 // call is a HedgedRequest in progress.
 type call[T any] struct {
 	HedgedRequest[T]
-	results  chan attemptResult[T] // buffered for all attempts in flight
-	inFlight int
-	cancels  []context.CancelFunc
+	results   chan attemptResult[T] // buffered for all attempts in flight
+	inFlight  int
+	attempts  []runningAttempt
+	lastStart time.Time
+	spread    spread
 
 	mu       sync.Mutex
 	finished bool // Do has returned
@@ -130,16 +134,17 @@ type call[T any] struct {
 
 func (c *call[T]) start(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
-	c.cancels = append(c.cancels, cancel)
+	c.attempts = append(c.attempts, runningAttempt{ctx, cancel})
 	c.inFlight++
-	attempt := len(c.cancels)
+	c.lastStart = time.Now()
+	attempt := len(c.attempts)
 	run := c.Go
 	if run == nil {
 		run = func(f func()) { go f() }
 	}
 	run(func() {
-		defer cancel()
 		a := c.try(ctx, attempt)
+		cancel()
 		c.mu.Lock()
 		over := c.finished
 		if !over {
@@ -160,8 +165,10 @@ func (c *call[T]) try(ctx context.Context, attempt int) attemptResult[T] {
 		}
 		defer done()
 	}
+	own := &claim{spread: &c.spread}
+	defer own.release()
 	began := time.Now()
-	v, err := c.Send(ctx)
+	v, err := c.Send(context.WithValue(ctx, claimKey{}, own))
 	return attemptResult[T]{v, err, time.Since(began)}
 }
 
@@ -176,27 +183,36 @@ func (c *call[T]) finish() {
 		}
 	}
 	if c.Late != nil && c.inFlight > 0 {
-		c.Late.add(c.cancels...)
+		c.Late.add(c.attempts)
 		return
 	}
-	for _, cancel := range c.cancels {
-		cancel()
+	for _, a := range c.attempts {
+		a.cancel()
 	}
 }
 
-// LateResponses holds attempts that are still in flight after their calls have
-// returned. It cancels the oldest when there are too many. The zero value is
-// ready to use. It is safe for concurrent use.
-type LateResponses struct {
-	mu      sync.Mutex
-	cancels []context.CancelFunc // includes attempts that have since ended
+// runningAttempt is the context of an attempt, which ends with the attempt.
+type runningAttempt struct {
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
-func (s *LateResponses) add(cancels ...context.CancelFunc) {
+func (a runningAttempt) ended() bool { return a.ctx.Err() != nil }
+
+// LateResponses holds attempts that are still in flight after their calls have
+// returned. If there are too many, it cancels the newest: an attempt must last
+// long enough for Servers to find that its server hangs. The zero value is ready
+// to use. It is safe for concurrent use.
+type LateResponses struct {
+	mu       sync.Mutex
+	attempts []runningAttempt // oldest first
+}
+
+func (s *LateResponses) add(attempts []runningAttempt) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.cancels = append(s.cancels, cancels...)
-	for ; len(s.cancels) > maxAttempts; s.cancels = s.cancels[1:] {
-		s.cancels[0]()
+	s.attempts = slices.DeleteFunc(append(s.attempts, attempts...), runningAttempt.ended)
+	for _, a := range s.attempts[min(len(s.attempts), maxAttempts):] {
+		a.cancel()
 	}
 }

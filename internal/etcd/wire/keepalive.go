@@ -24,18 +24,60 @@ const keepAliveHedgeDelay = 300 * time.Millisecond
 // LeaseKeepAlive returns a hedged stream. The caller must cancel ctx to end it, and
 // when it has waited too long for a response.
 func (l *lease) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
-	offset := int(rand.Int32N(1 << 16)) // spreads the streams that leave a server
-	return newKeepAliveStream(ctx, func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
-		via := l.LeaseClient
-		if attempt > 0 && l.servers.several() {
-			// The client's round robin might pick the hung server each time.
-			conns := slices.DeleteFunc(l.servers.dial(), func(d direct) bool { return d.err != nil })
-			if len(conns) > 0 {
-				via = newLease(l.servers.gate.around(conns[(offset+attempt)%len(conns)].conn))
-			}
+	return newKeepAliveStream(ctx, keepAliveRoutes{lease: l, opts: slices.Clip(opts), offset: rand.IntN(1 << 16)}), nil
+}
+
+// keepAliveServers is a cluster, as a keepAliveStream sees it.
+type keepAliveServers interface {
+	count() int
+	// open opens a stream to one server. Consecutive attempts get different servers.
+	open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error)
+	// generation changes when a server that keeps a request waiting might serve a copy.
+	generation() uint64
+	// refresh looks for such a change in the background.
+	refresh()
+}
+
+// keepAliveRoutes implements keepAliveServers for one stream.
+type keepAliveRoutes struct {
+	*lease
+	opts   []grpc.CallOption
+	offset int // spreads the streams over the servers
+}
+
+func (r keepAliveRoutes) count() int { return len(r.servers.cli.Endpoints()) }
+
+// generation changes with the leader, because a follower keeps waiting for the leader
+// that it has forwarded a keep-alive to. It also changes when a single endpoint is
+// dialed again, which may lead to another server.
+func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.servers.left.Load() }
+
+func (r keepAliveRoutes) refresh() { r.servers.refreshTerm(keepAliveHedgeDelay) }
+
+// open uses a direct connection in two cases. The client's round robin might send each
+// copy to the hung server. And a client that shares no logins would log in for each stream.
+func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
+	s, isCopy := r.servers, attempt > 0
+	if isCopy {
+		ctx = withRecentLogin(ctx)
+	}
+	var conns []direct
+	if (isCopy && s.several()) || s.auth != nil {
+		conns = slices.DeleteFunc(s.dial(), func(d direct) bool { return d.err != nil })
+	}
+	if !isCopy && slices.ContainsFunc(conns, direct.ready) { // The failure of this attempt would fail the stream.
+		conns = slices.DeleteFunc(conns, func(d direct) bool { return !d.ready() })
+	}
+	if len(conns) == 0 {
+		return r.LeaseClient.LeaseKeepAlive(ctx, r.opts...)
+	}
+	leave := grpc.OnFinish(func(err error) {
+		if isNoLeader(err) && r.leaving.allow() {
+			s.leaveOnlyServer()
 		}
-		return via.LeaseKeepAlive(ctx, slices.Clip(opts)...)
-	}), nil
+	})
+	via := s.gate.around(conns[(r.offset+attempt)%len(conns)].conn)
+	return newLease(conn{via, leave}).LeaseKeepAlive(ctx, r.opts...)
 }
 
 // keepAliveStream is a stream of keep-alives that leaves a hung server. While its
@@ -43,20 +85,21 @@ func (l *lease) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb
 // first to respond gets all further requests. Nothing is canceled before then, so a
 // cluster that is only slow responds as soon as it would without the copies.
 //
+// Each server gets one copy of a request in each generation, however slow it is.
+//
 // Send never blocks, and may be called concurrently with Recv.
 type keepAliveStream struct {
 	ctx     context.Context
-	open    openKeepAlive
+	servers keepAliveServers
 	results chan keepAliveResult
 	overdue *time.Timer // runs while a request is pending
 
-	mu       sync.Mutex
-	pending  []*pb.LeaseKeepAliveRequest // without a response, oldest first
-	attempts []*keepAliveAttempt         // the first gets every request, the others only pending[0]
+	mu         sync.Mutex
+	pending    []*pb.LeaseKeepAliveRequest // without a response, oldest first
+	attempts   []*keepAliveAttempt         // the first gets every request, the others only pending[0]
+	generation uint64
+	copies     int // of pending[0] in that generation
 }
-
-// openKeepAlive opens a stream to one server. Consecutive attempts get different servers.
-type openKeepAlive func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error)
 
 // keepAliveAttempt is a stream to one server.
 type keepAliveAttempt struct {
@@ -76,8 +119,8 @@ type keepAliveResult struct {
 	err  error
 }
 
-func newKeepAliveStream(ctx context.Context, open openKeepAlive) *keepAliveStream {
-	s := &keepAliveStream{ctx: ctx, open: open, results: make(chan keepAliveResult), overdue: time.NewTimer(keepAliveHedgeDelay)}
+func newKeepAliveStream(ctx context.Context, servers keepAliveServers) *keepAliveStream {
+	s := &keepAliveStream{ctx: ctx, servers: servers, results: make(chan keepAliveResult), overdue: time.NewTimer(keepAliveHedgeDelay)}
 	s.overdue.Stop()
 	s.startLocked(ctx)
 	return s
@@ -87,11 +130,21 @@ func (s *keepAliveStream) Send(req *pb.LeaseKeepAliveRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.pending) == 0 {
-		s.overdue.Reset(keepAliveHedgeDelay)
+		s.awaitNextLocked()
 	}
 	s.pending = append(s.pending, req)
 	s.attempts[0].enqueue(req)
 	return nil
+}
+
+// awaitNextLocked begins the wait for a request that has become the oldest.
+func (s *keepAliveStream) awaitNextLocked() {
+	s.generation = s.servers.generation()
+	s.copies = 0
+	if s.servers.count() == 1 {
+		s.copies = 1 // The only server has the request itself.
+	}
+	s.overdue.Reset(keepAliveHedgeDelay)
 }
 
 func (s *keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
@@ -109,13 +162,24 @@ func (s *keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	}
 }
 
-// hedge sends a copy of the oldest request to the next server.
+// hedge sends a copy of the oldest request to the next server, unless all have one.
 func (s *keepAliveStream) hedge() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.pending) > 0 {
+	if len(s.pending) == 0 {
+		return
+	}
+	s.overdue.Reset(keepAliveHedgeDelay)
+	if now := s.servers.generation(); now != s.generation {
+		s.generation = now
+		s.copies = 0
+	}
+	if s.copies < s.servers.count() {
+		s.copies++
 		s.startLocked(s.ctx).enqueue(s.pending[0])
-		s.overdue.Reset(keepAliveHedgeDelay)
+	}
+	if s.copies >= s.servers.count() {
+		s.servers.refresh()
 	}
 }
 
@@ -138,7 +202,7 @@ func (s *keepAliveStream) accept(r keepAliveResult) bool {
 	}
 	s.overdue.Stop()
 	if len(s.pending) > 0 {
-		s.overdue.Reset(keepAliveHedgeDelay)
+		s.awaitNextLocked()
 	}
 	return true
 }
@@ -164,7 +228,7 @@ func (s *keepAliveStream) receive(ctx context.Context, a *keepAliveAttempt, inde
 			return false
 		}
 	}
-	stream, err := s.open(ctx, index)
+	stream, err := s.servers.open(ctx, index)
 	if err != nil {
 		report(nil, err)
 		return

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,6 +37,28 @@ func (s delayedKeepAlives) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	}
 }
 
+// fakeKeepAliveServers is a cluster that elects a leader at a given time, if that is not zero.
+type fakeKeepAliveServers struct {
+	servers int
+	elects  time.Time
+	opens   func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error)
+	term    atomic.Uint64
+}
+
+func (f *fakeKeepAliveServers) count() int         { return f.servers }
+func (f *fakeKeepAliveServers) generation() uint64 { return f.term.Load() }
+
+func (f *fakeKeepAliveServers) refresh() {
+	if !f.elects.IsZero() {
+		time.AfterFunc(time.Until(f.elects), func() { f.term.Store(1) })
+	}
+}
+
+func (f *fakeKeepAliveServers) open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
+	return f.opens(ctx, attempt)
+}
+
+// A stream that opens more attempts than a case has delays for makes the test panic.
 func TestKeepAlivesAreHedged(t *testing.T) {
 	const (
 		requests = 4
@@ -45,26 +68,36 @@ func TestKeepAlivesAreHedged(t *testing.T) {
 		fails    = -1
 	)
 	for name, c := range map[string]struct {
-		delays []time.Duration // by attempt
-		want   time.Duration
+		servers  int
+		election time.Duration   // when it ends
+		delays   []time.Duration // by attempt
+		want     time.Duration
 	}{
-		"healthy":        {[]time.Duration{0}, 0},
-		"a server hangs": {[]time.Duration{hung, 0}, hedge},
-		"an election":    {[]time.Duration{hung, hung, fails, hung, 0}, 4 * hedge},
-		"all are slow":   {[]time.Duration{slow, slow, slow, slow}, requests * slow},
-		"hung and slow":  {[]time.Duration{hung, slow, slow, hung, slow}, hedge + requests*slow},
-		"a tie":          {[]time.Duration{hedge + 1, 1}, requests * (hedge + 1)},
+		"healthy":                 {3, 0, []time.Duration{0}, 0},
+		"a server hangs":          {3, 0, []time.Duration{hung, 0}, hedge},
+		"an election":             {3, 2 * time.Second, []time.Duration{hung, hung, fails, hung, hung, 0}, 2*time.Second + 2*hedge},
+		"an election, one server": {1, 2 * time.Second, []time.Duration{hung, 0}, 2*time.Second + hedge},
+		"all are slow":            {3, 0, []time.Duration{slow, slow, slow, slow}, requests * slow},
+		"all are very slow":       {3, 0, []time.Duration{hung, hung, hung, hung}, requests * hung},
+		"the only server is slow": {1, 0, []time.Duration{slow}, requests * slow},
+		"hung and slow":           {3, 0, []time.Duration{hung, slow, slow, hung}, hedge + requests*slow},
+		"a tie":                   {3, 0, []time.Duration{hedge + 1, 1}, requests * (hedge + 1)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			open := make(chan struct{}, 100)
-			s := newKeepAliveStream(t.Context(), func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
+			servers := &fakeKeepAliveServers{servers: c.servers}
+			if c.election > 0 {
+				servers.elects = time.Now().Add(c.election)
+			}
+			servers.opens = func(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
 				if c.delays[attempt] == fails {
 					return nil, rpctypes.ErrGRPCNoLeader
 				}
 				open <- struct{}{}
 				context.AfterFunc(ctx, func() { <-open })
 				return delayedKeepAlives{ctx: ctx, delay: c.delays[attempt], requests: make(chan int64, requests)}, nil
-			})
+			}
+			s := newKeepAliveStream(t.Context(), servers)
 			began := time.Now()
 			for id := range int64(requests) {
 				require.NoError(t, s.Send(&pb.LeaseKeepAliveRequest{ID: id}))
@@ -82,8 +115,9 @@ func TestKeepAlivesAreHedged(t *testing.T) {
 }
 
 func TestAKeepAliveStreamReportsItsFailure(t *testing.T) {
-	_, err := newKeepAliveStream(t.Context(), func(context.Context, int) (pb.Lease_LeaseKeepAliveClient, error) {
+	deny := func(context.Context, int) (pb.Lease_LeaseKeepAliveClient, error) {
 		return nil, rpctypes.ErrGRPCPermissionDenied
-	}).Recv()
+	}
+	_, err := newKeepAliveStream(t.Context(), &fakeKeepAliveServers{servers: 1, opens: deny}).Recv()
 	require.ErrorIs(t, err, rpctypes.ErrGRPCPermissionDenied)
 }

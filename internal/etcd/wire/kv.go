@@ -28,7 +28,7 @@ import (
 // client's default of 2 MiB does not apply.
 func KV(cli *clientv3.Client) pb.KVClient {
 	known := &knownVersions{}
-	return newKV(cli, nil, known, askOnDemand(cli, known))
+	return newKV(cli, anyServer(cli), known, askOnDemand(cli, known))
 }
 
 func newKV(cli *clientv3.Client, g *gate, known *knownVersions, ask func(context.Context) (string, error)) *kv {
@@ -74,8 +74,13 @@ func (k *kv) rangeWhole(ctx context.Context, in *pb.RangeRequest, opts ...grpc.C
 func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
 	opts = withPageLimit(ctx, slices.Concat(opts, k.opts))
 	if !request.Writes(in) {
+		var sent atomic.Bool
 		resp, err := read(ctx, k.cli, &k.lists, in, func(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
-			return k.KVClient.Txn(ctx, in, slices.Clone(opts)...)
+			via := k.KVClient
+			if first := !sent.Swap(true); first { // The server of the detour may hang too.
+				via = k.avoidingHungServer()
+			}
+			return via.Txn(ctx, in, slices.Clone(opts)...)
 		})
 		if messageTooLarge(err) && divisible(in) && (len(in.Success) > 1 || len(in.Success[0].GetRequestRange().RangeEnd) > 0) {
 			fixedRev := !slices.ContainsFunc(in.Success, func(op *pb.RequestOp) bool {
@@ -94,6 +99,16 @@ func (k *kv) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc.CallOption
 		return skipRejecting(ctx, k.cli, func(ctx context.Context) (*pb.TxnResponse, error) { return send(ctx, k.KVClient) })
 	}
 	return write(ctx, k.servers, k.KVClient, pb.NewKVClient, send)
+}
+
+// avoidingHungServer returns the service for a read, which takes the detour if there is one.
+func (k *kv) avoidingHungServer() pb.KVClient {
+	if s := k.servers; s != nil {
+		if c := s.detour(); c != nil {
+			return oldServerGuard{pb.NewKVClient(s.gate.around(c)), &s.versions, s.Version}
+		}
+	}
+	return k.KVClient
 }
 
 func (k *kv) Compact(
@@ -167,18 +182,25 @@ func mayHedge(ctx context.Context, cli *clientv3.Client, latency *HedgeTimer, in
 	return (attempt <= maxBlindAttempts && copies <= maxBlindCopies) || someHang(ctx, cli, in, timeout)
 }
 
-// someHang reports whether another server might serve a late read sooner. It sends two
-// trivial reads for each endpoint. Some must find a server that hangs or is cut off, and
-// some must be served within the timeout. If none is, the cluster is overloaded or has
-// no leader. The rejection of a learner or of an overloaded server counts as neither.
+// someHang reports whether another server might serve a late read sooner. Some server
+// must hang, and some must serve a read. If none does, the cluster is overloaded or has
+// no leader.
 func someHang(ctx context.Context, cli *clientv3.Client, late proto.Message, timeout time.Duration) bool {
+	hung, served := pingEach(ctx, cli, !isLinearizable(late), timeout)
+	return hung && served && ctx.Err() == nil
+}
+
+// pingEach sends two trivial reads for each endpoint. It reports whether any has found a
+// server that hangs or is cut off, and whether any was served within the timeout. The
+// rejection of a learner or of an overloaded server counts as neither.
+func pingEach(ctx context.Context, cli *clientv3.Client, serializable bool, timeout time.Duration) (anyHung, anyServed bool) {
 	asking, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	kv := pb.NewKVClient(cli.ActiveConnection())
 	var hung, served atomic.Bool
 	_ = syncutil.FanOutAll(2*len(cli.Endpoints()), func(int) error {
 		ping := pingRequest()
-		ping.Serializable = !isLinearizable(late)
+		ping.Serializable = serializable
 		switch _, err := kv.Range(asking, ping); {
 		case asking.Err() != nil, status.Code(err) == codes.DeadlineExceeded, isNoLeader(err):
 			hung.Store(true)
@@ -187,7 +209,7 @@ func someHang(ctx context.Context, cli *clientv3.Client, late proto.Message, tim
 		}
 		return nil
 	})
-	return hung.Load() && served.Load() && ctx.Err() == nil
+	return hung.Load(), served.Load()
 }
 
 // errNoHungServer ends an attempt that was not sent. The caller sees it only if

@@ -19,6 +19,7 @@ type lease struct {
 	pb.LeaseClient
 	servers *Servers
 	latency HedgeTimer // for LeaseTimeToLive
+	leaving throttle   // see keepAliveRoutes.open
 }
 
 func newLease(c grpc.ClientConnInterface) pb.LeaseClient { return pb.NewLeaseClient(c) }

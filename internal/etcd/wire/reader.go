@@ -18,7 +18,7 @@ import (
 // use yet, with ones that get past a server that is a learner, hangs, or is cut
 // off from its peers. They send a call several times, so the caller must only read.
 func ForReading(cli *clientv3.Client) {
-	c := &readingConn{conn: connOf(cli, nil), cli: cli}
+	c := &readingConn{conn: connOf(cli, anyServer(cli)), cli: cli}
 	_, _ = cli.Lease.Close(), cli.Watcher.Close()
 	cli.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(c), cli)
 	cli.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(c), cli, 0)

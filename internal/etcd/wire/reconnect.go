@@ -54,7 +54,7 @@ type conn struct {
 	reconnect grpc.CallOption
 }
 
-// connOf returns cli's connection behind a gate, which may be nil.
+// connOf returns cli's connection behind a gate.
 func connOf(cli *clientv3.Client, g *gate) conn {
 	return conn{g.around(cli.ActiveConnection()), reconnectOnFailure(cli)}
 }

@@ -50,6 +50,7 @@ func redial(cli *clientv3.Client, endpoint string) {
 func leaveServer(cli *clientv3.Client) {
 	if endpoints := Endpoints(cli); len(endpoints) == 1 {
 		redial(cli, endpoints[0])
+		forgetLogin(cli.Auth)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -40,7 +41,7 @@ var errHung = errors.New("metaetcd: a server hangs")
 //
 // A write is never sent twice, but its caller can stop waiting and determine
 // the outcome in another way. Servers therefore cancels a late write if there is
-// evidence that it is stuck; see isStuck. For a while afterwards, writes and
+// evidence that it is stuck; see isStuck. For a while afterwards, transactions and
 // new watches take a detour: a direct connection to a responsive server.
 // clientv3's round robin would keep sending some of them to the hung one.
 //
@@ -50,7 +51,7 @@ var errHung = errors.New("metaetcd: a server hangs")
 // It is safe for concurrent use.
 type Servers struct {
 	*cluster
-	gate *gate // nil admits any server; see Only
+	gate *gate // see Only
 	kv   *kv
 }
 
@@ -61,6 +62,11 @@ type cluster struct {
 	onRefused func(*RefusedError)
 	latency   HedgeTimer    // latency of writes
 	term      atomic.Uint64 // Raft term, as last seen
+	askedTerm atomic.Bool   // see refreshTerm
+	left      atomic.Uint64 // counts the calls of leaveOnlyServer
+	// auth shares the logins of the direct connections. It is nil if cli has no
+	// password, or shares its logins itself.
+	auth clientv3.Auth
 
 	versions knownVersions
 	recent   recentSurvey
@@ -88,10 +94,13 @@ func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client, onRefused func(
 		watches:   map[chan<- struct{}]struct{}{},
 		only:      map[Identity]*Servers{},
 	}
-	return c.behind(nil)
+	if stopper != nil && logsInPerCall(cli) {
+		c.auth = newSharedAuth(stopper.Context(), cli)
+	}
+	return c.behind(anyServer(cli))
 }
 
-// behind returns the Servers whose requests pass a gate, which may be nil.
+// behind returns the Servers whose requests pass a gate.
 func (c *cluster) behind(g *gate) *Servers {
 	s := &Servers{cluster: c, gate: g}
 	s.kv = newKV(c.cli, g, &c.versions, s.Version)
@@ -201,12 +210,39 @@ func (s *Servers) isStuck(ctx context.Context, sentOn *route, sentInTerm uint64)
 	return syncutil.PauseAwake(ctx, suspectGrace+time.Since(began)) == nil && !ownServes.Load()
 }
 
+// refreshTerm reads the Raft term in the background. During an election, the read waits
+// for the new leader. All callers together send one read in each interval.
+func (s *Servers) refreshTerm(interval time.Duration) {
+	if s.askedTerm.Swap(true) {
+		return
+	}
+	s.stopper.Spawn(func() {
+		defer s.askedTerm.Store(false)
+		ctx, cancel := context.WithTimeout(s.stopper.Context(), CommitTimeout)
+		defer cancel()
+		if resp, err := s.kv.Range(ctx, pingRequest()); err == nil {
+			s.term.Store(resp.Header.GetRaftTerm())
+		}
+		_ = syncutil.Pause(ctx, interval)
+	})
+}
+
+// leaveOnlyServer is leaveServer for the direct connection too.
+func (s *Servers) leaveOnlyServer() {
+	if endpoints := Endpoints(s.cli); len(endpoints) == 1 {
+		leaveServer(s.cli)
+		s.hangUp(endpoints[0])
+		forgetLogin(s.auth)
+		s.left.Add(1)
+	}
+}
+
 // detour returns the connection that avoids a hung server, or nil if there is
-// none or it has expired.
+// none, it has expired, or its own server has gone.
 func (s *Servers) detour() *grpc.ClientConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.detourConn == nil || !time.Now().Before(s.detourUntil) {
+	if s.detourConn == nil || !time.Now().Before(s.detourUntil) || s.detourConn.GetState() != connectivity.Ready {
 		return nil
 	}
 	return s.detourConn

@@ -132,7 +132,18 @@ func followOne(
 	if server != nil {
 		c, probe = server.connect()
 	}
+	opening, opened := context.WithCancel(ctx)
+	asking.Go(func() {
+		if server.hangsWhileOpening(opening) {
+			cancel(errSilent)
+		}
+	})
 	stream, err := c.Watch(ctx, opts...)
+	opened()
+	if errors.Is(context.Cause(ctx), errSilent) {
+		server.recordResult(false) //nolint:contextcheck // all callers share the search
+		return errSilent
+	}
 	if err != nil {
 		return err
 	}

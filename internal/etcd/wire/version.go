@@ -21,7 +21,7 @@ import (
 // Status returns a function that reads the status of one of cli's servers, with
 // hedging.
 func Status(cli *clientv3.Client) func(context.Context) (*pb.StatusResponse, error) {
-	return statusOf(cli, nil)
+	return statusOf(cli, anyServer(cli))
 }
 
 // Status reads the status of one of the servers, with hedging.

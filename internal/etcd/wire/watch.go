@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // CompactedError ends a watch whose next revision has been compacted.
@@ -85,6 +86,22 @@ func (w *watches) connect() (pb.WatchClient, serverProbe) {
 	}
 }
 
+// hangsWhileOpening blocks until ctx ends (false), or until it finds a server that hangs
+// (true). To open a stream, the client may have to log in and to check a connection's
+// identity. A slow server takes long for that too, and another stream would repeat it.
+func (w *watches) hangsWhileOpening(ctx context.Context) bool {
+	if w == nil {
+		return false
+	}
+	timeout := w.scaleTimeout(openTimeout)
+	for pause := timeout / 2; syncutil.PauseAwake(ctx, pause) == nil; pause = min(2*pause, maxBusy) {
+		if hung, _ := pingEach(ctx, w.servers.cli, true, timeout); hung {
+			return ctx.Err() == nil
+		}
+	}
+	return false
+}
+
 // scaleTimeout doubles d for each consecutive stream that timed out.
 func (w *watches) scaleTimeout(d time.Duration) time.Duration {
 	if w == nil {
@@ -117,7 +134,7 @@ func (w *watches) recordResult(responded bool) {
 		w.silent.Store(0)
 	default:
 		w.silent.Add(1)
-		leaveServer(w.servers.cli)
+		w.servers.leaveOnlyServer()
 		w.servers.search()
 	}
 }

@@ -1,0 +1,157 @@
+package wire
+
+import (
+	"context"
+	"reflect"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sync/singleflight"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+)
+
+// This file limits the logins of a client that has a password. clientv3 logs in for
+// each stream, and for each call whose token has expired. A login costs a server about
+// 100 ms of CPU and a Raft entry, even if its caller gives up. So the more calls wait
+// for a slow server, the slower their logins would make it.
+
+const (
+	// loginTimeout limits a login, for which etcd does a linearizable read and a write.
+	loginTimeout = 2 * CommitTimeout
+	// recentLogin is how long a token serves the callers of withRecentLogin.
+	recentLogin = 10 * time.Second
+)
+
+// ShareLogins makes the concurrent calls of a client share one login. The client must
+// not be in use yet.
+func ShareLogins(cli *clientv3.Client) {
+	if logsInPerCall(cli) {
+		cli.Auth = newSharedAuth(cli.Ctx(), cli)
+	}
+}
+
+// logsInPerCall reports whether a client has a password, and shares no logins.
+func logsInPerCall(cli *clientv3.Client) bool {
+	_, shares := cli.Auth.(sharedAuth)
+	return cli.Username != "" && !shares
+}
+
+// sharedAuth is the Auth of a client whose logins are shared.
+type sharedAuth struct {
+	clientv3.Auth
+	logins *logins
+}
+
+// forgetLogin keeps later calls from joining the login in progress, whose server the
+// client has left. auth may be any Auth, or nil.
+func forgetLogin(auth clientv3.Auth) {
+	if shared, ok := auth.(sharedAuth); ok {
+		shared.logins.flights.Forget("")
+	}
+}
+
+// newSharedAuth returns an Auth for cli whose logins end with ctx.
+func newSharedAuth(ctx context.Context, cli *clientv3.Client) clientv3.Auth {
+	l := &logins{AuthClient: clientv3.RetryAuthClient(cli), ctx: ctx, cli: cli, gate: anyServer(cli)}
+	return sharedAuth{clientv3.NewAuthFromAuthClient(l, cli), l}
+}
+
+// dialWithAuth is cli.Dial for a connection that logs in through auth. A borrowed
+// client must not be changed, so a copy dials. The two share their token.
+func dialWithAuth(cli *clientv3.Client, auth clientv3.Auth, endpoint string) (*grpc.ClientConn, error) {
+	if auth == nil {
+		return cli.Dial(endpoint)
+	}
+	dialer := new(clientv3.Client)
+	reflect.ValueOf(dialer).Elem().Set(reflect.ValueOf(cli).Elem()) // go vet forbids an assignment, for the logger's sake
+	dialer.Auth = auth
+	return dialer.Dial(endpoint)
+}
+
+type recentLoginKey struct{}
+
+// withRecentLogin returns the context for a stream that may fail if its token has been
+// revoked. Such a stream takes the token of a recent login.
+func withRecentLogin(ctx context.Context) context.Context {
+	return context.WithValue(ctx, recentLoginKey{}, true)
+}
+
+// logins is an Auth service with at most one login of the client's own user in progress.
+// It is safe for concurrent use.
+type logins struct {
+	pb.AuthClient
+	ctx  context.Context
+	cli  *clientv3.Client
+	gate *gate
+
+	flights singleflight.Group
+	latency HedgeTimer
+	last    atomic.Pointer[token]
+}
+
+// token is the result of a login.
+type token struct {
+	resp *pb.AuthenticateResponse
+	at   time.Time
+}
+
+// Authenticate joins the login in progress, or starts one. The login continues if ctx
+// ends, so that the caller's next attempt can join it again.
+func (l *logins) Authenticate(ctx context.Context, in *pb.AuthenticateRequest, opts ...grpc.CallOption) (*pb.AuthenticateResponse, error) {
+	if in.Name != l.cli.Username || in.Password != l.cli.Password {
+		return l.AuthClient.Authenticate(ctx, in, opts...)
+	}
+	if last := l.last.Load(); last != nil && ctx.Value(recentLoginKey{}) != nil && time.Since(last.at) < recentLogin {
+		return last.resp, nil
+	}
+	select {
+	case r := <-l.flights.DoChan("", func() (any, error) { return l.login(in, opts) }): //nolint:contextcheck // all callers share it
+		return r.Val.(*pb.AuthenticateResponse), r.Err
+	case <-ctx.Done():
+		return nil, status.FromContextError(ctx.Err()).Err()
+	}
+}
+
+// login logs in, and asks another server if the first is late.
+func (l *logins) login(in *pb.AuthenticateRequest, opts []grpc.CallOption) (*pb.AuthenticateResponse, error) {
+	ctx, cancel := context.WithTimeout(l.ctx, loginTimeout)
+	defer cancel()
+	var copies atomic.Int32
+	resp, err := HedgedRequest[*pb.AuthenticateResponse]{
+		Timer:       &l.latency,
+		IsTransient: IsTransient,
+		Permit: func(ctx context.Context, attempt int) (done func(), _ error) {
+			if attempt > 1 && !l.needsCopy(ctx, &copies) {
+				return nil, errNoHungServer
+			}
+			return func() {}, nil
+		},
+		Send: func(ctx context.Context) (*pb.AuthenticateResponse, error) {
+			return skipRejecting(ctx, l.cli, func(ctx context.Context) (*pb.AuthenticateResponse, error) {
+				return unary(ctx, l.gate, l.AuthClient.Authenticate, in, opts...)
+			})
+		},
+	}.Do(ctx)
+	switch {
+	case err == nil:
+		l.last.Store(&token{resp, time.Now()})
+	case ctx.Err() != nil: // The callers' own contexts have not ended.
+		err = rpctypes.ErrGRPCTimeout
+	}
+	return resp, err
+}
+
+// needsCopy reports whether a late login goes to a further server, and counts it in copies.
+// While all servers respond, the login is late because of the disk or of other logins.
+func (l *logins) needsCopy(ctx context.Context, copies *atomic.Int32) bool {
+	others := int32(len(l.cli.Endpoints()) - 1)
+	if copies.Load() >= others {
+		return false
+	}
+	hung, _ := pingEach(ctx, l.cli, true, minSuspectDelay)
+	return hung && copies.Add(1) <= others
+}

@@ -1,0 +1,70 @@
+package wire
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// spread keeps the attempts of one hedged request on different connections. Other
+// calls advance the client's round robin too, so it could otherwise send every attempt
+// to the server that hangs. It is safe for concurrent use.
+type spread struct {
+	mu      sync.Mutex
+	inUse   []*link // one for each attempt that has a connection
+	servers int     // 0 until an attempt has passed a gate
+}
+
+// everywhere reports whether the request has as many attempts under way as there are servers.
+func (s *spread) everywhere() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.servers > 0 && len(s.inUse) >= s.servers
+}
+
+// claim is the connection that one attempt uses.
+type claim struct {
+	spread *spread
+	// spread.mu guards these.
+	link     *link // nil until gRPC has picked one
+	declined int
+}
+
+type claimKey struct{}
+
+// claimOf returns the claim of the attempt that ctx belongs to, or nil.
+func claimOf(ctx context.Context) *claim {
+	c, _ := ctx.Value(claimKey{}).(*claim)
+	return c
+}
+
+// accepts reports whether the attempt takes the connection that gRPC has picked. It
+// declines the connection of another attempt, unless two turns of the round robin have
+// offered no other.
+func (c *claim) accepts(l *link, servers int) bool {
+	s := c.spread
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.servers = servers
+	c.releaseLocked()
+	if slices.Contains(s.inUse, l) && len(s.inUse) < servers && c.declined < 2*servers {
+		c.declined++
+		return false
+	}
+	c.link = l
+	s.inUse = append(s.inUse, l)
+	return true
+}
+
+func (c *claim) release() {
+	c.spread.mu.Lock()
+	defer c.spread.mu.Unlock()
+	c.releaseLocked()
+}
+
+func (c *claim) releaseLocked() {
+	if i := slices.Index(c.spread.inUse, c.link); i >= 0 {
+		c.spread.inUse = slices.Delete(c.spread.inUse, i, i+1)
+	}
+	c.link = nil
+}
