@@ -81,6 +81,12 @@ type etcd struct {
 	endpoints [3]endpoint
 	// requests counts the calls that clients have begun, whether or not they arrived.
 	requests atomic.Int64
+	// logins counts the logins that have arrived, and expiries the calls of expireTokens.
+	logins, expiries atomic.Int64
+	// renewalDelay is how long the response to a keep-alive takes, as a time.Duration.
+	renewalDelay atomic.Int64
+	// renewals counts the keep-alives that have been served, for leases of at least a minute.
+	renewals atomic.Int64
 
 	mu       sync.Mutex
 	diskFree time.Time // when the disk will have written its queue
@@ -132,7 +138,7 @@ func startEtcd(t *testing.T, name string) *etcd {
 		at.id = uint64(e.Server.MemberID()) + uint64(i)
 		at.pipe = bufconn.Listen(1 << 16)
 		server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window),
-			grpc.ChainUnaryInterceptor(at.signUnary), grpc.ChainStreamInterceptor(at.signStream),
+			grpc.ChainUnaryInterceptor(at.signUnary, e.authenticate(at)), grpc.ChainStreamInterceptor(at.signStream, e.delayRenewals),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: cfg.GRPCKeepAliveMinTime}))
 		go func() { _ = server.Serve(at.pipe) }()
 		t.Cleanup(server.Stop)
@@ -145,6 +151,7 @@ type endpoint struct {
 	link
 	id   uint64
 	pipe *bufconn.Listener
+	cpu  cpu
 }
 
 func (at *endpoint) sign(resp any) {
@@ -161,6 +168,23 @@ func (at *endpoint) signUnary(ctx context.Context, req any, _ *grpc.UnaryServerI
 
 func (at *endpoint) signStream(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 	return handle(server, signedStream{stream, at})
+}
+
+func (e *etcd) delayRenewals(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	return handle(server, delayedStream{stream, e})
+}
+
+type delayedStream struct {
+	grpc.ServerStream
+	e *etcd
+}
+
+func (s delayedStream) SendMsg(resp any) error {
+	if renewal, ok := resp.(*pb.LeaseKeepAliveResponse); ok && renewal.TTL >= 60 { // A process's own lease is shorter.
+		s.e.renewals.Add(1)
+		time.Sleep(time.Duration(s.e.renewalDelay.Load()))
+	}
+	return s.ServerStream.SendMsg(resp)
 }
 
 type signedStream struct {

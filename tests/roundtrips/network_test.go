@@ -12,9 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
 
@@ -85,6 +83,7 @@ type route struct {
 	endpoints int
 	process   *link
 	random    *rand.Rand
+	password  passwordUse
 }
 
 // carry copies bytes in order, each after half a round trip, give or take 2 %.
@@ -153,14 +152,10 @@ func (e *etcd) dialOver(t *testing.T, r route, options ...grpc.DialOption) *clie
 		go r.carry(far, server, &at.link)
 		return addressedConn{near, &net.TCPAddr{}}, nil
 	}
-	cli, err := clientv3.New(clientv3.Config{
-		Endpoints: endpoints, Logger: zap.NewNop(),
-		DialOptions: append([]grpc.DialOption{
-			grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
-			grpc.WithChainUnaryInterceptor(e.countRequest),
-		}, options...),
-	})
-	require.NoError(t, err)
+	cli := newClient(t, endpoints, r.password, append([]grpc.DialOption{
+		grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
+		grpc.WithChainUnaryInterceptor(e.countRequest),
+	}, options...))
 	t.Cleanup(func() { cli.Close() })
 	return cli
 }

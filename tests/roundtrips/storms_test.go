@@ -1,0 +1,268 @@
+package roundtrips
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+)
+
+// newBareWorld returns a coordinator and one member, without any process.
+func newBareWorld(t *testing.T) *world {
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
+	w := &world{t: t, ctx: t.Context(), random: seed.Rand(t)}
+	w.coordinator = startEtcd(t, "coordinator")
+	w.members = []*etcd{startEtcd(t, "m0")}
+	return w
+}
+
+// configWith returns the configuration of a process that has so many endpoints of each cluster.
+func (w *world) configWith(endpoints int, password passwordUse) metaetcd.Config {
+	way := route{roundTrip: roundTrip, endpoints: endpoints, process: new(link), random: w.random, password: password}
+	return metaetcd.Config{
+		Coordinator: w.coordinator.dialOver(w.t, way),
+		Members:     []metaetcd.Member{{Name: "m0", Client: w.members[0].dialOver(w.t, way)}},
+	}
+}
+
+func (w *world) openWith(endpoints int, password passwordUse) *metaetcd.Client {
+	c, err := metaetcd.New(w.ctx, w.configWith(endpoints, password))
+	w.must(err)
+	w.t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func (w *world) grantMany(c *metaetcd.Client, n int, ttl int64) []clientv3.LeaseID {
+	ids := make([]clientv3.LeaseID, n)
+	atOnce(n, func(i int) {
+		lease, err := c.Grant(w.ctx, ttl)
+		w.must(err)
+		ids[i] = lease.ID
+	})
+	return ids
+}
+
+func (w *world) renewAll(c *metaetcd.Client, ids []clientv3.LeaseID) {
+	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
+	defer cancel()
+	var lost atomic.Int64
+	atOnce(len(ids), func(i int) {
+		if _, err := c.KeepAliveOnce(ctx, ids[i]); err != nil {
+			lost.Add(1)
+		}
+	})
+	require.Zero(w.t, lost.Load(), "leases that were not renewed")
+}
+
+func atOnce(n int, f func(i int)) {
+	var all sync.WaitGroup
+	for i := range n {
+		all.Go(func() { f(i) })
+	}
+	all.Wait()
+}
+
+// growth returns by how much a counter grows while f runs.
+func growth(counter *atomic.Int64, f func()) int64 {
+	before := counter.Load()
+	f()
+	return counter.Load() - before
+}
+
+// withPasswords runs a test for each kind of client that has a password, with one and three endpoints.
+func withPasswords(t *testing.T, test func(w *world, endpoints int, password passwordUse)) {
+	tier.Set(t, tier.CI)
+	for _, password := range []passwordUse{borrowedPassword, connectPassword} {
+		for _, endpoints := range []int{1, 3} {
+			t.Run(fmt.Sprint(password, ", ", endpoints, " endpoints"), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) { test(newBareWorld(t), endpoints, password) })
+			})
+		}
+	}
+}
+
+// A process renews leases on 32 streams, and on one more for each lease that is new to it.
+func TestKeepAlivesShareTheirLogins(t *testing.T) {
+	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
+		granter, other := w.openWith(endpoints, password), w.openWith(endpoints, password)
+		ids := w.grantMany(granter, 100, 5)
+		time.Sleep(time.Second)
+		for _, c := range []*metaetcd.Client{granter, other} {
+			logins := growth(&w.coordinator.logins, func() { w.renewAll(c, ids) })
+			w.t.Logf("%d logins for %d leases", logins, len(ids))
+			require.LessOrEqual(w.t, logins, int64(4))
+		}
+	})
+}
+
+// Each server gets one copy of a late keep-alive, however late, and no copy logs in.
+func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
+	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
+		c := w.openWith(endpoints, password)
+		ids := w.grantMany(c, 1, 600)
+		for _, delay := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second} {
+			w.coordinator.renewalDelay.Store(int64(delay))
+			var logins int64
+			copies := growth(&w.coordinator.renewals, func() {
+				logins = growth(&w.coordinator.logins, func() { w.renewAll(c, ids) })
+			})
+			w.t.Logf("after %v: %d keep-alives, %d logins", delay, copies, logins)
+			require.LessOrEqual(w.t, copies, int64(1+endpoints))
+			require.LessOrEqual(w.t, logins, int64(3), "The registration logs in every 2.5 s.")
+		}
+	})
+}
+
+// A watch from an old revision opens a stream to the member, whose login waits for the disk.
+func TestSlowLoginsAreNotRepeated(t *testing.T) {
+	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
+		put, err := w.openWith(endpoints, noPassword).Put(w.ctx, "/k", "v")
+		w.must(err)
+		loginsForReplay := func(commit time.Duration) int64 {
+			c, member := w.openWith(endpoints, password), w.members[0]
+			member.setCommit(commit)
+			defer member.setCommit(0)
+			return growth(&member.logins, func() {
+				w.must(awaitEvent(c.Watch(w.ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(put.Header.Revision)), put.Header.Revision))
+			})
+		}
+		fast, slow := loginsForReplay(0), loginsForReplay(slowCommit)
+		w.t.Logf("%d logins, and %d on a slow disk", fast, slow)
+		require.Positive(w.t, fast)
+		require.LessOrEqual(w.t, slow, fast)
+	})
+}
+
+// clientv3 logs in for each call that a server has rejected for its token.
+func TestAnExpiredTokenIsReplacedOnce(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBareWorld(t)
+		c, member := w.openWith(3, connectPassword), w.members[0]
+		member.expireTokens()
+		logins := growth(&member.logins, func() {
+			atOnce(50, func(i int) {
+				time.Sleep(time.Duration(i) * roundTrip)
+				_, err := c.Get(w.ctx, fmt.Sprint("/", i, "/"), clientv3.WithPrefix())
+				assert.NoError(t, err)
+			})
+		})
+		require.Positive(t, logins)
+		require.LessOrEqual(t, logins, int64(2))
+	})
+}
+
+// The clock leaves a hung server, although the client has no keep-alive that would drop it.
+func TestTheClockAvoidsAHungServer(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBareWorld(t)
+		c := w.openWith(3, noPassword)
+		w.openWith(3, noPassword) // A process that is alone would hold the clock.
+		hung := &w.coordinator.endpoints[w.random.IntN(3)]
+		hung.hang()
+		defer hung.repair()
+		const workers, rounds = 4, 100
+		var late atomic.Int64
+		timed := func(request func() error) {
+			began := time.Now()
+			assert.NoError(t, request())
+			assert.Less(t, time.Since(began), time.Second)
+			if time.Since(began) > 20*roundTrip {
+				late.Add(1)
+			}
+		}
+		atOnce(workers, func(worker int) {
+			for range rounds {
+				timed(func() error { _, err := c.Put(w.ctx, fmt.Sprint("/k/", worker), "v"); return err })
+				timed(func() error { _, err := c.Get(w.ctx, "/k/", clientv3.WithPrefix()); return err })
+			}
+		})
+		t.Logf("%d of %d requests were late", late.Load(), 2*workers*rounds)
+		require.Less(t, late.Load(), int64(2*workers*rounds/10))
+	})
+}
+
+// A server hangs after each round trip of a start in turn, including the one that creates the
+// meta cluster.
+func TestStartsWhileAServerHangs(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for i := range tier.Size(2, 60) {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newBareWorld(t)
+				e := []*etcd{w.coordinator, w.members[0]}[i%2]
+				password := oneOf(w.random, noPassword, borrowedPassword, connectPassword)
+				const starts = 12
+				for n := range starts {
+					after := time.Duration((i/2+3*n)%36) * roundTrip
+					if password != noPassword && n%2 == 1 {
+						after += time.Duration(w.random.Int64N(int64(4 * passwordCheck)))
+					}
+					took := w.startWhileHanging(w.configWith(3, password), &e.endpoints[w.random.IntN(3)].link, after)
+					t.Logf("start %d, %q: a server of %s hung after %v, and the first put ended after %v", n, password, e.Config().Name, after, took)
+					assert.Less(t, took, hungStartBound)
+				}
+			})
+		})
+	}
+}
+
+// hungStartBound limits the start of a process and its first put, if a server begins to hang
+// meanwhile. Several steps in a row may each take a second or two to leave that server.
+const hungStartBound = 6 * time.Second
+
+// startWhileHanging returns how long a process takes to start and to put a key with a lease.
+func (w *world) startWhileHanging(cfg metaetcd.Config, server *link, after time.Duration) time.Duration {
+	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
+	defer cancel()
+	defer server.repair()
+	defer time.AfterFunc(after, server.hang).Stop()
+	began := time.Now()
+	c, err := metaetcd.New(ctx, cfg)
+	w.must(err)
+	defer c.Close()
+	lease, err := c.Grant(ctx, 60)
+	w.must(err)
+	_, err = c.Put(ctx, "/k", "v", clientv3.WithLease(lease.ID))
+	w.must(err)
+	_, err = c.Get(ctx, "/", clientv3.WithPrefix())
+	w.must(err)
+	return time.Since(began)
+}
+
+// The round robin alone would send some reads to the hung server several times in a row.
+func TestTheCopyOfAReadGoesToAnotherServer(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBareWorld(t)
+		kv := wire.KV(w.configWith(3, noPassword).Coordinator)
+		read := func(int) {
+			began := time.Now()
+			_, err := kv.Range(w.ctx, &pb.RangeRequest{Key: []byte("k")})
+			assert.NoError(t, err)
+			assert.Less(t, time.Since(began), 200*time.Millisecond, "longer than two hedge delays")
+		}
+		atOnce(10, read)
+		hung := &w.coordinator.endpoints[0]
+		hung.hang()
+		defer hung.repair()
+		atOnce(300, func(i int) {
+			time.Sleep(time.Duration(w.random.Int64N(int64(300 * time.Millisecond))))
+			read(i)
+		})
+	})
+}
