@@ -65,7 +65,11 @@ func Publish(ctx context.Context, c *metaetcd.Client, report func() string) erro
 	if err := mutex.Lock(ctx); err != nil {
 		return err
 	}
-	defer func() { _ = mutex.Unlock(ctx) }() // if that fails, the lock ends with the lease
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second) // also at shutdown
+		defer cancel()
+		_ = mutex.Unlock(ctx) // if that fails, the lock ends with the lease
+	}()
 	resp, err := cli.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut("/report", report())).Commit()
 	if err == nil && !resp.Succeeded {
 		return errors.New("the lock was lost")
