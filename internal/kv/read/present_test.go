@@ -77,6 +77,31 @@ func TestThePresentIsClosedOnHealthyMembers(t *testing.T) {
 	})
 }
 
+// The process starts while all members are full and a write is lost, so it can close no
+// revision. A serializable get must wait for one, and not read at revision 0.
+func TestASerializableGetWaitsForAFirstRevision(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		_, _, err := w.Engine.Clock.Take(t.Context(), 1)
+		require.NoError(t, err)
+		key := w.Key(0, 0)
+		rev := w.Put(key, "v")
+		w.Close()
+		for _, m := range w.Cluster.Members {
+			m.SetFull(true)
+		}
+		late := w.Open()
+		require.Zero(t, late.Feeds.Known())
+		time.AfterFunc(5*time.Second, func() { w.Cluster.Members[0].SetFull(false) })
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		resp, err := late.Reads.Range(ctx, &pb.RangeRequest{Key: []byte(key), Serializable: true})
+		require.NoError(t, err)
+		require.Len(t, resp.Kvs, 1)
+		require.GreaterOrEqual(t, resp.Header.Revision, rev)
+	})
+}
+
 func TestHealthReportsAMemberWhoseReadsWait(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		reader, end := w.blockClosedRevision()

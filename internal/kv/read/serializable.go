@@ -39,7 +39,7 @@ func constant(rev int64) headerRevision {
 // serialize returns a revision that covers every revision returned before the
 // call and is closed for the set.
 func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
-	at := r.cfg.Feeds.Known()
+	at := max(r.cfg.Feeds.Known(), 1) // Known is 0 until a member has joined the first feed.
 	if err := r.waitKnown(ctx, f, set, at); err != nil {
 		return 0, err
 	}
