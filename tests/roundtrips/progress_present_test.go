@@ -77,7 +77,8 @@ func (tr *trial) glanceAt(p *process, f *fault, key string, written int64) {
 		time.Sleep(presentBound)
 		seen, err := g.revision(p.ctx, p.client, key)
 		if err == nil && seen < written && !r.hurt.Load() && tr.fault.Load() == f {
-			return fmt.Errorf("it shows revision %d, %v after the put at %d", seen, presentBound, written)
+			// Report it last, so that the trial goes on to the fault's end.
+			tr.t.Cleanup(func() { tr.t.Errorf("%s showed revision %d, %v after the put at %d", r, seen, presentBound, written) })
 		}
 		return err
 	})
