@@ -26,4 +26,7 @@ func (c *Client) Revision(ctx context.Context) (rev int64, err error) {
 // returned. For example, a Put can return revision 10 while the write with revision
 // 9 is still in flight, and ClosedRevision then returns 8. Serializable reads are
 // served at or above the higher of the two revisions, here 10.
+//
+// While a member is unavailable, the result may stand still. It is 0 until the client
+// has reached every member once; [clientv3.WithRev] takes 0 for the current revision.
 func (c *Client) ClosedRevision() int64 { return c.process.Closed() }
