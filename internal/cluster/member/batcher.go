@@ -58,8 +58,18 @@ func (m *Member) newReadBatcher(
 
 // ReadPoint is RangeAt for one key. Concurrent calls may share a request.
 func (m *Member) ReadPoint(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error) {
+	if ctx.Value(bulkKey{}) != nil {
+		return m.bulk.Do(ctx, req)
+	}
 	return m.points.Do(ctx, req)
 }
+
+type bulkKey struct{}
+
+// InBulk returns a context for a caller that makes many calls of ReadPoint at once. Such
+// calls have a queue of their own, so that a single get does not wait behind them. Behind
+// four transactions that each get 128 values of 100 kB, it would wait for 20 round trips.
+func InBulk(ctx context.Context) context.Context { return context.WithValue(ctx, bulkKey{}, true) }
 
 // ReadLinearizable is like ReadPoint, but the response header has a revision
 // that was current on the member at some time during the call.

@@ -23,6 +23,7 @@ type Member struct {
 	stored pb.KVClient // the member's KV service, with its strays
 
 	points, linearizable *readBatcher
+	bulk                 *readBatcher // see InBulk
 	// states batches the linearizable reads that writes need. Writes may hold
 	// locks, so they must not queue behind users' gets.
 	states      *readBatcher
@@ -87,7 +88,11 @@ func New(cfg Config) *Member {
 	if cfg.Strays != nil {
 		m.KV = newOwnKV(cfg.KV, cfg.Strays, cfg.Stopper)
 	}
-	m.points, m.linearizable, m.states, m.inspections = m.newPointReads(), m.newLinearizableReads(), m.newLinearizableReads(), m.newInspectBatcher()
+	m.points = m.newPointReads()
+	m.bulk = m.newPointReads()
+	m.linearizable = m.newLinearizableReads()
+	m.states = m.newLinearizableReads()
+	m.inspections = m.newInspectBatcher()
 	return m
 }
 

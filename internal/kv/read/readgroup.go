@@ -5,6 +5,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 )
 
 const (
@@ -15,6 +17,8 @@ const (
 	// maxConcurrentRanges limits the ranges among those reads. Each range takes
 	// its own request on each member, and the response can have any size.
 	maxConcurrentRanges = 16
+	// A transaction with more than maxPromptReads reads is read in bulk; see member.InBulk.
+	maxPromptReads = 16
 )
 
 // readGroup runs the reads of one transaction concurrently.
@@ -23,8 +27,11 @@ type readGroup struct {
 	ranges chan struct{} // has an element for each range that is being read
 }
 
-// newReadGroup returns a group, and a context that ends when a read fails.
-func newReadGroup(ctx context.Context) (readGroup, context.Context) {
+// newReadGroup returns a group for at most n reads, and their context, which ends when a read fails.
+func newReadGroup(ctx context.Context, n int) (readGroup, context.Context) {
+	if n > maxPromptReads {
+		ctx = member.InBulk(ctx)
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentReads)
 	return readGroup{Group: g, ranges: make(chan struct{}, maxConcurrentRanges)}, ctx

@@ -3,11 +3,14 @@ package read_test
 import (
 	"context"
 	"fmt"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -53,6 +56,34 @@ func txnCost(t *testing.T, n int, op func(key string) *pb.RequestOp) (trips int,
 func TestGetsOfATransactionShareTheirRoundTrips(t *testing.T) {
 	trips, _ := txnCost(t, 128, func(key string) *pb.RequestOp { return kvtest.Get(key, "") })
 	require.LessOrEqual(t, trips, 3)
+}
+
+// The member responds to none of the transactions' reads, which fill every request that may be in flight.
+func TestAGetDoesNotQueueBehindTheGetsOfLargeTransactions(t *testing.T) {
+	fakemeta.Run(t, 1, func(t *testing.T, w fakemeta.World) {
+		txn := kvtest.Txn()
+		for i := range 128 {
+			txn.Success = append(txn.Success, kvtest.Get(fmt.Sprint("bulk/", i), ""))
+		}
+		w.Put("single", "v")
+		synctest.Wait()
+		thaw := w.Gates[0].Freeze(func(req proto.Message) bool { return strings.Contains(fmt.Sprint(req), "bulk/") })
+		var txns sync.WaitGroup
+		for range 4 {
+			txns.Go(func() {
+				_, err := w.Writes.Do(t.Context(), txn)
+				assert.NoError(t, err)
+			})
+		}
+		synctest.Wait()
+		began := time.Now()
+		resp, err := w.Writes.Do(t.Context(), kvtest.Txn(kvtest.Get("single", "")))
+		assert.NoError(t, err)
+		assert.Len(t, resp.GetResponses(), 1)
+		assert.Zero(t, time.Since(began))
+		thaw()
+		txns.Wait()
+	})
 }
 
 func TestATransactionReadsFewRangesAtOnce(t *testing.T) {
