@@ -53,6 +53,13 @@ func (k *Keyed[K]) TryAcquire(key K, f Flow, n int64) (KeyedShare[K], bool) {
 	return KeyedShare[K]{share, k, key}, true
 }
 
+// InUse reports whether a request holds or awaits a share of a key.
+func (k *Keyed[K]) InUse(key K) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.inUse[key] != nil
+}
+
 // Release gives the share back. It is idempotent.
 func (h *KeyedShare[K]) Release() {
 	if h.keyed != nil {

@@ -101,15 +101,12 @@ func TestFailedWaitsKeepNoLockOnAQuickMember(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newLaggingWorld(t, 1)
-		lease, err := w.p[0].Grant(w.ctx, 3600) // With a lease, the transactions are not batched.
-		require.NoError(t, err)
-		for worker := range 9 {
-			put := clientv3.OpPut(fmt.Sprint("/slow/", worker), "v", clientv3.WithLease(lease.ID))
+		for worker, put := range w.unbatchedPuts(w.p[0], "/slow/", 9) {
 			w.repeatIn(worker%len(w.p), guardedBy("/quick/key", put))
 		}
 		time.Sleep(5 * laggingCommit)
 		w.members[2].setCommit(2 * laggingCommit)
-		_, err = w.p[0].Do(w.ctx, guardedBy("/quick/key", putAndDeleteRange("/other/")...)) // The process has not timed that member.
+		_, err := w.p[0].Do(w.ctx, guardedBy("/quick/key", putAndDeleteRange("/other/")...)) // The process has not timed that member.
 		require.NoError(t, err)
 		w.members[2].setCommit(0)
 		time.Sleep(15 * laggingCommit)

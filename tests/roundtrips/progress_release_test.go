@@ -22,7 +22,8 @@ import (
 // TestProgressWithTheLastRelease has built this binary.
 var newOfLastRelease func(context.Context, metaetcd.Config) (library, error)
 
-// TestProgressWithTheLastRelease runs TestProgress with the last release in every second process.
+// TestProgressWithTheLastRelease runs TestProgress with the last release in every second process,
+// and TestBatchesAreStrictlySerializable with it in one.
 // Simulated time exists only within one program, so the release gets another import path there.
 func TestProgressWithTheLastRelease(t *testing.T) {
 	tier.Set(t, tier.Long)
@@ -35,7 +36,8 @@ func TestProgressWithTheLastRelease(t *testing.T) {
 	overlay := filepath.Join(t.TempDir(), "overlay.json")
 	require.NoError(t, os.WriteFile(overlay, encoded, 0o600))
 
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-v", "-run", "^TestProgress$", "-scenarios", "20")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-overlay", overlay, "-vet=off", "-v", "-scenarios", "20",
+		"-run", "^(TestProgress|TestBatchesAreStrictlySerializable)$")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Contains(t, string(out), runsTheLastRelease)

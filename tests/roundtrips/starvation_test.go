@@ -94,18 +94,16 @@ func TestARangeDeletePassesTransactionsOnSlowDisks(t *testing.T) {
 		const commit = 2 * time.Second
 		w := newWorldWithoutProcesses(t, 3)
 		deleter, writer := w.processAt(20*time.Millisecond), w.processAt(20*time.Millisecond)
-		lease, err := writer.Grant(w.ctx, 3600) // With a lease, the transactions are not batched.
-		require.NoError(t, err)
+		unbatched := w.unbatchedPuts(writer, "/m0/unbatched", 12)
 		for _, m := range w.members {
 			m.setCommit(commit)
 		}
 		var writers sync.WaitGroup
 		defer writers.Wait()
 		writers.Go(func() {
-			w.repeatFor(60*commit, 12, func(ctx context.Context, worker int) error {
+			w.repeatFor(60*commit, len(unbatched), func(ctx context.Context, worker int) error {
 				time.Sleep(time.Duration(w.random.Int64N(int64(commit))))
-				leased := clientv3.OpPut(fmt.Sprint("/m0/leased", worker), "v", clientv3.WithLease(lease.ID))
-				_, err := writer.Txn(ctx).Then(append(putOnEach(3, fmt.Sprint(worker)), leased)...).Commit()
+				_, err := writer.Txn(ctx).Then(append(putOnEach(3, fmt.Sprint(worker)), unbatched[worker])...).Commit()
 				return err
 			})
 		})

@@ -129,6 +129,16 @@ func putOnEach(members int, name string) (ops []clientv3.Op) {
 	return ops
 }
 
+// unbatchedPuts creates n keys, and returns puts of them that keep a transaction out of batches.
+func (w *world) unbatchedPuts(client *clientv3.Client, prefix string, n int) (puts []clientv3.Op) {
+	for i := range n {
+		_, err := client.Put(w.ctx, fmt.Sprint(prefix, i), "v")
+		w.must(err)
+		puts = append(puts, clientv3.OpPut(fmt.Sprint(prefix, i), "v", clientv3.WithIgnoreLease()))
+	}
+	return puts
+}
+
 // Each zone has a member, and each process locks the other zones' members first. So the
 // transactions of different zones keep meeting each other's locks while they hold their own.
 func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
@@ -180,6 +190,41 @@ func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
 	}
 }
 
+// 64 workers of a leader write on two members, half of them from the other zone, which is 50 ms
+// away. All need the lock on the leader's key, and the near processes learn of its release first.
+// A distant process rarely wins that race, so each of its wins must serve all its workers.
+func TestWritersOfTwoZonesDoNotStarve(t *testing.T) {
+	tier.Set(t, tier.CI)
+	limits := map[int]time.Duration{2: 15 * time.Second, 6: 25 * time.Second} // by processes
+	for _, processes := range tier.Size([]int{2}, []int{2, 6}) {
+		t.Run(fmt.Sprint(processes, " processes"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWithoutProcesses(t, 2)
+				var clients []*clientv3.Client
+				for process := range processes {
+					clients = append(clients, w.routedProcess(new(link), func(e *etcd) time.Duration {
+						if inSecondZone := e == w.members[1]; inSecondZone == (process%2 == 1) {
+							return withinAZone
+						}
+						return withinAZone + 50*time.Millisecond
+					}))
+				}
+				lease, err := clients[0].Grant(w.ctx, 3600)
+				w.must(err)
+				leads := clientv3.Compare(clientv3.CreateRevision("/m0/leader"), "=", 0)
+				period := limits[processes] + tier.Size(time.Second, time.Minute)
+				got := w.repeatFor(period, 64, func(ctx context.Context, worker int) error {
+					leased := clientv3.OpPut(fmt.Sprint("/m1/", worker), "v", clientv3.WithLease(lease.ID))
+					_, err := clients[worker%processes].Txn(ctx).If(leads).Then(clientv3.OpPut(fmt.Sprint("/m0/", worker), "v"), leased).Commit()
+					return err
+				})
+				t.Log(got)
+				assert.LessOrEqual(t, got.longest, limits[processes])
+			})
+		})
+	}
+}
+
 // The transactions lock separate slots of a slow member, and then the same slot of a quick one.
 // None waits for an earlier one's lock on the slow member, so none has a reason to yield.
 func TestTransactionsKeepTheirLocksOnASlowMember(t *testing.T) {
@@ -188,12 +233,10 @@ func TestTransactionsKeepTheirLocksOnASlowMember(t *testing.T) {
 		const workers = 32
 		w := newWorldWithoutProcesses(t, 2)
 		clients := []*clientv3.Client{w.processAt(withinAZone), w.processAt(withinAZone)}
-		lease, err := clients[0].Grant(w.ctx, 3600)
-		w.must(err)
+		own := w.unbatchedPuts(clients[0], "/m1/", workers+len(clients))
 		w.members[1].setCommit(slowCommit)
 		write := func(worker int) {
-			own := clientv3.OpPut(fmt.Sprint("/m1/", worker), "v", clientv3.WithLease(lease.ID)) // A lease rules out batches.
-			_, err := clients[worker%len(clients)].Txn(w.ctx).Then(clientv3.OpPut("/m0/hot", "v"), own).Commit()
+			_, err := clients[worker%len(clients)].Txn(w.ctx).Then(clientv3.OpPut("/m0/hot", "v"), own[worker]).Commit()
 			assert.NoError(t, err)
 		}
 		for process := range clients {

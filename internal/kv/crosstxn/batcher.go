@@ -2,15 +2,12 @@ package crosstxn
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
-	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
-	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -48,8 +45,8 @@ const (
 // Large transactions have a batcher of their own. They nearly always share a slot
 // with each other, and their batches lock whole members, so a large transaction would
 // gain nothing by running outside a batch. They therefore run one batch at a time,
-// and a batch waits for latches and locks instead of breaking up. A range delete
-// counts as large. One batch at a time gains 90% with eight large transactions, and
+// and a batch waits for latches and locks instead of breaking up. A transaction with
+// a range counts as large. One batch at a time gains 90% with eight large transactions, and
 // 45% with 16 range deletes.
 //
 // So do transactions that compare a contended key, such as a leader's. They would
@@ -75,8 +72,15 @@ type queuedTxn struct {
 	// runAlone tells the caller to run the transaction itself, and to call the
 	// received function after the first attempt.
 	runAlone chan func()
-	run      *translate.Run
 	skips    int // batches missed because its slots were latched
+
+	// The batch's last evaluation sets one of these.
+	run          *translate.Run
+	wroteNothing bool
+}
+
+func newQueuedTxn(ctx context.Context, plan *translate.Plan) *queuedTxn {
+	return &queuedTxn{ctx: ctx, plan: plan, result: make(chan txnResult, 1), runAlone: make(chan func(), 1)}
 }
 
 // maxSkips is how many batches a transaction may miss before it runs alone. If 16
@@ -87,6 +91,7 @@ const maxSkips = 4
 type batchKey struct {
 	members string // the member indexes, formatted
 	large   bool   // see translate.Plan.Large
+	leased  bool   // they are small and name leases, so the batch cannot pin its primary
 
 	guarded                bool // instead of the above, they compare keys of guardSlot
 	guardMember, guardSlot int
@@ -128,8 +133,7 @@ func (t *queuedTxn) busy(r *Runner) bool {
 // submit runs a transaction in a batch and returns its result. If notify is not
 // nil, the caller must instead run the transaction itself, and call notify
 // after the first attempt.
-func (b *planBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnResult, notify func()) {
-	t := &queuedTxn{ctx: ctx, plan: plan, result: make(chan txnResult, 1), runAlone: make(chan func(), 1)}
+func (b *planBatcher) submit(t *queuedTxn) (a txnResult, notify func()) {
 	b.mu.Lock()
 	switch {
 	case b.cooldown.Skip():
@@ -147,14 +151,14 @@ func (b *planBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnRe
 	enough := !b.serial && b.inFlight < maxBatchesInFlight && len(b.waiting) >= minConcurrentBatch
 	b.mu.Unlock()
 	if enough {
-		b.flush() //nolint:contextcheck // each transaction has its own context
+		b.flush()
 	}
 	select {
 	case a = <-t.result:
 		return a, nil
 	case notify = <-t.runAlone:
 		return a, notify
-	case <-ctx.Done():
+	case <-t.ctx.Done():
 	}
 	b.mu.Lock() // flush selects and notifies transactions under this mutex.
 	select {
@@ -165,7 +169,7 @@ func (b *planBatcher) submit(ctx context.Context, plan *translate.Plan) (a txnRe
 	if notify != nil {
 		notify()
 	}
-	return txnResult{err: ctx.Err()}, nil
+	return txnResult{err: t.ctx.Err()}, nil
 }
 
 // active reports whether a batch is running.
@@ -223,114 +227,6 @@ func (b *planBatcher) flush() {
 	if len(txns) == 1 || !b.r.cfg.Stopper.Spawn(func() { b.runBatch(batch, txns, notify) }) {
 		for _, t := range txns {
 			t.runAlone <- notify
-		}
-	}
-}
-
-// runBatch commits a batch. Transactions that it does not commit run alone.
-func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
-	defer notify()
-	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
-	if b.guarded {
-		x.decideOn(b.guardMember)
-	}
-	x.writeOnly(b.written)
-	for _, t := range txns {
-		x.callers.Add(t.ctx)
-	}
-	rest, err := x.commitBatch(b.r.cfg.Stopper.Context(), txns, b.serial)
-	unknown := errors.Is(err, commit.ErrUnknown)
-	if err == nil {
-		b.cooldown.Succeed()
-	} else if !unknown {
-		b.cooldown.Fail()
-	}
-	for _, t := range rest {
-		if unknown && t.run != nil { // The transaction may have committed.
-			t.result <- txnResult{err: err}
-			continue
-		}
-		t.runAlone <- func() {}
-	}
-}
-
-// commitBatch locks the keys of all transactions, and commits those that write
-// in one decision. It returns the others. If it cannot decide, it returns all
-// transactions and the error.
-func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, wait bool) (rest []*queuedTxn, err error) {
-	latchWait := maxLatchWait
-	if wait {
-		latchWait = feed.MaxLockTTL
-	}
-	waitCtx, cancel := context.WithTimeout(ctx, latchWait)
-	x.latches, err = x.runner.latches.Acquire(waitCtx, x.claims())
-	cancel()
-	if err != nil {
-		return txns, err
-	}
-	defer x.unlatch()
-	if err := x.lockBatch(ctx, wait); err != nil {
-		return txns, err
-	}
-	decided := false
-	defer func() { //nolint:contextcheck // locks are released even if ctx has ended
-		if !decided {
-			x.abandon()
-		}
-	}()
-	locked := x.plan.NewCross(x.runner.cfg.Ring, x.participants, x.locked)
-	var writers []*queuedTxn
-	var runs []*translate.Run
-	for _, t := range txns {
-		run, err := t.plan.Evaluate(locked)
-		if err != nil || t.ctx.Err() != nil || !locked.Writes(run) {
-			rest = append(rest, t)
-			continue
-		}
-		t.run = run
-		writers, runs = append(writers, t), append(runs, run)
-	}
-	if len(runs) == 0 {
-		return rest, nil
-	}
-	d, err := x.decide(locked, runs...) //nolint:contextcheck // the outcome is needed even if ctx has ended
-	if err != nil {
-		return txns, err
-	}
-	decided = true
-	x.finish(d) //nolint:contextcheck // the cleanup outlives the caller
-	for i, t := range writers {
-		respond := func() {
-			resp, err := x.runner.respond(t.ctx, t.plan, t.run, d.Stamp+int64(i), d.Results[i])
-			t.result <- txnResult{resp, err}
-		}
-		if !t.run.Reads && !t.run.NeedsPrevKV() || !x.runner.cfg.Stopper.Spawn(respond) {
-			respond()
-		}
-	}
-	return rest, nil
-}
-
-// lockBatch locks the batch's participants. If that ends in a conflict, it fails, or, if
-// wait is set, waits and retries. It always fails if it gives up a reservation,
-// because its transactions may not need the slots that stayed locked. On error
-// it holds no locks.
-func (x *twoPhaseTxn) lockBatch(ctx context.Context, wait bool) error {
-	for {
-		f, err := x.runner.cfg.Feeds.Wait(ctx)
-		if err != nil {
-			return err
-		}
-		x.begin(f)
-		if err = x.lockParticipants(ctx, f); err == nil {
-			return nil
-		}
-		if held, ok := errors.AsType[*lockConflictError](err); ok && wait && !held.gaveUp {
-			err = x.releaseAndWait(ctx, f, held)
-		}
-		x.abandon() //nolint:contextcheck // locks are released even if ctx has ended
-		if !wait || !errors.Is(err, errRetry) || errors.Is(err, errUnavailable) {
-			return err
 		}
 	}
 }

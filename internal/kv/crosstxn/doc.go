@@ -17,7 +17,7 @@
 //   - Locking and reading the keys: lock.go. Which participant comes first: order.go.
 //   - Writing the decision, which is the commit point: decide.go.
 //   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
-//   - Sharing requests among simple transactions: batcher.go.
+//   - Sharing requests among simple transactions: batcher.go, batch.go.
 //   - Transactions that write on one member, and only compare on others: compared.go.
 //   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
 //

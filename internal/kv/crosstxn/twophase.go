@@ -24,15 +24,23 @@ import (
 // background. It may still commit if it was about to be decided.
 func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: r.isLarge(plan), written: r.soleWritten(plan)}
+	batch.leased = len(plan.Leases) > 0 && !batch.large
 	x := r.newTwoPhaseTxn(plan, r.fitsABatch(plan))
 	x.writeOnly(batch.written)
-	if x.simple && r.batchesRun(plan) && !x.predictor.predictsNoWrite() {
-		if guard, found := r.contendedGuard(plan, batch.written); found && !batch.large {
-			batch = guard
-		}
-		var a txnResult
-		if a, x.notifyBatcher = r.batcherFor(batch).submit(ctx, plan); x.notifyBatcher == nil {
-			return a.resp, a.err
+	if !x.simple || !r.batchesRun(plan) || x.predictor.predictsNoWrite() {
+		return r.runTwoPhase(ctx, x)
+	}
+	if guard, found := r.contendedGuard(plan, batch.written); found && !batch.large {
+		batch = guard
+	}
+	queued := newQueuedTxn(ctx, plan)
+	var a txnResult
+	if a, x.notifyBatcher = r.batcherFor(batch).submit(queued); x.notifyBatcher == nil {
+		return a.resp, a.err
+	}
+	if queued.wroteNothing { // Locking again would most likely show the same.
+		if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
+			return resp, err
 		}
 	}
 	return r.runTwoPhase(ctx, x)

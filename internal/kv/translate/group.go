@@ -2,34 +2,48 @@ package translate
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/pkg/v3/adt"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Simple reports whether the transaction can share a decision with others. It
-// must compare no range, delete at most one, name no lease, need one round, and
-// have no operation that can fail because of the state.
+// Simple reports whether the transaction can share a decision with others. It must need
+// one round, and have no operation that can fail because of a key's state. Its deleted
+// ranges must not overlap, or the keys of all the group's deleted ranges would have to be read.
 func (p *Plan) Simple() bool {
 	var deletes rangeUnion
-	return len(p.Compared) == 0 && len(p.Deleted) <= 1 && len(p.Leases) == 0 && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
+	return cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes) && !anyOverlap(p.Deleted)
 }
 
-// PlanGroup collects simple plans that can share one decision. None of them
-// writes a key that another touches, and one request per member can lock all their
-// slots. For large plans, see NewLargePlanGroup.
+// PlanGroup collects simple plans that can share one decision, and whose slots one request
+// per member can lock. For large plans, see NewLargePlanGroup.
 //
-// A plan writes every key of a range that it deletes. So each event of a shared part
-// matches the names of only one stamp, which is how every release reads a manifest.
+// The rule is that no plan writes a key that another touches. A plan writes the keys that any
+// of its branches puts or deletes, and it also touches those that it compares. A range counts
+// as all keys in it, whether or not they exist. For example, two plans may compare the prefix
+// /jobs/, but then neither may put /jobs/a. The rule has two consequences:
+//
+//   - A plan's compares and writes have the same results before the group as after any other
+//     plans of it. So all are evaluated on one state, and may take their stamps in any order.
+//   - Each event of a shared part matches the names of only one stamp, which is how every
+//     release reads a manifest.
+//
+// Gets do not count, because a snapshot at the plan's stamp serves them after the decision.
+// Nor do leases: no plan changes a lease, and the group holds all its plans' leases.
 type PlanGroup struct {
 	Plans []*Plan
 
 	ring      *keyspace.Ring
-	perMember int             // maximum number of keys on one member
-	bytes     int             // remaining byte budget
-	keys      map[string]bool // whether a plan may write the key
-	members   map[int]int     // number of keys and ranges, by member
-	deleted   []Range
+	perMember int         // maximum number of keys and ranges on one member
+	bytes     int         // remaining byte budget
+	members   map[int]int // number of distinct keys and ranges, by member
+
+	written, touched adt.IntervalTree
 }
 
 // maxGroupBytes limits the size of a group. The parts for other members are
@@ -38,7 +52,14 @@ const maxGroupBytes = 256 << 10
 
 // NewPlanGroup returns an empty group.
 func NewPlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
-	return &PlanGroup{ring: r, perMember: MaxCompares(maxTxnOps) - decisionGuards, bytes: maxGroupBytes}
+	return newPlanGroup(r, MaxCompares(maxTxnOps)-decisionGuards)
+}
+
+func newPlanGroup(r *keyspace.Ring, perMember int) *PlanGroup {
+	return &PlanGroup{
+		ring: r, perMember: perMember, bytes: maxGroupBytes, members: map[int]int{},
+		written: adt.NewIntervalTree(), touched: adt.NewIntervalTree(),
+	}
 }
 
 // Large reports whether the plan needs more than half of the slots that one
@@ -60,86 +81,120 @@ func (p *Plan) Large(r *keyspace.Ring, maxTxnOps int) bool {
 	})
 }
 
+// HasRangeOn reports whether the plan compares or deletes a range on a member.
+func (p *Plan) HasRangeOn(r *keyspace.Ring, member int) bool {
+	isOn := func(x Range) bool { return slices.Contains(r.MembersOf(x.Key, x.End), member) }
+	return slices.ContainsFunc(p.Compared, isOn) || slices.ContainsFunc(p.Deleted, isOn)
+}
+
 // NewLargePlanGroup returns an empty group for large plans. It accepts as many
 // keys as one request can write, so its participants may lock whole members.
 func NewLargePlanGroup(r *keyspace.Ring, maxTxnOps int) *PlanGroup {
 	const records = 5 // lock, fence, manifest, clock and decision
-	return &PlanGroup{ring: r, perMember: Capacity(maxTxnOps) - records, bytes: maxGroupBytes}
+	return newPlanGroup(r, Capacity(maxTxnOps)-records)
+}
+
+// footprint is what a plan needs of a group.
+type footprint struct {
+	written, touched []Range
+	bytes            int
+}
+
+func footprintOf(p *Plan) footprint {
+	f := footprint{written: slices.Clone(p.Deleted), touched: slices.Concat(p.Deleted, p.Compared), bytes: p.Size()}
+	for _, r := range f.touched {
+		f.bytes += 3 * (len(r.Key) + len(r.End)) // the read, the delete and the manifest
+	}
+	for _, key := range appendWrittenKeys(nil, p.Req) {
+		f.written = append(f.written, Range{Key: key})
+	}
+	for _, key := range p.Keys {
+		f.touched = append(f.touched, Range{Key: key})
+	}
+	return f
 }
 
 // Fits reports whether Add would accept p.
-func (c *PlanGroup) Fits(p *Plan) bool {
-	on, compared := map[int]int{}, p.OnlyCompared()
-	for _, r := range p.Deleted {
-		if c.touches(r) {
-			return false
-		}
-		for _, m := range c.ring.MembersOf(r.Key, r.End) {
-			on[m]++
-		}
+func (c *PlanGroup) Fits(p *Plan) bool { return c.fits(footprintOf(p)) }
+
+func (c *PlanGroup) fits(f footprint) bool {
+	if f.bytes > c.bytes || intersectsAny(c.touched, f.written) || intersectsAny(c.written, f.touched) {
+		return false
 	}
-	for _, k := range p.Keys {
-		if slices.ContainsFunc(c.deleted, Range{Key: k}.Overlaps) {
-			return false
-		}
-		if written, taken := c.keys[string(k)]; taken {
-			if written || !containsKey(compared, k) {
-				return false
-			}
-			continue
-		}
-		on[c.ring.MemberOf(k)]++
-	}
-	for m, n := range on {
+	for m, n := range c.newByMember(f.touched) {
 		if c.members[m]+n > c.perMember {
 			return false
 		}
 	}
-	return p.Size() <= c.bytes
+	return true
 }
 
-// touches reports whether a plan of the group touches a key of r.
-func (c *PlanGroup) touches(r Range) bool {
-	namesKey := func(p *Plan) bool { return slices.ContainsFunc(p.Keys, r.Contains) }
-	return slices.ContainsFunc(c.deleted, r.Overlaps) || slices.ContainsFunc(c.Plans, namesKey)
+// newByMember counts the keys and ranges that no plan of the group has named yet.
+func (c *PlanGroup) newByMember(touched []Range) map[int]int {
+	on := map[int]int{}
+	for _, r := range touched {
+		if ivl, _ := interval(r); c.touched.Find(ivl) == nil {
+			for _, m := range c.ring.MembersOf(r.Key, r.End) {
+				on[m]++
+			}
+		}
+	}
+	return on
+}
+
+func intersectsAny(tree adt.IntervalTree, ranges []Range) bool {
+	return slices.ContainsFunc(ranges, func(r Range) bool {
+		ivl, empty := interval(r)
+		return !empty && tree.Intersects(ivl)
+	})
+}
+
+func insertAll(tree adt.IntervalTree, ranges []Range) {
+	for _, r := range ranges {
+		if ivl, empty := interval(r); !empty {
+			tree.Insert(ivl, nil)
+		}
+	}
 }
 
 // Add adds p to the group. It returns false if p does not fit.
 func (c *PlanGroup) Add(p *Plan) bool {
-	if !c.Fits(p) {
+	f := footprintOf(p)
+	if !c.fits(f) {
 		return false
 	}
-	if c.keys == nil {
-		c.keys, c.members = map[string]bool{}, map[int]int{}
+	for m, n := range c.newByMember(f.touched) {
+		c.members[m] += n
 	}
-	c.bytes -= p.Size()
-	compared := p.OnlyCompared()
-	for _, k := range p.Keys {
-		if _, shared := c.keys[string(k)]; !shared {
-			c.keys[string(k)] = !containsKey(compared, k)
-			c.members[c.ring.MemberOf(k)]++
-		}
-	}
-	for _, r := range p.Deleted {
-		c.deleted = append(c.deleted, r)
-		for _, m := range c.ring.MembersOf(r.Key, r.End) {
-			c.members[m]++
-		}
-	}
+	c.bytes -= f.bytes
+	insertAll(c.written, f.written)
+	insertAll(c.touched, f.touched)
 	c.Plans = append(c.Plans, p)
 	return true
 }
 
-// Plan returns the union of the plans' keys, ranges and members, for use with
-// Participants and NewCross. Each plan is still evaluated separately.
+// Plan returns the union of the plans, for use with Participants and NewCross. Each
+// plan is still evaluated separately.
 func (c *PlanGroup) Plan() *Plan {
-	all := &Plan{Deleted: c.deleted}
+	all := &Plan{Req: &pb.TxnRequest{}}
 	for _, p := range c.Plans {
-		all.Keys, all.Members = append(all.Keys, p.Keys...), append(all.Members, p.Members...)
+		all.Req.Success = append(all.Req.Success, request.Txn(p.Req)) // for ComparesValues
+		all.Keys = append(all.Keys, p.Keys...)
+		all.Compared = append(all.Compared, p.Compared...)
+		all.Deleted = append(all.Deleted, p.Deleted...)
+		all.Leases = append(all.Leases, p.Leases...)
+		all.Members = append(all.Members, p.Members...)
 	}
 	slices.SortFunc(all.Keys, bytes.Compare)
 	all.Keys = slices.CompactFunc(all.Keys, bytes.Equal)
+	slices.SortFunc(all.Compared, compareRanges)
+	all.Compared = slices.CompactFunc(all.Compared, func(a, b Range) bool { return compareRanges(a, b) == 0 })
+	all.Leases = distinct(all.Leases)
 	slices.Sort(all.Members)
 	all.Members = slices.Compact(all.Members)
 	return all
+}
+
+func compareRanges(a, b Range) int {
+	return cmp.Or(bytes.Compare(a.Key, b.Key), bytes.Compare(a.End, b.End))
 }

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
@@ -47,7 +48,7 @@ func TestPlanGroupsMatchEtcd(t *testing.T) {
 func (w *crossWorld) beginGroup(group *translate.PlanGroup, whole bool) *lockedTxn {
 	x := &lockedTxn{w: w, plan: group.Plan()}
 	x.participants = x.plan.Participants(w.ring, w.ops)
-	x.participants[0].Pinned = !whole && w.flag("pinned")
+	x.participants[0].Pinned = !whole && len(x.plan.Leases) == 0 && w.flag("pinned")
 	x.holder = format.Holder{ID: format.NewTxnID(), Primary: w.ring.Number(x.participants[0].Member)}
 	for i := range x.participants {
 		s := &x.participants[i]
@@ -57,6 +58,7 @@ func (w *crossWorld) beginGroup(group *translate.PlanGroup, whole bool) *lockedT
 		}
 		if !s.Pinned {
 			x.locked = append(x.locked, x.lock(s))
+			x.fillHeaders(s, x.locked[i].KeysOnly)
 			continue
 		}
 		var states []translate.State
@@ -179,5 +181,42 @@ func TestPlanGroupTakesSeparateRanges(t *testing.T) {
 	require.True(t, add("d", "f"))
 	for _, read := range c.Plan().Participants(r, 128)[0].ReadsAt(1) {
 		require.Equal(t, len(read.RangeEnd) > 0, read.CountOnly)
+	}
+}
+
+// Each case is checked in both orders, because the rule is symmetric.
+func TestNoPlanOfAGroupWritesWhatAnotherTouches(t *testing.T) {
+	r, err := keyspace.NewRing([]string{"a", "b"}, 64, keyspace.Policy{})
+	require.NoError(t, err)
+	compare := func(key, end string) *pb.TxnRequest {
+		return &pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte(key), RangeEnd: []byte(end)}}}
+	}
+	orElse := func(req *pb.TxnRequest) *pb.TxnRequest {
+		return &pb.TxnRequest{Failure: []*pb.RequestOp{request.Txn(req)}}
+	}
+	put := func(key string) *pb.TxnRequest { return kvtest.PutTxn(key, "v") }
+	for name, c := range map[string]struct {
+		a, b  *pb.TxnRequest
+		share bool
+	}{
+		"both compare a key":                 {compare("c", ""), compare("c", ""), true},
+		"both compare a range":               {compare("b", "d"), compare("c", "e"), true},
+		"a key of a compared range":          {compare("b", "d"), compare("c", ""), true},
+		"a put at a compared range's end":    {compare("b", "d"), put("d"), true},
+		"a delete after a compared range":    {compare("b", "d"), kvtest.DeleteTxn("d", "\x00"), true},
+		"a put of a compared key":            {compare("c", ""), put("c"), false},
+		"a put into a compared range":        {compare("b", "d"), put("b"), false},
+		"a put into an unbounded range":      {compare("b", "\x00"), put("z"), false},
+		"a delete from a compared range":     {compare("b", "d"), kvtest.DeleteTxn("c", ""), false},
+		"a range delete of a compared key":   {compare("c", ""), kvtest.DeleteTxn("b", "d"), false},
+		"a compared and a deleted range":     {compare("c", "e"), kvtest.DeleteTxn("b", "d"), false},
+		"a put into a deleted range":         {put("c"), kvtest.DeleteTxn("b", "d"), false},
+		"both in a nested branch of an Else": {orElse(compare("b", "d")), orElse(put("c")), false},
+	} {
+		for _, pair := range [][2]*pb.TxnRequest{{c.a, c.b}, {c.b, c.a}} {
+			group := translate.NewLargePlanGroup(r, 128)
+			require.True(t, group.Add(translate.NewPlan(pair[0], r)), name)
+			require.Equal(t, c.share, group.Add(translate.NewPlan(pair[1], r)), name)
+		}
 	}
 }

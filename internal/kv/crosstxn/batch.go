@@ -1,0 +1,184 @@
+package crosstxn
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// This file commits one batch. batcher.go chooses its transactions.
+
+// runBatch commits a batch. Transactions that it does not commit run alone.
+func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
+	defer notify()
+	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
+	if b.guarded {
+		x.decideOn(b.guardMember)
+	}
+	x.writeOnly(b.written)
+	for _, t := range txns {
+		x.callers.Add(t.ctx)
+	}
+	ctx := b.r.cfg.Stopper.Context()
+	b.awaitCommonLatch(ctx, x, txns)
+	err := x.commitBatch(ctx, txns, b.serial)
+	unknown := errors.Is(err, commit.ErrUnknown)
+	if err == nil {
+		b.cooldown.Succeed()
+	} else if !unknown {
+		b.cooldown.Fail()
+	}
+	for _, t := range txns {
+		switch {
+		case t.run != nil && err == nil: // It gets its response from respondToBatch.
+		case t.run != nil && unknown: // It may have committed.
+			t.result <- txnResult{err: err}
+		default:
+			t.runAlone <- func() {}
+		}
+	}
+}
+
+// awaitCommonLatch waits, without a limit, until a latch that each of the batch's transactions
+// needs has been free. Breaking the batch up would not shorten that wait. Each transaction would
+// then have to win the lock from other processes by itself, and later batches would time out
+// behind them; see TestWritersOfTwoZonesDoNotStarve.
+func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns []*queuedTxn) {
+	for _, claim := range x.claims() {
+		lacksRange := func(t *queuedTxn) bool { return !t.plan.HasRangeOn(b.r.cfg.Ring, claim.Member) }
+		switch {
+		case claim.Shared: // The batch has a slow member, and needs no latch on this one.
+			continue
+		case b.guarded && claim.Member == b.guardMember:
+			claim.Slots = []int{b.guardSlot}
+		case slices.ContainsFunc(txns, lacksRange):
+			continue
+		}
+		held, _ := b.r.latches.Acquire(ctx, []syncutil.LatchClaim{claim})
+		held.Release()
+		return
+	}
+}
+
+// commitBatch commits the transactions that write. If serial is set, it waits for other
+// transactions' locks, and repeats an attempt that has lost to another writer.
+func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial bool) error {
+	defer x.unlatch()
+	for {
+		if err := x.latchBatch(ctx, serial); err != nil {
+			return err
+		}
+		err := x.attemptBatch(ctx, txns, serial)
+		if !serial || !errors.Is(err, errRetry) || errors.Is(err, errUnavailable) {
+			return err
+		}
+	}
+}
+
+// latchBatch acquires the batch's latches, unless it still holds them.
+func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool) (err error) {
+	if x.latches != nil {
+		return nil
+	}
+	limit := maxLatchWait
+	if serial {
+		limit = feed.MaxLockTTL
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
+	return err
+}
+
+// attemptBatch locks the keys of all transactions, and commits those that write in one decision.
+// If it meets a lock and wait is set, it waits for the release and returns errRetry. It does not
+// wait after it has given up a reservation, because most of its transactions may not need the
+// slots that stayed locked.
+func (x *twoPhaseTxn) attemptBatch(ctx context.Context, txns []*queuedTxn, wait bool) error {
+	f, err := x.runner.cfg.Feeds.Wait(ctx)
+	if err != nil {
+		return err
+	}
+	x.begin(f)
+	decided := false
+	defer func() { //nolint:contextcheck // locks are released even if ctx has ended
+		if !decided {
+			x.abandon()
+		}
+	}()
+	err = x.lockParticipants(ctx, f)
+	if held, ok := errors.AsType[*lockConflictError](err); ok && wait && !held.gaveUp {
+		return x.releaseAndWait(ctx, f, held)
+	}
+	if err != nil {
+		return err
+	}
+	if err := x.loadHeaders(ctx); err != nil {
+		return err
+	}
+	locked := x.plan.NewCross(x.runner.cfg.Ring, x.participants, x.locked)
+	writers, runs := x.evaluateBatch(ctx, locked, txns)
+	if len(runs) == 0 {
+		return nil
+	}
+	d, err := x.decide(locked, runs...) //nolint:contextcheck // the outcome is needed even if ctx has ended
+	if err != nil {
+		return err
+	}
+	decided = true
+	x.finish(d) //nolint:contextcheck // the cleanup outlives the caller
+	x.respondToBatch(writers, d)
+	return nil
+}
+
+// evaluateBatch returns the transactions that write and whose leases are live, and their runs.
+// It confirms the leases concurrently, because each may need a round trip to the coordinator.
+func (x *twoPhaseTxn) evaluateBatch(
+	ctx context.Context, locked *translate.Cross, txns []*queuedTxn,
+) (writers []*queuedTxn, runs []*translate.Run) {
+	var confirming sync.WaitGroup
+	for _, t := range txns {
+		t.run = nil
+		run, err := t.plan.Evaluate(locked)
+		t.wroteNothing = err != nil || !locked.Writes(run)
+		switch {
+		case t.wroteNothing || t.ctx.Err() != nil:
+		case len(t.plan.Leases) == 0:
+			t.run = run
+		default:
+			confirming.Go(func() {
+				if live, _ := x.leasesLive(ctx, locked, run); live { // Otherwise it runs alone, and finds out why.
+					t.run = run
+				}
+			})
+		}
+	}
+	confirming.Wait()
+	for _, t := range txns {
+		if t.run != nil {
+			writers = append(writers, t)
+			runs = append(runs, t.run)
+		}
+	}
+	return writers, runs
+}
+
+// respondToBatch answers the transactions of a decision. Responses that need reads are built concurrently.
+func (x *twoPhaseTxn) respondToBatch(writers []*queuedTxn, d *translate.Decided) {
+	for i, t := range writers {
+		respond := func() {
+			resp, err := x.runner.respond(t.ctx, t.plan, t.run, d.Stamp+int64(i), d.Results[i])
+			t.result <- txnResult{resp, err}
+		}
+		reads := t.run.Reads || t.run.NeedsPrevKV()
+		if !reads || !x.runner.cfg.Stopper.Spawn(respond) {
+			respond()
+		}
+	}
+}
