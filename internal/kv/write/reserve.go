@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
@@ -26,9 +27,6 @@ const (
 	smallValue = 64
 	// putOverhead estimates what a put takes besides its value and two copies of its key.
 	putOverhead = 256
-	// compactionKey is what kube-apiserver puts before each compaction, and creates before
-	// the first. A proxy may have given it a prefix.
-	compactionKey = "compact_rev_key"
 )
 
 // spaceNeed is what a transaction needs of one member's reserve.
@@ -141,7 +139,8 @@ func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) 
 }
 
 func precedesCompaction(put *pb.PutRequest) bool {
-	return bytes.HasSuffix(put.Key, []byte(compactionKey)) && len(put.Value) <= smallValue && !put.IgnoreValue
+	hasName := bytes.HasSuffix(put.Key, []byte(keyspace.APIServerCompactionKey)) // A proxy may have given it a prefix.
+	return hasName && len(put.Value) <= smallValue && !put.IgnoreValue
 }
 
 // checkNeed checks a need at its member's current level, and sets its size.

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 var (
@@ -190,7 +192,7 @@ func TestKeysStayText(t *testing.T) {
 
 func TestCompactionsHaveStopped(t *testing.T) {
 	for name, tt := range map[string]struct {
-		puts               []int64 // of compactionKey
+		puts               []int64 // of keyspace.APIServerCompactionKey
 		compacted, current int64
 		want               bool
 	}{
@@ -206,7 +208,7 @@ func TestCompactionsHaveStopped(t *testing.T) {
 		var c Compactions
 		c.Add([]byte("/other"), tt.current)
 		for _, revision := range tt.puts {
-			c.Add([]byte(compactionKey), revision)
+			c.Add([]byte(keyspace.APIServerCompactionKey), revision)
 		}
 		require.Equal(t, tt.want, c.HaveStopped(tt.compacted, tt.current), name)
 	}

@@ -53,7 +53,7 @@ func uneven(prefix string, bytes, written float64) (all []pair) {
 // plane returns the keys of a small control plane, and further ones.
 func plane(more ...[]pair) []pair {
 	return slices.Concat(slices.Concat(more...),
-		[]pair{{"/registry/namespaces/kube-system", 300, 0}, {compactionKey, 20, 0}},
+		[]pair{{"/registry/namespaces/kube-system", 300, 0}, {keyspace.APIServerCompactionKey, 20, 0}},
 		resource("roles", 10*mb, 0), resource("pods", 50*mb, 20e3), resource("events", 20*mb, 10e3), resource("leases", mb, 20e3))
 }
 

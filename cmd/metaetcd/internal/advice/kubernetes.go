@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"slices"
 	"strings"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // This file has what the advice knows of Kubernetes' keys. A control plane keeps its
@@ -14,8 +16,6 @@ const (
 	defaultRoot = "/registry/"
 	// systemNamespace follows the root in a key that every control plane has.
 	systemNamespace = "namespaces/kube-system"
-	// compactionKey is where API servers record their compactions.
-	compactionKey = "compact_rev_key"
 
 	leases = "leases/"
 	events = "events/"
@@ -61,14 +61,14 @@ var overrideOf = map[string]string{
 }
 
 // Compactions is what a snapshot shows of the API servers' compactions. Every five minutes
-// they put compactionKey, and compact up to the revision of the put before.
+// they put keyspace.APIServerCompactionKey, and compact up to the revision of the put before.
 type Compactions struct {
-	puts, last int64 // the revisions of compactionKey: their number, and the highest
+	puts, last int64 // the revisions of keyspace.APIServerCompactionKey: their number, and the highest
 }
 
 // Add takes each revision of each key.
 func (c *Compactions) Add(key []byte, revision int64) {
-	if string(key) == compactionKey {
+	if string(key) == keyspace.APIServerCompactionKey {
 		c.puts++
 		c.last = max(c.last, revision)
 	}
@@ -107,7 +107,7 @@ func (s *signs) add(key []byte) {
 			s.addRoot(defaultRoot)
 		}
 	}
-	s.compacts = s.compacts || string(key) == compactionKey
+	s.compacts = s.compacts || string(key) == keyspace.APIServerCompactionKey
 }
 
 // addRoot keeps the outer of two nested roots. The inner comes from an object whose

@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Each key of an import comes from one source: the source with the longest prefix
@@ -97,9 +98,6 @@ func (all *sources) owner(key []byte) (owner *source, prefix string) {
 	return owner, prefix
 }
 
-// compactionKey is the key that Kubernetes' API servers keep in each of their etcds.
-const compactionKey = "compact_rev_key"
-
 // covers reports whether a key is below one of s's prefixes. The main source covers
 // every key.
 func (s *source) covers(key []byte) bool {
@@ -111,7 +109,7 @@ func (s *source) covers(key []byte) bool {
 // supplies reports whether a key that s has is to be imported. It fails for a key
 // that would be lost: a key that s does not cover is no stale copy.
 func (s *source) supplies(key []byte) (bool, error) {
-	if !s.covers(key) && string(key) != compactionKey {
+	if !s.covers(key) && string(key) != keyspace.APIServerCompactionKey {
 		return false, s.otherKeysError(1, []string{string(key)})
 	}
 	owner, _ := s.all.owner(key)

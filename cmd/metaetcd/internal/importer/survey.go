@@ -10,6 +10,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // survey describes the sources, and rejects keys that cannot be imported.
@@ -115,7 +116,7 @@ func (j *job) surveyPrefixes(ctx context.Context, s *source) error {
 			continue
 		case s.covers(kv.Key):
 			stale[prefix] = stale[prefix].with(kv.Key)
-		case string(kv.Key) != compactionKey:
+		case string(kv.Key) != keyspace.APIServerCompactionKey:
 			others = others.with(kv.Key)
 		}
 		j.sources.omitted++

@@ -32,11 +32,10 @@ const (
 	// endOfKeys stands in for an open end. It is ASCII, as kine's keys on MySQL are.
 	endOfKeys = "\x7f"
 
-	// compactionKey names kine's own record of compactions, and the API servers' record,
-	// which kine stores below endOfRecords. API servers create theirs anew.
-	compactionKey = "compact_rev_key"
-	endOfRecords  = compactionKey + "`"
-	maxRecords    = 2
+	// kine gives its own record of compactions the name of the API servers' record, and
+	// stores theirs below endOfRecords. API servers create theirs anew.
+	endOfRecords = keyspace.APIServerCompactionKey + "`"
+	maxRecords   = 2
 )
 
 // Detect reports whether a client without [DialOptions] is connected to kine. It
@@ -113,8 +112,9 @@ func readRange(req *pb.RangeRequest, read func(*pb.RangeRequest) (*pb.RangeRespo
 	if err != nil {
 		return nil, err
 	}
-	if req.CountOnly && keyspace.RangeOf(ask.Key, ask.RangeEnd).Contains([]byte(compactionKey)) {
-		near, err := read(&pb.RangeRequest{Key: []byte(compactionKey), RangeEnd: []byte(endOfRecords), Revision: req.Revision})
+	record := []byte(keyspace.APIServerCompactionKey)
+	if req.CountOnly && keyspace.RangeOf(ask.Key, ask.RangeEnd).Contains(record) {
+		near, err := read(&pb.RangeRequest{Key: record, RangeEnd: []byte(endOfRecords), Revision: req.Revision})
 		if err != nil {
 			return nil, err
 		}
@@ -134,7 +134,7 @@ func readRange(req *pb.RangeRequest, read func(*pb.RangeRequest) (*pb.RangeRespo
 	return resp, nil
 }
 
-func isRecord(kv *mvccpb.KeyValue) bool { return string(kv.Key) == compactionKey }
+func isRecord(kv *mvccpb.KeyValue) bool { return string(kv.Key) == keyspace.APIServerCompactionKey }
 
 // bounded returns the part of a range that kine can list.
 func bounded(key, end []byte) (from, to []byte) {

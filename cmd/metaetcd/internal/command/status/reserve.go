@@ -10,15 +10,13 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
 
 // This file reports on what keeps the members from filling up: the space reserve and
 // compaction. It goes by what the running processes have registered. This command's
 // configuration file would miss their flags, and the settings of programs.
-
-// compactionKey is the key that kube-apiserver writes before each compaction.
-const compactionKey = "compact_rev_key"
 
 const (
 	noReserve = "no running process keeps a space reserve, so a member that fills up refuses deletes too: " +
@@ -86,7 +84,7 @@ func (s *Status) checkCompaction(ctx context.Context, meta clientv3.KV, processe
 	if len(s.Damaged) > 0 || slices.ContainsFunc(s.Servers, Server.hasErrors) {
 		return
 	}
-	resp, err := meta.Get(ctx, compactionKey, clientv3.WithCountOnly(), clientv3.WithSerializable())
+	resp, err := meta.Get(ctx, keyspace.APIServerCompactionKey, clientv3.WithCountOnly(), clientv3.WithSerializable())
 	switch {
 	case err != nil:
 		s.Warnings = append(s.Warnings, fmt.Sprint("cannot tell whether kube-apiserver compacts: ", err))

@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/roster"
 	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -94,7 +95,7 @@ func TestStatusFollowsTheSettingsOfTheProcesses(t *testing.T) {
 	require.Contains(t, warnings, noReserve)
 	require.Contains(t, warnings, noCompaction)
 
-	_, err := plain.Put(t.Context(), compactionKey, "1")
+	_, err := plain.Put(t.Context(), keyspace.APIServerCompactionKey, "1")
 	require.NoError(t, err)
 	_, warnings = shown(1, "table")
 	require.NotContains(t, warnings, "compact")
