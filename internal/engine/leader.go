@@ -57,7 +57,6 @@ func (e *Engine) untilLeaderLost(
 	ctx context.Context, req proto.Message, reason error, serve func(context.Context) error,
 ) error {
 	within, cancel := context.WithCancelCause(ctx)
-	// The caller may reuse req after the return, so polling must have ended.
 	var polling sync.WaitGroup
 	defer polling.Wait()
 	defer cancel(nil)
