@@ -85,14 +85,19 @@ func (c *Client) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, e
 // ErrFutureRev if rev is in the future. At least one process must call Compact
 // regularly, or set Config.AutoCompaction.
 //
-// If the write at revision rev deleted 256 KiB or more on a member that has used
-// half of its quota, Compact frees the deleted data too. A watch that has not yet
-// received the events of rev may then fail with ErrCompacted.
+// If the write at revision rev deleted 256 KiB or more on a member that is full, or
+// has used half of its quota, Compact frees the deleted data too. (etcd reports its
+// quota since 3.6.) A watch that has not yet received the events of rev may then fail
+// with ErrCompacted.
 //
 // Compact succeeds without a member that has been unavailable for five seconds.
 // Any process compacts that member within a minute of its return. With
 // [clientv3.WithCompactPhysical], Compact waits until the space is free on all
-// members, but it compacts the available ones first.
+// members, even if it then returns ErrCompacted. It compacts the available ones first.
+//
+// If the members have authentication enabled, only a process whose etcd user has the
+// role root can compact, or catch a member up. For other users Compact fails with
+// ErrPermissionDenied, and changes nothing.
 func (c *Client) Compact(
 	ctx context.Context, rev int64, opts ...clientv3.CompactOption,
 ) (*clientv3.CompactResponse, error) {
