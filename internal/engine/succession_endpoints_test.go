@@ -6,7 +6,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -46,6 +49,24 @@ func TestReplaceCoordinatorCorrectsItsEndpoints(t *testing.T) {
 		require.NoError(t, err)
 		_, err = ours.replaceCoordinator("copy")
 		require.ErrorIs(t, err, metaetcd.ErrSameCluster)
+	})
+}
+
+// A repeated call must not report success for a coordinator that it could not inspect.
+func TestReplaceCoordinatorInspectsTheAdoptedOne(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		ours, next := s.newPair("ours", 1), s.start(200, "new")
+		require.NoError(t, ours.open().Close())
+		_, err := ours.replaceCoordinator("new")
+		require.NoError(t, err)
+		s.Intercept(next, func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if _, isTxn := req.(*pb.TxnRequest); isTxn {
+				return nil, rpctypes.ErrGRPCPermissionDenied
+			}
+			return do()
+		})
+		_, err = ours.replaceCoordinator("new")
+		require.ErrorContains(t, err, "permission denied")
 	})
 }
 
