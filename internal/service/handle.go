@@ -37,6 +37,19 @@ func ProcessOf(client Holder) fair.Process { return client.handle().kv.Process }
 // KVOf returns a client's KV service.
 func KVOf(client Holder) *KV { return client.handle().kv }
 
+// ClusterIDOf returns the ID of a client's meta cluster. It sends no request.
+func ClusterIDOf(client Holder) uint64 {
+	return client.handle().kv.Process.Now().Feeds.Header().ClusterId
+}
+
+// ReaderOf returns the reader of the topology that a client knows now.
+func ReaderOf(client Holder) *read.Reader { return client.handle().kv.Process.Now().Reads }
+
+// GrantedTTLs returns the TTL of each live lease, by ID. It needs no member.
+func GrantedTTLs(ctx context.Context, client Holder) (map[int64]int64, error) {
+	return client.handle().kv.Process.Now().Leases.GrantedTTLs(ctx)
+}
+
 // Scanner reads all keys of a meta cluster; see read.NewScan. It returns errors in
 // the same form as clientv3.
 type Scanner func(ctx context.Context, revision int64, visit read.Visitor) error

@@ -60,7 +60,7 @@ func (s *fullScan) run(ctx context.Context, r *Reader, f *feed.Feed) error {
 		members := v.Ring.MembersOf(all.Key, all.End)
 		for try := 1; ; try++ {
 			err := syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
-				return s.readMember(ctx, v, when.at, members[i])
+				return s.readMember(ctx, v, v, when.at, members[i])
 			})
 			if again, err := r.retryAfterCompaction(ctx, v, members, when.at, try, err); !again {
 				return err
@@ -94,13 +94,18 @@ func (s *fullScan) adopt(l feed.Layout) {
 	}
 }
 
+// snapshotter finds the members' bases and tails: a view, or its history.
+type snapshotter interface {
+	Snapshot(ctx context.Context, r int64, members []int, key, end []byte) ([]mergedlog.MemberSnapshot, error)
+}
+
 // readMember reads the rest of a member's base, and applies its tail.
-func (s *fullScan) readMember(ctx context.Context, v *feed.View, at int64, index int) error {
+func (s *fullScan) readMember(ctx context.Context, v *feed.View, from snapshotter, at int64, index int) error {
 	if s.next[index] == nil {
 		return nil
 	}
 	rest := keyspace.From(s.next[index])
-	snaps, err := v.Snapshot(ctx, at, []int{index}, rest.Key, rest.End)
+	snaps, err := from.Snapshot(ctx, at, []int{index}, rest.Key, rest.End)
 	if err != nil {
 		return err
 	}

@@ -100,6 +100,9 @@ func (f *Feed) At(ctx context.Context, rev int64, read func(context.Context, *Vi
 	return done(read(ctx, v))
 }
 
+// History returns the members' histories. Unlike Snapshot, they do not check for locks.
+func (v *View) History() *history.History { return v.history }
+
 // Snapshot returns each member's base and tail at revision r, from memory or
 // from the members' histories. r must be closed for the range. members must be
 // ascending, and the result has the same order. Snapshot fails with etcd's

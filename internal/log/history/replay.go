@@ -29,6 +29,11 @@ func (h *History) ReplayMember(ctx context.Context, member int, from, to int64, 
 	return h.replay(ctx, []int{member}, keyspace.SetOf(keyspace.From(anyKey)), from, to, fn)
 }
 
+// ReplayMembers is Replay for all keys of some members. It fails with etcd's ErrCompacted.
+func (h *History) ReplayMembers(ctx context.Context, members []int, from, to int64, fn func(evs []*mergedlog.Event) error) error {
+	return toEtcdError(h.replay(ctx, members, keyspace.SetOf(keyspace.From(anyKey)), from, to, fn))
+}
+
 func (h *History) replay(
 	ctx context.Context, members []int, keys keyspace.Set, from, to int64, fn func(evs []*mergedlog.Event) error,
 ) error {

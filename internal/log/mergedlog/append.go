@@ -110,6 +110,9 @@ func (l *Log) noteMarksLocked(m *member) error {
 			return fmt.Errorf("%w: stamp %d of key %q committed at revision %d, the member was closed up to %d",
 				ErrClockBroken, mk.stamp, own[0].Kv.Key, p.rev, m.closing.all)
 		}
+		if n > 0 {
+			m.closing.assumed.note(mk.stamp)
+		}
 		m.tail.add(own)
 		if mk.kind == format.MarkPart {
 			own = l.partials.add(mk.stamp, *p.parts[mk.stamp], own)

@@ -26,6 +26,7 @@ type closing struct {
 	all     int64 // for all keys; at least W, never decreases
 	limits  map[int]limit
 	waiters waiters // waiting for free
+	assumed assumption
 }
 
 // limit caps the closed revision of a locked slot or member.

@@ -1,0 +1,138 @@
+package read
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// ErrAssumptionBroken means that a transaction which a Subset has taken for aborted has
+// committed, at a revision that the Subset had passed.
+var ErrAssumptionBroken = errors.New("a transaction of an unavailable member has committed after all")
+
+// Subset reads the keys of some members, for a backup while the others are out of service.
+// It is safe for concurrent use.
+//
+// It takes a transaction for aborted if only a member that is out of service can decide it,
+// as a replacement of that member does. So its results must never reach a client.
+//
+// Its results form one unbroken history. Once that is no longer possible, it fails for
+// good: after ErrAssumptionBroken, the end of its feed, or a change of the topology.
+type Subset struct {
+	reader  *Reader
+	feed    *feed.Feed
+	members []int
+	broken  int // the log's BrokenAssumptions before the first result
+}
+
+// OutOfService returns the names of the members that are down or damaged, or so full that
+// they refuse the fence which their closed revision needs. all is true if no other is left.
+func (r *Reader) OutOfService() (names []string, all bool) {
+	for _, i := range r.outOfService(r.cfg.Feeds.Now()) {
+		names = append(names, r.cfg.Members[i].Name)
+	}
+	return names, len(names) == len(r.cfg.Members)
+}
+
+// outOfService returns the indexes of those members. f may be nil.
+func (r *Reader) outOfService(f *feed.Feed) (out []int) {
+	for i, m := range r.cfg.Members {
+		stuck := f != nil && m.RefusesWrites() && f.Log.MissingOn(i) <= f.Log.Highest()
+		if !m.Up() || stuck {
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+// Without returns the Subset of all members but the named ones.
+func (r *Reader) Without(ctx context.Context, absent []string) (*Subset, error) {
+	f, err := r.cfg.Feeds.Wait(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s := &Subset{reader: r, feed: f}
+	for i, m := range r.cfg.Members {
+		if !slices.Contains(absent, m.Name) {
+			s.members = append(s.members, i)
+		}
+	}
+	s.broken = f.Log.BrokenAssumptions(s.members)
+	return s, nil
+}
+
+// MemberOf returns the name of a key's member, which need not be in the Subset.
+func (s *Subset) MemberOf(key []byte) string {
+	cfg := &s.reader.cfg
+	return cfg.Members[cfg.Ring.MemberOf(key)].Name
+}
+
+// Revision returns a revision that covers the writes which the members have acknowledged.
+func (s *Subset) Revision(ctx context.Context) (int64, error) {
+	cfg, log := &s.reader.cfg, s.feed.Log
+	rev, epoch, err := cfg.Clock.StartReadOf(ctx, s.members).Wait(ctx)
+	if err == nil {
+		err = cfg.Clock.Confirm(ctx)
+	}
+	if err != nil {
+		return 0, err
+	}
+	s.feed.Fencer.Await(epoch, rev, s.members)
+	// No event tells when a lock becomes stranded, so this polls.
+	for retry := (syncutil.Backoff{}); ; {
+		closed := log.AssumeClosed(s.members, s.reader.outOfService(s.feed), rev)
+		switch {
+		case cfg.Stopper.Stopped():
+			return 0, cfg.Stopper.Cause()
+		case log.Err() != nil:
+			return 0, log.Err()
+		case log.BrokenAssumptions(s.members) > s.broken:
+			return 0, ErrAssumptionBroken
+		case closed:
+			return rev, nil
+		case !retry.Wait(ctx):
+			return 0, s.feed.NameFull(s.members, rev, ctx.Err())
+		}
+	}
+}
+
+// Scan passes the members' keys to visit, in no order. It moves on to the current revision
+// whenever a compaction overtakes it, so each key is as it was at some time during the scan.
+func (s *Subset) Scan(ctx context.Context, visit Visitor) error {
+	all := &fullScan{visit: visit}
+	for retry := (syncutil.Backoff{}); ; {
+		rev, err := s.Revision(ctx)
+		if err != nil {
+			return err
+		}
+		err = s.at(ctx, rev, func(ctx context.Context, v *feed.View) error {
+			all.adopt(v.Layout)
+			return syncutil.FanOut(ctx, len(s.members), func(ctx context.Context, i int) error {
+				return all.readMember(ctx, v, v.History(), rev, s.members[i])
+			})
+		})
+		if !errors.Is(err, rpctypes.ErrGRPCCompacted) || !retry.Wait(ctx) {
+			return err
+		}
+	}
+}
+
+// Changes passes the members' events between two results of Revision to visit, one revision
+// at a time. It reads the members' histories, because a watch would wait for stranded locks.
+func (s *Subset) Changes(ctx context.Context, after, to int64, visit func([]*mergedlog.Event) error) error {
+	return s.at(ctx, to, func(ctx context.Context, v *feed.View) error {
+		return v.History().ReplayMembers(ctx, s.members, after+1, to, visit)
+	})
+}
+
+// at calls read with the view of a revision, and ends it when the engine stops.
+func (s *Subset) at(ctx context.Context, rev int64, read func(context.Context, *feed.View) error) error {
+	ctx, done := syncutil.Until(ctx, s.reader.cfg.Stopper.Context())
+	return done(s.feed.OrEnd(s.feed.At(ctx, rev, read)))
+}

@@ -1,0 +1,55 @@
+package mergedlog
+
+import "slices"
+
+// A transaction whose primary is out of service cannot be finished or aborted. Its locks
+// are stranded, and hold back the closed revision of the other members for as long as the
+// outage lasts. A backup must go on, so it assumes that such a transaction has aborted.
+
+// assumption is what AssumeClosed has assumed of one member.
+type assumption struct {
+	closed int64 // the highest revision that it has reported as closed
+	broken int   // writes at or below closed that have arrived since
+}
+
+// note counts a committed write if it breaks the assumption.
+func (a *assumption) note(stamp int64) {
+	if stamp <= a.closed {
+		a.broken++
+	}
+}
+
+// AssumeClosed reports whether rev is closed on the members, if the transactions whose
+// primary is one of the members in out never commit. It changes no closed revision.
+func (l *Log) AssumeClosed(members, out []int, rev int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, id := range members {
+		m := l.members[id]
+		if m.closing.free < rev {
+			return false
+		}
+		for slot, lim := range m.closing.limits {
+			stranded := slices.ContainsFunc(out, func(i int) bool { return l.cfg.Numbers[i] == m.locks[slot].Primary })
+			if lim.at < rev && !stranded {
+				return false
+			}
+		}
+	}
+	for _, id := range members {
+		assumed := &l.members[id].closing.assumed
+		assumed.closed = max(assumed.closed, rev)
+	}
+	return true
+}
+
+// BrokenAssumptions counts the writes that have committed on the members at a revision
+// that AssumeClosed had reported as closed: their primary has returned with a decision.
+func (l *Log) BrokenAssumptions(members []int) (n int) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for _, id := range members {
+		n += l.members[id].closing.assumed.broken
+	}
+	return n
+}
