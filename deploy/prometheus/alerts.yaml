@@ -321,8 +321,20 @@ groups:
             No run is alive, the target is wrong, slow, full or unavailable, or an unavailable member has
             stalled the watch. The run's log says which. What the backup already has stays restorable.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/backup-behind.md
+      - alert: MetaetcdBackupPartial
+        expr: max by (job, member) (metaetcd_backup_partial_absent_timestamp_seconds)
+        labels:
+          severity: warning
+        annotations:
+          summary: The backup of {{ $labels.job }} is partial, with {{ $labels.member }} as of {{ $value | humanizeTimestamp }}
+          description: >-
+            The member is unavailable, so the run records the other members in the directory "partial".
+            {{ with printf "min(metaetcd_backup_partial_age_seconds{job=%q})" $labels.job | query -}}
+            Their state there is {{ . | first | value | humanizeDuration }} old.{{ end }}
+            A restore uses it only if you name that directory.
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md#if-it-stays-down
       - alert: MetaetcdBackupFails
-        expr: sum by (job, step) (increase(metaetcd_backup_failures_total{step=~"snapshot|retention|leases|users"}[12m])) > 0
+        expr: sum by (job, step) (increase(metaetcd_backup_failures_total{step=~"snapshot|retention|leases|users|partial"}[12m])) > 0
         for: 15m
         labels:
           severity: warning

@@ -113,6 +113,7 @@ var symptoms = map[string][]string{
 	"MetaetcdClientLimited":       {`metaetcd_limit_wait_seconds_total{job="m",instance="p",limit="same-key",flow="other"} 0+6000x20`},
 	"MetaetcdAuditLinesDropped":   {`metaetcd_audit_dropped_total{job="m",instance="p"} 0x19 1`},
 	"MetaetcdBackupBehind":        {`metaetcd_backup_age_seconds{job="m",instance="b"} 2+60x20`},
+	"MetaetcdBackupPartial":       {`metaetcd_backup_partial_absent_timestamp_seconds{job="m",instance="b",member="ash"} 1.7e9x20`},
 	"MetaetcdBackupFails":         {`metaetcd_backup_failures_total{job="m",instance="b",step="snapshot"} 0+1x20`},
 	"MetaetcdServerSpaceLow":      {`etcd_mvcc_db_total_size_in_bytes{job="s",instance="ash"} 1.7e9x20`},
 	"MetaetcdMemberFillsUp":       {`etcd_mvcc_db_total_size_in_use_in_bytes{job="s",instance="ash"} 1.1e9+1e5x20`},
@@ -137,7 +138,7 @@ func TestBackupRepeatsNoAlertOfTheMetaCluster(t *testing.T) {
 	own := []string{
 		"MetaetcdClientStopped", "MetaetcdClientTLSFails", "MetaetcdCanaryRefused", "MetaetcdMemberUnreachable",
 		"MetaetcdCertificateExpires", "MetaetcdClockRebuilt", "MetaetcdWatchersLag", "MetaetcdClientLimited",
-		"MetaetcdAuditLinesDropped", "MetaetcdBackupBehind", "MetaetcdBackupFails",
+		"MetaetcdAuditLinesDropped", "MetaetcdBackupBehind", "MetaetcdBackupPartial", "MetaetcdBackupFails",
 	}
 	// With these series, both processes of the job are backups.
 	backups := []string{`metaetcd_backup_revision{job="m",instance="p"} 7x20`, `metaetcd_backup_revision{job="m",instance="q"} 7x20`}

@@ -93,6 +93,7 @@ func exported(t *testing.T) (all series, ours []string) {
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`metaetcd_backup_\w+`).FindAllString(string(source), -1) {
 		all[name] = map[string]bool{"job": true, "instance": true, "step": strings.Contains(name, "failures")}
+		all[name]["member"] = strings.Contains(name, "absent")
 		if name != "metaetcd_backup_revision" { // it is for scripts
 			ours = append(ours, name)
 		}

@@ -28,6 +28,8 @@ const (
 type drill struct {
 	*load
 	backup *host // nil unless the incident needs it
+
+	outage map[string]int64 // the revisions of the keys that were written while a member was down
 }
 
 // newDrill installs the shipped file without its third member, which would only cost time.

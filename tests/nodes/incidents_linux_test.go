@@ -45,8 +45,9 @@ var incidents = []incident{
 		sections: []string{notice, "Load it from the backup", verification},
 	},
 	{
-		name: "member-stays-down", page: "member-lost.md", cause: loseASecondMemberLater, edit: jobsOnAsh, losesWrites: true,
-		sections: []string{"If it stays down", verification},
+		name: "member-stays-down", page: "member-lost.md", cause: loseAllDisksInAnOutage, then: checkTheNewMetaCluster,
+		edit: forALongOutage, backup: true, s3: true,
+		sections: []string{"If it stays down", "If all members are lost", verification},
 	},
 	{
 		name: "member-rolled-back", page: "member-rolled-back.md", cause: rollAMemberBack, backup: true,
@@ -217,27 +218,6 @@ func (d *drill) whileOff(change func(*host)) {
 func loseAMember(d *drill) adapter {
 	d.whileOff(func(h *host) { h.wipe("birch") })
 	return nil
-}
-
-func jobsOnAsh(file string) string {
-	return strings.Replace(file, "{prefix: /jobs/, members: [birch]}", "{prefix: /jobs/, members: [ash]}", 1)
-}
-
-// loseASecondMemberLater loses birch, and also ash once the reader has saved it.
-func loseASecondMemberLater(d *drill) adapter {
-	loseAMember(d)
-	return func(step string) string {
-		switch {
-		case strings.Contains(step, "etcdutl"):
-			each(d.hosts, (*host).stop)
-			for _, h := range d.hosts {
-				h.shell("metaetcd node set-aside ash --yes --config /etc/metaetcd/metaetcd.yaml --host " + h.name + " --data-dir " + dataDir)
-			}
-		case strings.Contains(step, "--keep-data"):
-			d.awaitVoters()
-		}
-		return step
-	}
 }
 
 func rollAMemberBack(d *drill) adapter {

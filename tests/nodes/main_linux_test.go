@@ -81,13 +81,13 @@ func currentCommand(t *testing.T) string {
 }
 
 // etcdTools are the programs of etcd that the pages use.
-var etcdTools = []string{"etcdctl", "etcdutl"}
+var etcdTools = []string{"etcdctl"}
 
 // buildEtcdTools puts them beside the command.
 func buildEtcdTools(t *testing.T) {
 	for _, name := range etcdTools {
 		program(name, func(path string) {
-			module := filepath.Join(top, "cmd", "metaetcd") // it requires both
+			module := filepath.Join(top, "cmd", "metaetcd") // it requires them
 			_, err := upstream.Go(t.Context(), module, nil, "build", "-ldflags=-s -w", "-o", path, "go.etcd.io/etcd/"+name+"/v3")
 			require.NoError(t, err)
 		})

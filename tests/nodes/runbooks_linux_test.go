@@ -23,6 +23,7 @@ type incident struct {
 
 	edit        func(file string) string // may be nil
 	backup      bool                     // the continuous backup runs
+	s3          bool                     // the incident needs a server of S3
 	losesWrites bool
 
 	// cause makes it happen. If the reader must adapt the page's commands to what is
@@ -42,7 +43,12 @@ func TestRunbooks(t *testing.T) {
 	tier.Set(t, tier.Debian)
 	t.Parallel()
 	for _, in := range incidents {
-		t.Run(in.name, func(t *testing.T) { onDebian(t, in.play) })
+		t.Run(in.name, func(t *testing.T) {
+			if in.s3 {
+				provideRclone(t)
+			}
+			onDebian(t, in.play)
+		})
 	}
 }
 

@@ -80,28 +80,61 @@ type Catalog struct {
 	leftovers []string // names of incomplete files, and of heads that their runs have replaced
 	only      string   // the chain that the catalog is narrowed to, if any
 	highest   int64
+
+	// Open sets one of these if the backup has a partial backup, or is one.
+	partial, main *Catalog
+	partialErr    error // why the partial backup could not be listed
 }
 
 // Open lists the backup at a location: a directory, or s3://BUCKET/PREFIX. If the
 // location is one of a backup's own directories, the result has only that chain.
 func Open(ctx context.Context, location string) (*Catalog, error) {
 	var only string
-	if parent, last := filepath.Split(strings.TrimRight(filepath.ToSlash(location), "/")); chainDir.MatchString(last) {
-		location, only = cmp.Or(strings.TrimSuffix(parent, "/"), parent, "."), last
+	if parent, last := split(location); chainDir.MatchString(last) {
+		location, only = parent, last
 	}
 	s, err := store.Open(location)
 	if err != nil {
 		return nil, err
 	}
-	c, err := load(ctx, s)
+	c, err := loadWithPartial(ctx, s)
 	if err != nil {
 		return nil, err
+	}
+	// The partial backup restores without the main one, which may be gone or forbidden.
+	if parent, last := split(location); last == partialDir {
+		if above, err := store.Open(parent); err == nil {
+			if main, err := load(ctx, above); err == nil {
+				link(main, c)
+			}
+		}
 	}
 	c.narrow(only)
 	if len(c.chains) > 0 {
 		return c, nil
 	}
-	return nil, fmt.Errorf("no backup in %q yet; `metaetcd backup run` creates one", strings.TrimSuffix(s.String()+"/"+only, "/"))
+	return nil, fmt.Errorf("no backup in %q yet; `metaetcd backup run` creates one%s",
+		strings.TrimSuffix(s.String()+"/"+only, "/"), c.partialHint(Point{}))
+}
+
+// split returns the directory above a location, and the location's name in it.
+func split(location string) (parent, last string) {
+	parent, last = filepath.Split(strings.TrimRight(filepath.ToSlash(location), "/"))
+	return cmp.Or(strings.TrimSuffix(parent, "/"), parent, "."), last
+}
+
+// loadWithPartial lists a backup and its partial backup. No restore needs the latter, so
+// a failure to list it only becomes a warning.
+func loadWithPartial(ctx context.Context, s store.Store) (*Catalog, error) {
+	c, err := loadLabeled(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	var partial *Catalog
+	if partial, c.partialErr = loadLabeled(ctx, s.Sub(partialDir)); c.partialErr == nil {
+		link(c, partial)
+	}
+	return c, nil
 }
 
 // narrow drops all chains but the one of a name, unless that is empty.

@@ -19,6 +19,9 @@
 // the files (clock.go) do not order them, and serve to find the state for a restore
 // to a given time (state.go).
 //
+// While a member is out of service, the run records the other members in a second,
+// partial backup (outage.go, source_partial.go), which readers are told of (partial.go).
+//
 // log.go lists the recorded writes, and putback.go restores selected keys into the
 // running meta cluster. The commands are in command/backup.
 //
@@ -41,6 +44,12 @@
 //     has every write acknowledged up to 5 seconds ago.
 //   - Retention keeps the files needed to restore every point in time within --keep,
 //     the newest state, and the last state before each repair or replacement of a member.
+//   - Every time that a command prints for a backup's newest state is one by which
+//     that state was complete.
+//   - The main backup has only states that existed. A partial state has the recorded
+//     members at one revision, and each absent member at the revision of its label.
+//     Only a transaction that includes an absent member can be incomplete in it. No
+//     restore chooses a partial state unless it is given that directory.
 //   - Unless told to overwrite, PutBack changes no key that exists.
 //   - A run holds at most one segment in memory.
 package backup

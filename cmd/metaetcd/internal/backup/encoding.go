@@ -62,6 +62,8 @@ type header struct {
 	From     int64     `json:"from"`
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`
+
+	Absent Absent `json:"absent,omitempty"` // only in a snapshot of a partial backup
 }
 
 // file returns the file that has this header and checksum.
@@ -72,6 +74,7 @@ func (h header) file(sum []byte) *file {
 		kind:     h.Kind,
 		from:     h.From,
 		parent:   noParent,
+		absent:   h.Absent,
 		sum:      checksum(binary.BigEndian.Uint64(sum)),
 	}
 	if parent := parseFile(h.Chain, h.Parent); parent != nil {

@@ -54,7 +54,8 @@ type file struct {
 	from   int64    // the parent's revision
 	parent checksum // of the segment before it
 	sum    checksum
-	size   int64 // if it has been listed
+	size   int64  // if it has been listed
+	absent Absent // if its header has been read
 }
 
 func chainName(metaCluster uint64, begun time.Time) string {

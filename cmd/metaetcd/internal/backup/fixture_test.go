@@ -16,9 +16,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"go.uber.org/zap/zaptest"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
@@ -45,11 +48,21 @@ func eventually(t *testing.T, what string, done func() bool) {
 type memory struct {
 	mu    sync.Mutex
 	files map[string][]byte
+	sub   *memory // the partial backup
 }
 
 func newMemory() *memory { return &memory{files: map[string][]byte{}} }
 
 func (m *memory) String() string { return "memory" }
+
+func (m *memory) Sub(string) store.Store {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.sub == nil {
+		m.sub = newMemory()
+	}
+	return m.sub
+}
 
 func (m *memory) clone() *memory {
 	m.mu.Lock()
@@ -98,6 +111,7 @@ func (m *memory) Delete(_ context.Context, name string) error {
 // faulty is one run's way to a Store.
 type faulty struct {
 	store.Store
+	main      *faulty // whose faults apply, if this is the way to a partial backup
 	mu        sync.Mutex
 	beforePut func(ctx context.Context, name string, size int64) error
 }
@@ -112,12 +126,18 @@ func (f *faulty) failWith(err error) {
 	f.intercept(func(context.Context, string, int64) error { return err })
 }
 
+func (f *faulty) Sub(dir string) store.Store { return &faulty{Store: f.Store.Sub(dir), main: f} }
+
 func (f *faulty) Put(ctx context.Context, name string, content *io.SectionReader) error {
-	f.mu.Lock()
-	before := f.beforePut
-	f.mu.Unlock()
+	faults, path := f, name
+	if f.main != nil {
+		faults, path = f.main, partialDir+"/"+name
+	}
+	faults.mu.Lock()
+	before := faults.beforePut
+	faults.mu.Unlock()
 	if before != nil {
-		if err := before(ctx, name, content.Size()); err != nil {
+		if err := before(ctx, path, content.Size()); err != nil {
 			return err
 		}
 	}
@@ -154,7 +174,8 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) dial(name string) *clientv3.Client {
-	cli, err := s.network.Client("http://" + name + ":2379")
+	soon := grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: time.Second, Multiplier: 1, MaxDelay: time.Second}})
+	cli, err := s.network.ClientWith([]grpc.DialOption{soon}, "http://"+name+":2379")
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { _ = cli.Close() })
 	return cli
@@ -313,10 +334,14 @@ func keys(t *testing.T, from snapshot.Getter, revision int64) (all []string) {
 	t.Helper()
 	for kv, err := range snapshot.Pairs(t.Context(), from, revision) {
 		require.NoError(t, err)
-		all = append(all, fmt.Sprintf("%q=%.40q create %d mod %d version %d lease %x",
-			kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease))
+		all = append(all, describe(kv))
 	}
 	return all
+}
+
+func describe(kv *mvccpb.KeyValue) string {
+	return fmt.Sprintf("%q=%.40q create %d mod %d version %d lease %x",
+		kv.Key, kv.Value, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease)
 }
 
 // ttls returns the granted TTL of each lease.

@@ -99,6 +99,7 @@ func (c *Catalog) Log(ctx context.Context, filter Filter, visit func(Event) erro
 		}
 		at = f.position
 	}
+	c.warnOfOther(warn)
 	if len(problems) > 0 {
 		return summary(problems)
 	}

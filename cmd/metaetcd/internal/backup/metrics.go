@@ -16,23 +16,27 @@ const (
 	stepSegment   = "segment"
 	stepSnapshot  = "snapshot"
 	stepRetention = "retention"
+	stepPartial   = "partial" // beginning a partial backup
 )
 
-var steps = []string{stepWatch, stepLeases, stepUsers, stepSegment, stepSnapshot, stepRetention}
+var steps = []string{stepWatch, stepLeases, stepUsers, stepSegment, stepSnapshot, stepRetention, stepPartial}
 
 type metrics struct {
 	failures *prometheus.CounterVec
 	breaks   prometheus.Counter
 	bytes    prometheus.Counter
+	started  time.Time
 
 	mu           sync.Mutex
 	newest       position  // that can be restored; its time is monotonic
 	lastSnapshot time.Time // monotonic
+	absent       Absent    // in the newest snapshot
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
-	with, started := promauto.With(reg), time.Now()
+	with := promauto.With(reg)
 	m := &metrics{
+		started: time.Now(),
 		failures: with.NewCounterVec(prometheus.CounterOpts{
 			Name: "metaetcd_backup_failures_total",
 			Help: "Failed attempts of the backup, which it repeats.",
@@ -56,21 +60,30 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			return value()
 		})
 	}
-	age := func(t time.Time) float64 {
-		if t.IsZero() {
-			t = started
-		}
-		return max(0, time.Since(t).Seconds())
-	}
 	gauge("metaetcd_backup_age_seconds",
 		"Time since the newest restorable state had every acknowledged write, or since the start if there is none.",
-		func() float64 { return age(m.newest.time) })
+		func() float64 { return m.age(m.newest.time).Seconds() })
 	gauge("metaetcd_backup_snapshot_age_seconds",
 		"Time since the backup's last snapshot, or since the start if there is none.",
-		func() float64 { return age(m.lastSnapshot) })
+		func() float64 { return m.age(m.lastSnapshot).Seconds() })
 	gauge("metaetcd_backup_revision", "The newest revision that can be restored.",
 		func() float64 { return float64(m.newest.revision) })
 	return m
+}
+
+// age returns the time since t, or since the start if t is zero.
+func (m *metrics) age(t time.Time) time.Duration {
+	if t.IsZero() {
+		t = m.started
+	}
+	return max(0, time.Since(t))
+}
+
+// state returns the newest state that can be restored.
+func (m *metrics) state() (position, Absent) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.newest, m.absent
 }
 
 // restorable notes a durable state, and a monotonic time by which it had every write.
@@ -84,4 +97,41 @@ func (m *metrics) snapshot(taken time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.lastSnapshot = taken
+}
+
+func (m *metrics) lacks(absent Absent) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.absent = absent
+}
+
+// partialCollector describes the partial backup while that is newer than the main one.
+type partialCollector struct{ main, partial *metrics }
+
+var (
+	partialAge = prometheus.NewDesc("metaetcd_backup_partial_age_seconds",
+		"Time since the partial backup had every write of the available members. It exists only while that backup is the newer one.",
+		nil, nil)
+	partialAbsent = prometheus.NewDesc("metaetcd_backup_partial_absent_timestamp_seconds",
+		"Unix time as of which the partial backup has the keys of an unavailable member, or 0 if it has none of them.",
+		[]string{"member"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (partialCollector) Describe(to chan<- *prometheus.Desc) {
+	to <- partialAge
+	to <- partialAbsent
+}
+
+// Collect implements prometheus.Collector.
+func (c partialCollector) Collect(to chan<- prometheus.Metric) {
+	main, _ := c.main.state()
+	partial, absent := c.partial.state()
+	if !partial.time.After(main.time) {
+		return
+	}
+	to <- prometheus.MustNewConstMetric(partialAge, prometheus.GaugeValue, c.partial.age(partial.time).Seconds())
+	for member, keys := range absent {
+		to <- prometheus.MustNewConstMetric(partialAbsent, prometheus.GaugeValue, float64(max(0, keys.Time.Unix())), member)
+	}
 }

@@ -42,6 +42,7 @@ type probe struct {
 type recorder struct {
 	*runner
 	meta     *metaetcd.Client
+	source   source
 	stream   *stream
 	observer *observer
 
@@ -67,6 +68,7 @@ func (r *runner) newRecorder(meta *metaetcd.Client, from *span, metaCluster uint
 	rec := &recorder{
 		runner:   r,
 		meta:     meta,
+		source:   allMembers{meta},
 		observer: newObserver(meta, r.clock),
 		chain:    chainName(metaCluster, r.clock.now()),
 		received: position{revision: revision},
@@ -84,7 +86,7 @@ func (r *runner) newRecorder(meta *metaetcd.Client, from *span, metaCluster uint
 // record writes a segment in each interval, until the watch fails. Once stop is
 // closed, it writes a last one with what was acknowledged until then.
 func (r *recorder) record(ctx context.Context, stop <-chan struct{}) (err error) {
-	if r.stream, err = openStream(ctx, r.meta, r.received.revision); err != nil {
+	if r.stream, err = r.source.watch(ctx, r.received.revision); err != nil {
 		return err
 	}
 	defer r.stream.close()
@@ -137,7 +139,7 @@ func (r *recorder) probe(ctx context.Context) probe {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	asked, stamp := time.Now(), r.clock.now().Add(-time.Millisecond)
-	revision, err := r.meta.Revision(ctx)
+	revision, err := r.source.Revision(ctx)
 	r.report(stepWatch, err)
 	if err != nil {
 		return probe{}
@@ -217,6 +219,9 @@ func (r *recorder) flush(ctx context.Context, first int64, current probe, final 
 	caughtUp := current.revision != 0
 	if !caughtUp && r.received.revision == first {
 		return nil // it is not known yet whether the watch can continue the chain
+	}
+	if err := ctx.Err(); err != nil {
+		return err
 	}
 	r.observe(ctx)
 	r.received.time = r.clock.now()

@@ -24,6 +24,7 @@ type ListedSpan struct {
 	Directory    string    `json:"directory"`
 	Kept         bool      `json:"kept"` // it ends before a cut, so it never expires
 	Gaps         []Gap     `json:"gaps,omitempty"`
+	Absent       Absent    `json:"absent,omitempty"` // in a span of a partial backup
 }
 
 // Lost is a range of revisions between two spans, which cannot be restored.
@@ -53,6 +54,7 @@ type Listing struct {
 	MetaCluster string       `json:"metaCluster"`
 	Spans       []ListedSpan `json:"spans"`
 	Lost        []Lost       `json:"lost,omitempty"`
+	Partial     []ListedSpan `json:"partial,omitempty"` // the spans of the partial backup
 	Problems    []string     `json:"problems,omitempty"`
 }
 
@@ -60,11 +62,19 @@ type Listing struct {
 func (c *Catalog) List() Listing {
 	l := Listing{
 		MetaCluster: strconv.FormatUint(c.chains[0].metaCluster, 16),
-		Spans:       []ListedSpan{},
+		Spans:       c.listSpans(""),
+		Lost:        lostBetween(c.spans()),
 		Problems:    c.problems(),
 	}
-	all := c.spans()
-	l.Lost = lostBetween(all)
+	if c.partial != nil && c.only == "" {
+		l.Partial = c.partial.listSpans(partialDir + "/")
+	}
+	return l
+}
+
+// listSpans describes the spans, whose directories are below dir.
+func (c *Catalog) listSpans(dir string) []ListedSpan {
+	all, spans := c.spans(), []ListedSpan{}
 	for _, s := range all {
 		listed := ListedSpan{
 			FromRevision: s.first().revision,
@@ -72,19 +82,20 @@ func (c *Catalog) List() Listing {
 			FromTime:     s.first().time,
 			ToTime:       s.shownEnd().time,
 			Snapshots:    len(s.bases),
-			Directory:    s.chain.name,
-			Kept:         s.beforeCut(all),
+			Directory:    dir + s.chain.name,
 			Gaps:         s.gaps(),
+			Absent:       s.newestBase().absent,
 		}
+		listed.Kept = listed.Absent == nil && s.beforeCut(all)
 		for _, b := range s.bases {
 			listed.Bytes += b.size
 		}
 		for _, f := range s.segments {
 			listed.Bytes += f.size
 		}
-		l.Spans = append(l.Spans, listed)
+		spans = append(spans, listed)
 	}
-	return l
+	return spans
 }
 
 // problems describes every file that is known to be missing or damaged.
@@ -134,12 +145,13 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 			}
 		}
 	}
-	only := c.only
-	c, err := load(ctx, c.store) // a new listing tells a missing file from an expired file
+	opened := c
+	c, err := loadLabeled(ctx, c.store) // a new listing tells a missing file from an expired file
 	if err != nil {
 		return err
 	}
-	c.narrow(only)
+	c.narrow(opened.only)
+	c.partial, c.main, c.partialErr = opened.partial, opened.main, opened.partialErr
 	for _, ch := range c.chains {
 		for _, f := range ch.files {
 			if err := damaged[f.sum]; err != nil {
@@ -162,5 +174,7 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 	}
 	fmt.Fprintf(out, "%d files with %s are intact; the newest state is revision %d of %s\n",
 		files, humanize.Bytes(uint64(bytes)), newest.last().revision, ShowTime(newest.shownEnd().time))
+	newest.newestBase().absent.warn(out)
+	c.warnOfOther(out)
 	return nil
 }

@@ -50,6 +50,9 @@ func (c *Catalog) RestoreKeys(
 			}
 		}
 		r.describe(out)
+		if p.IsZero() {
+			c.warnOfOther(out)
+		}
 		return restored, nil
 	}
 }
@@ -92,6 +95,7 @@ type pass struct {
 	guessed    int            // leases that got unknownTTL
 	generation int64          // of the users
 	users      []byte
+	absent     Absent // in the snapshot
 }
 
 type restoredLease struct {
@@ -115,7 +119,7 @@ func (r *replay) behindSince() (complete time.Time, behind bool) {
 		return time.Time{}, false // atFile has ended the gap
 	}
 	complete = later(complete, r.base.time)
-	return complete, complete.Before(r.at.time)
+	return complete, r.at.time.Sub(complete) > patience // less is the usual lag
 }
 
 // describe tells the user which state r has opened, and how far to trust it.
@@ -129,6 +133,7 @@ func (r *replay) describe(out io.Writer) {
 		age = fmt.Sprintf(", %s before --to-time", max(0, r.until.Sub(at)).Round(time.Millisecond))
 	}
 	fmt.Fprintf(out, "backup: revision %d, %s %s%s\n", r.revision, meaning, ShowTime(at), age)
+	r.absent.warn(out)
 	if r.inGap() {
 		fmt.Fprintf(out, "warning: --to-time is in a gap of the backup, so this state may lack the writes of the %s since %s; "+
 			"find later ones with `metaetcd backup log`, and use --to-revision\n",
@@ -186,6 +191,10 @@ func (r *replay) apply(ctx context.Context, f *file, whole bool, usersBy time.Ti
 	return read(ctx, r.store, f, func(rec record) error {
 		r.noteAnswer(rec)
 		switch rec.kind {
+		case recordHeader:
+			if f.kind == kindSnapshot {
+				r.absent = rec.header.Absent
+			}
 		case recordTime:
 			received = time.UnixMilli(rec.numbers[0])
 		case recordPut, recordDelete:
@@ -302,6 +311,13 @@ func (r *replay) open(ctx context.Context, tempDir string) (restored *snapshot.R
 	}
 	restored.MetaCluster = r.span.chain.metaCluster
 	restored.Sum = fmt.Sprintf("%x-%d", restored.MetaCluster, r.revision)
+	if len(r.absent) > 0 {
+		restored.Sum += "-partial" // the main backup may have the same revision
+		restored.Older = map[string]int64{}
+		for member, asOf := range r.absent {
+			restored.Older[member] = asOf.Revision
+		}
+	}
 	if r.users != nil {
 		users, err := authstate.Decode(r.users)
 		if err != nil {

@@ -102,6 +102,30 @@ func (c *Catalog) expired(keep time.Duration) []string {
 	return slices.Concat(c.leftovers, heads, snapshots, segments, gaps)
 }
 
+// before returns the names of all files of the chains that end before edge, in the same
+// order as expired. A partial backup stops with its outage, and so never grows old by
+// itself. It expires by the horizon of the main backup.
+func (c *Catalog) before(edge position) []string {
+	var heads, snapshots, segments, gaps []string
+	for _, ch := range c.chains {
+		if ch.last().compare(edge) >= 0 {
+			continue
+		}
+		heads = slices.AppendSeq(heads, maps.Keys(ch.heads))
+		for _, f := range ch.files {
+			if f.kind == kindSnapshot {
+				snapshots = append(snapshots, f.name())
+			} else {
+				segments = append(segments, f.name())
+			}
+		}
+		for _, g := range ch.gaps {
+			gaps = append(gaps, g.name())
+		}
+	}
+	return slices.Concat(c.leftovers, heads, snapshots, segments, gaps)
+}
+
 // last returns the highest revision and the latest time that a chain mentions.
 func (ch *chain) last() (last position) {
 	for _, f := range ch.files {

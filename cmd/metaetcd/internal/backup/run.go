@@ -24,8 +24,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Config configures a run. All fields but HeadInterval, SnapshotInterval and
-// TempDir are required.
+// Config configures a run. All fields but HeadInterval, SnapshotInterval, TempDir
+// and those of the partial backup are required.
 type Config struct {
 	// Open opens the meta cluster. The run closes each client that it gets.
 	Open  func(ctx context.Context) (*metaetcd.Client, error)
@@ -36,6 +36,12 @@ type Config struct {
 	SnapshotInterval time.Duration // 0 means by how much has changed
 	Keep             time.Duration // how far back every moment stays restorable
 	Timeout          time.Duration // for a request to the meta cluster, and for stopping
+
+	// PartialAfter is how long the backup may stand still before a partial backup
+	// begins. 0 means never. OpenPartial opens the client that records it, beside
+	// that of Open. Its requests must wait for unavailable members.
+	PartialAfter time.Duration
+	OpenPartial  func(ctx context.Context) (*metaetcd.Client, error)
 
 	TempDir string // empty means the system's temporary directory
 	Logger  *zap.Logger
@@ -59,6 +65,7 @@ type runner struct {
 	opened  bool                        // the meta cluster has been open
 	written atomic.Bool                 // the target has taken a file
 	stall   stall
+	partial *runner // records the partial backup; nil in that runner itself
 
 	// Retention has seen this end of the backup since a monotonic time.
 	end      position
@@ -113,17 +120,19 @@ func (e fatalError) Unwrap() error { return e.error }
 // target or the configuration is wrong.
 func Run(ctx context.Context, cfg Config) error {
 	r := newRunner(cfg)
+	r.partial = r.newPartialRunner()
 	listing, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	c, err := load(listing, r.Store)
 	if err != nil {
 		return UnlessEnded(ctx, err)
 	}
-	if all := c.spans(); len(all) > 0 {
-		s := all[len(all)-1]
-		r.metrics.restorable(position{s.last().revision, r.clock.monotonic(s.completeBy())})
-		r.metrics.snapshot(r.clock.monotonic(s.newestBase().time))
-	}
+	r.noteStored(c)
+	var covering sync.WaitGroup
+	defer covering.Wait()
+	ctx, cancel = context.WithCancel(ctx)
+	defer cancel()
+	covering.Go(func() { r.coverOutages(ctx) })
 	for ctx.Err() == nil {
 		err := r.useClient(ctx)
 		if fatal, ok := errors.AsType[fatalError](err); ok {
@@ -137,6 +146,16 @@ func Run(ctx context.Context, cfg Config) error {
 		_ = syncutil.Pause(ctx, r.Interval)
 	}
 	return nil
+}
+
+// noteStored sets the metrics to what earlier runs have stored.
+func (r *runner) noteStored(c *Catalog) {
+	if all := c.spans(); len(all) > 0 {
+		s := all[len(all)-1]
+		r.metrics.lacks(s.newestBase().absent)
+		r.metrics.restorable(position{s.last().revision, r.clock.monotonic(s.completeBy())})
+		r.metrics.snapshot(r.clock.monotonic(s.newestBase().time))
+	}
 }
 
 // UnlessEnded returns nil for an error that a stop has caused.
@@ -213,17 +232,15 @@ func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool
 		return nil, err
 	}
 	id := resp.Header.ClusterId
-	if len(c.chains) > 0 && c.chains[0].metaCluster != id {
-		return nil, fatalError{fmt.Errorf("%s has the backup of meta cluster %x, and this is %x: choose another directory",
-			r.Store, c.chains[0].metaCluster, id)}
+	if err := c.checkOrigin(id); err != nil {
+		return nil, fatalError{err}
 	}
 	revision, err := meta.Revision(asking)
 	if err != nil {
 		return nil, err
 	}
-	if all := c.spans(); len(all) > 0 && all[len(all)-1].end().revision > revision {
-		return nil, fatalError{fmt.Errorf("the meta cluster was rolled back to revision %d, and %s has revision %d: "+
-			"choose another directory", revision, r.Store, all[len(all)-1].end().revision)}
+	if err := c.checkBehind(revision); err != nil {
+		return nil, fatalError{err}
 	}
 	var from *span
 	if resume {
@@ -238,6 +255,24 @@ func (r *runner) prepare(ctx context.Context, meta *metaetcd.Client, resume bool
 	r.Logger.Info("recording", zap.String("directory", r.Store.String()+"/"+rec.chain),
 		zap.Int64("after", rec.received.revision))
 	return rec, nil
+}
+
+// checkOrigin fails if the backup is of another meta cluster.
+func (c *Catalog) checkOrigin(metaCluster uint64) error {
+	if len(c.chains) > 0 && c.chains[0].metaCluster != metaCluster {
+		return fmt.Errorf("%s has the backup of meta cluster %x, and this is %x: choose another directory",
+			c.store, c.chains[0].metaCluster, metaCluster)
+	}
+	return nil
+}
+
+// checkBehind fails if the backup is ahead of a revision that was read after it was listed.
+func (c *Catalog) checkBehind(current int64) error {
+	if all := c.spans(); len(all) > 0 && all[len(all)-1].end().revision > current {
+		return fmt.Errorf("the meta cluster was rolled back to revision %d, and %s has revision %d: choose another directory",
+			current, c.store, all[len(all)-1].end().revision)
+	}
+	return nil
 }
 
 // continuable returns the newest span that ends with an intact segment, or nil.

@@ -5,12 +5,15 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/backup/store"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -123,6 +126,7 @@ func (r *recorder) takeSnapshot(ctx context.Context, tip *file) (*file, error) {
 	if err := r.put(ctx, stepSnapshot, f.name(), temp, size, r.prune); err != nil {
 		return nil, err
 	}
+	r.metrics.lacks(f.absent)
 	r.metrics.restorable(position{f.revision, begun})
 	r.Logger.Info("saved a snapshot", zap.Int64("revision", f.revision), zap.Int64("bytes", size),
 		zap.Duration("took", time.Since(begun)))
@@ -130,40 +134,48 @@ func (r *recorder) takeSnapshot(ctx context.Context, tip *file) (*file, error) {
 }
 
 func (r *recorder) writeSnapshot(ctx context.Context, w io.Writer, tip *file) (*file, error) {
-	keys, revision, err := snapshot.Capture(ctx, r.meta, r.TempDir)
-	if err != nil {
+	var c contents
+	defer c.close()
+	if err := r.source.capture(ctx, r.TempDir, &c); err != nil {
 		return nil, err
 	}
-	defer keys.Close()
-	leases, err := snapshot.Leases(ctx, r.meta, nil)
-	if err != nil {
+	var users records
+	if err := newObserver(r.meta, r.clock).addUsers(ctx, &users); err != nil {
 		return nil, err
 	}
-	var buffer records
-	for _, l := range leases {
-		buffer.addNumbers(recordLease, l.ID, l.TTL)
-	}
-	if err := newObserver(r.meta, r.clock).addUsers(ctx, &buffer); err != nil {
-		return nil, err
-	}
-	return encode(w, tip.child(kindSnapshot, position{revision, r.clock.now()}), func(w io.Writer) error {
-		for kv, err := range keys.Pairs(ctx) {
-			if err == nil {
-				err = checkSize(kv)
-			}
-			if err == nil {
-				_, err = w.Write(buffer)
-			}
-			if buffer = buffer[:0]; err == nil {
-				err = buffer.addPair(recordPut, kv)
-			}
-			if err != nil {
+	h := tip.child(kindSnapshot, position{c.revision, r.clock.now()})
+	h.Absent = c.absent
+	return encode(w, h, func(w io.Writer) error {
+		if _, err := w.Write(append(c.leases, users...)); err != nil {
+			return err
+		}
+		for _, keys := range c.absentKeys {
+			if err := writePairs(w, keys.Pairs(ctx)); err != nil {
 				return err
 			}
 		}
-		_, err := w.Write(buffer)
-		return err
+		return writePairs(w, c.keys.Pairs(ctx))
 	})
+}
+
+func writePairs(w io.Writer, pairs iter.Seq2[*mvccpb.KeyValue, error]) error {
+	var buffer records
+	for kv, err := range pairs {
+		buffer = buffer[:0]
+		if err == nil {
+			err = checkSize(kv)
+		}
+		if err == nil {
+			err = buffer.addPair(recordPut, kv)
+		}
+		if err == nil {
+			_, err = w.Write(buffer)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // prune deletes the files that have expired.
@@ -191,8 +203,19 @@ func (r *runner) deleteExpired(ctx context.Context) error {
 		r.refused.Store(0)
 	}
 	refused := min(time.Duration(r.refused.Load()), time.Since(r.endSince)) // two files may wait at once
-	for _, name := range c.expired(r.Keep - refused) {
-		if err := r.Store.Delete(ctx, name); err != nil {
+	if err := deleteAll(ctx, r.Store, c.expired(r.Keep-refused)); err != nil || r.partial == nil {
+		return err
+	}
+	partial, err := load(ctx, r.partial.Store)
+	if err != nil {
+		return err
+	}
+	return deleteAll(ctx, partial.store, partial.before(horizon(c.spans(), r.Keep-refused)))
+}
+
+func deleteAll(ctx context.Context, from store.Store, expired []string) error {
+	for _, name := range expired {
+		if err := from.Delete(ctx, name); err != nil {
 			return fmt.Errorf("deleting what has expired: %w", err)
 		}
 	}

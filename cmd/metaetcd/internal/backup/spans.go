@@ -234,8 +234,8 @@ func (c *Catalog) lacks(all []*span, p Point) error {
 		has = append(has, fmt.Sprintf("revisions %d to %d (%s to %s)",
 			s.first().revision, s.last().revision, ShowTime(s.first().time), ShowTime(s.shownEnd().time)))
 	}
-	return fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`",
-		c.store, p, strings.Join(has, " and "))
+	return fmt.Errorf("%s does not have %s; it has %s; see `metaetcd backup list`%s",
+		c.store, p, strings.Join(has, " and "), c.partialHint(p))
 }
 
 // newest returns the span with the newest state. It fails if the backup has had
@@ -255,7 +255,7 @@ func (c *Catalog) newest(all []*span) (*span, error) {
 	case len(c.chains) == 0:
 		return nil, fmt.Errorf("no backup in %q yet; `metaetcd backup run` creates one", c.store)
 	case len(all) == 0:
-		return nil, fmt.Errorf("the backup in %s has no snapshot yet", c.store)
+		return nil, fmt.Errorf("the backup in %s has no snapshot yet%s", c.store, c.partialHint(Point{}))
 	}
 	return all[len(all)-1], nil
 }

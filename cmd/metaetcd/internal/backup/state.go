@@ -44,7 +44,7 @@ func (c *Catalog) find(ctx context.Context, p Point) (*state, error) {
 		if err != nil {
 			return nil, err
 		}
-		return &state{span: s, base: s.newestBase(), end: len(s.segments), revision: s.end().revision}, nil
+		return s.newestState(), nil
 	}
 	for _, s := range slices.Backward(all) {
 		if p.within(s.first(), s.last()) {
@@ -52,6 +52,10 @@ func (c *Catalog) find(ctx context.Context, p Point) (*state, error) {
 		}
 	}
 	return nil, c.lacks(all, p)
+}
+
+func (s *span) newestState() *state {
+	return &state{span: s, base: s.newestBase(), end: len(s.segments), revision: s.end().revision}
 }
 
 // atRevision returns the first state with a revision that s has.

@@ -17,10 +17,10 @@ import (
 // stream is a watch of all keys. It uses the Watch service directly, because
 // clientv3 buffers without limit while its caller waits for a slow target.
 type stream struct {
-	watch     pb.Watch_WatchClient
-	cancel    context.CancelFunc
-	responses chan *pb.WatchResponse // closed once err is set
-	err       error
+	requestProgress func()
+	cancel          context.CancelFunc
+	responses       chan *pb.WatchResponse // closed once err is set
+	err             error
 }
 
 // openStream watches the revisions after one.
@@ -33,19 +33,23 @@ func openStream(ctx context.Context, meta *metaetcd.Client, after int64) (*strea
 		cancel()
 		return nil, err
 	}
-	s := &stream{watch: watch, cancel: cancel, responses: make(chan *pb.WatchResponse)}
+	send := func(req *pb.WatchRequest) { _ = watch.Send(req) } // Recv reports an error with its cause
+	s := &stream{cancel: cancel, responses: make(chan *pb.WatchResponse)}
+	s.requestProgress = func() {
+		send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+	}
 	all := &pb.WatchCreateRequest{Key: []byte(format.FirstUserKey), RangeEnd: []byte{0}, StartRevision: after + 1}
-	s.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}})
+	send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}})
 	go func() {
 		defer close(s.responses)
-		s.err = fmt.Errorf("watching the keys: %w", s.receive(ctx))
+		s.err = fmt.Errorf("watching the keys: %w", s.receive(ctx, watch))
 	}()
 	return s, nil
 }
 
-func (s *stream) receive(ctx context.Context) error {
+func (s *stream) receive(ctx context.Context, watch pb.Watch_WatchClient) error {
 	for {
-		resp, err := s.watch.Recv()
+		resp, err := watch.Recv()
 		switch {
 		case err != nil:
 			return err
@@ -56,19 +60,19 @@ func (s *stream) receive(ctx context.Context) error {
 		case resp.Created: // its revision says nothing about the events
 			continue
 		}
-		select {
-		case s.responses <- resp:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := s.deliver(ctx, resp); err != nil {
+			return err
 		}
 	}
 }
 
-// send ignores errors, because Recv reports them with their cause.
-func (s *stream) send(req *pb.WatchRequest) { _ = s.watch.Send(req) }
-
-func (s *stream) requestProgress() {
-	s.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+func (s *stream) deliver(ctx context.Context, resp *pb.WatchResponse) error {
+	select {
+	case s.responses <- resp:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func (s *stream) close() {

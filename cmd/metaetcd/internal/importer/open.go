@@ -85,6 +85,8 @@ type Backup struct {
 	// Highest is the highest revision that a continuous backup knows of, in any of
 	// its states. It is 0 for a snapshot.
 	Highest int64
+	// Older is snapshot.Restored.Older.
+	Older map[string]int64
 	io.Closer
 }
 
@@ -116,6 +118,9 @@ func (f *BackupFlags) openContinuous(ctx context.Context, location string, keys 
 	name := "backup " + r.Sum
 	if f.point.IsZero() {
 		name = "backup " + cmp.Or(c.Directory(), fmt.Sprintf("%x", r.MetaCluster))
+		if r.Older != nil {
+			name = "partial " + name
+		}
 	}
-	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Closer: r}, nil
+	return &Backup{Source: r, Name: name, MetaCluster: r.MetaCluster, Highest: c.Highest(), Older: r.Older, Closer: r}, nil
 }

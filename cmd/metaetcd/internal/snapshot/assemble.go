@@ -60,7 +60,9 @@ func Assemble(
 		_ = a.table.close()
 		return nil, err
 	}
-	return newRestored(a.table, leases(a.attached)), nil
+	r := newRestored(a.table, leases(a.attached))
+	r.attached = a.attached
+	return r, nil
 }
 
 // indexBudget is the budget of each of an assembly's sorters. Both are full at once,

@@ -41,6 +41,10 @@ type Restored struct {
 	// etcd, or a release up to 0.3, has written the snapshot.
 	MetaCluster uint64
 
+	// Older has, for a state of a partial backup, the revision of each member whose
+	// keys are older than the rest.
+	Older map[string]int64
+
 	Auth   authstate.State // with password hashes, and without a key for tokens
 	Alarms []*pb.AlarmMember
 
@@ -51,6 +55,8 @@ type Restored struct {
 	table  *table
 	kv     clientv3.KV
 	leases map[clientv3.LeaseID]Lease
+
+	attached map[int64]int // the number of keys by lease; set by Assemble
 }
 
 func newRestored(t *table, leases []Lease) *Restored {
@@ -124,6 +130,15 @@ func (r *Restored) Leases(context.Context) (*clientv3.LeaseLeasesResponse, error
 		resp.Leases = append(resp.Leases, clientv3.LeaseStatus{ID: id})
 	}
 	return resp, nil
+}
+
+// AttachedTTLs returns the granted TTL of each lease that has keys in an assembled state.
+func (r *Restored) AttachedTTLs() map[int64]int64 {
+	ttls := map[int64]int64{}
+	for id := range r.attached {
+		ttls[id] = r.leases[clientv3.LeaseID(id)].TTL
+	}
+	return ttls
 }
 
 // TimeToLive implements Source. It returns the time with which etcd would

@@ -96,3 +96,24 @@ func (d directory) Delete(_ context.Context, name string) error {
 	_ = os.Remove(filepath.Dir(d.path(name))) // succeeds once it is empty
 	return nil
 }
+
+// Sub implements Store.
+func (d directory) Sub(dir string) Store { return subdirectory{directory(d.path(dir))} }
+
+// subdirectory is a directory that exists only while it has files.
+type subdirectory struct{ directory }
+
+// List implements Store.
+func (d subdirectory) List(ctx context.Context, dirs *regexp.Regexp, visit func(File)) error {
+	if err := d.directory.List(ctx, dirs, visit); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Delete implements Store.
+func (d subdirectory) Delete(ctx context.Context, name string) error {
+	err := d.directory.Delete(ctx, name)
+	_ = os.Remove(d.String()) // succeeds once it is empty
+	return err
+}

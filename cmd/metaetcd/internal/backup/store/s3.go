@@ -141,6 +141,13 @@ func (c impatientConn) Write(p []byte) (int, error) {
 // String implements Store.
 func (b *bucket) String() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }
 
+// Sub implements Store.
+func (b *bucket) Sub(dir string) Store {
+	sub := *b
+	sub.prefix += dir + "/"
+	return &sub
+}
+
 // List implements Store.
 func (b *bucket) List(ctx context.Context, dirs *regexp.Regexp, visit func(File)) error {
 	rest := minio.ListObjectsOptions{Prefix: b.prefix, Recursive: true}

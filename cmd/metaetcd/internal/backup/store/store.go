@@ -29,6 +29,9 @@ type Store interface {
 	Put(ctx context.Context, name string, content *io.SectionReader) error
 	// Delete removes a file if it exists.
 	Delete(ctx context.Context, name string) error
+	// Sub returns a further store in a directory that List does not match. It is
+	// empty until its first Put, and leaves nothing after its last Delete.
+	Sub(dir string) Store
 	// String returns the location, which has no secrets.
 	String() string
 }

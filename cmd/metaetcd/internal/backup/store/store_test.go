@@ -53,4 +53,13 @@ func TestDirectory(t *testing.T) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 	require.NoDirExists(t, filepath.Join(dir, "d"))
 	require.DirExists(t, dir)
+
+	whole := s
+	s = whole.Sub("sub")
+	require.Empty(t, list())
+	require.NoError(t, s.Put(t.Context(), "d/f", content("below")))
+	require.FileExists(t, filepath.Join(dir, "sub", "d", "f"))
+	require.Equal(t, []store.File{{Name: "d/f", Size: 5}}, list())
+	require.NoError(t, s.Delete(t.Context(), "d/f"))
+	require.NoDirExists(t, filepath.Join(dir, "sub"))
 }

@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -40,7 +41,10 @@ until you delete its directory.
 
 A gap is a time in which a run was stopped or behind. Its revisions can be
 restored, but --to-time cannot tell them apart. The revisions between two spans
-are "lost": they cannot be restored.`,
+are "lost": they cannot be restored.
+
+A "partial" span was recorded while a member was unavailable, and has older keys
+of that member. To restore it, give DIR/partial instead of DIR.`,
 		Args: cobra.ExactArgs(1),
 	}
 	output := cli.AddOutputFlag(cmd.Flags())
@@ -50,39 +54,54 @@ are "lost": they cannot be restored.`,
 			return err
 		}
 		l := c.List()
-		table := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE", "DIRECTORY"}}
-		gaps := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "LENGTH", "DIRECTORY"}}
-		for _, s := range l.Spans {
-			for _, g := range s.Gaps {
-				gaps.Rows = append(gaps.Rows, []string{
-					fmt.Sprintf("gap %d-%d", g.FromRevision, g.ToRevision), backup.ShowTime(g.FromTime), backup.ShowTime(g.ToTime),
-					g.ToTime.Sub(g.FromTime).Round(time.Second).String(), s.Directory,
-				})
-			}
-			if s.Kept {
-				s.Directory += " (kept)"
-			}
-			table.Rows = append(table.Rows, []string{
-				fmt.Sprintf("%d-%d", s.FromRevision, s.ToRevision), backup.ShowTime(s.FromTime), backup.ShowTime(s.ToTime),
-				strconv.Itoa(s.Snapshots), humanize.Bytes(uint64(s.Bytes)), s.Directory,
-			})
-		}
-		for _, lost := range l.Lost {
-			gaps.Rows = append(gaps.Rows, []string{
-				fmt.Sprintf("lost %d-%d", lost.FromRevision, lost.ToRevision), backup.ShowTime(lost.FromTime), backup.ShowTime(lost.ToTime),
-				lost.ToTime.Sub(lost.FromTime).Round(time.Second).String(), "-",
-			})
-		}
-		tables := []cli.Table{table}
-		if len(gaps.Rows) > 0 {
-			tables = append(tables, gaps)
-		}
-		if err := output.Print(cmd.OutOrStdout(), l, tables...); err != nil {
+		if err := output.Print(cmd.OutOrStdout(), l, tablesOf(l)...); err != nil {
 			return err
 		}
 		return c.Check()
 	}
 	return cmd
+}
+
+// tablesOf returns the table of the spans, and those of the gaps and of the partial
+// backup if they have rows.
+func tablesOf(l backup.Listing) []cli.Table {
+	spans := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE", "DIRECTORY"}}
+	gaps := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "LENGTH", "DIRECTORY"}}
+	partial := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "SIZE", "DIRECTORY", "ABSENT"}}
+	row := func(kind string, from, to int64, fromTime, toTime time.Time, rest ...string) []string {
+		return append([]string{fmt.Sprintf("%s%d-%d", kind, from, to), backup.ShowTime(fromTime), backup.ShowTime(toTime)}, rest...)
+	}
+	length := func(from, to time.Time) string { return to.Sub(from).Round(time.Second).String() }
+	for _, s := range slices.Concat(l.Spans, l.Partial) {
+		for _, g := range s.Gaps {
+			gaps.Rows = append(gaps.Rows,
+				row("gap ", g.FromRevision, g.ToRevision, g.FromTime, g.ToTime, length(g.FromTime, g.ToTime), s.Directory))
+		}
+		if s.Kept {
+			s.Directory += " (kept)"
+		}
+		size := humanize.Bytes(uint64(s.Bytes))
+		if s.Absent != nil {
+			partial.Rows = append(partial.Rows,
+				row("partial ", s.FromRevision, s.ToRevision, s.FromTime, s.ToTime, size, s.Directory, s.Absent.String()))
+		} else {
+			spans.Rows = append(spans.Rows,
+				row("", s.FromRevision, s.ToRevision, s.FromTime, s.ToTime, strconv.Itoa(s.Snapshots), size, s.Directory))
+		}
+	}
+	for _, g := range l.Lost {
+		gaps.Rows = append(gaps.Rows, row("lost ", g.FromRevision, g.ToRevision, g.FromTime, g.ToTime, length(g.FromTime, g.ToTime), "-"))
+	}
+	var tables []cli.Table
+	if len(spans.Rows) > 0 || len(partial.Rows) == 0 {
+		tables = append(tables, spans)
+	}
+	for _, t := range []cli.Table{gaps, partial} {
+		if len(t.Rows) > 0 {
+			tables = append(tables, t)
+		}
+	}
+	return tables
 }
 
 func verifyCommand() *cobra.Command {

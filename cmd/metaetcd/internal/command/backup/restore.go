@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/service"
 )
 
 type restoreFlags struct {
@@ -178,14 +179,8 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 	}
 	opts := f.opts
 	opts.Hypothetical = opts.DryRun && cli.IsTerminal(out)
-	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout() // longer, so that meta can first name an unavailable member
-	asking, cancel := context.WithTimeout(ctx, opts.Timeout)
-	defer cancel()
-	resp, err := meta.Get(asking, format.FirstUserKey, clientv3.WithKeysOnly())
-	if err != nil {
-		return meta.TimedOut(ctx, "reading the meta cluster's ID", err)
-	}
-	if id := resp.Header.ClusterId; from.MetaCluster != 0 && id != from.MetaCluster { // as after an import
+	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout()                                  // longer, so that meta can first name an unavailable member
+	if id := service.ClusterIDOf(meta); from.MetaCluster != 0 && id != from.MetaCluster { // as after an import
 		fmt.Fprintf(out, "warning: the backup is of meta cluster %x, and this is %x\n", from.MetaCluster, id)
 	}
 	return meta.TimedOut(ctx, "restoring the keys", backup.PutBack(ctx, meta.Client, from, opts))

@@ -70,6 +70,8 @@ and the style of the URLs.`,
 		"fixed time between snapshots (default: once the writes since the last are as large as it, "+
 			"at most hourly, and at least once per --keep)")
 	fs.DurationVar(&f.cfg.Keep, "keep", 24*time.Hour, "retention: how far back a point-in-time restore can reach")
+	fs.DurationVar(&f.cfg.PartialAfter, "partial-after", 2*time.Minute,
+		"how long an unavailable member may stall the backup before the other members are recorded in DIR/partial; 0 means never")
 	fs.StringVar(&f.cfg.TempDir, "temp-dir", "",
 		"`directory` for temporary files, which take about the size of the data (default: the system's)")
 	fs.StringSliceVar(&f.listen, "listen-metrics-urls", nil, "http:// `URLs` that serve /metrics")
@@ -85,6 +87,8 @@ func (f *runFlags) check() error {
 		return cli.Usagef("--interval must be at least %s", minInterval)
 	case f.cfg.SnapshotInterval != 0 && f.cfg.SnapshotInterval < f.cfg.Interval:
 		return cli.Usagef("--snapshot-interval must not be shorter than --interval")
+	case f.cfg.PartialAfter < 0:
+		return cli.Usagef("--partial-after must not be negative")
 	case f.cfg.Keep <= 0:
 		return cli.Usagef("--keep must be more than 0")
 	}
@@ -135,6 +139,7 @@ func (f *runFlags) run(ctx context.Context, stderr io.Writer) (err error) {
 	cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
 		return clusters.Open(ctx, func(c *metaetcd.Config) { c.Metrics, c.AwayTimeout = registry, cfg.Timeout })
 	}
+	cfg.OpenPartial = func(ctx context.Context) (*metaetcd.Client, error) { return clusters.Open(ctx, nil) }
 	return backup.Run(ctx, cfg)
 }
 

@@ -40,8 +40,12 @@ func (r *replacement) describe() {
 		case r.empty:
 			fmt.Fprint(r.side, "  lost: all its keys\n")
 		default:
+			revision, isOlder := r.source.Older[name]
+			if !isOlder {
+				revision = r.part.Revision
+			}
 			fmt.Fprintf(r.side, "  loaded: %d keys of the backup\n"+
-				"  lost: its writes after revision %d; keys that were deleted since return\n", r.part.Keys[name], r.part.Revision)
+				"  lost: its writes after revision %d; keys that were deleted since return\n", r.part.Keys[name], revision)
 		}
 	}
 	if len(r.coordinator) > 0 {

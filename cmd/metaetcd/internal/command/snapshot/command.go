@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -67,6 +68,12 @@ func save(ctx context.Context, flags *connect.Flags, path string, out, side io.W
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
+	defer func() {
+		if absent, all := service.ReaderOf(meta).OutOfService(); err != nil && ctx.Err() == nil && len(absent) > 0 && !all {
+			err = fmt.Errorf("%w; if a continuous backup runs, `metaetcd backup export DIR/partial FILE` saves the other members, "+
+				"with the last backed-up keys of %s", err, strings.Join(absent, " and "))
+		}
+	}()
 	if err := requireIntact(ctx, meta); err != nil {
 		return err
 	}
