@@ -22,10 +22,13 @@ type KeyState struct {
 
 	Own bool // see translate.State
 
-	// Overwritten means that another process has put the key since, and only
-	// its revisions are known. Version and Lease are stale.
+	// Overwritten means that the key has been put since, by another process or under locks,
+	// and only its revisions are known. Version and Lease are stale.
 	Overwritten bool
 }
+
+// stampOnly reports whether the key's creation is unknown too. Only LastPut sees such an entry.
+func (s *KeyState) stampOnly() bool { return s.Overwritten && s.MemberCreate == 0 }
 
 // update replaces s, unless to is older.
 func (s *KeyState) update(to KeyState) {
@@ -74,7 +77,7 @@ func (c *StateCache) Get(key []byte) (KeyState, bool) {
 func (c *StateCache) GetOverwritten(key []byte) (KeyState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if known, ok := c.states.Get(string(key)); ok {
+	if known, ok := c.states.Get(string(key)); ok && !known.stampOnly() {
 		return *known, true
 	}
 	return KeyState{}, false
@@ -90,10 +93,24 @@ func (c *StateCache) Peek(key []byte) (KeyState, bool) {
 func (c *StateCache) PeekOverwritten(key []byte) (KeyState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if known, ok := c.states.Peek(string(key)); ok {
+	if known, ok := c.states.Peek(string(key)); ok && !known.stampOnly() {
 		return *known, true
 	}
 	return KeyState{}, false
+}
+
+// Follow makes LastPut notice later puts of a key that is not cached. It says nothing about
+// the key's state.
+func (c *StateCache) Follow(key []byte) { c.Learn(key, KeyState{MemberMod: -1, Overwritten: true}) }
+
+// LastPut returns the stamp of a key's last known put, or 0 if the key is absent or unknown.
+func (c *StateCache) LastPut(key []byte) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if known, ok := c.states.Peek(string(key)); ok {
+		return known.Stamp
+	}
+	return 0
 }
 
 // Has reports whether Peek would find the key.
@@ -130,16 +147,13 @@ func (c *StateCache) Forget(key []byte, rev int64) {
 	}
 }
 
-// Overwrite records a put of which only the revisions are known. If the key
-// existed, its create revisions stay valid. Otherwise the key is removed.
+// Overwrite records a put of a cached key, of which only the stamp is known, and that its member
+// revision is at least rev. If the key existed, its create revisions stay valid. Otherwise
+// the key counts as a miss.
 func (c *StateCache) Overwrite(key []byte, stamp, rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	switch known, ok := c.states.Peek(string(key)); {
-	case !ok || known.MemberMod >= rev:
-	case known.MemberCreate == 0:
-		c.states.Remove(string(key))
-	default:
+	if known, ok := c.states.Peek(string(key)); ok && known.MemberMod < rev {
 		known.Overwritten, known.Own, known.Stamp, known.MemberMod = true, false, stamp, rev
 	}
 }

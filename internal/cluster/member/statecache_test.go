@@ -56,11 +56,7 @@ func (n *naiveCache) refresh(key string, s KeyState) {
 
 func (n *naiveCache) overwrite(key string, stamp, rev int64) {
 	i := n.find(key)
-	switch {
-	case i < 0 || n.entries[i].state.MemberMod >= rev:
-	case n.entries[i].state.MemberCreate == 0:
-		n.entries = slices.Delete(n.entries, i, i+1)
-	default:
+	if i >= 0 && n.entries[i].state.MemberMod < rev {
 		s := &n.entries[i].state
 		*s = KeyState{MemberMod: rev, MemberCreate: s.MemberCreate, Stamp: stamp, Overwritten: true}
 	}
@@ -94,12 +90,26 @@ func TestStateCacheModel(t *testing.T) {
 			"get overwritten": step(func(key []byte, _ KeyState) {
 				got, ok := c.GetOverwritten(key)
 				want := model.use(string(key))
-				require.Equal(t, want != nil, ok)
+				known := want != nil && (!want.Overwritten || want.MemberCreate != 0)
+				require.Equal(t, known, ok)
 				again, ok := c.PeekOverwritten(key)
-				require.Equal(t, want != nil, ok)
+				require.Equal(t, known, ok)
 				require.Equal(t, got, again)
 				if ok {
 					require.Equal(t, *want, got)
+				}
+			}),
+			"last put": step(func(key []byte, _ KeyState) {
+				var want int64
+				if i := model.find(string(key)); i >= 0 {
+					want = model.entries[i].state.Stamp
+				}
+				require.Equal(t, want, c.LastPut(key))
+			}),
+			"follow": step(func(key []byte, _ KeyState) {
+				c.Follow(key)
+				if model.find(string(key)) < 0 {
+					model.learn(string(key), KeyState{MemberMod: -1, Overwritten: true})
 				}
 			}),
 			"overwrite": step(func(key []byte, s KeyState) {

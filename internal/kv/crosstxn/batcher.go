@@ -71,8 +71,9 @@ type queuedTxn struct {
 	result chan txnResult
 	// runAlone tells the caller to run the transaction itself, and to call the
 	// received function after the first attempt.
-	runAlone chan func()
-	skips    int // batches missed because its slots were latched
+	runAlone  chan func()
+	predictor predictor // A swap that loses while it waits leaves the queue.
+	skips     int       // batches missed because its slots were latched
 
 	// The batch's last evaluation sets one of these.
 	run          *translate.Run
@@ -197,7 +198,7 @@ func (b *planBatcher) flush() {
 		switch {
 		case t.ctx.Err() != nil:
 			return true
-		case !b.r.allAvailable(t.plan.Members):
+		case !b.r.allAvailable(t.plan.Members), t.predictor.hasLost():
 			t.runAlone <- func() {}
 			return true
 		case !b.serial && t.busy(b.r):

@@ -39,6 +39,9 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 		}
 		switch {
 		case err == nil:
+			for i, run := range runs {
+				x.cacheWrites(run, d.Stamp+int64(i))
+			}
 			return d, nil
 		case errors.Is(err, translate.ErrStale):
 		case errors.As(err, new(*translate.WrongEpochError)):
@@ -55,6 +58,27 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 		if x.release != nil { // The compared keys may change below the next stamp.
 			x.conflicted = true
 			return nil, errRetry
+		}
+	}
+}
+
+// cacheWrites tells the state cache of a decided run before anyone gets a response or a latch.
+// The feed shows a write only once its part is applied. Until then, the predictor would miss
+// that the waiting swaps have lost, and would then think that the caller's next swap has.
+func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
+	cfg := &x.runner.cfg
+	for _, step := range run.Steps {
+		key := step.WrittenKey()
+		if key == nil {
+			continue
+		}
+		member := cfg.Ring.MemberOf(key)
+		i := slices.IndexFunc(x.participants, func(p translate.Participant) bool { return p.Member == member })
+		earliest := x.locked[i].MemberRev + 1 // The write follows the lock.
+		if step.Put != nil {
+			cfg.Cache.Overwrite(key, stamp, earliest)
+		} else {
+			cfg.Cache.Forget(key, earliest)
 		}
 	}
 }

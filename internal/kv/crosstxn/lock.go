@@ -52,6 +52,7 @@ func (x *twoPhaseTxn) pin(ctx context.Context, i int) error {
 	switch {
 	case err == nil:
 		x.locked[i] = s.Pin(rd.States)
+		x.locked[i].MemberRev = rd.Rev
 	case ctx.Err() != nil: // The caller canceled, which says nothing about the member.
 		err = ctx.Err()
 	case !commit.Definite(err):

@@ -9,13 +9,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// predictor guesses from the state cache whether a transaction would write nothing. A snapshot
-// can then confirm that without locks. It affects speed, never results.
+// predictor guesses from the state cache that a transaction would write nothing. The
+// transaction then asks a snapshot instead of taking locks. The snapshot decides, so a guess
+// affects speed, never results.
+//
+// For example, 20 callers each send "if Value(/id) = 7, put /id = 8 and a key on another
+// member". The first takes the latch of /id and commits, which the cache records at once. The
+// others have waited, and see that /id has been put since they arrived. They fail together on
+// snapshots, instead of one by one under locks. If the winner is in another process, the
+// cache learns of its put from the feed, while the losers wait for its lock.
 type predictor struct {
-	cache   *member.StateCache
-	plan    *translate.Plan
-	swapped [][]byte // see translate.Plan.Swapped
-	stamps  []int64  // of swapped, when the transaction arrived
+	cache    *member.StateCache
+	plan     *translate.Plan
+	swapped  [][]byte // see translate.Plan.Swapped
+	lastPuts []int64  // the stamps of swapped, when the transaction arrived
 	// wrong is set once a snapshot has refuted a prediction. The transaction then takes
 	// its locks whatever the cache says, and so cannot starve.
 	wrong bool
@@ -24,32 +31,18 @@ type predictor struct {
 func newPredictor(cache *member.StateCache, plan *translate.Plan) predictor {
 	p := predictor{cache: cache, plan: plan, swapped: plan.Swapped()}
 	for _, key := range p.swapped {
-		if plan.RequiresAbsent(key) {
-			// The feed updates only cached keys. Every key was absent at member revision 0.
-			cache.Learn(key, member.KeyState{})
-		}
+		p.lastPuts = append(p.lastPuts, cache.LastPut(key))
 	}
-	p.stamps = p.cachedStamps()
 	return p
 }
 
 // predictsNoWrite reports whether the transaction should ask a snapshot before it takes locks.
-// The cache has no values, so a compare-and-swap counts as lost once its key has changed.
-func (p *predictor) predictsNoWrite() bool {
-	return !p.wrong && (!slices.Equal(p.stamps, p.cachedStamps()) || p.failsOnCache())
-}
+func (p *predictor) predictsNoWrite() bool { return !p.wrong && (p.hasLost() || p.failsOnCache()) }
 
-// cachedStamps returns the mod revision of each swapped key, 0 if it is absent, and -1 if it is
-// unknown. An absent key becomes unknown when another process creates it.
-func (p *predictor) cachedStamps() []int64 {
-	stamps := make([]int64, len(p.swapped))
-	for i, key := range p.swapped {
-		stamps[i] = -1
-		if s, found := p.cache.PeekOverwritten(key); found {
-			stamps[i] = s.Stamp
-		}
-	}
-	return stamps
+// hasLost reports whether a swapped key has been written since the transaction arrived. The
+// cache has no values, so that must do as evidence that a compare-and-swap has lost.
+func (p *predictor) hasLost() bool {
+	return !slices.EqualFunc(p.swapped, p.lastPuts, func(key []byte, stamp int64) bool { return p.cache.LastPut(key) == stamp })
 }
 
 // failsOnCache reports whether the transaction writes nothing on the cached states.

@@ -27,6 +27,9 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	batch.leased = len(plan.Leases) > 0 && !batch.large
 	x := r.newTwoPhaseTxn(plan, r.fitsABatch(plan))
 	x.writeOnly(batch.written)
+	for _, key := range x.predictor.swapped {
+		r.cfg.Cache.Follow(key)
+	}
 	if !x.simple || !r.batchesRun(plan) || x.predictor.predictsNoWrite() {
 		return r.runTwoPhase(ctx, x)
 	}
@@ -34,6 +37,7 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 		batch = guard
 	}
 	queued := newQueuedTxn(ctx, plan)
+	queued.predictor = x.predictor
 	var a txnResult
 	if a, x.notifyBatcher = r.batcherFor(batch).submit(queued); x.notifyBatcher == nil {
 		return a.resp, a.err

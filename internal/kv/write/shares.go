@@ -104,6 +104,11 @@ type turns struct {
 
 func (ts *turns) held() bool { return ts.place.Size() > 0 }
 
+// waited reports whether an earlier write had the turn on one of the keys.
+func (ts *turns) waited() bool {
+	return slices.ContainsFunc(ts.keys, func(key fair.KeyedShare[writtenKey]) bool { return key.Waited })
+}
+
 // release is idempotent.
 func (ts *turns) release() {
 	ts.place.Release()

@@ -181,23 +181,6 @@ func TestASwapThatHasLostToAnotherProcessIsNotSent(t *testing.T) {
 	}
 }
 
-func TestARejectedSwapThatHasLostDoesNotBackOff(t *testing.T) {
-	run(t, func(t *testing.T, w *world) {
-		key, other := w.Key(0, 0), w.Open()
-		for range 2 { // Only the second rejection is of a nested batch, and so a conflict.
-			fakemeta.Do(t, other, kvtest.PutTxn(key, "old"))
-			var rejected time.Time
-			resp := w.swapByValue(key, w.Gates[0], func(req proto.Message) bool { return mentions(req, "mine") }, func() {
-				fakemeta.Do(t, other, kvtest.PutTxn(key, "new"))
-				time.Sleep(time.Millisecond) // A backoff is a multiple of an attempt's latency.
-				rejected = time.Now()
-			})
-			require.False(t, resp.Succeeded)
-			require.Zero(t, time.Since(rejected))
-		}
-	})
-}
-
 func TestAConflictDelaysNoWriteOfTheOtherKeys(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		key, own, other := w.Key(0, 0), w.Key(0, 1), w.Open()
@@ -222,21 +205,6 @@ func TestAConflictDelaysNoWriteOfTheOtherKeys(t *testing.T) {
 		began := time.Now()
 		require.True(t, create(own, kvtest.Put(own, "v")))
 		require.Zero(t, time.Since(began))
-	})
-}
-
-// The holder of the turn stands for a swap that waits for a lock whose holder needs a hung member.
-func TestASwapThatHangsDoesNotKeepItsTurn(t *testing.T) {
-	run(t, func(t *testing.T, w *world) {
-		key, own := w.Key(0, 0), w.Key(1, 0)
-		req := kvtest.Txn(kvtest.Put(key, "v"), kvtest.Put(own, "v"))
-		req.Compare = []*pb.Compare{request.Absent([]byte(key), nil)}
-		defer w.Writes.HoldSwapTurn(t.Context(), req)()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		resp, err := w.Writes.Do(ctx, req)
-		require.NoError(t, err)
-		require.True(t, resp.Succeeded)
 	})
 }
 

@@ -1,6 +1,7 @@
 package write
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
@@ -95,4 +96,26 @@ func (v *sharedValues) applyWrite(step translate.Step, pinned translate.State, a
 		return
 	}
 	e.rev = at.Rev
+}
+
+// swapHasLost reports whether another process has written a swapped key since it was read. The
+// feed shows no values, so that must do as evidence, as it does for crosstxn's predictor. The
+// member would reject the pin anyway. This saves up to a third if three processes swap by value.
+//
+// This process's own puts do not count. They could overtake every further read, whereas
+// the rejection returns a value from behind them in the queue.
+func (t *transaction) swapHasLost() bool {
+	changed := func(key []byte) bool {
+		read, _, found := t.lastRead(key)
+		if !found {
+			return false
+		}
+		if _, known := t.knownState(key); known {
+			return false
+		}
+		cached, _ := t.cached(key)
+		stillAbsent := read.KV == nil && cached.MemberCreate == 0
+		return !cached.Own && !stillAbsent
+	}
+	return slices.ContainsFunc(t.plan.Keys, changed) && slices.ContainsFunc(t.plan.Swapped(), changed)
 }
