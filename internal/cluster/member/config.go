@@ -30,8 +30,8 @@ type Member struct {
 	inspections *inspectBatcher
 
 	availability *availability
-	refused      atomic.Pointer[time.Time] // see RefusesWrites
-	recoveries   atomic.Int64              // see Recoveries
+	refused      atomic.Pointer[refusal] // the latest; see RefusesWrites
+	recoveries   atomic.Int64            // see Recoveries
 	highest      *history.HighestReader
 
 	mu   sync.Mutex

@@ -17,19 +17,37 @@ import (
 // Whatever waits for its space tries again much sooner.
 const refusalLasts = 2 * time.Second
 
-// noteRefusal records that a write has failed with err.
-func (m *Member) noteRefusal(err error) {
+// refusal shows that the member was full at some time between sent and received.
+type refusal struct {
+	sent, received time.Time
+	err            error
+}
+
+// noteRefusal records the error of a write that was sent at some time.
+func (m *Member) noteRefusal(sent time.Time, err error) {
 	if wire.IsFull(err) {
-		now := time.Now()
-		m.refused.Store(&now)
+		m.refused.Store(&refusal{sent, time.Now(), wire.WithMember(m.Name, err)})
 	}
+}
+
+// RefusedSince returns the member's error if it has refused a write that was sent at or
+// after some time, and StillFull has not found space since. It sends no request.
+//
+// The member was then full during each call that had begun by that time, so those calls may
+// fail with the same error. 500 writes that wait for their turns thus fail together, instead
+// of asking the member one by one.
+func (m *Member) RefusedSince(began time.Time) error {
+	if last := m.refused.Load(); last != nil && !last.sent.Before(began) {
+		return last.err
+	}
+	return nil
 }
 
 // RefusesWrites reports whether the member has just refused a write because of an
 // alarm or its quota. Unlike Full, it sends no request.
 func (m *Member) RefusesWrites() bool {
-	at := m.refused.Load()
-	return at != nil && time.Since(*at) < refusalLasts
+	last := m.refused.Load()
+	return last != nil && time.Since(last.received) < refusalLasts
 }
 
 // HasRefused reports whether the member has refused a write because of an alarm or its

@@ -30,9 +30,10 @@ func (m *Member) Send(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse,
 	if err := m.Stopped(); err != nil {
 		return nil, err
 	}
+	sent := time.Now()
 	resp, err := m.KV.Txn(ctx, req)
 	m.OnRequest(m.Index, "txn", err)
-	m.noteRefusal(err)
+	m.noteRefusal(sent, err)
 	if err == nil {
 		m.OnRevision(m.Index, resp.Header.GetRevision())
 	}

@@ -50,6 +50,16 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	return r.runTwoPhase(ctx, x)
 }
 
+// RefusedSince is member.Member.RefusedSince for all members of a plan.
+func (r *Runner) RefusedSince(plan *translate.Plan, began time.Time) error {
+	for _, i := range plan.Members {
+		if err := r.cfg.Members[i].RefusedSince(began); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // runTwoPhase runs x on its own goroutine, so that x can finish or release its
 // locks after ctx ends.
 func (r *Runner) runTwoPhase(ctx context.Context, x *twoPhaseTxn) (*pb.TxnResponse, error) {
@@ -217,6 +227,9 @@ func (x *twoPhaseTxn) unlatch() {
 // attempt locks, evaluates and decides once. If decided is true, the latches
 // are released as the parts are applied.
 func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decided bool, err error) {
+	if err := x.runner.RefusedSince(x.plan, x.firstBegan); err != nil { // It may have waited for a latch.
+		return nil, false, err
+	}
 	f, err := x.runner.cfg.Feeds.Wait(ctx)
 	if err != nil {
 		return nil, false, err

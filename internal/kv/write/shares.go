@@ -153,7 +153,17 @@ func (t *transaction) awaitPlace(ctx context.Context, member int) (err error) {
 	// fits while another flow has a backlog.
 	size := min(max(t.plan.Size(), queueBytes/(queueBatches*t.writer.cfg.MaxTxnOps)), queueBytes/8)
 	t.turns.place, err = t.writer.shares.queues.Acquire(ctx, queueOf{member, flow.Members}, flow, int64(size))
-	return err
+	if err != nil {
+		return err
+	}
+	return t.refusal()
+}
+
+// refusal returns the error of a member that has been full since the transaction arrived. A
+// transaction checks that after it has waited for turns, so that a backlog fails as soon as
+// the member has refused its first write.
+func (t *transaction) refusal() error {
+	return t.writer.cfg.Cross.RefusedSince(t.whole, t.arrived)
 }
 
 // awaitUnlocked is feed.Current.AwaitUnlocked for the transaction's keys. It gives up its
