@@ -285,9 +285,21 @@ func (s *Servers) search() <-chan struct{} {
 		s.detourConn, s.detourUntil, s.searching = around, time.Now().Add(detourDuration), nil
 		close(found)
 	}) {
-		s.detourConn, s.searching = nil, found
+		s.searching = found // The old detour stays, or the hung server would catch further writes meanwhile.
 	}
 	return s.searching
+}
+
+// awaitSearch waits for a search in progress, so that the caller can take its detour.
+func (s *Servers) awaitSearch(ctx context.Context, timeout time.Duration) {
+	s.mu.Lock()
+	found := s.searching
+	s.mu.Unlock()
+	if found != nil {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		_ = syncutil.Await(ctx, found)
+	}
 }
 
 // firstResponsive returns a connection to the first server that responds, or

@@ -130,7 +130,7 @@ func followOne(
 	server, _ := c.(*watches)
 	var probe serverProbe
 	if server != nil {
-		c, probe = server.connect()
+		c, probe = server.connect(ctx)
 	}
 	opening, opened := context.WithCancel(ctx)
 	asking.Go(func() {

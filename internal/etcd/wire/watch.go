@@ -70,13 +70,14 @@ type watches struct {
 
 // Watch implements pb.WatchClient. It avoids a hung server.
 func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	c, _ := w.connect()
+	c, _ := w.connect(ctx)
 	return c.Watch(ctx, opts...)
 }
 
 // connect returns the client for the next stream, and a probe that uses the
 // same connection, so that it fails when that connection does.
-func (w *watches) connect() (pb.WatchClient, serverProbe) {
+func (w *watches) connect(ctx context.Context) (pb.WatchClient, serverProbe) {
+	w.servers.awaitSearch(ctx, openTimeout)
 	var via grpc.ClientConnInterface = w.conn
 	if c := w.servers.detour(); c != nil {
 		via = w.servers.gate.around(c)
