@@ -90,6 +90,7 @@ type etcd struct {
 
 	mu       sync.Mutex
 	diskFree time.Time // when the disk will have written its queue
+	clients  []*restraint
 }
 
 // enqueue adds a write to the disk's queue, and returns how long it stays there.

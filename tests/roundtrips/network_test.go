@@ -154,7 +154,7 @@ func (e *etcd) dialOver(t *testing.T, r route, options ...grpc.DialOption) *clie
 	}
 	cli := newClient(t, endpoints, r.password, append([]grpc.DialOption{
 		grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
-		grpc.WithChainUnaryInterceptor(e.countRequest),
+		grpc.WithChainUnaryInterceptor(e.countRequest, e.newRestraint(t).observe),
 	}, options...))
 	t.Cleanup(func() { cli.Close() })
 	return cli

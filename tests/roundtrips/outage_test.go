@@ -51,7 +51,7 @@ const (
 )
 
 // TestLongOutage keeps one member out of service for 18 retentions, under writes, leases,
-// watches and restarts of a process. The healthy members' history and the processes' costs
+// watches and restarts of a process, during which a server hangs. The healthy members' history and the processes' costs
 // must level off, and watchers of healthy members must miss nothing. Every process must see
 // the healthy members' writes. Nothing calls Compact after the member's return, and it must be
 // compacted all the same. Every process must then serve it.
@@ -67,8 +67,9 @@ func TestLongOutage(t *testing.T) {
 				o := &outage{
 					t: t, random: random,
 					kind: outageKinds[i%len(outageKinds)], automatic: i%2 == 0, faulty: random.IntN(outageMembers),
+					password: oneOf(random, noPassword, borrowedPassword, connectPassword),
 				}
-				t.Logf("%s %s; automatic compaction: %t", memberName(o.faulty), o.kind, o.automatic)
+				t.Logf("%s %s; automatic compaction: %t; %s", memberName(o.faulty), o.kind, o.automatic, o.password)
 				o.deploy()
 				o.run()
 			})
@@ -84,6 +85,7 @@ type outage struct {
 	kind      outageKind
 	faulty    int  // the member
 	automatic bool // Config.AutoCompaction, or else calls as kube-apiserver makes them
+	password  passwordUse
 
 	coordinator *etcd
 	members     []*etcd
@@ -124,7 +126,11 @@ func (o *outage) deploy() {
 func (o *outage) start(p int, compacts bool) {
 	process := &outageProcess{}
 	dial := func(e *etcd, from *link) *clientv3.Client {
-		cli := e.dialOver(o.t, route{roundTrip: 10 * time.Millisecond, endpoints: 1, process: from, random: o.random})
+		way := route{roundTrip: 10 * time.Millisecond, endpoints: len(e.endpoints), process: from, random: o.random, password: o.password}
+		if e == o.members[o.faulty] {
+			way.endpoints = 1
+		}
+		cli := e.dialOver(o.t, way)
 		process.clients = append(process.clients, cli)
 		return cli
 	}
@@ -178,6 +184,7 @@ func (o *outage) run() {
 	for p := range outageReader {
 		o.startLoads(p)
 	}
+	o.keepSessions(o.processes[1])
 	time.Sleep(3*retention + time.Duration(o.random.Int64N(int64(retention))))
 
 	store := o.members[o.faulty].Server.KV()
@@ -251,8 +258,7 @@ func (o *outage) healthy() (members []int) {
 
 // phase restarts a process, and measures each retention of one phase.
 func (o *outage) phase() (costs outageCosts) {
-	o.processes[outageRestarts].stop()
-	o.start(outageRestarts, false)
+	o.restartWhileAServerHangs(outageRestarts)
 	o.leaveWritesInDoubt(o.processes[outageRestarts])
 	o.startLoads(outageRestarts)
 	for range outagePhase / retention {
@@ -298,6 +304,6 @@ func (o *outage) requireRecovered() {
 		key, end := format.LeaseRange()
 		records, err := e.Server.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
 		require.NoError(o.t, err)
-		require.Less(o.t, records.Count, int64(30), "records of leases on %s", e.Config().Name)
+		require.Less(o.t, records.Count, int64(30+passwordSessions), "records of leases on %s", e.Config().Name)
 	}
 }

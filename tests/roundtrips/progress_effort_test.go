@@ -146,7 +146,7 @@ func (tr *trial) rate(process, cluster int) float64 {
 		return unreachablePerSecond
 	case there && f.is(memberFull):
 		return troubledPerSecond + lockedPerSecond*float64(len(tr.locksOn(cluster)))
-	case there && f.is(memberSlow, serverHangs), f.is(membersSlow, processRestarts, keysMove):
+	case there && f.is(memberSlow, serverHangs), f.is(membersSlow, processRestarts, keysMove), f.interruptsStarts:
 		return troubledPerSecond
 	default:
 		return idlePerSecond

@@ -39,6 +39,8 @@ type fault struct {
 	meetsDelete bool
 	// meetsStart says that the scenario's late process starts during the fault.
 	meetsStart bool
+	// interruptsStarts says that the server begins to hang while further processes are starting.
+	interruptsStarts bool
 	// rest is for how long new requests begin between the fault's end and the next fault.
 	rest time.Duration
 }
@@ -138,7 +140,10 @@ func (f *fault) detection() time.Duration {
 func (f *fault) delay() time.Duration {
 	switch f.kind {
 	case serverHangs:
-		return maxDetection // Each read may reach that server several times in a row.
+		if newOfLastRelease != nil {
+			return maxDetection // In release 0.10, each read may reach that server several times in a row.
+		}
+		return hungServerDelay
 	case keysMove:
 		return clock.FreezeTimeout
 	default:
@@ -160,6 +165,9 @@ func (f *fault) recovery() time.Duration {
 
 // inflict begins a fault.
 func (tr *trial) inflict(f *fault) {
+	if f.interruptsStarts {
+		tr.beginStarts(f)
+	}
 	slow := f.is(memberSlow, membersSlow)
 	if f.meetsDelete && !slow {
 		tr.awaitLock(f.cluster%tr.coordinator(), tr.beginDelete(f.process))

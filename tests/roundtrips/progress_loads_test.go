@@ -98,6 +98,9 @@ func (tr *trial) startLoads() {
 	for i := range idleSessions {
 		tr.newSession(tr.running[i%tr.writers].Load(), shortTTL+i)
 	}
+	if tr.password != noPassword {
+		atOnce(passwordSessions, func(int) { tr.newSession(tr.running[0].Load(), 2*shortTTL) })
+	}
 	for _, l := range loops {
 		tr.workers.Go(l.run)
 	}

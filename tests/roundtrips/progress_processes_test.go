@@ -54,11 +54,10 @@ func (tr *trial) newProcess(number int) *process {
 	p.cfg = metaetcd.Config{SpaceReserve: tr.reserve, Logger: tr.logger.Named(p.String())}
 	for i, e := range tr.clusters {
 		options := tr.countSent(p, i)
-		// A server may hang before a new process has identified it. Only the keep-alive ends that wait.
-		if isNew := tr.running[number].Load() != nil || number == tr.late; isNew || tr.needsKeepAlive() {
+		if tr.needsKeepAlive() {
 			options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
 		}
-		way := route{roundTrip: tr.distance(number, i), endpoints: tr.endpoints, process: &p.link, random: tr.random}
+		way := route{roundTrip: tr.distance(number, i), endpoints: tr.endpoints, process: &p.link, random: tr.random, password: tr.password}
 		cli := e.dialOver(tr.t, way, options...)
 		if i == tr.coordinator() {
 			p.cfg.Coordinator = cli

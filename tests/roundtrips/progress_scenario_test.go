@@ -21,6 +21,7 @@ var areas = []string{"/a/", "/b/", "/c/", "/d/"}
 type scenario struct {
 	sites        []site // the members, and then the coordinator
 	endpoints    int    // of each cluster
+	password     passwordUse
 	rules        []metaetcd.Rule
 	reserve      int
 	compacted    bool          // once, before the loads begin
@@ -100,6 +101,7 @@ func drawScenario(random *rand.Rand) scenario {
 	s.rules = s.drawRules(random, 0)
 	s.faults = s.drawFaults(random)
 	s.drawNewcomers(random, zones)
+	s.drawServers(random)
 	return s
 }
 
@@ -187,7 +189,7 @@ func (s *scenario) clusterName(i int) string {
 func (s *scenario) describe() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, s.reserve, s.burst, s.betweenZones)
-	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late\n", s.compacted, s.reader, s.late)
+	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late; %s\n", s.compacted, s.reader, s.late, s.password)
 	for p, at := range s.hosts {
 		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)
 	}
@@ -201,8 +203,8 @@ func (s *scenario) describe() string {
 		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
 	for _, f := range s.faults {
-		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t)",
-			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart)
+		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t, interrupted starts: %t)",
+			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart, f.interruptsStarts)
 	}
 	return b.String()
 }

@@ -140,7 +140,11 @@ func (tr *trial) run() {
 
 		before := tr.effort()
 		tr.inflict(&f)
+		checkDetours := tr.clusters[f.cluster].expectDetours(tr.scenario.workers())
 		tr.judge(fmt.Sprint("while ", f.kind), f.window())
+		if f.is(serverHangs) && newOfLastRelease == nil {
+			tr.t.Logf("a client has lost %d writes to the hung server", checkDetours())
+		}
 		tr.checkEffortSince(before)
 
 		tr.steady.Store(false)

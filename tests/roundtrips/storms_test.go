@@ -170,28 +170,28 @@ func TestTheClockAvoidsAHungServer(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
-		c := w.openWith(3, noPassword)
-		w.openWith(3, noPassword) // A process that is alone would hold the clock.
+		processes := []*metaetcd.Client{w.openWith(3, noPassword), w.openWith(3, noPassword)} // One alone would hold the clock.
+		time.Sleep(time.Second)
 		hung := &w.coordinator.endpoints[w.random.IntN(3)]
 		hung.hang()
 		defer hung.repair()
 		const workers, rounds = 4, 100
+		checkDetours := w.coordinator.expectDetours(workers)
 		var late atomic.Int64
-		timed := func(request func() error) {
-			began := time.Now()
-			assert.NoError(t, request())
-			assert.Less(t, time.Since(began), time.Second)
-			if time.Since(began) > 20*roundTrip {
-				late.Add(1)
-			}
-		}
 		atOnce(workers, func(worker int) {
 			for range rounds {
-				timed(func() error { _, err := c.Put(w.ctx, fmt.Sprint("/k/", worker), "v"); return err })
-				timed(func() error { _, err := c.Get(w.ctx, "/k/", clientv3.WithPrefix()); return err })
+				for _, op := range []clientv3.Op{clientv3.OpPut(fmt.Sprint("/k/", worker), "v"), clientv3.OpGet("/k/", clientv3.WithPrefix())} {
+					began := time.Now()
+					_, err := processes[worker%2].Do(w.ctx, op)
+					assert.NoError(t, err)
+					assert.Less(t, time.Since(began), time.Second)
+					if time.Since(began) > 20*roundTrip {
+						late.Add(1)
+					}
+				}
 			}
 		})
-		t.Logf("%d of %d requests were late", late.Load(), 2*workers*rounds)
+		t.Logf("%d of %d requests were late, and a client has lost %d writes", late.Load(), 2*workers*rounds, checkDetours())
 		require.Less(t, late.Load(), int64(2*workers*rounds/10))
 	})
 }

@@ -1,0 +1,62 @@
+package roundtrips
+
+import (
+	"context"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
+)
+
+// faultyMemberWait is how long New waits for a member that does not respond.
+const faultyMemberWait = 3 * time.Second
+
+// keepSessions renews sessions until the process stops. None may end earlier.
+func (o *outage) keepSessions(p *outageProcess) {
+	atOnce(passwordSessions, func(int) {
+		session, err := concurrency.NewSession(p.etcd, concurrency.WithTTL(2*shortTTL), concurrency.WithContext(p.ctx))
+		require.NoError(o.t, err)
+		p.workers.Go(func() {
+			<-session.Done()
+			assert.Error(o.t, p.ctx.Err(), "a session has ended")
+		})
+	})
+}
+
+// restartWhileAServerHangs starts a process anew. Meanwhile, one server of a healthy cluster
+// begins to hang, and stays so until the process has sent some requests.
+func (o *outage) restartWhileAServerHangs(index int) {
+	member := oneOf(o.random, o.healthy()...)
+	e := oneOf(o.random, o.coordinator, o.members[member])
+	server := &e.endpoints[o.random.IntN(len(e.endpoints))]
+	// A start has its steps before and after the wait for the faulty member.
+	after := oneOf(o.random, 0, faultyMemberWait) + time.Duration(o.random.Int64N(int64(200*time.Millisecond)))
+	o.t.Logf("a server of %s hangs %v after a start begins", e.Config().Name, after)
+
+	o.processes[index].stop()
+	defer server.repair()
+	defer time.AfterFunc(after, server.hang).Stop()
+	began := time.Now()
+	o.start(index, false)
+	p := o.processes[index]
+	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
+	defer cancel()
+	_, err := p.Put(ctx, areaOf(member)+"first", "")
+	require.NoError(o.t, err)
+	require.Less(o.t, time.Since(began), faultyMemberWait+hungStartBound, "a start and the first put")
+
+	time.Sleep(time.Until(began.Add(after)))
+	checkDetours := e.expectDetours(outageMembers)
+	key := areaOf(member) + "busy"
+	for end := time.Now().Add(detourTime / 2); time.Now().Before(end); {
+		for _, op := range []clientv3.Op{clientv3.OpPut(key, ""), clientv3.OpGet(key, clientv3.WithPrefix())} {
+			began := time.Now()
+			_, err := p.Do(ctx, op)
+			require.NoError(o.t, err)
+			require.Less(o.t, time.Since(began), hungServerDelay, "a request while a server hangs")
+		}
+	}
+	o.t.Logf("a client has lost %d writes to the hung server", checkDetours())
+}

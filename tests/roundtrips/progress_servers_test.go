@@ -1,0 +1,62 @@
+package roundtrips
+
+import (
+	"math/rand/v2"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+)
+
+const (
+	// hungServerDelay is what a request may lose to one hung server. A watch leaves the server
+	// after 2 s, and the login for its next stream may reach the same server.
+	hungServerDelay = 4 * time.Second
+	// passwordSessions is how many more sessions are renewed if the clusters have passwords.
+	passwordSessions = 32
+	// interruptedStarts is how many processes are starting when a server begins to hang.
+	interruptedStarts = 4
+)
+
+// drawServers draws what only the servers show: their passwords, and when one hangs.
+func (s *scenario) drawServers(random *rand.Rand) {
+	s.password = oneOf(random, noPassword, noPassword, borrowedPassword, connectPassword)
+	if newOfLastRelease != nil { // Release 0.10 logs in for each copy of a keep-alive.
+		s.password = noPassword
+	}
+	for i := range s.faults {
+		s.faults[i].interruptsStarts = s.faults[i].is(serverHangs) && random.IntN(3) > 0
+	}
+}
+
+// beginStarts starts short-lived processes one after another, and returns while each is at
+// another step. Each puts a key on every member, and lists a prefix.
+func (tr *trial) beginStarts(f *fault) {
+	for range interruptedStarts {
+		p := tr.newProcess(f.process)
+		// Each of several steps may have to leave the hung server.
+		r := &request{name: "a start and the first requests", process: p, extra: startTrips*tr.trip() + hungServerDelay}
+		tr.workers.Go(func() {
+			defer close(p.closed)
+			defer p.end()
+			tr.track(r, func() error { return tr.visit(p) })
+		})
+		time.Sleep(tr.upTo(12 * tr.distance(f.process, f.cluster)))
+	}
+}
+
+func (tr *trial) visit(p *process) error {
+	c, err := metaetcd.New(p.ctx, p.cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for member := range tr.coordinator() {
+		if _, err := c.Put(p.ctx, tr.keyOn(member, "visit"), "v"); err != nil {
+			return err
+		}
+	}
+	_, err = c.Get(p.ctx, "/anywhere/visit", clientv3.WithPrefix())
+	return err
+}
