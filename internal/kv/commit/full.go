@@ -21,6 +21,22 @@ func (q *writeQueue) checkSpace(ctx context.Context) error {
 	return q.member.StillFull(ctx)
 }
 
+// failHeldBack passes a batch's refusal on to the exclusive operations that were already waiting
+// when it was sent. They wait for an idle queue, but the queue of a full member keeps
+// retrying its marks.
+func (b *batch) failHeldBack(refusal error) {
+	q := b.q
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, op := range b.heldBack {
+		if i := slices.Index(q.pending, op); i >= 0 {
+			q.pending = slices.Delete(q.pending, i, i+1)
+			op.finish(Result{Err: refusal})
+			q.wake() // Other operations may be waiting behind it.
+		}
+	}
+}
+
 // canMark reports whether the queue's member can be expected to take a mark.
 func (q *writeQueue) canMark() bool {
 	q.mu.Lock()

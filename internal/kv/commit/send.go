@@ -204,6 +204,7 @@ func (b *batch) handleReply(r reply) {
 		b.syncEpoch()
 		b.deliver(ops, wrongEpochResult)
 	case wire.IsFull(err):
+		b.failHeldBack(err)
 		if p := b.q.p; !slices.ContainsFunc(p.queues, (*writeQueue).canMark) {
 			p.recordAbandoned(b.epoch, abandoned)
 		}

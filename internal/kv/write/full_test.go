@@ -38,6 +38,7 @@ func TestWritesThatWaitForTheirTurnsFailTogetherOnAFullMember(t *testing.T) {
 		"swaps across members": func(k keys) *pb.TxnRequest {
 			return &pb.TxnRequest{Compare: k.unchanged, Success: []*pb.RequestOp{kvtest.Put(k.shared, "new"), kvtest.Put(k.other, "new")}}
 		},
+		"range deletes": func(k keys) *pb.TxnRequest { return kvtest.DeleteTxn(k.shared, k.shared+"z") },
 	} {
 		for _, c := range []struct{ members, full int }{{1, 0}, {2, 0}, {2, 1}} {
 			t.Run(fmt.Sprintf("%s,members=%d,full=%d", name, c.members, c.full), func(t *testing.T) {
