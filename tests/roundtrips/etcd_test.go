@@ -83,6 +83,8 @@ type etcd struct {
 	requests atomic.Int64
 	// logins counts the logins that have arrived, and expiries the calls of expireTokens.
 	logins, expiries atomic.Int64
+	// losesLogin makes the next login time out, as if the leader had died with its proposal.
+	losesLogin atomic.Bool
 	// renewalDelay is how long the response to a keep-alive takes, as a time.Duration.
 	renewalDelay atomic.Int64
 	// renewals counts the keep-alives that have been served, for leases of at least a minute.

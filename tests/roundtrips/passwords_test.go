@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // passwordCheck is about what bcrypt takes with etcd's default cost.
@@ -57,6 +58,10 @@ func (e *etcd) authenticate(at *endpoint) grpc.UnaryServerInterceptor {
 			e.logins.Add(1)
 			time.Sleep(time.Duration(e.readTrips.Load()) * roundTrip)
 			at.cpu.run(passwordCheck)
+			if e.losesLogin.Swap(false) {
+				time.Sleep(wire.CommitTimeout)
+				return nil, rpctypes.ErrGRPCTimeout
+			}
 			time.Sleep(time.Duration(e.commitTrips.Load()) * roundTrip)
 			return &pb.AuthenticateResponse{Token: e.validToken()}, nil
 		}

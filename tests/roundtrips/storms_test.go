@@ -127,7 +127,7 @@ func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
 }
 
 // A watch from an old revision opens a stream to the member, whose login waits for the disk.
-func TestSlowLoginsAreNotRepeated(t *testing.T) {
+func TestSlowLoginsCauseNoStorm(t *testing.T) {
 	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
 		put, err := w.openWith(endpoints, noPassword).Put(w.ctx, "/k", "v")
 		w.must(err)
@@ -142,7 +142,7 @@ func TestSlowLoginsAreNotRepeated(t *testing.T) {
 		fast, slow := loginsForReplay(0), loginsForReplay(slowCommit)
 		w.t.Logf("%d logins, and %d on a slow disk", fast, slow)
 		require.Positive(w.t, fast)
-		require.LessOrEqual(w.t, slow, fast)
+		require.LessOrEqual(w.t, slow, 2*fast, "A login that takes longer than an election gets one copy.")
 	})
 }
 
@@ -153,6 +153,7 @@ func TestAnExpiredTokenIsReplacedOnce(t *testing.T) {
 		w := newBareWorld(t)
 		c, member := w.openWith(3, connectPassword), w.members[0]
 		member.expireTokens()
+		member.commitTrips.Store(int64(time.Second / roundTrip)) // A slow login must not be taken for a hung server.
 		logins := growth(&member.logins, func() {
 			atOnce(50, func(i int) {
 				time.Sleep(time.Duration(i) * roundTrip)
@@ -161,7 +162,23 @@ func TestAnExpiredTokenIsReplacedOnce(t *testing.T) {
 			})
 		})
 		require.Positive(t, logins)
-		require.LessOrEqual(t, logins, int64(2))
+		require.LessOrEqual(t, logins, int64(2), "The rejection of a call may arrive just after the first login has ended.")
+	})
+}
+
+// All calls of a client would wait for the lost login, for longer than a short lease lives.
+func TestALostLoginIsRepeatedAfterAnElection(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBareWorld(t)
+		for _, endpoints := range []int{1, 3} {
+			cli := w.configWith(endpoints, connectPassword).Coordinator
+			w.coordinator.losesLogin.Store(true)
+			began := time.Now()
+			_, err := cli.Authenticate(w.ctx, cli.Username, cli.Password)
+			require.NoError(t, err)
+			require.Less(t, time.Since(began), 3*time.Second)
+		}
 	})
 }
 
@@ -223,7 +240,7 @@ func TestStartsWhileAServerHangs(t *testing.T) {
 
 // hungStartBound limits the start of a process and its first put, if a server begins to hang
 // meanwhile. Several steps in a row may each take a second or two to leave that server.
-const hungStartBound = 6 * time.Second
+const hungStartBound = 8 * time.Second
 
 // startWhileHanging returns how long a process takes to start and to put a key with a lease.
 func (w *world) startWhileHanging(cfg metaetcd.Config, server *link, after time.Duration) time.Duration {

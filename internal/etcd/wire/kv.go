@@ -201,7 +201,17 @@ func pingEach(ctx context.Context, cli *clientv3.Client, serializable bool, time
 	_ = syncutil.FanOutAll(2*len(cli.Endpoints()), func(int) error {
 		ping := pingRequest()
 		ping.Serializable = serializable
-		switch _, err := kv.Range(asking, ping); {
+		// A server that rejects the token has responded, so clientv3 must not log in and ask again.
+		sending, stop := context.WithCancelCause(asking)
+		defer stop(nil)
+		unlessLoggedOut := grpc.OnFinish(func(err error) {
+			if needsLogin(err) {
+				stop(err)
+			}
+		})
+		switch _, err := kv.Range(sending, ping, unlessLoggedOut); {
+		case needsLogin(context.Cause(sending)):
+			served.Store(true)
 		case asking.Err() != nil, status.Code(err) == codes.DeadlineExceeded, isNoLeader(err):
 			hung.Store(true)
 		case !IsTransient(err) && !rejectedByServer(err): // The user need not be permitted to read that key.

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"context"
+	"errors"
 	"reflect"
 	"sync/atomic"
 	"time"
@@ -72,6 +73,12 @@ func dialWithAuth(cli *clientv3.Client, auth clientv3.Auth, endpoint string) (*g
 	return dialer.Dial(endpoint)
 }
 
+// needsLogin reports whether clientv3 would log in after an error, and repeat the call.
+func needsLogin(err error) bool {
+	return errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) || errors.Is(err, rpctypes.ErrGRPCAuthOldRevision) ||
+		errors.Is(err, rpctypes.ErrGRPCUserEmpty)
+}
+
 type recentLoginKey struct{}
 
 // withRecentLogin returns the context for a stream that may fail if its token has been
@@ -120,15 +127,21 @@ func (l *logins) Authenticate(ctx context.Context, in *pb.AuthenticateRequest, o
 func (l *logins) login(in *pb.AuthenticateRequest, opts []grpc.CallOption) (*pb.AuthenticateResponse, error) {
 	ctx, cancel := context.WithTimeout(l.ctx, loginTimeout)
 	defer cancel()
+	began := time.Now()
 	var copies atomic.Int32
 	resp, err := HedgedRequest[*pb.AuthenticateResponse]{
 		Timer:       &l.latency,
 		IsTransient: IsTransient,
 		Permit: func(ctx context.Context, attempt int) (done func(), _ error) {
-			if attempt > 1 && !l.needsCopy(ctx, &copies) {
+			if attempt == 1 {
+				return func() {}, nil
+			}
+			done = func() { copies.Add(-1) }
+			if !l.needsCopy(ctx, int(copies.Add(1)), time.Since(began)) {
+				done()
 				return nil, errNoHungServer
 			}
-			return func() {}, nil
+			return done, nil
 		},
 		Send: func(ctx context.Context) (*pb.AuthenticateResponse, error) {
 			return skipRejecting(ctx, l.cli, func(ctx context.Context) (*pb.AuthenticateResponse, error) {
@@ -145,13 +158,19 @@ func (l *logins) login(in *pb.AuthenticateRequest, opts []grpc.CallOption) (*pb.
 	return resp, err
 }
 
-// needsCopy reports whether a late login goes to a further server, and counts it in copies.
-// While all servers respond, the login is late because of the disk or of other logins.
-func (l *logins) needsCopy(ctx context.Context, copies *atomic.Int32) bool {
-	others := int32(len(l.cli.Endpoints()) - 1)
-	if copies.Load() >= others {
+// needsCopy reports whether a late login is sent again. copies counts the copies under way,
+// with this one.
+//
+// While all servers respond, the login is probably late because of the disk or of other
+// logins. But a follower may have forwarded it to a leader that has died, and then waits
+// for CommitTimeout. So one copy is sent anyway, once an election could have ended.
+func (l *logins) needsCopy(ctx context.Context, copies int, late time.Duration) bool {
+	if copies == 1 && late >= maxHedgeDelay {
+		return true
+	}
+	if copies >= len(l.cli.Endpoints()) {
 		return false
 	}
 	hung, _ := pingEach(ctx, l.cli, true, minSuspectDelay)
-	return hung && copies.Add(1) <= others
+	return hung
 }
