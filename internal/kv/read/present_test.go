@@ -64,6 +64,23 @@ func TestAProcessThatDoesNotWriteKeepsThePresent(t *testing.T) {
 	})
 }
 
+func TestASerializableReadWaitsForThePresentOnlyWhileThatMayClose(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		reader, end := w.blockClosedRevision()
+		defer end()
+		w.Put(w.Key(0, 0), "new")
+		time.AfterFunc(5*time.Second, w.Gates[0].Freeze(etcdfake.Writes)) // delays the fence
+		time.Sleep(1500 * time.Millisecond)
+		read := func(req *pb.RangeRequest) []string {
+			req.Serializable = true
+			resp, err := reader.Reads.Range(t.Context(), req)
+			return rangeResult{resp, err}.values(t)
+		}
+		require.Equal(t, []string{"old", "old"}, read(everything()), "member 1 never takes its fence")
+		require.Equal(t, []string{"new"}, read(get(w.Key(0, 0))))
+	})
+}
+
 // While a write is merely in flight, a header must not make later serializable reads wait for it.
 func TestThePresentIsClosedOnHealthyMembers(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
