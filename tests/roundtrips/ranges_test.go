@@ -73,6 +73,7 @@ func TestRangesAndLeasesShareBatches(t *testing.T) {
 	leadsAlone := []clientv3.Cmp{clientv3.Compare(clientv3.Version("/leader/"), "=", 1).WithPrefix()}
 	for _, l := range []rangeLoad{
 		{"a put and two prefix deletes", 3, 20, nil, putAndDeleteTwoPrefixes, 15},
+		{"a leader's prefix deletes", 3, 20, leads, deleteOnePrefix, 15},
 		{"a leader's puts with a lease", 3, 20, leads, putThreeKeys, 20},
 		{"puts that compare a prefix", 3, 20, leadsAlone, putThreeKeys, 35},
 		{"deletes of empty prefixes", 3, 20, nil, deleteEmptyPrefix, 8},
