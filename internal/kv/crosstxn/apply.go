@@ -29,12 +29,7 @@ func (r *Runner) rollForward(ctx context.Context, primary int, id format.TxnID, 
 	if err != nil {
 		return err
 	}
-	for chunk := range slices.Chunk(ids, translate.MaxCompares(r.cfg.MaxTxnOps)) {
-		if _, err := r.sendWithRetry(ctx, primary, removeDecisions(chunk)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return r.removeUnlessFull(ctx, r.cfg.Members[primary], ids)
 }
 
 // applyDecision applies the parts of all transactions in a decision record, and

@@ -25,9 +25,10 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}
-	ctx := b.r.cfg.Stopper.Context()
+	ctx, done := b.r.UntilFull(b.r.cfg.Stopper.Context(), x.plan)
 	b.awaitCommonLatch(ctx, x, txns)
 	err := x.commitBatch(ctx, txns, b.serial)
+	_ = done(nil) // Each transaction finds out alone whether it needs the full member.
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()

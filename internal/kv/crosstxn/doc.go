@@ -20,6 +20,7 @@
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
 //   - Transactions that write on one member, and only compare on others: compared.go.
 //   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
+//   - Waits that a full member cannot end: full.go.
 //
 // The primary is normally not locked. Instead, the request that writes the decision
 // has pins: compares which check that the primary's keys have not changed since they

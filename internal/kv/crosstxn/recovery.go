@@ -93,12 +93,15 @@ func (rs *resolver) catchUp(ctx context.Context, m *member.Member) error {
 }
 
 // abort ensures that a transaction can never be decided. If it already is,
-// abort returns the decision and the ID of the record that holds it.
+// abort returns the decision and the ID of the record that holds it, even if the
+// primary is full.
 func (r *Runner) abort(
 	ctx context.Context, primary *member.Member, id format.TxnID,
 ) (format.TxnID, *format.Decision, error) {
+	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
+	defer cancel()
 	for {
-		resp, err := primary.Txn(ctx, translate.AbortRequest(id, r.cfg.Clock.Epoch()))
+		resp, err := sendIfNeeded(ctx, primary, translate.AbortRequest(id, r.cfg.Clock.Epoch()))
 		if err != nil {
 			return id, nil, err
 		}

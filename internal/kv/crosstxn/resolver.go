@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
@@ -164,12 +165,16 @@ func (rs *resolver) finish(h format.Holder) {
 	rs.busy[h.ID] = struct{}{}
 	rs.spawn(func(ctx context.Context) {
 		rs.awaitWriter(ctx, h)
-		timeout := rs.runner.newTimeout()
+		timeout, began := rs.runner.newTimeout(), time.Now()
+		defer rs.runner.unabortable.Delete(h.ID)
 		for retry := (syncutil.Backoff{}); ; {
 			err := rs.resolve(ctx, h, timeout)
 			if err == nil {
 				rs.markResolved(h.ID)
 				break
+			}
+			if wire.IsFull(err) {
+				rs.runner.noteRefusedAbort(h, began)
 			}
 			if ctx.Err() == nil && rs.outage.Begin(h.ID) {
 				rs.runner.cfg.Logger.Info("could not resolve a transaction of a dead writer; retrying", zap.Error(err))

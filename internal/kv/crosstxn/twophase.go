@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/observe/tracing"
@@ -43,7 +44,9 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 		return a.resp, a.err
 	}
 	if queued.wroteNothing { // Locking again would most likely show the same.
-		if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
+		waiting, done := r.UntilFull(ctx, plan)
+		resp, err := x.respondFromSnapshot(waiting)
+		if err = done(err); !errors.Is(err, errRetry) {
 			return resp, err
 		}
 	}
@@ -150,18 +153,29 @@ func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
 	defer cancel()
 	defer x.unblockBatcher()
 	defer x.unlatch()
+	ctx, done := x.runner.UntilFull(ctx, x.plan)
+	resp, decided, err := x.retry(ctx)
+	if decided || errors.Is(err, commit.ErrUnknown) {
+		_ = done(nil) // ErrNoSpace would say that nothing was written.
+		return resp, err
+	}
+	return resp, done(err)
+}
+
+// retry makes attempts until the transaction has a result.
+func (x *twoPhaseTxn) retry(ctx context.Context) (_ *pb.TxnResponse, decided bool, _ error) {
 	for {
 		doomed := x.predictor.predictsNoWrite() // The holder of a lock may have changed a key.
 		if !doomed {
 			if err := x.latch(ctx); err != nil {
-				return nil, err
+				return nil, false, err
 			}
 			doomed = x.predictor.predictsNoWrite() // So may the holder of a latch.
 		}
 		if doomed {
 			x.unlatch()
 			if resp, err := x.respondFromSnapshot(ctx); !errors.Is(err, errRetry) {
-				return resp, err
+				return resp, false, err
 			}
 			x.predictor.wrong = true
 			continue
@@ -169,11 +183,11 @@ func (x *twoPhaseTxn) run(ctx context.Context) (*pb.TxnResponse, error) {
 		resp, decided, err := x.attempt(ctx)
 		switch {
 		case decided || !errors.Is(err, errRetry):
-			return resp, err
+			return resp, decided, err
 		case errors.Is(err, errUnavailable):
 			x.unlatch()
 			if !x.backoff.Wait(ctx) {
-				return nil, ctx.Err()
+				return nil, false, ctx.Err()
 			}
 		}
 	}

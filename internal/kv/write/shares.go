@@ -2,6 +2,7 @@ package write
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"hash/maphash"
 	"slices"
@@ -70,7 +71,7 @@ func newShares(cfg Config) shares {
 // turn. 20 callers that delete empty prefixes take 4 round trips that way, and 23 in batches.
 func (w *Writer) awaitRangeTurn(
 	ctx context.Context, plan *translate.Plan,
-) (turn fair.KeyedShare[fair.Members], _ *pb.TxnResponse, _ error) {
+) (turn fair.KeyedShare[fair.Members], _ *pb.TxnResponse, err error) {
 	flow := fair.FlowOf(ctx, fair.MembersOf(w.cfg.Reads.MembersOfPlan(plan)...))
 	batched := len(plan.Members) > 1 && w.cfg.Cross.Batches(plan)
 	turns := int64(deleteTurns)
@@ -85,13 +86,15 @@ func (w *Writer) awaitRangeTurn(
 			return turn, nil, nil
 		}
 	}
+	ctx, done := w.cfg.Cross.UntilFull(ctx, plan)
+	defer func() { err = done(err) }()
 	if !plan.AlwaysWrites() {
 		resp, writes, err := w.cfg.Reads.EvaluateUnstamped(ctx, plan, false)
 		if err != nil || !writes {
 			return turn, resp, err
 		}
 	}
-	turn, err := w.shares.ranges.Acquire(ctx, flow.Members, flow, turns)
+	turn, err = w.shares.ranges.Acquire(ctx, flow.Members, flow, turns)
 	return turn, nil, err
 }
 
@@ -166,12 +169,29 @@ func (t *transaction) refusal() error {
 	return t.writer.cfg.Cross.RefusedSince(t.whole, t.arrived)
 }
 
-// awaitUnlocked is feed.Current.AwaitUnlocked for the transaction's keys. It gives up its
+// untilFull is crosstxn.Runner.UntilFull for a wait that only a lock can prolong. It
+// costs nothing while there are no locks.
+func (t *transaction) untilFull(ctx context.Context) (_ context.Context, done func(error) error) {
+	cfg := &t.writer.cfg
+	if f := cfg.Feeds.Now(); f != nil && f.Log.Locked() == 0 {
+		return ctx, func(err error) error { return err }
+	}
+	return cfg.Cross.UntilFull(ctx, t.whole)
+}
+
+// awaitLocks is feed.Current.AwaitUnlocked, but fails if a full member keeps the locks.
+func (t *transaction) awaitLocks(ctx context.Context, member int, whole bool, keys ...[]byte) (free bool, err error) {
+	cfg := &t.writer.cfg
+	ctx, done := t.untilFull(ctx)
+	free, err = cfg.Feeds.AwaitUnlocked(ctx, cfg.Ring, member, whole, keys...)
+	return free, done(cmp.Or(err, ctx.Err()))
+}
+
+// awaitUnlocked is awaitLocks for the transaction's keys on its member. It gives up its
 // turns if a lock lasts, because the lock's holder may be waiting for a member that hangs.
 func (t *transaction) awaitUnlocked(ctx context.Context) (free bool, err error) {
-	cfg := &t.writer.cfg
 	await := func(ctx context.Context) (bool, error) {
-		return cfg.Feeds.AwaitUnlocked(ctx, cfg.Ring, t.member.Index, t.plan.Exclusive(), t.plan.Keys...)
+		return t.awaitLocks(ctx, t.member.Index, t.plan.Exclusive(), t.plan.Keys...)
 	}
 	if t.turns.held() {
 		briefly, cancel := context.WithTimeout(ctx, feed.MinLockTTL)

@@ -1,0 +1,89 @@
+package crosstxn
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A full member refuses every request with a put. So it cannot release a lock, apply a part, or
+// store an abort record, and whatever waits for one of those would wait until the member has
+// space. A full etcd answers a write at once, so such a write must fail with ErrNoSpace too.
+
+// UntilFull returns the context for a transaction's wait for a lock, a latch, a turn or a
+// snapshot. The context ends if one of the transaction's members is full, or if a full member
+// strands a lock that the transaction needs. done then replaces the wait's error with that
+// member's. The caller must call done, and must pass it nil if the transaction may have committed.
+//
+// Healthy members get no request. A process learns that a member is full from its own
+// refused writes, and its resolver soon tries to release every lock that stays.
+func (r *Runner) UntilFull(ctx context.Context, plan *translate.Plan) (_ context.Context, done func(error) error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	watch := func() {
+		ctx, stop := r.cfg.Stopper.WithContext(ctx)
+		defer stop()
+		for {
+			if err := r.blockedByFullMember(ctx, plan); wire.IsFull(err) {
+				cancel(err)
+			}
+			if syncutil.Pause(ctx, feed.MinLockTTL) != nil {
+				return
+			}
+		}
+	}
+	timer := time.AfterFunc(feed.MinLockTTL, func() { r.cfg.Stopper.Spawn(watch) }) // Most waits end sooner.
+	return ctx, func(err error) error {
+		timer.Stop()
+		cancel(nil)
+		if cause := context.Cause(ctx); err != nil && wire.IsFull(cause) {
+			return cause
+		}
+		return err
+	}
+}
+
+// blockedByFullMember returns the refusal of a full member on which a transaction depends.
+func (r *Runner) blockedByFullMember(ctx context.Context, plan *translate.Plan) error {
+	for _, m := range slices.Concat(plan.Members, r.fullPrimaries(plan)) {
+		if err := r.cfg.Members[m].StillFull(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// fullPrimaries returns the primaries of the transactions in r.unabortable whose locks a plan needs.
+func (r *Runner) fullPrimaries(plan *translate.Plan) (primaries []int) {
+	f := r.cfg.Feeds.Now()
+	if f == nil {
+		return nil
+	}
+	r.unabortable.Range(func(id, primary any) bool {
+		isBlocked := func(s translate.Participant) bool {
+			return slices.ContainsFunc(f.Log.SlotsLockedBy(s.Member, id.(format.TxnID)), func(slot int) bool {
+				return s.Whole || slot == mergedlog.WholeMember || slices.Contains(s.Slots, slot)
+			})
+		}
+		if slices.ContainsFunc(plan.Participants(r.cfg.Ring, r.cfg.MaxTxnOps), isBlocked) {
+			primaries = append(primaries, primary.(int))
+		}
+		return true
+	})
+	return primaries
+}
+
+// noteRefusedAbort records that a full member has kept the resolver from aborting a transaction
+// since began. A writer that is only slow still releases its locks on the healthy members, so
+// the writes there first wait for feed.MaxLockTTL.
+func (r *Runner) noteRefusedAbort(h format.Holder, began time.Time) {
+	if primary, err := r.cfg.Ring.Member(h.Primary); err == nil && time.Since(began) > feed.MaxLockTTL {
+		r.unabortable.Store(h.ID, primary)
+	}
+}
