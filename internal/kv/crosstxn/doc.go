@@ -15,6 +15,8 @@
 // # Files
 //
 //   - Locking and reading the keys: lock.go. Which participant comes first: order.go.
+//   - Which participant is the primary: primary.go.
+//   - Who waits for whom: latches.go within a process, waitdie.go beside a slow member.
 //   - Writing the decision, which is the commit point: decide.go.
 //   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
@@ -44,8 +46,7 @@
 //     both a decision and an abort record.
 //   - A transaction that waits for a lock holds no locks, unless it is reserving a
 //     whole member for itself, or has locked a slow member. Both waits have a time
-//     limit, after which it releases its locks, so there is no deadlock. With a slow
-//     member, the younger of two such transactions does not wait at all (order.go).
+//     limit, after which it releases its locks, so there is no deadlock.
 //   - A decision is removed only after all its parts are applied. A leftover
 //     decision is harmless, because applying it again changes nothing.
 //   - Resolvers leave a transaction alone until the TTL of its locks has passed, and

@@ -27,15 +27,6 @@ func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey
 	return batchKey{}, false
 }
 
-// decideOn makes a participant the primary. Locks stay for as long as their primary
-// is unavailable, so a batch's primary must be a member that all of the batch's
-// transactions need anyway. Otherwise an outage of one written member can block the
-// guard's key until it ends.
-func (x *twoPhaseTxn) decideOn(member int) {
-	i := x.participantOn(member)
-	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
-}
-
 // TakeTurn waits for this process's earlier transactions that lock the slots of
 // keys, and keeps later ones waiting until done is called. A write that compares the
 // keys without locks would otherwise lose to them until it takes locks too, and so

@@ -194,7 +194,7 @@ func (r *Runner) limitReservation(ctx context.Context, f *feed.Feed, member int)
 
 // reserveMember locks a whole member on which slots are still locked, and waits
 // briefly for their release, while it keeps its locks. Such transactions normally lock
-// in the same order (order.go). If they do not, wait-die or the time limit ends a deadlock.
+// in the same order (order.go). If they do not, waitdie.go or the time limit ends a deadlock.
 // Without a reservation, eight writers of single keys starve a range delete.
 func (x *twoPhaseTxn) reserveMember(ctx context.Context, f *feed.Feed, i int) (*translate.Locked, error) {
 	s := &x.participants[i]

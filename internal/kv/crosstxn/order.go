@@ -2,17 +2,12 @@ package crosstxn
 
 import (
 	"context"
-	"errors"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
-	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
-	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // This file decides in which order a transaction locks its participants. The order affects
@@ -31,7 +26,8 @@ import (
 //   - In order after a conflict: fourfold for two processes that write the same keys,
 //     if each is 100 ms away from a different member.
 //   - Whole members in order: 50% for two processes that each delete a range on the
-//     member of the other's guard. A lone delete on eight members takes twice as long.
+//     member of the other's guard. A lone delete on eight members takes 10 round trips
+//     instead of 4, but while one member hangs, the members after it are not locked.
 func (x *twoPhaseTxn) lockParticipants(ctx context.Context, f *feed.Feed) error {
 	if slow, quick := x.splitBySpeed(); len(slow) > 0 {
 		return x.lockSlowFirst(ctx, f, slow, quick)
@@ -93,12 +89,6 @@ func (x *twoPhaseTxn) splitBySpeed() (slow, quick []int) {
 	return slow, quick
 }
 
-// answerTime returns how long the slowest of some members took to lock or to read keys. Reads count
-// because a pinned primary is never locked; see TestASlowMemberKeepsNoLockOnAQuickOne.
-func (r *Runner) answerTime(members ...int) time.Duration {
-	return max(r.lockTime(members...), r.waitTimes.longest(members...))
-}
-
 // lockSlowFirst holds nothing on the quick members while it waits for the slow ones.
 //
 // For example, the workers of a leader compare its key on ash, and delete ranges on birch, whose
@@ -130,83 +120,4 @@ func (x *twoPhaseTxn) lockSlowFirst(ctx context.Context, f *feed.Feed, slow, qui
 		}
 	}
 	return nil
-}
-
-// lockOrWait is lockParticipant, but waits for other transactions' locks until waiting ends,
-// unless the transaction must yield to their holders.
-func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i int) error {
-	for {
-		err := x.lockParticipant(ctx, f, i)
-		held, conflict := errors.AsType[*lockConflictError](err)
-		if !conflict || held.gaveUp {
-			return err
-		}
-		if f.Log.WaitReached(waiting, held.member, held.rev) != nil || x.mustYield(f, held) {
-			return err
-		}
-		x.runner.cfg.OnLockWait()
-		mayBeFree := errors.Is(x.wait(waiting, f, held), errRetry)
-		if !mayBeFree || waiting.Err() != nil || f.Ended() {
-			return err
-		}
-	}
-}
-
-// mustYield reports whether the transaction must release its locks before it waits for the
-// conflicting ones. It must if one of their holders is older, and may be waiting for this
-// transaction. This is wait-die: of two transactions that wait for each other, the younger
-// yields, and it keeps its age for the next attempt. If an older holder appears only during
-// the wait, the time limit ends it.
-//
-// For example, across a slow link between two zones, each process finds the other zone's member
-// slow, and locks it first. If both transactions waited, they would give up together, and collide
-// again; see TestTransactionsOfDistantZonesTakeTurns.
-func (x *twoPhaseTxn) mustYield(f *feed.Feed, held *lockConflictError) bool {
-	return slices.ContainsFunc(f.Log.Holders(held.member, held.slots...), func(holder format.TxnID) bool {
-		return holder.Older(x.holder.ID) && x.mayBlock(f, holder)
-	})
-}
-
-// mayBlock reports whether another transaction may need one of this transaction's locks. It
-// needs none on a member on which it has locked its slots, because one request locks them all.
-//
-// If 32 transactions share a key on a quick member, each takes 1.3 commits of the slow member. If
-// they yielded to every older holder, each would take 11.
-func (x *twoPhaseTxn) mayBlock(f *feed.Feed, other format.TxnID) bool {
-	for i, l := range x.locked {
-		if l == nil || x.participants[i].Pinned {
-			continue
-		}
-		slots := f.Log.SlotsLockedBy(x.participants[i].Member, other)
-		if len(slots) == 0 || slices.Contains(slots, mergedlog.WholeMember) { // The latter is a reservation.
-			return true
-		}
-	}
-	return false
-}
-
-// decideOnAQuickMember changes the primary if that is slow. The locks on the other members
-// stay until the primary has committed the decision; see TestASlowMemberKeepsNoLockOnAQuickOne.
-func (x *twoPhaseTxn) decideOnAQuickMember() {
-	if slow, quick := x.splitBySpeed(); len(quick) > 0 && slices.Contains(slow, x.primary()) {
-		x.decideOn(quick[0])
-	}
-}
-
-// claims returns the latches that the transaction needs. If it has a slow participant, it
-// claims nothing on the quick ones, because it may wait long for the slow one's latch.
-// Other transactions would starve; see TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne.
-//
-// With latches, 16 writers of the same two keys cost 3 Raft entries a transaction instead
-// of 22, and the slowest takes 0.14 s instead of 0.35 s.
-func (x *twoPhaseTxn) claims() []syncutil.LatchClaim {
-	slow, _ := x.splitBySpeed()
-	claims := make([]syncutil.LatchClaim, len(x.plan.Members))
-	for i, m := range x.plan.Members {
-		claims[i] = syncutil.LatchClaim{Member: m, Slots: x.participants[x.participantOn(m)].Slots}
-		if len(slow) > 0 && !slices.Contains(slow, m) {
-			claims[i] = syncutil.LatchClaim{Member: m, Shared: true}
-		}
-	}
-	return claims
 }

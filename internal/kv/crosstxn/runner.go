@@ -144,6 +144,12 @@ func (ts timings) longest(members ...int) (longest time.Duration) {
 // entries, which would be the resolvers' empty writes.
 func (r *Runner) lockTime(members ...int) time.Duration { return r.lockTimes.longest(members...) }
 
+// answerTime returns how long the slowest of some members took to lock or to read keys. Reads count
+// because a pinned primary is never locked; see TestASlowMemberKeepsNoLockOnAQuickOne.
+func (r *Runner) answerTime(members ...int) time.Duration {
+	return max(r.lockTime(members...), r.waitTimes.longest(members...))
+}
+
 // newTimeout returns the timeout for requests to some members.
 func (r *Runner) newTimeout(members ...int) *wire.RetryTimeout {
 	return &wire.RetryTimeout{First: max(r.cfg.Timeout, min(2*r.lockTime(members...), wire.CommitTimeout))}

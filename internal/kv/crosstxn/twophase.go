@@ -200,44 +200,6 @@ func (x *twoPhaseTxn) unblockBatcher() {
 	}
 }
 
-// latch acquires the transaction's latches, unless it still holds them. It
-// first waits, holding nothing, for participants that were last seen
-// unavailable. Otherwise the transactions that need such a participant take
-// turns to time out under their latches, and starve all others.
-func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
-	if x.latches != nil {
-		return ctx.Err()
-	}
-	// Both waits may last for an outage, which the queued transactions need not share.
-	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
-	for {
-		for _, s := range x.participants {
-			if err := x.runner.cfg.Members[s.Member].WaitAvailable(ctx, x.runner.cfg.Timeout); err != nil {
-				return err
-			}
-		}
-		wereAvailable := x.runner.allAvailable(x.plan.Members) // A member without a stream may still respond.
-		x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
-		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
-			return err
-		}
-		// A participant has failed the previous holder. With eight queued transactions,
-		// others now wait 2.4 s instead of 10 s.
-		x.unlatch()
-	}
-}
-
-// releaseLatches releases a guard's latches on one member.
-func (x *twoPhaseTxn) releaseLatches(held *syncutil.LatchGuard, member int) {
-	held.ReleaseClaim(slices.Index(x.plan.Members, member))
-}
-
-// unlatch releases the latches.
-func (x *twoPhaseTxn) unlatch() {
-	x.latches.Release()
-	x.latches = nil
-}
-
 // attempt locks, evaluates and decides once. If decided is true, the latches
 // are released as the parts are applied.
 func (x *twoPhaseTxn) attempt(ctx context.Context) (resp *pb.TxnResponse, decided bool, err error) {

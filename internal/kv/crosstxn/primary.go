@@ -1,0 +1,25 @@
+package crosstxn
+
+import "slices"
+
+// This file chooses a transaction's primary, which is the first member by name unless one of these
+// applies. Locks stay for as long as their primary is unavailable, so the primary should be:
+//
+//   - The only member that the transaction writes; see compared.go.
+//   - For a batch with a common guard, the guard's member, which all its transactions need anyway.
+//     An outage of one written member would otherwise block the guard's key.
+//   - Not slow.
+
+// decideOn makes a participant the primary.
+func (x *twoPhaseTxn) decideOn(member int) {
+	i := x.participantOn(member)
+	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
+}
+
+// decideOnAQuickMember changes the primary if that is slow. The locks on the other members
+// stay until the primary has committed the decision; see TestASlowMemberKeepsNoLockOnAQuickOne.
+func (x *twoPhaseTxn) decideOnAQuickMember() {
+	if slow, quick := x.splitBySpeed(); len(quick) > 0 && slices.Contains(slow, x.primary()) {
+		x.decideOn(quick[0])
+	}
+}
