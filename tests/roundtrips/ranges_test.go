@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -86,6 +87,22 @@ func TestRangesAndLeasesShareBatches(t *testing.T) {
 			assert.LessOrEqual(t, got, l.limit)
 		})
 	}
+}
+
+// If each of the transactions took the lock of the guard again, they would fail one by one.
+func TestABatchWithAnEndedLeaseFailsTogether(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		const callers, ended = 20, 7
+		w := newWorld(t, 3)
+		leads := clientv3.Compare(clientv3.CreateRevision("/leader/key"), "=", 0)
+		got := w.together(callers, 2*callers, func(int) {
+			_, err := w.p[0].Txn(w.ctx).If(leads).Then(putThreeKeys(w.key()+"/", ended)...).Commit()
+			assert.ErrorIs(t, err, rpctypes.ErrLeaseNotFound)
+		})
+		t.Logf("%.1f round trips", got.trips)
+		assert.LessOrEqual(t, got.trips, 30.0)
+	})
 }
 
 // Prefix deletes lock the members one by one, and m1 hangs when m0 is locked already. If they

@@ -154,7 +154,9 @@ func (x *twoPhaseTxn) evaluateBatch(
 			t.run = run
 		default:
 			confirming.Go(func() {
-				if live, _ := x.leasesLive(ctx, locked, run); live { // Otherwise it runs alone, and finds out why.
+				live, _ := x.leasesLive(ctx, locked, run) // Its snapshot will find the error.
+				t.wroteNothing = !live
+				if live {
 					t.run = run
 				}
 			})
