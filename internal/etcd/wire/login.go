@@ -29,6 +29,8 @@ const (
 
 // ShareLogins makes the concurrent calls of a client share one login. The client must
 // not be in use yet.
+//
+//nolint:contextcheck,nolintlint // the logins outlive the call; this hides them from its callers' checks
 func ShareLogins(cli *clientv3.Client) {
 	if logsInPerCall(cli) {
 		cli.Auth = newSharedAuth(cli.Ctx(), cli)

@@ -85,6 +85,8 @@ type cluster struct {
 // NewServers returns the Servers for cli's cluster. Its goroutines end with
 // stopper, and Close releases its connections. It calls onRefused when an
 // endpoint turns out to be wrong; see Only.
+//
+//nolint:contextcheck,nolintlint // the logins outlive the call; this hides them from its callers' checks
 func NewServers(stopper *syncutil.Stopper, cli *clientv3.Client, onRefused func(*RefusedError)) *Servers {
 	c := &cluster{
 		cli:       cli,
