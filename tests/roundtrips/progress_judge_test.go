@@ -28,6 +28,9 @@ const (
 	unlockedTrips = 24
 	// Without a crowd, no bound exceeds maxTrips and maxDetection together.
 	maxTrips = 100
+	// batchedTrips replaces maxTrips for a crowd that shares batches. Across a link of 50 ms, a
+	// distant process that had to win a lock for each of its workers would need twice as many.
+	batchedTrips = 400
 	// timers is added for the library's pauses, which do not shrink with the distance.
 	timers = time.Second
 	// expiry is added for the deletion of an ended lease's keys, because etcd looks for expired
@@ -276,8 +279,11 @@ func (tr *trial) bound(r *request, rivals int) time.Duration {
 	if f.is(membersSlow) && len(r.compares) > 0 && len(r.writes) > 0 {
 		bound += unlockedTrips * trip
 	}
-	if !tr.hasCrowd() {
+	switch {
+	case !tr.hasCrowd():
 		bound = min(bound, maxTrips*trip+maxDetection)
+	case tr.crowdSharesBatches():
+		bound = min(bound, batchedTrips*trip+maxDetection)
 	}
 	return bound + r.extra
 }
