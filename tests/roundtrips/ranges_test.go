@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -87,6 +88,27 @@ func TestRangesAndLeasesShareBatches(t *testing.T) {
 			assert.LessOrEqual(t, got, l.limit)
 		})
 	}
+}
+
+// Every member of a batch holds all its leases, which a low limit on operations may not allow.
+func TestABatchWithManyLeases(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 32
+		w := newDistantWorld(t, 3, roundTrip, func(cfg *metaetcd.Config) { cfg.MemberTxnOps = 20 })
+		w.together(callers, callers, func(int) {
+			prefix := "/leased" + w.key()
+			ops := []clientv3.Op{deletePrefix(prefix + "/old/")}
+			for i := range 4 {
+				lease, err := w.p[0].Grant(w.ctx, 3600)
+				w.must(err)
+				ops = append(ops, clientv3.OpPut(fmt.Sprint(prefix, "/", i), "v", clientv3.WithLease(lease.ID)))
+			}
+			_, err := w.p[0].Txn(w.ctx).Then(ops...).Commit()
+			assert.NoError(t, err)
+		})
+		assert.EqualValues(t, 4*callers, w.get(1, "/leased/", clientv3.WithPrefix()).Count)
+	})
 }
 
 // If each of the transactions took the lock of the guard again, they would fail one by one.

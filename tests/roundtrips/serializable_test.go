@@ -71,7 +71,7 @@ func (w *world) useTheLastRelease(process int) {
 	}
 	old, err := newOfLastRelease(w.ctx, cfg)
 	w.must(err)
-	w.t.Cleanup(func() { old.Close() })
+	w.t.Cleanup(func() { _ = old.Close() })
 	w.p[process].Close()
 	w.p[process] = old.NewEtcdClient()
 	w.t.Cleanup(func() { w.p[process].Close() })

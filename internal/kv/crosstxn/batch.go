@@ -143,6 +143,8 @@ func (x *twoPhaseTxn) attemptBatch(ctx context.Context, txns []*queuedTxn, wait 
 func (x *twoPhaseTxn) evaluateBatch(
 	ctx context.Context, locked *translate.Cross, txns []*queuedTxn,
 ) (writers []*queuedTxn, runs []*translate.Run) {
+	ctx, cancel := x.timeout.Limit(ctx) // No caller's deadline would end the wait.
+	defer cancel()
 	var confirming sync.WaitGroup
 	for _, t := range txns {
 		t.run = nil

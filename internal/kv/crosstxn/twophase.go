@@ -40,7 +40,7 @@ func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse
 	queued := newQueuedTxn(ctx, plan)
 	queued.predictor = x.predictor
 	var a txnResult
-	if a, x.notifyBatcher = r.batcherFor(batch).submit(queued); x.notifyBatcher == nil {
+	if a, x.notifyBatcher = r.batcherFor(batch).submit(queued); x.notifyBatcher == nil { //nolint:contextcheck // queued has ctx
 		return a.resp, a.err
 	}
 	if queued.wroteNothing { // Locking again would most likely show the same.

@@ -34,7 +34,8 @@ func (p *Plan) Simple() bool {
 //     release reads a manifest.
 //
 // Gets do not count, because a snapshot at the plan's stamp serves them after the decision.
-// Nor do leases: no plan changes a lease, and the group holds all its plans' leases.
+// Nor do leases: no plan changes a lease, and the group holds all its plans' leases. If they
+// make a request too large, the lock or Decide fails, and so nothing has been decided.
 type PlanGroup struct {
 	Plans []*Plan
 
