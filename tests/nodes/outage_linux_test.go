@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -64,7 +65,7 @@ func loseAllDisksInAnOutage(d *drill) adapter {
 		ctx, cancel := context.WithTimeout(d.Context(), 5*time.Second)
 		defer cancel()
 		_, err := d.clients[0].Get(ctx, "/jobs/1", clientv3.WithRev(stalled[len(stalled)-1].ToRevision+1))
-		return rpctypes.Error(err) == rpctypes.ErrCompacted
+		return errors.Is(err, rpctypes.ErrCompacted)
 	})
 	_, metrics := httpGet("http://" + d.backup.ip + ":2383/metrics")
 	require.Contains(d, metrics, `metaetcd_backup_partial_absent_timestamp_seconds{member="birch"}`)

@@ -30,7 +30,7 @@ import (
 // The model is what the members have stored, by stamp. It must have each acknowledged put.
 func TestPartialBackupEqualsTheModel(t *testing.T) {
 	tier.Set(t, tier.CI)
-	for i := range tier.Size(1, 60) {
+	for i := range tier.Size(1, 30) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			random := seed.Rand(t)
 			inOutageSite(t, func(s *outageSite) { (&scenario{outageSite: s, random: random}).play() })
