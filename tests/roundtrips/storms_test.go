@@ -84,7 +84,6 @@ func growth(counter *atomic.Int64, f func()) int64 {
 
 // withPasswords runs a test for each kind of client that has a password, with one and three endpoints.
 func withPasswords(t *testing.T, test func(w *world, endpoints int, password passwordUse)) {
-	tier.Set(t, tier.CI)
 	for _, password := range []passwordUse{borrowedPassword, connectPassword} {
 		for _, endpoints := range []int{1, 3} {
 			t.Run(fmt.Sprint(password, ", ", endpoints, " endpoints"), func(t *testing.T) {
@@ -96,6 +95,7 @@ func withPasswords(t *testing.T, test func(w *world, endpoints int, password pas
 
 // A process renews leases on 32 streams, and on one more for each lease that is new to it.
 func TestKeepAlivesShareTheirLogins(t *testing.T) {
+	tier.Set(t, tier.CI)
 	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
 		granter, other := w.openWith(endpoints, password), w.openWith(endpoints, password)
 		ids := w.grantMany(granter, 100, 5)
@@ -110,6 +110,7 @@ func TestKeepAlivesShareTheirLogins(t *testing.T) {
 
 // Each server gets one copy of a late keep-alive, however late, and no copy logs in.
 func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
+	tier.Set(t, tier.CI)
 	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
 		c := w.openWith(endpoints, password)
 		ids := w.grantMany(c, 1, 600)
@@ -128,6 +129,7 @@ func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
 
 // A watch from an old revision opens a stream to the member, whose login waits for the disk.
 func TestSlowLoginsCauseNoStorm(t *testing.T) {
+	tier.Set(t, tier.CI)
 	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
 		put, err := w.openWith(endpoints, noPassword).Put(w.ctx, "/k", "v")
 		w.must(err)
