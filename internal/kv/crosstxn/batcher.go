@@ -72,7 +72,7 @@ type queuedTxn struct {
 	// runAlone tells the caller to run the transaction itself, and to call the
 	// received function after the first attempt.
 	runAlone  chan func()
-	predictor predictor // A swap that loses while it waits leaves the queue.
+	predictor Predictor // A swap that loses while it waits leaves the queue.
 	skips     int       // batches missed because its slots were latched
 
 	// The batch's last evaluation sets one of these.

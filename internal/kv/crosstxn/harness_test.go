@@ -397,3 +397,8 @@ func (noReads) Replay(context.Context, *translate.Run, int64) ([]translate.Resul
 func (noReads) RespondCommitted(_ *translate.Plan, _ *translate.Run, stamp int64, _ []translate.Result) *pb.TxnResponse {
 	return &pb.TxnResponse{Succeeded: true, Header: &pb.ResponseHeader{Revision: stamp}}
 }
+
+// Run runs a transaction that has just arrived.
+func (p *process) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
+	return p.Runner.Run(ctx, plan, p.Arrive(plan))
+}

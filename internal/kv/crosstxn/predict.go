@@ -9,7 +9,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// predictor guesses from the state cache that a transaction would write nothing. The
+// Predictor guesses from the state cache that a transaction would write nothing. The
 // transaction then asks a snapshot instead of taking locks. The snapshot decides, so a guess
 // affects speed, never results.
 //
@@ -18,7 +18,7 @@ import (
 // others have waited, and see that /id has been put since they arrived. They fail together on
 // snapshots, instead of one by one under locks. If the winner is in another process, the
 // cache learns of its put from the feed, while the losers wait for its lock.
-type predictor struct {
+type Predictor struct {
 	cache    *member.StateCache
 	plan     *translate.Plan
 	swapped  [][]byte // see translate.Plan.Swapped
@@ -28,8 +28,18 @@ type predictor struct {
 	wrong bool
 }
 
-func newPredictor(cache *member.StateCache, plan *translate.Plan) predictor {
-	p := predictor{cache: cache, plan: plan, swapped: plan.Swapped()}
+// Arrive returns the Predictor of a transaction, for Run. Call it before the transaction
+// waits for anything. From now on, the cache follows the swapped keys.
+func (r *Runner) Arrive(plan *translate.Plan) *Predictor {
+	p := newPredictor(r.cfg.Cache, plan)
+	for _, key := range p.swapped {
+		r.cfg.Cache.Follow(key)
+	}
+	return &p
+}
+
+func newPredictor(cache *member.StateCache, plan *translate.Plan) Predictor {
+	p := Predictor{cache: cache, plan: plan, swapped: plan.Swapped()}
 	for _, key := range p.swapped {
 		p.lastPuts = append(p.lastPuts, cache.LastPut(key))
 	}
@@ -37,16 +47,16 @@ func newPredictor(cache *member.StateCache, plan *translate.Plan) predictor {
 }
 
 // predictsNoWrite reports whether the transaction should ask a snapshot before it takes locks.
-func (p *predictor) predictsNoWrite() bool { return !p.wrong && (p.hasLost() || p.failsOnCache()) }
+func (p *Predictor) predictsNoWrite() bool { return !p.wrong && (p.hasLost() || p.failsOnCache()) }
 
 // hasLost reports whether a swapped key has been written since the transaction arrived. The
 // cache has no values, so that must do as evidence that a compare-and-swap has lost.
-func (p *predictor) hasLost() bool {
+func (p *Predictor) hasLost() bool {
 	return !slices.EqualFunc(p.swapped, p.lastPuts, func(key []byte, stamp int64) bool { return p.cache.LastPut(key) == stamp })
 }
 
 // failsOnCache reports whether the transaction writes nothing on the cached states.
-func (p *predictor) failsOnCache() bool {
+func (p *Predictor) failsOnCache() bool {
 	if p.plan.NeedValue || p.plan.Exclusive() {
 		return false
 	}

@@ -23,14 +23,13 @@ import (
 // ctx.Err(), the reason why the process stopped, or commit.ErrUnknown if the
 // outcome cannot be determined. If ctx ends, the transaction winds down in the
 // background. It may still commit if it was about to be decided.
-func (r *Runner) Run(ctx context.Context, plan *translate.Plan) (*pb.TxnResponse, error) {
+// arrived is the result of Arrive for the plan.
+func (r *Runner) Run(ctx context.Context, plan *translate.Plan, arrived *Predictor) (*pb.TxnResponse, error) {
 	batch := batchKey{members: fmt.Sprint(plan.Members), large: r.isLarge(plan), written: r.soleWritten(plan)}
 	batch.leased = len(plan.Leases) > 0 && !batch.large
 	x := r.newTwoPhaseTxn(plan, r.fitsABatch(plan))
 	x.writeOnly(batch.written)
-	for _, key := range x.predictor.swapped {
-		r.cfg.Cache.Follow(key)
-	}
+	x.predictor = *arrived
 	if !x.simple || !r.batchesRun(plan) || x.predictor.predictsNoWrite() {
 		return r.runTwoPhase(ctx, x)
 	}
@@ -116,7 +115,7 @@ type twoPhaseTxn struct {
 	simple       bool               // the plan is simple and fits into a batch
 	conflicted   bool               // an attempt conflicted with another writer
 	races        lockRaces
-	predictor    predictor
+	predictor    Predictor
 	callers      tracing.Callers
 	// caller is the context of run's caller. Unlike the context of an attempt, it is not
 	// canceled when the topology changes, because a decided transaction must still

@@ -77,7 +77,9 @@ func TestAGetDoesNotQueueBehindTheGetsOfLargeTransactions(t *testing.T) {
 		}
 		synctest.Wait()
 		began := time.Now()
-		resp, err := w.Writes.Do(t.Context(), kvtest.Txn(kvtest.Get("single", "")))
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		resp, err := w.Writes.Do(ctx, kvtest.Txn(kvtest.Get("single", "")))
 		assert.NoError(t, err)
 		assert.Len(t, resp.GetResponses(), 1)
 		assert.Zero(t, time.Since(began))
