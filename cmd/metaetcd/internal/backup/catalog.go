@@ -83,7 +83,7 @@ type Catalog struct {
 
 	// Open sets one of these if the backup has a partial backup, or is one.
 	partial, main *Catalog
-	partialErr    error // why the partial backup could not be listed
+	partialErr    error // why the partial backup could not be listed, or a label of it not be read
 }
 
 // Open lists the backup at a location: a directory, or s3://BUCKET/PREFIX. If the
@@ -131,8 +131,9 @@ func loadWithPartial(ctx context.Context, s store.Store) (*Catalog, error) {
 		return nil, err
 	}
 	var partial *Catalog
-	if partial, c.partialErr = loadLabeled(ctx, s.Sub(partialDir)); c.partialErr == nil {
+	if partial, c.partialErr = load(ctx, s.Sub(partialDir)); c.partialErr == nil {
 		link(c, partial)
+		c.partialErr = partial.readLabels(ctx)
 	}
 	return c, nil
 }

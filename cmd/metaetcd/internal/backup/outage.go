@@ -66,9 +66,12 @@ func (r *runner) coverOutages(ctx context.Context) {
 		var recorded bool
 		for ; r.standsStill(r.PartialAfter) && ctx.Err() == nil; _ = syncutil.Pause(ctx, r.Interval) {
 			began, err := r.coverOutage(ctx)
-			recorded = recorded || began
 			if ctx.Err() == nil {
 				r.report(stepPartial, err)
+			}
+			if !began.IsZero() {
+				recorded = true
+				_ = syncutil.Pause(ctx, r.PartialAfter-time.Since(began)) // chains may break again and again
 			}
 		}
 		if recorded {
@@ -79,11 +82,11 @@ func (r *runner) coverOutages(ctx context.Context) {
 }
 
 // coverOutage opens a client, and records with it until the main backup has caught up, or
-// a chain breaks. It reports whether it has begun a chain.
-func (r *runner) coverOutage(ctx context.Context) (began bool, err error) {
+// a chain breaks. It returns when it began its last chain, or the zero time.
+func (r *runner) coverOutage(ctx context.Context) (began time.Time, err error) {
 	meta, err := r.OpenPartial(ctx)
 	if err != nil {
-		return false, err
+		return began, err
 	}
 	defer meta.Close()
 	for r.standsStill(r.PartialAfter) && ctx.Err() == nil {
@@ -96,9 +99,14 @@ func (r *runner) coverOutage(ctx context.Context) (began bool, err error) {
 		if err != nil {
 			return began, err
 		}
-		began = true
-		r.report(stepPartial, nil)
+		began = time.Now()
+		if r.partial.written.Load() { // otherwise the target may still deny it
+			r.report(stepPartial, nil)
+		}
 		if err := r.recordUntilChange(ctx, rec, absent); err != nil {
+			if _, denied := errors.AsType[fatalError](err); denied {
+				return began, err
+			}
 			r.metrics.breaks.Inc()
 			rec.Logger.Warn("the chain has broken; the partial backup continues from a new snapshot",
 				zap.Int64("lastRevision", rec.received.revision), zap.Error(err))

@@ -43,6 +43,7 @@ type outageSite struct {
 	members map[string]*etcdfake.Server
 	cli     *metaetcd.Client
 	run     *running
+	wrap    func(store.Store) store.Store // changes the next run's target; may be nil
 	trap    atomic.Pointer[trap]
 	before  atomic.Pointer[func(member string, req proto.Message)] // runs before each KV request; may be nil
 
@@ -149,6 +150,9 @@ func (s *outageSite) model(revision int64, absent Absent) (all []string) {
 // startRun starts a run with the shipped interval and timeout.
 func (s *outageSite) startRun() {
 	s.run = s.start(func(cfg *Config) {
+		if s.wrap != nil {
+			cfg.Store = s.wrap(cfg.Store)
+		}
 		open := cfg.Open
 		cfg.Open = func(ctx context.Context) (*metaetcd.Client, error) {
 			ctx, cancel := context.WithTimeout(ctx, 10*time.Second)

@@ -48,7 +48,7 @@ func (a Absent) warn(out io.Writer) {
 	}
 }
 
-// keysOf returns from when the end of a span has a member's keys. Call readLabels first.
+// keysOf returns from when the end of a span has a member's keys. Call readLabel first.
 func (s *span) keysOf(member string) AsOf {
 	if asOf, absent := s.newestBase().absent[member]; absent {
 		return asOf
@@ -56,30 +56,40 @@ func (s *span) keysOf(member string) AsOf {
 	return AsOf{s.shownEnd().revision, s.shownEnd().time}
 }
 
-// loadLabeled is load, followed by readLabels.
+// loadLabeled is load, followed by readLabels. It does not fail for a snapshot that cannot
+// be read, such as an old one in cold storage: a restore reads the label that it needs.
 func loadLabeled(ctx context.Context, s store.Store) (*Catalog, error) {
 	c, err := load(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	return c, c.readLabels(ctx)
+	_ = c.readLabels(ctx)
+	return c, ctx.Err()
 }
 
-// readLabels reads which members are absent in each span's newest snapshot. It reads only
-// the header, so it skips a file with a flaw, and leaves that to whoever reads all of it.
+// readLabels calls readLabel for each span, from the newest to the first failure.
 func (c *Catalog) readLabels(ctx context.Context) error {
-	enough := errors.New("the header has been read")
-	for _, s := range c.spans() {
-		f := s.newestBase().file
-		err := read(ctx, c.store, f, func(r record) error {
-			f.absent = r.header.Absent
-			return enough
-		})
-		if !errors.Is(err, enough) && !isFlaw(err) {
+	for _, s := range slices.Backward(c.spans()) {
+		if err := c.readLabel(ctx, s); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// readLabel reads which members are absent in a span's newest snapshot. It reads only the
+// header, so it skips a file with a flaw, and leaves that to whoever reads all of it.
+func (c *Catalog) readLabel(ctx context.Context, s *span) error {
+	enough := errors.New("the header has been read")
+	f := s.newestBase().file
+	err := read(ctx, c.store, f, func(r record) error {
+		f.absent = r.header.Absent
+		return enough
+	})
+	if errors.Is(err, enough) || isFlaw(err) {
+		return nil
+	}
+	return err
 }
 
 // link makes a main backup and its partial backup known to each other. Neither has used
@@ -90,6 +100,14 @@ func link(main, partial *Catalog) {
 		main.highest = max(main.highest, partial.highest)
 		partial.highest = main.highest
 	}
+}
+
+// spansWithMain returns c's spans, and those of its main backup if c is a partial one.
+func (c *Catalog) spansWithMain() []*span {
+	if c.main == nil {
+		return c.spans()
+	}
+	return append(c.spans(), c.main.spans()...)
 }
 
 // newestSpan returns the span with the newest intact state, or nil. c may be nil.
@@ -124,15 +142,39 @@ func (c *Catalog) warnOfOther(out io.Writer) {
 	}
 }
 
-// partialHint completes the error for a point that only the partial backup has.
-func (c *Catalog) partialHint(p Point) string {
+// WarnOfPartial tells what is known to be wrong with the partial backup. That fails no
+// command on the main one.
+func (c *Catalog) WarnOfPartial(out io.Writer) {
+	if c.only != "" {
+		return
+	}
+	if c.partialErr != nil {
+		fmt.Fprintf(out, "warning: the partial backup cannot be read: %v\n", c.partialErr)
+	}
+	if c.partial != nil {
+		for _, problem := range c.partial.problems() {
+			fmt.Fprintf(out, "warning: %s\n", problem)
+		}
+	}
+}
+
+// partialWith returns the newest span of the partial backup that has a point, or nil.
+func (c *Catalog) partialWith(p Point) *span {
 	if c.partial == nil {
-		return ""
+		return nil
 	}
 	for _, s := range slices.Backward(c.partial.spans()) {
 		if p.IsZero() || p.within(s.first(), s.last()) {
-			return "; " + c.partial.describe(s)
+			return s
 		}
+	}
+	return nil
+}
+
+// partialHint completes the error for a point that only the partial backup has.
+func (c *Catalog) partialHint(p Point) string {
+	if s := c.partialWith(p); s != nil {
+		return "; " + c.partial.describe(s)
 	}
 	return ""
 }

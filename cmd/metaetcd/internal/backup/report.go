@@ -35,11 +35,13 @@ type Lost struct {
 	ToTime       time.Time `json:"toTime"`
 }
 
-// lostBetween returns the revisions that are between spans, and in none.
+// lostBetween returns the revisions that are between spans, and in none. It leaves out
+// those that a cut has skipped.
 func lostBetween(all []*span) (lost []Lost) {
 	var reached position
 	for _, s := range slices.SortedFunc(slices.Values(all), func(a, b *span) int { return a.first().compare(b.first()) }) {
-		if first := s.first(); reached.revision > 0 && first.revision > reached.revision+1 {
+		first := s.first()
+		if distance := first.revision - reached.revision; reached.revision > 0 && distance > 1 && distance < cutJump {
 			lost = append(lost, Lost{reached.revision + 1, first.revision - 1, reached.time, first.time})
 		}
 		if s.shownEnd().compare(reached) > 0 {
@@ -74,8 +76,8 @@ func (c *Catalog) List() Listing {
 
 // listSpans describes the spans, whose directories are below dir.
 func (c *Catalog) listSpans(dir string) []ListedSpan {
-	all, spans := c.spans(), []ListedSpan{}
-	for _, s := range all {
+	all, spans := c.spansWithMain(), []ListedSpan{}
+	for _, s := range c.spans() {
 		listed := ListedSpan{
 			FromRevision: s.first().revision,
 			ToRevision:   s.last().revision,
@@ -83,10 +85,10 @@ func (c *Catalog) listSpans(dir string) []ListedSpan {
 			ToTime:       s.shownEnd().time,
 			Snapshots:    len(s.bases),
 			Directory:    dir + s.chain.name,
+			Kept:         s.beforeCut(all),
 			Gaps:         s.gaps(),
 			Absent:       s.newestBase().absent,
 		}
-		listed.Kept = listed.Absent == nil && s.beforeCut(all)
 		for _, b := range s.bases {
 			listed.Bytes += b.size
 		}
@@ -129,7 +131,8 @@ func (c *Catalog) Check() error {
 	return err
 }
 
-// Verify reads every file. Runs may write and delete meanwhile.
+// Verify reads every file. Runs may write and delete meanwhile. A flaw of the partial backup
+// is only a warning.
 func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 	var files, bytes int64
 	damaged := map[checksum]error{}
@@ -176,5 +179,10 @@ func (c *Catalog) Verify(ctx context.Context, out io.Writer) error {
 		files, humanize.Bytes(uint64(bytes)), newest.last().revision, ShowTime(newest.shownEnd().time))
 	newest.newestBase().absent.warn(out)
 	c.warnOfOther(out)
-	return nil
+	if c.partial != nil && c.only == "" {
+		if err := c.partial.Verify(ctx, io.Discard); err != nil {
+			fmt.Fprintf(out, "warning: in the partial backup: %v\n", err)
+		}
+	}
+	return ctx.Err()
 }

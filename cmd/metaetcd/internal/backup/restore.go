@@ -52,6 +52,8 @@ func (c *Catalog) RestoreKeys(
 		r.describe(out)
 		if p.IsZero() {
 			c.warnOfOther(out)
+		} else if s := c.partialWith(p); s != nil && r.inGap() {
+			fmt.Fprintf(out, "warning: %s\n", c.partial.describe(s))
 		}
 		return restored, nil
 	}

@@ -104,11 +104,14 @@ func (c *Catalog) expired(keep time.Duration) []string {
 
 // before returns the names of all files of the chains that end before edge, in the same
 // order as expired. A partial backup stops with its outage, and so never grows old by
-// itself. It expires by the horizon of the main backup.
+// itself. It expires by the horizon of the main backup, unless it has the last
+// state of both before a cut.
 func (c *Catalog) before(edge position) []string {
 	var heads, snapshots, segments, gaps []string
+	both := c.spansWithMain()
+	kept := slices.DeleteFunc(c.spans(), func(s *span) bool { return !s.beforeCut(both) })
 	for _, ch := range c.chains {
-		if ch.last().compare(edge) >= 0 {
+		if ch.last().compare(edge) >= 0 || slices.ContainsFunc(kept, func(s *span) bool { return s.chain == ch }) {
 			continue
 		}
 		heads = slices.AppendSeq(heads, maps.Keys(ch.heads))

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -23,16 +24,23 @@ const (
 	checkInterval = 5 * time.Minute
 	// listTimeout limits a listing with its deletions. The next continues them.
 	listTimeout = 10 * time.Minute
+	// fullAfter is how long a target must refuse files, while it lists them, to count as full.
+	fullAfter = time.Minute
 )
 
 // maintain takes the snapshots of a recorder and deletes what has expired, until
 // ctx ends. It goes by what the target has, so it also replaces a snapshot that
 // has been deleted, and takes one after a segment that has gone missing.
 func (r *recorder) maintain(ctx context.Context) {
-	r.prune(ctx) // the first segment may need the space
-	select {
-	case <-r.caughtUp:
-	case <-ctx.Done():
+	for waiting := true; waiting; {
+		r.prune(ctx) // the first segment may need the space
+		select {
+		case <-time.After(checkInterval):
+		case <-r.caughtUp:
+			waiting = false
+		case <-ctx.Done():
+			return
+		}
 	}
 	for retry := r.Interval; ctx.Err() == nil; {
 		due, err := r.snapshotIfDue(ctx)
@@ -203,14 +211,29 @@ func (r *runner) deleteExpired(ctx context.Context) error {
 		r.refused.Store(0)
 	}
 	refused := min(time.Duration(r.refused.Load()), time.Since(r.endSince)) // two files may wait at once
-	if err := deleteAll(ctx, r.Store, c.expired(r.Keep-refused)); err != nil || r.partial == nil {
-		return err
+	return errors.Join(r.deleteExpiredPartial(ctx, c, refused), deleteAll(ctx, r.Store, c.expired(r.Keep-refused)))
+}
+
+// deleteExpiredPartial deletes from the partial backup what the main one has left behind.
+// If the target is full, the partial backup also gives up all but its newest state, which
+// may be the only copy of a write. Otherwise its copies could block the main backup for good.
+func (r *runner) deleteExpiredPartial(ctx context.Context, main *Catalog, refused time.Duration) error {
+	if r.partial == nil || len(main.chains) == 0 {
+		return nil
 	}
 	partial, err := load(ctx, r.partial.Store)
 	if err != nil {
 		return err
 	}
-	return deleteAll(ctx, partial.store, partial.before(horizon(c.spans(), r.Keep-refused)))
+	if err := partial.checkOrigin(main.chains[0].metaCluster); err != nil {
+		return err
+	}
+	link(main, partial)
+	expired := partial.before(horizon(main.spans(), r.Keep-refused))
+	if refused >= fullAfter {
+		expired = append(expired, partial.expired(0)...)
+	}
+	return deleteAll(ctx, partial.store, expired)
 }
 
 func deleteAll(ctx context.Context, from store.Store, expired []string) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -131,10 +132,13 @@ func (s *someMembers) lastBackedUp(
 		play := &replay{keys: func(_ uint64, key []byte) bool { return s.MemberOf(key) == member }}
 		asOf = AsOf{}
 		for _, c := range backups {
-			if err := c.readLabels(ctx); err != nil {
-				return nil, asOf, err
-			}
-			for _, span := range c.spans() {
+			for _, span := range slices.Backward(c.spans()) {
+				if span.end().revision <= asOf.Revision {
+					break // it has nothing newer, and may be in cold storage
+				}
+				if err := c.readLabel(ctx, span); err != nil {
+					return nil, asOf, err
+				}
 				if has := span.keysOf(member); has.Revision > asOf.Revision {
 					asOf = has
 					play.state, play.store = span.newestState(), c.store

@@ -57,6 +57,7 @@ of that member. To restore it, give DIR/partial instead of DIR.`,
 		if err := output.Print(cmd.OutOrStdout(), l, tablesOf(l)...); err != nil {
 			return err
 		}
+		c.WarnOfPartial(cmd.ErrOrStderr())
 		return c.Check()
 	}
 	return cmd
@@ -72,7 +73,7 @@ func tablesOf(l backup.Listing) []cli.Table {
 		return append([]string{fmt.Sprintf("%s%d-%d", kind, from, to), backup.ShowTime(fromTime), backup.ShowTime(toTime)}, rest...)
 	}
 	length := func(from, to time.Time) string { return to.Sub(from).Round(time.Second).String() }
-	for _, s := range slices.Concat(l.Spans, l.Partial) {
+	for i, s := range slices.Concat(l.Spans, l.Partial) {
 		for _, g := range s.Gaps {
 			gaps.Rows = append(gaps.Rows,
 				row("gap ", g.FromRevision, g.ToRevision, g.FromTime, g.ToTime, length(g.FromTime, g.ToTime), s.Directory))
@@ -81,7 +82,7 @@ func tablesOf(l backup.Listing) []cli.Table {
 			s.Directory += " (kept)"
 		}
 		size := humanize.Bytes(uint64(s.Bytes))
-		if s.Absent != nil {
+		if s.Absent != nil || i >= len(l.Spans) {
 			partial.Rows = append(partial.Rows,
 				row("partial ", s.FromRevision, s.ToRevision, s.FromTime, s.ToTime, size, s.Directory, s.Absent.String()))
 		} else {
