@@ -1,6 +1,7 @@
 package compact_test
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"testing/synctest"
@@ -11,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 )
 
@@ -33,5 +36,22 @@ func TestARefusedCompactionChangesNothing(t *testing.T) {
 		}
 		time.Sleep(catchUpBound)
 		s.requireCompactedAt(s.other, s.first, "v0")
+	})
+}
+
+// etcdctl gives a call 5 s. The stalled member answers neither the check nor the compaction.
+func TestAStalledMemberDoesNotDelayThePermission(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSpaceTest(t)
+		s.Gates[2].Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if _, compacts := req.(*pb.CompactionRequest); compacts {
+				return nil, cmp.Or(syncutil.Pause(ctx, wire.CommitTimeout), rpctypes.ErrGRPCTimeout)
+			}
+			return do()
+		})
+		s.start(s.writer, &pb.CompactionRequest{Revision: s.last})
+		time.Sleep(5 * time.Second)
+		require.Equal(t, []bool{true, true, false}, s.compacted())
+		s.Gates[2].Set(nil)
 	})
 }
