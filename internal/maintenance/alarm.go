@@ -41,9 +41,11 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 	}
 	var types []pb.AlarmType
 	var problems []string
+	stillArmed := false
 	for _, found := range syncutil.OnEach(s.Clusters(), func(c Cluster) clusterAlarms { return s.alarmsOf(ctx, c, r) }) {
 		types = append(types, found.types...)
 		problems = append(problems, found.problems...)
+		stillArmed = stillArmed || found.stillArmed
 	}
 	slices.Sort(types)
 	for _, alarm := range slices.Compact(types) {
@@ -51,7 +53,8 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 	}
 	if len(problems) > 0 {
 		s.Logger.Warn("skipped the alarms of a cluster", zap.Strings("problems", problems))
-		if disarmsAll := r.Action == pb.AlarmRequest_DEACTIVATE && r.MemberID == 0; disarmsAll || len(resp.Alarms) == 0 {
+		disarmsAll := r.Action == pb.AlarmRequest_DEACTIVATE && r.MemberID == 0
+		if disarmsAll || stillArmed || len(resp.Alarms) == 0 {
 			return nil, Incomplete("the other clusters have no such alarm now, but these were skipped", problems)
 		}
 	}
@@ -61,6 +64,8 @@ func (s *Service) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmRespo
 type clusterAlarms struct {
 	types    []pb.AlarmType // of the alarms that were listed or disarmed
 	problems []string
+	// stillArmed says that the cluster has listed an alarm, and then failed to disarm it.
+	stillArmed bool
 }
 
 // alarmTimeout limits the requests to a cluster that has just had a leader. Listing
@@ -84,6 +89,7 @@ func (s *Service) alarmsOf(ctx context.Context, c Cluster, r *pb.AlarmRequest) (
 		if r.Action == pb.AlarmRequest_DEACTIVATE {
 			s.Logger.Info("disarming an alarm", zap.Stringer("cluster", c), zap.Stringer("alarm", a.Alarm))
 			if _, err = c.Servers.Alarm(ctx, &pb.AlarmRequest{Action: r.Action, MemberID: a.MemberID, Alarm: a.Alarm}); err != nil {
+				found.stillArmed = true
 				break
 			}
 		}
