@@ -81,7 +81,9 @@ func (s *Lease) renewFor(ctx context.Context, out *outbox, id int64, a *pendingR
 	// As in etcd, the header is taken before the renewal. A successful response
 	// then never has a later revision than the lease's revocation.
 	e := s.Process.Now()
-	h := e.Feeds.PresentHeader()
+	// It has Known, not Present. Keep-alives are sent unasked, and a higher revision would make
+	// the process's serializable reads of a full member wait.
+	h := e.Feeds.HeaderAt(e.Feeds.Known())
 	e.Leases.Renew(ctx, id, func(ttl int64, err error) {
 		if err = e.RequestError(ctx, err); errors.Is(err, clock.ErrSuperseded) {
 			return // see outbox.restart

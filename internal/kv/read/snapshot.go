@@ -142,7 +142,7 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 // the pairs unchanged, including unread ones, and does not apply KeysOnly.
 //
 // selectPairs takes ownership of the bases and may reorder their slices. Pairs
-// from a tail are copies that share the bytes of key and value.
+// from a tail are copies.
 //
 // The only possible error is errOverlap.
 func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse, error) {

@@ -16,7 +16,8 @@ import (
 
 // A member may answer every request, and still be of no use to this process: for
 // example, a proxy lets no watch through. So the feed checks what a read of the member
-// needs, whatever the cause may be. It only reports, and changes nothing.
+// needs, whatever the cause may be. It asks the fencer to close the revision, as a read
+// would, and otherwise only reports.
 
 const (
 	serviceInterval = 2 * time.Second

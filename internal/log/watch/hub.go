@@ -299,7 +299,10 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	}
 	h.route(w)
 	w.floor, w.compacted = start, h.source().CompactedRevision()
-	returned := max(h.source().Returned(), h.source().Present(), covered) // at least w.compacted
+	returned := max(h.source().Returned(), covered) // at least w.compacted
+	if start == 0 {
+		returned = max(returned, h.source().Present())
+	}
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
 	if start == 0 { // deliver everything above the header's revision
 		w.floor, start = returned, returned+1
