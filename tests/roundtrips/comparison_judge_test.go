@@ -27,12 +27,7 @@ type tradeOff struct {
 }
 
 // tradeOffs is emptied when lastRelease changes.
-var tradeOffs = []tradeOff{{
-	choices: `kind=txn callers=(4|20) .*guard=none also=(puts|create|delete) .*lease=true .*members=[38]`,
-	figures: []string{"time", "longest"},
-	factor:  1.6,
-	gain:    "transactions with a lease share batches, and need half the Raft entries",
-}}
+var tradeOffs []tradeOff
 
 // gauge is a figure that the commits are compared by.
 type gauge struct {
