@@ -98,7 +98,10 @@ func TestPatchApplies(t *testing.T) {
 	patch, err := filepath.Abs(filepath.Join(top, "cmd/kube-apiserver/fork/kubernetes.patch"))
 	require.NoError(t, err)
 	for _, r := range []release{
-		{version: "v0.34.4"}, {version: "v0.35.12"}, {version: "v0.36.8"}, {version: "v0.37.2"},
+		{version: "v0.34.4"},
+		{version: "v0.35.12"},
+		{version: "v0.36.8"},
+		{version: "v0.37.2"},
 		{version: "v0.38.0-rc.0", toolchain: v138.toolchain},
 	} {
 		t.Run(r.version, func(t *testing.T) {
