@@ -27,7 +27,12 @@ type tradeOff struct {
 }
 
 // tradeOffs is emptied when lastRelease changes.
-var tradeOffs []tradeOff
+var tradeOffs = []tradeOff{{
+	choices: `kind=swap callers=4 processes=3 keys=4 compare=version chained=true also=puts`,
+	figures: []string{"bystander's put"},
+	factor:  3,
+	gain:    "the swaps take a third less time, because they hold locks instead of asking snapshots that they do not need",
+}}
 
 // gauge is a figure that the commits are compared by.
 type gauge struct {
