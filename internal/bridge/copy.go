@@ -35,7 +35,7 @@ func (s keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 }
 
 // maxCopiedBytes limits the keys and values in one response of a watch, unless one
-// revision is larger. A watch that nobody reads holds two copied responses: one in its
+// revision is larger. A watch that is not read holds two copied responses: one in its
 // channel, and one that waits to be sent. All others share the server's memory.
 const maxCopiedBytes = 8 << 10
 

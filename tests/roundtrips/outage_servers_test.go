@@ -25,7 +25,7 @@ func (o *outage) keepSessions(p *outageProcess) {
 	})
 }
 
-// restartWhileAServerHangs starts a process anew. Meanwhile, one server of a healthy cluster
+// restartWhileAServerHangs restarts a process. Meanwhile, one server of a healthy cluster
 // begins to hang, and stays so until the process has sent some requests.
 func (o *outage) restartWhileAServerHangs(index int) {
 	member := oneOf(o.random, o.healthy()...)

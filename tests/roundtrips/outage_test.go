@@ -41,7 +41,7 @@ var outageKinds = []outageKind{outageDown, outageHung, outageFull, outageDamaged
 const (
 	outageMembers   = 3
 	outageProcesses = 4 // the first compacts
-	outageRestarts  = 2 // this process starts anew in each phase
+	outageRestarts  = 2 // this process restarts in each phase
 	outageReader    = 3 // this process only reads
 	retention       = 10 * time.Second
 	// An outage has three phases of this length. The last is compared with the second.

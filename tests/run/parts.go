@@ -42,7 +42,8 @@ var (
 	}
 	// clockSuites are the suites whose processes may hold the clock.
 	clockSuites = in{
-		"tests/faults", "tests/client", "tests/conformance", "tests/ownership", "tests/integration", "tests/linearizability", "tests/recipes",
+		"tests/faults", "tests/client", "tests/conformance", "tests/ownership",
+		"tests/integration", "tests/linearizability", "tests/recipes",
 	}
 )
 
@@ -63,7 +64,10 @@ var parts = []part{
 	{name: "race-faults", every: week, minutes: 12, tier: tier.CI, mode: race, in: in{"tests/faults"}},
 	{name: "lowest", every: night, minutes: 4, tier: tier.Quick, mode: lowest, in: library},
 	{name: "secure", every: night, minutes: 3, tier: tier.CI, mode: secure, in: in{"tests/reshard", "tests/conformance", "tests/limits"}},
-	{name: "slow", every: night, minutes: 8, tier: tier.CI, mode: slow, in: in{"tests/faults", "tests/integration", "tests/linearizability"}},
+	{
+		name: "slow", every: night, minutes: 8, tier: tier.CI, mode: slow,
+		in: in{"tests/faults", "tests/integration", "tests/linearizability"},
+	},
 	{name: "canary", every: week, minutes: 6, tier: tier.CI, mode: canary, in: clockSuites},
 	{name: "held", every: night, minutes: 5, tier: tier.CI, mode: held, in: clockSuites},
 	{name: "bench-go", every: week, minutes: 4, tier: tier.CI, mode: goBenchmarks},

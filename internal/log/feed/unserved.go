@@ -72,7 +72,8 @@ func (f *Feed) checkMember(m *member.Member) {
 	f.Fencer.Await(f.cfg.Clock.Epoch(), s.rev, []int{m.Index})
 	s.failures++
 	if s.failures == unservedChecks {
-		f.cfg.Logger.Warn("this process cannot serve a member", zap.String("member", m.Name), zap.String("reason", reason), zap.Error(s.lastErr))
+		f.cfg.Logger.Warn("this process cannot serve a member",
+			zap.String("member", m.Name), zap.String("reason", reason), zap.Error(s.lastErr))
 	}
 }
 
