@@ -38,9 +38,9 @@ func withPartial(t *testing.T, from store.Store) *Catalog {
 }
 
 // prunePartial applies the main backup's retention, and returns the partial spans that are left.
-func prunePartial(t *testing.T, target *memory, keep, refused time.Duration) (left []string) {
+func prunePartial(t *testing.T, target *memory, refused time.Duration) (left []string) {
 	t.Helper()
-	r := &runner{Config: Config{Keep: keep}, partial: &runner{Config: Config{Store: target.Sub(partialDir)}}}
+	r := &runner{Config: Config{Keep: time.Hour}, partial: &runner{Config: Config{Store: target.Sub(partialDir)}}}
 	require.NoError(t, r.deleteExpiredPartial(t.Context(), catalogOf(t, target), refused))
 	for _, s := range withPartial(t, target).List().Partial {
 		left = append(left, fmt.Sprintf("%d-%d", s.FromRevision, s.ToRevision)+map[bool]string{true: " kept"}[s.Kept])
@@ -114,9 +114,9 @@ func TestRetentionOfThePartialBackup(t *testing.T) {
 		require.NoError(t, w.target.Delete(t.Context(), unfinished.name()))
 		w.base = ""
 		w.head(50)
-		require.Equal(t, []string{"20-30", "40-50"}, prunePartial(t, target, time.Hour, fullAfter/2))
-		require.Equal(t, []string{"40-50"}, prunePartial(t, target, time.Hour, fullAfter))
-		require.Equal(t, []string{"40-50"}, prunePartial(t, target, time.Hour, 100*time.Hour))
+		require.Equal(t, []string{"20-30", "40-50"}, prunePartial(t, target, fullAfter/2))
+		require.Equal(t, []string{"40-50"}, prunePartial(t, target, fullAfter))
+		require.Equal(t, []string{"40-50"}, prunePartial(t, target, 100*time.Hour))
 	})
 	t.Run("the last state before a cut is kept", func(t *testing.T) {
 		target, _ := outage()
@@ -124,8 +124,8 @@ func TestRetentionOfThePartialBackup(t *testing.T) {
 		beginPartial(t, target, 55, format.CutGap+55)
 		w.segment(60, format.CutGap+60)
 		w.segment(200, format.CutGap+70)
-		require.Equal(t, []string{"40-50 kept"}, prunePartial(t, target, time.Hour, 0))
-		require.Equal(t, []string{"40-50 kept"}, prunePartial(t, target, time.Hour, 100*time.Hour))
+		require.Equal(t, []string{"40-50 kept"}, prunePartial(t, target, 0))
+		require.Equal(t, []string{"40-50 kept"}, prunePartial(t, target, 100*time.Hour))
 		require.Empty(t, withPartial(t, target).List().Lost, "the revisions of a cut have never existed")
 	})
 	t.Run("unless the main backup has it", func(t *testing.T) {
@@ -133,7 +133,7 @@ func TestRetentionOfThePartialBackup(t *testing.T) {
 		main.segment(45, 55)
 		w, _ := begin(t, target, 50, format.CutGap+55)
 		w.segment(200, format.CutGap+70)
-		require.Empty(t, prunePartial(t, target, time.Hour, 0))
+		require.Empty(t, prunePartial(t, target, 0))
 	})
 	t.Run("that of another meta cluster stays", func(t *testing.T) {
 		target, _ := outage()

@@ -179,7 +179,8 @@ func (f *restoreFlags) run(ctx context.Context, location string, out io.Writer) 
 	}
 	opts := f.opts
 	opts.Hypothetical = opts.DryRun && cli.IsTerminal(out)
-	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout()                                  // longer, so that meta can first name an unavailable member
+	// The timeout is longer, so that meta can first name an unavailable member.
+	opts.Out, opts.Timeout = out, 2*f.clusters.Timeout()
 	if id := service.ClusterIDOf(meta); from.MetaCluster != 0 && id != from.MetaCluster { // as after an import
 		fmt.Fprintf(out, "warning: the backup is of meta cluster %x, and this is %x\n", from.MetaCluster, id)
 	}
