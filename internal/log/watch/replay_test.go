@@ -25,6 +25,12 @@ func sharedReplays(t *testing.T, alone bool) {
 		const watchers, events, keys = 100, 30, 10
 		f := setup(t, Options{})
 		f.src.noKeys = !alone
+		// Reading history takes simulated time, and declining does not. So all keys are declined
+		// before a replay ends and starts the next, in whichever order the goroutines run.
+		f.src.replay = func(int64) error {
+			time.Sleep(time.Millisecond)
+			return nil
+		}
 		c := f.open()
 		for i := range watchers {
 			req := &pb.WatchCreateRequest{WatchId: int64(i), Key: fmt.Append(nil, "k", i%keys)}
@@ -71,8 +77,7 @@ func sharedReplays(t *testing.T, alone bool) {
 			want = 1 + keys
 		}
 		replays := f.src.count(func(f *fakeSource) int { return f.replays })
-		require.GreaterOrEqual(t, replays, want-1)
-		require.LessOrEqual(t, replays, want+1, "a late watcher may add one replay")
+		require.Equal(t, want, replays)
 	})
 }
 
