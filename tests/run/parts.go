@@ -52,7 +52,7 @@ var (
 var parts = []part{
 	{name: "quick", every: change, minutes: 4, tier: tier.Quick, mode: smallLogs},
 	{name: "ci", every: change, minutes: 13, tier: tier.CI},
-	{name: "ci-race", every: change, minutes: 3, tier: tier.Quick, mode: race, in: mostConcurrent},
+	{name: "ci-race", every: change, minutes: 2, tier: tier.Quick, mode: race, in: mostConcurrent},
 
 	{name: "race", every: night, minutes: 9, tier: tier.Quick, mode: race, in: slices.Concat(library, in{"cmd/metaetcd/internal/server"})},
 	{name: "race-library", every: week, minutes: 11, tier: tier.CI, mode: race, in: library},
