@@ -14,6 +14,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
@@ -28,41 +31,41 @@ const forceTimeout = 5 * time.Minute
 var errBackingOff = errors.New("etcd has just failed")
 
 // changePace lets a change that etcd refuses for a few seconds be tried at each look.
-var changePace = pace{longest: maxDelay}
+var changePace = pace{longest: child.MaxDelay}
 
-func (s *server) act(ctx context.Context, d decision, now situation) error {
-	if d.action.runs() {
+func (s *server) act(ctx context.Context, d rules.Decision, now rules.Situation) error {
+	if d.Action.Runs() {
 		if err := s.startOnData(now); err != nil {
 			return err
 		}
 	}
-	return s.setback.try(d.action, changePace, func() error { return s.change(ctx, d, now) })
+	return s.setback.try(d.Action, changePace, func() error { return s.change(ctx, d, now) })
 }
 
 // change does what a decision asks beyond running etcd.
-func (s *server) change(ctx context.Context, d decision, now situation) (err error) {
-	has := now.data
-	if d.action == force {
+func (s *server) change(ctx context.Context, d rules.Decision, now rules.Situation) (err error) {
+	has := now.Data
+	if d.Action == rules.Force {
 		return s.force(ctx, has)
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	switch via := s.clients[d.via.address]; d.action {
-	case found:
+	switch via := s.clients[d.Via.Address]; d.Action {
+	case rules.Found:
 		err = s.found(now)
-	case remove:
-		err = s.requestRemoval(ctx, d.via, now.servers, d.target)
-	case join:
-		err = s.join(ctx, d.via, now.servers, has)
-	case promote:
-		_, err = via.MemberPromote(ctx, d.target)
-	case readdress:
-		_, err = via.MemberUpdate(ctx, d.target, []string{s.address().peer})
-	case restart:
-		s.etcd.kill(errors.New("it hung, and was killed"))
-	case moveAside:
+	case rules.Remove:
+		err = s.requestRemoval(ctx, d.Via, now.Servers, d.Target)
+	case rules.Join:
+		err = s.join(ctx, d.Via, now.Servers, has)
+	case rules.Promote:
+		_, err = via.MemberPromote(ctx, d.Target)
+	case rules.Readdress:
+		_, err = via.MemberUpdate(ctx, d.Target, []string{s.address().Peer})
+	case rules.Restart:
+		s.etcd.Kill(errors.New("it hung, and was killed"))
+	case rules.MoveAside:
 		err = s.moveAside(has)
-	case discard:
+	case rules.Discard:
 		err = s.discard(now)
 	}
 	if errors.Is(err, rpctypes.ErrUnhealthy) {
@@ -75,60 +78,60 @@ func (s *server) change(ctx context.Context, d decision, now situation) (err err
 // startOnData starts etcd if it is due. If etcd has exited since the node last
 // observed it, the start waits for the next observation, because the decision has not
 // checked whether it may start.
-func (s *server) startOnData(now situation) error {
-	if now.etcd.started || !s.etcd.due() {
+func (s *server) startOnData(now rules.Situation) error {
+	if now.Etcd.Started || !s.etcd.Due() {
 		return nil
 	}
-	if now.isSole() && len(s.servers) > 1 && !now.data.ranAlone {
-		if err := now.data.markAlone(""); err != nil {
+	if now.IsSole() && len(s.servers) > 1 && !now.Data.RanAlone {
+		if err := datadir.MarkAlone(now.Data, ""); err != nil {
 			return err
 		}
 	}
-	s.lg.Info("starting etcd", zap.Uint64("committed_index", now.stored.index))
-	s.startEtcd(now.data)
+	s.lg.Info("starting etcd", zap.Uint64("committed_index", now.Stored.Index))
+	s.startEtcd(now.Data)
 	return nil
 }
 
-func (s *server) startEtcd(has data, flags ...string) {
+func (s *server) startEtcd(has rules.Data, flags ...string) {
 	s.closePlaceholder()
 	if s.httpSocket != "" {
 		_ = os.MkdirAll(filepath.Dir(s.httpSocket), 0o700) // A temporary directory may have been cleaned up.
 	}
-	s.etcd.start(s.etcdCommand(has, flags...))
+	s.etcd.Start(s.etcdCommand(has, flags...))
 }
 
 // prepare gets ready to start etcd without data.
-func (s *server) prepare(has data) error {
-	if !s.etcd.due() {
+func (s *server) prepare(has rules.Data) error {
+	if !s.etcd.Due() {
 		return errBackingOff
 	}
-	return s.disk.prepare(has)
+	return s.disk.Prepare(has)
 }
 
-func (s *server) found(now situation) error {
-	if err := s.prepare(now.data); err != nil {
+func (s *server) found(now rules.Situation) error {
+	if err := s.prepare(now.Data); err != nil {
 		return err
 	}
-	if now.ordered {
-		if err := now.data.markAlone(s.address().peer); err != nil {
+	if now.Ordered {
+		if err := datadir.MarkAlone(now.Data, s.address().Peer); err != nil {
 			return err
 		}
 	}
 	// With the token of an earlier founding, one returning directory could win an election.
-	s.startEtcd(now.data, "--initial-cluster-state=new", "--initial-cluster-token="+rand.Text())
+	s.startEtcd(now.Data, "--initial-cluster-state=new", "--initial-cluster-token="+rand.Text())
 	return nil
 }
 
 // join adds this server as a learner, and starts it. If it is interrupted, the next
 // step finds an identity without data, and removes it.
-func (s *server) join(ctx context.Context, q answer, all answers, has data) error {
+func (s *server) join(ctx context.Context, q rules.Answer, all rules.Answers, has rules.Data) error {
 	// A learner that cannot start would keep the others from joining.
 	if err := s.prepare(has); err != nil {
 		return err
 	}
 	var resp *clientv3.MemberAddResponse
 	err := s.reconfigure(q, all, func(via clientv3.Cluster) (err error) {
-		resp, err = via.MemberAddAsLearner(ctx, []string{s.address().peer})
+		resp, err = via.MemberAddAsLearner(ctx, []string{s.address().Peer})
 		return err
 	})
 	if err != nil {
@@ -140,7 +143,7 @@ func (s *server) join(ctx context.Context, q answer, all answers, has data) erro
 	for _, m := range resp.Members {
 		name := fmt.Sprintf("%x", m.ID)
 		if m.ID == resp.Member.ID {
-			name = s.address().host
+			name = s.address().Host
 		}
 		for _, url := range m.PeerURLs {
 			peers = append(peers, name+"="+url)
@@ -150,9 +153,9 @@ func (s *server) join(ctx context.Context, q answer, all answers, has data) erro
 	return nil
 }
 
-func (s *server) moveAside(has data) error {
-	s.etcd.stop(0)
-	to, err := has.moveAside()
+func (s *server) moveAside(has rules.Data) error {
+	s.etcd.Stop(0)
+	to, err := datadir.MoveAside(has)
 	if err != nil {
 		return err
 	}
@@ -160,29 +163,29 @@ func (s *server) moveAside(has data) error {
 	return nil
 }
 
-func (s *server) discard(now situation) error {
-	s.etcd.stop(0)
-	if err := now.data.discard(); err != nil || !now.ordered {
+func (s *server) discard(now rules.Situation) error {
+	s.etcd.Stop(0)
+	if err := datadir.Discard(now.Data); err != nil || !now.Ordered {
 		return err
 	}
-	return s.disk.order(data{}) // the order now means to found alone
+	return s.disk.Order(rules.Data{}) // the order now means to found alone
 }
 
 // force makes a member's server a cluster by itself. It may lack acknowledged
 // writes, and a clock that was rebuilt from it would reuse their revisions. So
 // before any process can reach it, force deletes a record, which marks the member
 // as damaged until it is cut. If force is interrupted, the order is still there.
-func (s *server) force(ctx context.Context, has data) error {
-	s.etcd.stop(stopTime)
-	if !s.etcd.due() {
+func (s *server) force(ctx context.Context, has rules.Data) error {
+	s.etcd.Stop(child.StopTime)
+	if !s.etcd.Due() {
 		return errBackingOff
 	}
-	if err := has.markAlone(s.address().peer); err != nil {
+	if err := datadir.MarkAlone(has, s.address().Peer); err != nil {
 		return err
 	}
-	socket := "unix://" + s.disk.own(".sock")
+	socket := "unix://" + s.disk.OwnFile(".sock")
 	s.startEtcd(has, "--force-new-cluster", "--listen-client-urls="+socket)
-	defer s.etcd.stop(stopTime)
+	defer s.etcd.Stop(child.StopTime)
 	client, err := configfile.Dialer{}.Dial(ctx, configfile.Cluster{Endpoints: []string{socket}})
 	if err != nil {
 		return err
@@ -193,10 +196,10 @@ func (s *server) force(ctx context.Context, has data) error {
 		_, err := client.Delete(once, format.KeyLock)
 		cancel()
 		if err == nil {
-			s.etcd.resetExits()
-			return s.disk.dropOrder()
+			s.etcd.ResetExits()
+			return s.disk.DropOrder()
 		}
-		if syncutil.Pause(ctx, quickInterval) != nil || !s.etcd.running() || time.Now().After(deadline) {
+		if syncutil.Pause(ctx, quickInterval) != nil || !s.etcd.Running() || time.Now().After(deadline) {
 			return err
 		}
 	}

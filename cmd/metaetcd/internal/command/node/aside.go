@@ -11,6 +11,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file has the commands that move a server's data aside, and back.
@@ -39,19 +41,19 @@ func (s *site) setAside(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	d := s.diskOf(c)
-	has := d.read()
+	has := d.Read()
 	switch {
-	case has.kind == noData && c.name == coordinatorName:
-		return fmt.Errorf("%s has no data; if only the node sees its tmpfs, restart the node to empty it", d.home())
-	case has.kind == noData || has.kind == unmounted:
-		return fmt.Errorf("%s has no data", d.home())
+	case has.Kind == rules.NoData && c.name == rules.CoordinatorName:
+		return fmt.Errorf("%s has no data; if only the node sees its tmpfs, restart the node to empty it", d.Home())
+	case has.Kind == rules.NoData || has.Kind == rules.Unmounted:
+		return fmt.Errorf("%s has no data", d.Home())
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "%s loses this server until it has rejoined, which needs a quorum of the others.\n", c.name)
 	if err := s.confirm.Ask(cmd.Context(), fmt.Sprintf("Empty the server of %s on %s?", c.name, s.host)); err != nil {
 		return err
 	}
-	if c.name == coordinatorName {
-		if err := has.discard(); err != nil {
+	if c.name == rules.CoordinatorName {
+		if err := datadir.Discard(has); err != nil {
 			return err
 		}
 		fmt.Fprintln(cmd.OutOrStdout(), "Deleted the coordinator's data.")
@@ -60,8 +62,8 @@ func (s *site) setAside(cmd *cobra.Command, args []string) error {
 	return moveAsideAndSay(cmd, has)
 }
 
-func moveAsideAndSay(cmd *cobra.Command, has data) error {
-	to, err := has.moveAside()
+func moveAsideAndSay(cmd *cobra.Command, has rules.Data) error {
+	to, err := datadir.MoveAside(has)
 	if err == nil {
 		fmt.Fprintf(cmd.OutOrStdout(), "Moved the data to %s.\n", to)
 	}
@@ -108,12 +110,12 @@ func (s *site) bringBack(cmd *cobra.Command, args []string) error {
 	if err := s.confirm.CheckPiped(cmd.Context()); err != nil {
 		return err
 	}
-	if has := d.read(); fileutil.Exist(has.member()) {
+	if has := d.Read(); fileutil.Exist(datadir.MemberDir(has)) {
 		if err := moveAsideAndSay(cmd, has); err != nil {
 			return err
 		}
 	}
-	if err := cmp.Or(d.dropOrder(), bringBack(aside)); err != nil {
+	if err := cmp.Or(d.DropOrder(), datadir.BringBack(aside)); err != nil {
 		return err
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "Brought back %s.\n", aside)
@@ -123,14 +125,14 @@ func (s *site) bringBack(cmd *cobra.Command, args []string) error {
 }
 
 // chooseAside returns the directory that is named, or else the only one.
-func chooseAside(d disk, named []string) (string, error) {
-	all := d.asides()
+func chooseAside(d datadir.Disk, named []string) (string, error) {
+	all := d.Asides()
 	fitting := slices.DeleteFunc(slices.Clone(all), func(path string) bool {
 		return len(named) > 0 && filepath.Base(path) != filepath.Base(named[0])
 	})
 	switch {
 	case len(all) == 0:
-		return "", fmt.Errorf("nothing was set aside in %s", d.home())
+		return "", fmt.Errorf("nothing was set aside in %s", d.Home())
 	case len(fitting) != 1:
 		return "", cli.Usagef("name one of these directories: %s", strings.Join(all, ", "))
 	}

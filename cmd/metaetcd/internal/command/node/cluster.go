@@ -18,34 +18,26 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
-const (
-	coordinatorName = "coordinator"
-	// changeTimeout limits a change of a member list.
-	changeTimeout = 10 * time.Second
-)
-
-// address is where a listed server is.
-type address struct {
-	host         string
-	client, peer string // URLs
-}
+// changeTimeout limits a change of a member list.
+const changeTimeout = 10 * time.Second
 
 // parseAddress takes an endpoint that has passed configfile's checks.
-func parseAddress(endpoint string) (address, error) {
+func parseAddress(endpoint string) (rules.Address, error) {
 	u, err := url.Parse(endpoint)
 	if err != nil || !strings.HasPrefix(u.Scheme, "http") {
-		return address{}, errors.New("a node needs endpoints with a host and a port")
+		return rules.Address{}, errors.New("a node needs endpoints with a host and a port")
 	}
 	port, _ := strconv.Atoi(u.Port())
 	if port == 65535 {
-		return address{}, errors.New("peers use the port after the endpoint's, and there is none after 65535")
+		return rules.Address{}, errors.New("peers use the port after the endpoint's, and there is none after 65535")
 	}
 	host := normalHost(u.Hostname())
 	at := func(port int) string { return u.Scheme + "://" + net.JoinHostPort(host, strconv.Itoa(port)) }
-	return address{host: host, client: at(port), peer: at(port + 1)}, nil
+	return rules.Address{Host: host, Client: at(port), Peer: at(port + 1)}, nil
 }
 
 func normalHost(host string) string {
@@ -60,12 +52,12 @@ type cluster struct {
 	name  string
 	spare bool
 	configfile.Cluster
-	servers []address // sorted
+	servers []rules.Address // sorted
 
 	probeTimeout time.Duration
 	silences     silences
 
-	clients map[address]*clientv3.Client // set by connect, like http
+	clients map[rules.Address]*clientv3.Client // set by connect, like http
 	http    *http.Client
 	outside *http.Client // reaches the own host as the others do
 }
@@ -78,7 +70,7 @@ func clustersOf(file *configfile.File) ([]*cluster, error) {
 		return nil, err
 	}
 	var all []*cluster
-	coordinator := configfile.Member{Name: coordinatorName, Cluster: file.Coordinator}
+	coordinator := configfile.Member{Name: rules.CoordinatorName, Cluster: file.Coordinator}
 	for i, m := range slices.Concat([]configfile.Member{coordinator}, file.Members, file.Spares) {
 		if !plainName.MatchString(m.Name) || slices.ContainsFunc(all, func(c *cluster) bool { return c.name == m.Name }) {
 			return nil, fmt.Errorf("a node cannot name a directory %q: each cluster needs its own name, of letters, digits and ._-", m.Name)
@@ -94,7 +86,7 @@ func clustersOf(file *configfile.File) ([]*cluster, error) {
 			}
 			c.servers = append(c.servers, a)
 		}
-		slices.SortFunc(c.servers, func(a, b address) int { return strings.Compare(a.client, b.client) })
+		slices.SortFunc(c.servers, func(a, b rules.Address) int { return strings.Compare(a.Client, b.Client) })
 		all = append(all, c)
 	}
 	return all, nil
@@ -102,14 +94,14 @@ func clustersOf(file *configfile.File) ([]*cluster, error) {
 
 // indexOf returns the position of a host's server, or -1.
 func (c *cluster) indexOf(host string) int {
-	return slices.IndexFunc(c.servers, func(a address) bool { return a.host == host })
+	return slices.IndexFunc(c.servers, func(a rules.Address) bool { return a.Host == host })
 }
 
 // list returns the endpoints, in the form that nodes compare.
 func (c *cluster) list() string {
 	var endpoints []string
 	for _, a := range c.servers {
-		endpoints = append(endpoints, a.client)
+		endpoints = append(endpoints, a.Client)
 	}
 	return strings.Join(endpoints, ",")
 }
@@ -144,9 +136,9 @@ func (c *cluster) connect(ctx context.Context, own, ownIP string) error {
 	dialer := configfile.Dialer{Options: []grpc.DialOption{
 		grpc.WithContextDialer(dial), grpc.WithConnectParams(grpc.ConnectParams{Backoff: soon, MinConnectTimeout: 2 * probeTimeout}),
 	}}
-	c.clients = map[address]*clientv3.Client{}
+	c.clients = map[rules.Address]*clientv3.Client{}
 	for _, a := range slices.Compact(slices.Clone(c.servers)) {
-		client, err := dialer.Dial(ctx, configfile.Cluster{Endpoints: []string{a.client}, Credentials: c.Credentials})
+		client, err := dialer.Dial(ctx, configfile.Cluster{Endpoints: []string{a.Client}, Credentials: c.Credentials})
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/observe/certexpiry"
 )
@@ -183,7 +184,7 @@ func (f *nodeFlags) newNode(ctx context.Context, serveArgs []string, output io.W
 	}
 	if f.serve {
 		n.serve = slices.Concat([]string{self, "serve", "--config=" + f.config}, serveArgs)
-		if _, err := try(ctx, slices.Concat(n.serve, []string{"--help"})); err != nil {
+		if _, err := child.Try(ctx, slices.Concat(n.serve, []string{"--help"})); err != nil {
 			return nil, cli.Usagef("the flags for serve: %w", err)
 		}
 	} else if len(serveArgs) > 0 {

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
@@ -42,16 +43,16 @@ func (s *site) dialMeta(ctx context.Context) (*connect.Clusters, error) {
 // askMembers finds out which coordinator the members record. It believes them only if
 // each has exactly one quorum, since an old copy of a member records an old coordinator.
 // It checks that before and after it reads, because a copy may come or go meanwhile.
-func (s *site) askMembers(ctx context.Context) verdict {
+func (s *site) askMembers(ctx context.Context) rules.Verdict {
 	lost := s.splitMembers(ctx)
 	if len(lost) > 0 {
-		return verdict{lost: lost}
+		return rules.Verdict{Lost: lost}
 	}
 	v := s.readVerdict(ctx)
-	if len(v.lost) == 0 {
-		v.lost = s.splitMembers(ctx)
+	if len(v.Lost) == 0 {
+		v.Lost = s.splitMembers(ctx)
 	}
-	v.known = len(v.lost) == 0
+	v.Known = len(v.Lost) == 0
 	return v
 }
 
@@ -59,7 +60,7 @@ func (s *site) askMembers(ctx context.Context) verdict {
 func (s *site) splitMembers(ctx context.Context) []string {
 	split := make([]string, len(s.clusters))
 	_ = syncutil.FanOutAll(len(split), func(i int) error {
-		if c := s.clusters[i]; c.name != coordinatorName && !c.spare && c.probe(ctx, -1).split() {
+		if c := s.clusters[i]; c.name != rules.CoordinatorName && !c.spare && c.probe(ctx, -1).Split() {
 			split[i] = c.name
 		}
 		return nil
@@ -69,21 +70,21 @@ func (s *site) splitMembers(ctx context.Context) []string {
 
 // readVerdict is askMembers without the search for copies. It goes by the topology,
 // because the file may have a member that has left, and lack a member that was added.
-func (s *site) readVerdict(ctx context.Context) verdict {
+func (s *site) readVerdict(ctx context.Context) rules.Verdict {
 	reading, cancel := context.WithTimeout(ctx, topologyTimeout)
 	defer cancel()
 	meta, err := s.dialMeta(reading)
 	if err != nil {
-		return verdict{lost: s.file.Names()}
+		return rules.Verdict{Lost: s.file.Names()}
 	}
 	defer func() { _ = meta.Close() }()
 	// meta.Topology would also wait for the coordinator, which is probably lost.
 	t, err := meta.Directory().Any(reading, directory.Search{})
 	if errors.Is(err, connect.ErrNoMetaCluster) {
-		return verdict{}
+		return rules.Verdict{}
 	}
 	if err != nil {
-		return verdict{lost: s.file.Names()}
+		return rules.Verdict{Lost: s.file.Names()}
 	}
 	for {
 		lost, err := lostOf(reading, meta, t)
@@ -91,9 +92,9 @@ func (s *site) readVerdict(ctx context.Context) verdict {
 			t = later.Record
 			continue
 		}
-		v := verdict{recorded: t.CoordinatorID, lost: lost}
+		v := rules.Verdict{Recorded: t.CoordinatorID, Lost: lost}
 		if len(lost) == 0 {
-			v.obstacle, v.remedy = describeObstacle(checkAdoption(ctx, meta, t))
+			v.Obstacle, v.Remedy = describeObstacle(checkAdoption(ctx, meta, t))
 		}
 		return v
 	}
@@ -167,7 +168,7 @@ func topologyOn(
 
 // becomeCoordinator makes the meta cluster adopt a coordinator that the nodes have
 // founded anew. done reports that the members record its cluster ID.
-func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done bool, err error) {
+func (s *server) becomeCoordinator(ctx context.Context, servers rules.Answers) (done bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
 	defer cancel()
 	meta, err := s.dialMeta(ctx)
@@ -182,12 +183,12 @@ func (s *server) becomeCoordinator(ctx context.Context, servers answers) (done b
 	if err != nil {
 		return false, fmt.Errorf("cannot read which coordinator the members record: %w; `metaetcd status` says what they need", err)
 	}
-	id, recorded := servers[s.self].clusterID, t.CoordinatorEndpoints()
+	id, recorded := servers[s.self].ClusterID, t.CoordinatorEndpoints()
 	if t.CoordinatorID == id {
 		return true, nil
 	}
-	if !servers.mayAdopt(id) {
-		s.chores.note(s.lg, because(wait, "this coordinator is new, and is adopted once a majority of its servers has joined"))
+	if !servers.MayAdopt(id) {
+		s.chores.note(s.lg, rules.Because(rules.Wait, "this coordinator is new, and is adopted once a majority of its servers has joined"))
 		return false, nil
 	}
 	unlisted := slices.DeleteFunc(slices.Clone(recorded), func(e string) bool { return slices.Contains(s.Endpoints, e) })

@@ -4,11 +4,19 @@
 // revisions, whose data can be rebuilt). The configuration file lists the servers of
 // each cluster.
 //
-// Every second, observe.go reads a server's disk and queries the other servers of its
-// cluster. decide.go chooses one action from those observations, and act.go carries
-// it out. For example, if a server's disk was wiped while the other two servers have
-// a quorum, successive actions remove its old raft ID, add it as a learner, and
-// promote it. docs/architecture/node.md gives the reasons for the rules.
+// Begin with the method step in server.go. Every second, observe.go reads a server's
+// disk and queries the other servers of its cluster. [rules.Decide] chooses one action
+// from those observations, and act.go carries it out. For example, if a server's disk
+// was wiped while the other two servers have a quorum, successive actions remove its
+// old raft ID, add it as a learner, and promote it. docs/architecture/node.md gives
+// the reasons for the rules.
+//
+// This package has the loops, the network and the subcommands, which command.go lists.
+// It builds on three packages:
+//
+//   - [rules] decides, without I/O.
+//   - [datadir] reads and changes a server's files.
+//   - [child] runs etcd and `metaetcd serve`.
 //
 // # Invariants
 //

@@ -1,15 +1,15 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
 
 	"go.etcd.io/etcd/server/v3/etcdmain"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
 )
 
 // This file finds the program that runs as etcd, and checks it.
@@ -29,7 +29,7 @@ var etcdVersion = regexp.MustCompile(`etcd Version: (\d+)\.(\d+)`)
 
 // checkEtcd lets etcd parse its flags, and checks its version.
 func checkEtcd(ctx context.Context, program, flags []string) error {
-	output, err := try(ctx, slices.Concat(program, []string{"--version"}))
+	output, err := child.Try(ctx, slices.Concat(program, []string{"--version"}))
 	if err != nil {
 		return fmt.Errorf("--etcd: %w", err)
 	}
@@ -41,19 +41,8 @@ func checkEtcd(ctx context.Context, program, flags []string) error {
 	if major < 3 || major == 3 && minor < 6 {
 		return fmt.Errorf("--etcd: %s is not etcd 3.6 or later", program[0])
 	}
-	if _, err := try(ctx, slices.Concat(program, flags, []string{"--version"})); err != nil {
+	if _, err := child.Try(ctx, slices.Concat(program, flags, []string{"--version"})); err != nil {
 		return fmt.Errorf("etcd-flags: %w", err)
 	}
 	return nil
-}
-
-// try runs a program to its end. The error has the first line of its output.
-func try(ctx context.Context, argv []string) (string, error) {
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env = childEnvironment()
-	output, err := cmd.CombinedOutput()
-	if first, _, _ := bytes.Cut(output, []byte("\n")); err != nil && len(first) > 0 {
-		return "", fmt.Errorf("%s (%w)", first, err)
-	}
-	return string(output), err
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
@@ -31,7 +32,7 @@ var flagName = regexp.MustCompile(`^[a-z][a-z0-9-]+$`)
 // ownSettings returns the flags that the node chooses for all servers of c.
 func ownSettings(file *configfile.File, c *cluster) ([]string, error) {
 	args := []string{"--log-level=warn", "--enable-grpc-gateway=false"}
-	if c.name != coordinatorName {
+	if c.name != rules.CoordinatorName {
 		limit := userRequestBytes
 		for _, text := range file.ServeValues("max-request-bytes") {
 			n, _ := strconv.Atoi(configfile.FlagValue("int", text)) // serve reports a wrong value
@@ -103,12 +104,12 @@ func (s *server) listenURL(url string) string {
 
 // etcdCommand returns the command line for running on existing data. Should that
 // vanish, etcd fails, and founds nothing. more may override the flags.
-func (s *server) etcdCommand(has data, more ...string) []string {
+func (s *server) etcdCommand(has rules.Data, more ...string) []string {
 	me := s.address()
 	return slices.Concat(s.program, []string{
-		"--name=" + me.host, "--data-dir=" + has.dir,
-		"--advertise-client-urls=" + me.client,
-		"--listen-peer-urls=" + s.listenURL(me.peer), "--initial-advertise-peer-urls=" + me.peer,
-		"--initial-cluster=" + me.host + "=" + me.peer, "--initial-cluster-state=existing",
+		"--name=" + me.Host, "--data-dir=" + has.Dir,
+		"--advertise-client-urls=" + me.Client,
+		"--listen-peer-urls=" + s.listenURL(me.Peer), "--initial-advertise-peer-urls=" + me.Peer,
+		"--initial-cluster=" + me.Host + "=" + me.Peer, "--initial-cluster-state=existing",
 	}, s.clientListeners(), s.settings, more)
 }

@@ -19,6 +19,9 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
@@ -43,8 +46,8 @@ func idleServer(t *testing.T) *server {
 		require.NoError(t, err)
 		return "http://" + free
 	}
-	at := func() address { return address{host: "127.0.0.1", client: url(), peer: url()} }
-	c := &cluster{name: "ash", servers: []address{at(), at()}, probeTimeout: probeTimeout}
+	at := func() rules.Address { return rules.Address{Host: "127.0.0.1", Client: url(), Peer: url()} }
+	c := &cluster{name: "ash", servers: []rules.Address{at(), at()}, probeTimeout: probeTimeout}
 	require.NoError(t, c.connect(t.Context(), "", ""))
 	t.Cleanup(c.close)
 	n := &node{site: &site{host: "127.0.0.1", listenIP: "127.0.0.1", dir: t.TempDir()}, metrics: newMetrics()}
@@ -63,57 +66,59 @@ func TestNodeCanReadAnOrderWhateverTheUmask(t *testing.T) {
 	s := idleServer(t)
 	defer syscall.Umask(syscall.Umask(0o077))
 	require.NoError(t, s.makeOwnDir())
-	writeFile(t, s.disk.own(".force"), "an order that the node could not read")
-	require.NoError(t, s.disk.order(x1))
+	nodetest.WriteFile(t, s.disk.OwnFile(".force"), "an order that the node could not read")
+	require.NoError(t, s.disk.Order(x1))
 	asService(func() {
-		require.Equal(t, x1.identity(), orderOf(t, s.disk))
-		require.NoError(t, s.disk.dropOrder())
+		order, err := s.disk.Ordered()
+		require.NoError(t, err)
+		require.Equal(t, datadir.Identity(x1), order)
+		require.NoError(t, s.disk.DropOrder())
 	})
 }
 
 func TestUnreadableOrderIsReported(t *testing.T) {
 	s := idleServer(t)
-	require.NoError(t, os.MkdirAll(s.disk.own(".force"), 0o700))
-	require.True(t, s.step(t.Context()).stuck)
+	require.NoError(t, os.MkdirAll(s.disk.OwnFile(".force"), 0o700))
+	require.True(t, s.step(t.Context()).Stuck)
 	require.Contains(t, readyzOf(s.node), "cannot read the order")
 
-	now := seen(x1, whole)
-	now.etcd.started = true
-	now.faults.order = fs.ErrPermission
-	require.Equal(t, run, decide(now).action, "a healthy server keeps running")
+	now := nodetest.Seen(x1, whole)
+	now.Etcd.Started = true
+	now.Faults.Order = fs.ErrPermission
+	require.Equal(t, rules.Run, rules.Decide(now).Action, "a healthy server keeps running")
 }
 
 func TestDiskWithTheWrongOwnerIsReported(t *testing.T) {
 	defer syscall.Umask(syscall.Umask(0o022))
 	s := idleServer(t)
-	require.NoError(t, os.MkdirAll(filepath.Join(s.disk.home(), "lost+found"), 0o755))
-	require.NoError(t, os.Chmod(s.disk.home(), 0o555))
-	asService(func() { assert.True(t, s.step(t.Context()).stuck) })
-	assert.Contains(t, readyzOf(s.node), "may not write to "+s.disk.home())
-	require.NoError(t, os.Chmod(s.disk.home(), 0o777))
-	asService(func() { require.False(t, s.step(t.Context()).stuck) })
+	require.NoError(t, os.MkdirAll(filepath.Join(s.disk.Home(), "lost+found"), 0o755))
+	require.NoError(t, os.Chmod(s.disk.Home(), 0o555))
+	asService(func() { assert.True(t, s.step(t.Context()).Stuck) })
+	assert.Contains(t, readyzOf(s.node), "may not write to "+s.disk.Home())
+	require.NoError(t, os.Chmod(s.disk.Home(), 0o777))
+	asService(func() { require.False(t, s.step(t.Context()).Stuck) })
 }
 
 func TestUnusableCertificateEndsReadiness(t *testing.T) {
 	s := idleServer(t)
-	require.False(t, s.step(t.Context()).stuck)
+	require.False(t, s.step(t.Context()).Stuck)
 	missing := filepath.Join(s.dir, "clusters.pem")
 	s.Endpoints = []string{"https://" + s.host}
 	s.Credentials = configfile.Credentials{CACert: missing, Cert: missing, Key: missing}
 	observed, err := s.observe(t.Context())
 	require.NoError(t, err)
 
-	now := seen(x1, whole)
-	now.etcd.started = true
-	now.faults = observed.faults
-	s.servers[0] = now.me()
-	s.publish(now, decide(now))
+	now := nodetest.Seen(x1, whole)
+	now.Etcd.Started = true
+	now.Faults = observed.Faults
+	s.servers[0] = now.Me()
+	s.publish(now, rules.Decide(now))
 	require.True(t, s.health().ready, "it still votes")
 	require.True(t, s.health().stuck)
 	require.Contains(t, readyzOf(s.node), "[-]ash failed: new TLS connections fail (open "+missing)
 
-	now.faults.keyPair = nil // only the trust file is unreadable, which etcd has loaded already
-	s.publish(now, decide(now))
+	now.Faults.KeyPair = nil // only the trust file is unreadable, which etcd has loaded already
+	s.publish(now, rules.Decide(now))
 	require.True(t, s.health().stuck)
 	require.Contains(t, readyzOf(s.node), "[+]ash ok")
 }
@@ -127,7 +132,7 @@ func TestCertificateOfAnotherHostRefusesClients(t *testing.T) {
 		s.Credentials = configfile.Credentials{Cert: files.CertFile, Key: files.KeyFile}
 		now, err := s.observe(t.Context())
 		require.NoError(t, err)
-		s.publish(now, decide(now))
+		s.publish(now, rules.Decide(now))
 		require.Equal(t, refuses, s.health().refuses, host)
 	}
 }
@@ -136,7 +141,7 @@ func TestForgetNamesTheStepThatTimesOut(t *testing.T) {
 	s := idleServer(t)
 	expired, cancel := context.WithDeadline(t.Context(), time.Now())
 	defer cancel()
-	err := s.removeMember(expired, answers{{address: s.servers[1]}}, 1)
+	err := s.removeMember(expired, rules.Answers{{Address: s.servers[1]}}, 1)
 	require.ErrorContains(t, err, "timed out while removing the server through 127.0.0.1: no response")
 }
 

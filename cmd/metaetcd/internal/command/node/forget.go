@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -36,13 +37,13 @@ returns at the same address needs no command.`,
 // forget removes what it can, and returns the reasons for the rest.
 func (s *site) forget(cmd *cobra.Command, args []string) error {
 	host := normalHost(args[0])
-	isOnHost := func(m raftMember) bool {
+	isOnHost := func(m rules.RaftMember) bool {
 		return slices.ContainsFunc(m.PeerURLs, func(text string) bool {
 			u, err := url.Parse(text)
 			return err == nil && normalHost(u.Hostname()) == host
 		})
 	}
-	seen := make([]answers, len(s.clusters))
+	seen := make([]rules.Answers, len(s.clusters))
 	_ = syncutil.FanOutAll(len(seen), func(i int) error {
 		seen[i] = s.clusters[i].probe(cmd.Context(), -1)
 		return nil
@@ -53,17 +54,17 @@ func (s *site) forget(cmd *cobra.Command, args []string) error {
 		errs     []error
 	)
 	for i, c := range s.clusters {
-		quorums := seen[i].quorums().where(func(a answer) bool { return a.host != host })
+		quorums := seen[i].Quorums().Where(func(a rules.Answer) bool { return a.Host != host })
 		if len(quorums) == 0 {
 			errs = append(errs, fmt.Errorf("%s has no quorum on other hosts", c.name))
 			continue
 		}
 		q := quorums[0]
-		switch leaving, listed := q.members.find(isOnHost); {
-		case quorums.split():
+		switch leaving, listed := q.Members.Find(isOnHost); {
+		case quorums.Split():
 			errs = append(errs, fmt.Errorf("%s has several quorums, on %s: see `metaetcd node status`", c.name, quorums))
 		case !listed:
-		case !seen[i].canSpare(q, leaving):
+		case !seen[i].CanSpare(q, leaving):
 			errs = append(errs, fmt.Errorf("%s would lose its quorum", c.name))
 		default:
 			names = append(names, c.name)
@@ -89,14 +90,14 @@ func (s *site) forget(cmd *cobra.Command, args []string) error {
 }
 
 // removeMember waits out the seconds for which etcd distrusts a new connection.
-func (c *cluster) removeMember(ctx context.Context, quorums answers, id uint64) error {
+func (c *cluster) removeMember(ctx context.Context, quorums rules.Answers, id uint64) error {
 	via := quorums[0]
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for {
 		err := c.requestRemoval(ctx, via, quorums, id)
 		if !errors.Is(err, rpctypes.ErrUnhealthy) || syncutil.Pause(ctx, interval) != nil {
-			return connect.TimedOut("removing the server through "+via.host, connect.FixedTimeoutAdvice, err)
+			return connect.TimedOut("removing the server through "+via.Host, connect.FixedTimeoutAdvice, err)
 		}
 	}
 }

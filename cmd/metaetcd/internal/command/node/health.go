@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -30,22 +31,22 @@ type health struct {
 	voters  int // the listed servers of its cluster that are ready
 	aside   int
 	why     string
-	servers answers
+	servers rules.Answers
 	expires time.Time
 }
 
-func (s *server) publish(now situation, d decision) {
-	h := &health{stuck: d.stuck, why: d.message(), aside: now.aside, servers: now.servers, expires: time.Now().Add(stallTime)}
-	h.refuses = now.faults.keyPair != nil
-	if d.action == force {
+func (s *server) publish(now rules.Situation, d rules.Decision) {
+	h := &health{stuck: d.Stuck, why: d.Message(), aside: now.Aside, servers: now.Servers, expires: time.Now().Add(stallTime)}
+	h.refuses = now.Faults.KeyPair != nil
+	if d.Action == rules.Force {
 		h.expires = h.expires.Add(forceTimeout)
 	}
-	for _, a := range now.quorums() {
-		me, _ := a.members.byID(now.data.memberID)
+	for _, a := range now.Quorums() {
+		me, _ := a.Members.ByID(now.Data.MemberID)
 		h.learner = me.IsLearner
-		if m, _ := a.members.byID(a.memberID); m.isAt(a.address) {
+		if m, _ := a.Members.ByID(a.MemberID); m.IsAt(a.Address) {
 			h.voters++
-			h.ready = h.ready || a.address == s.address() && d.action == run
+			h.ready = h.ready || a.Address == s.address() && d.Action == rules.Run
 		}
 	}
 	s.published.Store(h)
@@ -53,14 +54,14 @@ func (s *server) publish(now situation, d decision) {
 }
 
 // stalled stands in for the decision of a step that does not end.
-var stalled = because(wait, "the node has not been able to look at this server for a minute").
-	stuckUntil("check whether its disk hangs, and replace that or restart the host")
+var stalled = rules.Because(rules.Wait, "the node has not been able to look at this server for a minute").
+	StuckUntil("check whether its disk hangs, and replace that or restart the host")
 
 // health returns what publish has last stored, unless that is too old to mean anything.
 func (s *server) health() *health {
 	h := s.published.Load()
 	if time.Now().After(h.expires) {
-		return &health{stuck: true, why: stalled.message(), aside: h.aside, expires: h.expires}
+		return &health{stuck: true, why: stalled.Message(), aside: h.aside, expires: h.expires}
 	}
 	return h
 }
@@ -91,7 +92,7 @@ func newMetrics() metrics {
 // newSetback returns a setback for one loop of a cluster's server.
 func (m metrics) newSetback(cluster string) setback {
 	failing := m.failing.MustCurryWith(prometheus.Labels{"etcd": cluster})
-	failing.WithLabelValues(string(defragment)) // so that the metric exists before the first failure
+	failing.WithLabelValues(string(rules.Defragment)) // so that the metric exists before the first failure
 	return setback{failing: failing}
 }
 

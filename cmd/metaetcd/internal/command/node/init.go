@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -33,12 +34,12 @@ func (s *site) initialize(cmd *cobra.Command, _ []string) error {
 	own := s.own()
 	err := syncutil.FanOut(cmd.Context(), len(own), func(ctx context.Context, i int) error {
 		c := own[i]
-		has := s.diskOf(c).read()
-		switch holders := c.probe(ctx, -1).where(func(a answer) bool { return a.clusterID != 0 }); {
-		case has.kind == unreadable:
-			return fmt.Errorf("cannot read the data of %s: %s", c.name, has.flaw)
-		case has.kind == hasLog || has.kind == noLog:
-			return fmt.Errorf("%s exists already, in %s; just start the node", c.name, has.dir)
+		has := s.diskOf(c).Read()
+		switch holders := c.probe(ctx, -1).Where(func(a rules.Answer) bool { return a.ClusterID != 0 }); {
+		case has.Kind == rules.Unreadable:
+			return fmt.Errorf("cannot read the data of %s: %s", c.name, has.Flaw)
+		case has.Kind == rules.HasLog || has.Kind == rules.NoLog:
+			return fmt.Errorf("%s exists already, in %s; just start the node", c.name, has.Dir)
 		case len(holders) > 0:
 			return fmt.Errorf("%s exists already, on %s; just start the node", c.name, holders)
 		}
@@ -51,7 +52,7 @@ func (s *site) initialize(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	for _, c := range own {
-		if err := s.diskOf(c).order(data{}); err != nil {
+		if err := s.diskOf(c).Order(rules.Data{}); err != nil {
 			return err
 		}
 	}

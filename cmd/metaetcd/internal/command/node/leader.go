@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -38,12 +39,12 @@ func (s *server) lead(ctx context.Context) {
 		if time.Now().After(h.expires) {
 			s.chores.note(s.lg, stalled)
 		}
-		if s.name != coordinatorName || !h.ready || !s.leads(ctx) {
+		if s.name != rules.CoordinatorName || !h.ready || !s.leads(ctx) {
 			recorded, delay = 0, 0
 			s.choreStuck.Store(false)
 			continue
 		}
-		id := h.servers[s.self].clusterID
+		id := h.servers[s.self].ClusterID
 		if id == recorded {
 			continue
 		}
@@ -54,7 +55,7 @@ func (s *server) lead(ctx context.Context) {
 		delay = nextDelay(delay, err)
 		s.choreStuck.Store(err != nil)
 		if err != nil && ctx.Err() == nil {
-			s.chores.note(s.lg, decision{action: run, why: err.Error(), stuck: true}) // the error names the remedy
+			s.chores.note(s.lg, rules.Decision{Action: rules.Run, Why: err.Error(), Stuck: true}) // the error names the remedy
 		}
 	}
 }
@@ -73,5 +74,5 @@ func nextDelay(last time.Duration, err error) time.Duration {
 
 func (s *server) leads(ctx context.Context) bool {
 	status, err := s.askStatus(ctx, s.address())
-	return err == nil && isLeader(status)
+	return err == nil && rules.IsLeader(status)
 }

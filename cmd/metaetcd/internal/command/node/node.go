@@ -18,6 +18,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
@@ -40,10 +42,10 @@ type node struct {
 // addServer checks the node's server of c, and adds it.
 func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error {
 	for i, a := range c.servers {
-		if c.indexOf(a.host) != i {
-			return fmt.Errorf("two endpoints name %s, but a node runs one server of each cluster", a.host)
+		if c.indexOf(a.Host) != i {
+			return fmt.Errorf("two endpoints name %s, but a node runs one server of each cluster", a.Host)
 		}
-		if c.Secure() != strings.HasPrefix(a.client, "https:") {
+		if c.Secure() != strings.HasPrefix(a.Client, "https:") {
 			return errors.New("its endpoints mix http:// and https://")
 		}
 	}
@@ -71,11 +73,8 @@ func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error 
 	return nil
 }
 
-func (n *node) newChild(name string, lg *zap.Logger) *child {
-	return &child{
-		name: name, output: n.output, lg: lg, exits: n.metrics.exits.WithLabelValues(name),
-		longestDelay: maxDelay, environment: etcdEnvironment,
-	}
+func (n *node) newChild(name string, lg *zap.Logger) *child.Program {
+	return child.New(name, n.output, lg, n.metrics.exits.WithLabelValues(name))
 }
 
 // checkCertificate verifies the certificate as the server's peers and clients will.
@@ -140,7 +139,7 @@ func (n *node) checkPorts() error {
 	}
 	for _, s := range n.local {
 		me := s.address()
-		ports = append(ports, port{s.name, s.bindAddress(me.client)}, port{"the peers of " + s.name, s.bindAddress(me.peer)})
+		ports = append(ports, port{s.name, s.bindAddress(me.Client)}, port{"the peers of " + s.name, s.bindAddress(me.Peer)})
 		addURLs("the etcd flag listen-metrics-urls of "+s.name, s.metricsURLs())
 	}
 	for _, address := range n.probes {
@@ -193,7 +192,7 @@ func (n *node) run(ctx context.Context, lg *zap.Logger) error {
 		wg.Go(func() { s.supervise(servers) })
 		wg.Go(func() { s.lead(ctx) })
 		wg.Go(func() { s.keepUp(ctx) })
-		if s.name == coordinatorName {
+		if s.name == rules.CoordinatorName {
 			wg.Go(func() { s.checkSyncs(ctx) })
 		}
 	}

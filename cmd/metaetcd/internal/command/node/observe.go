@@ -7,6 +7,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file gathers the situation of a server.
@@ -14,8 +17,8 @@ import (
 // memory is what a server carries from one look to the next. A node that restarts loses
 // it, and then only waits longer.
 type memory struct {
-	stored      stored
-	lastData    data
+	stored      rules.Stored
+	lastData    rules.Data
 	answered    bool // the current etcd has
 	askedBefore bool // the last look needed the members
 
@@ -43,71 +46,71 @@ func (s *streak) length() time.Duration {
 }
 
 // remember notes what the next situation has to know about a decision.
-func (m *memory) remember(d decision) {
-	m.resetPending.update(d.resetPending)
-	if d.action == wait || d.action == force { // an etcd that is kept down has not failed to get a quorum
+func (m *memory) remember(d rules.Decision) {
+	m.resetPending.update(d.ResetPending)
+	if d.Action == rules.Wait || d.Action == rules.Force { // an etcd that is kept down has not failed to get a quorum
 		m.leaderless.update(false)
 	}
 }
 
 // observe returns the situation, which is complete even if there is an error.
-func (s *server) observe(ctx context.Context) (situation, error) {
+func (s *server) observe(ctx context.Context) (rules.Situation, error) {
 	// The disk comes first: a member list that is read later has every identity in it.
 	has, started := s.readDisk()
-	order, orderErr := s.disk.ordered()
-	now := situation{
-		name: s.name, coordinator: s.name == coordinatorName, self: s.self,
-		data: has, aside: len(s.disk.asides()), ordered: order == has.identity(),
-		leaderless: s.leaderless.length(),
+	order, orderErr := s.disk.Ordered()
+	now := rules.Situation{
+		Name: s.name, Coordinator: s.name == rules.CoordinatorName, Self: s.self,
+		Data: has, Aside: len(s.disk.Asides()), Ordered: order == datadir.Identity(has),
+		Leaderless: s.leaderless.length(),
 	}
-	host := s.address().host
-	now.faults = hostFaults{order: orderErr, keyPair: s.checkKeyPair(host), certificate: s.checkCertificate(host)}
+	host := s.address().Host
+	now.Faults = rules.HostFaults{Order: orderErr, KeyPair: s.checkKeyPair(host), Certificate: s.checkCertificate(host)}
 	if !started {
-		now.faults.unwritable = s.disk.unwritable(has)
+		now.Faults.Unwritable = s.disk.Unwritable(has)
 	}
 	err := s.standIn(now, started)
-	now.stored = s.stored
+	now.Stored = s.stored
 	s.askAround(ctx, &now)
 
-	own, hasQuorum := now.own(), len(now.quorums()) > 0
-	s.answered = started && (s.answered || own.state == running)
-	if own.quorum && s.etcd.isStable() {
-		s.etcd.resetExits()
+	own, hasQuorum := now.Own(), len(now.Quorums()) > 0
+	s.answered = started && (s.answered || own.State == rules.Running)
+	if own.Quorum && s.etcd.IsStable() {
+		s.etcd.ResetExits()
 	}
-	now.etcd = s.etcd.condition()
-	now.etcd.started = started
-	now.etcd.unresponsiveFor = s.unresponsiveFor.update(s.answered && os.IsTimeout(own.err))
-	now.leaderless = s.leaderless.update(has.kind == hasLog && !hasQuorum)
-	now.resetPending = s.resetPending.length()
-	now.unready = s.unready.update(!own.quorum)
+	now.Etcd = s.etcd.Condition()
+	now.Etcd.Started = started
+	now.Etcd.UnresponsiveFor = s.unresponsiveFor.update(s.answered && os.IsTimeout(own.Err))
+	now.Leaderless = s.leaderless.update(has.Kind == rules.HasLog && !hasQuorum)
+	now.ResetPending = s.resetPending.length()
+	now.Unready = s.unready.update(!own.Quorum)
 
 	// The node's own files go once they have served.
-	if has.kind == hasLog && !has.unused {
-		err = errors.Join(err, has.settle())
+	if has.Kind == rules.HasLog && !has.Unused {
+		err = errors.Join(err, datadir.Settle(has))
 	}
-	if has.ranAlone && own.quorum && len(own.members.voters()) > 1 {
-		now.data.ranAlone, now.data.allowed = false, false
-		err = errors.Join(err, has.endAlone())
+	if has.RanAlone && own.Quorum && len(own.Members.Voters()) > 1 {
+		now.Data.RanAlone, now.Data.Allowed = false, false
+		err = errors.Join(err, datadir.EndAlone(has))
 	}
-	if order != "" && has.kind != unreadable && (!now.ordered || hasQuorum && !now.isHalfForced()) {
-		now.ordered = false
-		err = errors.Join(err, s.disk.dropOrder())
+	if order != "" && has.Kind != rules.Unreadable && (!now.Ordered || hasQuorum && !now.IsHalfForced()) {
+		now.Ordered = false
+		err = errors.Join(err, s.disk.DropOrder())
 	}
 	return now, err
 }
 
 // readDisk reads the data, and stops an etcd whose data has vanished under it.
-func (s *server) readDisk() (has data, started bool) {
-	started = s.etcd.running() // first, so that an etcd that is down has written all that it will
-	has = s.disk.read()
-	if has.unused && !started { // A cluster's first server would never learn that it is a voter.
-		has = data{dir: has.dir, starting: true}
+func (s *server) readDisk() (has rules.Data, started bool) {
+	started = s.etcd.Running() // first, so that an etcd that is down has written all that it will
+	has = s.disk.Read()
+	if has.Unused && !started { // A cluster's first server would never learn that it is a voter.
+		has = rules.Data{Dir: has.Dir, Starting: true}
 	}
-	if has.isGone() {
-		s.etcd.stop(0)
+	if has.IsGone() {
+		s.etcd.Stop(0)
 		started = false
-		if s.lastData.kind != noData {
-			s.etcd.resetExits()
+		if s.lastData.Kind != rules.NoData {
+			s.etcd.ResetExits()
 		}
 	}
 	s.lastData = has
@@ -116,87 +119,87 @@ func (s *server) readDisk() (has data, started bool) {
 
 // standIn keeps a placeholder on the peer port while etcd is down, and makes it tell
 // the truth about the data.
-func (s *server) standIn(now situation, started bool) (err error) {
+func (s *server) standIn(now rules.Situation, started bool) (err error) {
 	says := heldWord
 	switch {
-	case now.data.kind == noData && now.ordered:
+	case now.Data.Kind == rules.NoData && now.Ordered:
 		says = foundingWord
-	case now.data.kind == noData:
+	case now.Data.Kind == rules.NoData:
 		says = emptyWord
 	}
-	if p := s.placeholder; p != nil && (p.says != says || p.has != now.data) {
+	if p := s.placeholder; p != nil && (p.says != says || p.has != now.Data) {
 		s.closePlaceholder()
 	}
 	if started || s.placeholder != nil {
 		return nil
 	}
-	s.stored = stored{}
-	if now.data.kind == hasLog {
-		now.data.removeCopies()
-		if err := now.data.installReceived(s.lg); err != nil {
+	s.stored = rules.Stored{}
+	if now.Data.Kind == rules.HasLog {
+		datadir.RemoveCopies(now.Data)
+		if err := datadir.InstallReceived(now.Data, s.lg); err != nil {
 			return err
 		}
-		s.stored = now.data.readStored()
+		s.stored = datadir.ReadStored(now.Data)
 	}
-	s.placeholder, err = s.newPlaceholder(says, now.data)
+	s.placeholder, err = s.newPlaceholder(says, now.Data)
 	return err
 }
 
 // askAround asks the servers and, if the decision may depend on them, the members. The
 // members come first, because they are slow, and the servers' answers must be fresh.
-func (s *server) askAround(ctx context.Context, now *situation) {
+func (s *server) askAround(ctx context.Context, now *rules.Situation) {
 	if !s.askedBefore {
 		s.askServers(ctx, now)
 	}
-	if s.askedBefore || now.asksMembers() {
-		now.verdict = s.askMembers(ctx)
+	if s.askedBefore || now.AsksMembers() {
+		now.Verdict = s.askMembers(ctx)
 		s.askServers(ctx, now)
 	}
-	s.askedBefore = now.asksMembers()
+	s.askedBefore = now.AsksMembers()
 }
 
 // askServers asks the listed servers, and the placeholder.
-func (s *server) askServers(ctx context.Context, now *situation) {
+func (s *server) askServers(ctx context.Context, now *rules.Situation) {
 	var wg sync.WaitGroup
 	p := s.placeholder
 	if p != nil && s.listenIP != s.host { // otherwise the address is this machine's own
-		wg.Go(func() { now.taken = s.isTaken(ctx, p) })
+		wg.Go(func() { now.Taken = s.isTaken(ctx, p) })
 	}
-	now.servers = s.probe(ctx, s.self)
+	now.Servers = s.probe(ctx, s.self)
 	s.askRemovals(ctx, now)
-	if now.data.kind == noData {
-		now.room = s.askRoom(ctx, now.servers.quorums())
+	if now.Data.Kind == rules.NoData {
+		now.Room = s.askRoom(ctx, now.Servers.Quorums())
 	}
 	wg.Wait()
 	if p != nil {
-		now.listened, now.callers = p.calls()
+		now.Listened, now.Callers = p.calls()
 	}
 }
 
 // askRoom returns the room to join, or zero if none of the servers tells the size of its database.
-func (s *server) askRoom(ctx context.Context, quorums answers) room {
+func (s *server) askRoom(ctx context.Context, quorums rules.Answers) rules.Room {
 	for _, q := range quorums {
-		if status, err := s.askStatus(ctx, q.address); err == nil {
-			return roomToJoin(status.DbSize, s.disk.free())
+		if status, err := s.askStatus(ctx, q.Address); err == nil {
+			return rules.RoomToJoin(status.DbSize, s.disk.Free())
 		}
 	}
-	return room{}
+	return rules.Room{}
 }
 
 // askRemovals asks each quorum of our cluster that lacks us whom of our side it has
 // removed. It asks our own etcd the same about theirs, since s.stored dates from its start.
-func (s *server) askRemovals(ctx context.Context, now *situation) {
-	ours := now.members().ids()
-	if !slices.Contains(ours, now.data.memberID) {
-		ours = append(ours, now.data.memberID)
+func (s *server) askRemovals(ctx context.Context, now *rules.Situation) {
+	ours := now.Members().IDs()
+	if !slices.Contains(ours, now.Data.MemberID) {
+		ours = append(ours, now.Data.MemberID)
 	}
-	for i, q := range now.servers {
-		if !q.quorum || q.clusterID != now.data.clusterID || q.members.has(now.data.memberID) {
+	for i, q := range now.Servers {
+		if !q.Quorum || q.ClusterID != now.Data.ClusterID || q.Members.Has(now.Data.MemberID) {
 			continue
 		}
-		now.servers[i].removed = s.removedAmong(ctx, q, ours)
-		if own := now.own(); own.state == running {
-			now.stored.removed = slices.Concat(now.stored.removed, s.removedAmong(ctx, own, q.members.ids()))
+		now.Servers[i].Removed = s.removedAmong(ctx, q, ours)
+		if own := now.Own(); own.State == rules.Running {
+			now.Stored.Removed = slices.Concat(now.Stored.Removed, s.removedAmong(ctx, own, q.Members.IDs()))
 		}
 	}
 }
@@ -205,8 +208,8 @@ func (s *server) askRemovals(ctx context.Context, now *situation) {
 // that plays its part.
 func (s *server) isTaken(ctx context.Context, p *placeholder) bool {
 	a, err := s.askPeer(ctx, s.outside, s.address())
-	if a.state == running {
-		return a.memberID != 0 // an outdated DNS record can lead to a server that has another address
+	if a.State == rules.Running {
+		return a.MemberID != 0 // an outdated DNS record can lead to a server that has another address
 	}
-	return err == nil && a.nonce != p.nonce
+	return err == nil && a.Nonce != p.nonce
 }

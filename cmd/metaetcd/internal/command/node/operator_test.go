@@ -8,13 +8,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
-// positionsOf takes answers as seen does, and a committed index for each.
+// positionsOf takes answers as nodetest.Seen does, and a committed index for each.
 func positionsOf(servers string, committed ...uint64) (all []position) {
-	for i, a := range seen(none, servers).servers {
-		m, _ := a.members.byID(a.memberID)
-		all = append(all, position{answer: a, committed: committed[i], learner: m.IsLearner})
+	for i, a := range nodetest.Seen(rules.Data{}, servers).Servers {
+		m, _ := a.Members.ByID(a.MemberID)
+		all = append(all, position{Answer: a, committed: committed[i], learner: m.IsLearner})
 	}
 	return all
 }
@@ -64,19 +67,21 @@ func TestStatusRows(t *testing.T) {
 		}
 		return hosts
 	}
-	require.Equal(t, "abc", well(rowsOf("ash", positionsOf(whole, 5, 5, 5), verdict{})))
-	require.Equal(t, "abc", well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), verdict{known: true, recorded: 'x'})))
-	require.Empty(t, well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), verdict{known: true, recorded: 'y'})), "it is not adopted")
-	require.Empty(t, well(rowsOf("ash", positionsOf("x! 1a 2b 3z, x! 1a 2b 3z", 5, 5), verdict{})), "a voter is not listed")
+	require.Equal(t, "abc", well(rowsOf("ash", positionsOf(whole, 5, 5, 5), rules.Verdict{})))
+	require.Equal(t, "abc", well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), rules.Verdict{Known: true, Recorded: 'x'})))
+	another := rules.Verdict{Known: true, Recorded: 'y'}
+	require.Empty(t, well(rowsOf("coordinator", positionsOf(whole, 5, 5, 5), another)), "it is not adopted")
+	require.Empty(t, well(rowsOf("ash", positionsOf("x! 1a 2b 3z, x! 1a 2b 3z", 5, 5), rules.Verdict{})), "a voter is not listed")
 
-	require.True(t, rowsOf("ash", positionsOf("x 1a 2b 3c, silent, silent", 0, 0, 0), verdict{})[0].BestSurvivor, "it is the only one")
-	unknown := rowsOf("ash", positionsOf("x 1a 2b 3c 4d 5e, x 1a 2b 3c 4d 5e", 5, 0), verdict{})[0]
+	sole := rowsOf("ash", positionsOf("x 1a 2b 3c, silent, silent", 0, 0, 0), rules.Verdict{})[0]
+	require.True(t, sole.BestSurvivor, "it is the only one")
+	unknown := rowsOf("ash", positionsOf("x 1a 2b 3c 4d 5e, x 1a 2b 3c 4d 5e", 5, 0), rules.Verdict{})[0]
 	require.False(t, unknown.BestSurvivor)
 	require.Contains(t, unknown.Note, "b does not say")
 
 	positions := positionsOf("x 1a 2b 3c 4d 5e, x- 1a 2b 3c 4d 5e, empty, empty, silent", 5, 6, 0, 0, 0)
-	positions[1].why = "a reason"
-	rows := rowsOf("ash", positions, verdict{})
+	positions[1].Why = "a reason"
+	rows := rowsOf("ash", positions, rules.Verdict{})
 	require.Empty(t, well(rows))
 	require.Equal(t, row{"ash", "b", "held", "78", 6, true, "the best survivor; a reason"}, rows[1])
 	require.False(t, rows[0].BestSurvivor)
@@ -95,7 +100,7 @@ type offlineHost struct {
 
 func newOfflineHost(t *testing.T) *offlineHost {
 	const file = "coordinator: {endpoints: 'http://127.0.0.1:1'}\nmembers: [{name: ash, endpoints: 'http://127.0.0.1:3'}]\n"
-	return &offlineHost{T: t, site: site{dir: t.TempDir()}, config: writeFile(t, filepath.Join(t.TempDir(), "file.yaml"), file)}
+	return &offlineHost{T: t, site: site{dir: t.TempDir()}, config: nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.yaml"), file)}
 }
 
 func (h *offlineHost) run(args ...string) error {
@@ -110,16 +115,16 @@ func (h *offlineHost) run(args ...string) error {
 
 func TestSetAsideAndBringBack(t *testing.T) {
 	h := newOfflineHost(t)
-	d := disk{root: h.dir, name: "ash", peer: "http://127.0.0.1:4"}
+	d := datadir.Disk{Root: h.dir, Name: "ash", Peer: "http://127.0.0.1:4"}
 	require.ErrorContains(t, h.run("set-aside", "oak"), `no cluster "oak"`)
 	require.ErrorContains(t, h.run("set-aside", "ash"), "has no data")
 	require.ErrorContains(t, h.run("bring-back", "ash"), "nothing was set aside")
 
-	createLog(t, filepath.Join(d.home(), "data"), 1)
+	nodetest.CreateLog(t, filepath.Join(d.Home(), "data"), 1)
 	require.NoError(t, h.run("set-aside", "ash"))
-	require.Equal(t, noData, d.read().kind)
-	createLog(t, d.read().dir, 2)
-	require.NoError(t, d.read().markAlone(d.peer))
+	require.Equal(t, rules.NoData, d.Read().Kind)
+	nodetest.CreateLog(t, d.Read().Dir, 2)
+	require.NoError(t, datadir.MarkAlone(d.Read(), d.Peer))
 
 	lock, err := h.lock()
 	require.NoError(t, err)
@@ -129,52 +134,38 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	require.False(t, h.isLocked())
 
 	require.NoError(t, h.run("bring-back", "ash"))
-	require.Equal(t, uint64(1), d.read().memberID)
-	require.False(t, d.read().allowed, "the permission was for other data")
+	require.Equal(t, uint64(1), d.Read().MemberID)
+	require.False(t, d.Read().Allowed, "the permission was for other data")
 
-	second := d.asides()[0]
+	second := d.Asides()[0]
 	require.NoError(t, h.run("set-aside", "ash"))
 	require.ErrorContains(t, h.run("bring-back", "ash"), "name one of")
 	require.ErrorContains(t, h.run("bring-back", "ash", "../data"), "name one of")
 	require.NoError(t, h.run("bring-back", "ash", filepath.Base(second)))
-	require.Equal(t, uint64(2), d.read().memberID)
-	require.Len(t, d.asides(), 1, "a member's data is never deleted")
+	require.Equal(t, uint64(2), d.Read().MemberID)
+	require.Len(t, d.Asides(), 1, "a member's data is never deleted")
 }
 
 func TestPipedNoKeepsTheData(t *testing.T) {
 	h := newOfflineHost(t)
 	h.input = "n\n"
-	d := disk{root: h.dir, name: "ash"}
-	createLog(t, filepath.Join(d.home(), "data"), 1)
+	d := datadir.Disk{Root: h.dir, Name: "ash"}
+	nodetest.CreateLog(t, filepath.Join(d.Home(), "data"), 1)
 	for _, command := range []string{"set-aside", "bring-back"} {
-		before := d.read()
+		before := d.Read()
 		require.ErrorIs(t, h.run(command, "ash"), cli.ErrDeclined)
-		require.Equal(t, before, d.read())
+		require.Equal(t, before, d.Read())
 		require.NoError(t, h.run(command, "ash", "--yes"))
-		require.NotEqual(t, before, d.read())
+		require.NotEqual(t, before, d.Read())
 	}
 }
 
 func TestSetAsideDeletesTheCoordinator(t *testing.T) {
 	h := newOfflineHost(t)
-	d := disk{root: h.dir, name: coordinatorName}
-	require.ErrorContains(t, h.run("set-aside", coordinatorName), "restart the node")
-	createLog(t, d.read().dir, 1)
-	require.NoError(t, h.run("set-aside", coordinatorName))
-	require.Equal(t, noData, d.read().kind)
-	require.Empty(t, d.asides())
-}
-
-func TestEachCommandThatARemedyNamesExists(t *testing.T) {
-	for _, row := range decideRows {
-		s := seen(row.has, row.servers)
-		row.adjust(&s)
-		for _, rest := range strings.Split(decide(s).message(), "`metaetcd node ")[1:] {
-			text, _, _ := strings.Cut(rest, "`")
-			cmd, args, err := Command().Find(strings.Fields(text))
-			require.NoError(t, err, text)
-			require.True(t, cmd.HasParent(), text)
-			require.NoError(t, cmd.ValidateArgs(args), text)
-		}
-	}
+	d := datadir.Disk{Root: h.dir, Name: rules.CoordinatorName}
+	require.ErrorContains(t, h.run("set-aside", rules.CoordinatorName), "restart the node")
+	nodetest.CreateLog(t, d.Read().Dir, 1)
+	require.NoError(t, h.run("set-aside", rules.CoordinatorName))
+	require.Equal(t, rules.NoData, d.Read().Kind)
+	require.Empty(t, d.Asides())
 }

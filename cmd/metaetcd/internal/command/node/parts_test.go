@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -17,71 +16,24 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
-// runOnce runs a script as the child, without its delay, and waits for its end.
-func runOnce(t *testing.T, c *child, script string) {
-	c.notBefore = time.Time{}
-	c.start([]string{"sh", "-c", script})
-	<-c.process.done
-	require.False(t, c.running())
-}
+// x1 is the data of member 1 of cluster x, and whole is that cluster while all is well.
+var x1 = rules.Data{Kind: rules.HasLog, ClusterID: 'x', MemberID: 1}
 
-func TestChildIsNotStartedInATightLoop(t *testing.T) {
-	var output bytes.Buffer
-	c := (&node{output: &output, metrics: newMetrics()}).newChild("ash", zap.NewNop())
-	for _, withheld := range []string{"ETCD_NAME", "HTTPS_PROXY", "http_proxy"} {
-		t.Setenv(withheld, "another")
-	}
-	for _, want := range []time.Duration{1, 2, 4, 8, 16, 16} {
-		output.Reset()
-		runOnce(t, c, `echo '{"msg":"a"}'; printf "b$ETCD_NAME$HTTPS_PROXY$http_proxy" >&2; exit 1`)
-		require.Equal(t, want*time.Second, c.delay)
-		require.Equal(t, "{\"child\":\"ash\",\"msg\":\"a\"}\nash: b\n", output.String())
-	}
-	c.start([]string{"true"})
-	require.Nil(t, c.process)
-}
-
-func TestOnlyRepeatedBlameCondemnsTheData(t *testing.T) {
-	const blaming, full = "echo 'panic: invalid database'", "echo 'panic: no space left on device'"
-	c := (&node{output: new(bytes.Buffer), metrics: newMetrics()}).newChild("ash", zap.NewNop())
-	for i, script := range []string{blaming, full, blaming, blaming} {
-		runOnce(t, c, script)
-		require.Equal(t, condition{exits: i + 1}, c.condition())
-	}
-	runOnce(t, c, blaming)
-	require.Equal(t, condition{exits: 5, damage: "invalid database"}, c.condition())
-	c.failed(&process{began: time.Now().Add(-2 * stableTime), damage: "crc mismatch"})
-	require.Equal(t, condition{exits: 1, damage: "crc mismatch"}, c.condition(), "a slow start ends no blame")
-	c.resetExits()
-	require.Zero(t, c.condition())
-}
-
-func TestLastWords(t *testing.T) {
-	for line, want := range map[string]string{
-		`{"level":"panic","msg":"failed to open database","error":"invalid database"}`:     "invalid database",
-		`{"level":"fatal","msg":"failed to read WAL","error":"walpb: crc mismatch"}`:       "crc mismatch",
-		"2030-01-01T00:00:00Z\tfatal\tfailed to read WAL: crc mismatch":                    "crc mismatch",
-		`{"level":"fatal","error":"adjusted commit index 9 exceeds the last WAL entry"}`:   "adjusted commit index 9 exceeds",
-		`panic: tocommit(9) is out of range [lastIndex(7)]`:                                "tocommit(9) is out of range",
-		`{"level":"fatal","msg":"failed to save","error":"no space left on device"}`:       "",
-		`{"level":"panic","msg":"failed to open database","error":"permission denied"}`:    "",
-		`{"level":"warn","msg":"apply request took too long","key":"panic: crc mismatch"}`: "",
-	} {
-		require.Equal(t, want, damageIn([]byte(line)), line)
-	}
-}
+const whole = "*x! 1a 2b 3c, x! 1a 2b 3c, x! 1a 2b 3c"
 
 // probeOf returns what a probe makes of a handler on the peer port.
-func probeOf(t *testing.T, handlerAt func(address) http.Handler) answer {
+func probeOf(t *testing.T, handlerAt func(rules.Address) http.Handler) rules.Answer {
 	peer := httptest.NewUnstartedServer(nil)
 	defer peer.Close()
 	url := "http://" + peer.Listener.Addr().String()
-	c := &cluster{servers: []address{{host: "127.0.0.1", client: url, peer: url}}, probeTimeout: time.Minute}
+	c := &cluster{servers: []rules.Address{{Host: "127.0.0.1", Client: url, Peer: url}}, probeTimeout: time.Minute}
 	peer.Config.Handler = handlerAt(c.servers[0])
 	peer.Start()
 	require.NoError(t, c.connect(t.Context(), "", ""))
@@ -89,10 +41,10 @@ func probeOf(t *testing.T, handlerAt func(address) http.Handler) answer {
 	return c.probe(t.Context(), -1)[0]
 }
 
-func placeholderAt(at address, says string) *placeholder {
+func placeholderAt(at rules.Address, says string) *placeholder {
 	return &placeholder{
-		self: at, endpoints: at.client, says: says, why: func() string { return "a reason" },
-		since: time.Now(), lastCall: map[caller]time.Time{},
+		self: at, endpoints: at.Client, says: says, why: func() string { return "a reason" },
+		since: time.Now(), lastCall: map[rules.Caller]time.Time{},
 	}
 }
 
@@ -106,42 +58,42 @@ func TestProbeIgnoresStrangers(t *testing.T) {
 			}
 		})
 	}
-	probe := func(handlerAt func(address) http.Handler) state { return probeOf(t, handlerAt).state }
-	require.Equal(t, empty, probe(func(at address) http.Handler { return placeholderAt(at, emptyWord) }))
-	require.Equal(t, founding, probe(func(at address) http.Handler { return placeholderAt(at, foundingWord) }))
-	require.Equal(t, silent, probe(func(at address) http.Handler { return placeholderAt(at, "a later release's") }))
-	require.Equal(t, silent, probe(func(address) http.Handler { return placeholderAt(addressOf("b"), emptyWord) }))
-	require.Equal(t, silent, probe(func(address) http.Handler { return http.NotFoundHandler() }))
-	require.Equal(t, running, probe(func(at address) http.Handler { return etcd(`[{"id":1,"peerURLs":["` + at.peer + `"]}]`) }))
-	require.Equal(t, silent, probe(func(address) http.Handler { return etcd(`[{"id":1,"peerURLs":["https://b:2"]}]`) }))
+	probe := func(handlerAt func(rules.Address) http.Handler) rules.State { return probeOf(t, handlerAt).State }
+	require.Equal(t, rules.Empty, probe(func(at rules.Address) http.Handler { return placeholderAt(at, emptyWord) }))
+	require.Equal(t, rules.Founding, probe(func(at rules.Address) http.Handler { return placeholderAt(at, foundingWord) }))
+	require.Equal(t, rules.Silent, probe(func(at rules.Address) http.Handler { return placeholderAt(at, "a later release's") }))
+	require.Equal(t, rules.Silent, probe(func(rules.Address) http.Handler { return placeholderAt(nodetest.AddressOf("b"), emptyWord) }))
+	require.Equal(t, rules.Silent, probe(func(rules.Address) http.Handler { return http.NotFoundHandler() }))
+	require.Equal(t, rules.Running, probe(func(at rules.Address) http.Handler { return etcd(`[{"id":1,"peerURLs":["` + at.Peer + `"]}]`) }))
+	require.Equal(t, rules.Silent, probe(func(rules.Address) http.Handler { return etcd(`[{"id":1,"peerURLs":["https://b:2"]}]`) }))
 }
 
 func TestProbeReadsPlaceholders(t *testing.T) {
-	members := answerOf("a", "x 1a 2b?").members
-	a := probeOf(t, func(at address) http.Handler {
+	members := nodetest.AnswerOf("a", "x 1a 2b?").Members
+	a := probeOf(t, func(at rules.Address) http.Handler {
 		p := placeholderAt(at, heldWord)
-		p.has, p.stored, p.nonce = x1, stored{members: members, index: 7}, "n"
+		p.has, p.stored, p.nonce = x1, rules.Stored{Members: members, Index: 7}, "n"
 		return p
 	})
-	require.Equal(t, answer{
-		address: a.address, state: held, clusterID: 'x', memberID: 1, members: members,
-		sameList: true, index: 7, why: "a reason", nonce: "n",
+	require.Equal(t, rules.Answer{
+		Address: a.Address, State: rules.Held, ClusterID: 'x', MemberID: 1, Members: members,
+		SameList: true, Index: 7, Why: "a reason", Nonce: "n",
 	}, a)
 
-	a = probeOf(t, func(at address) http.Handler { // as release 0.5 answers
+	a = probeOf(t, func(at rules.Address) http.Handler { // as release 0.5 answers
 		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Metaetcd-State", "empty")
-			w.Header().Set("Metaetcd-Server", at.client)
-			w.Header().Set("Metaetcd-Endpoints", at.client)
+			w.Header().Set("Metaetcd-Server", at.Client)
+			w.Header().Set("Metaetcd-Endpoints", at.Client)
 			http.Error(w, "some text", http.StatusServiceUnavailable)
 		})
 	})
-	require.Equal(t, answer{address: a.address, state: empty, sameList: true}, a)
+	require.Equal(t, rules.Answer{Address: a.Address, State: rules.Empty, SameList: true}, a)
 }
 
 // The files that the node has read at etcd's start do not show whom that has removed since.
 func TestBothSidesAreAskedForRemovals(t *testing.T) {
-	now := seen(x1, "*x! 1a 2b, x! 1a 2b, x! 3c")
+	now := nodetest.Seen(x1, "*x! 1a 2b, x! 1a 2b, x! 3c")
 	for i, gone := range map[int][]string{0: {"3"}, 2: {"1", "2"}} {
 		etcd := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if slices.Contains(gone, strings.TrimPrefix(r.URL.Path, "/raft/stream/message/")) {
@@ -149,18 +101,18 @@ func TestBothSidesAreAskedForRemovals(t *testing.T) {
 			}
 		}))
 		defer etcd.Close()
-		now.servers[i].peer = etcd.URL
+		now.Servers[i].Peer = etcd.URL
 	}
 	s := &server{cluster: &cluster{http: &http.Client{}, probeTimeout: time.Minute}}
 	s.askRemovals(t.Context(), &now)
-	require.Equal(t, []uint64{1, 2}, now.servers[2].removed)
-	require.Equal(t, []uint64{3}, now.stored.removed)
-	require.False(t, now.isDismissedBy(now.servers[2]))
+	require.Equal(t, []uint64{1, 2}, now.Servers[2].Removed)
+	require.Equal(t, []uint64{3}, now.Stored.Removed)
+	require.False(t, now.IsDismissedBy(now.Servers[2]))
 }
 
 func TestPlaceholderRemembersRecentCallers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := placeholderAt(addressOf("a"), emptyWord)
+		p := placeholderAt(nodetest.AddressOf("a"), emptyWord)
 		call := func(headers ...string) {
 			r := httptest.NewRequest(http.MethodGet, "/", nil)
 			for i, value := range headers {
@@ -172,9 +124,9 @@ func TestPlaceholderRemembersRecentCallers(t *testing.T) {
 		call() // a node
 		listened, callers := p.calls()
 		require.False(t, listened)
-		require.Equal(t, []caller{{peer: "https://z:2", clusterID: 0x2b, memberID: 0x1a}}, callers)
+		require.Equal(t, []rules.Caller{{Peer: "https://z:2", ClusterID: 0x2b, MemberID: 0x1a}}, callers)
 
-		<-time.After(quietTime)
+		<-time.After(rules.QuietTime)
 		listened, callers = p.calls()
 		require.True(t, listened)
 		require.Empty(t, callers)
@@ -187,42 +139,42 @@ func TestDeadHostDelaysOnlyOneProbe(t *testing.T) {
 			s     silences
 			alive atomic.Bool
 		)
-		ask := func() (state, time.Duration) {
+		ask := func() (rules.State, time.Duration) {
 			began := time.Now()
-			a := s.ask(t.Context(), addressOf("a"), func(_ context.Context, at address) answer {
+			a := s.ask(t.Context(), nodetest.AddressOf("a"), func(_ context.Context, at rules.Address) rules.Answer {
 				if alive.Load() {
 					<-time.After(4 * retryWait) // it is far away
-					return answer{address: at, state: empty}
+					return rules.Answer{Address: at, State: rules.Empty}
 				}
 				<-time.After(probeTimeout)
-				return answer{address: at, err: context.DeadlineExceeded}
+				return rules.Answer{Address: at, Err: context.DeadlineExceeded}
 			})
 			took := time.Since(began)
 			<-time.After(probeTimeout) // until no request is under way
-			return a.state, took
+			return a.State, took
 		}
-		expect := func(wantState state, wantTime time.Duration) {
+		expect := func(wantState rules.State, wantTime time.Duration) {
 			t.Helper()
 			got, took := ask()
 			require.Equal(t, wantState, got)
 			require.Equal(t, wantTime, took)
 		}
-		expect(silent, probeTimeout)
-		expect(silent, retryWait)
+		expect(rules.Silent, probeTimeout)
+		expect(rules.Silent, retryWait)
 		alive.Store(true)
-		expect(silent, retryWait)
-		expect(empty, 4*retryWait)
+		expect(rules.Silent, retryWait)
+		expect(rules.Empty, 4*retryWait)
 	})
 }
 
 func TestServerThatWasEmptyGetsTimeToStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s silences
-		require.False(t, s.note(answerOf("a", "silent")).wasEmpty)
-		require.False(t, s.note(answerOf("a", "empty")).wasEmpty)
-		require.True(t, s.note(answerOf("a", "silent")).wasEmpty)
+		require.False(t, s.note(nodetest.AnswerOf("a", "silent")).WasEmpty)
+		require.False(t, s.note(nodetest.AnswerOf("a", "empty")).WasEmpty)
+		require.True(t, s.note(nodetest.AnswerOf("a", "silent")).WasEmpty)
 		<-time.After(startTime)
-		require.False(t, s.note(answerOf("a", "silent")).wasEmpty)
+		require.False(t, s.note(nodetest.AnswerOf("a", "silent")).WasEmpty)
 	})
 }
 
@@ -235,9 +187,9 @@ func readyzOf(n *node) string {
 
 func TestLookThatHangsEndsReadiness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &server{cluster: &cluster{name: "ash", servers: []address{addressOf("a")}}}
+		s := &server{cluster: &cluster{name: "ash", servers: []rules.Address{nodetest.AddressOf("a")}}}
 		n := &node{local: []*server{s}}
-		s.publish(seen(x1, "*x! 1a"), decision{action: run})
+		s.publish(nodetest.Seen(x1, "*x! 1a"), rules.Decision{Action: rules.Run})
 		require.Equal(t, "200 [+]ash ok\n", readyzOf(n))
 		<-time.After(stallTime + time.Second)
 		require.Regexp(t, "^503 .*disk hangs", readyzOf(n))
@@ -268,12 +220,19 @@ func TestReadinessIncludesServe(t *testing.T) {
 }
 
 func TestServeKeepsItsOwnMetricsURLs(t *testing.T) {
-	file, err := configfile.Read(writeFile(t, filepath.Join(t.TempDir(), "file.yaml"), "serve: {listen-metrics-urls: 'http://a:1'}"))
+	path := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.yaml"), "serve: {listen-metrics-urls: 'http://a:1'}")
+	file, err := configfile.Read(path)
 	require.NoError(t, err)
 	n := &node{site: &site{file: file}, serve: []string{"serve"}, serveSocket: "/a b,c/s"}
 	require.Equal(t, []string{"serve", "--listen-metrics-urls=http://a:1,unix:///a%20b%2Cc/s"}, n.serveCommand())
 	n.serve = []string{"serve", "--listen-metrics-urls=http://b:1"}
 	require.Equal(t, []string{"serve", "--listen-metrics-urls=http://b:1", "--listen-metrics-urls=unix:///a%20b%2Cc/s"}, n.serveCommand())
+}
+
+func TestFullMemberIsAnObstacle(t *testing.T) {
+	obstacle, remedy := describeObstacle(&space.FullError{Members: []string{"birch"}})
+	require.Equal(t, "member birch is full", obstacle)
+	require.Equal(t, space.Remedy, remedy)
 }
 
 func TestFailedReplacementIsRepeatedSoon(t *testing.T) {

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // The headers of a placeholder's response, whose status is 503: its state, its server's
@@ -33,7 +35,7 @@ const (
 	heldWord     = "held"
 )
 
-var placeholderStates = map[string]state{emptyWord: empty, foundingWord: founding, heldWord: held}
+var placeholderStates = map[string]rules.State{emptyWord: rules.Empty, foundingWord: rules.Founding, heldWord: rules.Held}
 
 // The headers with which etcd calls its peers.
 const (
@@ -43,42 +45,42 @@ const (
 )
 
 // holding is the body of a placeholder's response. The fields mean the same as in the
-// type answer.
+// type rules.Answer.
 type holding struct {
-	Nonce     string   `json:"nonce"`
-	ClusterID uint64   `json:"cluster_id,omitempty"`
-	MemberID  uint64   `json:"member_id,omitempty"`
-	Members   raftList `json:"members,omitempty"`
-	Index     uint64   `json:"index,omitempty"`
-	Why       string   `json:"why,omitempty"`
+	Nonce     string         `json:"nonce"`
+	ClusterID uint64         `json:"cluster_id,omitempty"`
+	MemberID  uint64         `json:"member_id,omitempty"`
+	Members   rules.RaftList `json:"members,omitempty"`
+	Index     uint64         `json:"index,omitempty"`
+	Why       string         `json:"why,omitempty"`
 }
 
 // placeholder listens on the peer port whenever etcd does not. It tells the other
 // nodes what is on the disk, and notes which etcds call.
 type placeholder struct {
 	http      *http.Server
-	self      address
+	self      rules.Address
 	endpoints string
 	says      string // in stateHeader
-	has       data
-	stored    stored
+	has       rules.Data
+	stored    rules.Stored
 	nonce     string
 	why       func() string
 	since     time.Time
 
 	mu       sync.Mutex
-	lastCall map[caller]time.Time
+	lastCall map[rules.Caller]time.Time
 }
 
-func (s *server) newPlaceholder(says string, has data) (*placeholder, error) {
+func (s *server) newPlaceholder(says string, has rules.Data) (*placeholder, error) {
 	p := &placeholder{
 		self: s.address(), endpoints: s.list(), says: says, has: has, stored: s.stored, nonce: rand.Text(),
-		why: func() string { return s.health().why }, since: time.Now(), lastCall: map[caller]time.Time{},
+		why: func() string { return s.health().why }, since: time.Now(), lastCall: map[rules.Caller]time.Time{},
 	}
-	if s.etcd.condition().damage != "" {
-		p.stored.index = 0 // it is no survivor
+	if s.etcd.Condition().Damage != "" {
+		p.stored.Index = 0 // it is no survivor
 	}
-	listener, err := net.Listen("tcp", s.bindAddress(s.address().peer))
+	listener, err := net.Listen("tcp", s.bindAddress(s.address().Peer))
 	if err != nil {
 		return nil, err
 	}
@@ -114,29 +116,29 @@ func serveHTTP(listener net.Listener, handler http.Handler) *http.Server {
 // it was removed from its cluster.
 func (p *placeholder) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if from := r.Header.Get(fromHeader); from != "" {
-		c := caller{peer: r.Header.Get(peerURLsHeader)}
-		c.memberID, _ = strconv.ParseUint(from, 16, 64)
-		c.clusterID, _ = strconv.ParseUint(r.Header.Get(clusterIDHeader), 16, 64)
+		c := rules.Caller{Peer: r.Header.Get(peerURLsHeader)}
+		c.MemberID, _ = strconv.ParseUint(from, 16, 64)
+		c.ClusterID, _ = strconv.ParseUint(r.Header.Get(clusterIDHeader), 16, 64)
 		p.mu.Lock()
 		p.lastCall[c] = time.Now()
 		p.mu.Unlock()
 	}
 	w.Header().Set(stateHeader, p.says)
-	w.Header().Set(serverHeader, p.self.client)
+	w.Header().Set(serverHeader, p.self.Client)
 	w.Header().Set(endpointsHeader, p.endpoints)
 	w.WriteHeader(http.StatusServiceUnavailable)
 	_ = json.NewEncoder(w).Encode(holding{
-		Nonce: p.nonce, ClusterID: p.has.clusterID, MemberID: p.has.memberID,
-		Members: p.stored.members, Index: p.stored.index, Why: p.why(),
+		Nonce: p.nonce, ClusterID: p.has.ClusterID, MemberID: p.has.MemberID,
+		Members: p.stored.Members, Index: p.stored.Index, Why: p.why(),
 	})
 }
 
-// calls reports whether the placeholder has listened for quietTime, and returns the
+// calls reports whether the placeholder has listened for rules.QuietTime, and returns the
 // etcds that have called within that time.
-func (p *placeholder) calls() (listened bool, callers []caller) {
+func (p *placeholder) calls() (listened bool, callers []rules.Caller) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.lastCall, func(_ caller, when time.Time) bool { return time.Since(when) >= quietTime })
-	callers = slices.SortedFunc(maps.Keys(p.lastCall), func(a, b caller) int { return strings.Compare(a.peer, b.peer) })
-	return time.Since(p.since) >= quietTime, callers
+	maps.DeleteFunc(p.lastCall, func(_ rules.Caller, when time.Time) bool { return time.Since(when) >= rules.QuietTime })
+	callers = slices.SortedFunc(maps.Keys(p.lastCall), func(a, b rules.Caller) int { return strings.Compare(a.Peer, b.Peer) })
+	return time.Since(p.since) >= rules.QuietTime, callers
 }

@@ -19,6 +19,8 @@ import (
 	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/singleflight"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file asks the servers of a cluster.
@@ -33,8 +35,8 @@ const (
 )
 
 // probe asks all servers at once. self is the node's own, or -1.
-func (c *cluster) probe(ctx context.Context, self int) answers {
-	all := make(answers, len(c.servers))
+func (c *cluster) probe(ctx context.Context, self int) rules.Answers {
+	all := make(rules.Answers, len(c.servers))
 	var wg sync.WaitGroup
 	for i, at := range c.servers {
 		wg.Go(func() {
@@ -56,19 +58,19 @@ type silences struct {
 	retries singleflight.Group
 
 	mu   sync.Mutex
-	last map[address]lastHeard // also of those that have answered
+	last map[rules.Address]lastHeard // also of those that have answered
 }
 
 type lastHeard struct {
-	answer
+	rules.Answer
 	emptyAt time.Time // when it last had no data
 }
 
 // ask returns a fresh answer, or silence, which is always a safe thing to assume.
-func (s *silences) ask(ctx context.Context, at address, ask func(context.Context, address) answer) answer {
+func (s *silences) ask(ctx context.Context, at rules.Address, ask func(context.Context, rules.Address) rules.Answer) rules.Answer {
 	if _, was := s.wasSilent(at); was {
 		select {
-		case <-s.retries.DoChan(at.peer, func() (any, error) { return s.note(ask(context.WithoutCancel(ctx), at)), nil }):
+		case <-s.retries.DoChan(at.Peer, func() (any, error) { return s.note(ask(context.WithoutCancel(ctx), at)), nil }):
 		case <-time.After(retryWait):
 		}
 	}
@@ -78,47 +80,47 @@ func (s *silences) ask(ctx context.Context, at address, ask func(context.Context
 	return s.note(ask(ctx, at))
 }
 
-func (s *silences) wasSilent(at address) (answer, bool) {
+func (s *silences) wasSilent(at rules.Address) (rules.Answer, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	last, asked := s.last[at]
-	return last.answer, asked && last.state == silent
+	return last.Answer, asked && last.State == rules.Silent
 }
 
 // note records an answer, and returns it with what the earlier ones add.
-func (s *silences) note(a answer) answer {
+func (s *silences) note(a rules.Answer) rules.Answer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last == nil {
-		s.last = map[address]lastHeard{}
+		s.last = map[rules.Address]lastHeard{}
 	}
-	emptyAt := s.last[a.address].emptyAt
-	if a.state == empty || a.state == founding {
+	emptyAt := s.last[a.Address].emptyAt
+	if a.State == rules.Empty || a.State == rules.Founding {
 		emptyAt = time.Now()
 	}
-	a.wasEmpty = a.state == silent && time.Since(emptyAt) < startTime
-	s.last[a.address] = lastHeard{a, emptyAt}
+	a.WasEmpty = a.State == rules.Silent && time.Since(emptyAt) < startTime
+	s.last[a.Address] = lastHeard{a, emptyAt}
 	return a
 }
 
 // askOther is askServer for another host. An outdated DNS record can lead to a server
 // of another cluster, which has the same certificate.
-func (c *cluster) askOther(ctx context.Context, at address) answer {
+func (c *cluster) askOther(ctx context.Context, at rules.Address) rules.Answer {
 	a := c.askServer(ctx, at)
-	if _, listed := a.members.byAddress(at); a.state == running && !listed {
-		return answer{address: at, err: errors.New("the etcd there does not have that address in its member list")}
+	if _, listed := a.Members.ByAddress(at); a.State == rules.Running && !listed {
+		return rules.Answer{Address: at, Err: errors.New("the etcd there does not have that address in its member list")}
 	}
 	return a
 }
 
-func (c *cluster) askServer(ctx context.Context, at address) answer {
+func (c *cluster) askServer(ctx context.Context, at rules.Address) rules.Answer {
 	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
 	defer cancel()
 	a, err := c.askPeer(ctx, c.http, at)
 	if err != nil {
-		return answer{address: at, err: rootCause(err)}
+		return rules.Answer{Address: at, Err: rootCause(err)}
 	}
-	if a.state == running {
+	if a.State == rules.Running {
 		if q, err := c.askQuorum(ctx, at); err == nil {
 			return q
 		}
@@ -150,33 +152,33 @@ func get(ctx context.Context, client *http.Client, url string) (*http.Response, 
 
 // askPeer asks a server's peer port, which etcd serves even without a quorum, and
 // a placeholder while etcd is down.
-func (c *cluster) askPeer(ctx context.Context, client *http.Client, at address) (answer, error) {
-	resp, err := get(ctx, client, at.peer+"/members")
+func (c *cluster) askPeer(ctx context.Context, client *http.Client, at rules.Address) (rules.Answer, error) {
+	resp, err := get(ctx, client, at.Peer+"/members")
 	if err != nil {
-		return answer{}, err
+		return rules.Answer{}, err
 	}
 	defer func() { _ = resp.Body.Close() }()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
-		return answer{}, err
+		return rules.Answer{}, err
 	}
-	if said, ok := placeholderStates[resp.Header.Get(stateHeader)]; ok && resp.Header.Get(serverHeader) == at.client {
+	if said, ok := placeholderStates[resp.Header.Get(stateHeader)]; ok && resp.Header.Get(serverHeader) == at.Client {
 		var h holding
 		_ = json.Unmarshal(body, &h) // release 0.5 sends text
-		return answer{
-			address: at, state: said, clusterID: h.ClusterID, memberID: h.MemberID, members: h.Members,
-			sameList: resp.Header.Get(endpointsHeader) == c.list(), index: h.Index, why: h.Why, nonce: h.Nonce,
+		return rules.Answer{
+			Address: at, State: said, ClusterID: h.ClusterID, MemberID: h.MemberID, Members: h.Members,
+			SameList: resp.Header.Get(endpointsHeader) == c.list(), Index: h.Index, Why: h.Why, Nonce: h.Nonce,
 		}, nil
 	}
-	a := answer{address: at, state: running}
-	a.clusterID, err = strconv.ParseUint(resp.Header.Get(clusterIDHeader), 16, 64)
-	if err != nil || json.Unmarshal(body, &a.members) != nil {
-		return answer{}, errors.New("something else answers there")
+	a := rules.Answer{Address: at, State: rules.Running}
+	a.ClusterID, err = strconv.ParseUint(resp.Header.Get(clusterIDHeader), 16, 64)
+	if err != nil || json.Unmarshal(body, &a.Members) != nil {
+		return rules.Answer{}, errors.New("something else answers there")
 	}
-	if i := slices.IndexFunc(a.members, func(m raftMember) bool { return m.isAt(at) }); i >= 0 {
-		a.memberID = a.members[i].ID
+	if i := slices.IndexFunc(a.Members, func(m rules.RaftMember) bool { return m.IsAt(at) }); i >= 0 {
+		a.MemberID = a.Members[i].ID
 		if hasJustJoined(body) {
-			a.members[i].IsLearner = true
+			a.Members[i].IsLearner = true
 		}
 	}
 	return a, nil
@@ -197,48 +199,48 @@ func hasJustJoined(memberList []byte) bool {
 }
 
 // askQuorum reads the member list linearizably.
-func (c *cluster) askQuorum(ctx context.Context, at address) (answer, error) {
+func (c *cluster) askQuorum(ctx context.Context, at rules.Address) (rules.Answer, error) {
 	return c.askMemberList(ctx, at, true)
 }
 
 // askMemberList reads the member list of a server that has a leader.
-func (c *cluster) askMemberList(ctx context.Context, at address, linearizable bool) (answer, error) {
+func (c *cluster) askMemberList(ctx context.Context, at rules.Address, linearizable bool) (rules.Answer, error) {
 	list := pb.NewClusterClient(c.clients[at].ActiveConnection()).MemberList // clientv3's would retry until ctx ends
 	resp, err := list(clientv3.WithRequireLeader(ctx), &pb.MemberListRequest{Linearizable: linearizable})
 	if err != nil {
-		return answer{}, err
+		return rules.Answer{}, err
 	}
-	a := answer{
-		address: at, state: running, quorum: linearizable,
-		clusterID: resp.Header.GetClusterId(), memberID: resp.Header.GetMemberId(),
+	a := rules.Answer{
+		Address: at, State: rules.Running, Quorum: linearizable,
+		ClusterID: resp.Header.GetClusterId(), MemberID: resp.Header.GetMemberId(),
 	}
 	for _, m := range resp.Members {
-		a.members = append(a.members, raftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
+		a.Members = append(a.Members, rules.RaftMember{ID: m.ID, PeerURLs: m.PeerURLs, IsLearner: m.IsLearner})
 	}
 	return a, nil
 }
 
-func (c *cluster) askStatus(ctx context.Context, at address) (*pb.StatusResponse, error) {
+func (c *cluster) askStatus(ctx context.Context, at rules.Address) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
 	defer cancel()
 	return pb.NewMaintenanceClient(c.clients[at].ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 }
 
 // removedAmong returns the raft IDs in ids whose removal the etcd q has on record.
-func (c *cluster) removedAmong(ctx context.Context, q answer, ids []uint64) []uint64 {
-	return slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return q.members.has(id) || !c.hasRemoved(ctx, q, id) })
+func (c *cluster) removedAmong(ctx context.Context, q rules.Answer, ids []uint64) []uint64 {
+	return slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return q.Members.Has(id) || !c.hasRemoved(ctx, q, id) })
 }
 
 // hasRemoved asks an etcd whether it has a member's removal on record, in the way that
 // a removed etcd learns it. The request names no recipient, so it never opens a stream.
-func (c *cluster) hasRemoved(ctx context.Context, q answer, id uint64) bool {
+func (c *cluster) hasRemoved(ctx context.Context, q rules.Answer, id uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, c.probeTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/raft/stream/message/%x", q.peer, id), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("%s/raft/stream/message/%x", q.Peer, id), nil)
 	if err != nil {
 		return false
 	}
-	req.Header.Set(clusterIDHeader, strconv.FormatUint(q.clusterID, 16))
+	req.Header.Set(clusterIDHeader, strconv.FormatUint(q.ClusterID, 16))
 	req.Header.Set("X-Server-Version", version.Version)
 	req.Header.Set("X-Min-Cluster-Version", version.MinClusterVersion)
 	resp, err := c.http.Do(req)

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
 
@@ -45,8 +46,8 @@ func TestServerThatHasJustJoinedIsALearner(t *testing.T) {
 	defer etcd.Close()
 
 	for _, peer := range []string{voter.URL, joiner.String()} {
-		a, err := new(cluster).askPeer(t.Context(), voter.Client(), address{peer: peer})
+		a, err := new(cluster).askPeer(t.Context(), voter.Client(), rules.Address{Peer: peer})
 		require.NoError(t, err)
-		require.Equal(t, []uint64{1}, a.members.voters().ids())
+		require.Equal(t, []uint64{1}, a.Members.Voters().IDs())
 	}
 }

@@ -13,6 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // listingEtcd serves a member list. Without members, it has no quorum.
@@ -37,13 +39,13 @@ func TestChangesEndARest(t *testing.T) {
 	for name, change := range map[string]func(*server, *listingEtcd) error{
 		"quorum loss":    func(_ *server, e *listingEtcd) error { e.members.Store(0); return nil },
 		"another member": func(_ *server, e *listingEtcd) error { e.members.Store(3); return nil },
-		"unmounted disk": func(s *server, _ *listingEtcd) error { return os.Mkdir(s.disk.home(), 0o700) },
-		"order":          func(s *server, _ *listingEtcd) error { return s.disk.order(x1) },
+		"unmounted disk": func(s *server, _ *listingEtcd) error { return os.Mkdir(s.disk.Home(), 0o700) },
+		"order":          func(s *server, _ *listingEtcd) error { return s.disk.Order(x1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := idleServer(t)
 			require.NoError(t, s.makeOwnDir())
-			listener, err := net.Listen("tcp", strings.TrimPrefix(s.address().client, "http://"))
+			listener, err := net.Listen("tcp", strings.TrimPrefix(s.address().Client, "http://"))
 			require.NoError(t, err)
 			etcd, rpc := &listingEtcd{}, grpc.NewServer()
 			etcd.members.Store(2)
@@ -52,8 +54,8 @@ func TestChangesEndARest(t *testing.T) {
 			defer rpc.Stop()
 
 			s.readDisk()
-			own := answer{address: s.address(), state: running, quorum: true, members: raftList{{ID: 1}, {ID: 2}}}
-			s.published.Store(&health{servers: answers{own}})
+			own := rules.Answer{Address: s.address(), State: rules.Running, Quorum: true, Members: rules.RaftList{{ID: 1}, {ID: 2}}}
+			s.published.Store(&health{servers: rules.Answers{own}})
 			require.Eventually(t, func() bool { return s.isUnchanged(t.Context()) }, time.Minute, time.Millisecond)
 			require.NoError(t, change(s, etcd))
 			require.False(t, s.isUnchanged(t.Context()))

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -58,11 +59,11 @@ func (n *node) serveCommand() []string {
 func (n *node) superviseServe(ctx context.Context, lg *zap.Logger) {
 	serve, argv := n.newChild("serve", lg), n.serveCommand()
 	// serve exits while a new coordinator is not adopted yet, and must be back soon after.
-	serve.longestDelay = 2 * interval
-	serve.environment = childEnvironment // it avoids the proxy by itself, except for its traces
-	defer serve.stop(stopTime)
-	for serve.start(argv); syncutil.Pause(ctx, quickInterval) == nil; {
-		serve.start(argv)
+	serve.LongestDelay = 2 * interval
+	serve.Environment = child.Environment // it avoids the proxy by itself, except for its traces
+	defer serve.Stop(child.StopTime)
+	for serve.Start(argv); syncutil.Pause(ctx, quickInterval) == nil; {
+		serve.Start(argv)
 	}
 }
 

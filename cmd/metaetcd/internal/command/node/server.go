@@ -8,6 +8,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -28,7 +31,7 @@ type server struct {
 	*cluster
 	*node
 	self     int // in servers
-	disk     disk
+	disk     datadir.Disk
 	settings []string // for etcd
 	lg       *zap.Logger
 	// httpSocket is a Unix socket on which etcd serves HTTP, or "". run sets it.
@@ -40,19 +43,19 @@ type server struct {
 	chores     journal       // only lead uses it
 
 	// Only supervise uses the rest.
-	etcd        *child
+	etcd        *child.Program
 	placeholder *placeholder // nil unless it listens
 	memory
 	setback setback
 	journal journal
 }
 
-func (s *server) address() address { return s.servers[s.self] }
+func (s *server) address() rules.Address { return s.servers[s.self] }
 
 // supervise keeps the server running until ctx ends. It leaves the member list as
 // it is then, so that a restart costs the cluster nothing.
 func (s *server) supervise(ctx context.Context) {
-	defer s.etcd.stop(stopTime)
+	defer s.etcd.Stop(child.StopTime)
 	defer s.closePlaceholder()
 	for ctx.Err() == nil {
 		d := s.step(ctx)
@@ -63,7 +66,7 @@ func (s *server) supervise(ctx context.Context) {
 		switch {
 		case time.Since(s.journal.changed) < quickTime:
 			_ = syncutil.Pause(ctx, quickInterval)
-		case d.message() == "" && s.isWhole():
+		case d.Message() == "" && s.isWhole():
 			s.rest(ctx)
 		default:
 			_ = syncutil.Pause(ctx, interval)
@@ -95,7 +98,7 @@ func (s *server) rest(ctx context.Context) {
 // isUnchanged reports whether our own server is as the last look has found it. A slow
 // answer counts as a change, so that waiting for it does not delay the next look.
 func (s *server) isUnchanged(ctx context.Context) bool {
-	if order, err := s.disk.ordered(); err != nil || order != "" || s.disk.read() != s.lastData {
+	if order, err := s.disk.Ordered(); err != nil || order != "" || s.disk.Read() != s.lastData {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, quickInterval)
@@ -103,25 +106,26 @@ func (s *server) isUnchanged(ctx context.Context) bool {
 	// A linearizable read wakes all servers, but shows a quorum loss up to an election
 	// timeout sooner. The earlier notice matters only for the coordinator, which the
 	// nodes replace by themselves.
-	own, err := s.askMemberList(ctx, s.address(), s.name == coordinatorName)
-	return err == nil && reflect.DeepEqual(own.members, s.published.Load().servers[s.self].members)
+	own, err := s.askMemberList(ctx, s.address(), s.name == rules.CoordinatorName)
+	return err == nil && reflect.DeepEqual(own.Members, s.published.Load().servers[s.self].Members)
 }
 
 // step looks at the disk and the cluster, decides, and acts. If that fails, the result says why.
-func (s *server) step(ctx context.Context) decision {
+func (s *server) step(ctx context.Context) rules.Decision {
 	now, err := s.observe(ctx)
-	d := decide(now)
+	d := rules.Decide(now)
 	if err != nil {
-		d = because(wait, "%v", err).stuckUntil("check the disk, the permissions, the certificates, and that no other program has the port")
+		d = rules.Because(rules.Wait, "%v", err).
+			StuckUntil("check the disk, the permissions, the certificates, and that no other program has the port")
 	}
 	s.remember(d)
 	s.publish(now, d)
 	switch err := s.act(ctx, d, now); {
 	case err != nil:
-		d = d.failed(err)
+		d = d.Failed(err)
 		s.publish(now, d)
-	case d.action != wait && d.action != run:
-		s.metrics.actions.WithLabelValues(s.name, string(d.action)).Inc()
+	case d.Action != rules.Wait && d.Action != rules.Run:
+		s.metrics.actions.WithLabelValues(s.name, string(d.Action)).Inc()
 	}
 	return d
 }
@@ -132,8 +136,8 @@ type journal struct {
 	changed, logged time.Time
 }
 
-func (j *journal) note(lg *zap.Logger, d decision) {
-	message := d.message()
+func (j *journal) note(lg *zap.Logger, d rules.Decision) {
+	message := d.Message()
 	if message != j.last {
 		j.last = message
 		j.changed = time.Now()
@@ -141,12 +145,12 @@ func (j *journal) note(lg *zap.Logger, d decision) {
 		return
 	}
 	j.logged = time.Now()
-	switch field := zap.String("action", string(d.action)); {
+	switch field := zap.String("action", string(d.Action)); {
 	case message == "":
 		lg.Info("running", field)
-	case d.stuck:
+	case d.Stuck:
 		lg.Warn(message, field, runbook.NodeStuck.Field())
-	case d.remedy != "":
+	case d.Remedy != "":
 		lg.Info(message, field, runbook.NodeStuck.Field())
 	default:
 		lg.Info(message, field)

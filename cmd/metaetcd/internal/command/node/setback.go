@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // setback is an action that keeps failing. It spaces the attempts, and reports the action
@@ -11,7 +13,7 @@ import (
 type setback struct {
 	failing *prometheus.GaugeVec // by action
 
-	action           action // empty unless one fails
+	action           rules.Action // empty unless one fails
 	err              error
 	since, notBefore time.Time
 }
@@ -21,7 +23,7 @@ type setback struct {
 type pace struct{ shortest, longest time.Duration }
 
 // try runs do, unless the action has failed too recently. It then returns that error again.
-func (b *setback) try(a action, p pace, do func() error) error {
+func (b *setback) try(a rules.Action, p pace, do func() error) error {
 	if b.pauses(a) {
 		return b.err
 	}
@@ -34,10 +36,10 @@ func (b *setback) try(a action, p pace, do func() error) error {
 }
 
 // pauses reports whether an action has failed too recently to be tried.
-func (b *setback) pauses(a action) bool { return a == b.action && time.Now().Before(b.notBefore) }
+func (b *setback) pauses(a rules.Action) bool { return a == b.action && time.Now().Before(b.notBefore) }
 
 // note records the outcome of an action, or the reason why it cannot be tried.
-func (b *setback) note(a action, err error) {
+func (b *setback) note(a rules.Action, err error) {
 	if err == nil || a != b.action {
 		b.end()
 	}

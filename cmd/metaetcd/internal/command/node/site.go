@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/servicefile"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
@@ -43,8 +44,8 @@ func (s *site) ownCluster(name string) (*cluster, error) {
 }
 
 // diskOf returns the files of the host's server of c.
-func (s *site) diskOf(c *cluster) disk {
-	return disk{root: s.dir, name: c.name, peer: c.servers[c.indexOf(s.host)].peer}
+func (s *site) diskOf(c *cluster) datadir.Disk {
+	return datadir.Disk{Root: s.dir, Name: c.name, Peer: c.servers[c.indexOf(s.host)].Peer}
 }
 
 // connect creates the clients of all clusters. Call disconnect even if it fails.
@@ -69,9 +70,9 @@ func (s *site) disconnect() {
 
 // makeOwnDir creates the directory of the node's own files, for the user who owns
 // the rest.
-func (s *site) makeOwnDir() error { return servicefile.MkdirAll(filepath.Join(s.dir, ownDir)) }
+func (s *site) makeOwnDir() error { return servicefile.MkdirAll(filepath.Join(s.dir, datadir.OwnDir)) }
 
-func (s *site) lockPath() string { return filepath.Join(s.dir, ownDir, "lock") }
+func (s *site) lockPath() string { return filepath.Join(s.dir, datadir.OwnDir, "lock") }
 
 // lock claims the directory until the result is closed, or the process ends.
 func (s *site) lock() (io.Closer, error) {

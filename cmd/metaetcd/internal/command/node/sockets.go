@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
 )
 
 // This file has the Unix sockets on which a node asks its children over HTTP.
@@ -20,7 +22,7 @@ import (
 // placeSocket chooses the path of a child's socket. If the node's own directory cannot
 // hold it, it takes a temporary one.
 func (n *node) placeSocket(name string) (path string, cleanUp func(), err error) {
-	path = filepath.Join(n.dir, ownDir, name)
+	path = filepath.Join(n.dir, datadir.OwnDir, name)
 	_ = os.Remove(path) // the socket of a node that was killed
 	if err = trySocket(path); err == nil {
 		return path, func() {}, nil
@@ -64,7 +66,7 @@ func socketTransport(path string) *http.Transport {
 // clientListeners returns the flags that say where etcd listens for clients. On a TLS port
 // that serves HTTP too, etcd passes gRPC through net/http, which is much slower.
 func (s *server) clientListeners() []string {
-	port := "--listen-client-urls=" + s.listenURL(s.address().client)
+	port := "--listen-client-urls=" + s.listenURL(s.address().Client)
 	switch socket := socketURL("unixs", s.httpSocket); {
 	case s.httpSocket == "":
 		return []string{port}
@@ -111,5 +113,5 @@ func (s *server) getMetrics(ctx context.Context) (*http.Response, error) {
 		transport.TLSHandshakeTimeout = changeTimeout
 		client = &http.Client{Transport: transport}
 	}
-	return get(ctx, client, s.address().client+"/metrics")
+	return get(ctx, client, s.address().Client+"/metrics")
 }

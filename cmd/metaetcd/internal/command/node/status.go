@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -72,8 +73,8 @@ func (s *site) printStatus(cmd *cobra.Command, output *cli.Output) error {
 	byCluster := make([][]row, len(s.clusters))
 	_ = syncutil.FanOutAll(len(byCluster), func(i int) error {
 		c := s.clusters[i]
-		var v verdict
-		if c.name == coordinatorName {
+		var v rules.Verdict
+		if c.name == rules.CoordinatorName {
 			v = s.askMembers(cmd.Context())
 		}
 		byCluster[i] = rowsOf(c.name, c.positions(cmd.Context(), c.probe(cmd.Context(), -1)), v)
@@ -92,22 +93,22 @@ func (s *site) printStatus(cmd *cobra.Command, output *cli.Output) error {
 }
 
 // rowsOf describes the servers of one cluster.
-func rowsOf(name string, positions []position, v verdict) (rows []row) {
-	now := situation{name: name, coordinator: name == coordinatorName, verdict: v}
+func rowsOf(name string, positions []position, v rules.Verdict) (rows []row) {
+	now := rules.Situation{Name: name, Coordinator: name == rules.CoordinatorName, Verdict: v}
 	for _, p := range positions {
-		now.servers = append(now.servers, p.answer)
+		now.Servers = append(now.Servers, p.Answer)
 	}
 	for i, p := range positions {
-		now.self = i
-		r := row{Cluster: name, Host: p.host, State: p.stateName(), Index: p.committed, Note: now.note()}
-		if p.clusterID != 0 {
-			r.ClusterID = strconv.FormatUint(p.clusterID, 16)
+		now.Self = i
+		r := row{Cluster: name, Host: p.Host, State: p.stateName(), Index: p.committed, Note: noteOn(now)}
+		if p.ClusterID != 0 {
+			r.ClusterID = strconv.FormatUint(p.ClusterID, 16)
 		}
-		switch best, unknown := bestSurvivor(positions, p.clusterID); {
-		case now.coordinator || p.clusterID == 0 || len(now.servers.of(p.clusterID).quorums()) > 0:
+		switch best, unknown := bestSurvivor(positions, p.ClusterID); {
+		case now.Coordinator || p.ClusterID == 0 || len(now.Servers.Of(p.ClusterID).Quorums()) > 0:
 		case unknown != nil:
 			r.Note += "; there is no best survivor, because " + unknown.Error()
-		case best.address == p.address:
+		case best.Address == p.Address:
 			r.BestSurvivor = true
 			r.Note = "the best survivor; " + r.Note
 		}
@@ -118,39 +119,39 @@ func rowsOf(name string, positions []position, v verdict) (rows []row) {
 
 func (p position) stateName() string {
 	switch {
-	case p.state == silent:
+	case p.State == rules.Silent:
 		return "silent"
-	case p.state == held:
+	case p.State == rules.Held:
 		return "held"
-	case p.state != running:
+	case p.State != rules.Running:
 		return "empty"
 	case p.learner:
 		return "learner"
 	case p.leader:
 		return "leader"
-	case p.quorum:
+	case p.Quorum:
 		return "voter"
 	}
 	return "no quorum"
 }
 
-// note says what a server waits for. A node without an etcd speaks for itself. A running
-// etcd cannot, so note decides in the place of its node, from the answers alone.
-func (s situation) note() string {
-	own := s.own()
+// noteOn says what a server waits for. A node without an etcd speaks for itself. A running
+// etcd cannot, so noteOn decides in the place of its node, from the answers alone.
+func noteOn(s rules.Situation) string {
+	own := s.Own()
 	switch {
-	case own.err != nil:
-		return own.err.Error()
-	case own.state != running:
-		return own.why
+	case own.Err != nil:
+		return own.Err.Error()
+	case own.State != rules.Running:
+		return own.Why
 	}
-	s.data = data{kind: hasLog, clusterID: own.clusterID, memberID: own.memberID}
-	s.etcd.started = true
-	s.leaderless = electionTime
-	message := decide(s).message()
-	if message == "" && s.verdict.recorded != 0 && s.verdict.recorded != own.clusterID {
-		if s.verdict.remedy == space.Remedy {
-			return "the members cannot adopt this coordinator: " + s.verdict.obstacle + "; " + space.Remedy
+	s.Data = rules.Data{Kind: rules.HasLog, ClusterID: own.ClusterID, MemberID: own.MemberID}
+	s.Etcd.Started = true
+	s.Leaderless = rules.ElectionTime
+	message := rules.Decide(s).Message()
+	if message == "" && s.Verdict.Recorded != 0 && s.Verdict.Recorded != own.ClusterID {
+		if s.Verdict.Remedy == space.Remedy {
+			return "the members cannot adopt this coordinator: " + s.Verdict.Obstacle + "; " + space.Remedy
 		}
 		return "the members have not adopted this coordinator; if that lasts, the log of its leader's node says why"
 	}

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -20,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
@@ -60,13 +60,12 @@ func printAsides(cmd *cobra.Command, dir string, output *cli.Output) error {
 	table := cli.Table{Header: []string{"CLUSTER", "DIRECTORY", "REVISION", "KEYS", "SIZE", "AGE"}}
 	var problems []error
 	for _, name := range names {
-		d := disk{root: dir, name: name}
-		if _, err := d.find(); plainName.MatchString(name) && errors.Is(err, fs.ErrPermission) {
+		d := datadir.Disk{Root: dir, Name: name}
+		if _, err := d.Find(); plainName.MatchString(name) && errors.Is(err, fs.ErrPermission) {
 			problems = append(problems, err)
 		}
-		for _, path := range d.asides() {
-			r := asideRow{Cluster: name, Directory: path, Bytes: sizeOfTree(path)}
-			r.SetAside, _ = time.Parse(asideTime, strings.TrimPrefix(filepath.Base(path), asidePrefix))
+		for _, path := range d.Asides() {
+			r := asideRow{Cluster: name, Directory: path, Bytes: sizeOfTree(path), SetAside: datadir.SetAsideAt(path)}
 			if r.Revision, r.Keys, err = contentOf(cmd.Context(), filepath.Join(path, "snap", "db")); err != nil {
 				r.Error = err.Error()
 				problems = append(problems, fmt.Errorf("cannot read the database in %s: %w", path, err))

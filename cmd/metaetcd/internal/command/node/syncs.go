@@ -69,7 +69,7 @@ func (c *syncCheck) step(ctx context.Context) {
 		c.warned = time.Now()
 		c.server.lg.Warn("the coordinator's syncs are slow, which delays writes; "+
 			"on one host at a time, stop the node, mount a tmpfs at this directory, and start the node",
-			zap.String("directory", c.server.disk.home()), zap.Duration("mean_sync", mean.Round(time.Microsecond)))
+			zap.String("directory", c.server.disk.Home()), zap.Duration("mean_sync", mean.Round(time.Microsecond)))
 	}
 }
 

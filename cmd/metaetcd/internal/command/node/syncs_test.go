@@ -12,6 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // coordinatorWith returns a coordinator's server whose metrics come from a handler.
@@ -20,8 +23,8 @@ func coordinatorWith(t *testing.T, metrics http.Handler) *server {
 	etcd := httptest.NewServer(metrics)
 	t.Cleanup(etcd.Close)
 	return &server{
-		cluster: &cluster{servers: []address{{client: etcd.URL}}, http: etcd.Client()},
-		disk:    disk{root: "data", name: coordinatorName},
+		cluster: &cluster{servers: []rules.Address{{Client: etcd.URL}}, http: etcd.Client()},
+		disk:    datadir.Disk{Root: "data", Name: rules.CoordinatorName},
 	}
 }
 

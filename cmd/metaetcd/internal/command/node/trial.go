@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/child"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -91,7 +91,7 @@ func (s *server) trial(ctx context.Context, dir string, settings []string) error
 	if err != nil {
 		return err
 	}
-	scheme, _, _ := strings.Cut(s.address().client, "://")
+	scheme, _, _ := strings.Cut(s.address().Client, "://")
 	peer, client := scheme+"://"+addresses[0], scheme+"://"+addresses[1]
 	argv := slices.Concat(s.program, settings, []string{
 		"--name=trial", "--data-dir=" + dir, "--unsafe-no-fsync",
@@ -103,11 +103,8 @@ func (s *server) trial(ctx context.Context, dir string, settings []string) error
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var output bytes.Buffer
-	etcd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	etcd.Env, etcd.SysProcAttr = etcdEnvironment(), childAttributes()
+	etcd := child.ThrowawayEtcd(ctx, argv)
 	etcd.Stdout, etcd.Stderr = &output, &output
-	// --etcd may name a script, whose etcd would live on and keep the output open.
-	etcd.Cancel, etcd.WaitDelay = func() error { return killGroup(etcd.Process) }, time.Second
 	if err := etcd.Start(); err != nil {
 		return err
 	}
@@ -165,7 +162,7 @@ func (s *server) callTrial(ctx context.Context, address string) error {
 			}
 		},
 	}}
-	resp, err := get(ctx, client, s.address().client+"/version")
+	resp, err := get(ctx, client, s.address().Client+"/version")
 	if err != nil {
 		return fmt.Errorf("it refuses its own certificate, or does not answer: %w", errors.Unwrap(err))
 	}

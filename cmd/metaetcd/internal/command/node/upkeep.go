@@ -12,12 +12,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file carries out the rules of decide_space.go. Their actions are slow, so they
-// run concurrently with supervise.
+// This file carries out the decisions of rules.DecideSpace. Their actions are slow, so
+// they run concurrently with supervise.
 
 const (
 	// upkeepInterval is the pause between two looks at the databases. A node acts only on
@@ -31,17 +32,17 @@ const (
 	overdueTime = 2 * restTime
 )
 
-var upkeepPaces = map[action]pace{
-	defragment: {5 * time.Minute, time.Hour}, // each attempt stalls the server
-	handOver:   {30 * time.Second, 10 * time.Minute},
-	disarm:     {upkeepInterval, time.Minute},
+var upkeepPaces = map[rules.Action]pace{
+	rules.Defragment: {5 * time.Minute, time.Hour}, // each attempt stalls the server
+	rules.HandOver:   {30 * time.Second, 10 * time.Minute},
+	rules.Disarm:     {upkeepInterval, time.Minute},
 }
 
 // upkeep keeps the database of one server small.
 type upkeep struct {
 	server       *server
-	last         action // of the previous look
-	queue        []int  // likewise
+	last         rules.Action // of the previous look
+	queue        []int        // likewise
 	due, idle    streak
 	defragmented time.Time
 	setback      setback
@@ -58,71 +59,71 @@ func (s *server) keepUp(ctx context.Context) {
 
 func (u *upkeep) step(ctx context.Context) {
 	s := u.server
-	if u.last == defragment { // The room that this look finds must not be promised to another server too.
+	if u.last == rules.Defragment { // The room that this look finds must not be promised to another server too.
 		if !s.defragmenting.TryLock() {
-			u.last = run
+			u.last = rules.Run
 			return
 		}
 		defer s.defragmenting.Unlock()
 	}
 	now, answers := s.lookAtDatabases(ctx)
-	now.idle = u.idle.update(answers && now.isSettled() && slices.Equal(now.queue(), u.queue))
-	u.queue = now.queue()
+	now.Idle = u.idle.update(answers && now.IsSettled() && slices.Equal(now.Queue(), u.queue))
+	u.queue = now.Queue()
 	if !answers {
-		u.last = run
+		u.last = rules.Run
 		return
 	}
-	now.resting = time.Since(u.defragmented) < restTime
-	now.failing = u.setback.pauses(defragment)
-	d := decideSpace(now)
-	confirmed := d.action == u.last
-	u.last = d.action
-	own := now.statuses[now.self]
-	overdue := u.due.update(now.isDue(own)) > overdueTime
+	now.Resting = time.Since(u.defragmented) < restTime
+	now.Failing = u.setback.pauses(rules.Defragment)
+	d := rules.DecideSpace(now)
+	confirmed := d.Action == u.last
+	u.last = d.Action
+	own := now.Statuses[now.Self]
+	overdue := u.due.update(now.IsDue(own)) > overdueTime
 	switch {
 	case !confirmed:
 		// A copy that is made early in a compaction would keep most of the history.
-		if now.isDue(own) && d.action != run && status.Code(s.settle(ctx)) == codes.DeadlineExceeded {
-			u.last = run
+		if now.IsDue(own) && d.Action != rules.Run && status.Code(s.settle(ctx)) == codes.DeadlineExceeded {
+			u.last = rules.Run
 		}
 		return
-	case d.action == wait:
-		u.setback.note(defragment, errors.New(d.why))
-	case d.action != run:
-		u.last = run
+	case d.Action == rules.Wait:
+		u.setback.note(rules.Defragment, errors.New(d.Why))
+	case d.Action != rules.Run:
+		u.last = rules.Run
 		d = u.act(ctx, d, own)
 	case overdue:
-		d = because(run, "cannot defragment: this server has been waiting for its turn for hours").
-			advise("check that the other hosts are up, and that their servers have no other alarm")
-		u.setback.note(defragment, errors.New(d.why))
-	case !now.isDue(own):
+		d = rules.Because(rules.Run, "cannot defragment: this server has been waiting for its turn for hours").
+			Advise("check that the other hosts are up, and that their servers have no other alarm")
+		u.setback.note(rules.Defragment, errors.New(d.Why))
+	case !now.IsDue(own):
 		u.setback.end()
 		if space.HasAlarm(own) {
 			_ = s.settle(ctx) // The next look tries again.
 		}
 	}
-	if d.why != "" && ctx.Err() == nil {
+	if d.Why != "" && ctx.Err() == nil {
 		u.journal.note(s.lg, d)
 	}
 }
 
 // act carries out a decision, and returns what is to be said if that fails.
-func (u *upkeep) act(ctx context.Context, d decision, own *pb.StatusResponse) decision {
-	err := u.setback.try(d.action, upkeepPaces[d.action], func() error { return u.server.actOnSpace(ctx, d, own) })
+func (u *upkeep) act(ctx context.Context, d rules.Decision, own *pb.StatusResponse) rules.Decision {
+	err := u.setback.try(d.Action, upkeepPaces[d.Action], func() error { return u.server.actOnSpace(ctx, d, own) })
 	switch {
 	case status.Code(err) == codes.PermissionDenied:
-		return d.failed(err).advise("give the node's etcd user the role root")
+		return d.Failed(err).Advise("give the node's etcd user the role root")
 	case err != nil:
-		return d.failed(err).advise("check the disk, and etcd's lines in the log")
-	case d.action == defragment:
+		return d.Failed(err).Advise("check the disk, and etcd's lines in the log")
+	case d.Action == rules.Defragment:
 		u.defragmented = time.Now()
 	}
-	return decision{action: run}
+	return rules.Decision{Action: rules.Run}
 }
 
 // lookAtDatabases asks our own server and, if that needs anything, the others. answers
 // reports whether our own has answered.
-func (s *server) lookAtDatabases(ctx context.Context) (now databases, answers bool) {
+func (s *server) lookAtDatabases(ctx context.Context) (now rules.Databases, answers bool) {
 	if !s.health().ready {
 		return now, false
 	}
@@ -132,22 +133,22 @@ func (s *server) lookAtDatabases(ctx context.Context) (now databases, answers bo
 	if err != nil {
 		return now, false
 	}
-	now = databases{statuses: make([]*pb.StatusResponse, len(s.servers)), self: s.self, whole: s.isWhole()}
-	now.statuses[s.self] = own
-	if !now.isDue(own) && !space.HasAlarm(own) {
+	now = rules.Databases{Statuses: make([]*pb.StatusResponse, len(s.servers)), Self: s.self, Whole: s.isWhole()}
+	now.Statuses[s.self] = own
+	if !now.IsDue(own) && !space.HasAlarm(own) {
 		return now, true
 	}
 	// A server may have begun to lag since supervise last asked it; see rest.
 	var voting sync.WaitGroup
-	voting.Go(func() { now.whole = now.whole && len(s.probe(ctx, s.self).largestQuorumGroup()) == len(s.servers) })
+	voting.Go(func() { now.Whole = now.Whole && len(s.probe(ctx, s.self).LargestQuorumGroup()) == len(s.servers) })
 	_ = syncutil.FanOutAll(len(s.servers), func(i int) (err error) {
 		if i != s.self {
-			now.statuses[i], err = s.askStatus(ctx, s.servers[i])
+			now.Statuses[i], err = s.askStatus(ctx, s.servers[i])
 		}
 		return err
 	})
 	voting.Wait()
-	now.room = roomToDefragment(own.DbSizeInUse, len(s.local), s.disk.free())
+	now.Room = rules.RoomToDefragment(own.DbSizeInUse, len(s.local), s.disk.Free())
 	return now, true
 }
 
@@ -157,24 +158,24 @@ func (s *server) settle(ctx context.Context) error {
 	return space.Settle(ctx, pb.NewKVClient(s.clients[s.address()].ActiveConnection()))
 }
 
-func (s *server) actOnSpace(ctx context.Context, d decision, own *pb.StatusResponse) (err error) {
-	s.lg.Info(d.why, zap.String("action", string(d.action)), zap.Int64("free_bytes", own.DbSize-own.DbSizeInUse))
+func (s *server) actOnSpace(ctx context.Context, d rules.Decision, own *pb.StatusResponse) (err error) {
+	s.lg.Info(d.Why, zap.String("action", string(d.Action)), zap.Int64("free_bytes", own.DbSize-own.DbSizeInUse))
 	timeout := changeTimeout
-	if d.action == defragment {
+	if d.Action == rules.Defragment {
 		timeout = defragmentTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	switch etcd := pb.NewMaintenanceClient(s.clients[s.address()].ActiveConnection()); d.action {
-	case defragment:
+	switch etcd := pb.NewMaintenanceClient(s.clients[s.address()].ActiveConnection()); d.Action {
+	case rules.Defragment:
 		_, err = etcd.Defragment(ctx, &pb.DefragmentRequest{})
-	case handOver:
-		_, err = etcd.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: d.target})
-	case disarm:
+	case rules.HandOver:
+		_, err = etcd.MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: d.Target})
+	case rules.Disarm:
 		err = space.Disarm(ctx, etcd)
 	}
 	if err == nil {
-		s.metrics.actions.WithLabelValues(s.name, string(d.action)).Inc()
+		s.metrics.actions.WithLabelValues(s.name, string(d.Action)).Inc()
 	}
 	return err
 }

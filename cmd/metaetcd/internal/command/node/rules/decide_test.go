@@ -1,4 +1,4 @@
-package node
+package rules_test
 
 import (
 	"slices"
@@ -10,108 +10,61 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	. "github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 )
 
-// The tests write a situation as text. Hosts are a, b, c…, and a cluster is x or y.
-//
-// A raft member is its ID and its host, as in 2b, and 2b? is a learner.
-//
-// An answer is "silent", "empty", "founding", "other" (empty, with another list), or a
-// cluster and its member list, as in "x 1a 2b". With "x! 1a 2b", it has a quorum, and with
-// "x- 1a 2b" its etcd is down. A word like "-1" says that it has removed member 1.
-
-func addressOf(host string) address {
-	return address{host: host, client: "https://" + host + ":1", peer: "https://" + host + ":2"}
-}
-
-func answerOf(host, text string) answer {
-	a := answer{address: addressOf(host), sameList: text != "other"}
-	if plain, ok := map[string]state{"silent": silent, "empty": empty, "other": empty, "founding": founding}[text]; ok {
-		a.state = plain
-		return a
-	}
-	words := strings.Fields(text)
-	a.state, a.clusterID, a.quorum = running, uint64(text[0]), strings.HasSuffix(words[0], "!")
-	if strings.HasSuffix(words[0], "-") {
-		a.state = held
-	}
-	for _, word := range words[1:] {
-		if word[0] == '-' {
-			a.removed = append(a.removed, uint64(word[1]-'0'))
-			continue
-		}
-		id, _ := strconv.ParseUint(word[:1], 10, 64)
-		peers := []string{addressOf(word[1:2]).peer}
-		a.members = append(a.members, raftMember{ID: id, PeerURLs: peers, IsLearner: strings.HasSuffix(word, "?")})
-		if word[1:2] == host {
-			a.memberID = id
-		}
-	}
-	return a
-}
-
-// seen returns the situation of the server whose answer begins with a *.
-func seen(has data, text string) situation {
-	s := situation{name: "ash", data: has, room: plenty, listened: true, leaderless: time.Hour, resetPending: time.Hour}
-	for i, one := range strings.Split(text, ", ") {
-		if strings.HasPrefix(one, "*") {
-			s.self = i
-		}
-		s.servers = append(s.servers, answerOf(string(rune('a'+i)), strings.TrimPrefix(one, "*")))
-	}
-	s.etcd.started, s.stored.members = s.servers[s.self].state == running, s.servers[s.self].members
-	return s
-}
+// The tests write the servers' answers in the notation of package nodetest.
 
 // An adjustment changes a situation from that of a member whose node has waited long.
-type adjustment = func(*situation)
+type adjustment = func(*Situation)
 
-func member(*situation)        {}
-func ordered(s *situation)     { s.ordered = true }
-func justStarted(s *situation) { s.listened, s.leaderless = false, 0 }
-func taken(s *situation)       { s.taken = true }
-func ranAlone(s *situation)    { s.data.ranAlone = true }
-func allowed(s *situation)     { s.data.ranAlone, s.data.allowed = true, true }
-func wasForced(s *situation)   { s.stored.removed = []uint64{2, 3} }
-func cluttered(s *situation)   { s.aside = maxAside }
-func started(s *situation)     { s.etcd.started = true }
-func corrupt(s *situation)     { s.etcd = condition{exits: maxExits, damage: "invalid database"} }
-func exiting(s *situation)     { s.etcd = condition{exits: maxExits} }
-func hung(s *situation)        { s.etcd = condition{started: true, unresponsiveFor: hangTime} }
-func notAsked(s *situation)    { s.verdict = verdict{} }
-func aWasEmpty(s *situation)   { s.servers[0].wasEmpty = true }
-func stalls(s *situation)      { s.etcd.started, s.stored.members = true, s.servers[1].members }
-func slow(s *situation)        { s.unready = hangTime }
-func late(s *situation)        { s.unready = lagTime }
+func member(*Situation)        {}
+func ordered(s *Situation)     { s.Ordered = true }
+func justStarted(s *Situation) { s.Listened, s.Leaderless = false, 0 }
+func taken(s *Situation)       { s.Taken = true }
+func ranAlone(s *Situation)    { s.Data.RanAlone = true }
+func allowed(s *Situation)     { s.Data.RanAlone, s.Data.Allowed = true, true }
+func wasForced(s *Situation)   { s.Stored.Removed = []uint64{2, 3} }
+func cluttered(s *Situation)   { s.Aside = MaxAside }
+func started(s *Situation)     { s.Etcd.Started = true }
+func corrupt(s *Situation)     { s.Etcd = Condition{Exits: MaxExits, Damage: "invalid database"} }
+func exiting(s *Situation)     { s.Etcd = Condition{Exits: MaxExits} }
+func hung(s *Situation)        { s.Etcd = Condition{Started: true, UnresponsiveFor: HangTime} }
+func notAsked(s *Situation)    { s.Verdict = Verdict{} }
+func aWasEmpty(s *Situation)   { s.Servers[0].WasEmpty = true }
+func stalls(s *Situation)      { s.Etcd.Started, s.Stored.Members = true, s.Servers[1].Members }
+func slow(s *Situation)        { s.Unready = HangTime }
+func late(s *Situation)        { s.Unready = LagTime }
 
 func calledBy(host string, clusterID uint64) adjustment {
-	return func(s *situation) {
-		s.callers = append(s.callers, caller{peer: addressOf(host).peer, clusterID: clusterID, memberID: 9})
+	return func(s *Situation) {
+		s.Callers = append(s.Callers, Caller{Peer: nodetest.AddressOf(host).Peer, ClusterID: clusterID, MemberID: 9})
 	}
 }
 
 func recording(clusterID uint64) adjustment {
-	return func(s *situation) { s.coordinator, s.verdict = true, verdict{known: true, recorded: clusterID} }
+	return func(s *Situation) { s.Coordinator, s.Verdict = true, Verdict{Known: true, Recorded: clusterID} }
 }
 
-func memberIsLost(s *situation) { s.coordinator, s.verdict = true, verdict{lost: []string{"birch"}} }
+func memberIsLost(s *Situation) { s.Coordinator, s.Verdict = true, Verdict{Lost: []string{"birch"}} }
 
-func memberIsFull(s *situation) {
-	s.verdict.obstacle, s.verdict.remedy = describeObstacle(&space.FullError{Members: []string{"birch"}})
+func memberIsFull(s *Situation) {
+	s.Verdict.Obstacle = "member birch is full"
+	s.Verdict.Remedy = space.Remedy
 }
 
-var plenty = room{needed: 1, free: 1 << 40}
-
-func diskIsFull(s *situation)  { s.room = roomToJoin(37_000_000, 25_000_000) }
-func sizeUnknown(s *situation) { s.room = room{} }
+func diskIsFull(s *Situation)  { s.Room = RoomToJoin(37_000_000, 25_000_000) }
+func sizeUnknown(s *Situation) { s.Room = Room{} }
 
 func doomedFor(d time.Duration) adjustment {
-	return both(recording('x'), func(s *situation) { s.resetPending = d })
+	return both(recording('x'), func(s *Situation) { s.ResetPending = d })
 }
 
 func both(first, second adjustment) adjustment {
-	return func(s *situation) {
+	return func(s *Situation) {
 		first(s)
 		second(s)
 	}
@@ -121,7 +74,7 @@ func both(first, second adjustment) adjustment {
 // the raft member to change, if any.
 type decideRow struct {
 	name    string
-	has     data
+	has     Data
 	servers string
 	adjust  adjustment
 	want    string
@@ -129,10 +82,10 @@ type decideRow struct {
 }
 
 var (
-	none, x1    = data{}, data{kind: hasLog, clusterID: 'x', memberID: 1}
-	x2          = data{kind: hasLog, clusterID: 'x', memberID: 2}
+	none, x1    = Data{}, Data{Kind: HasLog, ClusterID: 'x', MemberID: 1}
+	x2          = Data{Kind: HasLog, ClusterID: 'x', MemberID: 2}
 	coordinator = recording('x')
-	justLost    = doomedFor(shortResetDelay)
+	justLost    = doomedFor(ShortResetDelay)
 	besideFull  = both(coordinator, memberIsFull)
 	sought      = calledBy("b", 'x')
 )
@@ -146,14 +99,14 @@ const others, whole = "x! 1a 2b 3c, x! 1a 2b 3c", "*x! 1a 2b 3c, " + others
 var decideRows = []decideRow{
 	// The disk and etcd.
 	{"a second machine", none, "*empty, " + others, both(taken, sought), "wait!", "another machine answers as a"},
-	{"a disk is not mounted", data{kind: unmounted}, "*silent, empty, empty", member, "wait!", "not mounted"},
-	{"a disk is unreadable", data{kind: unreadable}, "*silent, " + others, member, "wait!", "cannot read"},
-	{"even the coordinator's stays", data{kind: unreadable}, "*silent, " + others, coordinator, "wait!", "cannot read"},
-	{"no log, and no quorum", data{kind: noLog}, "*silent, empty, empty", member, "wait!", "last copy"},
-	{"no log, but a majority", data{kind: noLog}, "*silent, " + others, member, "move_aside", ""},
-	{"the coordinator has no log", data{kind: noLog}, "*silent, empty, empty", coordinator, "discard", ""},
-	{"etcd has no log yet", data{starting: true}, "*silent, x! 1a? 2b", started, "wait", "starting"},
-	{"and never gets one", data{starting: true}, "*silent, x! 1a? 2b", both(started, late), "wait!", "check the disk"},
+	{"a disk is not mounted", Data{Kind: Unmounted}, "*silent, empty, empty", member, "wait!", "not mounted"},
+	{"a disk is unreadable", Data{Kind: Unreadable}, "*silent, " + others, member, "wait!", "cannot read"},
+	{"even the coordinator's stays", Data{Kind: Unreadable}, "*silent, " + others, coordinator, "wait!", "cannot read"},
+	{"no log, and no quorum", Data{Kind: NoLog}, "*silent, empty, empty", member, "wait!", "last copy"},
+	{"no log, but a majority", Data{Kind: NoLog}, "*silent, " + others, member, "move_aside", ""},
+	{"the coordinator has no log", Data{Kind: NoLog}, "*silent, empty, empty", coordinator, "discard", ""},
+	{"etcd has no log yet", Data{Starting: true}, "*silent, x! 1a? 2b", started, "wait", "starting"},
+	{"and never gets one", Data{Starting: true}, "*silent, x! 1a? 2b", both(started, late), "wait!", "check the disk"},
 	{"etcd has never answered", x1, "*silent, " + others, both(started, slow), "run", "etcd is starting"},
 	{"and that lasts", x1, "*silent, " + others, both(started, late), "run!", "etcd is starting; check the disk"},
 	{"etcd hangs", x1, "*silent, " + others, hung, "restart", ""},
@@ -232,7 +185,7 @@ var decideRows = []decideRow{
 	{"a clone yields to a majority", x1, "x! 1a 2b 3c, *x- 1a 2b 3c, x! 1a 2b 3c", member, "move_aside", "data of https://a:2"},
 	{"all hosts have new addresses", x1, "*x- 1p 2q 3r, x- 1p 2q 3r, x- 1p 2q 3r", member, "wait!", "node force ash"},
 	{"a sole voter may take a new one", x1, "*x- 1z, empty, empty", justStarted, "wait", "about to start"},
-	{"unless it has a clone", x1, "*x- 1z, empty, x- 1z", func(s *situation) { s.servers[2].memberID = 1 }, "wait!", "clone"},
+	{"unless it has a clone", x1, "*x- 1z, empty, x- 1z", func(s *Situation) { s.Servers[2].MemberID = 1 }, "wait!", "clone"},
 	{"a forced one may take any", x1, "*x- 1b, silent, silent", allowed, "run", ""},
 	{"a sole voter needs consent", x1, "*x- 1a, silent, silent", member, "wait", "start the nodes on b, c"},
 	{"of a majority", x1, "*x- 1a, empty, silent", member, "run", ""},
@@ -300,13 +253,13 @@ var decideRows = []decideRow{
 	{"forcing it starts it empty", x1, "*x 1a 2b 3c, silent, silent", both(memberIsLost, ordered), "discard", ""},
 }
 
-func outcome(d decision) string {
-	text := string(d.action)
-	if d.stuck {
+func outcome(d Decision) string {
+	text := string(d.Action)
+	if d.Stuck {
 		text += "!"
 	}
-	if d.target != 0 {
-		text += " " + strconv.FormatUint(d.target, 10)
+	if d.Target != 0 {
+		text += " " + strconv.FormatUint(d.Target, 10)
 	}
 	return text
 }
@@ -314,29 +267,29 @@ func outcome(d decision) string {
 func TestDecide(t *testing.T) {
 	for _, row := range decideRows {
 		t.Run(row.name, func(t *testing.T) {
-			s := seen(row.has, row.servers)
+			s := nodetest.Seen(row.has, row.servers)
 			row.adjust(&s)
-			d := decide(s)
-			require.Equal(t, row.want, outcome(d), d.message())
-			require.Contains(t, d.message(), row.says)
-			require.True(t, !d.stuck || d.remedy != "", "a stuck node names a remedy")
-			if !s.asksMembers() {
-				s.verdict = verdict{}
-				require.Equal(t, d.action, decide(s).action, "the node would not have asked the members")
+			d := Decide(s)
+			require.Equal(t, row.want, outcome(d), d.Message())
+			require.Contains(t, d.Message(), row.says)
+			require.True(t, !d.Stuck || d.Remedy != "", "a stuck node names a remedy")
+			if !s.AsksMembers() {
+				s.Verdict = Verdict{}
+				require.Equal(t, d.Action, Decide(s).Action, "the node would not have asked the members")
 			}
 		})
 	}
 }
 
 // anySituation draws answers that need not fit together.
-func anySituation(t *rapid.T) situation {
+func anySituation(t *rapid.T) Situation {
 	answers := rapid.SampledFrom([]string{
 		"silent", "empty", "empty", "empty", "other", "founding",
 		"x 1a 2b 3c", "x- 1a 2b 3c", "x! 1a 2b 3c", "x! 1a 2b 3c", "x! 2b 3c", "x! 2b 3c -1", "x- 1a", "x! 2b 4a?", "x! 1c",
 		"y 5a 6b", "y! 5b 6c", "y! 5b 6c -1",
 	})
-	disks := rapid.SampledFrom([]data{none, none, {kind: unmounted}, {kind: unreadable}, {kind: noLog}, x1, x1, x1})
-	s := seen(disks.Draw(t, "data"), strings.Join(rapid.SliceOfN(answers, 1, 3).Draw(t, "servers"), ", "))
+	disks := rapid.SampledFrom([]Data{none, none, {Kind: Unmounted}, {Kind: Unreadable}, {Kind: NoLog}, x1, x1, x1})
+	s := nodetest.Seen(disks.Draw(t, "data"), strings.Join(rapid.SliceOfN(answers, 1, 3).Draw(t, "servers"), ", "))
 	adjustments := []adjustment{
 		ordered, justStarted, taken, ranAlone, allowed, wasForced, corrupt, exiting, hung, late, sought, calledBy("z", 'x'),
 		coordinator, recording('y'), memberIsLost, memberIsFull, diskIsFull,
@@ -352,40 +305,54 @@ func TestDecideKeepsTheInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		for range 20 {
 			s := anySituation(t)
-			for s.self = range s.servers {
-				checkInvariants(t, s, decide(s))
+			for s.Self = range s.Servers {
+				checkInvariants(t, s, Decide(s))
 			}
 		}
 	})
 }
 
-func checkInvariants(t *rapid.T, s situation, d decision) {
-	require.True(t, d.stuck || s.unready < lagTime, "nothing waits in silence")
-	require.True(t, !d.stuck || d.why != "" && d.remedy != "", "a stuck node names a cause and a remedy")
-	switch d.action {
-	case found:
-		require.Equal(t, noData, s.data.kind)
-		require.Empty(t, s.others().in(held, running))
-		allEmpty := s.self == 0 && len(s.others().in(empty)) == len(s.others())
-		require.True(t, s.ordered || allEmpty || s.coordinator && s.verdict.known && s.mostAnswer())
-	case join:
-		require.True(t, s.data.kind == noData && d.via.quorum && s.room.suffices())
-		for _, m := range d.via.members {
-			require.False(t, m.IsLearner || m.isAt(s.me()))
+func checkInvariants(t *rapid.T, s Situation, d Decision) {
+	require.True(t, d.Stuck || s.Unready < LagTime, "nothing waits in silence")
+	require.True(t, !d.Stuck || d.Why != "" && d.Remedy != "", "a stuck node names a cause and a remedy")
+	switch d.Action {
+	case Found:
+		require.Equal(t, NoData, s.Data.Kind)
+		require.Empty(t, s.Others().In(Held, Running))
+		allEmpty := s.Self == 0 && len(s.Others().In(Empty)) == len(s.Others())
+		require.True(t, s.Ordered || allEmpty || s.Coordinator && s.Verdict.Known && s.MostAnswer())
+	case Join:
+		require.True(t, s.Data.Kind == NoData && d.Via.Quorum && s.Room.Suffices())
+		for _, m := range d.Via.Members {
+			require.False(t, m.IsLearner || m.IsAt(s.Me()))
 		}
-	case remove:
-		require.True(t, s.data.kind == noData && d.via.quorum && len(s.callers) > 0)
-		former, _ := d.via.members.byID(d.target)
-		require.True(t, former.isAt(s.me()))
-	case discard:
-		require.True(t, s.coordinator, "a member's data is never deleted")
-	case moveAside:
-		removed := slices.ContainsFunc(s.quorums(), func(q answer) bool { return slices.Contains(q.removed, s.data.memberID) })
-		require.True(t, removed || s.servers.most(s.quorums()))
-		require.False(t, s.data.ranAlone)
-	case force:
-		require.True(t, s.ordered && !s.coordinator && (len(s.quorums()) == 0 || s.data.allowed))
-	case run, promote, readdress:
-		require.Equal(t, hasLog, s.data.kind)
+	case Remove:
+		require.True(t, s.Data.Kind == NoData && d.Via.Quorum && len(s.Callers) > 0)
+		former, _ := d.Via.Members.ByID(d.Target)
+		require.True(t, former.IsAt(s.Me()))
+	case Discard:
+		require.True(t, s.Coordinator, "a member's data is never deleted")
+	case MoveAside:
+		removed := slices.ContainsFunc(s.Quorums(), func(q Answer) bool { return slices.Contains(q.Removed, s.Data.MemberID) })
+		require.True(t, removed || s.Servers.Most(s.Quorums()))
+		require.False(t, s.Data.RanAlone)
+	case Force:
+		require.True(t, s.Ordered && !s.Coordinator && (len(s.Quorums()) == 0 || s.Data.Allowed))
+	case Run, Promote, Readdress:
+		require.Equal(t, HasLog, s.Data.Kind)
+	}
+}
+
+func TestEachCommandThatARemedyNamesExists(t *testing.T) {
+	for _, row := range decideRows {
+		s := nodetest.Seen(row.has, row.servers)
+		row.adjust(&s)
+		for _, rest := range strings.Split(Decide(s).Message(), "`metaetcd node ")[1:] {
+			text, _, _ := strings.Cut(rest, "`")
+			cmd, args, err := node.Command().Find(strings.Fields(text))
+			require.NoError(t, err, text)
+			require.True(t, cmd.HasParent(), text)
+			require.NoError(t, cmd.ValidateArgs(args), text)
+		}
 	}
 }

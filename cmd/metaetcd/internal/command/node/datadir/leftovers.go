@@ -1,4 +1,4 @@
-package node
+package datadir
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/durable"
 )
 
@@ -19,7 +20,7 @@ import (
 // receivedSuffix follows the raft index in the name of a database that the leader has sent.
 const receivedSuffix = ".snap.db"
 
-// installReceived finishes the installation of a database that the leader has sent.
+// InstallReceived finishes the installation of a database that the leader has sent.
 //
 // etcd renames that file over its database, but does not sync the directory, and then
 // writes the new raft index into the old database as it closes it. If a power failure
@@ -28,13 +29,13 @@ const receivedSuffix = ".snap.db"
 // missed.
 //
 // The database of the log's last snapshot is always right, since etcd replays the log from there.
-func (d data) installReceived(lg *zap.Logger) error {
-	dir := filepath.Join(d.member(), "snap")
+func InstallReceived(has rules.Data, lg *zap.Logger) error {
+	dir := filepath.Join(MemberDir(has), "snap")
 	names, _ := namesIn(dir) // etcd reports a failure, and likewise a damaged log
 	if !slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, receivedSuffix) }) {
 		return nil
 	}
-	snapshots, _ := wal.ValidSnapshotEntries(zap.NewNop(), filepath.Dir(d.log))
+	snapshots, _ := wal.ValidSnapshotEntries(zap.NewNop(), filepath.Dir(has.Log))
 	if len(snapshots) == 0 {
 		return nil
 	}
@@ -46,10 +47,10 @@ func (d data) installReceived(lg *zap.Logger) error {
 	return durable.Rename(filepath.Join(dir, name), filepath.Join(dir, "db"))
 }
 
-// removeCopies removes the copies of interrupted defragmentations. etcd 3.7 keeps them for
+// RemoveCopies removes the copies of interrupted defragmentations. etcd 3.7 keeps them for
 // ever, and each may be as large as the database.
-func (d data) removeCopies() {
-	dir := filepath.Join(d.member(), "snap")
+func RemoveCopies(has rules.Data) {
+	dir := filepath.Join(MemberDir(has), "snap")
 	names, _ := namesIn(dir)
 	for _, name := range names {
 		if strings.HasPrefix(name, "db.tmp") {

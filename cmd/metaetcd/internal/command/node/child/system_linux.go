@@ -1,10 +1,8 @@
-package node
+package child
 
 import (
 	"os"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // childAttributes make a child die with the node. Its own process group keeps a
@@ -15,13 +13,3 @@ func childAttributes() *syscall.SysProcAttr {
 
 // killGroup kills a child, and the processes that it has started.
 func killGroup(child *os.Process) error { return syscall.Kill(-child.Pid, syscall.SIGKILL) }
-
-func isMountPoint(dir string) bool {
-	var x unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, dir, 0, 0, &x) == nil && x.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
-		return true
-	}
-	// Before Linux 5.8, only the device tells.
-	var own, parent unix.Stat_t
-	return unix.Stat(dir, &own) == nil && unix.Stat(dir+"/..", &parent) == nil && own.Dev != parent.Dev
-}

@@ -1,4 +1,4 @@
-package node
+package datadir
 
 import (
 	"encoding/json"
@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"slices"
 	"strconv"
+	"time"
 
 	"go.etcd.io/bbolt"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -18,45 +18,37 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file reads etcd's own files.
 
-// stored is what a server's files say while its etcd is down. What is unreadable stays empty.
-type stored struct {
-	members raftList
-	removed []uint64
-	index   uint64 // of the last committed entry
-}
+// lockTimeout is how long another process may hold the lock of a database that is to be read.
+const lockTimeout = 2 * time.Second
 
-func (st stored) knows(id uint64) bool { return st.members.has(id) || slices.Contains(st.removed, id) }
-
-// gaveUp reports whether a's list has a server that we have removed. Then a does not
-// descend from our data, whatever else it says.
-func (st stored) gaveUp(a answer) bool { return slices.ContainsFunc(st.removed, a.members.has) }
-
-// readStored reads the files of an etcd that is down. If that fails, etcd will too, and
+// ReadStored reads the files of an etcd that is down. If that fails, etcd will too, and
 // say why. Its libraries panic or fault on damaged files.
-func (d data) readStored() (st stored) {
+func ReadStored(has rules.Data) (st rules.Stored) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() { _ = recover() }()
-	st.index = commitIn(d.log)
-	if members, removed, err := membersIn(filepath.Join(d.member(), "snap", "db")); err == nil {
-		st.members, st.removed = members, removed
+	st.Index = commitIn(has.Log)
+	if members, removed, err := membersIn(filepath.Join(MemberDir(has), "snap", "db")); err == nil {
+		st.Members, st.Removed = members, removed
 	}
 	return st
 }
 
 // membersIn reads the member list from a database.
-func membersIn(path string) (members raftList, removed []uint64, err error) {
-	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: probeTimeout})
+func membersIn(path string) (members rules.RaftList, removed []uint64, err error) {
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{ReadOnly: true, Timeout: lockTimeout})
 	if err != nil {
 		return nil, nil, err
 	}
 	defer func() { _ = db.Close() }()
 	err = db.View(func(tx *bbolt.Tx) error {
 		err := tx.Bucket(schema.Members.Name()).ForEach(func(_, text []byte) error {
-			var m raftMember
+			var m rules.RaftMember
 			err := json.Unmarshal(text, &m)
 			members = append(members, m)
 			return err

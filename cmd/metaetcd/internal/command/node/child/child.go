@@ -1,4 +1,4 @@
-package node
+package child
 
 import (
 	"bufio"
@@ -18,26 +18,29 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 const (
-	// A child that keeps exiting waits twice as long each time, up to maxDelay. A child
-	// that has run for stableTime starts again at once.
-	maxDelay   = 16 * time.Second
+	// MaxDelay limits the wait of a child that keeps exiting, which doubles each time.
+	MaxDelay = 16 * time.Second
+	// A child that has run for stableTime starts again at once.
 	stableTime = 30 * time.Second
-	// stopTime is how long a child has to exit before it is killed.
-	stopTime = 15 * time.Second
+	// StopTime is how long a child has to exit before it is killed.
+	StopTime = 15 * time.Second
 )
 
-// child is a program that the node keeps running. It is not safe for concurrent use.
-type child struct {
+// Program is a child that the node keeps running. It is not safe for concurrent use.
+type Program struct {
 	name   string
 	output io.Writer
 	lg     *zap.Logger
 	exits  prometheus.Counter
 
-	longestDelay time.Duration
-	environment  func() []string
+	// The caller may change these before the first Start.
+	LongestDelay time.Duration   // between two starts
+	Environment  func() []string // returns the variables for each start
 
 	process   *process // nil unless it was running when last asked
 	delay     time.Duration
@@ -45,6 +48,12 @@ type child struct {
 	exitsSoon int    // in a row
 	blames    int    // how many of the last exits have blamed the data
 	damage    string // the words of the last one
+}
+
+// New returns a child that has not started yet, with the settings for an etcd. Its
+// lines go to output with its name, and exits counts its exits.
+func New(name string, output io.Writer, lg *zap.Logger, exits prometheus.Counter) *Program {
+	return &Program{name: name, output: output, lg: lg, exits: exits, LongestDelay: MaxDelay, Environment: etcdEnvironment}
 }
 
 // process is one run of a child.
@@ -79,8 +88,8 @@ func damageIn(line []byte) string {
 	return string(damageWords.Find(line))
 }
 
-// running reports whether the child runs, and notes if it has exited.
-func (c *child) running() bool {
+// Running reports whether the child runs, and notes if it has exited.
+func (c *Program) Running() bool {
 	if c.process == nil {
 		return false
 	}
@@ -94,8 +103,8 @@ func (c *child) running() bool {
 	}
 }
 
-func (c *child) failed(p *process) {
-	c.delay = min(max(2*c.delay, time.Second), c.longestDelay)
+func (c *Program) failed(p *process) {
+	c.delay = min(max(2*c.delay, time.Second), c.LongestDelay)
 	if time.Since(p.began) > stableTime {
 		c.delay, c.exitsSoon = 0, 0 // blames go on counting: a large database takes long to load, and to fail
 	}
@@ -109,33 +118,34 @@ func (c *child) failed(p *process) {
 	c.lg.Warn("a child has exited", zap.String("child", c.name), zap.Error(p.err), zap.Duration("delay", c.delay))
 }
 
-// resetExits forgets the exits so far, which say nothing about the next run.
-func (c *child) resetExits() { c.exitsSoon, c.blames = 0, 0 }
+// ResetExits forgets the exits so far, which say nothing about the next run.
+func (c *Program) ResetExits() { c.exitsSoon, c.blames = 0, 0 }
 
-func (c *child) isStable() bool { return c.running() && time.Since(c.process.began) > stableTime }
+// IsStable reports whether the child has been running for longer than stableTime.
+func (c *Program) IsStable() bool { return c.Running() && time.Since(c.process.began) > stableTime }
 
-// condition returns what the child's exits say about it.
-func (c *child) condition() condition {
-	if c.isStable() {
+// Condition returns what the child's exits say about it.
+func (c *Program) Condition() rules.Condition {
+	if c.IsStable() {
 		c.exitsSoon = 0
 	}
-	now := condition{started: c.running(), exits: c.exitsSoon}
-	if c.blames >= maxExits {
-		now.damage = c.damage
+	now := rules.Condition{Started: c.Running(), Exits: c.exitsSoon}
+	if c.blames >= rules.MaxExits {
+		now.Damage = c.damage
 	}
 	return now
 }
 
-// due reports whether the child may be started now.
-func (c *child) due() bool { return !c.running() && !time.Now().Before(c.notBefore) }
+// Due reports whether the child may be started now.
+func (c *Program) Due() bool { return !c.Running() && !time.Now().Before(c.notBefore) }
 
-// start starts the child if it is due. A failure counts as an exit.
-func (c *child) start(argv []string) {
-	if !c.due() {
+// Start starts the child if it is due. A failure counts as an exit.
+func (c *Program) Start(argv []string) {
+	if !c.Due() {
 		return
 	}
 	cmd := exec.Command(argv[0], argv[1:]...)
-	cmd.Env, cmd.SysProcAttr = c.environment(), childAttributes()
+	cmd.Env, cmd.SysProcAttr = c.Environment(), childAttributes()
 	p, started := &process{began: time.Now(), done: make(chan struct{})}, make(chan error)
 	go func() {
 		// The kernel kills the child when the thread that has started it ends.
@@ -164,7 +174,7 @@ func (c *child) start(argv []string) {
 
 // forward copies the child's output, and adds its name to each line. It returns
 // the last damageWords.
-func (c *child) forward(output io.Reader) (damage string) {
+func (c *Program) forward(output io.Reader) (damage string) {
 	for lines := bufio.NewReader(output); ; {
 		line, err := lines.ReadBytes('\n')
 		damage = cmp.Or(damageIn(line), damage)
@@ -179,9 +189,9 @@ func (c *child) forward(output io.Reader) (damage string) {
 	}
 }
 
-// stop ends the child, and kills it after the grace period.
-func (c *child) stop(grace time.Duration) {
-	if !c.running() {
+// Stop ends the child, and kills it after the grace period.
+func (c *Program) Stop(grace time.Duration) {
+	if !c.Running() {
 		return
 	}
 	p := c.process
@@ -192,18 +202,18 @@ func (c *child) stop(grace time.Duration) {
 	c.process = nil
 }
 
-// kill ends the child at once, which counts as an exit.
-func (c *child) kill(cause error) {
-	if c.running() {
+// Kill ends the child at once, which counts as an exit.
+func (c *Program) Kill(cause error) {
+	if c.Running() {
 		began := c.process.began
-		c.stop(0)
+		c.Stop(0)
 		c.failed(&process{began: began, err: cause})
 	}
 }
 
-// childEnvironment omits the variables that are meant for the node, or for another
+// Environment omits the variables that are meant for the node, or for another
 // etcd on this host.
-func childEnvironment() []string {
+func Environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		name, _, _ := strings.Cut(variable, "=")
 		forEtcd := strings.HasPrefix(name, "ETCD_") && name != "ETCD_UNSUPPORTED_ARCH"
@@ -214,7 +224,7 @@ func childEnvironment() []string {
 // etcdEnvironment also omits the proxy for the way out, to which etcd would send the
 // traffic for its peers.
 func etcdEnvironment() []string {
-	return slices.DeleteFunc(childEnvironment(), func(variable string) bool {
+	return slices.DeleteFunc(Environment(), func(variable string) bool {
 		name, _, _ := strings.Cut(variable, "=")
 		return strings.EqualFold(name, "HTTP_PROXY") || strings.EqualFold(name, "HTTPS_PROXY")
 	})

@@ -1,4 +1,4 @@
-package node
+package datadir
 
 import (
 	"os"
@@ -10,12 +10,14 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/wal/walpb"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 func TestOnlyTheLastCommittedSnapshotIsInstalled(t *testing.T) {
-	has := data{dir: t.TempDir()}
-	has.log = filepath.Join(has.member(), "wal", "any.wal")
-	log, err := wal.Create(zap.NewNop(), filepath.Dir(has.log), nil)
+	has := rules.Data{Dir: t.TempDir()}
+	has.Log = filepath.Join(MemberDir(has), "wal", "any.wal")
+	log, err := wal.Create(zap.NewNop(), filepath.Dir(has.Log), nil)
 	require.NoError(t, err)
 	for _, index := range []uint64{0x10, 0x20, 0x30} {
 		require.NoError(t, log.SaveSnapshot(&walpb.Snapshot{Index: &index, Term: new(uint64(1)), ConfState: &raftpb.ConfState{}}))
@@ -23,11 +25,11 @@ func TestOnlyTheLastCommittedSnapshotIsInstalled(t *testing.T) {
 	require.NoError(t, log.Save(&raftpb.HardState{Term: new(uint64(1)), Commit: new(uint64(0x25))}, nil))
 	require.NoError(t, log.Close())
 
-	dir := filepath.Join(has.member(), "snap")
+	dir := filepath.Join(MemberDir(has), "snap")
 	require.NoError(t, os.Mkdir(dir, 0o700))
 	databaseBeside := func(name, content string) string {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600))
-		require.NoError(t, has.installReceived(zap.NewNop()))
+		require.NoError(t, InstallReceived(has, zap.NewNop()))
 		text, err := os.ReadFile(filepath.Join(dir, "db"))
 		require.NoError(t, err)
 		return string(text)

@@ -1,4 +1,4 @@
-package node
+package rules_test
 
 import (
 	"slices"
@@ -149,7 +149,7 @@ func (w *model) clone(h *machine) bool {
 // orderForce is the operator's `node force --anyway`.
 func (w *model) orderForce(h *machine) bool {
 	survivor := h.log != nil && !h.corrupt && !h.full && h.log.isVoter(h.id)
-	if !h.up || h.pending != nil || !w.coordinator && !survivor || len(w.observe(h).servers.quorums()) > 0 {
+	if !h.up || h.pending != nil || !w.coordinator && !survivor || len(w.observe(h).Servers.Quorums()) > 0 {
 		return false
 	}
 	h.ordered = true

@@ -1,8 +1,10 @@
-package node
+package rules_test
 
 import (
 	"cmp"
 	"slices"
+
+	. "github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file has the model's etcd: an abstract raft.
@@ -14,7 +16,7 @@ import (
 type entry struct {
 	prev    *entry
 	index   int
-	members raftList
+	members RaftList
 	removed []uint64
 	forces  int // the number of the last force in this log
 }
@@ -34,19 +36,19 @@ func (e *entry) contains(o *entry) bool {
 }
 
 func (e *entry) isVoter(id uint64) bool {
-	m, listed := e.members.byID(id)
+	m, listed := e.members.ByID(id)
 	return listed && !m.IsLearner
 }
 
-func (e *entry) voters() int { return len(e.members.voters()) }
+func (e *entry) voters() int { return len(e.members.Voters()) }
 
 func (e *entry) remove(id uint64) {
-	e.members = e.members.where(func(m raftMember) bool { return m.ID != id })
+	e.members = e.members.Where(func(m RaftMember) bool { return m.ID != id })
 	e.removed = append(e.removed, id)
 }
 
-func (e *entry) update(id uint64, change func(*raftMember)) {
-	change(&e.members[slices.IndexFunc(e.members, func(m raftMember) bool { return m.ID == id })])
+func (e *entry) update(id uint64, change func(*RaftMember)) {
+	change(&e.members[slices.IndexFunc(e.members, func(m RaftMember) bool { return m.ID == id })])
 }
 
 // modelDisk has no data if log is nil.
@@ -63,7 +65,7 @@ const byConsent = "by consent"
 type machine struct {
 	name    string
 	at      int // the listed server that it takes itself for
-	address address
+	address Address
 	twin    bool // that address leads to another machine
 	modelDisk
 	up, cut bool
@@ -89,8 +91,8 @@ func (h *machine) leads() bool { return h.votes() && h.group[0] == h }
 
 // isInPlace reports whether the member list of a log has h's identity at h's address.
 func (h *machine) isInPlace(log *entry) bool {
-	m, _ := log.members.byID(h.id)
-	return m.isAt(h.address)
+	m, _ := log.members.ByID(h.id)
+	return m.IsAt(h.address)
 }
 
 // reaches reports whether two machines are on the same side of the partition.

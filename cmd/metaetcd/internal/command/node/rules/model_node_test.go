@@ -1,9 +1,12 @@
-package node
+package rules_test
 
 import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	. "github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
 // This file has the model's node. It does what observe.go and act.go do, around the real decide.
@@ -16,7 +19,7 @@ type modelNode struct {
 	stored                              *entry
 	exits                               int
 	listening, leaderless, resetPending time.Duration
-	pending                             *decision // what it has decided, and not yet done
+	pending                             *Decision // what it has decided, and not yet done
 	stuck                               bool
 }
 
@@ -26,24 +29,24 @@ func (w *model) membersUp(from *machine) bool {
 }
 
 // answer returns what h hears from o.
-func (w *model) answer(h, o *machine) answer {
-	a := answer{address: o.address, sameList: true}
+func (w *model) answer(h, o *machine) Answer {
+	a := Answer{Address: o.address, SameList: true}
 	switch {
 	case !reaches(h, o):
 	case o.log == nil && o.ordered:
-		a.state = founding
+		a.State = Founding
 	case o.log == nil:
-		a.state = empty
+		a.State = Empty
 	case !o.started:
-		a.state, a.clusterID, a.memberID = held, o.cluster, o.id
+		a.State, a.ClusterID, a.MemberID = Held, o.cluster, o.id
 		if !o.corrupt {
-			a.members = o.log.members
+			a.Members = o.log.members
 		}
-	case o == h || slices.ContainsFunc(o.log.members, func(m raftMember) bool { return m.isAt(o.address) }):
-		a.state, a.clusterID, a.memberID = running, o.cluster, o.id
-		a.members, a.quorum = o.log.members, o.votes()
-		if a.quorum {
-			a.removed = o.log.removed
+	case o == h || slices.ContainsFunc(o.log.members, func(m RaftMember) bool { return m.IsAt(o.address) }):
+		a.State, a.ClusterID, a.MemberID = Running, o.cluster, o.id
+		a.Members, a.Quorum = o.log.members, o.votes()
+		if a.Quorum {
+			a.Removed = o.log.removed
 		}
 	}
 	return a
@@ -54,12 +57,12 @@ func calls(o, h *machine) bool {
 	if o == h || !o.started || h.started || h.twin || !reaches(h, o) {
 		return false
 	}
-	_, listed := o.log.members.byAddress(h.address)
+	_, listed := o.log.members.ByAddress(h.address)
 	return listed
 }
 
-func (w *model) observe(h *machine) situation {
-	s := situation{name: "ash", coordinator: w.coordinator, self: h.at, room: plenty}
+func (w *model) observe(h *machine) Situation {
+	s := Situation{Name: "ash", Coordinator: w.coordinator, Self: h.at, Room: nodetest.Plenty}
 	if h.full {
 		diskIsFull(&s)
 	}
@@ -67,41 +70,41 @@ func (w *model) observe(h *machine) situation {
 		if i == h.at {
 			o = h
 		}
-		s.servers = append(s.servers, w.answer(h, o))
+		s.Servers = append(s.Servers, w.answer(h, o))
 		if calls(o, h) {
-			s.callers = append(s.callers, caller{peer: o.address.peer, clusterID: o.cluster, memberID: o.id})
+			s.Callers = append(s.Callers, Caller{Peer: o.address.Peer, ClusterID: o.cluster, MemberID: o.id})
 		}
 	}
 	if h.votes() && h.log.voters() > 1 {
 		h.alone = ""
 	}
 	if h.log != nil {
-		s.data = data{kind: hasLog, clusterID: h.cluster, memberID: h.id, ranAlone: h.alone != "", allowed: h.alone == h.address.peer}
+		s.Data = Data{Kind: HasLog, ClusterID: h.cluster, MemberID: h.id, RanAlone: h.alone != "", Allowed: h.alone == h.address.Peer}
 	}
 	if !h.started {
 		h.stored = h.log
 	}
 	if h.stored != nil && !h.corrupt {
-		s.stored = stored{members: h.stored.members, removed: h.stored.removed}
+		s.Stored = Stored{Members: h.stored.members, Removed: h.stored.removed}
 	}
 	if h.started {
-		s.stored.removed = h.log.removed
+		s.Stored.Removed = h.log.removed
 	}
-	s.etcd = condition{started: h.started, exits: h.exits}
-	if h.corrupt && h.exits >= maxExits {
-		s.etcd.damage = "invalid database"
+	s.Etcd = Condition{Started: h.started, Exits: h.exits}
+	if h.corrupt && h.exits >= MaxExits {
+		s.Etcd.Damage = "invalid database"
 	}
-	hasQuorum := len(s.quorums()) > 0
+	hasQuorum := len(s.Quorums()) > 0
 	if hasQuorum || h.log == nil {
 		h.leaderless = 0
 	}
 	h.ordered = h.ordered && !hasQuorum
-	s.ordered = h.ordered
-	s.taken = h.twin && !h.started && reaches(h, w.hosts[h.at])
-	s.listened = h.listening >= quietTime
-	s.leaderless, s.resetPending = h.leaderless, h.resetPending
+	s.Ordered = h.ordered
+	s.Taken = h.twin && !h.started && reaches(h, w.hosts[h.at])
+	s.Listened = h.listening >= QuietTime
+	s.Leaderless, s.ResetPending = h.leaderless, h.resetPending
 	if w.late && !h.votes() {
-		s.unready = lagTime
+		s.Unready = LagTime
 	}
 	return s
 }
@@ -117,32 +120,32 @@ func (w *model) step(h *machine, slow bool) {
 		return
 	}
 	s := w.observe(h)
-	if s.asksMembers() && w.membersUp(h) {
-		s.verdict = verdict{known: true, recorded: w.recorded}
+	if s.AsksMembers() && w.membersUp(h) {
+		s.Verdict = Verdict{Known: true, Recorded: w.recorded}
 		if w.memberFull {
 			memberIsFull(&s)
 		}
 	}
 	told := s
 	if w.mislead != nil {
-		told.servers = slices.Clone(s.servers)
+		told.Servers = slices.Clone(s.Servers)
 		w.mislead(w, &told)
 	}
-	d := decide(told)
-	if d.stuck && d.remedy == "" {
+	d := Decide(told)
+	if d.Stuck && d.Remedy == "" {
 		w.fail(noRemedy)
 	}
-	h.stuck = d.stuck
+	h.stuck = d.Stuck
 	h.listening += modelTick
-	if h.leaderless += modelTick; d.action == wait {
+	if h.leaderless += modelTick; d.Action == Wait {
 		h.leaderless = 0
 	}
-	if h.resetPending += modelTick; !d.resetPending {
+	if h.resetPending += modelTick; !d.ResetPending {
 		h.resetPending = 0
 	}
-	byOperator := h.alone == h.address.peer // who runs `coordinator replace` after a force
-	adoptable := byOperator || w.membersUp(h) && s.servers.mayAdopt(h.cluster)
-	if w.coordinator && d.action == run && h.leads() && w.recorded != h.cluster && adoptable {
+	byOperator := h.alone == h.address.Peer // who runs `coordinator replace` after a force
+	adoptable := byOperator || w.membersUp(h) && s.Servers.MayAdopt(h.cluster)
+	if w.coordinator && d.Action == Run && h.leads() && w.recorded != h.cluster && adoptable {
 		w.adopt(h)
 	}
 	if slow {
@@ -164,45 +167,45 @@ func (w *model) adopt(h *machine) {
 }
 
 // act carries out a decision, which may be outdated.
-func (w *model) act(h *machine, d decision, outdated bool) {
+func (w *model) act(h *machine, d Decision, outdated bool) {
 	before, commits := h.modelDisk, w.commits
-	if d.action.runs() && !h.started {
+	if d.Action.Runs() && !h.started {
 		w.startOnData(h)
 	}
 	var via *machine // nil if etcd refuses the request
-	if d.via.quorum {
+	if d.Via.Quorum {
 		for _, o := range append([]*machine{h}, w.hosts...) {
-			if via == nil && o.address == d.via.address && reaches(h, o) && o.votes() && o.cluster == d.via.clusterID {
+			if via == nil && o.address == d.Via.Address && reaches(h, o) && o.votes() && o.cluster == d.Via.ClusterID {
 				via = o
 			}
 		}
 	}
 	switch {
-	case d.action == found:
+	case d.Action == Found:
 		w.found(h)
-	case d.action == force:
+	case d.Action == Force:
 		w.force(h)
-	case d.action == moveAside || d.action == discard:
+	case d.Action == MoveAside || d.Action == Discard:
 		w.checkGivingUp(h, d, outdated)
 		h.modelDisk = modelDisk{}
 		h.started, h.exits, h.listening = false, 0, 0
 	case via == nil:
-	case d.action == join:
+	case d.Action == Join:
 		w.join(h, via)
-	case !via.log.members.has(d.target):
-	case d.action == remove:
-		if slices.ContainsFunc(via.group, func(o *machine) bool { return o.id == d.target && !o.twin }) {
+	case !via.log.members.Has(d.Target):
+	case d.Action == Remove:
+		if slices.ContainsFunc(via.group, func(o *machine) bool { return o.id == d.Target && !o.twin }) {
 			w.fail(evicted)
 		}
-		w.commit(via, func(e *entry) { e.remove(d.target) })
-	case d.action == promote && slices.Contains(via.group, h) && !h.votes():
-		w.commit(via, func(e *entry) { e.update(h.id, func(m *raftMember) { m.IsLearner = false }) })
-	case d.action == readdress:
-		w.commit(via, func(e *entry) { e.update(d.target, func(m *raftMember) { m.PeerURLs = []string{h.address.peer} }) })
+		w.commit(via, func(e *entry) { e.remove(d.Target) })
+	case d.Action == Promote && slices.Contains(via.group, h) && !h.votes():
+		w.commit(via, func(e *entry) { e.update(h.id, func(m *RaftMember) { m.IsLearner = false }) })
+	case d.Action == Readdress:
+		w.commit(via, func(e *entry) { e.update(d.Target, func(m *RaftMember) { m.PeerURLs = []string{h.address.Peer} }) })
 	}
-	if d.action != wait && d.action != run && (h.modelDisk != before || w.commits > commits) {
+	if d.Action != Wait && d.Action != Run && (h.modelDisk != before || w.commits > commits) {
 		w.actions++
-		w.say("%s:%s", h.name, d.action)
+		w.say("%s:%s", h.name, d.Action)
 		w.raft()
 	}
 }
@@ -211,7 +214,7 @@ func (w *model) startOnData(h *machine) {
 	if h.log.voters() == 1 && h.log.isVoter(h.id) && !h.corrupt {
 		h.alone = cmp.Or(h.alone, byConsent)
 	}
-	if h.exits <= maxExits { // further attempts change nothing
+	if h.exits <= MaxExits { // further attempts change nothing
 		w.actions++
 	}
 	if h.corrupt || h.full {
@@ -227,15 +230,15 @@ func (w *model) found(h *machine) {
 		w.fail(foundedTwice)
 	}
 	id := w.newID()
-	h.modelDisk = modelDisk{cluster: w.newID(), id: id, log: &entry{members: raftList{{ID: id, PeerURLs: []string{h.address.peer}}}}}
+	h.modelDisk = modelDisk{cluster: w.newID(), id: id, log: &entry{members: RaftList{{ID: id, PeerURLs: []string{h.address.Peer}}}}}
 	h.started, h.stored = true, nil
 	if h.ordered {
-		h.alone, h.ordered = h.address.peer, false
+		h.alone, h.ordered = h.address.Peer, false
 	}
 }
 
 func (w *model) join(h, via *machine) {
-	_, inTheWay := via.log.members.find(func(m raftMember) bool { return m.IsLearner || m.isAt(h.address) })
+	_, inTheWay := via.log.members.Find(func(m RaftMember) bool { return m.IsLearner || m.IsAt(h.address) })
 	voters := via.log.voters()
 	if unhealthy := voters > 1 && len(via.group) <= (voters+1)/2; inTheWay || unhealthy { // etcd 3.7 refuses both
 		return
@@ -245,7 +248,7 @@ func (w *model) join(h, via *machine) {
 	}
 	id := w.newID()
 	log := w.commit(via, func(e *entry) {
-		e.members = append(e.members, raftMember{ID: id, PeerURLs: []string{h.address.peer}, IsLearner: true})
+		e.members = append(e.members, RaftMember{ID: id, PeerURLs: []string{h.address.Peer}, IsLearner: true})
 	})
 	h.modelDisk = modelDisk{cluster: via.cluster, id: id, log: log}
 	h.started, h.stored = true, nil
@@ -262,6 +265,6 @@ func (w *model) force(h *machine) {
 		e.forces = w.forces
 	})
 	w.forced = h.log
-	h.alone = h.address.peer
+	h.alone = h.address.Peer
 	h.started, h.ordered = false, false
 }

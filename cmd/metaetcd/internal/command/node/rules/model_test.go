@@ -1,4 +1,4 @@
-package node
+package rules_test
 
 import (
 	"cmp"
@@ -10,11 +10,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/nodetest"
+	. "github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
-// The model runs decide against an abstract raft, with random faults. This file has
+// The model runs Decide against an abstract raft, with random faults. This file has
 // its runs, and what must hold in them. With an intact majority, the cluster must heal by
 // itself. Under any faults, no node may discard acknowledged writes, and a cluster that
 // does not heal must have a stuck node.
@@ -66,7 +68,7 @@ func (v variant) String() string {
 type model struct {
 	*rand.Rand
 	variant
-	mislead func(*model, *situation) // may be nil
+	mislead func(*model, *Situation) // may be nil
 
 	hosts, all []*machine // all may have a twin too
 	images     map[*machine][]modelDisk
@@ -113,11 +115,11 @@ func (w *model) count(keep func(*machine) bool) (n int) {
 
 // runModel founds a cluster, lets faults happen while the nodes work and clients write,
 // and judges the outcome.
-func runModel(v variant, seed uint64, mislead func(*model, *situation)) *model {
+func runModel(v variant, seed uint64, mislead func(*model, *Situation)) *model {
 	w := &model{Rand: rand.New(rand.NewPCG(seed, 1)), variant: v, images: map[*machine][]modelDisk{}}
 	for i := range v.size {
 		name := string(rune('a' + i))
-		w.hosts = append(w.hosts, &machine{name: name, at: i, address: addressOf(name), up: true})
+		w.hosts = append(w.hosts, &machine{name: name, at: i, address: nodetest.AddressOf(name), up: true})
 	}
 	w.all = slices.Clone(w.hosts)
 	w.rest()
@@ -173,12 +175,12 @@ func (w *model) isIntact(h *machine) bool {
 
 // checkGivingUp judges a node that gives up its data. If the decision is outdated, the
 // others may have lost theirs since, which no rule can prevent.
-func (w *model) checkGivingUp(h *machine, d decision, outdated bool) {
+func (w *model) checkGivingUp(h *machine, d Decision, outdated bool) {
 	dismisses := func(o *machine) bool {
 		return o.log != nil && o.cluster == h.cluster && slices.Contains(o.log.removed, h.id)
 	}
 	switch {
-	case !w.coordinator && d.action == discard:
+	case !w.coordinator && d.Action == Discard:
 		w.fail(deletedData)
 	case outdated:
 	case w.coordinator:
@@ -216,7 +218,7 @@ func (w *model) couldRecover(h *machine) bool {
 
 // isMisplaced reports whether any host's log has h's identity at another address.
 func (w *model) isMisplaced(h *machine) bool {
-	return w.count(func(o *machine) bool { return o.log != nil && o.log.members.has(h.id) && !h.isInPlace(o.log) }) > 0
+	return w.count(func(o *machine) bool { return o.log != nil && o.log.members.Has(h.id) && !h.isInPlace(o.log) }) > 0
 }
 
 // dependsOn reports whether an acknowledged write is not safe without h's data.
@@ -230,7 +232,7 @@ func (w *model) dependsOn(write *entry, h *machine, dismisses func(*machine) boo
 	return w.count(func(o *machine) bool { return holds(o) && o.votes() && dismisses(o) }) == 0
 }
 
-// rest runs the nodes until they have done nothing for longer than any resetDelay.
+// rest runs the nodes until they have done nothing for longer than any ResetDelay.
 func (w *model) rest() (rests bool) {
 	idle := 0
 	for range 80 {
@@ -241,7 +243,7 @@ func (w *model) rest() (rests bool) {
 		}
 		if idle++; w.actions > before {
 			idle = 0
-		} else if idle > int(resetDelay/modelTick)+2 {
+		} else if idle > int(ResetDelay/modelTick)+2 {
 			return true
 		}
 	}
@@ -366,7 +368,7 @@ func TestModel(t *testing.T) {
 }
 
 // Each rule is needed, and the model can tell. A rule is switched off by hiding from
-// decide the fact on which it rests.
+// Decide the fact on which it rests.
 func TestModelFailsWithoutEachRule(t *testing.T) {
 	tier.Set(t, tier.CI)
 	const searchedRuns = 8_000
@@ -379,69 +381,69 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 		variant variant
 		want    string
 		from    uint64 // the seed at which the search begins, which spares it the runs that pass
-		mislead func(*model, *situation)
+		mislead func(*model, *Situation)
 	}{
-		{"silence is not emptiness", intactMember, foundedTwice, 0, func(_ *model, s *situation) {
-			s.changeOthers(func(a *answer) { a.state = max(a.state, empty) })
+		{"silence is not emptiness", intactMember, foundedTwice, 0, func(_ *model, s *Situation) {
+			changeOthers(s, func(a *Answer) { a.State = max(a.State, Empty) })
 		}},
-		{"only a recorded removal counts", anyMember, neededData, 0, func(_ *model, s *situation) {
-			s.presumeRemoved(s.members())
+		{"only a recorded removal counts", anyMember, neededData, 0, func(_ *model, s *Situation) {
+			presumeRemoved(s, s.Members())
 		}},
-		{"servers that have removed each other stay", anyMember, lostWrites, 0, func(_ *model, s *situation) {
-			s.stored.removed = nil
-			s.data.ranAlone = false
+		{"servers that have removed each other stay", anyMember, lostWrites, 0, func(_ *model, s *Situation) {
+			s.Stored.Removed = nil
+			s.Data.RanAlone = false
 		}},
-		{"data that has grown on its own stays", anyMember, lostWrites, 22400, func(_ *model, s *situation) {
-			s.presumeRemoved(s.members().where(func(m raftMember) bool { return m.ID != s.data.memberID }))
+		{"data that has grown on its own stays", anyMember, lostWrites, 22400, func(_ *model, s *Situation) {
+			presumeRemoved(s, s.Members().Where(func(m RaftMember) bool { return m.ID != s.Data.MemberID }))
 		}},
-		{"data that has run alone stays", anyMember, lostWrites, 19900, func(_ *model, s *situation) { s.data.ranAlone = false }},
-		{"a sole voter needs consent", intactMember, staleWrites, 0, func(_ *model, s *situation) { s.data.allowed = true }},
-		{"a sole voter yields to a cluster that has grown", intactMember, staleWrites, 1000, func(_ *model, s *situation) {
-			if s.isSole() {
-				s.changeOthers(func(a *answer) { a.members = s.stored.members })
+		{"data that has run alone stays", anyMember, lostWrites, 19900, func(_ *model, s *Situation) { s.Data.RanAlone = false }},
+		{"a sole voter needs consent", intactMember, staleWrites, 0, func(_ *model, s *Situation) { s.Data.Allowed = true }},
+		{"a sole voter yields to a cluster that has grown", intactMember, staleWrites, 1000, func(_ *model, s *Situation) {
+			if s.IsSole() {
+				changeOthers(s, func(a *Answer) { a.Members = s.Stored.Members })
 			}
 		}},
-		{"data does not start at another address", intactMember, notWhole, 0, func(_ *model, s *situation) {
-			if me, listed := s.stored.members.byID(s.data.memberID); listed && !me.isAt(s.me()) {
-				s.etcd.started = true
+		{"data does not start at another address", intactMember, notWhole, 0, func(_ *model, s *Situation) {
+			if me, listed := s.Stored.Members.ByID(s.Data.MemberID); listed && !me.IsAt(s.Me()) {
+				s.Etcd.Started = true
 			}
 		}},
-		{"unfit data yields only to a majority", anyMember, lostWrites, 0, func(_ *model, s *situation) {
-			if q := s.quorums(); len(q) > 0 && s.data.kind == hasLog && !s.etcd.started {
-				s.changeOthers(func(a *answer) { *a = q[0] })
-				s.data.ranAlone = s.data.allowed // the marker that a clone inherits would protect it too
+		{"unfit data yields only to a majority", anyMember, lostWrites, 0, func(_ *model, s *Situation) {
+			if q := s.Quorums(); len(q) > 0 && s.Data.Kind == HasLog && !s.Etcd.Started {
+				changeOthers(s, func(a *Answer) { *a = q[0] })
+				s.Data.RanAlone = s.Data.Allowed // the marker that a clone inherits would protect it too
 			}
 		}},
-		{"unexplained exits cost no data", intactMember, neededData, 0, func(_ *model, s *situation) {
-			if s.etcd.exits >= maxExits {
-				s.etcd.damage = "no space left on device"
+		{"unexplained exits cost no data", intactMember, neededData, 0, func(_ *model, s *Situation) {
+			if s.Etcd.Exits >= MaxExits {
+				s.Etcd.Damage = "no space left on device"
 			}
 		}},
-		{"a node removes only an identity whose calls reach it", intactMember, evicted, 0, func(_ *model, s *situation) {
-			s.taken = false
-			for _, q := range s.quorums() {
-				s.callers = append(s.callers, caller{peer: q.peer, clusterID: q.clusterID})
+		{"a node removes only an identity whose calls reach it", intactMember, evicted, 0, func(_ *model, s *Situation) {
+			s.Taken = false
+			for _, q := range s.Quorums() {
+				s.Callers = append(s.Callers, Caller{Peer: q.Peer, ClusterID: q.ClusterID})
 			}
 		}},
-		{"the recorded coordinator stays", anyCoordinator, lostCoordinator, 0, func(_ *model, s *situation) { s.verdict.recorded = 0 }},
-		{"an old copy of a member does not choose", anyCoordinator, lostCoordinator, 0, func(w *model, s *situation) {
+		{"the recorded coordinator stays", anyCoordinator, lostCoordinator, 0, func(_ *model, s *Situation) { s.Verdict.Recorded = 0 }},
+		{"an old copy of a member does not choose", anyCoordinator, lostCoordinator, 0, func(w *model, s *Situation) {
 			if len(w.former) > 0 {
-				s.verdict.recorded = w.former[len(w.former)-1]
+				s.Verdict.Recorded = w.former[len(w.former)-1]
 			}
 		}},
-		{"resetDelay runs only while nothing else is missing", intactCoordinator, noElection, 0, func(_ *model, s *situation) {
-			s.resetPending = s.leaderless
+		{"resetDelay runs only while nothing else is missing", intactCoordinator, noElection, 0, func(_ *model, s *Situation) {
+			s.ResetPending = s.Leaderless
 		}},
-		{"most hosts suffice for a coordinator", intactCoordinator, notServing, 0, func(_ *model, s *situation) {
-			if len(s.servers.in(silent)) > 0 {
-				s.verdict = verdict{}
+		{"most hosts suffice for a coordinator", intactCoordinator, notServing, 0, func(_ *model, s *Situation) {
+			if len(s.Servers.In(Silent)) > 0 {
+				s.Verdict = Verdict{}
 			}
 		}},
-		{"a coordinator stays beside a full member", intactCoordinator, noSuccessor, 0, func(_ *model, s *situation) {
-			s.verdict.obstacle = ""
+		{"a coordinator stays beside a full member", intactCoordinator, noSuccessor, 0, func(_ *model, s *Situation) {
+			s.Verdict.Obstacle = ""
 		}},
-		{"a server joins only with room", intactMember, filledDisk, 0, func(_ *model, s *situation) { s.room = plenty }},
-		{"nothing waits in silence", anyMember, silentGap, 0, func(_ *model, s *situation) { s.unready = 0 }},
+		{"a server joins only with room", intactMember, filledDisk, 0, func(_ *model, s *Situation) { s.Room = nodetest.Plenty }},
+		{"nothing waits in silence", anyMember, silentGap, 0, func(_ *model, s *Situation) { s.Unready = 0 }},
 	} {
 		t.Run(rule.name, func(t *testing.T) {
 			// The seeds are fixed, because this test needs one run that fails, and takes the first.
@@ -457,19 +459,19 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 	}
 }
 
-func (s *situation) changeOthers(change func(*answer)) {
-	for i := range s.servers {
-		if i != s.self {
-			change(&s.servers[i])
+func changeOthers(s *Situation, change func(*Answer)) {
+	for i := range s.Servers {
+		if i != s.Self {
+			change(&s.Servers[i])
 		}
 	}
 }
 
 // presumeRemoved makes each of the members that a list lacks count as removed from it.
-func (s *situation) presumeRemoved(members raftList) {
-	s.changeOthers(func(a *answer) {
-		for _, m := range members.where(func(m raftMember) bool { return !a.members.has(m.ID) }) {
-			a.removed = append(slices.Clip(a.removed), m.ID)
+func presumeRemoved(s *Situation, members RaftList) {
+	changeOthers(s, func(a *Answer) {
+		for _, m := range members.Where(func(m RaftMember) bool { return !a.Members.Has(m.ID) }) {
+			a.Removed = append(slices.Clip(a.Removed), m.ID)
 		}
 	})
 }
