@@ -88,6 +88,18 @@ var rareViolations = []string{
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
 // must fail with a violation that contains the given text.
+//
+// For other rules, try 20,000 seeds with -x 30 -maxloss 2, or:
+//
+//	bProve, bThere, sBlind  -x 0 -hold 100
+//	sForget                 -x 0 -maxloss 1
+//	xClaimEnd               -x 70
+//	awRead                  -n 50000 -x 30 -loss 3 -maxloss 4
+//	awRebuildE              disable awRebuild too
+//	cWhole                  very rare; a model test of the library's merged log covers it
+//	xPartEpoch              very rare; races_test.go spells out its race
+//	fEpoch                  no violation is known; a test of the library's merged log covers it
+//	xAbortEpoch             no violation is known; mMarkEpoch shows the same guard on another request
 func TestRulesAreNeeded(t *testing.T) {
 	tier.Set(t, tier.CI)
 	for rule, violation := range map[string]string{

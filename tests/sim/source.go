@@ -2,6 +2,19 @@ package main
 
 import "slices"
 
+// Here a watcher's events come from a source or from history, and most rules that
+// begin with m keep the cut between them right. The library needs fewer rules: its
+// log has an event for every name in a manifest, and a source only saves reading
+// the value from the member. These hold for both:
+//
+//   - A record read at a member revision counts only if that revision put it.
+//   - The closed revision in the clock record may decrease, so bisection finds a
+//     valid bound, but not the lowest.
+//   - A process reports "compacted" only below the record `compacted`. Otherwise it
+//     lags, and waits.
+//   - A commit tells a key's version only if it pinned the key's revision or absence.
+//   - Fragments are joined for each watcher of a stream.
+
 // Source is a native watcher of user keys. It supplies the log with the events
 // of its member's revisions in [from, until).
 type Source struct {

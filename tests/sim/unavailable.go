@@ -2,6 +2,16 @@ package main
 
 import "slices"
 
+// For outages, the simulator has rules that the library does not fully implement:
+//
+//   - A lock freezes its keys at the member's highest stamp or fence, or at their
+//     closed revision if that is higher. Locks older than the stream freeze their
+//     keys at 0.
+//   - The closed revision in a manifest holds for all keys of the member, locked or not.
+//   - Resolvers and reloads skip a member that does not respond.
+//   - A transaction that waits for an unavailable member holds no locks or claims, so
+//     it blocks no healthy keys.
+
 // makeUnavailable holds back a member's requests and responses until a step.
 func (w *World) makeUnavailable(m *Member, until int) {
 	m.unavailableUntil = until

@@ -2,6 +2,12 @@ package main
 
 import "slices"
 
+// With -lose, one member at a time goes down and returns, the home included. Two
+// commands replace it, on one etcd or on two, beside the movers and with the same
+// faults. Any rebuild finishes the work of a command that has died. A replaced key
+// must have the value that the run named in the topology has loaded, and writes to
+// an old etcd may be lost.
+
 var (
 	barsVersion    = newRule("bar", "a version gets no clock once a replacer has frozen one of its members")
 	dropsInFreeze  = newRule("dropEpoch", "a replacer drops parts only of decisions read in its freeze")

@@ -1,5 +1,9 @@
 package main
 
+// With -succeed, two commands replace the coordinator, and reach the old one half of
+// the time. With -lose too, a member that goes down may be rolled back. Processes
+// refuse it while it is behind its witness, and the commands must do so by themselves.
+
 var checksEpoch = newRule("checkEpoch", "a process gives up a clock that is behind a member's epoch")
 
 // succeed is the command that replaces the coordinator, with an etcd that an earlier run

@@ -20,6 +20,13 @@ type Settings struct {
 func (s *Settings) enabled(r *Rule) bool { return !slices.Contains(s.disabled, r) }
 
 // World is one run: the stores, the network and the scheduler.
+//
+// Two keys move between members that join and leave, the home member included. Two
+// movers begin, switch, abort and finish moves; in half of the runs, one has the
+// freeze of release 0.4. Three processes put keys, delete the range of both by
+// two-phase commit, close revisions, resolve locks and rebuild the clock. One of them
+// is a released process, which keeps the first layout and adopts any epoch that it
+// can parse.
 type World struct {
 	Settings
 	History
