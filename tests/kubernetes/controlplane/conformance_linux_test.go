@@ -22,6 +22,10 @@ const conformanceTests = 221
 // TestConformance runs those of Kubernetes' conformance tests that need no container,
 // while the pods move to a new member. The controllers use one linked API server, and
 // the tests another. The network has no way out.
+//
+// The control plane has five members over TLS, and three fake nodes that only report
+// the status of their pods. Every test must pass, no controller may restart, and the
+// library may log no warning or error.
 func TestConformance(t *testing.T) {
 	tier.Set(t, tier.Tools)
 	if _, err := os.Stat(built("conformance/e2e.test")); err != nil {

@@ -28,6 +28,9 @@ func TestStock(t *testing.T) {
 
 // testProcedure runs workloads, first in peace and then through faults. A
 // rolling update is under way during each fault.
+// The test stops members, wipes the coordinator, kills a server, and moves the pods.
+// At the end, the store, every server's lists and informers, and all acknowledged
+// writes must agree.
 func testProcedure(t *testing.T, p procedure) {
 	w := startWorld(t, p)
 	step(t, "a Deployment, a Job, a Service and a custom object", func(t *testing.T) { w.runWorkloads(t, "first") })

@@ -85,6 +85,10 @@ func otherLayouts(members []string) []layout {
 
 // followAdvice tests the verdict on each load. It then imports the last into the layout
 // of its advice and into others, and compares their writes.
+//
+// One load fits an etcd, one needs an override for events, and one needs members. The
+// advice keeps each namespace whole, so a list of one reads one member. It balances space,
+// and writes only as far as a disk limits them.
 func (o *options) followAdvice(ctx context.Context, disks *throttle.Disks) (err error) {
 	dir, err := os.MkdirTemp(o.layout.Dir, "metaetcd-bench-")
 	if err != nil {
