@@ -2,6 +2,8 @@ package write_test
 
 import (
 	"context"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -55,5 +57,36 @@ func TestWriteThatIsAlwaysOvertakenTakesLocks(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {
 		locked, _ := w.overtake(100)
 		require.True(t, locked)
+	})
+}
+
+// Before each attempt, another process locks the key's slot for a write to two members.
+func TestWriteThatKeepsMeetingLocksTakesLocks(t *testing.T) {
+	run(t, func(t *testing.T, w *world) {
+		other, key := w.Open(), w.Key(1, 0)+"mine"
+		theirs := kvtest.Txn(kvtest.Put(w.Key(0, 0), ""), kvtest.Put(w.Key(1, 0)+"theirs", ""))
+		fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "first"))
+		var others sync.WaitGroup
+		defer others.Wait()
+		var attempts atomic.Int32
+		var locked atomic.Bool
+		w.Gates[1].Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+			if locks(req) && mentions(req, key) {
+				locked.Store(true)
+			}
+			if locked.Load() || !etcdfake.Writes(req) || !mentions(req, "second") {
+				return do()
+			}
+			attempts.Add(1)
+			thaw := w.Gates[0].Freeze(etcdfake.Writes)
+			others.Go(func() { fakemeta.Do(t, other, theirs) })
+			time.Sleep(time.Millisecond) // They lock the slot, and wait for their decision.
+			time.AfterFunc(time.Millisecond, thaw)
+			return do()
+		})
+		rev := fakemeta.Do(t, w.Engine, kvtest.PutTxn(key, "second"))
+		require.Equal(t, rev, w.get(key).ModRevision)
+		require.True(t, locked.Load())
+		require.LessOrEqual(t, attempts.Load(), int32(4), "three losses, and a rejection of the whole batch")
 	})
 }

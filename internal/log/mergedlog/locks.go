@@ -105,6 +105,13 @@ func (l *Log) SlotsLockedBy(member int, id format.TxnID) (slots []int) {
 	return slots
 }
 
+// AnyLocked reports whether a transaction holds the member or any of the slots.
+func (l *Log) AnyLocked(member int, slots ...int) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.members[member].locks.hold(slots)
+}
+
 // WaitUnlocked waits until the member's stream has reached member revision rev
 // and no transaction holds the member or any of the slots. It fails if ctx is
 // done or the log fails.
