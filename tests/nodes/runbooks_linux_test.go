@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -118,17 +119,16 @@ func TestTheIndexHasEveryRunbookAndDrill(t *testing.T) {
 
 // An operator searches the page for the words of a message.
 func TestRunbookQuotesTheMessagesOfTheNode(t *testing.T) {
-	files, err := filepath.Glob(filepath.Join(top, "cmd", "metaetcd", "internal", "command", "node", "*.go"))
-	require.NoError(t, err)
-	require.NotEmpty(t, files)
 	var source strings.Builder
-	for _, path := range files {
-		if !strings.HasSuffix(path, "_test.go") {
-			text, err := os.ReadFile(path)
-			require.NoError(t, err)
-			source.Write(text)
+	node := filepath.Join(top, "cmd", "metaetcd", "internal", "command", "node")
+	require.NoError(t, filepath.WalkDir(node, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
 		}
-	}
+		text, err := os.ReadFile(path)
+		source.Write(text)
+		return err
+	}))
 	table := sectionOf(t, runbook("node-stuck.md"), "Find the message")
 	rows := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(table, -1)
 	require.NotEmpty(t, rows)
