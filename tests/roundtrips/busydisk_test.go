@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // On disks of 1 MiB/s, the locks of 32 workers outlive their TTL. Twelve other processes see them.
@@ -18,10 +19,10 @@ func TestIdleProcessesLeaveALiveWriterAlone(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, members)
 			for i := len(w.p); members > 0 && i <= 12; i++ {
-				w.open(roundTrip)
+				w.open(simnet.RoundTrip)
 			}
 			for _, m := range w.members {
-				m.bandwidth.Store(1 << 20)
+				m.Bandwidth.Store(1 << 20)
 			}
 			value := strings.Repeat("v", 8<<10)
 			c = w.together(32, 640, func(int) {

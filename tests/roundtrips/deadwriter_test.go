@@ -11,6 +11,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // A member stalls during one transaction, and recovers. The same process then dies while it
@@ -18,26 +19,26 @@ import (
 func TestAPastStallDoesNotProlongADeadWritersLocks(t *testing.T) {
 	tier.Set(t, tier.Long)
 	for _, c := range []struct{ afterStall, limit time.Duration }{
-		{slowCommit + time.Second, 3 * time.Second}, // The last request of the stall has just ended.
-		{11 * slowCommit, 1500 * time.Millisecond},  // The process has forgotten the stall.
+		{simnet.SlowCommit + time.Second, 3 * time.Second}, // The last request of the stall has just ended.
+		{11 * simnet.SlowCommit, 1500 * time.Millisecond},  // The process has forgotten the stall.
 	} {
 		t.Run(c.afterStall.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorldWithoutProcesses(t, 3)
-				var cable link
-				writer := w.routedProcess(&cable, func(*etcd) time.Duration { return roundTrip })
-				other := w.processAt(roundTrip)
-				t.Cleanup(cable.repair)
+				var cable simnet.Link
+				writer := w.routedProcess(&cable, func(*simnet.Etcd) time.Duration { return simnet.RoundTrip })
+				other := w.processAt(simnet.RoundTrip)
+				t.Cleanup(cable.Repair)
 
-				w.members[1].setCommit(slowCommit)
+				w.members[1].SetCommit(simnet.SlowCommit)
 				_, err := writer.Txn(w.ctx).Then(putOnEach(2, "key")...).Commit()
 				require.NoError(t, err)
-				w.members[1].setCommit(0)
+				w.members[1].SetCommit(0)
 				time.Sleep(c.afterStall)
 
 				go func() { _, _ = writer.Delete(w.ctx, "/", clientv3.WithPrefix()) }()
 				w.awaitLock(0)
-				cable.hang()
+				cable.Hang()
 
 				began := time.Now()
 				_, err = other.Put(w.ctx, "/m0/other", "v")
@@ -63,6 +64,6 @@ func (w *world) awaitLock(member int) {
 				}
 			}
 		}
-		time.Sleep(roundTrip / 4)
+		time.Sleep(simnet.RoundTrip / 4)
 	}
 }

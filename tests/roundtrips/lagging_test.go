@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // laggingCommit is 75 round trips of a lagging world, and below MemberTimeout.
@@ -25,9 +26,9 @@ const laggingCommit = 1500 * time.Millisecond
 func newLaggingWorld(t *testing.T, slow int) *world {
 	w := newDistantWorld(t, 3, 20*time.Millisecond, func(cfg *metaetcd.Config) {
 		cfg.Placement = []metaetcd.Rule{
-			{Prefix: "/slow/", Members: []string{memberName(slow)}},
-			{Prefix: "/quick/", Members: []string{memberName(1 - slow)}},
-			{Prefix: "/other/", Members: []string{memberName(2)}},
+			{Prefix: "/slow/", Members: []string{simnet.MemberName(slow)}},
+			{Prefix: "/quick/", Members: []string{simnet.MemberName(1 - slow)}},
+			{Prefix: "/other/", Members: []string{simnet.MemberName(2)}},
 		}
 	})
 	w.putAll([]string{"/slow/key", "/quick/key"})
@@ -43,11 +44,6 @@ func guardedBy(key string, ops ...clientv3.Op) clientv3.Op {
 		guards = append(guards, clientv3.Compare(clientv3.Version(fmt.Sprint(key, i)), "=", 0))
 	}
 	return clientv3.OpTxn(guards, ops, nil)
-}
-
-// putAndDeleteRange returns a transaction's operations that lock the whole member of a prefix.
-func putAndDeleteRange(prefix string) []clientv3.Op {
-	return []clientv3.Op{clientv3.OpPut(prefix+"put", "v"), clientv3.OpDelete(prefix+"range/", clientv3.WithPrefix())}
 }
 
 // putQuickKeys locks /quick/key, and needs only quick members.
@@ -72,14 +68,14 @@ func longestQuickWrite(w *world) time.Duration {
 func TestASlowMemberKeepsNoLockOnAQuickOne(t *testing.T) {
 	tier.Set(t, tier.CI)
 	loads := map[string]clientv3.Op{
-		"writes the slow member":   guardedBy("/quick/key", putAndDeleteRange("/slow/")...),
-		"compares the slow member": guardedBy("/slow/key", putAndDeleteRange("/quick/")...),
+		"writes the slow member":   guardedBy("/quick/key", simnet.PutAndDeleteRange("/slow/")...),
+		"compares the slow member": guardedBy("/slow/key", simnet.PutAndDeleteRange("/quick/")...),
 		"puts on the slow member":  guardedBy("/quick/key", clientv3.OpPut("/slow/put", "v")),
 		"writes both members":      guardedBy("/quick/key", clientv3.OpPut("/slow/put", "v"), clientv3.OpPut("/quick/put", "v")),
 	}
 	for name, load := range loads {
 		for slow := range 2 {
-			t.Run(fmt.Sprint(name, " ", memberName(slow)), func(t *testing.T) {
+			t.Run(fmt.Sprint(name, " ", simnet.MemberName(slow)), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					w := newLaggingWorld(t, slow)
 					for p, process := range w.p {
@@ -105,10 +101,10 @@ func TestFailedWaitsKeepNoLockOnAQuickMember(t *testing.T) {
 			w.repeatIn(worker%len(w.p), guardedBy("/quick/key", put))
 		}
 		time.Sleep(5 * laggingCommit)
-		w.members[2].setCommit(2 * laggingCommit)
-		_, err := w.p[0].Do(w.ctx, guardedBy("/quick/key", putAndDeleteRange("/other/")...)) // The process has not timed that member.
+		w.members[2].SetCommit(2 * laggingCommit)
+		_, err := w.p[0].Do(w.ctx, guardedBy("/quick/key", simnet.PutAndDeleteRange("/other/")...)) // The process has not timed that member.
 		require.NoError(t, err)
-		w.members[2].setCommit(0)
+		w.members[2].SetCommit(0)
 		time.Sleep(15 * laggingCommit)
 		assert.Less(t, longestQuickWrite(w), laggingCommit)
 	})
@@ -122,9 +118,9 @@ func TestASlowTransactionGetsABusyLock(t *testing.T) {
 		w := newLaggingWorld(t, 1)
 		for p := range 2 {
 			w.repeatIn(p, putQuickKeys)
-			w.repeatIn(p, guardedBy("/quick/key", putAndDeleteRange("/other/")...))
+			w.repeatIn(p, guardedBy("/quick/key", simnet.PutAndDeleteRange("/other/")...))
 		}
-		write := guardedBy("/quick/key", putAndDeleteRange("/slow/")...)
+		write := guardedBy("/quick/key", simnet.PutAndDeleteRange("/slow/")...)
 		_, err := w.p[2].Do(w.ctx, write) // The process learns that the member is slow.
 		require.NoError(t, err)
 		const writes = 5
@@ -146,12 +142,12 @@ func TestTransactionsThatLockInOppositeOrdersEnd(t *testing.T) {
 	const inZone, betweenZones = 20 * time.Millisecond, 500 * time.Millisecond
 	loads := map[string][]clientv3.Op{
 		"puts":          {clientv3.OpPut("/a/key", "v"), clientv3.OpPut("/b/key", "v")},
-		"range deletes": append(putAndDeleteRange("/a/"), putAndDeleteRange("/b/")...),
+		"range deletes": append(simnet.PutAndDeleteRange("/a/"), simnet.PutAndDeleteRange("/b/")...),
 	}
 	zones := func(cfg *metaetcd.Config) {
 		cfg.Placement = []metaetcd.Rule{
-			{Prefix: "/a/", Members: []string{memberName(0)}},
-			{Prefix: "/b/", Members: []string{memberName(1)}},
+			{Prefix: "/a/", Members: []string{simnet.MemberName(0)}},
+			{Prefix: "/b/", Members: []string{simnet.MemberName(1)}},
 		}
 	}
 	for name, ops := range loads {
@@ -161,7 +157,7 @@ func TestTransactionsThatLockInOppositeOrdersEnd(t *testing.T) {
 				var processes []*metaetcd.Client
 				for remote, member := range w.members {
 					processes = append(processes, w.open(inZone, zones, func(cfg *metaetcd.Config) {
-						cfg.Members[remote].Client = member.dial(t, betweenZones, w.random)
+						cfg.Members[remote].Client = member.Dial(t, betweenZones, w.random)
 					}))
 				}
 				for _, process := range processes {

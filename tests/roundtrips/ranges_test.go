@@ -14,6 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // rangeLoad is a transaction that callers of one process repeat, each time below a new prefix.
@@ -95,7 +96,7 @@ func TestABatchWithManyLeases(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		const callers = 32
-		w := newDistantWorld(t, 3, roundTrip, func(cfg *metaetcd.Config) { cfg.MemberTxnOps = 20 })
+		w := newDistantWorld(t, 3, simnet.RoundTrip, func(cfg *metaetcd.Config) { cfg.MemberTxnOps = 20 })
 		w.together(callers, callers, func(int) {
 			prefix := "/leased" + w.key()
 			ops := []clientv3.Op{deletePrefix(prefix + "/old/")}
@@ -138,8 +139,8 @@ func TestAHungMemberKeepsNoLockOnLaterMembers(t *testing.T) {
 				w := newWorldWithoutProcesses(t, 3)
 				deleter, bystander := w.processAt(withinAZone), w.processAt(withinAZone)
 				var loads sync.WaitGroup
-				hung := &w.members[1].endpoints[0]
-				hung.hang()
+				hung := &w.members[1].Endpoints[0]
+				hung.Hang()
 				for worker := range deleters {
 					loads.Go(func() {
 						_, err := deleter.Txn(w.ctx).Then(putAndDeleteTwoPrefixes(fmt.Sprint("/k/", worker, "/"), 0)...).Commit()
@@ -152,13 +153,13 @@ func TestAHungMemberKeepsNoLockOnLaterMembers(t *testing.T) {
 					putting.Go(func() {
 						puts[member] = w.repeatFor(period, 1, func(ctx context.Context, _ int) error {
 							time.Sleep(withinAZone)
-							_, err := bystander.Put(ctx, "/"+memberName(member)+"/key", "v")
+							_, err := bystander.Put(ctx, "/"+simnet.MemberName(member)+"/key", "v")
 							return err
 						})
 					})
 				}
 				putting.Wait()
-				hung.repair()
+				hung.Repair()
 				loads.Wait()
 				t.Logf("puts on m0: %v; on m2: %v", puts[0], puts[2])
 				assert.Less(t, puts[0].longest, 3*time.Second, "one timeout, however many deletes wait")

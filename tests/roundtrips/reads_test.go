@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // inEachWorld runs a test on a plain etcd, and on meta clusters of one and three members.
@@ -30,7 +31,7 @@ func (w *world) newProcess() *clientv3.Client {
 	if w.meta == nil {
 		return w.p[1]
 	}
-	cli := w.open(roundTrip).NewEtcdClient()
+	cli := w.open(simnet.RoundTrip).NewEtcdClient()
 	w.t.Cleanup(func() { cli.Close() })
 	time.Sleep(time.Second)
 	return cli
@@ -41,7 +42,7 @@ func (w *world) requireTrips(name string, limit float64, op func()) {
 	w.t.Helper()
 	began := time.Now()
 	op()
-	trips := float64(time.Since(began)) / float64(roundTrip)
+	trips := float64(time.Since(began)) / float64(simnet.RoundTrip)
 	w.t.Logf("%s: %.1f round trips", name, trips)
 	if w.meta != nil {
 		assert.LessOrEqual(w.t, trips, limit*jitter, name)
@@ -73,7 +74,7 @@ const syncPeriod = 100 * time.Millisecond
 func (w *world) beforeSync(d time.Duration) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	defer cancel()
-	direct := w.members[0].dial(w.t, roundTrip, w.random)
+	direct := w.members[0].Dial(w.t, simnet.RoundTrip, w.random)
 	require.NotEmpty(w.t, (<-direct.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(1))).Events)
 	time.Sleep(syncPeriod - d)
 }
@@ -112,7 +113,7 @@ func TestWatchResumesFromBeforeTheLog(t *testing.T) {
 				}
 				cli := w.newProcess()
 				w.receive(cli, missed, "", clientv3.WithPrefix(), clientv3.WithRev(last+1)) // finds the members' revisions
-				w.beforeSync(onEtcd * roundTrip)
+				w.beforeSync(onEtcd * simnet.RoundTrip)
 				w.requireTrips("15 missed events", 25, func() {
 					w.receive(cli, missed, "/k/", clientv3.WithPrefix(), clientv3.WithRev(last+1))
 				})
@@ -131,9 +132,9 @@ func TestWatchesThatRequireALeaderOpenAtOnce(t *testing.T) {
 			require.ErrorIs(t, resp.Err(), rpctypes.ErrNoLeader)
 		}
 		first := w.p[0].Watch(ctx, key)
-		down := &w.members[1].endpoints[0]
-		down.hang()
-		defer down.repair()
+		down := &w.members[1].Endpoints[0]
+		down.Hang()
+		defer down.Repair()
 		requireRefusal(first)
 
 		var opened []clientv3.WatchChan
@@ -165,7 +166,7 @@ func TestTransactionOfManyGets(t *testing.T) {
 			gets = append(gets, clientv3.OpGet(key))
 		}
 		for range 5 {
-			time.Sleep(10 * roundTrip)
+			time.Sleep(10 * simnet.RoundTrip)
 			w.requireTrips("128 gets", 3, func() {
 				resp, err := w.p[0].Txn(w.ctx).Then(gets...).Commit()
 				w.must(err)

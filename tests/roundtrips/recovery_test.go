@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 const (
@@ -42,10 +43,10 @@ func (w *world) cycle(ctx context.Context, process int, key string, guard client
 }
 
 // delay makes the commits of some etcds take a time, during a period.
-func delay(commit, period time.Duration, etcds ...*etcd) {
+func delay(commit, period time.Duration, etcds ...*simnet.Etcd) {
 	for _, e := range etcds {
-		e.commitTrips.Store(int64(commit / roundTrip))
-		defer e.commitTrips.Store(0)
+		e.CommitTrips.Store(int64(commit / simnet.RoundTrip))
+		defer e.CommitTrips.Store(0)
 	}
 	time.Sleep(period)
 }

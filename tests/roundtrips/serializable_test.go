@@ -18,7 +18,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // TestBatchesAreStrictlySerializable lets three processes race with transactions that compare and
@@ -62,20 +64,20 @@ func TestBatchesAreStrictlySerializable(t *testing.T) {
 
 // useTheLastRelease replaces a process, if TestProgressWithTheLastRelease has built this binary.
 func (w *world) useTheLastRelease(process int) {
-	if newOfLastRelease == nil {
+	if simnet.NewOfLastRelease == nil {
 		return
 	}
-	cfg := metaetcd.Config{Coordinator: w.coordinator.dial(w.t, roundTrip, w.random)}
+	cfg := metaetcd.Config{Coordinator: w.coordinator.Dial(w.t, simnet.RoundTrip, w.random)}
 	for _, m := range w.members {
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(w.t, roundTrip, w.random)})
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.Dial(w.t, simnet.RoundTrip, w.random)})
 	}
-	old, err := newOfLastRelease(w.ctx, cfg)
+	old, err := simnet.NewOfLastRelease(w.ctx, cfg)
 	w.must(err)
 	w.t.Cleanup(func() { _ = old.Close() })
 	w.p[process].Close()
 	w.p[process] = old.NewEtcdClient()
 	w.t.Cleanup(func() { w.p[process].Close() })
-	w.t.Log("process", process, runsTheLastRelease)
+	w.t.Log("process", process, simnet.RunsTheLastRelease)
 }
 
 // racedTxn is a transaction that has finished.
@@ -106,21 +108,21 @@ func (w *world) drawRangeTxn(leases []clientv3.LeaseID) clientv3.Op {
 	}
 	key := func(prefix int) string { return fmt.Sprint(prefixes[prefix], w.random.IntN(3)) }
 	put := func(prefix int) clientv3.Op {
-		lease := clientv3.WithLease(oneOf(w.random, leases...))
-		return clientv3.OpPut(key(prefix), oneOf(w.random, "a", "b"), lease, clientv3.WithPrevKV())
+		lease := clientv3.WithLease(seed.OneOf(w.random, leases...))
+		return clientv3.OpPut(key(prefix), seed.OneOf(w.random, "a", "b"), lease, clientv3.WithPrevKV())
 	}
 	write := func(prefix int) clientv3.Op {
-		return oneOf(w.random, put(prefix), put(prefix), put(prefix), clientv3.OpDelete(key(prefix)),
+		return seed.OneOf(w.random, put(prefix), put(prefix), put(prefix), clientv3.OpDelete(key(prefix)),
 			clientv3.OpDelete(prefixes[prefix], clientv3.WithPrefix(), clientv3.WithPrevKV()))
 	}
 	compared := w.random.IntN(len(prefixes))
-	guard := oneOf(w.random, nil, nil,
+	guard := seed.OneOf(w.random, nil, nil,
 		[]clientv3.Cmp{clientv3.Compare(clientv3.Version(key(compared)), "=", 0)},
 		[]clientv3.Cmp{clientv3.Compare(clientv3.Version(prefixes[compared]), "=", 0).WithPrefix()},
 		[]clientv3.Cmp{clientv3.Compare(clientv3.Version(prefixes[compared]), "<", 2).WithPrefix()},
 		[]clientv3.Cmp{clientv3.Compare(clientv3.Value(prefixes[compared]), "=", "a").WithPrefix()})
-	list := clientv3.OpGet(oneOf(w.random, prefixes[2], "/r/"), clientv3.WithPrefix())
-	return clientv3.OpTxn(guard, []clientv3.Op{write(0), write(1), list}[:2+w.random.IntN(2)], oneOf(w.random, nil, []clientv3.Op{write(0)}))
+	list := clientv3.OpGet(seed.OneOf(w.random, prefixes[2], "/r/"), clientv3.WithPrefix())
+	return clientv3.OpTxn(guard, []clientv3.Op{write(0), write(1), list}[:2+w.random.IntN(2)], seed.OneOf(w.random, nil, []clientv3.Op{write(0)}))
 }
 
 // raceTransactions returns the transactions in the order of their revisions.

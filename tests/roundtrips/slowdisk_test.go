@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // etcd answers until a commit takes 7 s, which is far beyond MemberTimeout. No write may
@@ -68,7 +69,7 @@ func (w *world) slowDown(commit time.Duration, members ...int) {
 	w.t.Cleanup(cancel)
 	w.ctx = ctx
 	for _, i := range members {
-		w.members[i].setCommit(commit)
+		w.members[i].SetCommit(commit)
 	}
 }
 
@@ -94,7 +95,7 @@ var slowWrites = []struct {
 		w.must(err)
 	}},
 	{"new process", 2, func(w *world, keys []string) {
-		_, err := w.open(roundTrip).Put(w.ctx, keys[0], "v")
+		_, err := w.open(simnet.RoundTrip).Put(w.ctx, keys[0], "v")
 		w.must(err)
 	}},
 	{"compaction", 2, func(w *world, keys []string) {

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // 64 workers put leased keys on a quick member, guarded by a key on a slow one. Readers of the
@@ -21,11 +22,11 @@ func TestWritesWithASlowGuard(t *testing.T) {
 		guard, key, lease := byRevision(w), w.keyOn(0), w.grant(0, time.Hour)
 		w.put(1, key)
 		for _, slow := range tier.Size([]int64{10}, []int64{10, 25, 100}) {
-			w.members[1].commitTrips.Store(slow - 1)
+			w.members[1].CommitTrips.Store(slow - 1)
 			var gets cost
 			var reader sync.WaitGroup
 			reader.Go(func() {
-				time.Sleep(time.Duration(10*slow) * roundTrip)
+				time.Sleep(time.Duration(10*slow) * simnet.RoundTrip)
 				gets = w.together(1, 20, func(int) { w.get(1, key) })
 			})
 			writes := w.together(64, 1500, func(int) {
@@ -38,7 +39,7 @@ func TestWritesWithASlowGuard(t *testing.T) {
 			assert.LessOrEqual(t, writes.trips, float64(5*slow))
 		}
 
-		w.members[1].commitTrips.Store(0)
+		w.members[1].CommitTrips.Store(0)
 		time.Sleep(5 * time.Second)
 		assert.LessOrEqual(t, guardedPut(w).commits, 2.0, "the writes take locks")
 	})

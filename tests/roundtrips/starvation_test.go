@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // These are cases that TestProgress draws only once in a few hundred scenarios.
@@ -96,7 +97,7 @@ func TestARangeDeletePassesTransactionsOnSlowDisks(t *testing.T) {
 		deleter, writer := w.processAt(20*time.Millisecond), w.processAt(20*time.Millisecond)
 		unbatched := w.unbatchedPuts(writer, "/m0/unbatched", 12)
 		for _, m := range w.members {
-			m.setCommit(commit)
+			m.SetCommit(commit)
 		}
 		var writers sync.WaitGroup
 		defer writers.Wait()
@@ -108,7 +109,7 @@ func TestARangeDeletePassesTransactionsOnSlowDisks(t *testing.T) {
 			})
 		})
 		deletes := w.repeatFor(60*commit, 1, func(ctx context.Context, _ int) error {
-			_, err := deleter.Txn(ctx).Then(putAndDeleteRange("/m0/")...).Commit()
+			_, err := deleter.Txn(ctx).Then(simnet.PutAndDeleteRange("/m0/")...).Commit()
 			return err
 		})
 		t.Log(deletes)
@@ -125,12 +126,12 @@ func TestAGuardedWritePassesQueuesThatStallInTurns(t *testing.T) {
 		for _, key := range keys {
 			w.put(0, key)
 		}
-		w.slowDown(slowCommit, 0, 1)
+		w.slowDown(simnet.SlowCommit, 0, 1)
 		for _, key := range keys {
 			w.repeatIn(0, clientv3.OpPut(key, "v"))
-			time.Sleep(slowCommit / 2)
+			time.Sleep(simnet.SlowCommit / 2)
 		}
-		_, err := w.p[0].Txn(clienttest.Within(t, 30*slowCommit)).If(guard).Then(clientv3.OpPut(w.keyOn(0), "v")).Commit()
+		_, err := w.p[0].Txn(clienttest.Within(t, 30*simnet.SlowCommit)).If(guard).Then(clientv3.OpPut(w.keyOn(0), "v")).Commit()
 		require.NoError(t, err)
 	})
 }

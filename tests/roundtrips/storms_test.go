@@ -3,7 +3,6 @@ package roundtrips
 import (
 	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -18,27 +17,28 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // newBareWorld returns a coordinator and one member, without any process.
 func newBareWorld(t *testing.T) *world {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
 	w := &world{t: t, ctx: t.Context(), random: seed.Rand(t)}
-	w.coordinator = startEtcd(t, "coordinator")
-	w.members = []*etcd{startEtcd(t, "m0")}
+	w.coordinator = simnet.StartEtcd(t, "coordinator")
+	w.members = []*simnet.Etcd{simnet.StartEtcd(t, "m0")}
 	return w
 }
 
 // configWith returns the configuration of a process that has so many endpoints of each cluster.
-func (w *world) configWith(endpoints int, password passwordUse) metaetcd.Config {
-	way := route{roundTrip: roundTrip, endpoints: endpoints, process: new(link), random: w.random, password: password}
+func (w *world) configWith(endpoints int, password simnet.PasswordUse) metaetcd.Config {
+	way := simnet.Route{RoundTrip: simnet.RoundTrip, Endpoints: endpoints, Process: new(simnet.Link), Random: w.random, Password: password}
 	return metaetcd.Config{
-		Coordinator: w.coordinator.dialOver(w.t, way),
-		Members:     []metaetcd.Member{{Name: "m0", Client: w.members[0].dialOver(w.t, way)}},
+		Coordinator: w.coordinator.DialOver(w.t, way),
+		Members:     []metaetcd.Member{{Name: "m0", Client: w.members[0].DialOver(w.t, way)}},
 	}
 }
 
-func (w *world) openWith(endpoints int, password passwordUse) *metaetcd.Client {
+func (w *world) openWith(endpoints int, password simnet.PasswordUse) *metaetcd.Client {
 	c, err := metaetcd.New(w.ctx, w.configWith(endpoints, password))
 	w.must(err)
 	w.t.Cleanup(func() { c.Close() })
@@ -47,7 +47,7 @@ func (w *world) openWith(endpoints int, password passwordUse) *metaetcd.Client {
 
 func (w *world) grantMany(c *metaetcd.Client, n int, ttl int64) []clientv3.LeaseID {
 	ids := make([]clientv3.LeaseID, n)
-	atOnce(n, func(i int) {
+	simnet.AtOnce(n, func(i int) {
 		lease, err := c.Grant(w.ctx, ttl)
 		w.must(err)
 		ids[i] = lease.ID
@@ -59,20 +59,12 @@ func (w *world) renewAll(c *metaetcd.Client, ids []clientv3.LeaseID) {
 	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 	defer cancel()
 	var lost atomic.Int64
-	atOnce(len(ids), func(i int) {
+	simnet.AtOnce(len(ids), func(i int) {
 		if _, err := c.KeepAliveOnce(ctx, ids[i]); err != nil {
 			lost.Add(1)
 		}
 	})
 	require.Zero(w.t, lost.Load(), "leases that were not renewed")
-}
-
-func atOnce(n int, f func(i int)) {
-	var all sync.WaitGroup
-	for i := range n {
-		all.Go(func() { f(i) })
-	}
-	all.Wait()
 }
 
 // growth returns by how much a counter grows while f runs.
@@ -83,8 +75,8 @@ func growth(counter *atomic.Int64, f func()) int64 {
 }
 
 // withPasswords runs a test for each kind of client that has a password, with one and three endpoints.
-func withPasswords(t *testing.T, test func(w *world, endpoints int, password passwordUse)) {
-	for _, password := range []passwordUse{borrowedPassword, connectPassword} {
+func withPasswords(t *testing.T, test func(w *world, endpoints int, password simnet.PasswordUse)) {
+	for _, password := range []simnet.PasswordUse{simnet.BorrowedPassword, simnet.ConnectPassword} {
 		for _, endpoints := range []int{1, 3} {
 			t.Run(fmt.Sprint(password, ", ", endpoints, " endpoints"), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { test(newBareWorld(t), endpoints, password) })
@@ -96,12 +88,12 @@ func withPasswords(t *testing.T, test func(w *world, endpoints int, password pas
 // A process renews leases on 32 streams, and on one more for each lease that is new to it.
 func TestKeepAlivesShareTheirLogins(t *testing.T) {
 	tier.Set(t, tier.CI)
-	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
+	withPasswords(t, func(w *world, endpoints int, password simnet.PasswordUse) {
 		granter, other := w.openWith(endpoints, password), w.openWith(endpoints, password)
 		ids := w.grantMany(granter, 100, 5)
 		time.Sleep(time.Second)
 		for _, c := range []*metaetcd.Client{granter, other} {
-			logins := growth(&w.coordinator.logins, func() { w.renewAll(c, ids) })
+			logins := growth(&w.coordinator.Logins, func() { w.renewAll(c, ids) })
 			w.t.Logf("%d logins for %d leases", logins, len(ids))
 			require.LessOrEqual(w.t, logins, int64(4))
 		}
@@ -111,14 +103,14 @@ func TestKeepAlivesShareTheirLogins(t *testing.T) {
 // Each server gets one copy of a late keep-alive, however late, and no copy logs in.
 func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
 	tier.Set(t, tier.CI)
-	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
+	withPasswords(t, func(w *world, endpoints int, password simnet.PasswordUse) {
 		c := w.openWith(endpoints, password)
 		ids := w.grantMany(c, 1, 600)
 		for _, delay := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second} {
-			w.coordinator.renewalDelay.Store(int64(delay))
+			w.coordinator.RenewalDelay.Store(int64(delay))
 			var logins int64
-			copies := growth(&w.coordinator.renewals, func() {
-				logins = growth(&w.coordinator.logins, func() { w.renewAll(c, ids) })
+			copies := growth(&w.coordinator.Renewals, func() {
+				logins = growth(&w.coordinator.Logins, func() { w.renewAll(c, ids) })
 			})
 			w.t.Logf("after %v: %d keep-alives, %d logins", delay, copies, logins)
 			require.LessOrEqual(w.t, copies, int64(1+endpoints))
@@ -130,18 +122,18 @@ func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
 // A watch from an old revision opens a stream to the member, whose login waits for the disk.
 func TestSlowLoginsCauseNoStorm(t *testing.T) {
 	tier.Set(t, tier.CI)
-	withPasswords(t, func(w *world, endpoints int, password passwordUse) {
-		put, err := w.openWith(endpoints, noPassword).Put(w.ctx, "/k", "v")
+	withPasswords(t, func(w *world, endpoints int, password simnet.PasswordUse) {
+		put, err := w.openWith(endpoints, simnet.NoPassword).Put(w.ctx, "/k", "v")
 		w.must(err)
 		loginsForReplay := func(commit time.Duration) int64 {
 			c, member := w.openWith(endpoints, password), w.members[0]
-			member.setCommit(commit)
-			defer member.setCommit(0)
-			return growth(&member.logins, func() {
-				w.must(awaitEvent(c.Watch(w.ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(put.Header.Revision)), put.Header.Revision))
+			member.SetCommit(commit)
+			defer member.SetCommit(0)
+			return growth(&member.Logins, func() {
+				w.must(simnet.AwaitEvent(c.Watch(w.ctx, "/", clientv3.WithPrefix(), clientv3.WithRev(put.Header.Revision)), put.Header.Revision))
 			})
 		}
-		fast, slow := loginsForReplay(0), loginsForReplay(slowCommit)
+		fast, slow := loginsForReplay(0), loginsForReplay(simnet.SlowCommit)
 		w.t.Logf("%d logins, and %d on a slow disk", fast, slow)
 		require.Positive(w.t, fast)
 		require.LessOrEqual(w.t, slow, 2*fast, "A login that takes longer than an election gets one copy.")
@@ -153,12 +145,12 @@ func TestAnExpiredTokenIsReplacedOnce(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
-		c, member := w.openWith(3, connectPassword), w.members[0]
-		member.expireTokens()
-		member.commitTrips.Store(int64(time.Second / roundTrip)) // A slow login must not be taken for a hung server.
-		logins := growth(&member.logins, func() {
-			atOnce(50, func(i int) {
-				time.Sleep(time.Duration(i) * roundTrip)
+		c, member := w.openWith(3, simnet.ConnectPassword), w.members[0]
+		member.ExpireTokens()
+		member.CommitTrips.Store(int64(time.Second / simnet.RoundTrip)) // A slow login must not be taken for a hung server.
+		logins := growth(&member.Logins, func() {
+			simnet.AtOnce(50, func(i int) {
+				time.Sleep(time.Duration(i) * simnet.RoundTrip)
 				_, err := c.Get(w.ctx, fmt.Sprint("/", i, "/"), clientv3.WithPrefix())
 				assert.NoError(t, err)
 			})
@@ -174,8 +166,8 @@ func TestALostLoginIsRepeatedAfterAnElection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
 		for _, endpoints := range []int{1, 3} {
-			cli := w.configWith(endpoints, connectPassword).Coordinator
-			w.coordinator.losesLogin.Store(true)
+			cli := w.configWith(endpoints, simnet.ConnectPassword).Coordinator
+			w.coordinator.LosesLogin.Store(true)
 			began := time.Now()
 			_, err := cli.Authenticate(w.ctx, cli.Username, cli.Password)
 			require.NoError(t, err)
@@ -189,22 +181,22 @@ func TestTheClockAvoidsAHungServer(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
-		processes := []*metaetcd.Client{w.openWith(3, noPassword), w.openWith(3, noPassword)} // One alone would hold the clock.
+		processes := []*metaetcd.Client{w.openWith(3, simnet.NoPassword), w.openWith(3, simnet.NoPassword)} // One alone would hold the clock.
 		time.Sleep(time.Second)
-		hung := &w.coordinator.endpoints[w.random.IntN(3)]
-		hung.hang()
-		defer hung.repair()
+		hung := &w.coordinator.Endpoints[w.random.IntN(3)]
+		hung.Hang()
+		defer hung.Repair()
 		const workers, rounds = 4, 100
-		checkDetours := w.coordinator.expectDetours(workers)
+		checkDetours := w.coordinator.ExpectDetours(workers)
 		var late atomic.Int64
-		atOnce(workers, func(worker int) {
+		simnet.AtOnce(workers, func(worker int) {
 			for range rounds {
 				for _, op := range []clientv3.Op{clientv3.OpPut(fmt.Sprint("/k/", worker), "v"), clientv3.OpGet("/k/", clientv3.WithPrefix())} {
 					began := time.Now()
 					_, err := processes[worker%2].Do(w.ctx, op)
 					assert.NoError(t, err)
 					assert.Less(t, time.Since(began), time.Second)
-					if time.Since(began) > 20*roundTrip {
+					if time.Since(began) > 20*simnet.RoundTrip {
 						late.Add(1)
 					}
 				}
@@ -223,33 +215,29 @@ func TestStartsWhileAServerHangs(t *testing.T) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newBareWorld(t)
-				e := []*etcd{w.coordinator, w.members[0]}[i%2]
-				password := oneOf(w.random, noPassword, borrowedPassword, connectPassword)
+				e := []*simnet.Etcd{w.coordinator, w.members[0]}[i%2]
+				password := seed.OneOf(w.random, simnet.NoPassword, simnet.BorrowedPassword, simnet.ConnectPassword)
 				const starts = 12
 				for n := range starts {
-					after := time.Duration((i/2+3*n)%36) * roundTrip
-					if password != noPassword && n%2 == 1 {
-						after += time.Duration(w.random.Int64N(int64(4 * passwordCheck)))
+					after := time.Duration((i/2+3*n)%36) * simnet.RoundTrip
+					if password != simnet.NoPassword && n%2 == 1 {
+						after += time.Duration(w.random.Int64N(int64(4 * simnet.PasswordCheck)))
 					}
-					took := w.startWhileHanging(w.configWith(3, password), &e.endpoints[w.random.IntN(3)].link, after)
+					took := w.startWhileHanging(w.configWith(3, password), &e.Endpoints[w.random.IntN(3)].Link, after)
 					t.Logf("start %d, %q: a server of %s hung after %v, and the first put ended after %v", n, password, e.Config().Name, after, took)
-					assert.Less(t, took, hungStartBound)
+					assert.Less(t, took, simnet.HungStartBound)
 				}
 			})
 		})
 	}
 }
 
-// hungStartBound limits the start of a process and its first put, if a server begins to hang
-// meanwhile. Several steps in a row may each take a second or two to leave that server.
-const hungStartBound = 8 * time.Second
-
 // startWhileHanging returns how long a process takes to start and to put a key with a lease.
-func (w *world) startWhileHanging(cfg metaetcd.Config, server *link, after time.Duration) time.Duration {
+func (w *world) startWhileHanging(cfg metaetcd.Config, server *simnet.Link, after time.Duration) time.Duration {
 	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 	defer cancel()
-	defer server.repair()
-	defer time.AfterFunc(after, server.hang).Stop()
+	defer server.Repair()
+	defer time.AfterFunc(after, server.Hang).Stop()
 	began := time.Now()
 	c, err := metaetcd.New(ctx, cfg)
 	w.must(err)
@@ -268,18 +256,18 @@ func TestTheCopyOfAReadGoesToAnotherServer(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newBareWorld(t)
-		kv := wire.KV(w.configWith(3, noPassword).Coordinator)
+		kv := wire.KV(w.configWith(3, simnet.NoPassword).Coordinator)
 		read := func(int) {
 			began := time.Now()
 			_, err := kv.Range(w.ctx, &pb.RangeRequest{Key: []byte("k")})
 			assert.NoError(t, err)
 			assert.Less(t, time.Since(began), 200*time.Millisecond, "longer than two hedge delays")
 		}
-		atOnce(10, read)
-		hung := &w.coordinator.endpoints[0]
-		hung.hang()
-		defer hung.repair()
-		atOnce(300, func(i int) {
+		simnet.AtOnce(10, read)
+		hung := &w.coordinator.Endpoints[0]
+		hung.Hang()
+		defer hung.Repair()
+		simnet.AtOnce(300, func(i int) {
 			time.Sleep(time.Duration(w.random.Int64N(int64(300 * time.Millisecond))))
 			read(i)
 		})

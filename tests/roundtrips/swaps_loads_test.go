@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // swapTarget is what a compare-and-swap compares of its key.
@@ -122,14 +124,14 @@ func (w *world) increment(l swapLoad, process int, c counter, guards []clientv3.
 
 // allAtOnce returns the round trips until all callers have returned.
 func (w *world) allAtOnce(callers int, call func(caller int)) float64 {
-	time.Sleep(10 * roundTrip)
+	time.Sleep(10 * simnet.RoundTrip)
 	began := time.Now()
 	var wg sync.WaitGroup
 	for i := range callers {
 		wg.Go(func() { call(i) })
 	}
 	wg.Wait()
-	return float64(time.Since(began)) / float64(roundTrip)
+	return float64(time.Since(began)) / float64(simnet.RoundTrip)
 }
 
 // run also checks that no two callers have got the same number.

@@ -47,8 +47,8 @@ func TestWritesPassDeletesWhileAnotherMemberIsDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorldWithoutProcesses(t, 3)
 		client := w.processAt(20 * time.Millisecond)
-		w.members[0].endpoints[0].refuse()
-		t.Cleanup(w.members[0].endpoints[0].repair)
+		w.members[0].Endpoints[0].Refuse()
+		t.Cleanup(w.members[0].Endpoints[0].Repair)
 		time.Sleep(10 * time.Second)
 
 		_, txns, puts := w.deletesAndOthers(client, 12*time.Second, 32)

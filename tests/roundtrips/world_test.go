@@ -15,6 +15,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 // world is three processes on a meta cluster, or three clients of a plain etcd.
@@ -23,13 +24,13 @@ type world struct {
 	ctx         context.Context
 	p           [3]*clientv3.Client
 	meta        *metaetcd.Client // nil for a plain etcd
-	coordinator *etcd
-	members     []*etcd
+	coordinator *simnet.Etcd
+	members     []*simnet.Etcd
 	random      *rand.Rand
 	serial      atomic.Int64
 }
 
-func newWorld(t *testing.T, members int) *world { return newDistantWorld(t, members, roundTrip) }
+func newWorld(t *testing.T, members int) *world { return newDistantWorld(t, members, simnet.RoundTrip) }
 
 // newDistantWorld has another round trip than the one in which costs are counted.
 func newDistantWorld(t *testing.T, members int, roundTrip time.Duration, adjust ...func(*metaetcd.Config)) *world {
@@ -38,16 +39,16 @@ func newDistantWorld(t *testing.T, members int, roundTrip time.Duration, adjust 
 	t.Cleanup(cancel)
 	w := &world{t: t, ctx: ctx, random: seed.Rand(t)}
 	for i := range max(members, 1) {
-		w.members = append(w.members, startEtcd(t, fmt.Sprint("m", i)))
+		w.members = append(w.members, simnet.StartEtcd(t, fmt.Sprint("m", i)))
 	}
 	if members == 0 {
 		for i := range w.p {
-			w.p[i] = w.members[0].dial(t, roundTrip, w.random)
+			w.p[i] = w.members[0].Dial(t, roundTrip, w.random)
 			w.get(i, "/connect")
 		}
 		return w
 	}
-	w.coordinator = startEtcd(t, "coordinator")
+	w.coordinator = simnet.StartEtcd(t, "coordinator")
 	for i := range w.p {
 		w.meta = w.open(roundTrip, adjust...)
 		w.p[i] = w.meta.NewEtcdClient()
@@ -59,9 +60,9 @@ func newDistantWorld(t *testing.T, members int, roundTrip time.Duration, adjust 
 
 // open starts a process.
 func (w *world) open(roundTrip time.Duration, adjust ...func(*metaetcd.Config)) *metaetcd.Client {
-	cfg := metaetcd.Config{Coordinator: w.coordinator.dial(w.t, roundTrip, w.random)}
+	cfg := metaetcd.Config{Coordinator: w.coordinator.Dial(w.t, roundTrip, w.random)}
 	for _, m := range w.members {
-		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.dial(w.t, roundTrip, w.random)})
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.Dial(w.t, roundTrip, w.random)})
 	}
 	for _, f := range adjust {
 		f(&cfg)
@@ -125,10 +126,10 @@ func (w *world) alone(prepare func() (op func())) cost {
 	var trips, commits []float64
 	for range 5 {
 		op := prepare()
-		time.Sleep(10 * roundTrip)
+		time.Sleep(10 * simnet.RoundTrip)
 		began, before := time.Now(), w.commits()
 		op()
-		trips = append(trips, float64(time.Since(began))/float64(roundTrip))
+		trips = append(trips, float64(time.Since(began))/float64(simnet.RoundTrip))
 		time.Sleep(120 * time.Millisecond) // includes the work that it leaves behind
 		commits = append(commits, w.commits()-before)
 	}
@@ -146,7 +147,7 @@ func (w *world) together(workers, ops int, op func(worker int)) cost {
 	for i := range workers {
 		wg.Go(func() {
 			for started.Add(1) <= int64(ops) {
-				time.Sleep(time.Duration(w.random.Int64N(int64(roundTrip))))
+				time.Sleep(time.Duration(w.random.Int64N(int64(simnet.RoundTrip))))
 				began := time.Now()
 				op(i)
 				spent.Add(int64(time.Since(began)))
@@ -154,5 +155,5 @@ func (w *world) together(workers, ops int, op func(worker int)) cost {
 		})
 	}
 	wg.Wait()
-	return cost{float64(spent.Load()) / float64(roundTrip) / float64(ops), (w.commits() - before) / float64(ops)}
+	return cost{float64(spent.Load()) / float64(simnet.RoundTrip) / float64(ops), (w.commits() - before) / float64(ops)}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
 const (
@@ -26,9 +27,9 @@ func newWorldWithoutProcesses(t *testing.T, members int) *world {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	t.Cleanup(cancel)
-	w := &world{t: t, ctx: ctx, random: seed.Rand(t), coordinator: startEtcd(t, "coordinator")}
+	w := &world{t: t, ctx: ctx, random: seed.Rand(t), coordinator: simnet.StartEtcd(t, "coordinator")}
 	for i := range members {
-		w.members = append(w.members, startEtcd(t, memberName(i)))
+		w.members = append(w.members, simnet.StartEtcd(t, simnet.MemberName(i)))
 	}
 	return w
 }
@@ -36,17 +37,17 @@ func newWorldWithoutProcesses(t *testing.T, members int) *world {
 // routedProcess starts a process whose requests pass a link, and take a round trip that
 // depends on the etcd. The keys below /m0/ are on the first member, and so on. Those below
 // /pair/ are on the last two.
-func (w *world) routedProcess(through *link, roundTripTo func(*etcd) time.Duration) *clientv3.Client {
-	dial := func(e *etcd) *clientv3.Client {
-		return e.dialOver(w.t, route{roundTrip: roundTripTo(e), endpoints: 1, process: through, random: w.random})
+func (w *world) routedProcess(through *simnet.Link, roundTripTo func(*simnet.Etcd) time.Duration) *clientv3.Client {
+	dial := func(e *simnet.Etcd) *clientv3.Client {
+		return e.DialOver(w.t, simnet.Route{RoundTrip: roundTripTo(e), Endpoints: 1, Process: through, Random: w.random})
 	}
 	last := len(w.members) - 1
 	cfg := metaetcd.Config{
 		Coordinator: dial(w.coordinator),
-		Placement:   []metaetcd.Rule{{Prefix: "/pair/", Members: []string{memberName(last - 1), memberName(last)}}},
+		Placement:   []metaetcd.Rule{{Prefix: "/pair/", Members: []string{simnet.MemberName(last - 1), simnet.MemberName(last)}}},
 	}
 	for i, m := range w.members {
-		name := memberName(i)
+		name := simnet.MemberName(i)
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: name, Client: dial(m)})
 		cfg.Placement = append(cfg.Placement, metaetcd.Rule{Prefix: "/" + name + "/", Members: []string{name}})
 	}
@@ -60,12 +61,12 @@ func (w *world) routedProcess(through *link, roundTripTo func(*etcd) time.Durati
 
 // processAt starts a process that has the same round trip to every etcd.
 func (w *world) processAt(roundTrip time.Duration) *clientv3.Client {
-	return w.routedProcess(new(link), func(*etcd) time.Duration { return roundTrip })
+	return w.routedProcess(new(simnet.Link), func(*simnet.Etcd) time.Duration { return roundTrip })
 }
 
 // processInZone starts a process that is near one member and the coordinator.
 func (w *world) processInZone(zone int) *clientv3.Client {
-	return w.routedProcess(new(link), func(e *etcd) time.Duration {
+	return w.routedProcess(new(simnet.Link), func(e *simnet.Etcd) time.Duration {
 		if e == w.members[zone] || e == w.coordinator {
 			return withinAZone
 		}
@@ -124,7 +125,7 @@ func replacePrefix(parent string, worker int) []clientv3.Op {
 // putOnEach puts one key on each of the first members.
 func putOnEach(members int, name string) (ops []clientv3.Op) {
 	for i := range members {
-		ops = append(ops, clientv3.OpPut(fmt.Sprintf("/%s/%s", memberName(i), name), "v"))
+		ops = append(ops, clientv3.OpPut(fmt.Sprintf("/%s/%s", simnet.MemberName(i), name), "v"))
 	}
 	return ops
 }
@@ -153,7 +154,7 @@ func TestTransactionsOfDistantZonesTakeTurns(t *testing.T) {
 	}
 	// Each process locks a slot in the other zone, and then reserves its own zone's member.
 	reservations := func(zones, process int) []clientv3.Op {
-		near, far := memberName(process%zones), memberName((process+1)%zones)
+		near, far := simnet.MemberName(process%zones), simnet.MemberName((process+1)%zones)
 		return append(replacePrefix("/"+near+"/", process), clientv3.OpPut(fmt.Sprint("/", far, "/far", process), "v"))
 	}
 	for _, c := range []struct {
@@ -202,7 +203,7 @@ func TestWritersOfTwoZonesDoNotStarve(t *testing.T) {
 				w := newWorldWithoutProcesses(t, 2)
 				var clients []*clientv3.Client
 				for process := range processes {
-					clients = append(clients, w.routedProcess(new(link), func(e *etcd) time.Duration {
+					clients = append(clients, w.routedProcess(new(simnet.Link), func(e *simnet.Etcd) time.Duration {
 						if inSecondZone := e == w.members[1]; inSecondZone == (process%2 == 1) {
 							return withinAZone
 						}
@@ -234,7 +235,7 @@ func TestTransactionsKeepTheirLocksOnASlowMember(t *testing.T) {
 		w := newWorldWithoutProcesses(t, 2)
 		clients := []*clientv3.Client{w.processAt(withinAZone), w.processAt(withinAZone)}
 		own := w.unbatchedPuts(clients[0], "/m1/", workers+len(clients))
-		w.members[1].setCommit(slowCommit)
+		w.members[1].SetCommit(simnet.SlowCommit)
 		write := func(worker int) {
 			_, err := clients[worker%len(clients)].Txn(w.ctx).Then(clientv3.OpPut("/m0/hot", "v"), own[worker]).Commit()
 			assert.NoError(t, err)
@@ -242,7 +243,7 @@ func TestTransactionsKeepTheirLocksOnASlowMember(t *testing.T) {
 		for process := range clients {
 			write(workers + process) // The process times the slow member.
 		}
-		commits := w.together(workers, workers, write).trips * float64(roundTrip) / float64(slowCommit)
+		commits := w.together(workers, workers, write).trips * float64(simnet.RoundTrip) / float64(simnet.SlowCommit)
 		t.Logf("a transaction takes %.1f commits of the slow member", commits)
 		assert.LessOrEqual(t, commits, 2.0)
 	})

@@ -39,6 +39,9 @@ func N[Int ~int | ~int32 | ~int64](tb testing.TB, n Int) Int {
 	return Int(Rand(tb).Int64N(int64(n)))
 }
 
+// OneOf draws a choice. Repeating one makes it more likely.
+func OneOf[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
+
 // New returns a generator that is safe for concurrent use. It serves code that
 // has a seed but no test, such as a process that a test has started.
 func New(seed uint64) *rand.Rand {

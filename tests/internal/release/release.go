@@ -55,6 +55,9 @@ const (
 	V0_10 Commit = "847ea2f2bb07e825c50fb1aa6ded495c98e3dd48"
 )
 
+// Last is the newest release.
+const Last = V0_10
+
 // String returns the short hash.
 func (c Commit) String() string { return string(c[:7]) }
 
@@ -112,18 +115,14 @@ func (t *Tree) Program(tb testing.TB, dir string) string {
 	return t.build(tb, pkg)
 }
 
-// Tests builds some of today's test files against the tree's library, and returns
-// the test binary's path. The files may import today's version of this package.
-func (t *Tree) Tests(tb testing.TB, files ...string) string {
+// Tests builds today's tests of a package against the tree's library, and returns the test
+// binary's path. The tests get today's version of the helper packages too. Each package is a
+// directory of the repository, such as "tests/comparison".
+func (t *Tree) Tests(tb testing.TB, pkg string, helpers ...string) string {
 	tb.Helper()
-	const self, pkg = "tests/internal/release", "tests/today"
-	require.NoError(tb, os.RemoveAll(filepath.Join(t.Dir, self)))
-	require.NoError(tb, os.CopyFS(filepath.Join(t.Dir, self), os.DirFS(filepath.Join(t.checkout, self))))
-	require.NoError(tb, os.Mkdir(filepath.Join(t.Dir, pkg), 0o700))
-	for _, file := range files {
-		content, err := os.ReadFile(file)
-		require.NoError(tb, err)
-		require.NoError(tb, os.WriteFile(filepath.Join(t.Dir, pkg, filepath.Base(file)), content, 0o600))
+	for _, dir := range append([]string{pkg}, helpers...) {
+		require.NoError(tb, os.RemoveAll(filepath.Join(t.Dir, dir)))
+		require.NoError(tb, os.CopyFS(filepath.Join(t.Dir, dir), os.DirFS(filepath.Join(t.checkout, dir))))
 	}
 	binary := filepath.Join(tb.TempDir(), "today.test")
 	output(tb, t.Go(tb, "test", "-c", "-vet=off", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "github.com/metaetcd/metaetcd/"+pkg))

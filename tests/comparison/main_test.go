@@ -1,0 +1,9 @@
+package comparison
+
+import (
+	"testing"
+
+	"github.com/metaetcd/metaetcd/tests/internal/simnet"
+)
+
+func TestMain(m *testing.M) { simnet.Main(m) }

@@ -1,0 +1,110 @@
+package simnet
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
+)
+
+// PasswordCheck is about what bcrypt takes with etcd's default cost.
+const PasswordCheck = 100 * time.Millisecond
+
+// PasswordSessions is how many more sessions are renewed if the clusters have passwords.
+const PasswordSessions = 32
+
+// PasswordUse says whether a client has a password, and who has created the client.
+type PasswordUse string
+
+const (
+	NoPassword PasswordUse = ""
+	// The application has created the client, and passes it to New.
+	BorrowedPassword PasswordUse = "borrowed clients with passwords"
+	// Connect has created the client, which therefore also has gRPC's keep-alive.
+	ConnectPassword PasswordUse = "the clients of Connect, with passwords"
+)
+
+// cpu is the core on which a server checks passwords, one after another.
+type cpu struct {
+	mu   sync.Mutex
+	free time.Time
+}
+
+// run waits until the core has done some more work. As in etcd, the caller cannot cancel it.
+func (c *cpu) run(work time.Duration) {
+	c.mu.Lock()
+	c.free = time.Now().Add(max(time.Until(c.free), 0) + work)
+	done := c.free
+	c.mu.Unlock()
+	time.Sleep(time.Until(done))
+}
+
+// authenticate stands for etcd's authentication, whose bcrypt would take real time. A login
+// is a linearizable read, the check of the password, and a commit.
+func (e *Etcd) authenticate(at *Endpoint) grpc.UnaryServerInterceptor {
+	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+		if _, isLogin := req.(*pb.AuthenticateRequest); isLogin {
+			e.Logins.Add(1)
+			time.Sleep(time.Duration(e.ReadTrips.Load()) * RoundTrip)
+			at.cpu.run(PasswordCheck)
+			if e.LosesLogin.Swap(false) {
+				time.Sleep(wire.CommitTimeout)
+				return nil, rpctypes.ErrGRPCTimeout
+			}
+			time.Sleep(time.Duration(e.CommitTrips.Load()) * RoundTrip)
+			return &pb.AuthenticateResponse{Token: e.validToken()}, nil
+		}
+		if token := metadata.ValueFromIncomingContext(ctx, rpctypes.TokenFieldNameGRPC); len(token) > 0 && token[0] != e.validToken() {
+			return nil, rpctypes.ErrGRPCInvalidAuthToken
+		}
+		return handle(ctx, req)
+	}
+}
+
+func (e *Etcd) validToken() string { return fmt.Sprint("token-", e.expiries.Load()) }
+
+// ExpireTokens makes the cluster reject the tokens that it has issued, except on streams.
+func (e *Etcd) ExpireTokens() { e.expiries.Add(1) }
+
+// newClient creates a client. It does not log in yet, because its cluster may be down.
+func newClient(t *testing.T, endpoints []string, use PasswordUse, options []grpc.DialOption) *clientv3.Client {
+	if use == ConnectPassword {
+		to := configfile.Cluster{Endpoints: endpoints}
+		to.User = "user:password"
+		cli, err := configfile.Dialer{Options: options}.Dial(t.Context(), to)
+		require.NoError(t, err)
+		return cli
+	}
+	cfg := clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialOptions: options}
+	if use == BorrowedPassword {
+		var created atomic.Bool
+		defer created.Store(true)
+		skipLogin := func(
+			ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+		) error {
+			if !created.Load() {
+				return rpctypes.ErrGRPCAuthNotEnabled
+			}
+			return invoke(ctx, method, req, reply, conn, opts...)
+		}
+		cfg.Username, cfg.Password = "user", "password"
+		cfg.DialOptions = slices.Insert(options, 0, grpc.WithChainUnaryInterceptor(skipLogin))
+	}
+	cli, err := clientv3.New(cfg)
+	require.NoError(t, err)
+	return cli
+}
