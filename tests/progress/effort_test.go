@@ -32,6 +32,9 @@ const (
 	leastPause           = 2 * time.Millisecond
 
 	logLinesPerSecond = 3
+
+	// keepAliveHedge is how long a keep-alive waits before each copy, which opens a stream.
+	keepAliveHedge = 300 * time.Millisecond
 )
 
 // retryChain follows a process's calls through simulated time. A call that begins less than
@@ -193,6 +196,10 @@ func (tr *trial) checkSilence() {
 		for i := range tr.sites {
 			requests := now.sent[p][i] - before.sent[p][i]
 			allowed := (tr.rate(p, i)+waitingPerSecond*waiting)*seconds + requestsPerAnswer*answers
+			if i == tr.coordinator() { // Each session is renewed at most once in this time.
+				copies := int64(tr.distance(p, i) / keepAliveHedge)
+				allowed += float64(copies * process.sessions.Load())
+			}
 			assert.LessOrEqual(tr.t, requests, allowed, "requests of process %d to %s in silence", p, tr.clusterName(i))
 			worst = max(worst, requests/allowed)
 		}

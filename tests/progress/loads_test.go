@@ -147,6 +147,7 @@ func (w *worker) awaitProcess() bool {
 func (tr *trial) newSession(p *process, ttl int) *concurrency.Session {
 	session, err := concurrency.NewSession(p.client, concurrency.WithTTL(ttl), concurrency.WithContext(p.ctx))
 	require.NoError(tr.t, err)
+	p.sessions.Add(1)
 	tr.workers.Go(func() {
 		<-session.Done()
 		if !p.ended() && !p.lostCoordinator.Load() {

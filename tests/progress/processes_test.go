@@ -30,6 +30,7 @@ type process struct {
 	client *clientv3.Client
 
 	retries         retryChain
+	sessions        atomic.Int64
 	lostCoordinator atomic.Bool // its sessions may have ended
 }
 
