@@ -17,7 +17,7 @@ import (
 )
 
 // Alarm implements pb.MaintenanceServer. It presents the alarms of all clusters as
-// those of this process, one for each type. Disarming with the ID of any process, or
+// this process's alarms, one for each type. Disarming with the ID of any process, or
 // with 0, covers all clusters. The ID of a server within a cluster covers that server.
 //
 // A response cannot name a cluster that was skipped, and an error cannot carry

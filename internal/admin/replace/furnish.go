@@ -124,7 +124,7 @@ func (r *Replacement) writeRecords(ctx context.Context, w *bulk.Writer, slots []
 // writeLeases gives a target a record of every live lease, and of every lease that its
 // keys name. Its records from after the revision claimed may be newer than the census.
 //
-// leases is the census of the survivors, and kept that of the targets that keep their data.
+// leases is the census of the survivors, and kept is the census of the targets that keep their data.
 // Their data may be old, so kept only adds the leases that the survivors do not know, and
 // never ends a lease that the target has a record of.
 func (r *Replacement) writeLeases(ctx context.Context, w *bulk.Writer, leases, kept lease.Census, claimed int64) error {

@@ -15,7 +15,7 @@ import (
 
 // This file tells readers what a partial backup lacks, and that one exists.
 
-// partialDir is the directory of the partial backup, below that of the main one.
+// partialDir is the directory of the partial backup, below the main backup's directory.
 const partialDir = "partial"
 
 // AsOf says from when a partial state has a member's keys. It is the zero value if the
@@ -102,7 +102,7 @@ func link(main, partial *Catalog) {
 	}
 }
 
-// spansWithMain returns c's spans, and those of its main backup if c is a partial one.
+// spansWithMain returns c's spans, and the main backup's spans if c is a partial backup.
 func (c *Catalog) spansWithMain() []*span {
 	if c.main == nil {
 		return c.spans()

@@ -25,7 +25,7 @@ import (
 )
 
 // Config configures a run. All fields but HeadInterval, SnapshotInterval, TempDir
-// and those of the partial backup are required.
+// and the partial backup's fields are required.
 type Config struct {
 	// Open opens the meta cluster. The run closes each client that it gets.
 	Open  func(ctx context.Context) (*metaetcd.Client, error)
@@ -38,8 +38,8 @@ type Config struct {
 	Timeout          time.Duration // for a request to the meta cluster, and for stopping
 
 	// PartialAfter is how long the backup may stand still before a partial backup
-	// begins. 0 means never. OpenPartial opens the client that records it, beside
-	// that of Open. Its requests must wait for unavailable members.
+	// begins. 0 means never. OpenPartial opens the client that records it, in addition
+	// to Open's client. Its requests must wait for unavailable members.
 	PartialAfter time.Duration
 	OpenPartial  func(ctx context.Context) (*metaetcd.Client, error)
 

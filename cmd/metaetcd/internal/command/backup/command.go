@@ -63,7 +63,7 @@ of that member. To restore it, give DIR/partial instead of DIR.`,
 	return cmd
 }
 
-// tablesOf returns the table of the spans, and those of the gaps and of the partial
+// tablesOf returns the table of the spans, and the tables of the gaps and of the partial
 // backup if they have rows.
 func tablesOf(l backup.Listing) []cli.Table {
 	spans := cli.Table{Header: []string{"REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE", "DIRECTORY"}}
