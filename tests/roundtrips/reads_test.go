@@ -233,8 +233,6 @@ func TestDeletesOfTwoPrefixes(t *testing.T) {
 		})
 		t.Logf("in one transaction: %.1f; one after the other: %.1f (round trips, Raft entries)", joined, separate)
 		assert.LessOrEqual(t, joined.trips, 6.0*workers)
-		if len(w.members) > 1 {
-			assert.Less(t, separate.trips, joined.trips/2, "the advice to delete each prefix by itself")
-		}
+		assert.Less(t, joined.trips, separate.trips, "as on etcd, one transaction is faster than two")
 	})
 }
