@@ -16,6 +16,8 @@ import (
 // These make up the budget of etcd requests. The rates are for one process and one cluster.
 const (
 	requestsPerAnswer = 16
+	// requestsPerReap is for each session that has ended, because its lease may expire at any time.
+	requestsPerReap = 2
 
 	idlePerSecond = 20
 	// waitingPerSecond is added for each call that still waits for a member.
@@ -196,6 +198,7 @@ func (tr *trial) checkSilence() {
 		for i := range tr.sites {
 			requests := now.sent[p][i] - before.sent[p][i]
 			allowed := (tr.rate(p, i)+waitingPerSecond*waiting)*seconds + requestsPerAnswer*answers
+			allowed += requestsPerReap * float64(tr.endedSessions.Load())
 			if i == tr.coordinator() { // Each session is renewed at most once in this time.
 				copies := int64(tr.distance(p, i) / keepAliveHedge)
 				allowed += float64(copies * process.sessions.Load())

@@ -150,6 +150,7 @@ func (tr *trial) newSession(p *process, ttl int) *concurrency.Session {
 	p.sessions.Add(1)
 	tr.workers.Go(func() {
 		<-session.Done()
+		tr.endedSessions.Add(1)
 		if !p.ended() && !p.lostCoordinator.Load() {
 			tr.t.Errorf("a session of process %d with a TTL of %d s has ended", p.number, ttl)
 		}

@@ -73,6 +73,8 @@ type trial struct {
 	logs     *observer.ObservedLogs
 	sent     [][maxMembers + 1]atomic.Int64 // etcd requests, by process and site
 
+	endedSessions atomic.Int64
+
 	fault atomic.Pointer[fault] // of the kind noFault while none is on
 	// noticed is by when the processes must have noticed the last start or end of a fault.
 	// Until then, no request's bound begins.
