@@ -31,10 +31,11 @@ const PasswordSessions = 32
 type PasswordUse string
 
 const (
+	// NoPassword is for a client that never logs in.
 	NoPassword PasswordUse = ""
-	// The application has created the client, and passes it to New.
+	// BorrowedPassword is for a client that the application has created, and passes to New.
 	BorrowedPassword PasswordUse = "borrowed clients with passwords"
-	// Connect has created the client, which therefore also has gRPC's keep-alive.
+	// ConnectPassword is for a client that Connect has created. It also has gRPC's keep-alive.
 	ConnectPassword PasswordUse = "the clients of Connect, with passwords"
 )
 

@@ -21,7 +21,8 @@ const (
 	// writesToFindAHungServer is how many writes a client may lose to a hung server before it
 	// avoids that server for DetourTime. Each worker may lose one more.
 	writesToFindAHungServer = 12
-	DetourTime              = 10 * time.Second
+	// DetourTime is how long a client avoids a server that it has found hung.
+	DetourTime = 10 * time.Second
 )
 
 // restraint observes what one client asks of its cluster.
