@@ -23,6 +23,7 @@ const maxOpenStreams = 16
 // These queries of the dashboard have no data until something happens.
 var (
 	badClientQueries = []string{"Errors/A", "Retried writes/A", "Noisy clients/A", "Refused requests/A"}
+	partialQueries   = []string{"Age of the backup/B", "Age of the backup/C"}
 	damageQuery      = "Members/B"
 	outageQuery      = "Errors of members/A"
 	freezesQuery     = "Freezes/A" // no command exports the metrics of its moves
@@ -109,7 +110,7 @@ func checkHealthy(t *testing.T, board dashboard) {
 	await(t, func(c *assert.CollectT) {
 		assert.Empty(c, query(c, "count_over_time(up[1m]) < 3"), "too few samples for Grafana's rate window")
 	})
-	occasional := append([]string{damageQuery, outageQuery, freezesQuery}, badClientQueries...)
+	occasional := slices.Concat([]string{damageQuery, outageQuery, freezesQuery}, badClientQueries, partialQueries)
 	var steady []string
 	for name := range board.queries {
 		if !slices.Contains(occasional, name) {
@@ -119,7 +120,7 @@ func checkHealthy(t *testing.T, board dashboard) {
 	awaitData(t, board, steady...)
 	t.Logf("%d of %d queries always have data", len(steady), len(board.queries))
 	assert.NotEmpty(t, query(t, board.queries[freezesQuery]), "it has a series, though no value")
-	for _, name := range []string{damageQuery, outageQuery, "Errors/A", "Refused requests/A"} {
+	for _, name := range append([]string{damageQuery, outageQuery, "Errors/A", "Refused requests/A"}, partialQueries...) {
 		assert.Empty(t, query(t, board.queries[name]), name)
 	}
 	// A busy machine can make the alerts on latency pending.
