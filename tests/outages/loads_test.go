@@ -76,7 +76,7 @@ func (o *outage) checkPresent() {
 	put, err := o.processes[1].Put(o.t.Context(), key, "")
 	require.NoError(o.t, err)
 	for index, p := range o.processes {
-		g := seed.OneOf(o.random, simnet.Glances...)
+		g := seed.OneOf(o.random, simnet.LocalReads...)
 		p.workers.Go(func() {
 			time.Sleep(simnet.PresentBound)
 			ctx, cancel := context.WithTimeout(p.ctx, outageDeadline)

@@ -25,17 +25,17 @@ func (tr *trial) checkPresent() {
 			}
 			for _, p := range tr.processes() {
 				if _, isToday := p.meta.(*metaetcd.Client); isToday {
-					tr.workers.Go(func() { tr.glanceAt(p, f, key, put.Put().Header.Revision) })
+					tr.workers.Go(func() { tr.checkLocalRead(p, f, key, put.Put().Header.Revision) })
 				}
 			}
 		})
 	}
-	tr.judge(fmt.Sprint("at a glance while ", f.kind), 0)
+	tr.judge(fmt.Sprint("in local reads while ", f.kind), 0)
 }
 
-// glanceAt checks that a process shows a put, unless the fault f has ended by then.
-func (tr *trial) glanceAt(p *process, f *fault, key string, written int64) {
-	g := seed.OneOf(tr.random, simnet.Glances...)
+// checkLocalRead checks that a process shows a put, unless the fault f has ended by then.
+func (tr *trial) checkLocalRead(p *process, f *fault, key string, written int64) {
+	g := seed.OneOf(tr.random, simnet.LocalReads...)
 	// Status and a new watch each wait a second for a cluster that hangs.
 	r := &request{name: g.Name, process: p, reads: []span{{key: []byte(key)}}, extra: simnet.PresentBound + time.Second}
 	tr.track(r, func() error {

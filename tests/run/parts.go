@@ -85,7 +85,10 @@ var parts = []part{
 	{name: "long-histories", every: night, minutes: 10, tier: tier.Long, in: in{"tests/linearizability", "tests/integration"}},
 	{name: "long-conformance", every: week, minutes: 13, tier: tier.Long, in: in{"tests/conformance"}},
 	{name: "long-ownership", every: week, minutes: 18, tier: tier.Long, in: in{"tests/ownership"}},
-	{name: "long-progress", every: night, minutes: 14, tier: tier.Long, in: in{"tests/roundtrips", "tests/progress", "tests/outages", "tests/comparison"}},
+	{
+		name: "long-progress", every: night, minutes: 14, tier: tier.Long,
+		in: in{"tests/roundtrips", "tests/progress", "tests/outages", "tests/comparison"},
+	},
 	{name: "long-suites", every: week, minutes: 17, tier: tier.Long, in: in{"tests"}},
 	{name: "long-library", every: night, minutes: 2, tier: tier.Long},
 

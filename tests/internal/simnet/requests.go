@@ -48,15 +48,15 @@ func PutAndDeleteRange(prefix string) []clientv3.Op {
 	return []clientv3.Op{clientv3.OpPut(prefix+"put", "v"), clientv3.OpDelete(prefix+"range/", clientv3.WithPrefix())}
 }
 
-// Glance is a way to see a put without asking the coordinator for the revision.
-type Glance struct {
+// LocalRead is a request that shows a put without asking the coordinator for the revision.
+type LocalRead struct {
 	Name string
-	// Revision returns the key's revision, or that of the whole store.
+	// Revision returns the key's revision, or the store's revision.
 	Revision func(ctx context.Context, c *clientv3.Client, key string) (int64, error)
 }
 
-// Glances are all such ways.
-var Glances = []Glance{
+// LocalReads lists all such requests.
+var LocalReads = []LocalRead{
 	{"a serializable get", func(ctx context.Context, c *clientv3.Client, key string) (int64, error) {
 		resp, err := c.Get(ctx, key, clientv3.WithSerializable())
 		if err != nil || len(resp.Kvs) == 0 {

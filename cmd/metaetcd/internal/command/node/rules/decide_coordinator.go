@@ -54,7 +54,7 @@ func (s Situation) cannotGrow(q Answer) bool {
 }
 
 // coordinatorWithoutQuorum decides for a server whose cluster has no quorum, although
-// most hosts answer.
+// a majority of the hosts respond.
 func (s Situation) coordinatorWithoutQuorum() Decision {
 	voters, ours := s.Members().Voters(), s.Servers.Of(s.Data.ClusterID)
 	electing := len(voters.Where(ours.In(Running).includes)) > len(voters)/2

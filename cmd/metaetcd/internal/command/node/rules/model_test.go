@@ -434,7 +434,7 @@ func TestModelFailsWithoutEachRule(t *testing.T) {
 		{"resetDelay runs only while nothing else is missing", intactCoordinator, noElection, 0, func(_ *model, s *Situation) {
 			s.ResetPending = s.Leaderless
 		}},
-		{"most hosts suffice for a coordinator", intactCoordinator, notServing, 0, func(_ *model, s *Situation) {
+		{"a majority suffices for a coordinator", intactCoordinator, notServing, 0, func(_ *model, s *Situation) {
 			if len(s.Servers.In(Silent)) > 0 {
 				s.Verdict = Verdict{}
 			}
