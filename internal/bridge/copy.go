@@ -1,7 +1,11 @@
 package bridge
 
 import (
+	"slices"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -41,16 +45,56 @@ const maxCopiedBytes = 8 << 10
 
 // copyFirstEvents returns a copy of resp with the events of its first revisions. rest
 // has the other events, which are not copied. It is nil if there are none.
-func copyFirstEvents(resp *pb.WatchResponse) (first, rest *pb.WatchResponse) {
+func copyFirstEvents(resp *pb.WatchResponse) (first clientv3.WatchResponse, rest *pb.WatchResponse) {
+	n := countFirstEvents(resp.Events)
+	first = clientResponse(resp)
+	first.Header = proto.CloneOf(resp.Header)
+	first.Events = slices.Clone(resp.Events[:n])
+	for i, ev := range first.Events {
+		first.Events[i] = copyEvent(ev)
+	}
+	if n == len(resp.Events) {
+		return first, nil
+	}
+	first.Header.Revision = first.Events[n-1].Kv.ModRevision // A caller may resume from the header.
+	resp.Events = resp.Events[n:]
+	return first, resp
+}
+
+// countFirstEvents returns the number of events in the first revisions that fill a response.
+func countFirstEvents(evs []*mvccpb.Event) int {
 	size := 0
-	for i, ev := range resp.Events {
-		if size >= maxCopiedBytes && ev.Kv.GetModRevision() > resp.Events[i-1].Kv.GetModRevision() {
-			first = proto.CloneOf(&pb.WatchResponse{Header: resp.Header, Events: resp.Events[:i]})
-			first.Header.Revision = resp.Events[i-1].Kv.ModRevision // A caller may resume from the header.
-			resp.Events = resp.Events[i:]
-			return first, resp
+	for i, ev := range evs {
+		if size >= maxCopiedBytes && ev.Kv.GetModRevision() > evs[i-1].Kv.GetModRevision() {
+			return i
 		}
 		size += len(ev.Kv.GetKey()) + len(ev.Kv.GetValue()) + len(ev.PrevKv.GetValue())
 	}
-	return proto.CloneOf(resp), nil
+	return len(evs)
+}
+
+// copyEvent needs half the allocations of proto.Clone, and every watcher pays them for
+// every event. No allocation serves two events, so a caller that keeps one event does
+// not retain its neighbours.
+func copyEvent(ev *mvccpb.Event) *mvccpb.Event {
+	own := new(struct {
+		event mvccpb.Event
+		kv    mvccpb.KeyValue
+	})
+	own.event.Type, own.event.Kv = ev.Type, copyPair(&own.kv, ev.Kv)
+	if ev.PrevKv != nil {
+		own.event.PrevKv = copyPair(new(mvccpb.KeyValue), ev.PrevKv)
+	}
+	return &own.event
+}
+
+// copyPair copies src to dst, and returns dst. As after decoding, an empty value is nil.
+func copyPair(dst, src *mvccpb.KeyValue) *mvccpb.KeyValue {
+	both, keyLen := slices.Concat(src.Key, src.Value), len(src.Key)
+	dst.Key = both[:keyLen:keyLen] // An append to the key must not overwrite the value.
+	if len(src.Value) > 0 {
+		dst.Value = both[keyLen:]
+	}
+	dst.CreateRevision, dst.ModRevision, dst.Version, dst.Lease = src.CreateRevision, src.ModRevision, src.Version, src.Lease
+	return dst
 }

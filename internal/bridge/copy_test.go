@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 )
 
 func TestCallerAndServerShareNoBytes(t *testing.T) {
@@ -58,4 +59,36 @@ func TestAnUnreadWatchCopiesOnlyItsNextEvents(t *testing.T) {
 		require.Equal(t, 2, copiedEarly)
 		require.NotContains(t, shared, byte(0))
 	})
+}
+
+func TestCopyEvent(t *testing.T) {
+	newPair := func(value string, rev int64) *mvccpb.KeyValue {
+		return &mvccpb.KeyValue{Key: []byte("key"), Value: []byte(value), CreateRevision: 2, ModRevision: rev, Version: 3, Lease: 4}
+	}
+	newEvent := func() *mvccpb.Event {
+		return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: newPair("new", 6), PrevKv: newPair("old", 5)}
+	}
+	shared := newEvent()
+	for _, m := range []proto.Message{shared, shared.Kv} {
+		fields := m.ProtoReflect().Descriptor().Fields()
+		for i := range fields.Len() {
+			require.True(t, m.ProtoReflect().Has(fields.Get(i)), "copyEvent must know the field %s", fields.Get(i).FullName())
+		}
+	}
+
+	own := copyEvent(shared)
+	for _, kv := range []*mvccpb.KeyValue{own.Kv, own.PrevKv} {
+		_ = append(kv.Key, 0) // as a caller that computes the next key
+	}
+	require.True(t, proto.Equal(shared, own), "got %v", own)
+	for _, kv := range []*mvccpb.KeyValue{own.Kv, own.PrevKv} {
+		clear(kv.Key)
+		clear(kv.Value)
+		kv.Reset()
+	}
+	require.True(t, proto.Equal(newEvent(), shared), "got %v", shared)
+
+	empty := copyEvent(&mvccpb.Event{Kv: newPair("", 6)})
+	require.Nil(t, empty.Kv.Value)
+	require.Nil(t, empty.PrevKv)
 }

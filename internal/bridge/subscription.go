@@ -100,7 +100,8 @@ func (s *subscription) pop() *pb.WatchResponse {
 // deliver passes the responses to the caller until the watch ends. It returns the
 // error that the caller has yet to be told, or nil.
 func (s *subscription) deliver() error {
-	var resp, rest *pb.WatchResponse
+	var resp clientv3.WatchResponse
+	var rest *pb.WatchResponse
 	for s.ctx.Err() == nil {
 		if rest == nil {
 			rest = s.pop()
@@ -111,7 +112,7 @@ func (s *subscription) deliver() error {
 		}
 		resp, rest = copyFirstEvents(rest)
 		select {
-		case s.out <- clientResponse(resp):
+		case s.out <- resp:
 			if resp.Canceled {
 				return nil
 			}
