@@ -81,6 +81,11 @@ func (s Situation) IsSole() bool {
 // copies returns the other servers that have data of our cluster.
 func (s Situation) copies() Answers { return s.Others().Of(s.Data.ClusterID) }
 
+// hasOtherCluster reports whether a server's data is known to belong to another cluster.
+func (s Situation) hasOtherCluster(a Answer) bool {
+	return a.ClusterID != 0 && a.ClusterID != s.Data.ClusterID
+}
+
 // holdBack keeps etcd from starting on data that cannot run, or could do harm. The
 // quorums in mine list its identity.
 func (s Situation) holdBack(mine Answers) (d Decision, holds bool) {
@@ -131,6 +136,9 @@ func (s Situation) holdBackSole() (d Decision, holds bool) {
 		return !promoted
 	})
 	agreeing := slices.Concat(Answers{s.Own()}, s.Others().In(Empty, Founding), unchanged)
+	if s.Coordinator { // Two founders that were interrupted would otherwise wait for each other.
+		agreeing = append(agreeing, s.Others().In(Held).Where(s.hasOtherCluster)...)
+	}
 	switch {
 	case len(later) > 0:
 		return s.giveWay(Because(Wait, "this is an old copy, since the cluster on %s has grown without its knowledge", later).

@@ -35,6 +35,7 @@ func exiting(s *Situation)     { s.Etcd = Condition{Exits: MaxExits} }
 func hung(s *Situation)        { s.Etcd = Condition{Started: true, UnresponsiveFor: HangTime} }
 func notAsked(s *Situation)    { s.Verdict = Verdict{} }
 func aWasEmpty(s *Situation)   { s.Servers[0].WasEmpty = true }
+func bIsUnknown(s *Situation)  { s.Servers[1].ClusterID = 0 }
 func stalls(s *Situation)      { s.Etcd.Started, s.Stored.Members = true, s.Servers[1].Members }
 func slow(s *Situation)        { s.Unready = HangTime }
 func late(s *Situation)        { s.Unready = LagTime }
@@ -235,6 +236,9 @@ var decideRows = []decideRow{
 	{"unless it is beyond recovery", x1, "*x 1a 2b 3c, empty, empty", besideFull, "discard", ""},
 	{"or was never adopted", x1, "*x 1a 2b 3c, empty, silent", both(recording('y'), memberIsFull), "discard", ""},
 	{"three different clusters", x1, "*x 1a 2b 3c, y 4a 5b 6c, z 7a 8b 9c", coordinator, "discard", ""},
+	{"two interrupted founders start", x1, "*x- 1a, y- 5b, silent", justLost, "run", ""},
+	{"but not those of a member", x1, "*x- 1a, y- 5b, silent", member, "wait", "may be an old copy"},
+	{"nor beside data of an unknown cluster", x1, "*x- 1a, y- 5b, silent", both(coordinator, bIsUnknown), "wait", "may be an old copy"},
 	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "found", ""},
 	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to bootstrap"},
 	{"not before the meta cluster exists", none, "silent, *empty, empty", recording(0), "wait", "hear from a"},
