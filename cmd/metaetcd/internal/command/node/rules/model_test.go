@@ -301,6 +301,12 @@ func (w *model) votingTwin() *machine {
 	return nil
 }
 
+// replacedHasQuorum reports whether a replaced coordinator has regained a quorum. That
+// is a limit too: the members refuse it, so the operator must set its data aside.
+func (w *model) replacedHasQuorum() bool {
+	return w.count(func(h *machine) bool { return h.leads() && slices.Contains(w.former, h.cluster) }) > 0
+}
+
 func (w *model) judge(allRun bool) {
 	rests := w.rest()
 	w.late = true
@@ -320,6 +326,13 @@ func (w *model) judge(allRun bool) {
 	case w.within && stuck && twin != nil:
 		w.say("STOP(%s)", twin.name)
 		twin.stop()
+		w.raft()
+		w.judge(allRun)
+	case w.within && stuck && w.replacedHasQuorum() && serving == 0:
+		w.say("SET-ASIDE")
+		for _, h := range w.all {
+			h.modelDisk, h.modelNode, h.started = modelDisk{}, modelNode{}, false
+		}
 		w.raft()
 		w.judge(allRun)
 	case w.within && serving == 0:
