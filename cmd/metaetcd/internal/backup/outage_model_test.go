@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/seed"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -62,7 +63,8 @@ func (s *scenario) play() {
 	delays := seed.New(s.random.Uint64())
 	s.before.Store(new(func(_ string, req proto.Message) {
 		if etcdfake.Writes(req) && delays.IntN(4) == 0 { // so that writes commit out of order
-			time.Sleep(time.Duration(delays.IntN(200)) * time.Millisecond)
+			// The delay ends with the test, which may not leave a goroutine asleep in its bubble.
+			_ = syncutil.Pause(s.t.Context(), time.Duration(delays.IntN(200))*time.Millisecond)
 		}
 	}))
 	s.startRun()
