@@ -70,10 +70,11 @@ type resource struct {
 }
 
 var (
+	goroutines       = resource{"goroutines", "go_goroutines", 1, 10}
 	processResources = []resource{
 		{"resident MB", "process_resident_memory_bytes", 1e6, 16},
 		{"heap goal MB", "go_memstats_next_gc_bytes", 1e6, 8},
-		{"goroutines", "go_goroutines", 1, 10},
+		goroutines,
 		{"open files", "process_open_fds", 1, 5},
 	}
 	etcdResources = []resource{
@@ -109,6 +110,13 @@ func (u usage) sample(s *soak) {
 		})
 		u.add(series{name, dataFiles}, files)
 	}
+	// Each serve has many streams of keep-alives, and a fault can leave them all on one
+	// server. So only the goroutines of the whole coordinator are level.
+	all := u[series{"coordinator", goroutines}]
+	for _, h := range s.without(s.spared) {
+		_, text := h.get("/metrics/coordinator")
+		all[len(all)-1] += goroutines.valueIn(s.world, text, "the coordinator on "+h.id)
+	}
 }
 
 func (u usage) add(to series, value float64) { u[to] = append(u[to], value) }
@@ -117,12 +125,17 @@ func (u usage) scrape(w *world, process, url string, resources []resource) {
 	code, text := httpGet(url)
 	require.Equal(w, http.StatusOK, code, url)
 	for _, r := range append(resources, startTime) {
-		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
-		line, _, _ := strings.Cut(rest, "\n")
-		value, err := strconv.ParseFloat(line, 64)
-		require.NoError(w, err, "%s of %s", r.metric, process)
-		u.add(series{process, r}, value/r.unit)
+		u.add(series{process, r}, r.valueIn(w, text, process))
 	}
+}
+
+// valueIn finds the resource in the metrics of a process.
+func (r resource) valueIn(w *world, metrics, process string) float64 {
+	_, rest, _ := strings.Cut(metrics, "\n"+r.metric+" ")
+	line, _, _ := strings.Cut(rest, "\n")
+	value, err := strconv.ParseFloat(line, 64)
+	require.NoError(w, err, "%s of %s", r.metric, process)
+	return value / r.unit
 }
 
 // assertLevel compares the last quarter of the run with the second, since caches fill in the first.
