@@ -67,8 +67,9 @@ func TestWritesToHungServerAreAbandoned(t *testing.T) {
 	kv := serversOf(t, hung, healthy).KV()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	lost := 0
-	for n := int32(1); n < 100; n++ {
+	// The client's round robin includes the hung server only once it has connected.
+	lost, sinceFirstLoss := 0, 0
+	for n := int32(1); sinceFirstLoss < 100; n++ {
 		_, err := kv.Txn(ctx, put)
 		if err != nil {
 			require.Equal(t, codes.Unavailable, status.Code(err))
@@ -76,9 +77,11 @@ func TestWritesToHungServerAreAbandoned(t *testing.T) {
 			lost++
 		}
 		require.Equal(t, n, hung.arrived.Load()+healthy.arrived.Load(), "each is sent once")
+		if lost > 0 {
+			sinceFirstLoss++
+		}
 	}
 	require.EqualValues(t, lost, hung.arrived.Load())
-	require.NotZero(t, lost)
 	require.Less(t, lost, 5, "only the first few writes may go to the hung server")
 }
 
