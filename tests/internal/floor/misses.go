@@ -15,6 +15,7 @@ const (
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 	reapsFill   = "the reaps fill the two cores for seconds, and fewer reaps at once would not keep up on distant or slow members"
+	ownCopies   = "each watcher gets its own copy of each event, and with one allocation per response, a kept event would retain the others"
 )
 
 // knownMisses has the misses by the names of their figures. A ceiling leaves about a
@@ -32,6 +33,9 @@ var knownMisses = map[string]miss{
 	"get, 192 readers, library: CPU × etcd's":                {1.3, withinNoise},
 	"lease cycle, 32 workers, library: throughput × etcd's":  {0.1, withinNoise},
 	"idle: CPU × etcd's":                                     {8, withinNoise},
+
+	// resume
+	"outage, 100 watchers, s": {2.8, ownCopies},
 
 	// capacity
 	"restore: time, × etcdutl's and etcd's start": {11, throughRaft},
