@@ -30,14 +30,14 @@ func (m *Member) noteRefusal(sent time.Time, err error) {
 	}
 }
 
-// RefusedSince returns the member's error if it has refused a write that was sent at or
-// after some time, and StillFull has not found space since. It sends no request.
+// RefusedSince returns the member's error if it has refused a write that was sent after
+// some time, and StillFull has not found space since. It sends no request.
 //
 // The member was then full during each call that had begun by that time, so those calls may
 // fail with the same error. 500 writes that wait for their turns thus fail together, instead
-// of asking the member one by one.
+// of asking the member one by one. Equal times prove no order, so such a call asks the member.
 func (m *Member) RefusedSince(began time.Time) error {
-	if last := m.refused.Load(); last != nil && !last.sent.Before(began) {
+	if last := m.refused.Load(); last != nil && last.sent.After(began) {
 		return last.err
 	}
 	return nil
