@@ -38,8 +38,23 @@ func (s *server) act(ctx context.Context, d rules.Decision, now rules.Situation)
 		if err := s.startOnData(now); err != nil {
 			return err
 		}
+		s.endIdleness(ctx, now)
 	}
 	return s.setback.try(d.Action, changePace, func() error { return s.change(ctx, d, now) })
+}
+
+// endIdleness makes the cluster commit an entry while our etcd runs, but does not serve. An etcd
+// that has installed a snapshot from the leader takes itself for overloaded until it applies the
+// next entry. If that happens during its start, it never becomes ready in an idle cluster.
+// Listing the alarms goes through Raft, and changes nothing.
+func (s *server) endIdleness(ctx context.Context, now rules.Situation) {
+	quorums := now.Quorums()
+	if now.Own().State != rules.Running || now.Unready < rules.ElectionTime || len(quorums) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.probeTimeout)
+	defer cancel()
+	_, _ = s.clients[quorums[0].Address].AlarmList(ctx) // The next look tries again.
 }
 
 // change does what a decision asks beyond running etcd.
