@@ -3,7 +3,6 @@ package progress
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -84,7 +83,9 @@ func (c *retryChain) follow(call func() (failed bool)) {
 // chargeFailure makes a failed call take about a millisecond, so that a busy retry cannot stop
 // simulated time. With equal times, three calls that each want their own of three connections would
 // take turns in the round robin, and could each get the same wrong one every time.
-func chargeFailure() { time.Sleep(time.Millisecond/2 + rand.N(time.Millisecond)) }
+func (tr *trial) chargeFailure() {
+	time.Sleep(time.Millisecond/2 + time.Duration(tr.jitter.Int64N(int64(time.Millisecond))))
+}
 
 // countSent counts the calls and streams that a process begins for a cluster, whether or not they arrive.
 func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
@@ -108,7 +109,7 @@ func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
 				return false
 			}
 			failedReplies.Store(reply, nil)
-			chargeFailure()
+			tr.chargeFailure()
 			// Only a server's rejection counts. Calls to an unreachable cluster are so many that they chain by chance.
 			// The code Internal marks a call that package wire has held back, to pick another connection.
 			unanswered := []codes.Code{codes.DeadlineExceeded, codes.Canceled, codes.Unavailable, codes.Internal}
@@ -122,7 +123,7 @@ func (tr *trial) countSent(p *process, cluster int) []grpc.DialOption {
 		count()
 		s, err := open(ctx, desc, cc, method, opts...)
 		if err != nil {
-			chargeFailure()
+			tr.chargeFailure()
 		}
 		return s, err
 	}

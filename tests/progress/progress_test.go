@@ -65,6 +65,7 @@ type trial struct {
 	t      *testing.T
 	ctx    context.Context // ends the workers and the processes
 	random *rand.Rand
+	jitter *rand.Rand // for chargeFailure, so that failures do not change what random draws
 
 	clusters []*simnet.Etcd // by site
 	ring     atomic.Pointer[keyspace.Ring]
@@ -90,7 +91,7 @@ func deploy(t *testing.T, s scenario, random *rand.Rand) *trial {
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // lets sleeping goroutines end
 	core, logs := observer.New(zap.InfoLevel)
 	tr := &trial{
-		scenario: s, t: t, ctx: t.Context(), random: random, logger: zap.New(core), logs: logs,
+		scenario: s, t: t, ctx: t.Context(), random: random, jitter: seed.New(seed.Of(t)), logger: zap.New(core), logs: logs,
 		running: make([]atomic.Pointer[process], len(s.hosts)), sent: make([][maxMembers + 1]atomic.Int64, len(s.hosts)),
 		released: notify.NewNotifier(), ledger: ledger{open: map[*request]struct{}{}},
 	}
