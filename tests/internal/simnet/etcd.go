@@ -158,7 +158,8 @@ func StartEtcd(t *testing.T, name string) *Etcd {
 		at.Pipe = bufconn.Listen(1 << 16)
 		server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window),
 			grpc.ChainUnaryInterceptor(at.signUnary, e.authenticate(at)), grpc.ChainStreamInterceptor(at.signStream, e.delayRenewals),
-			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: cfg.GRPCKeepAliveMinTime}))
+			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: cfg.GRPCKeepAliveMinTime}),
+			grpc.WaitForHandlers(true)) // A handler that outlives etcd's backend can panic.
 		go func() { _ = server.Serve(at.Pipe) }()
 		t.Cleanup(server.Stop)
 	}
