@@ -70,6 +70,7 @@ func TestLongOutage(t *testing.T) {
 					kind: outageKinds[i%len(outageKinds)], automatic: i%2 == 0, faulty: random.IntN(outageMembers),
 					password: seed.OneOf(random, simnet.NoPassword, simnet.BorrowedPassword, simnet.ConnectPassword),
 				}
+				o.coordinatorHangs = random.IntN(2) == 0
 				t.Logf("%s %s; automatic compaction: %t; %s", simnet.MemberName(o.faulty), o.kind, o.automatic, o.password)
 				o.deploy()
 				o.run()
@@ -87,6 +88,8 @@ type outage struct {
 	faulty    int  // the member
 	automatic bool // Config.AutoCompaction, or else calls as kube-apiserver makes them
 	password  simnet.PasswordUse
+	// coordinatorHangs says whether the server that hangs in each phase is the coordinator's or a member's.
+	coordinatorHangs bool
 
 	coordinator *simnet.Etcd
 	members     []*simnet.Etcd
@@ -233,6 +236,11 @@ func (o *outage) inflict() (end func()) {
 		}
 	case outageFull:
 		o.setAlarm(e, pb.AlarmRequest_ACTIVATE)
+		if o.coordinatorHangs {
+			// A hung coordinator may lose a stamp, which a full member cannot close, and the processes
+			// then retry at a steady rate. Lose one now, so that all phases have that cost.
+			at.DropIfHung()
+		}
 		at.Repair()
 		return func() { o.setAlarm(e, pb.AlarmRequest_DEACTIVATE) }
 	default:

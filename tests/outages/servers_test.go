@@ -34,7 +34,10 @@ func (o *outage) keepSessions(p *outageProcess) {
 // begins to hang, and stays so until the process has sent some requests.
 func (o *outage) restartWhileAServerHangs(index int) {
 	member := seed.OneOf(o.random, o.healthy()...)
-	e := seed.OneOf(o.random, o.coordinator, o.members[member])
+	e := o.members[member]
+	if o.coordinatorHangs {
+		e = o.coordinator
+	}
 	server := &e.Endpoints[o.random.IntN(len(e.Endpoints))]
 	// A start has its steps before and after the wait for the faulty member.
 	after := seed.OneOf(o.random, 0, faultyMemberWait) + time.Duration(o.random.Int64N(int64(200*time.Millisecond)))
