@@ -19,6 +19,8 @@ import (
 // are deleted on every member, and the other leases would expire behind it.
 func (s *Lease) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
+	// No renewal begins on an earlier engine. Unlike Current, Now does not wait for the next one.
+	first := s.Process.Now()
 	// Both goroutines end with the stream, when this method returns.
 	received, sent := make(chan error, 1), make(chan error, 1)
 	go func() { received <- s.renew(stream, out) }()
@@ -28,8 +30,10 @@ func (s *Lease) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 		if err != nil {
 			return s.Errors.Status(err)
 		}
-		for id, a := range out.restart() {
-			s.renewFor(stream.Context(), out, id, a)
+		if e != first {
+			for id, a := range out.restart() {
+				s.renewFor(stream.Context(), out, id, a)
+			}
 		}
 		superseded := false
 		err = e.StreamWithLeader(stream.Context(), &pb.LeaseKeepAliveRequest{}, func(ctx context.Context) error {
