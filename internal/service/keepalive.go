@@ -19,7 +19,8 @@ import (
 // are deleted on every member, and the other leases would expire behind it.
 func (s *Lease) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	out := &outbox{woken: make(chan struct{}, 1), pending: map[int64]*pendingRenewals{}}
-	// No renewal begins on an earlier engine. Unlike Current, Now does not wait for the next one.
+	// Renewals begin at once, also while Current waits for the engine of a new topology.
+	// They are repeated only if that engine has replaced the first.
 	first := s.Process.Now()
 	// Both goroutines end with the stream, when this method returns.
 	received, sent := make(chan error, 1), make(chan error, 1)

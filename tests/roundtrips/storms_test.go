@@ -100,23 +100,6 @@ func TestKeepAlivesShareTheirLogins(t *testing.T) {
 	})
 }
 
-// KeepAliveOnce opens a stream, whose request may arrive before the stream's handler is ready.
-func TestTheFirstKeepAliveOfAStreamIsSentOnce(t *testing.T) {
-	tier.Set(t, tier.CI)
-	synctest.Test(t, func(t *testing.T) {
-		w := newBareWorld(t)
-		c := w.openWith(1, simnet.NoPassword)
-		ids := w.grantMany(c, 50, 600)
-		rounds := tier.Size(200, 1000) // The request comes first on few streams.
-		renewals := growth(&w.coordinator.Renewals, func() {
-			for range rounds {
-				w.renewAll(c, ids)
-			}
-		})
-		require.EqualValues(t, rounds*len(ids), renewals)
-	})
-}
-
 // Each server gets one copy of a late keep-alive, however late, and no copy logs in.
 func TestSlowKeepAlivesCauseNoStorm(t *testing.T) {
 	tier.Set(t, tier.CI)

@@ -20,7 +20,7 @@ func TestCallsEndBeforeTheirServer(t *testing.T) {
 		var applied uint64
 		t.Cleanup(func() { // runs after the server has closed
 			time.Sleep(time.Minute) // lets sleeping goroutines end
-			assert.Equal(t, applied+1, e.Server.AppliedIndex(), "The write that waited for the disk came too late.")
+			assert.Equal(t, applied+1, e.Server.AppliedIndex(), "the server closed before the write that waited for its disk")
 		})
 		e = StartEtcd(t, "m0")
 		cli := e.Dial(t, RoundTrip, seed.Rand(t))
