@@ -1,4 +1,4 @@
-package importer
+package cutover
 
 import (
 	"bufio"
@@ -33,7 +33,7 @@ func (loudInput) Read(p []byte) (int, error) {
 func TestCutOverInABackgroundJob(t *testing.T) {
 	tier.Set(t, tier.CI)
 	if os.Getenv(jobVariable) != "" {
-		cut, stop := cutOver(t.Context(), loudInput{})
+		cut, stop := Await(t.Context(), loudInput{})
 		defer stop()
 		<-cut
 		fmt.Println("the job cuts over")

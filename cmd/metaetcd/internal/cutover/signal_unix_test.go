@@ -1,6 +1,6 @@
 //go:build unix
 
-package importer
+package cutover
 
 import (
 	"os"
@@ -13,11 +13,11 @@ import (
 
 // Enter and the signal trigger the cutover, but EOF on standard input does not.
 func TestCutOver(t *testing.T) {
-	cut, stop := cutOver(t.Context(), strings.NewReader("\n"))
+	cut, stop := Await(t.Context(), strings.NewReader("\n"))
 	<-cut
 	stop()
 
-	cut, stop = cutOver(t.Context(), strings.NewReader(""))
+	cut, stop = Await(t.Context(), strings.NewReader(""))
 	defer stop()
 	select {
 	case <-cut:
