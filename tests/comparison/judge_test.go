@@ -29,12 +29,7 @@ type tradeOff struct {
 }
 
 // tradeOffs is emptied when release.Last changes.
-var tradeOffs = []tradeOff{{
-	choices: `kind=swap callers=4 processes=3 keys=4 compare=version chained=true also=puts`,
-	figures: []string{"bystander's put"},
-	factor:  3,
-	gain:    "the swaps take a third less time, because they hold locks instead of asking snapshots that they do not need",
-}}
+var tradeOffs []tradeOff
 
 // gauge is a figure that the commits are compared by.
 type gauge struct {

@@ -53,10 +53,12 @@ const (
 	V0_9 Commit = "ee01761a35bfeeb2b383a76bbc31f8915e2dcceb"
 	// V0_10 stores the same as 0.9.
 	V0_10 Commit = "847ea2f2bb07e825c50fb1aa6ded495c98e3dd48"
+	// V0_11 stores the same as 0.10, and partial backups.
+	V0_11 Commit = "e74854a5134f91a2c19e3e15ac9998d3258d0203"
 )
 
 // Last is the newest release.
-const Last = V0_10
+const Last = V0_11
 
 // String returns the short hash.
 func (c Commit) String() string { return string(c[:7]) }
