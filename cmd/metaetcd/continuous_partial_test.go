@@ -78,7 +78,7 @@ func TestPartialBackup(t *testing.T) {
 	awaitPartial(last)
 	stop()
 	wipe(1)
-	o := call(t, slices.Concat(flags, []string{"member", "replace", "member-0", "member-1", "--from", partial})...)
+	o := call(t, slices.Concat(flags, []string{"member", "replace", "--yes", "member-0", "member-1", "--from", partial})...)
 	require.Zero(t, o.code, o.stderr)
 	require.Regexp(t, fmt.Sprintf(`(?s)member-0 will.*after revision %d;.*member-1 will.*after revision %d;`,
 		backupSpans(t, dir)[0].ToRevision, backupSpans(t, partial)[0].ToRevision), o.stderr)

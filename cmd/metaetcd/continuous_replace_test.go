@@ -49,7 +49,7 @@ func TestBackupOutlastsReplacements(t *testing.T) {
 		cluster.Members[1].Stop()
 		cluster.Members[1].Wipe()
 		cluster.Members[1].Start()
-		succeed(t, slices.Concat([]string{"member", "replace", "member-1"}, args, flags)...)
+		succeed(t, slices.Concat([]string{"member", "replace", "--yes", "member-1"}, args, flags)...)
 	}
 	stop := startBackup(t, dir, append(flags, "--keep=1ms")...)
 	save("lost/a", "first")

@@ -121,7 +121,7 @@ func TestOneFollowerIsAway(t *testing.T) {
 			command(0, false, "check")
 			command(0, false, "placement")
 			command(0, false, "reshard", "status")
-			command(0, false, "repair")
+			command(0, false, "repair", "--yes")
 			command(0, false, "snapshot", "save", filepath.Join(t.TempDir(), "backup.db"))
 			for _, path := range []string{"/readyz", "/readyz", "/readyz", "/livez"} { // one for each server
 				begin := time.Now()

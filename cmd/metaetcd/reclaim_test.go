@@ -25,7 +25,7 @@ func (s *fullSite) call(args ...string) outcome {
 }
 
 func (s *fullSite) reclaim(flags ...string) outcome {
-	return s.call(append([]string{"member", "reclaim"}, flags...)...)
+	return s.call(append([]string{"member", "reclaim", "--yes"}, flags...)...)
 }
 
 // fillHomeWithHistory overwrites one key until the home has reached its quota.
@@ -170,7 +170,7 @@ func TestReclaimGoesOnBesideALostAndADamagedMember(t *testing.T) {
 	require.Regexp(t, "member member-1 was not compacted: .*metaetcd repair.*member member-2 was not compacted", o.stderr)
 	s.Members[2].Start()
 	s.requireHomeWorks()
-	succeed(t, append([]string{"repair"}, s.flags...)...)
+	succeed(t, append([]string{"repair", "--yes"}, s.flags...)...)
 	resp, err := s.Client(t).Get(bounded(t), deleted)
 	require.NoError(t, err)
 	require.Len(t, resp.Kvs, 1)
@@ -191,7 +191,7 @@ func TestReclaimDuringAMove(t *testing.T) {
 			events := cli.Watch(bounded(t), "/", clientv3.WithPrefix(), clientv3.WithRev(before.Header.Revision+1))
 
 			w.cluster.Coordinator.Stop()
-			succeed(t, w.with("member", "reclaim")...)
+			succeed(t, w.with("member", "reclaim", "--yes")...)
 			w.cluster.Coordinator.Start()
 			succeed(t, w.with("reshard", "continue")...)
 

@@ -89,7 +89,7 @@ func TestRestoreFromASnapshot(t *testing.T) {
 		etcd := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
 		put(etcd.Client(t), format.KeyImport, "claim")
 		put(etcd.Client(t), "/jobs/3", "header and value")
-		o := call(t, restore(saveEtcd(t, etcd), "--prefix=/", "--overwrite")...)
+		o := call(t, restore(saveEtcd(t, etcd), "--prefix=/", "--overwrite", "--yes")...)
 		require.NotZero(t, o.code)
 		require.Contains(t, o.stderr, "is a snapshot of a single member")
 		require.Equal(t, []string{"newer"}, get("/"))

@@ -216,7 +216,7 @@ func TestInterruptedJoin(t *testing.T) {
 			})
 			c.start()
 			c.awaitLog(gone.name + ".*metaetcd node forget")
-		}, func() { w.succeed("node", "forget", gone.name, "--config", w.config()) })
+		}, func() { w.succeed("node", "forget", gone.name, "--yes", "--config", w.config()) })
 	})
 }
 
@@ -302,12 +302,12 @@ func TestForce(t *testing.T) {
 		each(w.hosts[:2], start)
 		survivor.awaitLog("metaetcd node force ash")
 		require.Contains(t, w.fail(w.hosts[0].flags("node", "force", "ash")...), "run the command on a survivor")
-		require.Contains(t, w.succeed(survivor.flags("node", "force", "ash")...), "member replace --as-is ash="+endpoints("ash", survivor))
+		require.Contains(t, w.succeed(survivor.flags("node", "force", "ash", "--yes")...), "member replace --as-is ash="+endpoints("ash", survivor))
 		w.awaitWhole()
 		lock, err := survivor.etcd("ash").Get(t.Context(), format.KeyLock)
 		require.NoError(t, err)
 		require.Empty(t, lock.Kvs, "a forced member must be damaged")
-		w.succeed("member", "replace", "ash", "--as-is", "--config", w.config())
+		w.succeed("member", "replace", "ash", "--as-is", "--yes", "--config", w.config())
 		l.awaitWrites()
 		t.Log("force lost", len(l.lost()), "writes")
 
@@ -335,13 +335,13 @@ func TestLaggingSurvivor(t *testing.T) {
 		each(w.hosts, start)
 		for _, name := range w.clusters[1:] {
 			survivor.awaitLog("metaetcd node force " + name)
-			w.succeed(survivor.flags("node", "force", name)...)
+			w.succeed(survivor.flags("node", "force", name, "--yes")...)
 		}
 		w.awaitWhole()
 		w.await("advice", func() bool {
 			return slices.ContainsFunc(w.hosts, func(h *host) bool { return strings.Contains(h.output(), "--new-coordinator") })
 		})
-		w.succeed("member", "replace", "ash", "birch", "--as-is", "--config", w.config(),
+		w.succeed("member", "replace", "ash", "birch", "--as-is", "--yes", "--config", w.config(),
 			"--new-coordinator", endpoints("coordinator", w.hosts...))
 		l.restart()
 		require.NotEmpty(t, l.lost(), "the survivor did not lag")

@@ -67,7 +67,7 @@ func (h *host) requireHeld(why string) {
 func (h *host) setAside() {
 	for _, name := range h.members() {
 		h.awaitLogOf(name, "metaetcd node set-aside "+name)
-		h.succeed(h.flags("node", "set-aside", name)...)
+		h.succeed(h.flags("node", "set-aside", name, "--yes")...)
 	}
 }
 

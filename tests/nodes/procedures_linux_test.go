@@ -83,7 +83,7 @@ func TestFileShrinksWithoutForget(t *testing.T) {
 			require.Contains(t, w.fail("node", "status", "--config", w.config()), "metaetcd node forget")
 			l.awaitWrites()
 		}, func() {
-			each(gone, func(h *host) { w.succeed("node", "forget", h.name, "--config", w.config()) })
+			each(gone, func(h *host) { w.succeed("node", "forget", h.name, "--yes", "--config", w.config()) })
 		})
 		w.succeed("node", "status", "--config", w.config())
 	})

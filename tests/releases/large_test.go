@@ -49,7 +49,7 @@ func (b binaries) testUpgradeLargeHistory(t *testing.T) {
 	}
 
 	began := time.Now()
-	out := succeeds(t, s.command(b.today, "upgrade", "--spool", filepath.Join(t.TempDir(), "spool")))
+	out := succeeds(t, s.command(b.today, "upgrade", "--yes", "--spool", filepath.Join(t.TempDir(), "spool")))
 	t.Logf("%d events in %v\n%s", len(w.model.changes), time.Since(began), out)
 
 	c := s.Client(t)

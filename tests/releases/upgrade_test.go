@@ -86,7 +86,7 @@ func (b binaries) testUpgradeKilledAtEveryStep(t *testing.T) {
 	spool := filepath.Join(t.TempDir(), "spool")
 	seen, cfg := map[string]bool{}, s.Config()
 	first, last := cfg.Members[0].Client, cfg.Members[len(cfg.Members)-1].Client
-	for s.killAtNextWrite(s.command(b.today, "upgrade", "--spool", spool), seen) {
+	for s.killAtNextWrite(s.command(b.today, "upgrade", "--yes", "--spool", spool), seen) {
 		if len(seen) > 3 && s.upgradeRecord(last) == "" {
 			continue // the upgrade was killed after its last step
 		}
@@ -100,7 +100,7 @@ func (b binaries) testUpgradeKilledAtEveryStep(t *testing.T) {
 			fails(t, s.proxyCommand(b.proxies[release.V0_1]), "upgrading")
 		case 40:
 			before := s.revisions()
-			fails(t, s.command(b.today, "upgrade", "--spool", spool+"-other"), "name that file with --spool")
+			fails(t, s.command(b.today, "upgrade", "--yes", "--spool", spool+"-other"), "name that file with --spool")
 			require.NoFileExists(t, spool+"-other")
 			require.Equal(t, before, s.revisions())
 		}
@@ -132,7 +132,7 @@ func (b binaries) testUpgradeWithRunningProcess(t *testing.T) {
 	w.round("first")
 	spool := filepath.Join(t.TempDir(), "spool")
 
-	cmd := s.command(b.today, "upgrade", "--spool", spool)
+	cmd := s.command(b.today, "upgrade", "--yes", "--spool", spool)
 	var out bytes.Buffer
 	cmd.Stderr = &out
 	require.NoError(t, cmd.Start())
@@ -170,7 +170,7 @@ func (b binaries) testUpgradeWithRunningProcess(t *testing.T) {
 		}
 		return handler(ctx, req)
 	})
-	cmd = s.command(b.today, "upgrade", "--spool", spool, "--dial-timeout=1m")
+	cmd = s.command(b.today, "upgrade", "--yes", "--spool", spool, "--dial-timeout=1m")
 	cmd.Stderr = &out
 	require.NoError(t, cmd.Start())
 	go func() { ended <- cmd.Wait() }()
@@ -198,7 +198,7 @@ func (b binaries) testUpgradeWithRunningProcess(t *testing.T) {
 func (b binaries) testUpgradeRejectsBadInput(t *testing.T) {
 	s, dir := newSite(t, 0), t.TempDir()
 	spool := "--spool=" + filepath.Join(dir, "spool")
-	fails(t, s.command(b.today, "upgrade", spool), "there is no meta cluster")
+	fails(t, s.command(b.today, "upgrade", "--yes", spool), "there is no meta cluster")
 
 	w := s.newWriter(b.proxies[release.V0_1])
 	w.do(puts("key", "value", 0, 12)...)
@@ -215,7 +215,7 @@ func (b binaries) testUpgradeRejectsBadInput(t *testing.T) {
 	with := func(more ...string) []string { return slices.Concat(flags, more) }
 	reject := func(message string, args ...string) {
 		t.Helper()
-		fails(t, exec.CommandContext(s.ctx, b.today, append([]string{"upgrade", spool}, args...)...), message)
+		fails(t, exec.CommandContext(s.ctx, b.today, append([]string{"upgrade", "--yes", spool}, args...)...), message)
 	}
 	reject("but [member-0 member-1] were given", flags[:3]...)
 	reject("its URLs lead to the member member-1", flags[0], member(0, s.Members[1]), member(1, s.Members[0]), flags[3])
@@ -251,14 +251,14 @@ func (b binaries) testUpgradeAfterForeignWrite(t *testing.T) {
 	require.NoError(t, err)
 
 	spool, before := "--spool="+filepath.Join(t.TempDir(), "spool"), s.revisions()
-	fails(t, s.command(b.today, "upgrade", spool), `metaetcd did not write the key "foreign"`)
+	fails(t, s.command(b.today, "upgrade", "--yes", spool), `metaetcd did not write the key "foreign"`)
 	require.Equal(t, before, s.revisions())
 
 	deleted, err := member.Delete(s.ctx, "foreign")
 	require.NoError(t, err)
 	_, err = member.Compact(s.ctx, deleted.Header.Revision)
 	require.NoError(t, err)
-	succeeds(t, s.command(b.today, "upgrade", spool))
+	succeeds(t, s.command(b.today, "upgrade", "--yes", spool))
 	w.model.compacted = rev + 1
 	s.verifyAndContinue(b, w.model)
 }

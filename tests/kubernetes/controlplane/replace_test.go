@@ -51,7 +51,7 @@ func TestReplaceMemberOfEventsUnderStock(t *testing.T) {
 		w.serveOthers(t)
 	})
 	step(t, "the member is replaced", func(t *testing.T) {
-		command := fmt.Sprintf("metaetcd member replace %s=%s --empty --config=%s", name, "https://new:2379", configFile)
+		command := fmt.Sprintf("metaetcd member replace %s=%s --empty --yes --config=%s", name, "https://new:2379", configFile)
 		replace := w.start(t, "replace", w.shell(t, command, map[string]string{"https://new:2379": w.startEtcd(t, name, 1)}))
 		ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 		defer cancel()

@@ -121,7 +121,7 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	require.ErrorContains(t, h.run("bring-back", "ash"), "nothing was set aside")
 
 	nodetest.CreateLog(t, filepath.Join(d.Home(), "data"), 1)
-	require.NoError(t, h.run("set-aside", "ash"))
+	require.NoError(t, h.run("set-aside", "ash", "--yes"))
 	require.Equal(t, rules.NoData, d.Read().Kind)
 	nodetest.CreateLog(t, d.Read().Dir, 2)
 	require.NoError(t, datadir.MarkAlone(d.Read(), d.Peer))
@@ -138,7 +138,7 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	require.False(t, d.Read().Allowed, "the permission was for other data")
 
 	second := d.Asides()[0]
-	require.NoError(t, h.run("set-aside", "ash"))
+	require.NoError(t, h.run("set-aside", "ash", "--yes"))
 	require.ErrorContains(t, h.run("bring-back", "ash"), "name one of")
 	require.ErrorContains(t, h.run("bring-back", "ash", "../data"), "name one of")
 	require.NoError(t, h.run("bring-back", "ash", filepath.Base(second)))
@@ -146,18 +146,18 @@ func TestSetAsideAndBringBack(t *testing.T) {
 	require.Len(t, d.Asides(), 1, "a member's data is never deleted")
 }
 
-func TestPipedNoKeepsTheData(t *testing.T) {
+func TestSetAsideNeedsAYes(t *testing.T) {
 	h := newOfflineHost(t)
-	h.input = "n\n"
 	d := datadir.Disk{Root: h.dir, Name: "ash"}
 	nodetest.CreateLog(t, filepath.Join(d.Home(), "data"), 1)
-	for _, command := range []string{"set-aside", "bring-back"} {
-		before := d.Read()
-		require.ErrorIs(t, h.run(command, "ash"), cli.ErrDeclined)
+	before := d.Read()
+	for _, h.input = range []string{"", "no thanks\n"} {
+		require.ErrorIs(t, h.run("set-aside", "ash"), cli.ErrDeclined)
 		require.Equal(t, before, d.Read())
-		require.NoError(t, h.run(command, "ash", "--yes"))
-		require.NotEqual(t, before, d.Read())
 	}
+	h.input = "yes\n"
+	require.NoError(t, h.run("set-aside", "ash"))
+	require.Equal(t, rules.NoData, d.Read().Kind)
 }
 
 func TestSetAsideDeletesTheCoordinator(t *testing.T) {
@@ -165,7 +165,7 @@ func TestSetAsideDeletesTheCoordinator(t *testing.T) {
 	d := datadir.Disk{Root: h.dir, Name: rules.CoordinatorName}
 	require.ErrorContains(t, h.run("set-aside", rules.CoordinatorName), "restart the node")
 	nodetest.CreateLog(t, d.Read().Dir, 1)
-	require.NoError(t, h.run("set-aside", rules.CoordinatorName))
+	require.NoError(t, h.run("set-aside", rules.CoordinatorName, "--yes"))
 	require.Equal(t, rules.NoData, d.Read().Kind)
 	require.Empty(t, d.Asides())
 }
