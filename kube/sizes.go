@@ -12,7 +12,7 @@ import (
 	"k8s.io/component-base/metrics/legacyregistry"
 	"k8s.io/klog/v2"
 
-	"github.com/metaetcd/metaetcd/internal/stable"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // sizeTimeout is how long a scrape waits for the clusters, as upstream does.
@@ -59,7 +59,7 @@ func (sizeCollector) Collect(ch chan<- prometheus.Metric) {
 	var wg sync.WaitGroup
 	for name, cli := range clusters {
 		wg.Go(func() {
-			status, err := stable.Status(ctx, cli)
+			status, err := wire.Status(cli)(ctx)
 			var size prometheus.Metric
 			if err == nil {
 				size, err = prometheus.NewConstMetric(sizeDesc, prometheus.GaugeValue, float64(status.DbSize), name)

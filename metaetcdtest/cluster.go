@@ -13,7 +13,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/stable"
+	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
 // openTimeout limits metaetcd.New in Client. Creation takes a few hundred
@@ -77,7 +78,7 @@ func startCluster(t owner, dir string, members int, opts []Option) (*Cluster, er
 	if err := startNodes(c.Nodes()); err != nil {
 		return nil, err
 	}
-	if stable.SlowTestMode() {
+	if mode.Slow() {
 		c.Members[0].Delay(slowMember)
 	}
 	return c, nil
@@ -172,7 +173,7 @@ func (c *Cluster) config(t owner, via func(*Node) []grpc.DialOption) metaetcd.Co
 			return nil, fmt.Errorf("metaetcdtest: no node has the endpoints %q", m.Endpoints)
 		},
 	}
-	stable.ApplyTestMode(&cfg)
+	engine.Tune(&cfg, mode.Tuning())
 	for _, m := range c.Members {
 		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Name(), Client: m.dial(t, processUser, via(m)...)})
 	}

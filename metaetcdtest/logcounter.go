@@ -8,7 +8,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/metaetcd/metaetcd/internal/stable"
+	"github.com/metaetcd/metaetcd/internal/clock"
+	"github.com/metaetcd/metaetcd/internal/engine"
 )
 
 // logCounter counts the clock holds and canary failures that a Cluster's
@@ -27,9 +28,9 @@ func (c *logCounter) logger(lg *zap.Logger) *zap.Logger {
 		zapcore.AddSync(io.Discard), zap.InfoLevel)
 	counting := zapcore.RegisterHooks(nowhere, func(e zapcore.Entry) error {
 		switch e.Message {
-		case stable.HeldMessage:
+		case clock.HeldMessage:
 			c.holds.Add(1)
-		case stable.CanaryMessage:
+		case engine.CanaryMessage:
 			c.canaryFailures.Add(1)
 		}
 		return nil
@@ -42,6 +43,6 @@ func (c *logCounter) report(t owner) {
 		t.Logf("metaetcdtest: holds of the clock: %d", n)
 	}
 	if n := c.canaryFailures.Load(); n > 0 {
-		t.Errorf("metaetcdtest: %d times (WithLogger shows the keys): %s", n, stable.CanaryMessage)
+		t.Errorf("metaetcdtest: %d times (WithLogger shows the keys): %s", n, engine.CanaryMessage)
 	}
 }

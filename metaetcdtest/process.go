@@ -13,13 +13,12 @@ import (
 	"syscall"
 	"time"
 
-	"go.uber.org/zap"
-
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
 
-	"github.com/metaetcd/metaetcd/internal/stable"
+	"github.com/metaetcd/metaetcd/internal/testutil/port"
 )
 
 const (
@@ -43,11 +42,11 @@ type process struct {
 }
 
 func startProcess(binary string, cfg *embed.Config, clientTLS *tls.Config) (instance, error) {
-	client, err := stable.FreeAddress()
+	client, err := port.FreeAddress()
 	if err != nil {
 		return nil, err
 	}
-	peer, err := stable.FreeAddress()
+	peer, err := port.FreeAddress()
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/metaetcd/metaetcd/internal/stable"
+	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
@@ -49,9 +49,9 @@ func TestFailuresWithoutATest(t *testing.T) {
 	require.PanicsWithError(t, "metaetcdtest: wipe coordinator-0: the server is running", cluster.Coordinator.Wipe)
 
 	cfg := cluster.Config()
-	cfg.Logger.Error(stable.CanaryMessage)
+	cfg.Logger.Error(engine.CanaryMessage)
 	for range 2 {
-		require.ErrorContains(t, stop(), stable.CanaryMessage)
+		require.ErrorContains(t, stop(), engine.CanaryMessage)
 	}
 	require.Error(t, cfg.Coordinator.Ctx().Err(), "the client is closed")
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/dev"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/serve"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // configFlag writes a configuration file, and returns the flag that names it.
@@ -25,7 +26,7 @@ func configFlag(t *testing.T, text string) string {
 
 func TestEverySettingIsAFlag(t *testing.T) {
 	for _, cmd := range []*cobra.Command{serve.Command(), dev.Command(serve.Command().Flags())} {
-		for _, s := range configfile.Settings() {
+		for _, s := range settings.All() {
 			require.NotNil(t, cmd.Flags().Lookup(s.Name), "%s --%s", cmd.Name(), s.Name)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
@@ -21,7 +21,7 @@ func ringOf(t *testing.T, path string) *keyspace.Ring {
 	t.Helper()
 	file, err := configfile.Read(path)
 	require.NoError(t, err)
-	cfg, err := fromfile.Settings(file)
+	cfg, err := connect.ConfigOf(file)
 	require.NoError(t, err)
 	var rules []keyspace.Rule
 	for _, r := range cfg.Placement {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // This file generates docs/reference/file.md. The parser says which keys exist, so a
@@ -114,7 +115,7 @@ func fileSections() []fileSection {
 // settingKeys describes the keys that are flags too, with the flags' help.
 func settingKeys() (keys []fileKey) {
 	values := map[string]string{"int": "number", "bool": "~true~ or ~false~", "string": "text", "duration": "duration"}
-	for _, s := range configfile.Settings() {
+	for _, s := range settings.All() {
 		meaning := escape(strings.ReplaceAll(s.Usage, "`", ""))
 		if s.Name == "away-timeout" {
 			meaning += ". In package ~kube~ and the linked kube-apiserver, the default is 10 s"

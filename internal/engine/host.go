@@ -15,6 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/log/history"
+	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -85,7 +86,7 @@ func (h host) wrap(ctx context.Context, conn *directory.Conn) *reshard.Member {
 		Member:    conn.Member(),
 		History:   history.NewMember(conn.KV(), conn.Watches(), nil),
 		Endpoints: conn.Endpoints(),
-		MaxTxnOps: conn.MaxTxnOps(ctx, h.timeout, h.cfg.MaxTxnOps),
+		MaxTxnOps: conn.MaxTxnOps(ctx, h.timeout, h.cfg.MemberTxnOps),
 		Status:    conn.Status,
 		Alarms:    conn.Alarms,
 		NewReserve: func(stopper *syncutil.Stopper) *member.Reserve { //nolint:contextcheck // the stopper has the context
@@ -125,7 +126,7 @@ func (p *Process) newRegistration() *registry.Registration {
 		e := p.Now()
 		_, guard := e.Clock.EpochGuard()
 		return registry.Coordinator{KV: e.coordinator().KV(), Lease: e.coordinator().Lease(), Guard: guard}
-	}, registry.Space{Reserve: p.cfg.SpaceReserve, AutoCompacts: p.cfg.AutoCompacts})
+	}, registry.Space{Reserve: p.cfg.SpaceReserve, AutoCompacts: p.cfg.AutoCompaction != settings.AutoCompaction{}})
 }
 
 // announce registers the engine's version in the background, once the watchers

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
-	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -25,7 +25,8 @@ func (p *Process) updateMembers(ctx context.Context, members []Member) error {
 	// old address. So a process of its own commits, and this one follows it.
 	cfg := p.cfg
 	cfg.Coordinator, cfg.Members, cfg.Register = e.CoordinatorClient(), e.MemberClients(), false
-	cfg.Slots, cfg.Policy, cfg.Rules, cfg.Metrics = 0, keyspace.Policy{}, nil, nil
+	cfg.Placement = topology.Spec{}
+	cfg.Metrics = nil
 	endpoints := map[string][]string{}
 	for _, m := range members {
 		if err := p.dir.CheckAddress(ctx, e.record, m); err != nil {

@@ -21,8 +21,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
@@ -126,13 +124,9 @@ func (s *starved) requireCalm(when string) {
 // runStarved is the child. It prints its warnings, and the result of each request. Each
 // byte of its input starts or stops goroutines that fill its run queue.
 func runStarved(t *testing.T, configFile string) {
-	file, err := configfile.Read(configFile)
-	require.NoError(t, err)
-	clusters, err := file.Connect(t.Context(), nil)
-	require.NoError(t, err)
-	cfg := fromfile.Config(clusters.Config)
-	cfg.Logger = zap.NewExample(zap.IncreaseLevel(zap.WarnLevel))
-	cli, err := metaetcd.New(t.Context(), cfg)
+	cli, err := metaetcd.Connect(t.Context(), configFile, func(cfg *metaetcd.Config) {
+		cfg.Logger = zap.NewExample(zap.IncreaseLevel(zap.WarnLevel))
+	})
 	require.NoError(t, err)
 	go listForever(clientv3.WithRequireLeader(t.Context()), cli)
 

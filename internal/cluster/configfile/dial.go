@@ -23,14 +23,20 @@ import (
 
 // Clusters holds an etcd client for each cluster of a meta cluster.
 type Clusters struct {
-	Config Config // with all its clients
+	Coordinator *clientv3.Client
+	Members     []directory.Member // in the file's order
+	Dial        DialFunc
 }
+
+// DialFunc returns a client for the endpoints that the topology records for a
+// member. The coordinator's name is empty.
+type DialFunc func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
 
 // Close closes the etcd clients. Close any metaetcd.Client that uses them
 // first.
 func (c *Clusters) Close() error {
-	errs := []error{c.Config.Coordinator.Close()}
-	for _, m := range c.Config.Members {
+	errs := []error{c.Coordinator.Close()}
+	for _, m := range c.Members {
 		errs = append(errs, m.Client.Close())
 	}
 	return errors.Join(errs...)
@@ -63,10 +69,6 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := f.Config()
-	if err != nil {
-		return nil, err
-	}
 	clients := make([]*clientv3.Client, len(targets))
 	var group errgroup.Group
 	for i, t := range targets {
@@ -85,12 +87,11 @@ func (d Dialer) Connect(ctx context.Context, f *File) (*Clusters, error) {
 		}
 		return nil, err
 	}
-	cfg.Coordinator = clients[0]
+	c := &Clusters{Coordinator: clients[0], Dial: d.Recorded(f)}
 	for i, m := range f.Members {
-		cfg.Members = append(cfg.Members, directory.Member{Name: m.Name, Client: clients[i+1]})
+		c.Members = append(c.Members, directory.Member{Name: m.Name, Client: clients[i+1]})
 	}
-	cfg.Dial = d.Recorded(f)
-	return &Clusters{cfg}, nil
+	return c, nil
 }
 
 // Recorded returns a function that connects to endpoints that f does not list. A

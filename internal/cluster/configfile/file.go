@@ -35,7 +35,7 @@ type File struct {
 	// and types, so Read checks no more than their shape.
 	Serve []Flag
 
-	settings map[string]string // valid values, by Setting.Name
+	settings map[string]string // valid values, by name
 	path     string
 }
 

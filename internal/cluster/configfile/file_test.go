@@ -7,9 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 const clusters = `coordinator: {endpoints: ['http://127.0.0.1:1']}
@@ -139,11 +138,11 @@ func TestPaths(t *testing.T) {
 	require.Equal(t, configfile.Credentials{CACert: etc + "/pki/none", Key: "/key"}, f.Coordinator.Credentials)
 }
 
-func rulesOf(t *testing.T, f *configfile.File) []metaetcd.Rule {
+func rulesOf(t *testing.T, f *configfile.File) []keyspace.Rule {
 	t.Helper()
-	cfg, err := fromfile.Settings(f)
+	values, err := f.Settings()
 	require.NoError(t, err)
-	return cfg.Placement
+	return values.Placement.Rules
 }
 
 func TestPlacement(t *testing.T) {
@@ -153,7 +152,7 @@ func TestPlacement(t *testing.T) {
 `
 	f := mustRead(t, good)
 	require.NoError(t, f.Check())
-	require.Equal(t, []metaetcd.Rule{
+	require.Equal(t, []keyspace.Rule{
 		{Prefix: "/a/", Members: []string{"ash", "birch"}, Segments: 3}, {Start: "010", End: "1z", Members: []string{"ash"}},
 	}, rulesOf(t, f))
 
@@ -175,7 +174,7 @@ func TestShardsBecomeMembersAndRules(t *testing.T) {
 `)
 	require.Equal(t, []string{"shard-0", "shard-1"}, f.Names())
 	require.Equal(t, []string{"10.0.0.2:2379"}, f.Members[1].Endpoints)
-	require.Equal(t, []metaetcd.Rule{
+	require.Equal(t, []keyspace.Rule{
 		{End: "k", Members: []string{"shard-0"}},
 		{Start: "k", End: "\xc8\x00", Members: []string{"shard-1"}},
 		{Start: "\xc8\x00", Members: []string{"shard-0"}},

@@ -28,6 +28,3 @@ func (f *File) Marshal() ([]byte, error) {
 	}
 	return yaml.Marshal(file)
 }
-
-// OnlySettings returns a file that has f's settings and nothing else.
-func (f *File) OnlySettings() *File { return &File{settings: maps.Clone(f.settings)} }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 func (f *File) parse(text []byte) error {
@@ -38,7 +40,7 @@ func (f *File) parse(text []byte) error {
 		}
 		return nil
 	})
-	for _, s := range Settings() {
+	for _, s := range settings.All() {
 		known[s.Name] = optional(func(e entry) error { return f.parseSetting(s, e) })
 	}
 	return entry{"top level", root, root}.decode(known)
@@ -115,7 +117,7 @@ func (f *File) memberTo(list *[]Member) func(entry) error {
 	}
 }
 
-func (f *File) parseSetting(s Setting, e entry) error {
+func (f *File) parseSetting(s settings.Setting, e entry) error {
 	text, err := e.text()
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // Rule is a placement rule and its place in the file.
@@ -36,7 +37,7 @@ func (f *File) parseRule(e entry) error {
 			if err != nil {
 				return err
 			}
-			if r.Segments, err = parseNumber(text, 0); err != nil {
+			if r.Segments, err = settings.ParseCount(text); err != nil {
 				return e.errorf("%w", err)
 			}
 			return nil
@@ -49,7 +50,7 @@ func (f *File) parseRule(e entry) error {
 // CheckPlacement checks the rules for a meta cluster of the named members. The
 // error names the first rule that is invalid or conflicts with an earlier one.
 func (f *File) CheckPlacement(members []string) error {
-	cfg, err := f.Config()
+	cfg, err := f.Settings()
 	if err != nil {
 		return err
 	}

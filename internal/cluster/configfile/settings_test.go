@@ -12,7 +12,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // A new field of Config fails this test until it has a setting. The command
@@ -33,14 +33,10 @@ watch-progress-notify-interval: 11s
 canary: true
 space-reserve: 12
 `
-	connected, err := mustRead(t, text).Connect(t.Context(), nil)
+	parsed, err := metaetcd.ParseConfig([]byte(text))
 	require.NoError(t, err)
-	defer func() { require.NoError(t, connected.Close()) }()
-	cfg := fromfile.Config(connected.Config)
-	require.NotNil(t, cfg.Dial)
-	cfg.Dial = nil // functions cannot be compared
+	cfg := parsed.Config
 	require.Equal(t, metaetcd.Config{
-		Coordinator: cfg.Coordinator, Members: cfg.Members,
 		Placement: []metaetcd.Rule{{Prefix: "/a/"}}, Sharding: metaetcd.Sharding{Segments: 1, Separator: ':', Slots: 3},
 		MemberTxnOps: 40, MaxTxnOps: 500, AutoCompaction: metaetcd.AutoCompaction{Period: 6 * time.Minute},
 		MemberTimeout: 7 * time.Second, AwayTimeout: 8 * time.Second, CacheEntries: 9, LogBytes: 10, ProgressInterval: 11 * time.Second, Canary: true,
@@ -48,7 +44,7 @@ space-reserve: 12
 	}, cfg)
 
 	cfg.AutoCompaction.Revisions = 1 // it excludes Period; see TestAutoCompaction
-	fromTheProgram := []string{"Logger", "Metrics", "Tracing", "Dial"}
+	fromTheProgram := []string{"Coordinator", "Members", "Logger", "Metrics", "Tracing", "Dial"}
 	var check func(v reflect.Value)
 	check = func(v reflect.Value) {
 		for field, value := range v.Fields() {
@@ -77,7 +73,7 @@ func TestSpaceReserveIsAPercentage(t *testing.T) {
 
 func TestAutoCompaction(t *testing.T) {
 	const revision, keep = "auto-compaction-mode: revision\n", "auto-compaction-retention: "
-	for text, want := range map[string]metaetcd.AutoCompaction{
+	for text, want := range map[string]settings.AutoCompaction{
 		revision:                 {},
 		keep + "0":               {},
 		keep + "2":               {Period: 2 * time.Hour},
@@ -85,17 +81,17 @@ func TestAutoCompaction(t *testing.T) {
 		revision + keep + "1000": {Revisions: 1000},
 	} {
 		f := mustRead(t, text)
-		cfg, err := fromfile.Settings(f)
+		cfg, err := f.Settings()
 		require.NoError(t, err, text)
 		require.Equal(t, want, cfg.AutoCompaction, text)
 
 		f.KeepCommonSettings()
-		cfg, err = fromfile.Settings(f)
+		cfg, err = f.Settings()
 		require.NoError(t, err)
 		require.Zero(t, cfg.AutoCompaction)
 	}
 	for text, want := range map[string]string{revision + keep + "1h": "needs a number", keep + "5000000": "too many hours"} {
-		_, err := mustRead(t, text).Config()
+		_, err := mustRead(t, text).Settings()
 		require.ErrorContains(t, err, want)
 	}
 }
@@ -109,7 +105,7 @@ func TestConnectDoesNotLogIn(t *testing.T) {
 	dialer := configfile.Dialer{Options: []grpc.DialOption{grpc.WithChainUnaryInterceptor(forbid)}}
 	connected, err := dialer.Connect(t.Context(), mustRead(t, clusters+"user: root:secret\n"))
 	require.NoError(t, err)
-	require.Len(t, connected.Config.Members, 2)
+	require.Len(t, connected.Members, 2)
 	require.NoError(t, connected.Close())
 }
 
@@ -126,7 +122,7 @@ members:
 	require.NoError(t, err)
 	defer func() { require.NoError(t, connected.Close()) }()
 	for name, want := range map[string]string{"": "clock", "ash": "ash", "birch": "default", "cedar": "default"} {
-		cli, err := connected.Config.Dial(t.Context(), name, []string{"http://127.0.0.1:4"})
+		cli, err := connected.Dial(t.Context(), name, []string{"http://127.0.0.1:4"})
 		require.NoError(t, err)
 		require.Equal(t, want, cli.Username)
 		require.NoError(t, cli.Close())

@@ -3,7 +3,6 @@ package arch_test
 import (
 	"go/parser"
 	"go/token"
-	"io/fs"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,29 +11,47 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A program may upgrade the library and keep its kube and metaetcdtest, so all
-// that those import must stay.
-func TestImportableModulesUseOnlyStablePackages(t *testing.T) {
-	for _, dir := range []string{"kube", "metaetcdtest"} {
-		require.NoError(t, filepath.WalkDir(filepath.Join(top, dir), func(path string, _ fs.DirEntry, err error) error {
-			if err != nil || filepath.Ext(path) != ".go" {
-				return err
+// The test follows the imports through the repository by itself, because `go list`
+// would have to load Kubernetes.
+func TestProgramsLinkNoTestUtility(t *testing.T) {
+	importers := map[string]string{}
+	var visit func(dir, importer string)
+	visit = func(dir, importer string) {
+		if _, seen := importers[dir]; seen {
+			return
+		}
+		importers[dir] = importer
+		for _, imported := range importsOf(t, dir) {
+			isForTests := imported == "testing" || strings.Contains(imported, "/testutil/") ||
+				strings.HasPrefix(imported, module+"/metaetcdtest") || strings.HasPrefix(imported, module+"/tests/")
+			assert.False(t, isForTests, "%s, which %s links, imports %s", dir, importer, imported)
+			if below, ok := strings.CutPrefix(imported+"/", module+"/"); ok {
+				visit(filepath.Clean(below), dir)
 			}
-			allowed := []string{"stable"}
-			if strings.HasSuffix(path, "_test.go") {
-				// A program's `go mod tidy` needs only that these paths exist.
-				allowed = append(allowed, "engine", "testutil/tier")
-			}
-			file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
-			if err != nil {
-				return err
-			}
-			for _, imported := range file.Imports {
-				if name, ok := strings.CutPrefix(strings.Trim(imported.Path.Value, `"`), module+"/internal/"); ok {
-					assert.Contains(t, allowed, name, "an import of %s", path)
-				}
-			}
-			return nil
-		}))
+		}
 	}
+	for _, program := range []string{"cmd/kube-apiserver", "cmd/metaetcd"} {
+		visit(program, "the program")
+	}
+	require.Contains(t, importers, "kube")
+	require.Contains(t, importers, "internal/engine")
+}
+
+// importsOf returns the imports of the package in a directory of the repository, on
+// all systems and without those of its tests.
+func importsOf(t *testing.T, dir string) (imports []string) {
+	paths, err := filepath.Glob(filepath.Join(top, dir, "*.go"))
+	require.NoError(t, err)
+	require.NotEmpty(t, paths, dir)
+	for _, path := range paths {
+		if strings.HasSuffix(path, "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.ImportsOnly)
+		require.NoError(t, err)
+		for _, imported := range file.Imports {
+			imports = append(imports, strings.Trim(imported.Path.Value, `"`))
+		}
+	}
+	return imports
 }

@@ -25,6 +25,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
@@ -61,9 +62,10 @@ func New(t testing.TB, members int) *Cluster {
 		CacheEntries: 1024,
 	}
 	c.cfg = engine.Config{
-		Coordinator: c.dial(c.Coordinator, c.Clock), Policy: keyspace.Policy{Segments: 1},
-		Timeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute, Logger: zap.NewNop(),
+		Coordinator: c.dial(c.Coordinator, c.Clock), Logger: zap.NewNop(),
+		Values: settings.Values{MemberTimeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute},
 	}
+	c.cfg.Placement.Policy = keyspace.Policy{Segments: 1}
 	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })
 	for i := range members {
 		m, g := etcdfake.New(uint64(i+1)), &Gate{}
@@ -121,7 +123,7 @@ func (c *Cluster) OpenWithMetrics(g *Gate, reg prometheus.Registerer) *engine.En
 func (c *Cluster) TryOpen(ctx context.Context, reg prometheus.Registerer) (*engine.Engine, error) {
 	c.t.Helper()
 	cfg := c.cfg
-	cfg.Slots, cfg.MaxTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
+	cfg.Placement.Slots, cfg.MemberTxnOps, cfg.CacheEntries, cfg.Canary = c.Slots, c.MaxTxnOps, c.CacheEntries, c.Canary
 	cfg.Register = c.Register
 	cfg.Metrics = reg
 	cfg.Tuning = mode.Tuning()
@@ -158,7 +160,7 @@ func (c *Cluster) Key(member, n int) string {
 	for i := range names {
 		names[i] = Name(i)
 	}
-	r, err := keyspace.NewRing(names, c.Slots, c.cfg.Policy)
+	r, err := keyspace.NewRing(names, c.Slots, c.cfg.Placement.Policy)
 	require.NoError(c.t, err)
 	return kvtest.KeysOn(r, member, n+1, "k%d/")[n]
 }

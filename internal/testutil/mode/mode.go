@@ -41,8 +41,7 @@ func Tuning() engine.Tuning {
 func HoldBesideOthers() { holdBesideOthers.Store(true) }
 
 // EndOtherHolds makes all processes of the suite end each other's holds as the
-// product does, from now until the test ends. t is no testing.TB, because
-// package stable would link package testing into API servers.
+// product does, from now until the test ends.
 func EndOtherHolds(t interface{ Cleanup(func()) }) {
 	endOtherHolds.Store(true)
 	t.Cleanup(func() { endOtherHolds.Store(false) })

@@ -12,11 +12,9 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -149,27 +147,6 @@ func (t *Tree) Go(tb testing.TB, verb string, args ...string) *exec.Cmd {
 	cmd := files.command(tb, verb, args)
 	cmd.Dir = tb.TempDir()
 	cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(t.virtual, "go.work"))
-	return cmd
-}
-
-// GoOnToday returns a go command for the top packages of some of the tree's modules,
-// such as "kube". They get today's library and dependencies, as in a program that
-// has upgraded only the library.
-func (t *Tree) GoOnToday(tb testing.TB, modules []string, verb string, flags ...string) *exec.Cmd {
-	tb.Helper()
-	files, args := overlay{}, slices.Clone(flags)
-	for _, module := range modules {
-		for _, name := range filesBelow(tb, t.checkout, module) {
-			files[filepath.Join(t.checkout, name)] = ""
-		}
-		for _, name := range filesBelow(tb, t.Dir, module) {
-			files[filepath.Join(t.checkout, name)] = filepath.Join(t.Dir, name)
-		}
-		args = append(args, "./"+module)
-	}
-	maps.DeleteFunc(files, func(path, _ string) bool { return filepath.Ext(path) != ".go" })
-	cmd := files.command(tb, verb, args)
-	cmd.Dir = t.checkout
 	return cmd
 }
 

@@ -117,7 +117,7 @@ func TestMembersFollowTheLimitsOfServe(t *testing.T) {
 	require.NotEqual(t, before, annotations(r), "a member must restart")
 	file := r.file(t, "metaetcd.yaml")
 	require.Equal(t, []string{"4000000"}, file.ServeValues("max-request-bytes"))
-	cfg, err := file.Config()
+	cfg, err := file.Settings()
 	require.NoError(t, err)
 	require.Equal(t, 512, cfg.MemberTxnOps)
 }

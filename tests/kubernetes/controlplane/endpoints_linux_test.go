@@ -64,7 +64,7 @@ func (s *site) withEventsMember(t *testing.T, use func(*clientv3.Client)) {
 	clusters, err := s.file(t).Connect(t.Context(), nil)
 	require.NoError(t, err)
 	defer func() { _ = clusters.Close() }()
-	for _, m := range clusters.Config.Members {
+	for _, m := range clusters.Members {
 		if s.etcds[m.Name] == s.memberOf(t, events.prefix) {
 			use(m.Client)
 		}

@@ -57,9 +57,9 @@ func TestKubeadmFiles(t *testing.T) {
 	require.NoError(t, err)
 	recommended, err := configfile.Read(filepath.Join(top, "deploy", "kubernetes", "3-members.yaml"))
 	require.NoError(t, err)
-	got, err := file.Config()
+	got, err := file.Settings()
 	require.NoError(t, err)
-	want, err := recommended.Config()
+	want, err := recommended.Settings()
 	require.NoError(t, err)
 	require.Equal(t, want.Placement, got.Placement)
 	require.Contains(t, readFile(t, dir, "kubeadm.yaml"), "kubernetesVersion: v1.34.0\n")
@@ -102,7 +102,7 @@ func TestKubeadmWithAnyNumberOfMembers(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, names[:n], file.Names())
 		require.NoError(t, file.CheckPlacement(file.Names()))
-		cfg, err := file.Config()
+		cfg, err := file.Settings()
 		require.NoError(t, err)
 		var used []string
 		for _, rule := range cfg.Placement.Rules {

@@ -13,8 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
+	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -80,8 +79,8 @@ func (s *site) clientOf(t *testing.T, member *metaetcdtest.Node) *clientv3.Clien
 	clusters, err := s.file(t).Connect(t.Context(), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = clusters.Close() })
-	members := fromfile.Config(clusters.Config).Members
-	return members[slices.IndexFunc(members, func(m metaetcd.Member) bool { return s.etcds[m.Name] == member })].Client
+	members := clusters.Members
+	return members[slices.IndexFunc(members, func(m directory.Member) bool { return s.etcds[m.Name] == member })].Client
 }
 
 // revisionOf returns a member's own revision.

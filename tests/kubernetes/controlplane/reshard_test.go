@@ -65,7 +65,7 @@ func (s *site) writeNextFile(t *testing.T, members ...string) {
 // holdersOf returns the members that store a key with a prefix.
 func (s *site) holdersOf(t *testing.T, prefix string) (names []string) {
 	t.Helper()
-	s.withStore(t, func(store *metaetcd.Client, _ metaetcd.Config) {
+	s.withStore(t, func(store *metaetcd.Client) {
 		for _, m := range store.MemberClients() {
 			resp, err := m.Client.Get(t.Context(), prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
 			require.NoError(t, err)

@@ -57,7 +57,7 @@ func TestStockRestoredObjectsAreCheckedAndUndone(t *testing.T) {
 	step(t, "save a snapshot, and go on", func(t *testing.T) {
 		require.NoError(t, controlplane.CreateNamespace(t.Context(), w.client(), "shop"))
 		create("web")
-		w.withStore(t, func(store *metaetcd.Client, _ metaetcd.Config) {
+		w.withStore(t, func(store *metaetcd.Client) {
 			_, err := store.Put(t.Context(), secret, "k8s:enc:aescbc:v1:retired:0123456789abcdef0123456789abcdef")
 			require.NoError(t, err)
 			w.run(t, "save", "metaetcd snapshot save "+snapshot+" --config "+configFile)

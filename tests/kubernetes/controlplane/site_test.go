@@ -15,7 +15,6 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/kubernetes/controlplane"
 )
@@ -67,7 +66,7 @@ func (s *site) startEtcds(t *testing.T) {
 		return "[" + s.startEtcd(t, name, servers) + "]"
 	})
 	require.NoError(t, os.WriteFile(s.path(configFile), []byte(text), 0o600))
-	cfg, err := fromfile.Settings(s.file(t))
+	cfg, err := metaetcd.ReadConfig(s.path(configFile))
 	require.NoError(t, err)
 	s.placement = cfg.Placement
 }
@@ -103,18 +102,14 @@ func (s *site) memberOf(t *testing.T, prefix string) *metaetcdtest.Node {
 
 // withStore opens the meta cluster for a moment. A lasting client would rebuild
 // the clock and reap leases, and so hide servers that fail to.
-func (s *site) withStore(t *testing.T, use func(*metaetcd.Client, metaetcd.Config)) {
+func (s *site) withStore(t *testing.T, use func(*metaetcd.Client)) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	clusters, err := s.file(t).Connect(ctx, nil)
-	require.NoError(t, err)
-	defer func() { _ = clusters.Close() }()
-	cfg := fromfile.Config(clusters.Config)
-	store, err := metaetcd.New(ctx, cfg)
+	store, err := metaetcd.Connect(ctx, s.path(configFile))
 	require.NoError(t, err)
 	defer store.Close()
-	use(store, cfg)
+	use(store)
 }
 
 // shell returns the arguments that run a script in the repository's root.

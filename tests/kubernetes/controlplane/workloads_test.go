@@ -171,7 +171,7 @@ func (w *world) awaitExpiry(t *testing.T, name string) {
 // result must be the store's content at the list's revision.
 func (w *world) listInPages(t *testing.T) {
 	t.Helper()
-	w.withStore(t, func(store *metaetcd.Client, _ metaetcd.Config) {
+	w.withStore(t, func(store *metaetcd.Client) {
 		for _, r := range []watched{pods, events} {
 			const limit = 5
 			items, revision, err := w.list(t.Context(), r, 0, limit)
@@ -201,8 +201,8 @@ func (w *world) awaitCompaction(t *testing.T) {
 		}
 		return nil
 	})
-	w.withStore(t, func(_ *metaetcd.Client, cfg metaetcd.Config) {
-		for _, m := range cfg.Members {
+	w.withStore(t, func(store *metaetcd.Client) {
+		for _, m := range store.MemberClients() {
 			_, err := m.Client.Get(ctx, "any", clientv3.WithRev(1))
 			require.ErrorIs(t, err, rpctypes.ErrCompacted, m.Name)
 		}

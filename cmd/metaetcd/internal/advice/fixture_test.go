@@ -82,7 +82,7 @@ func pasted(t require.TestingT, dir string, l *Layout) *keyspace.Ring {
 	require.NoError(t, os.WriteFile(path, []byte(l.YAML), 0o600))
 	file, err := configfile.Read(path)
 	require.NoError(t, err, l.YAML)
-	cfg, err := file.Config()
+	cfg, err := file.Settings()
 	require.NoError(t, err, l.YAML)
 	ring, err := keyspace.NewRing(names, topology.DefaultSlots, cfg.Placement.Policy)
 	require.NoError(t, err)

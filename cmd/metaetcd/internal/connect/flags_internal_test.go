@@ -96,7 +96,7 @@ serve: {log-bytes: 2, max-txn-ops: 2, cert-file: pki/cert, urls: 'a, b'}
 
 	file, err := flags.File()
 	require.NoError(t, err)
-	cfg, err := file.Config()
+	cfg, err := file.Settings()
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2, 3}, []int{cfg.CacheEntries, int(cfg.LogBytes), cfg.MaxTxnOps})
 	require.True(t, cfg.Canary)

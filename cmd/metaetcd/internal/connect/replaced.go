@@ -11,7 +11,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 // AtOwnAddress returns a client for whatever etcd is at a member's configured
@@ -58,9 +57,9 @@ const AlreadyConfigured = "This configuration file needs no change. Update any o
 func (c *Clusters) CompareEndpoints(member string, endpoints []string) (lacks, hasOthers bool) {
 	var listed []string
 	if member == "" {
-		listed = c.dialed.Config.Coordinator.Endpoints()
+		listed = c.dialed.Coordinator.Endpoints()
 	}
-	for _, m := range fromfile.Config(c.dialed.Config).Members {
+	for _, m := range c.dialed.Members {
 		if member != "" && m.Name == member {
 			listed = m.Client.Endpoints()
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // Settings are --config and the flags for the fields of metaetcd.Config.
@@ -31,7 +32,7 @@ func (s *Settings) AddServingFlags() {
 }
 
 func (s *Settings) add(common bool) {
-	for _, one := range configfile.Settings() {
+	for _, one := range settings.All() {
 		if one.Common != common {
 			continue
 		}

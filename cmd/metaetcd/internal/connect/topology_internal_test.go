@@ -26,7 +26,7 @@ func TestTopologyWaitsForMembers(t *testing.T) {
 	cli, err := clientv3.New(clientv3.Config{Endpoints: []string{"http://" + port.Addr().String()}, MaxUnaryRetries: 1, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	defer func() { _ = cli.Close() }()
-	c := &Clusters{dialed: &configfile.Clusters{Config: configfile.Config{Coordinator: cli}}, timeout: 500 * time.Millisecond}
+	c := &Clusters{dialed: &configfile.Clusters{Coordinator: cli}, timeout: 500 * time.Millisecond}
 	c.list([]metaetcd.Member{{Name: "ash", Client: cli}})
 	_, err = c.Topology(t.Context())
 	require.ErrorIs(t, err, context.DeadlineExceeded)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // The types in this file implement pflag.Value. Their Set methods never fail,
@@ -15,7 +16,7 @@ import (
 
 // setting is the value of a flag for a field of metaetcd.Config.
 type setting struct {
-	configfile.Setting
+	settings.Setting
 	text string
 }
 

@@ -22,7 +22,6 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 type command struct {
@@ -109,7 +108,7 @@ func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, 
 	if err := file.CheckPlacement(names); err != nil {
 		return cfg, nil, cli.Usagef("%w", err)
 	}
-	cfg, err = fromfile.Settings(file)
+	cfg, err = connect.ConfigOf(file)
 	return cfg, names, err
 }
 

@@ -38,7 +38,7 @@ func ownSettings(file *configfile.File, c *cluster) ([]string, error) {
 			n, _ := strconv.Atoi(configfile.FlagValue("int", text)) // serve reports a wrong value
 			limit = max(limit, n)
 		}
-		cfg, err := file.Config()
+		cfg, err := file.Settings()
 		if err != nil {
 			return nil, err
 		}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/fromfile"
 )
 
 // The functions of this file turn a command's arguments into a move.
@@ -111,7 +111,7 @@ func (s *session) reshard(ctx context.Context, file *configfile.File) error {
 	if err := s.checkCoordinator(ctx, file); err != nil {
 		return err
 	}
-	cfg, err := fromfile.Settings(file)
+	cfg, err := connect.ConfigOf(file)
 	if err != nil {
 		return cli.Usagef("--to: %w", err)
 	}
