@@ -30,13 +30,21 @@ type s3Server struct {
 func startS3(t *testing.T) *s3Server {
 	s := &s3Server{t: t, address: freeAddr(t), dir: t.TempDir()}
 	require.NoError(t, os.Mkdir(filepath.Join(s.dir, "backups"), 0o700))
-	t.Setenv("AWS_ENDPOINT_URL_S3", "http://"+s.address)
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
+			t.Setenv(name, "")
+		}
+	}
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("AWS_ENDPOINT_URL", "http://"+s.address) // also for STS
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("AWS_ACCESS_KEY_ID", "tester")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "tester-secret")
-	t.Setenv("AWS_SESSION_TOKEN", "")
-	t.Setenv("AWS_CONFIG_FILE", os.DevNull)
-	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
 	t.Setenv("AWS_REGION", "us-east-1")
+	bucket, err := store.Open("s3://backups") // sends nothing
+	require.NoError(t, err)
+	to, _ := store.DestinationOf(bucket)
+	require.Equal(t, "http://"+s.address, to.Endpoint)
 	s.start()
 	t.Cleanup(func() { s.stop() })
 	return s

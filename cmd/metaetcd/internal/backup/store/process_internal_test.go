@@ -19,7 +19,7 @@ func TestCredentialProcess(t *testing.T) {
 	// The program prints its first argument as the key's ID, and its second as the expiration.
 	const script = `#!/bin/sh
 echo >> "$0.runs"
-test "$1" = fail && echo secret >&2 && exit 3
+test "$1" = fail && echo secret && exit 3
 test "$1" = babble && echo secret && exit
 echo '{"Version": 1, "AccessKeyId": "'${1:-plain}'", "SecretAccessKey": "secret"'${2:+', "Expiration": "'$2'"'}'}'
 `
@@ -31,12 +31,10 @@ echo '{"Version": 1, "AccessKeyId": "'${1:-plain}'", "SecretAccessKey": "secret"
 	}{
 		{name: "no arguments", program: "keys", line: `%s`, key: "plain", runs: 1},
 		{name: "a path with a space", program: "my keys", line: `"%s" quoted`, key: "quoted", runs: 1},
-		{name: "only such a path", program: "my keys", line: `"%s"`, key: "plain", runs: 1},
-		{name: "all words in quotes", program: "my keys", line: `"%s" "a#b"`, key: "a#b", runs: 1},
 		{name: "keys that last", program: "keys", line: `%s lasting 2100-01-01T00:00:00Z`, key: "lasting", runs: 1},
 		{name: "keys that have ended", program: "keys", line: `%s ended 2000-01-01T00:00:00Z`, key: "ended", runs: 2},
-		{name: "a failure", program: "keys", line: `%s fail secret`, failure: "has failed; run it to see why: exit status 3"},
-		{name: "other output", program: "keys", line: `%s babble`, failure: "has not printed JSON"},
+		{name: "a failure", program: "keys", line: `%s fail secret`, failure: "run it to see why"},
+		{name: "other output", program: "keys", line: `%s babble`, failure: "run it to see why"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			program := filepath.Join(t.TempDir(), c.program)

@@ -14,77 +14,61 @@ import (
 // The test only reads settings. It opens no bucket, so a misread profile sends nothing to AWS.
 func TestProfilesAsPeopleWriteThem(t *testing.T) {
 	url := stubS3(t, http.NotFound)
-	read := func(text string) (*settings, error) {
+	endpointOf := func(text string) (string, error) {
 		setenv(t, "AWS_ENDPOINT_URL", "", "AWS_CONFIG_FILE", tempFile(t, strings.ReplaceAll(text, "@", url)))
-		return readSettings()
-	}
-	for _, text := range []string{
-		"[default]\nENDPOINT_URL = @\n",
-		"\ufeff[default]\r\nEndpoint_Url=\"@\"\r\n",
-		"[default]\rendpoint_url = @\r",
-		"[default]\nS3 =\n  ENDPOINT_URL = '@'\n",
-		"[default]\nSERVICES = Local\n[services Local]\nS3 =\n\tENDPOINT_URL=@\n",
-	} {
-		s, err := read(text)
+		s, err := readSettings()
 		require.NoError(t, err, text)
-		require.Equal(t, url, s.endpoint.String(), text)
+		endpoint, err := s.endpoint()
+		if err != nil {
+			return "", err
+		}
+		require.False(t, s.dualStack(endpoint))
+		return endpoint.String(), nil
 	}
+	for text, want := range map[string]string{
+		"[default]\nENDPOINT_URL = @\n":                                           url,
+		"[default]\r\nEndpoint_Url=\"@\"\r\n":                                     url,
+		"[ default ] # ours\nendpoint_url = @ ; local\n":                          url,
+		"[default]\nSERVICES = local\n[services local]\nS3 =\n\tENDPOINT_URL=@\n": url,
+		"": awsEndpoint,
+		"[default]\nuse_fips_endpoint = false\nendpoint_url =\n# endpoint_url = @\n": awsEndpoint,
+	} {
+		got, err := endpointOf(text)
+		require.NoError(t, err, text)
+		require.Equal(t, want, got, text)
+	}
+	// The SDK finds no server for S3 in any of these.
 	for _, text := range []string{
 		"[default]\nendpoint-url = @\n",
+		"[default]\nendpoint_url @\n",
+		"[default]\nendpoint = minio.internal\n",
+		"[default]\nendpiont_url = @\n",
 		"[default]\nAWS_ENDPOINT_URL = @\n",
-		"[default]\ns3 =\n  endpoint_url: @\n",
-		"[ Default ]\nendpoint_url = @\n",
+		"[default]\rendpoint_url = @\r",
+		"# ours\r[default]\rendpoint_url = @\r",
+		"[default]\ns3 =\n  endpoint_url = @\n",
+		"[Default]\nendpoint_url = @\n",
+		"[profile other]\nendpoint_url = @\n",
 		"endpoint_url = @\n",
 		"[default]\nservices = local\n[services local]\ns3 =\nendpoint_url = @\n",
 		"[default]\nservices = local\n[services other]\ns3 =\n  endpoint_url = @\n",
 	} {
-		_, err := read(text)
-		require.ErrorContains(t, err, "would go to AWS", text)
+		_, err := endpointOf(text)
+		require.ErrorContains(t, err, "names a server, but not for S3", text)
 	}
-	for _, text := range []string{
-		"[default]\nuse_fips_endpoint = false\nendpoint_url =\nec2_metadata_service_endpoint = @\n[profile other]\nendpoint_url = @\n",
-		"[default]\nservices = local\n[services local]\nsts =\n  endpoint_url = @\n",
-	} {
-		s, err := read(text)
-		require.NoError(t, err, text)
-		require.Equal(t, "s3.amazonaws.com", s.endpoint.Host, text)
-	}
+	_, err := endpointOf("[default]\nuse_fips_endpoint = true\n")
+	require.ErrorContains(t, err, "use_fips_endpoint")
+	got, err := endpointOf("[profile other]\nsso_start_url = @\n")
+	require.NoError(t, err)
+	require.Equal(t, awsEndpoint, got)
 }
 
-// The test only reads settings.
 func TestDestination(t *testing.T) {
-	const profiles = `[default]
-endpoint_url = http://default.invalid
-[profile second]
-endpoint_url = http://second.invalid/
-[profile third]
-endpoint_url = http://third.invalid
-role_arn = some-role
-use_fips_endpoint = True
-ignore_configured_endpoint_urls = false
-`
-	for name, c := range map[string]struct {
-		variables []string
-		want      Destination
-	}{
-		"no variable":         {nil, Destination{"http://default.invalid", "default", nil}},
-		"AWS_DEFAULT_PROFILE": {[]string{"AWS_DEFAULT_PROFILE", "second"}, Destination{"http://second.invalid", "second", nil}},
-		"ignored settings": {
-			[]string{"AWS_PROFILE", "third", "AWS_DEFAULT_PROFILE", "second", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true"},
-			Destination{
-				"http://third.invalid", "third",
-				[]string{"use_fips_endpoint", "ignore_configured_endpoint_urls", "role_arn", "AWS_DEFAULT_PROFILE"},
-			},
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			stubS3(t, http.NotFound)
-			setenv(t, append(c.variables, "AWS_ENDPOINT_URL", "", "AWS_CONFIG_FILE", tempFile(t, profiles))...)
-			s, err := readSettings()
-			require.NoError(t, err)
-			require.Equal(t, c.want, s.destination())
-		})
-	}
+	url := stubS3(t, http.NotFound)
+	setenv(t, "AWS_ENDPOINT_URL", "", "AWS_DEFAULT_PROFILE", "second", "AWS_CONFIG_FILE", tempFile(t, "[profile second]\nendpoint_url = "+url+"/\n"))
+	got, ok := DestinationOf(openAt(t, url))
+	require.True(t, ok)
+	require.Equal(t, Destination{Endpoint: url, Profile: "second"}, got)
 }
 
 func TestKeysInCapitalsAreRotated(t *testing.T) {

@@ -1,9 +1,12 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -19,6 +22,30 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// TestMain confines the tests to loopback, even if the code under test is wrong. No name
+// resolves, and Go sends each request for another address to a proxy that refuses it.
+func TestMain(m *testing.M) {
+	var strays atomic.Int64
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		strays.Add(1)
+		w.WriteHeader(http.StatusForbidden)
+	}))
+	for name, value := range map[string]string{"HTTP_PROXY": proxy.URL, "HTTPS_PROXY": proxy.URL, "NO_PROXY": "localhost"} {
+		if err := os.Setenv(name, value); err != nil {
+			log.Fatal(err)
+		}
+	}
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+		return nil, errors.New("the tests resolve no names")
+	}}
+	code := m.Run()
+	proxy.Close()
+	if n := strays.Load(); n > 0 {
+		log.Fatalf("%d requests were for a server that no test has started", n)
+	}
+	os.Exit(code)
+}
+
 // stubS3 starts a server on loopback. It leaves no AWS_ variable but those of the
 // server and of dummy keys, and an empty home directory. TestS3 of the command uses a real
 // server.
@@ -28,6 +55,7 @@ func stubS3(t *testing.T, handler http.HandlerFunc) (url string) {
 	for _, variable := range os.Environ() {
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
 			t.Setenv(name, "")
+			require.NoError(t, os.Unsetenv(name))
 		}
 	}
 	setenv(t, "HOME", t.TempDir(), "USERPROFILE", t.TempDir(), "AWS_ENDPOINT_URL", server.URL, "AWS_REGION", "north",
@@ -89,8 +117,19 @@ func TestS3Credentials(t *testing.T) {
 		case r.Method == http.MethodPost && r.FormValue("WebIdentityToken") == "token":
 			fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">
 				<AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>web</AccessKeyId><SecretAccessKey>secret</SecretAccessKey>
-				<Expiration>%s</Expiration></Credentials>
+				<SessionToken>t</SessionToken><Expiration>%s</Expiration></Credentials>
 				</AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>`, expiration)
+		case r.Method == http.MethodPost && r.FormValue("Action") == "AssumeRole":
+			fmt.Fprintf(w, `<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>role</AccessKeyId>
+				<SecretAccessKey>secret</SecretAccessKey><SessionToken>t</SessionToken><Expiration>%s</Expiration>
+				</Credentials></AssumeRoleResult></AssumeRoleResponse>`, expiration)
+		case r.URL.Path == "/latest/api/token":
+			w.Header().Set("X-Aws-Ec2-Metadata-Token-Ttl-Seconds", "60")
+			fmt.Fprint(w, "token")
+		case r.URL.Path == "/latest/meta-data/iam/security-credentials/":
+			fmt.Fprint(w, "role")
+		case r.URL.Path == "/latest/meta-data/iam/security-credentials/role":
+			fmt.Fprintf(w, `{"Code": "Success", "AccessKeyId": "instance", "SecretAccessKey": "secret", "Expiration": %q}`, expiration)
 		default:
 			signed <- r.Header.Get("Authorization")
 		}
@@ -102,8 +141,12 @@ region = south
 [profile configured]
 aws_access_key_id = configured
 aws_secret_access_key = secret
-endpoint_url = http://127.0.0.1:1
+endpoint_url = %[1]s/not/for/s3
 services = local
+[profile assuming]
+role_arn = arn:aws:iam::123456789012:role/backup
+source_profile = filed
+endpoint_url = %[1]s
 [services local]
 s3 =
   endpoint_url = %[1]s
@@ -114,7 +157,10 @@ s3 =
 		`variable/\d+/north`:   {"AWS_ACCESS_KEY_ID", "variable", "AWS_PROFILE", "filed"},
 		`filed/\d+/south`:      {"AWS_PROFILE", "filed", "AWS_ENDPOINT_URL", "", "AWS_REGION", ""},
 		`configured/\d+/north`: {"AWS_PROFILE", "configured", "AWS_ENDPOINT_URL", ""},
+		`role/\d+/north`:       {"AWS_PROFILE", "assuming"},
+		`instance/\d+/north`:   {"AWS_EC2_METADATA_SERVICE_ENDPOINT", url},
 		`web/\d+/north`:        {"AWS_WEB_IDENTITY_TOKEN_FILE", token, "AWS_ROLE_ARN", "role"},
+		`role/\d+/south`:       {"AWS_PROFILE", "assuming", "AWS_ENDPOINT_URL", "", "AWS_REGION", "south"},
 		`pod/\d+/north`:        {"AWS_CONTAINER_CREDENTIALS_FULL_URI", url + "/pod", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token},
 	} {
 		t.Run(want[:3], func(t *testing.T) {
@@ -136,8 +182,12 @@ func TestS3Settings(t *testing.T) {
 		{"s3://bucket", "AWS_ACCESS_KEY_ID", "", "no credentials for S3"}, // and no metadata service instead
 		{"s3://bucket", "AWS_ENDPOINT_URL_S3", "127.0.0.1:1", "must be like https://HOST"},
 		{"s3://bucket", "AWS_ENDPOINT_URL_S3", "http://key:secret@127.0.0.1:1", "must be like https://HOST"},
-		{"s3://bucket", "AWS_CA_BUNDLE", text, "has no certificate"},
-		{"s3://bucket", "AWS_CONFIG_FILE", text, "is not in the format"},
+		{"s3://bucket", "AWS_CA_BUNDLE", text, "CA bundle"},
+		{"s3://bucket", "AWS_CONFIG_FILE", t.TempDir(), "read "},
+		{"s3://bucket", "AWS_CONFIG_FILE", tempFile(t, "\ufeff[default]\n"), "without a byte order mark"},
+		{"s3://bucket", "AWS_PROFILE", "mistyped", "failed to get shared config profile, mistyped"},
+		{"s3://bucket", "AWS_DEFAULT_PROFILE", "mistyped", "profile, mistyped"},
+		{"s3://bucket", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true", "remove one of them"},
 		{"s3://bucket", "AWS_SHARED_CREDENTIALS_FILE", tempFile(t, "\xff\xfe[\x00"), "save it as UTF-8"},
 		{"s3://bucket", "AWS_S3_SSE", "yes", "must be AES256 or aws:kms"},
 		{"s3://bucket", "AWS_S3_ADDRESSING_STYLE", "host", "must be auto, path or virtual"},
@@ -152,13 +202,9 @@ func TestS3Settings(t *testing.T) {
 		})
 	}
 
-	s, err := readSettings()
-	require.NoError(t, err)
-	require.False(t, s.dualStack)
-
 	// Signing shows the URL without resolving its host.
 	url = strings.Replace(url, "127.0.0.1", "localhost", 1)
-	setenv(t, "AWS_ENDPOINT_URL", url, "AWS_CONFIG_FILE", tempFile(t, "[default]\ns3 =\n  addressing_style = virtual\n"))
+	setenv(t, "AWS_ENDPOINT_URL", url, "AWS_S3_ADDRESSING_STYLE", "virtual")
 	signed, err := openAt(t, url).client.PresignedGetObject(t.Context(), "bucket", "f", time.Minute, nil)
 	require.NoError(t, err)
 	require.Equal(t, "bucket.localhost", signed.Hostname())
@@ -211,12 +257,25 @@ func TestS3ReadsOutlastBrokenConnections(t *testing.T) {
 	require.Equal(t, []File{{Name: "d/f", Size: 20}}, files)
 }
 
-// Reading the settings sends no request.
-func TestAMissingProfileDoesNotMeanAWS(t *testing.T) {
-	url := stubS3(t, http.NotFound)
-	t.Setenv("AWS_PROFILE", "mistyped")
-	openAt(t, url)
-	t.Setenv("AWS_ENDPOINT_URL", "")
-	_, err := readSettings()
-	require.ErrorIs(t, err, errNoProfile)
+// The profile points the metadata client at the stub, so a wrong default would only reach that.
+func TestTheMetadataClientIsOff(t *testing.T) {
+	url := stubS3(t, func(_ http.ResponseWriter, r *http.Request) { t.Errorf("a request for %s", r.URL.Path) })
+	profile := "[default]\ndefaults_mode = auto\nec2_metadata_service_endpoint = " + url + "\n"
+	setenv(t, "AWS_ACCESS_KEY_ID", "", "AWS_CONFIG_FILE", tempFile(t, profile))
+	_, err := Open("s3://bucket")
+	require.ErrorContains(t, err, "set AWS_EC2_METADATA_SERVICE_ENDPOINT")
+
+	t.Setenv("AWS_CONFIG_FILE", tempFile(t, profile+"role_arn = some-role\ncredential_source = Ec2InstanceMetadata\n"))
+	require.ErrorContains(t, put(t, openAt(t, url)), "access disabled to EC2 IMDS")
+}
+
+// A run that starts on a full bucket must go on, so that it deletes what has expired.
+func TestAFullBucketIsNoDenial(t *testing.T) {
+	url := stubS3(t, func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusBadRequest)
+		fmt.Fprint(w, "<Error><Code>XMinioAdminBucketQuotaExceeded</Code><Message>Bucket quota exceeded</Message></Error>")
+	})
+	err := put(t, openAt(t, url))
+	require.ErrorContains(t, err, "quota exceeded")
+	require.False(t, IsDenied(err))
 }

@@ -1,219 +1,185 @@
 package store
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
-	"github.com/go-ini/ini"
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
-// settings say how to reach S3. As with AWS's tools, a variable goes before the
-// profile's key of the same name.
+// settings say how to reach S3. AWS's SDK reads them from its variables and profiles.
 type settings struct {
-	endpoint   *url.URL
-	region     string
-	caBundle   string
-	lookup     minio.BucketLookupType
-	dualStack  bool // a VPC's private DNS does not have the dual-stack names
-	encryption encrypt.ServerSide
+	env     config.EnvConfig
+	profile config.SharedConfig // the zero value if the files have no default profile
+	keys    aws.CredentialsProvider
 
-	profile    []profileSection
-	resembling []profileSection // also those with a misspelled name
+	configFile, credentialsFile profileFile
 }
 
-// profileSection is the part of a profile that is in one file.
-type profileSection struct {
-	*ini.Section
-	file *ini.File
+// profileFile is ~/.aws/config or ~/.aws/credentials.
+type profileFile struct {
 	path string
+	text []byte // empty if the file does not exist
 }
 
+// readProfileFile reads the file that a variable names, or else the one at defaultPath.
+// It reports what the SDK would skip silently.
+func readProfileFile(named, defaultPath string) (profileFile, error) {
+	path := configfile.ExpandHome(cmp.Or(named, defaultPath))
+	text, err := os.ReadFile(path)
+	// A service may be denied the home directory, and have all it needs in variables.
+	homeIsDenied := named == "" && errors.Is(err, fs.ErrPermission)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !homeIsDenied {
+		return profileFile{}, err
+	}
+	if bytes.HasPrefix(text, []byte("\ufeff")) || bytes.Contains(text, []byte{0}) {
+		return profileFile{}, fmt.Errorf("AWS's tools cannot read %s: save it as UTF-8, without a byte order mark", path)
+	}
+	return profileFile{path, text}, nil
+}
+
+// readSettings sends no request.
+//
+//nolint:contextcheck // the SDK only reads files here
 func readSettings() (_ *settings, err error) {
 	s := &settings{}
+	if s.env, err = config.NewEnvConfig(); err != nil {
+		return nil, err
+	}
+	if s.configFile, err = readProfileFile(s.env.SharedConfigFile, config.DefaultSharedConfigFilename()); err != nil {
+		return nil, err
+	}
+	if s.credentialsFile, err = readProfileFile(s.env.SharedCredentialsFile, config.DefaultSharedCredentialsFilename()); err != nil {
+		return nil, err
+	}
 	if err := s.readProfile(); err != nil {
 		return nil, err
 	}
-	if s.endpointOf("s3") == "" {
+	return s, s.chooseCredentials()
+}
+
+func (s *settings) readProfile() (err error) {
+	name := cmp.Or(s.env.SharedConfigProfile, "default")
+	s.profile, err = config.LoadSharedConfigProfile(context.Background(), name, func(o *config.LoadSharedConfigOptions) {
+		o.ConfigFiles = []string{s.configFile.path}
+		o.CredentialsFiles = []string{s.credentialsFile.path}
+	})
+	_, missing := err.(config.SharedConfigProfileNotExistError) //nolint:errorlint // a wrapped one is about a source_profile
+	if err == nil || (missing && s.env.SharedConfigProfile == "") {
+		return nil
+	}
+	return fmt.Errorf("reading %s and %s: %w", s.configFile.path, s.credentialsFile.path, err)
+}
+
+// endpointOf returns the URL that the settings give a service, or "".
+func (s *settings) endpointOf(service string) string {
+	return cmp.Or(
+		os.Getenv("AWS_ENDPOINT_URL_"+strings.ToUpper(service)),
+		s.env.BaseEndpoint,
+		s.profile.Services.ServiceValues[service]["endpoint_url"],
+		s.profile.BaseEndpoint,
+	)
+}
+
+const awsEndpoint = "https://s3.amazonaws.com"
+
+// endpoint returns the server that the settings name, or else AWS.
+func (s *settings) endpoint() (*url.URL, error) {
+	named := s.endpointOf("s3")
+	if named == "" {
 		if err := s.checkAWSIsMeant(); err != nil {
 			return nil, err
 		}
+	} else if aws.ToBool(cmp.Or(s.env.IgnoreConfiguredEndpoints, s.profile.IgnoreConfiguredEndpoints)) {
+		return nil, errors.New("a server for S3 is configured, and so is ignore_configured_endpoint_urls: remove one of them")
 	}
-	s.endpoint, err = url.Parse(cmp.Or(s.endpointOf("s3"), "https://s3.amazonaws.com"))
-	if e := s.endpoint; err != nil || e.Scheme != "http" && e.Scheme != "https" || !isOnlyHost(e) {
+	u, err := url.Parse(cmp.Or(named, awsEndpoint))
+	if err != nil || !isServer(u) {
 		return nil, errors.New("AWS_ENDPOINT_URL, or the profile's endpoint_url, must be like https://HOST or http://HOST:PORT")
 	}
-	s.region = cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"), s.key("region"))
-	s.caBundle = s.setting("ca_bundle")
-	s.dualStack = strings.EqualFold(s.setting("use_dualstack_endpoint"), "true") || strings.Contains(s.endpoint.Host, ".dualstack.")
-	switch cmp.Or(os.Getenv("AWS_S3_ADDRESSING_STYLE"), s.nested("s3", "addressing_style"), "auto") {
-	case "auto":
-	case "path":
-		s.lookup = minio.BucketLookupPath
-	case "virtual":
-		s.lookup = minio.BucketLookupDNS
-	default:
-		return nil, errors.New("AWS_S3_ADDRESSING_STYLE, or the profile's addressing_style, must be auto, path or virtual")
+	return u, nil
+}
+
+func isServer(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	return isHTTP && u.Host != "" && u.User == nil && strings.Trim(u.Path, "/") == ""
+}
+
+// namesServer reports whether a line of a profile has a URL, or gives an endpoint an address.
+// The start page of single sign-on and the arguments of a program are no servers for S3.
+func namesServer(line string) bool {
+	return hasAddress.MatchString(line) && !isOtherAddress.MatchString(line)
+}
+
+var (
+	hasAddress     = regexp.MustCompile(`(?i)^[^#;]*(https?://|endpoint[^#;]*[.:])`)
+	isOtherAddress = regexp.MustCompile(`(?i)^\s*(sso_start_url|credential_process)\b`)
+)
+
+// checkAWSIsMeant fails unless it is safe to take AWS for the server. The SDK skips a key
+// or a section that it does not know, so a misspelled server looks like none. AWS is
+// therefore the default only if the files name no server at all.
+func (s *settings) checkAWSIsMeant() error {
+	for _, f := range []profileFile{s.configFile, s.credentialsFile} {
+		lines := strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(f.text)), "\n")
+		if i := slices.IndexFunc(lines, namesServer); i >= 0 {
+			return fmt.Errorf("%s:%d names a server, but not for S3 in the profile %q: write `endpoint_url = URL` "+
+				"below exactly [default] or [profile NAME], or choose AWS with AWS_ENDPOINT_URL_S3=%s",
+				f.path, i+1, cmp.Or(s.env.SharedConfigProfile, "default"), awsEndpoint)
+		}
 	}
-	switch kind, key := os.Getenv("AWS_S3_SSE"), os.Getenv("AWS_S3_SSE_KMS_KEY_ID"); {
+	if cmp.Or(s.env.UseFIPSEndpoint, s.profile.UseFIPSEndpoint) == aws.FIPSEndpointStateEnabled {
+		return errors.New("use_fips_endpoint is set: name that endpoint in AWS_ENDPOINT_URL_S3")
+	}
+	return nil
+}
+
+func (s *settings) caBundle() string { return cmp.Or(s.env.CustomCABundle, s.profile.CustomCABundle) }
+
+// dualStack is off by default, because a VPC's private DNS does not have those names.
+func (s *settings) dualStack(endpoint *url.URL) bool {
+	state := cmp.Or(s.env.UseDualStackEndpoint, s.profile.UseDualStackEndpoint)
+	return state == aws.DualStackEndpointStateEnabled || strings.Contains(endpoint.Host, ".dualstack.")
+}
+
+// addressingStyle and encryption read the variables that the SDK does not know.
+func addressingStyle() (minio.BucketLookupType, error) {
+	switch os.Getenv("AWS_S3_ADDRESSING_STYLE") {
+	case "", "auto":
+		return minio.BucketLookupAuto, nil
+	case "path":
+		return minio.BucketLookupPath, nil
+	case "virtual":
+		return minio.BucketLookupDNS, nil
+	}
+	return 0, errors.New("AWS_S3_ADDRESSING_STYLE must be auto, path or virtual")
+}
+
+// encryption returns nil to leave it to the bucket.
+func encryption() (sse encrypt.ServerSide, err error) {
+	kind := os.Getenv("AWS_S3_SSE")
+	key := os.Getenv("AWS_S3_SSE_KMS_KEY_ID")
+	switch {
 	case kind == "aws:kms", kind == "" && key != "":
-		s.encryption, err = encrypt.NewSSEKMS(key, nil)
+		sse, err = encrypt.NewSSEKMS(key, nil)
 	case kind == "AES256" && key == "":
-		s.encryption = encrypt.NewSSE()
+		sse = encrypt.NewSSE()
 	case kind != "":
 		err = errors.New("AWS_S3_SSE must be AES256 or aws:kms, and only the latter takes AWS_S3_SSE_KMS_KEY_ID")
 	}
-	return s, err
-}
-
-// checkAWSIsMeant fails if the profile may have been meant to name another server.
-func (s *settings) checkAWSIsMeant() error {
-	if s.lacksProfile() {
-		return errNoProfile
-	}
-	for _, section := range s.resembling {
-		if err := strayEndpoint(section.Section, section.path); err != nil {
-			return err
-		}
-		name := unquoted(section.Key("services").String())
-		if name == "" {
-			continue
-		}
-		services, err := section.file.GetSection("services " + name)
-		if err != nil {
-			return fmt.Errorf("%s has no [services %s], so requests would go to AWS", section.path, name)
-		}
-		if err := strayEndpoint(services, section.path); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func isOnlyHost(u *url.URL) bool {
-	return u.Host != "" && u.User == nil && strings.Trim(u.Path, "/") == ""
-}
-
-// readProfile finds the profile in the credentials file and in the config file.
-func (s *settings) readProfile() error {
-	name := cmp.Or(namedProfile(), "default")
-	for _, source := range []struct {
-		variable, path string
-		sections       []string
-	}{
-		{"AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", []string{name}},
-		{"AWS_CONFIG_FILE", "~/.aws/config", []string{"profile " + name, name}},
-	} {
-		path := configfile.ExpandHome(cmp.Or(os.Getenv(source.variable), source.path))
-		file, err := loadProfiles(path)
-		// A service may be denied the home directory, and have all it needs in variables.
-		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) && os.Getenv(source.variable) == "" {
-			continue
-		} else if err != nil {
-			return err
-		}
-		for _, section := range file.Sections() {
-			if resembles(section, name) {
-				s.resembling = append(s.resembling, profileSection{section, file, path})
-			}
-		}
-		for _, name := range source.sections {
-			if section, err := file.GetSection(name); err == nil {
-				s.profile = append(s.profile, profileSection{section, file, path})
-			}
-		}
-	}
-	return nil
-}
-
-// namedProfile returns the profile that a variable asks for, or "".
-func namedProfile() string { return cmp.Or(os.Getenv("AWS_PROFILE"), os.Getenv("AWS_DEFAULT_PROFILE")) }
-
-var errNoProfile = errors.New("AWS_PROFILE or AWS_DEFAULT_PROFILE names no profile of ~/.aws/credentials or ~/.aws/config")
-
-// lacksProfile reports whether a profile was asked for, and not found.
-func (s *settings) lacksProfile() bool { return len(s.profile) == 0 && namedProfile() != "" }
-
-// key returns a key of the profile, without quotes around it.
-func (s *settings) key(name string) (value string) {
-	for _, section := range s.profile {
-		value = cmp.Or(value, unquoted(section.Key(name).String()))
-	}
-	return value
-}
-
-// setting returns a key of the profile, or the variable that overrides it.
-func (s *settings) setting(name string) string {
-	return cmp.Or(os.Getenv("AWS_"+strings.ToUpper(name)), s.key(name))
-}
-
-// nested returns a key that is indented below the name of a service, in the profile
-// or in the section that its key "services" names.
-func (s *settings) nested(service, name string) string {
-	for _, section := range s.profile {
-		lines := section.Key(service).NestedValues()
-		if services, err := section.file.GetSection("services " + s.key("services")); err == nil {
-			lines = slices.Concat(services.Key(service).NestedValues(), lines)
-		}
-		for _, line := range lines {
-			if key, value, _ := strings.Cut(line, "="); strings.EqualFold(strings.TrimSpace(key), name) {
-				return unquoted(value)
-			}
-		}
-	}
-	return ""
-}
-
-// endpointOf returns the URL that is configured for a service, or "".
-func (s *settings) endpointOf(service string) string {
-	return cmp.Or(os.Getenv("AWS_ENDPOINT_URL_"+strings.ToUpper(service)), os.Getenv("AWS_ENDPOINT_URL"),
-		s.nested(service, "endpoint_url"), s.key("endpoint_url"))
-}
-
-// credentials chooses one source of credentials, and sends no request. There is no
-// default: a metadata service is asked only if a variable names it.
-func (s *settings) credentials(client *http.Client) (*credentials.Credentials, error) {
-	if keys, err := (&credentials.EnvAWS{}).Retrieve(); err == nil && keys.AccessKeyID != "" {
-		return credentials.NewEnvAWS(), nil
-	}
-	for _, section := range s.profile {
-		if line := section.Key("credential_process").String(); line != "" {
-			return newProcessCredentials(line)
-		}
-		if section.Key("aws_access_key_id").String() != "" {
-			return credentials.New(profileKeys{section.path, section.Name()}), nil
-		}
-	}
-	if s.key("role_arn") != "" || s.key("sso_session") != "" || s.key("sso_start_url") != "" {
-		return nil, errors.New("the profile gets its credentials from a role or from SSO: " +
-			"use one whose credential_process is `aws configure export-credentials --profile NAME`")
-	}
-	role := &credentials.IAM{Client: client, Region: s.region}
-	role.EKSIdentity.TokenFile = os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE")
-	role.Container.CredentialsFullURI = os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")
-	role.Container.CredentialsRelativeURI = os.Getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-	switch instance := os.Getenv("AWS_EC2_METADATA_SERVICE_ENDPOINT"); {
-	case s.lacksProfile():
-		return nil, fmt.Errorf("there are no credentials for S3: %w", errNoProfile)
-	case role.EKSIdentity.TokenFile != "":
-		role.Endpoint = s.endpointOf("sts")
-	case role.Container.CredentialsFullURI != "" || role.Container.CredentialsRelativeURI != "":
-	case instance != "":
-		role.Endpoint = instance
-	default:
-		return nil, errors.New("there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, " +
-			"put them in ~/.aws/credentials, or give the pod an identity")
-	}
-	return credentials.New(role), nil
+	return sse, err
 }
