@@ -287,8 +287,8 @@ groups:
         annotations:
           summary: A client of {{ $labels.job }} is held back by the limit {{ $labels.limit }}
           description: >-
-            Requests of {{ $labels.flow }} wait or are refused. It sends more than its share, or
-            its member is slow. Other clients keep their shares.
+            Requests of the flow {{ $labels.flow }} wait or are refused. The log names its client,
+            which sends more than its share, or whose member is slow. Other clients keep their shares.
           runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/client-noisy.md
       - alert: MetaetcdAuditLinesDropped
         expr: increase(metaetcd_audit_dropped_total[10m]) > 0

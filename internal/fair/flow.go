@@ -26,8 +26,9 @@ func (c Client) String() string {
 	return string(c)
 }
 
-// label returns the client's name in metrics. A host's connections share one.
-func (c Client) label() string {
+// group returns the name under which metrics count the client. A host's connections
+// share one.
+func (c Client) group() string {
 	if address, ok := strings.CutPrefix(string(c), connectionPrefix); ok {
 		if host, _, err := net.SplitHostPort(address); err == nil {
 			return "host " + host

@@ -1,6 +1,8 @@
 package fair
 
 import (
+	"fmt"
+	"hash/maphash"
 	"sync"
 	"time"
 
@@ -27,6 +29,7 @@ const (
 // refuse. It is a prometheus.Collector, and safe for concurrent use.
 type Monitor struct {
 	logger          *zap.Logger
+	seed            maphash.Seed
 	waiting         *prometheus.GaugeVec
 	waited, refused *prometheus.CounterVec
 
@@ -39,6 +42,7 @@ type Monitor struct {
 func NewMonitor(lg *zap.Logger) *Monitor {
 	return &Monitor{
 		logger: lg,
+		seed:   maphash.MakeSeed(),
 		waiting: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "metaetcd_limit_waiting_requests",
 			Help: "Requests that wait for their share of a limit.",
@@ -71,17 +75,29 @@ func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
 	m.refused.Collect(ch)
 }
 
+// pseudonym stands for a client in the metrics, which need no login. Only the log
+// says which client it is. The seed is secret, because names can be guessed.
+func (m *Monitor) pseudonym(c Client) string {
+	if c == "" {
+		return c.String()
+	}
+	return fmt.Sprintf("%012x", maphash.String(m.seed, c.group())>>16)
+}
+
 // labelOf returns the label of a client, which may get its own if it is notable.
 func (m *Monitor) labelOf(c Client, notable bool) string {
-	label := c.label()
+	label := m.pseudonym(c)
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, named := m.labels[label]
-	if notable && (named || len(m.labels) < maxLabels) {
+	_, had := m.labels[label]
+	gets := notable && (had || len(m.labels) < maxLabels)
+	if gets {
 		m.labels[label] = time.Now()
-		named = true
 	}
-	if named {
+	m.mu.Unlock()
+	if gets && !had && c != "" {
+		m.logger.Warn("a client is held back at a limit", zap.String(clientLabel, label), zap.String("client", c.group()))
+	}
+	if gets || had {
 		return label
 	}
 	return otherLabel
@@ -157,7 +173,10 @@ func (m *Meter) log(message string, c Client, at *Shares) {
 	if !m.monitor.mayLog(m.limit) {
 		return
 	}
-	fields := []zap.Field{zap.String("limit", m.limit), zap.Stringer("client", c), zap.Int("waiting", at.Waiting())}
+	fields := []zap.Field{
+		zap.String("limit", m.limit), zap.String(clientLabel, m.monitor.pseudonym(c)),
+		zap.Stringer("client", c), zap.Int("waiting", at.Waiting()),
+	}
 	if busiest, ok := at.busiest(); ok {
 		fields = append(fields, zap.Stringer("busiest", busiest))
 	}

@@ -320,21 +320,30 @@ func TestMonitorNamesTheBusiestClient(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, map[string]float64{"test": 3}, byFirstLabel("metaetcd_limit_waiting_requests"))
 		time.Sleep(2 * logInterval)
-		require.Equal(t, map[string]float64{"host 192.0.2.7": 3, "other": 0}, byFirstLabel("metaetcd_limit_wait_seconds_total"))
+		// The metrics need no login, so only the log has the names.
+		labelOf := func(client string) string {
+			lines := logs.FilterField(zap.String("client", client)).All()
+			require.Len(t, lines, 1)
+			label := fmt.Sprint(lines[0].ContextMap()["flow"])
+			require.Regexp(t, "^[0-9a-f]{12}$", label)
+			return label
+		}
+		require.Equal(t, map[string]float64{labelOf("host 192.0.2.7"): 3, "other": 0}, byFirstLabel("metaetcd_limit_wait_seconds_total"))
 
 		for user := range 1000 {
 			s.Refused(Flow{Client: User(fmt.Sprint("\xff", user))})
 		}
 		require.Len(t, byFirstLabel("metaetcd_limit_refused_total"), maxLabels)
-		require.Len(t, logs.All(), 2)
-		for _, line := range logs.All() {
+		require.Len(t, logs.All(), 2+maxLabels)
+		require.Len(t, logs.FilterFieldKey("limit").All(), 2)
+		for _, line := range logs.FilterFieldKey("limit").All() {
 			require.Equal(t, "user bob", line.ContextMap()["busiest"])
 		}
 
 		time.Sleep(labelLifetime)
 		require.Len(t, byFirstLabel("metaetcd_limit_refused_total"), 1)
 		monitor.Meter("test").wait(User("ann"), longBacklog, s)()
-		require.Contains(t, byFirstLabel("metaetcd_limit_wait_seconds_total"), "user ann")
+		require.Contains(t, byFirstLabel("metaetcd_limit_wait_seconds_total"), labelOf("user ann"))
 	})
 }
 
