@@ -150,15 +150,17 @@ func KeepAnHour(cfg *metaetcd.Config) {
 	cfg.AutoCompaction = metaetcd.AutoCompaction{Period: time.Hour}
 }
 
-// HealthHandler responds with the problems of the clusters.
-func HealthHandler(c *metaetcd.Client) http.HandlerFunc {
+// HealthHandler fails while a cluster has a problem. Only the log gets the error,
+// which can name keys.
+func HealthHandler(c *metaetcd.Client, logger *zap.Logger) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
 		defer cancel()
 		err := c.Health(ctx)
 		onlyWarns := errors.Is(err, metaetcd.ErrOutdatedServer) || errors.Is(err, metaetcd.ErrWrongEndpoint)
 		if err != nil && !onlyWarns {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			logger.Error("the meta cluster is unhealthy", zap.Error(err))
+			http.Error(w, "unhealthy", http.StatusServiceUnavailable)
 		}
 	}
 }

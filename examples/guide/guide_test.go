@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/storage/wal"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -166,9 +167,10 @@ func TestClaimHealthAndShutdownDuringAnOutage(t *testing.T) {
 	tier.Set(t, tier.CI)
 	cluster := newCluster(t)
 	c := connect(t, cluster)
+	core, logs := observer.New(zap.ErrorLevel)
 	health := func() *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		HealthHandler(c)(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+		HealthHandler(c, zap.New(core))(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 		return w
 	}
 	require.Equal(t, http.StatusOK, health().Code)
@@ -181,7 +183,8 @@ func TestClaimHealthAndShutdownDuringAnOutage(t *testing.T) {
 	for _, m := range cluster.Members {
 		m.Refuse()
 	}
-	require.Contains(t, health().Body.String(), "member-1")
+	require.Equal(t, http.StatusServiceUnavailable, health().Code)
+	require.Contains(t, logs.All()[0].ContextMap()["error"], "member-1")
 	stopped, stop := context.WithCancel(t.Context())
 	stop()
 	var claimErr error
