@@ -18,8 +18,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"go.etcd.io/etcd/pkg/v3/flags"
-
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/buildinfo"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
@@ -78,7 +76,7 @@ environment, which overrides the --config file.`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) error {
-			if err := flags.SetPflagsFromEnv(nil, "METAETCD", cmd.Flags()); err != nil {
+			if err := cli.SetFromEnvironment(cmd.Flags()); err != nil {
 				return err
 			}
 			if err := connect.Clean(cmd.Flags()); err != nil {

@@ -25,6 +25,10 @@ import (
 // keys is enough for a hash to reach every member of a usual meta cluster.
 const keys = 32
 
+// userVariable has the login. METAETCD_USER has that of the clusters, whose password
+// the probed URL must not get.
+const userVariable = "METAETCD_PROBE_USER"
+
 // Command returns `metaetcd probe`.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
@@ -41,7 +45,8 @@ coordinator: only metaetcd may write to those.`,
 	fs.StringVar(&server.CACert, "cacert", "", "`file` with the CA certificates to verify the server (default: the system's)")
 	fs.StringVar(&server.Cert, "cert", "", "`file` with the client certificate for the server")
 	fs.StringVar(&server.Key, "key", "", "`file` with the key of --cert")
-	fs.StringVar(&server.User, "user", "", "`NAME:PASSWORD` for the server; prefer the environment")
+	fs.StringVar(&server.User, "user", "", "`NAME:PASSWORD` for the server; prefer its variable, "+userVariable)
+	cli.SetVariable(fs, "user", userVariable)
 	prefix := fs.String("prefix", "/metaetcd-probe/", "`prefix` of the keys")
 	timeout := fs.Duration("timeout", 30*time.Second, "how long the whole probe may take")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -76,6 +81,8 @@ func refuseClusters(ctx context.Context, client *clientv3.Client) error {
 		return fmt.Errorf("connect and read: %w", ctx.Err())
 	case errors.Is(err, rpctypes.ErrPermissionDenied): // a user of `serve` whose role has a prefix
 		return nil
+	case errors.Is(err, rpctypes.ErrUserEmpty):
+		return fmt.Errorf("read: %w: give a login with %s or --user", err, userVariable)
 	case err != nil:
 		return fmt.Errorf("read: %w", err)
 	case resp.Count > 0:
