@@ -8,6 +8,8 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"runtime/debug"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,14 +24,21 @@ import (
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
 
-// childArgs is the variable that makes TestMemoryCap run a command line.
-const childArgs = "TEST_MEMORY_CAP_ARGS"
+const (
+	// childArgs is the variable that makes TestMemoryCap run a command line.
+	childArgs = "TEST_MEMORY_CAP_ARGS"
+	// childLimit stands in for that command's GOMEMLIMIT, which TestMain turns off.
+	childLimit = "TEST_MEMORY_CAP_LIMIT"
+)
 
 // TestMemoryCap runs a server in its own process, and compares its peak memory
 // with a cap. The lists are twice the budget, as a gigabyte is by default.
 func TestMemoryCap(t *testing.T) {
 	tier.Set(t, tier.CI)
 	if args := os.Getenv(childArgs); args != "" {
+		if limit, err := strconv.ParseInt(os.Getenv(childLimit), 10, 64); err == nil {
+			debug.SetMemoryLimit(limit)
+		}
 		os.Exit(run(t.Context(), strings.Fields(args), io.Discard, os.Stderr))
 	}
 	t.Parallel()

@@ -26,6 +26,7 @@ type allowance struct {
 	turn      fair.KeyedShare[fair.Members] // of the large reads
 	bytes     int64
 	unlimited bool
+	maxBytes  int64 // beyond which the list is rejected, unless 0
 
 	ended   <-chan struct{} // closed when the attempt has ended
 	abort   context.CancelFunc
@@ -59,6 +60,9 @@ func limitRead(
 		a.largest.Raise(size)
 		if a.read.Add(size) > a.bytes && !a.unlimited {
 			a.exceeded()
+		}
+		if a.isTooLarge() {
+			a.abort()
 		}
 		return nil
 	}
@@ -96,6 +100,8 @@ func (a *allowance) hasEnded() bool {
 		return false
 	}
 }
+
+func (a *allowance) isTooLarge() bool { return a.maxBytes > 0 && a.read.Load() > a.maxBytes }
 
 func (a *allowance) members() int64 { return int64(max(a.flow.Members.Len(), 1)) }
 

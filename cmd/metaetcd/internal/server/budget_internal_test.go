@@ -120,7 +120,7 @@ func TestOnlyReadsAreRepeated(t *testing.T) {
 
 func TestStalledClientIsDisconnectedOnlyIfOthersWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newListBudget(100, fakeLibrary{}, nil, zap.NewNop()).large
+		b := newListBudget(100, 0, fakeLibrary{}, nil, zap.NewNop()).large
 		raw, _ := net.Pipe()
 		conn := newClientConn(t.Context(), raw)
 		share := occupy(t, b.bytes, 75)

@@ -103,7 +103,7 @@ type listRig struct {
 }
 
 func newListRig(t *testing.T, total int64) *listRig {
-	r := &listRig{listBudget: newListBudget(total, fakeLibrary{}, &recipients{}, zap.NewNop())}
+	r := &listRig{listBudget: newListBudget(total, 0, fakeLibrary{}, &recipients{}, zap.NewNop())}
 	t.Cleanup(r.lists.Wait)
 	return r
 }

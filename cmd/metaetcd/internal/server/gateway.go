@@ -24,10 +24,11 @@ func newGateway(
 	ctx context.Context, conn *grpc.ClientConn, maxBytes int64, in *intake, clients senders,
 ) (http.Handler, error) {
 	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{Marshaler: &runtime.JSONPb{
-		MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
+		MarshalOptions:   etcdJSON,
 		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 	}}}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, marshaler),
+		runtime.WithForwardResponseOption(writeManyKeys), runtime.WithForwardResponseRewriter(omitManyKeys),
 		runtime.WithErrorHandler(func(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 			runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, explain(ctx, err))
 		}),

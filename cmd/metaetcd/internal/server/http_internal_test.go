@@ -41,16 +41,14 @@ func message(t *testing.T, conn *websocket.Conn) string {
 func TestHTTPSurface(t *testing.T) {
 	open := start(t, &stub{}, "--listen-client-urls=http://127.0.0.1:0").URLs()[0]
 	require.Contains(t, request(t, nil, http.MethodPost, open+"/v3beta/kv/put", "{}").body, `"7"`)
-	preflight := request(t, nil, http.MethodOptions, open+"/v3/kv/put", "")
-	require.Equal(t, http.StatusOK, preflight.code)
-	require.Equal(t, "*", preflight.header.Get("Access-Control-Allow-Origin"))
+	require.Empty(t, request(t, nil, http.MethodGet, open+"/version", "").header.Get("Access-Control-Allow-Origin"))
 	vars := request(t, nil, http.MethodGet, open+"/debug/vars", "").body
 	require.Contains(t, vars, "memstats")
 	require.NotContains(t, vars, "cmdline")
 
 	urls := start(t, &stub{}, plainAndTLS(t, "--cors=https://a.example, https://b.example", "--host-whitelist=127.0.0.1", "--enable-grpc-gateway=false")...).URLs()
 	for origin, want := range map[string]string{"https://b.example": "https://b.example", "https://c.example": ""} {
-		require.Equal(t, want, request(t, nil, http.MethodGet, urls[0]+"/version", "", "Origin", origin).header.Get("Access-Control-Allow-Origin"))
+		require.Equal(t, want, request(t, nil, http.MethodOptions, urls[0]+"/v3/kv/put", "", "Origin", origin).header.Get("Access-Control-Allow-Origin"))
 	}
 	require.Equal(t, http.StatusMisdirectedRequest, request(t, nil, http.MethodGet, urls[0]+"/version", "", "Host", "c.example").code)
 	require.Equal(t, http.StatusOK, request(t, nil, http.MethodGet, urls[1]+"/version", "", "Host", "c.example").code)

@@ -27,6 +27,7 @@ func (o *Options) FitTo(memory int64, lg *zap.Logger) (logBytes int64) {
 	memory = max(memory, minMemory)
 	o.requestBudget = fit("max-inflight-request-bytes", o.requestBudget, memory/8)
 	o.responseBudget = fit("max-inflight-response-bytes", o.responseBudget, memory/8)
+	o.maxJSONList = fit("max-json-list-bytes", o.maxJSONList, memory/3)
 	o.maxRequests = int(fit("max-concurrent-requests", int64(o.maxRequests), memory/bytesPerCall))
 	o.maxQueued = int(fit("max-queued-requests", int64(o.maxQueued), memory/bytesPerCall))
 	o.maxOpenStreams = int(fit("max-open-streams", int64(o.maxOpenStreams), memory/bytesPerCall))

@@ -21,7 +21,7 @@ const closeTimeout = 5 * time.Second
 func serveWebsocket(w http.ResponseWriter, r *http.Request, post http.HandlerFunc) {
 	upgrader := websocket.Upgrader{
 		Subprotocols: []string{"Bearer"},
-		CheckOrigin:  func(*http.Request) bool { return true },
+		CheckOrigin:  func(*http.Request) bool { return true }, // guardAgainstPages has checked it
 	}
 	conn, err := upgrader.Upgrade(w, r, nil)
 	if err != nil {
@@ -80,12 +80,17 @@ func websocketToken(r *http.Request) string {
 	return ""
 }
 
+// maxFrameBytes is the size up to which a message is one frame, which the simplest
+// clients expect. A longer one is sent while it is written.
+const maxFrameBytes = 4 << 20
+
 // messageWriter is a response that sends a message for each line. The gateway
 // flushes after each line.
 type messageWriter struct {
 	conn   *websocket.Conn
 	header http.Header
 	line   []byte
+	long   io.WriteCloser // the message that is being sent, if it exceeds maxFrameBytes
 	err    error
 }
 
@@ -97,11 +102,21 @@ func (*messageWriter) WriteHeader(int) {}
 
 // Write implements http.ResponseWriter.
 func (m *messageWriter) Write(p []byte) (int, error) {
-	if m.err != nil {
-		return 0, m.err
+	if m.err == nil && m.long == nil && len(m.line)+len(p) > maxFrameBytes {
+		if m.long, m.err = m.conn.NextWriter(websocket.TextMessage); m.err == nil {
+			_, m.err = m.long.Write(m.line)
+		}
+		m.line = nil
 	}
-	m.line = append(m.line, p...)
-	return len(p), nil
+	switch {
+	case m.err != nil:
+		return 0, m.err
+	case m.long != nil:
+		_, m.err = m.long.Write(bytes.TrimSuffix(p, []byte("\n")))
+	default:
+		m.line = append(m.line, p...)
+	}
+	return len(p), m.err
 }
 
 // SetReadDeadline implements the method that http.ResponseController looks for.
@@ -111,6 +126,10 @@ func (m *messageWriter) SetReadDeadline(t time.Time) error {
 
 // Flush implements http.Flusher.
 func (m *messageWriter) Flush() {
+	if m.long != nil && m.err == nil {
+		m.err = m.long.Close()
+	}
+	m.long = nil
 	if line := bytes.TrimSpace(m.line); len(line) > 0 && m.err == nil {
 		m.err = m.conn.WriteMessage(websocket.TextMessage, line)
 	}
