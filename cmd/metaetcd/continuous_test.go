@@ -139,8 +139,8 @@ func backUpAndRestore(t *testing.T, dir string) {
 	require.Len(t, left, 1, "temporary files remain")
 
 	for begin, from := range map[int64][]string{
-		spans[0].ToRevision + 1_000_000_001: {"--from", dir, fmt.Sprint("--to-revision=", good)},
-		good + 1:                            {"--from", file},
+		spans[0].ToRevision + 1_000_000_000_001: {"--from", dir, fmt.Sprint("--to-revision=", good)},
+		good + 1_000_000_000_001:                {"--from", file},
 	} {
 		second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
 		require.Contains(t, succeed(t, slices.Concat([]string{"import"}, from, flagsOf(second))...),

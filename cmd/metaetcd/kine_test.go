@@ -30,15 +30,22 @@ type kineModel struct {
 
 	rows    []*mvccpb.KeyValue // in the order of its lists
 	watched atomic.Int64       // each watch makes one write
+
+	later []*mvccpb.KeyValue // if not nil, the rows after a write that follows the first read at kineRevision
 }
 
 const kineRevision = 1000
 
 func serveKine(t *testing.T, rows ...*mvccpb.KeyValue) (from string) {
 	t.Helper()
+	return (&kineModel{rows: rows}).serve(t)
+}
+
+func (k *kineModel) serve(t *testing.T) (from string) {
+	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	server, k := grpc.NewServer(), &kineModel{rows: rows}
+	server := grpc.NewServer()
 	pb.RegisterKVServer(server, k)
 	pb.RegisterClusterServer(server, k)
 	pb.RegisterWatchServer(server, k)
@@ -58,7 +65,13 @@ func (k *kineModel) Range(_ context.Context, req *pb.RangeRequest) (*pb.RangeRes
 		return nil, errors.New("PostgreSQL takes no zero byte")
 	}
 	resp := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: kineRevision + k.watched.Load()}}
-	for _, row := range k.rows {
+	rows := k.rows
+	if k.later != nil && req.Revision == kineRevision && req.Limit > 0 {
+		k.watched.Store(1)
+	} else if k.later != nil && req.Revision != kineRevision && k.watched.Load() > 0 {
+		rows = k.later
+	}
+	for _, row := range rows {
 		if !kineCovers(req.Key, req.RangeEnd, row.Key) {
 			continue
 		}
@@ -134,6 +147,20 @@ func TestKineAsASource(t *testing.T) {
 	require.NoError(t, err)
 	require.InDelta(t, 3600, lease.TTL, 300)
 	require.Equal(t, [][]byte{rows[0].Key}, lease.Keys)
+}
+
+// A write to kine during the import fails it, but the expiry of a key does not.
+func TestKineThatIsWrittenTo(t *testing.T) {
+	t.Parallel()
+	event, pod := kineRow("/r/events/a", 3, 3, 3600), kineRow("/r/pods/a", 4, 4, 0)
+	args := append(flagsOf(metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())), "import")
+	changedTo := func(later ...*mvccpb.KeyValue) []string {
+		k := &kineModel{rows: []*mvccpb.KeyValue{event, pod}, later: later}
+		return append(slices.Clip(args), k.serve(t))
+	}
+	require.Contains(t, fails(t, changedTo(event, kineRow("/r/pods/a", 4, kineRevision+1, 0))...).stderr, `PUT of the key "/r/pods/a"`)
+	require.Contains(t, fails(t, changedTo(event)...).stderr, `DELETE of the key "/r/pods/a"`)
+	require.Contains(t, succeed(t, changedTo(pod)...), "clients can switch")
 }
 
 // A kine that would hide keys is an error, and not a smaller source.

@@ -16,8 +16,8 @@ type ImportRecord struct {
 	// Revision is the first revision of the meta cluster, or 0 while keys are
 	// still being copied.
 	Revision int64 `json:"revision,omitempty"`
-	// Cuts has the revision of each source that was imported, if there are several.
-	// It is set together with Revision.
+	// Cuts has the revision of each source that was imported. It is set together with
+	// Revision. Releases up to 0.11 leave it out for a single source.
 	Cuts []int64 `json:"cuts,omitempty"`
 	// Run identifies the importer that may write. A later run takes over.
 	Run string `json:"run"`

@@ -122,6 +122,9 @@ func (o *opener) createMember(ctx context.Context, i int) (again bool, err error
 		var ops []*pb.RequestOp
 		for _, key := range some {
 			value, _ := initialValue(format.KindOf(key), o.begin)
+			if string(key) == format.KeyFence {
+				value = format.Pair(0, o.fence)
+			}
 			ops = append(ops, createOnly(key, value))
 		}
 		if again, err = o.createRecords(ctx, i, ops...); again || err != nil {

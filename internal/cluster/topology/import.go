@@ -39,6 +39,9 @@ type Import struct {
 	// Cuts is format.ImportRecord.Cuts. The caller sets it before Complete, unless
 	// an earlier run has sealed the import.
 	Cuts []int64
+	// Unused is a revision up to which no write will commit. The caller may set it
+	// before Complete. The history still begins at the revision passed to Complete.
+	Unused int64
 
 	o   *opener
 	rec format.ImportRecord
@@ -196,7 +199,9 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 				return false, takenOver(f.o.names[i], rejected, err)
 			}
 		}
-		f.o.begin, f.o.want.NeedsAuth = revision, f.NeedsAuth
+		f.o.begin = revision
+		f.o.fence = f.Unused
+		f.o.want.NeedsAuth = f.NeedsAuth
 		f.o.guard = []*pb.Compare{
 			request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), sealed.Encode()),
 		}

@@ -42,7 +42,7 @@ func TestInterruptedImport(t *testing.T) {
 		stop.Store(cancel)
 		left.Store(requests)
 		out := &output{}
-		err := importer.Run(ctx, importer.Config{Source: source, Name: "an etcd", Target: target, Out: out})
+		err := importer.Run(ctx, importer.Config{Source: source, Name: "an etcd", Target: target, SkipLaterWrites: true, Out: out})
 		cancel()
 		if err == nil {
 			t.Logf("%d times interrupted\n%s", interrupted, out)

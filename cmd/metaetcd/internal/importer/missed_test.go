@@ -60,6 +60,8 @@ func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 
 	leaveOut := follow
 	leaveOut.CutOver = nil
+	require.ErrorContains(t, importer.Run(t.Context(), leaveOut), missing, "without following")
+	leaveOut.SkipLaterWrites = true
 	require.NoError(t, importer.Run(t.Context(), leaveOut))
 	require.ErrorContains(t, importer.Run(t.Context(), follow), missing, "when it is complete")
 	_, err = source.Compact(t.Context(), 5)

@@ -81,14 +81,19 @@ func (o overrides) requireImported(t *testing.T, cli *metaetcd.Client) int64 {
 	describe(want, o.other, overridden)
 	describe(got, cli, func(string) bool { return true })
 	require.Equal(t, want, got)
-	for key, id := range map[string]clientv3.LeaseID{"/pods/b": sharedLease, "/leases/a": ownLease} {
-		resp, err := cli.Get(t.Context(), key)
-		require.NoError(t, err)
-		require.EqualValues(t, id, resp.Kvs[0].Lease, "a lease keeps its ID if it can")
-	}
+	require.Equal(t, ownLease, leaseOf(t, cli, "/leases/a"), "a lease keeps its ID if it can")
+	_, err := cli.KeepAliveOnce(t.Context(), sharedLease)
+	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound, "one holder renews the other's lease")
 	revision, err := cli.Revision(t.Context())
 	require.NoError(t, err)
 	return revision
+}
+
+func leaseOf(t *testing.T, cli *metaetcd.Client, key string) clientv3.LeaseID {
+	t.Helper()
+	resp, err := cli.Get(t.Context(), key)
+	require.NoError(t, err)
+	return clientv3.LeaseID(resp.Kvs[0].Lease)
 }
 
 func saved(t *testing.T, cli *clientv3.Client) string {
@@ -146,7 +151,7 @@ func TestImportFromSeveralSources(t *testing.T) {
 	highest, err := snapshot.CurrentRevision(ctx, o.other)
 	require.NoError(t, err)
 	first := o.requireImported(t, cli)
-	require.Equal(t, highest+1, first)
+	require.Equal(t, highest+1+importer.EtcdBump, first)
 	_, err = cli.Get(ctx, "/pods/a", clientv3.WithRev(highest))
 	require.ErrorIs(t, err, rpctypes.ErrCompacted)
 	require.Equal(t, first, (<-cli.Watch(ctx, "/pods/a", clientv3.WithRev(highest))).CompactRevision)
@@ -163,7 +168,7 @@ func TestImportFromSeveralSources(t *testing.T) {
 		require.Equal(t, imported[string(e.Kv.Key)], text(e.PrevKv))
 	}
 	require.Equal(t, imported, pairs(t, later, first))
-	revoked, err := cli.Revoke(ctx, sharedLease)
+	revoked, err := cli.Revoke(ctx, leaseOf(t, cli, "/pods/b"))
 	require.NoError(t, err)
 	_, err = cli.Compact(ctx, revoked.Header.Revision)
 	require.NoError(t, err)
@@ -194,7 +199,8 @@ func TestFollowingSeveralSources(t *testing.T) {
 				clientv3.OpPut("/events/b", "stale"))
 			close(cut)
 		}},
-		{"verified", func() { apply(t, o.other, clientv3.OpPut("/leases/late", "1")) }},
+		{"the same lease ID: comparing everything again", func() {}},
+		{"leases imported", func() { apply(t, o.other, clientv3.OpPut("/leases/late", "1")) }},
 		{"is still written to", func() {}},
 	}}
 	s.run(t, cfg)
@@ -203,6 +209,8 @@ func TestFollowingSeveralSources(t *testing.T) {
 	own, err := cli.TimeToLive(t.Context(), ownLease, clientv3.WithAttachedKeys())
 	require.NoError(t, err)
 	require.Len(t, own.Keys, 2)
+	_, err = cli.KeepAliveOnce(t.Context(), 9)
+	require.ErrorIs(t, err, rpctypes.ErrLeaseNotFound, "both sources have granted it while they were followed")
 
 	cfg.Name, cfg.Out = "an etcd", io.Discard
 	apply(t, o.main, clientv3.OpPut("/events/b", "still stale"))

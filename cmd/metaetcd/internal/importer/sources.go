@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -39,7 +40,7 @@ type source struct {
 // sources holds the sources of one import, with the main source first.
 type sources struct {
 	list    []*source
-	leases  leaseIDs
+	leases  *leaseIDs
 	omitted int64 // keys that the survey has found not to be imported
 }
 
@@ -56,7 +57,7 @@ func (p position) String() string {
 // newSources orders the sources by their prefixes, so that a resumed import may
 // name them in another order.
 func newSources(cfg Config) *sources {
-	all := &sources{}
+	all := &sources{leases: newLeaseIDs(len(cfg.Prefixed) > 0)}
 	for _, p := range append([]Prefixed{{Source: cfg.Source, Name: cfg.Name}}, cfg.Prefixed...) {
 		p.Prefixes = slices.Sorted(slices.Values(p.Prefixes))
 		etcd, _ := p.Source.(*clientv3.Client)
@@ -84,6 +85,8 @@ func (s *source) String() string {
 	}
 	return "the source of " + quoted(s.Prefixes)
 }
+
+func (s *source) isKine() bool { return strings.HasPrefix(s.Name, kine.Name) }
 
 // owner returns the source of a key, and the prefix that makes it so.
 func (all *sources) owner(key []byte) (owner *source, prefix string) {

@@ -23,12 +23,13 @@ func (j *job) survey(ctx context.Context) error {
 	if len(j.sources.list) == 1 {
 		return nil
 	}
+	found := prefixSurvey{supplied: map[string]bool{}, stale: map[string]tally{}}
 	for _, s := range j.sources.list {
-		if err := j.surveyPrefixes(ctx, s); err != nil {
+		if err := j.surveyPrefixes(ctx, s, found); err != nil {
 			return err
 		}
 	}
-	return nil
+	return j.checkSupplied(found)
 }
 
 // surveySource prints the size of the i-th source, and reserves its lease IDs.
@@ -100,11 +101,35 @@ func (t tally) with(key []byte) tally {
 	return t
 }
 
+// prefixSurvey says what the sources have below each prefix.
+type prefixSurvey struct {
+	supplied map[string]bool  // the prefix's own source has keys
+	stale    map[string]tally // the keys that another source has
+}
+
+// checkSupplied fails if a prefix's source has no keys while another source has some,
+// which are then no stale copies of anything.
+func (j *job) checkSupplied(found prefixSurvey) error {
+	for _, s := range j.sources.list {
+		for _, prefix := range s.Prefixes {
+			if found.supplied[prefix] {
+				continue
+			}
+			if stale := found.stale[prefix]; stale.n > 0 && !j.SkipStale {
+				return fmt.Errorf("the source of %.200q has no key below that prefix, but another source has %d, such as %s: "+
+					"correct --from-prefix, or leave them out with --skip-stale-keys", prefix, stale.n, quoted(stale.first))
+			}
+			j.printf("no key below %.200q will be imported, because its source has none", prefix)
+		}
+	}
+	return nil
+}
+
 // surveyPrefixes prints the stale copies that a source has of other sources' keys,
-// and fails if it has keys outside its prefixes.
-func (j *job) surveyPrefixes(ctx context.Context, s *source) error {
+// and fails if it has keys outside its prefixes. It adds to found.
+func (j *job) surveyPrefixes(ctx context.Context, s *source, found prefixSurvey) error {
 	var others tally
-	stale, supplied := map[string]tally{}, map[string]bool{} // by prefix
+	stale := map[string]tally{} // by prefix
 	for kv, err := range snapshot.Pairs(ctx, s.Source, 0, clientv3.WithKeysOnly()) {
 		if err != nil {
 			return fmt.Errorf("%v: %w", s, err)
@@ -112,7 +137,7 @@ func (j *job) surveyPrefixes(ctx context.Context, s *source) error {
 		owner, prefix := j.sources.owner(kv.Key)
 		switch {
 		case owner == s:
-			supplied[prefix] = true
+			found.supplied[prefix] = true
 			continue
 		case s.covers(kv.Key):
 			stale[prefix] = stale[prefix].with(kv.Key)
@@ -127,11 +152,7 @@ func (j *job) surveyPrefixes(ctx context.Context, s *source) error {
 	for _, prefix := range slices.Sorted(maps.Keys(stale)) {
 		j.printf("leaving out %d stale keys that %v has below %.200q, such as %s",
 			stale[prefix].n, s, prefix, quoted(stale[prefix].first[:1]))
-	}
-	for _, prefix := range s.Prefixes {
-		if !supplied[prefix] {
-			j.printf("warning: no key below %.200q will be imported, because its source has none", prefix)
-		}
+		found.stale[prefix] = stale[prefix]
 	}
 	return nil
 }

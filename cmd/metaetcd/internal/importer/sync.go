@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -13,41 +14,39 @@ import (
 )
 
 // sync copies the sources' keys, users and leases to the members. It returns a
-// position at which it has compared all keys.
+// position at which it has verified the keys.
 func (j *job) sync(ctx context.Context) (position, error) {
-	at, err := j.syncKeys(ctx)
-	for errors.Is(err, rpctypes.ErrCompacted) {
+	for {
+		at, err := j.attempt(ctx)
 		// The keys that were copied stay, so the next attempt is shorter.
-		j.printf("the source has compacted revisions that were not copied yet: comparing everything again; if this repeats, pause its compaction")
-		at, err = j.syncKeys(ctx)
-	}
-	if err != nil {
-		return nil, err
-	}
-	for _, s := range j.sources.list {
-		if _, err := j.checkReserved(ctx, s); err != nil {
-			return nil, err
+		switch {
+		case errors.Is(err, rpctypes.ErrCompacted):
+			j.printf("the source has compacted revisions that were not copied yet: comparing everything again; if this repeats, pause its compaction")
+		case j.sources.leases.isOutdated() && (err == nil || errors.Is(err, errDiffers) || errors.Is(err, errRenumbered)):
+			j.printf("%v: comparing everything again", errRenumbered)
+		default:
+			return at, err
 		}
 	}
-	if err := j.importAuth(ctx); err != nil {
-		return nil, err
-	}
-	n, err := j.importLeases(ctx)
-	if err == nil && n > 0 {
-		j.printf("%d leases imported", n)
-	}
-	return at, err
 }
 
-// syncKeys copies the sources' current revisions, and follows them from there if
+// attempt copies the sources' current revisions, and follows them from there if
 // CutOver is set.
-func (j *job) syncKeys(ctx context.Context) (position, error) {
+func (j *job) attempt(ctx context.Context) (position, error) {
+	j.sources.leases.beginCopy()
 	at, err := j.sources.position(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := j.copy(ctx, at); err != nil || j.CutOver == nil {
-		return at, err
+	read := time.Now()
+	if err := j.copy(ctx, at); err != nil {
+		return nil, err
+	}
+	if j.CutOver == nil {
+		if err := j.finish(ctx); err != nil {
+			return nil, err
+		}
+		return at, j.checkIdle(ctx, at, read)
 	}
 	if !j.cutting {
 		j.printf("following the source; press Enter, or send SIGUSR1, to cut over")
@@ -60,6 +59,9 @@ func (j *job) syncKeys(ctx context.Context) (position, error) {
 			j.printf("the source's watch has not delivered every change up to %v: copying the rest", at)
 			err = j.copy(ctx, at)
 		}
+		if err == nil {
+			err = j.finish(ctx)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -69,6 +71,23 @@ func (j *job) syncKeys(ctx context.Context) (position, error) {
 		}
 		j.printf("the source is still written to (%s): waiting until it is idle", missed)
 	}
+}
+
+// finish imports what the members need besides the keys.
+func (j *job) finish(ctx context.Context) error {
+	for _, s := range j.sources.list {
+		if _, err := j.checkReserved(ctx, s); err != nil {
+			return err
+		}
+	}
+	if err := j.importAuth(ctx); err != nil {
+		return err
+	}
+	n, err := j.importLeases(ctx)
+	if err == nil && n > 0 {
+		j.printf("%d leases imported", n)
+	}
+	return err
 }
 
 // copy makes the members match the sources at a position, and verifies that.

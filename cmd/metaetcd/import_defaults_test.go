@@ -1,0 +1,87 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+)
+
+// onOutput is a command's output, which runs a function when a text is first printed.
+type onOutput struct {
+	bytes.Buffer
+	text string
+	do   func()
+}
+
+func (o *onOutput) Write(b []byte) (int, error) {
+	if do := o.do; do != nil && strings.Contains(string(b), o.text) {
+		o.do = nil
+		do()
+	}
+	return o.Buffer.Write(b)
+}
+
+// Without --follow, a write to the source fails the import before any client can switch.
+func TestImportOfAnEtcdThatIsWrittenTo(t *testing.T) {
+	t.Parallel()
+	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync())
+	etcd := source.Client(t)
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	var last int64
+	importDuringWrite := func(flags ...string) (code int, output string) {
+		out := &onOutput{text: "verified", do: func() {
+			resp, err := etcd.Put(bounded(t), fmt.Sprint("/after/", last), "")
+			require.NoError(t, err)
+			last = resp.Header.Revision
+		}}
+		args := append(flagsOf(cluster), "import", "--from", urls(source))
+		return run(bounded(t), append(args, flags...), out, out), out.String()
+	}
+
+	code, output := importDuringWrite()
+	require.Equal(t, 1, code, output)
+	require.Regexp(t, `still written to \(PUT of the key "/after/0" at revision 2\).*--follow.*--skip-later-writes`, output)
+	_, err := metaetcd.New(bounded(t), cluster.Config())
+	require.ErrorIs(t, err, metaetcd.ErrNotEmpty)
+
+	code, output = importDuringWrite("--skip-later-writes")
+	require.Zero(t, code, output)
+	resp, err := cluster.Client(t).Get(bounded(t), "/after/", clientv3.WithPrefix())
+	require.NoError(t, err)
+	require.Len(t, resp.Kvs, 1)
+	require.Greater(t, resp.Header.Revision, last+1_000_000, "the source's later revisions are used again")
+}
+
+// A client that has seen later revisions than a snapshot has is told to list again, even
+// if the meta cluster has skipped revisions since.
+func TestImportOfAnOlderSnapshotReusesNoRevision(t *testing.T) {
+	t.Parallel()
+	first := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	cli := first.Client(t)
+	require.NoError(t, errorOf(cli.Put(bounded(t), "/key", "saved")))
+	file := filepath.Join(t.TempDir(), "old.db")
+	succeed(t, append(flagsOf(first), "snapshot", "save", file)...)
+	for range 2 {
+		succeed(t, append(flagsOf(first), "member", "replace", "member-0", "--as-is", "--yes")...)
+	}
+	seen, err := cli.Put(bounded(t), "/key", "later")
+	require.NoError(t, err)
+	require.Greater(t, seen.Header.Revision, int64(2_000_000_000))
+
+	second := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	succeed(t, append(flagsOf(second), "import", "--from", file)...)
+	restored := second.Client(t)
+	now, err := restored.Revision(bounded(t))
+	require.NoError(t, err)
+	require.Greater(t, now, seen.Header.Revision)
+	resumed := <-restored.Watch(bounded(t), "/key", clientv3.WithRev(seen.Header.Revision+1))
+	require.Equal(t, now, resumed.CompactRevision)
+}
