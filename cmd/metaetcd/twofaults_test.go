@@ -320,7 +320,7 @@ func (in *incident) recover() {
 			}
 		}
 		if strings.Contains(advice, "run `metaetcd repair`") {
-			more, _ := in.run("repair", "--yes")
+			more, _ := in.run("repair", "--yes", "--accept-loss")
 			advice += more
 		}
 		lost := map[string]string{}
