@@ -22,8 +22,12 @@ x-environment: &environment
   # Moves HTTP off the client port, where it slows gRPC. Probes and scrapes use 2381.
   ETCD_LISTEN_CLIENT_HTTP_URLS: https://127.0.0.1:0
   ETCD_LISTEN_METRICS_URLS: http://0.0.0.0:2381
-  ETCD_LISTEN_PEER_URLS: http://127.0.0.1:2380 # unused: each cluster is a single server
-  ETCD_INITIAL_ADVERTISE_PEER_URLS: http://127.0.0.1:2380
+  ETCD_LISTEN_PEER_URLS: https://127.0.0.1:2380 # unused: each cluster is a single server
+  ETCD_INITIAL_ADVERTISE_PEER_URLS: http://127.0.0.1:2380 # only determines the cluster's ID
+  ETCD_PEER_CLIENT_CERT_AUTH: "true"
+  ETCD_PEER_TRUSTED_CA_FILE: /pki/ca.crt
+  ETCD_PEER_CERT_FILE: /pki/tls.crt
+  ETCD_PEER_KEY_FILE: /pki/tls.key
   ETCD_CLIENT_CERT_AUTH: "true"
   ETCD_TRUSTED_CA_FILE: /pki/ca.crt
   ETCD_CERT_FILE: /pki/tls.crt

@@ -103,6 +103,7 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 	const mount = "var-lib-metaetcd-coordinator.mount"
 	require.Equal(t, here.read("deploy/systemd/"+mount), root.read("usr/lib/systemd/system/"+mount))
 	require.Regexp(t, `useradd .* metaetcd\n`, root.read("DEBIAN/postinst"))
+	require.Contains(t, root.read("DEBIAN/postinst"), "install -D -m 640 ", "the configuration may get a password")
 	require.NoDirExists(t, filepath.Join(root.dir, "etc"), "an upgrade must not touch the configuration")
 	require.FileExists(t, filepath.Join(root.dir, "usr/share/metaetcd/systemd/metaetcd.yaml"), "postinst copies it")
 	for name, file := range map[string]string{

@@ -75,6 +75,7 @@ func TestPackageRemoveAndPurge(t *testing.T) {
 		// The data and the certificates have stayed.
 		h.installUnattended(currentPackage(t))
 		assert.Equal(t, "disabled", h.property("UnitFileState"))
+		assert.Contains(t, h.shell("stat --format %U:%G:%a "+configFile), "root:metaetcd:640")
 		h.editConfig(func(string) string { return live })
 		h.start()
 		d.verify(false)
