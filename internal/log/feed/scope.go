@@ -2,6 +2,7 @@ package feed
 
 import (
 	"errors"
+	"fmt"
 	"math"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -15,6 +16,9 @@ var (
 	// errRevisionSkipped reports that the stream skipped a revision. The caller
 	// must begin a new stream, which then watches everything.
 	errRevisionSkipped = errors.New("metaetcd: a member's stream has skipped a revision")
+	// errRevisionMissing reports that a new stream of all keys has skipped the same
+	// revision again, as some etcd versions do with the compacted revision.
+	errRevisionMissing = fmt.Errorf("%w: %w: a watch of the member omits a revision", errLog, mergedlog.ErrOverrun)
 	// errWatcherLost reports that the leading watcher has ended, so the stream
 	// cannot continue.
 	errWatcherLost = errors.New("metaetcd: a member's stream has lost its leading watcher")
@@ -62,8 +66,8 @@ type streamActions struct {
 //
 //   - Revisions are released in order, once each and without gaps, because
 //     every revision has a watched record. A skipped revision is a foreign
-//     write (errRevisionSkipped). The next stream then watches everything, so
-//     that the log can report it.
+//     write, or the server has lost it (errRevisionSkipped). The next stream
+//     then watches everything, so that the log receives or reports it.
 //   - A released revision has all events for mergedlog.MemberRevision.Covered.
 //     A range watcher that is lost, late or compacted only makes events unread.
 //   - Once Covered reports a range, all later revisions of the stream cover it
@@ -79,6 +83,7 @@ type streamScope struct {
 	begun      bool
 	unreliable bool  // the server may report progress too early
 	sawSkip    bool  // a revision was skipped, so watch everything
+	lost       int64 // the last revision that a watcher of all keys has skipped
 	start      int64 // revision after which the stream began
 	last       int64 // last revision from the leading watcher
 	released   int64 // last revision released
@@ -288,7 +293,12 @@ func (s *streamScope) lead(r revision) error {
 	switch {
 	case r.rev <= s.last:
 		return nil
-	case r.rev > s.last+1 && !r.all:
+	case r.rev > s.last+1 && r.all && s.lost == s.last+1:
+		return errRevisionMissing
+	case r.rev > s.last+1:
+		if r.all {
+			s.lost = s.last + 1
+		}
 		s.sawSkip = true
 		return errRevisionSkipped
 	}
@@ -370,7 +380,7 @@ func (s *streamScope) promoteNext() {
 	s.close(s.leading)
 	s.leading, s.next, s.since = w, nil, s.last
 	for _, r := range w.ahead {
-		if r.rev > s.last {
+		if r.rev == s.last+1 { // after a gap, lead reports the skip
 			s.last = r.rev
 			s.queue = append(s.queue, r)
 		}
