@@ -15,4 +15,6 @@
 // grow with the store. The temporary files shrink as the snapshot grows, so both
 // together take about its size, plus the writes made meanwhile. They go in dir, or in
 // the system's temporary directory if dir is empty.
+//
+// [Follow] keeps a snapshot current until the operator cuts over to a plain etcd.
 package snapshot

@@ -59,10 +59,19 @@ func (r *Restored) Save(ctx context.Context, path string, out io.Writer) (err er
 // finish turns the file of s into the snapshot at path, tells out, and closes s. The
 // rename is atomic, even if another process saves to the same path.
 func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error {
-	if err := s.appendChecksum(ctx, out); err != nil {
+	sum, err := s.checksum(ctx, out)
+	if err != nil {
 		return errors.Join(err, s.Close())
 	}
 	fmt.Fprintln(out, "syncing the file to disk")
+	return s.publish(sum, path, out)
+}
+
+// publish is finish for a checksum that is known already.
+func (s *Snapshot) publish(sum []byte, path string, out io.Writer) error {
+	if _, err := s.file.WriteAt(sum, s.size); err != nil {
+		return errors.Join(err, s.Close())
+	}
 	if err := durable.Commit(s.file, path); err != nil {
 		return err
 	}
@@ -71,20 +80,19 @@ func (s *Snapshot) finish(ctx context.Context, path string, out io.Writer) error
 	return nil
 }
 
-// appendChecksum completes the file.
-func (s *Snapshot) appendChecksum(ctx context.Context, out io.Writer) error {
+// checksum returns the SHA-256 of the database.
+func (s *Snapshot) checksum(ctx context.Context, out io.Writer) ([]byte, error) {
 	progress := cli.NewProgress(out, "MB checksummed", (s.size+humanize.MByte-1)/humanize.MByte)
 	defer progress.Done()
 	sum := sha256.New()
 	for at := int64(0); at < s.size; at += humanize.MByte {
 		_, err := io.Copy(sum, io.NewSectionReader(s.file, at, humanize.MByte))
 		if err := cmp.Or(err, ctx.Err()); err != nil {
-			return err
+			return nil, err
 		}
 		progress.Add(1)
 	}
-	_, err := s.file.WriteAt(sum.Sum(nil), s.size)
-	return err
+	return sum.Sum(nil), nil
 }
 
 // CheckSpace returns an error if dir may be too small for a snapshot of a meta cluster.

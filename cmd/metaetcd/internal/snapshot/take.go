@@ -1,24 +1,14 @@
 package snapshot
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
-	"fmt"
 	"io"
 	"iter"
-	"maps"
 	"os"
 	"path/filepath"
-	"slices"
 
-	bolt "go.etcd.io/bbolt"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/server/v3/lease/leasepb"
-	"go.etcd.io/etcd/server/v3/storage/mvcc"
-	"go.etcd.io/etcd/server/v3/storage/schema"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/auth/authstate"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
@@ -32,6 +22,9 @@ type Snapshot struct {
 	file *os.File
 	size int64
 }
+
+// tempPattern matches the file of an unfinished snapshot.
+const tempPattern = "metaetcd-snapshot-*"
 
 // Take reads everything at one revision, which was current at some time during
 // the call, and the users and roles. Clients may write and compact meanwhile. dir
@@ -78,7 +71,7 @@ type contents struct {
 // build returns a snapshot of c. A lease of its keys that c lacks has ended.
 func build(ctx context.Context, c contents, dir string, out io.Writer) (_ *Snapshot, err error) {
 	s := &Snapshot{Revision: c.revision}
-	if s.file, err = os.CreateTemp(dir, "metaetcd-snapshot-*"); err != nil {
+	if s.file, err = os.CreateTemp(dir, tempPattern); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -89,12 +82,16 @@ func build(ctx context.Context, c contents, dir string, out io.Writer) (_ *Snaps
 	if err := s.fill(ctx, c, s.file.Name(), out); err != nil {
 		return nil, err
 	}
+	return s, s.measure()
+}
+
+// measure notes the size of the finished database.
+func (s *Snapshot) measure() error {
 	info, err := s.file.Stat()
-	if err != nil {
-		return nil, err
+	if err == nil {
+		s.size = info.Size()
 	}
-	s.size = info.Size()
-	return s, nil
+	return err
 }
 
 // Size returns the number of bytes that WriteTo writes.
@@ -148,130 +145,16 @@ func (s *Snapshot) fill(ctx context.Context, c contents, path string, out io.Wri
 	if err != nil {
 		return err
 	}
-	// No sync is needed, because an incomplete file is never read or kept.
-	db, err := bolt.Open(path, 0o600, &bolt.Options{
-		NoSync:         true,
-		NoGrowSync:     true,
-		NoFreelistSync: true,
-		FreelistType:   bolt.FreelistMapType,
-	})
+	w, err := newWriter(path)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = db.Close() }()
-	w := &writer{db: db}
-	defer w.rollback()
-	if err := w.begin(); err != nil {
-		return err
-	}
-	for _, b := range schema.AllBuckets {
-		if _, err := w.tx.CreateBucketIfNotExists(b.Name()); err != nil {
-			return err
-		}
-	}
+	defer w.close()
 	if err := w.pairs(ctx, sorted, s.Keys, out); err != nil {
 		return err
 	}
 	if err := w.revision(s.Revision); err != nil {
 		return err
 	}
-	if err := w.origin(c.metaCluster, s.Revision); err != nil {
-		return err
-	}
-	for _, l := range c.leases {
-		delete(attached, l.ID)
-	}
-	for _, id := range slices.Sorted(maps.Keys(attached)) {
-		c.leases = append(c.leases, endedLease(id))
-	}
-	for _, l := range c.leases {
-		if err := w.lease(l); err != nil {
-			return err
-		}
-	}
-	if err := w.auth(c.auth); err != nil {
-		return err
-	}
-	if err := w.tx.Commit(); err != nil {
-		return err
-	}
-	return db.Close()
-}
-
-// writer fills a database with sorted data, in transactions that fit in memory.
-type writer struct {
-	db      *bolt.DB
-	tx      *bolt.Tx
-	pending int    // bytes in tx
-	last    []byte // the highest revision
-}
-
-const txBytes = 8 << 20
-
-func (w *writer) begin() (err error) {
-	w.tx, err = w.db.Begin(true)
-	w.pending = 0
-	return err
-}
-
-// rollback does nothing after a commit.
-func (w *writer) rollback() {
-	if w.tx != nil {
-		_ = w.tx.Rollback()
-	}
-}
-
-func (w *writer) put(bucket, key, value []byte) error {
-	if w.pending > txBytes {
-		if err := w.tx.Commit(); err != nil {
-			return err
-		}
-		if err := w.begin(); err != nil {
-			return err
-		}
-	}
-	w.pending += len(key) + len(value)
-	b := w.tx.Bucket(bucket)
-	b.FillPercent = 0.9 // keys arrive in order
-	return b.Put(key, value)
-}
-
-// pairs fills the key bucket with a number of keys.
-func (w *writer) pairs(ctx context.Context, sorted *byRevision, keys int64, out io.Writer) error {
-	progress := cli.NewProgress(out, "keys written", keys)
-	defer progress.Done()
-	return sorted.each(func(revision, pair []byte) error {
-		w.last = revision
-		progress.Add(1)
-		return cmp.Or(w.put(schema.Key.Name(), revision, pair), ctx.Err())
-	})
-}
-
-// revision makes the database look as if it came from an etcd at rev, compacted at
-// rev. etcdutl derives the revision from the last put or delete. If no pair has that
-// revision, a tombstone for a nonexistent key stands in.
-func (w *writer) revision(rev int64) error {
-	at := mvcc.RevToBytes(mvcc.Revision{Main: rev}, mvcc.NewRevBytes())
-	if w.last == nil || mvcc.BytesToRev(w.last).Main < rev {
-		none, err := proto.Marshal(&mvccpb.KeyValue{Key: []byte{0}})
-		if err != nil {
-			return err
-		}
-		const tombstone = 't'
-		if err := w.put(schema.Key.Name(), append(slices.Clip(at), tombstone), none); err != nil {
-			return err
-		}
-	}
-	return w.put(schema.Meta.Name(), schema.FinishedCompactKeyName, at)
-}
-
-// lease writes a lease that restarts with its full TTL after a restore, as with
-// etcd's own snapshots. Setting RemainingTTL would cap all later renewals at
-// that value, unless the etcd runs with LeaseCheckpoint.
-func (w *writer) lease(l Lease) error {
-	value, err := proto.Marshal(&leasepb.Lease{ID: l.ID, TTL: l.TTL})
-	if err != nil {
-		return fmt.Errorf("lease %x: %w", l.ID, err)
-	}
-	return w.put(schema.Lease.Name(), binary.BigEndian.AppendUint64(nil, uint64(l.ID)), value)
+	return w.finish(c, attached)
 }
