@@ -63,7 +63,7 @@ func (c *Compactor) step(ctx context.Context, p *plan, m *member.Member, step fu
 		p.leftOut[m.Index] = c.Guards[m.Index].Err()
 	}
 	if p.leftOut[m.Index] != nil {
-		return nil //nolint:nilerr // Compact reports damage after the other members are done
+		return nil //nolint:nilerr // the other members are compacted all the same
 	}
 	err := whileReachable(ctx, m, step)
 	if isUnreachable(err) {

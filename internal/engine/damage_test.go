@@ -279,7 +279,7 @@ func TestCompactionBesideDamage(t *testing.T) {
 				first, last := s.put(c, "b/k", "1"), s.put(c, "b/k", "2")
 				s.put(c, "b/k", "3")
 				_, err := c.Compact(t.Context(), last)
-				require.ErrorIs(t, err, h.is)
+				require.NoError(t, err)
 				require.Positive(t, p.b.Compacted())
 				for _, c := range []*metaetcd.Client{c, p.open()} {
 					_, err = c.Get(t.Context(), "b/k", clientv3.WithRev(first))

@@ -2,14 +2,12 @@ package outages
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -138,9 +136,7 @@ func (o *outage) compactLikeAnAPIServer(p *outageProcess) {
 		if p.ctx.Err() != nil {
 			return
 		}
-		if o.kind != outageDamaged || errors.Is(err, rpctypes.ErrCompacted) {
-			assert.NoError(o.t, err)
-		}
+		assert.NoError(o.t, err)
 		if resp != nil {
 			previous = resp.Header.Revision
 		}
