@@ -6,17 +6,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 )
 
 // TestCompactionBetweenCommitAndResponse compacts the revision that a committed
-// transaction needs for its response. The error must not suggest that the
-// transaction was rejected.
+// transaction needs for its response, and the transaction still returns that response.
 func TestCompactionBetweenCommitAndResponse(t *testing.T) {
 	tier.Set(t, tier.CI)
 	b := newFixture(t, 2)
@@ -26,7 +23,7 @@ func TestCompactionBetweenCommitAndResponse(t *testing.T) {
 		commitPhase phase.Phase
 		ops         []clientv3.Op
 	}{
-		"on one member":  {phase.Batch, []clientv3.Op{clientv3.OpPut(one, "committed"), clientv3.OpGet(one)}},
+		"on one member":  {phase.Batch, []clientv3.Op{clientv3.OpPut(one, "committed", clientv3.WithPrevKV()), clientv3.OpGet(one)}},
 		"across members": {phase.Decide, []clientv3.Op{clientv3.OpPut(one, "committed", clientv3.WithPrevKV()), clientv3.OpPut(two, "committed")}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -58,10 +55,10 @@ func TestCompactionBetweenCommitAndResponse(t *testing.T) {
 			}
 			writer.faults.around.Store(&around)
 			defer writer.faults.around.Store(nil)
-			_, err = writer.meta.Txn(ctx).Then(txn.ops...).Commit()
+			resp, err := writer.meta.Txn(ctx).Then(txn.ops...).Commit()
 			require.NoError(t, compact())
-			require.ErrorIs(t, err, metaetcd.ErrUnknownOutcome)
-			require.NotErrorIs(t, err, rpctypes.ErrCompacted)
+			require.NoError(t, err)
+			require.Equal(t, "before", string(resp.Responses[0].GetResponsePut().PrevKv.Value))
 		})
 	}
 }

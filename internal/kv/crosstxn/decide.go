@@ -162,8 +162,7 @@ func (r *Runner) respond(
 	ctx context.Context, plan *translate.Plan, run *translate.Run, stamp int64, results []translate.Result,
 ) (*pb.TxnResponse, error) {
 	if run.Reads || run.NeedsPrevKV() {
-		var err error
-		if results, err = r.cfg.Reads.Replay(ctx, run, stamp); err != nil {
+		if err := r.cfg.Reads.Replay(ctx, run, stamp, results, translate.KnownCounts); err != nil {
 			return nil, err
 		}
 	}

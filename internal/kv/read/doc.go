@@ -52,4 +52,6 @@
 //   - The response to each operation of a transaction is computed on the snapshot
 //     just below the transaction's stamp, with the transaction's earlier writes
 //     applied in order.
+//   - No compaction keeps a committed transaction from reading that snapshot, as long
+//     as the members' streams keep up (retain.go, rewind.go).
 package read

@@ -69,6 +69,12 @@ func (r *Reader) pairsIn(
 		if err == nil {
 			b := r.newBaseReader(v, when.at, members, snaps, baseDetail, resultDetail)
 			resp, err = b.read(ctx, rangeCopy(req, key, end), when.own)
+			// As in etcd, a request that names a compacted revision must fail.
+			if errors.Is(err, rpctypes.ErrGRPCCompacted) && req.Revision <= 0 && !v.Past {
+				b.rewindWith = v.Log
+				b.fresh = false
+				resp, err = b.read(ctx, rangeCopy(req, key, end), when.own)
+			}
 		}
 		if again, err := r.retryAfterCompaction(ctx, v, members, when.at, try, err); !again {
 			return resp, err

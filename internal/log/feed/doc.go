@@ -20,7 +20,8 @@
 //     that the stream watches.
 //   - The fencer files close gaps. abandoned.go helps them while a member is full.
 //   - unserved.go notices a member that the feed cannot serve.
-//   - view.go provides the snapshots that reads use.
+//   - view.go provides the snapshots that reads use. retain.go keeps the events with
+//     which a read outlasts a compaction.
 //   - watched.go and replay.go provide the events that package watch sends to
 //     clients.
 //

@@ -32,6 +32,7 @@ type Feed struct {
 
 	passed    syncutil.Watermark // synced watchers need no events up to here
 	forgotten syncutil.Watermark // the log has dropped compacted events up to here
+	floors    floors             // of the Retentions
 
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
 	opened         []atomic.Bool      // by member, whether its stream is open
@@ -111,10 +112,13 @@ func (f *Feed) Lo(ctx context.Context, index int, r int64) (int64, error) {
 }
 
 // Forget drops compacted events from the log, except those that synced watchers
-// still need.
+// or Retentions still need.
 func (f *Feed) Forget() {
 	r := min(f.cfg.Feeds.Compacted.Load(), f.passed.Load()+1)
-	if r > f.forgotten.Load() {
+	if r <= f.forgotten.Load() {
+		return
+	}
+	if r = min(r, f.floors.lowest()); r > f.forgotten.Load() {
 		f.forgotten.Raise(r)
 		f.Log.SetCompacted(r)
 	}

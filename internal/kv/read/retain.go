@@ -1,0 +1,194 @@
+package read
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+	"github.com/metaetcd/metaetcd/internal/log/feed"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
+)
+
+// A transaction that has committed at the stamp T reads its response at T-1, and any process
+// may compact at T or above as soon as T has committed. The transaction cannot start over, so
+// it prepares before it takes a stamp. It asks nothing of the compacting process.
+//
+//  1. It makes the members' streams deliver the values of the ranges that it will read, and
+//     keeps the log from forgetting compacted events (feed.Retention).
+//  2. It waits until the streams do so. Every stamp from T on is allocated later, so each
+//     member's base lo(T-1) lies at or after the revision from which its stream delivers them.
+//  3. All events after lo(T-1) in those ranges therefore reach the log with their values and
+//     previous values. Those with stamps below T are the tail of the snapshot. All of them
+//     together rewind the member's current state to the base (rewind.go).
+//
+// A read that names a revision does not depend on T, and is served before the commit.
+//
+// The argument needs the streams. It fails only if a stream is broken or blocked until a
+// compaction has passed it, if the topology changes, or if more events arrive before the
+// response than the log holds. The transaction then returns commit.ErrUnknown.
+
+// Retention is what keeps a transaction's response readable. A nil Retention keeps nothing.
+type Retention struct {
+	feed *feed.Feed
+	kept *feed.Retention
+
+	mu sync.Mutex
+	// early has the responses of reads that were served before the commit: at the
+	// revision that they name, or else at earlyAt.
+	early   map[*pb.RangeRequest]*pb.RangeResponse
+	earlyAt int64
+}
+
+// Retain prepares to replay some steps of a transaction that has no stamp yet. The caller
+// passes the Retention to Replay with Retention.In, and must release it.
+func (r *Reader) Retain(ctx context.Context, steps []translate.Step) (t *Retention, err error) {
+	var ranges []keyspace.Range
+	for _, s := range steps {
+		if s.Range.GetRevision() <= 0 {
+			ranges = append(ranges, s.Keys())
+		}
+	}
+	ctx, done := syncutil.Until(ctx, r.cfg.Stopper.Context())
+	err = r.Serve(ctx, func(f *feed.Feed) error {
+		t.Release()
+		t = &Retention{feed: f, kept: f.Retain(r.readSetOf(ranges...).keys())}
+		r.readEarly(ctx, t, steps)
+		return f.OrEnd(t.kept.Wait(ctx))
+	})
+	if err = done(err); err != nil {
+		t.Release()
+		return nil, err
+	}
+	return t, nil
+}
+
+// readEarly serves the reads that name a revision. If the transaction has to wait for the
+// streams, it also serves the small reads meanwhile, which makes up for that round trip unless
+// their keys change. It ignores errors: the transaction may not take that branch, and checks
+// the revisions of its reads before it commits.
+func (r *Reader) readEarly(ctx context.Context, t *Retention, steps []translate.Step) {
+	var named, small []*pb.RangeRequest
+	var smallKeys []keyspace.Range
+	waits := !t.kept.Ready()
+	for _, s := range steps {
+		switch {
+		case s.Range == nil:
+		case s.Range.Revision > 0:
+			named = append(named, s.Range)
+		case waits && isSmall(s.Range):
+			small = append(small, s.Range)
+			smallKeys = append(smallKeys, s.Keys())
+		}
+	}
+	if t.earlyAt = r.readSetOf(smallKeys...).closed(t.feed); t.earlyAt == 0 {
+		small = nil
+	}
+	t.early = map[*pb.RangeRequest]*pb.RangeResponse{}
+	g, ctx := newReadGroup(ctx, len(named)+len(small))
+	for _, req := range slices.Concat(named, small) {
+		g.Read(req, func() error {
+			if resp, err := r.readAtOrNamed(ctx, t.feed, req, t.earlyAt); err == nil {
+				t.mu.Lock()
+				defer t.mu.Unlock()
+				t.early[req] = resp
+			}
+			return nil
+		})
+	}
+	_ = g.Wait()
+}
+
+// readAtOrNamed serves a read at the revision that it names, or else at the closed revision at.
+func (r *Reader) readAtOrNamed(ctx context.Context, f *feed.Feed, req *pb.RangeRequest, at int64) (*pb.RangeResponse, error) {
+	if req.Revision > 0 {
+		at = req.Revision
+		if err := r.checkRevision(ctx, f, r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd)), at); err != nil {
+			return nil, err
+		}
+	}
+	return r.rangeAt(ctx, f, req, readPoint{at: at})
+}
+
+// Lapsed reports whether the Retention has ended with its feed.
+func (t *Retention) Lapsed() bool { return t != nil && t.feed.Ended() }
+
+// Release ends the Retention.
+func (t *Retention) Release() {
+	if t != nil {
+		t.kept.Release()
+	}
+}
+
+type retentionKey struct{}
+
+// In returns a context that carries the Retention to Replay.
+func (t *Retention) In(ctx context.Context) context.Context {
+	if t == nil {
+		return ctx
+	}
+	return context.WithValue(ctx, retentionKey{}, t)
+}
+
+// takeEarly removes and returns the early response to a read of the transaction that ctx
+// belongs to, with the revision at which it was read. The response is nil if there is none.
+func takeEarly(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeResponse, at int64) {
+	t, ok := ctx.Value(retentionKey{}).(*Retention)
+	if !ok {
+		return nil, 0
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	resp = t.early[req]
+	delete(t.early, req)
+	return resp, t.earlyAt
+}
+
+// withCreated returns the response to a small read after a transaction's own writes, given its
+// response before them. It returns nil unless those writes have only created keys in the range.
+func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlog.Event) *pb.RangeResponse {
+	keys := keyspace.RangeOf(req.Key, req.RangeEnd)
+	own = slices.DeleteFunc(slices.Clone(own), func(e *mergedlog.Event) bool { return !keys.Contains(e.Kv.Key) })
+	if len(own) == 0 {
+		return before
+	}
+	replaces := func(e *mergedlog.Event) bool { return e.PrevKv != nil || e.Type != mvccpb.Event_PUT }
+	if !findsWaiter(req) || window(req) > 0 || slices.ContainsFunc(own, replaces) {
+		return nil
+	}
+	// The first key of the whole range is either the first old key, or a new key.
+	resp, err := selectPairs(req, []snapshotPart{{Kvs: before.Kvs, Count: before.Count, Tail: own}})
+	if err != nil {
+		return nil
+	}
+	resp.More = resp.More || before.More
+	return resp
+}
+
+// maxUnretainedAttempts is how often a read is attempted before it retains its ranges.
+const maxUnretainedAttempts = 2
+
+// serveRetaining is Serve for a read that chooses its own revision. If compactions are more
+// frequent than the round trips to a member, each attempt would be overtaken. So later attempts
+// retain the read set before they choose the revision.
+func (r *Reader) serveRetaining(ctx context.Context, set func() readSet, read func(*feed.Feed) error) error {
+	var t *Retention
+	defer func() { t.Release() }()
+	attempts := 0
+	return r.Serve(ctx, func(f *feed.Feed) error {
+		if attempts++; attempts > maxUnretainedAttempts && (t == nil || t.feed != f) {
+			t.Release()
+			t = &Retention{feed: f, kept: f.Retain(set().keys())}
+			waiting, done := syncutil.Until(ctx, r.cfg.Stopper.Context())
+			if err := done(f.OrEnd(t.kept.Wait(waiting))); err != nil {
+				return err
+			}
+		}
+		return read(f)
+	})
+}
