@@ -235,3 +235,26 @@ func TestDetectRestore(t *testing.T) {
 		})
 	}
 }
+
+func TestDiscardRestored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClockHarness(t, 1)
+		var held holdCounts
+		core, logged := observer.New(zap.ErrorLevel)
+		restores := 0
+		cfg := w.holder(nil, &held)
+		cfg.Logger = zap.New(core)
+		cfg.Restore = func(context.Context, []*pb.Compare) error {
+			restores++
+			return nil
+		}
+		c := w.openConfig(cfg)
+		takeUntil(t, c, func() bool { return held.acquired.Load() > 0 })
+		for range 2 { // The second call comes too late.
+			require.NoError(t, c.DiscardRestored(testContext(t), 1, "a lease is missing"))
+			require.EqualValues(t, 2, c.Epoch())
+			require.Equal(t, 2, restores)
+			require.Equal(t, 1, logged.FilterMessageSnippet("a lease is missing; was it restored").Len())
+		}
+	})
+}

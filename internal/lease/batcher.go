@@ -26,6 +26,8 @@ const (
 	// maxBatchTxns limits the transactions in one request. The coordinator's
 	// max-txn-ops is at least etcd's default.
 	maxBatchTxns = 128 - nestedTxnOps
+	// minCoordinatorOps is the lowest max-txn-ops that a coordinator may have.
+	minCoordinatorOps = 51
 	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its compares
 	// and the compares of its failure branch.
 	nestedTxnOps = 6

@@ -35,10 +35,18 @@ const holdersPerRead = 60
 
 // ReadHolders sets the Grant and the Value of each holder.
 func (l *Lessor) ReadHolders(ctx context.Context, holders []Holder) error {
-	return l.inEpoch(ctx, func(_ int64, guard []*pb.Compare) error {
-		return inParts(ctx, len(holders), holdersPerRead, func(ctx context.Context, from, to int) error {
+	return l.inEpoch(ctx, func(epoch int64, guard []*pb.Compare) error {
+		err := inParts(ctx, len(holders), holdersPerRead, func(ctx context.Context, from, to int) error {
 			return l.readHolders(ctx, guard, holders[from:to])
 		})
+		if err != nil {
+			return err
+		}
+		var missing []grant
+		for _, h := range holders {
+			missing = append(missing, l.cache.grantsBesides(grant{h.Lease, h.Grant})...)
+		}
+		return l.checkMissing(ctx, epoch, guard, missing)
 	})
 }
 

@@ -57,7 +57,7 @@ func Import(
 ) (map[int64]format.LeaseRecord, error) {
 	recs := make(map[int64]format.LeaseRecord, len(leases))
 	for _, l := range leases {
-		recs[l.ID] = format.LeaseRecord{Grant: newGrant(), TTL: l.TTL, Imported: true}
+		recs[l.ID] = format.LeaseRecord{Grant: newPlainGrant(), TTL: l.TTL, Imported: true}
 	}
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
@@ -138,7 +138,7 @@ func startTempTimers(
 		g.Go(func() error {
 			rest, err := syncutil.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
 				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{
-					ID:  newGrant(),
+					ID:  newPlainGrant(),
 					TTL: max(l.Remaining, min(l.TTL, minRemaining)),
 				})
 			})
@@ -174,6 +174,11 @@ func (l *Lessor) adoptSentinel(ctx context.Context, id int64, rec format.LeaseRe
 	if !l.mayUseTempTimer(rec) {
 		return nil
 	}
+	return l.moveSentinel(ctx, id, rec)
+}
+
+// moveSentinel is adoptSentinel, whether or not this process has moved the sentinel before.
+func (l *Lessor) moveSentinel(ctx context.Context, id int64, rec format.LeaseRecord) error {
 	key := sentinelKey(id)
 	for {
 		resp, err := l.sendBatched(ctx, l.serving.coordinator, &pb.TxnRequest{
@@ -193,6 +198,25 @@ func (l *Lessor) adoptSentinel(ctx context.Context, id int64, rec format.LeaseRe
 			return err
 		}
 	}
+}
+
+// adoptAgain repeats adoptSentinel for the sentinels that a rollback of the coordinator has
+// put back on their temporary timers, which no keep-alive renews.
+func (l *Lessor) adoptAgain(ctx context.Context, sentinels map[int64]sentinel) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxConcurrentGrants)
+	for id, s := range sentinels {
+		if !s.onTempTimer() || l.mayUseTempTimer(s.LeaseRecord) {
+			continue
+		}
+		g.Go(func() error {
+			if err := l.moveSentinel(ctx, id, s.LeaseRecord); !errors.Is(err, errGone) {
+				return err
+			}
+			return nil
+		})
+	}
+	return g.Wait()
 }
 
 // mayUseTempTimer reports whether a lease's sentinel may still be attached to a

@@ -79,11 +79,11 @@ func TestRecordsWrittenAfterRevokeAreRemoved(t *testing.T) {
 
 // confirmAll verifies that every live record has a sentinel.
 func (l *Lessor) confirmAll(w *leaseHarness) error {
-	live, err := l.liveRecords(w.t.Context())
+	all, err := l.allRecords(w.t.Context())
 	_, guard := w.EpochGuard()
-	for id, rec := range live {
-		if err == nil {
-			err = l.checkSentinel(w.t.Context(), guard, id, rec)
+	for id, recs := range all {
+		if err == nil && !recs[0].Dead {
+			err = l.checkSentinel(w.t.Context(), guard, id, recs[0])
 		}
 	}
 	return err

@@ -210,6 +210,7 @@ func (c *restoredClock) DetectRestore(context.Context) error {
 	return nil
 }
 
+// The grant has no receipt, so only the clock shows the restore.
 func TestALeaseOutlivesARestoreOfTheCoordinator(t *testing.T) {
 	for name, notice := range map[string]func(*testing.T, *Lessor){
 		"the reaper": func(_ *testing.T, l *Lessor) { l.Run() },
@@ -224,10 +225,9 @@ func TestALeaseOutlivesARestoreOfTheCoordinator(t *testing.T) {
 			restored := &restoredClock{rebuiltClock: rebuiltClock{Clock: w}}
 			l := w.open(nil, func(cfg *Config) { cfg.Clock = restored })
 			restored.rebuild = func() { require.NoError(t, l.Restore(t.Context(), nil)) }
-			saved := w.coordinator.Save()
-			granting(t, l)(7)
+			etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(newPlainGrant(), 3600).Encode())
 			w.attach(0, "k", 7)
-			w.coordinator.Restore(saved)
+			require.NoError(t, l.Load(t.Context(), 0))
 			notice(t, l)
 			time.Sleep(2 * reconcileInterval)
 			require.Equal(t, 1, w.sentinels(), name)

@@ -81,5 +81,5 @@ func (c Census) RecordOf(id int64) format.LeaseRecord {
 	if known, ok := c[id]; ok {
 		return known
 	}
-	return format.LeaseRecord{Grant: newGrant(), Dead: true}
+	return format.LeaseRecord{Grant: newPlainGrant(), Dead: true}
 }

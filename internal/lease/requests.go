@@ -10,6 +10,10 @@ func getOp(key, end []byte) *pb.RequestOp {
 	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end})
 }
 
+func countOp(key, end []byte) *pb.RequestOp {
+	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
+}
+
 func putOp(key, value []byte, lease int64) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: key, Value: value, Lease: lease})
 }

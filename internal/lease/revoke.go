@@ -104,6 +104,11 @@ func (r *revoker) attempt(ctx context.Context, epoch int64, guard []*pb.Compare)
 	if !exists && c.grant == 0 {
 		return l.clear(ctx, epoch, guard, c.id)
 	}
+	if c.grant == 0 { // After a rollback, the sentinel may belong to an earlier grant of the id.
+		if err := l.checkMissing(ctx, epoch, guard, l.cache.grantsBesides(grant{c.id, s.Grant})); err != nil {
+			return outcome{}, err
+		}
+	}
 	if r.search == nil {
 		if c.before == nil {
 			c.before = r.header(ctx)

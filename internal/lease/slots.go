@@ -5,7 +5,6 @@ import (
 	"errors"
 	"sync/atomic"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/semaphore"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -81,17 +80,11 @@ func (l *Lessor) isSmall(ctx context.Context, id int64) bool {
 func (l *Lessor) countKeys(ctx context.Context, id int64) (int64, error) {
 	var keys atomic.Int64
 	err := l.forAvailable(ctx, nil, func(ctx context.Context, i int) error {
-		resp, err := l.sendBatched(ctx, l.reaping.reads[i], request.Only(countEntries(id)))
+		resp, err := l.sendBatched(ctx, l.reaping.reads[i], request.Only(countOp(format.AttachedRange(id))))
 		if err == nil {
 			keys.Add(resp.Responses[0].GetResponseRange().GetCount())
 		}
 		return err
 	})
 	return keys.Load(), err
-}
-
-// countEntries returns an operation that counts a member's entries of a lease.
-func countEntries(id int64) *pb.RequestOp {
-	key, end := format.AttachedRange(id)
-	return request.Range(&pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true})
 }

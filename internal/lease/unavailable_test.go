@@ -104,7 +104,7 @@ func TestGrantWhileMemberIsUnavailable(t *testing.T) {
 		require.Nil(t, w.members[2].Get(string(format.LeaseKey(id))))
 
 		members[2].heal()
-		live, err := l.liveRecords(t.Context())
+		live, err := l.allRecords(t.Context())
 		require.NoError(t, err)
 		require.Contains(t, live, id, "a rebuild of the coordinator must find the lease")
 		dead, err := l.Dead(t.Context(), []int64{id}, []int{2})
