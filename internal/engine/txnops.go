@@ -8,8 +8,10 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
+	"github.com/metaetcd/metaetcd/internal/lease"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -35,7 +37,25 @@ func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) 
 	for _, i := range id.Missing {
 		missing = append(missing, id.Names[i])
 	}
-	return id, e.lowerTxnOps(ctx, missing)
+	var probes errgroup.Group
+	probes.Go(func() error { return e.lowerTxnOps(ctx, missing) })
+	probes.Go(func() error { return e.findCoordinatorOps(ctx) })
+	return id, probes.Wait()
+}
+
+// findCoordinatorOps sets coordinatorOps. If the coordinator does not respond, it assumes
+// the lowest limit that is allowed.
+func (e *Engine) findCoordinatorOps(ctx context.Context) error {
+	limit, known := e.coordinator().TxnOps(ctx, e.Process.timeout, lease.MaxCoordinatorOps)
+	if !known {
+		limit = lease.MinCoordinatorOps
+	}
+	if limit < lease.MinCoordinatorOps {
+		const problem = "the coordinator runs with --max-txn-ops %d; raise that to at least %d"
+		return &topology.Error{Kind: topology.ErrConfig, Got: fmt.Sprintf(problem, limit, lease.MinCoordinatorOps)}
+	}
+	e.coordinatorOps = limit
+	return nil
 }
 
 // lowerTxnOps lowers maxTxnOps to the limit of each member that is not in skip.

@@ -20,14 +20,19 @@ type txnBatcher = syncutil.Batcher[*pb.TxnRequest, *pb.TxnResponse]
 type txnCall = syncutil.Call[*pb.TxnRequest, *pb.TxnResponse]
 
 const (
+	// MinCoordinatorOps is the lowest --max-txn-ops that a coordinator may have. Import
+	// needs it.
+	MinCoordinatorOps = importBatchSize + 1
+	// MaxCoordinatorOps is etcd's default. A higher limit makes no difference.
+	MaxCoordinatorOps = 128
+)
+
+const (
 	// maxTxnsInFlight is the number of concurrent requests to one cluster. It
 	// is above 1 so that a request that hangs does not block all others.
 	maxTxnsInFlight = 2
-	// maxBatchTxns limits the transactions in one request. The coordinator's
-	// max-txn-ops is at least etcd's default.
+	// maxBatchTxns limits the transactions in one request.
 	maxBatchTxns = 128 - nestedTxnOps
-	// minCoordinatorOps is the lowest max-txn-ops that a coordinator may have.
-	minCoordinatorOps = 51
 	// nestedTxnOps is how much of max-txn-ops a nested transaction uses: its compares
 	// and the compares of its failure branch.
 	nestedTxnOps = 6
@@ -46,18 +51,18 @@ type queues struct {
 }
 
 func (l *Lessor) newQueues() (q queues) {
-	q.coordinator = l.newTxnBatcher("", func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
+	q.coordinator = l.newTxnBatcher("", l.cfg.CoordinatorOps, func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		return l.cfg.KV.Txn(ctx, req)
 	})
 	for _, m := range l.cfg.Members {
-		q.writes = append(q.writes, l.newTxnBatcher(m.Name, m.Txn))
+		q.writes = append(q.writes, l.newTxnBatcher(m.Name, l.cfg.MaxTxnOps, m.Txn))
 		q.reads = append(q.reads, l.newReadBatcher(m))
 	}
 	return q
 }
 
 func (l *Lessor) newTxnBatcher(
-	cluster string, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error),
+	cluster string, maxOps int, send func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error),
 ) *txnBatcher {
 	alone := func(ctx context.Context, req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := send(ctx, req)
@@ -70,7 +75,7 @@ func (l *Lessor) newTxnBatcher(
 		Stopper:     l.stopper,
 		Timeout:     requestTimeout,
 		MaxInFlight: maxTxnsInFlight,
-		MaxCalls:    max(min(maxBatchTxns, l.cfg.MaxTxnOps-nestedTxnOps), 1),
+		MaxCalls:    max(min(maxBatchTxns, maxOps-nestedTxnOps), 1),
 		SendOne:     alone,
 		SendBatch: func(ctx context.Context, reqs []*pb.TxnRequest) ([]*pb.TxnResponse, error) {
 			nested := make([]*pb.RequestOp, len(reqs))

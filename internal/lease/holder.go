@@ -29,14 +29,10 @@ func (h Holder) key() []byte {
 	return append(binary.BigEndian.AppendUint64([]byte(holderPrefix), uint64(h.Lease)), user[:16]...)
 }
 
-// holdersPerRead keeps a request of ReadHolders within etcd's default limit of
-// operations.
-const holdersPerRead = 60
-
 // ReadHolders sets the Grant and the Value of each holder.
 func (l *Lessor) ReadHolders(ctx context.Context, holders []Holder) error {
 	return l.inEpoch(ctx, func(epoch int64, guard []*pb.Compare) error {
-		err := inParts(ctx, len(holders), holdersPerRead, func(ctx context.Context, from, to int) error {
+		err := inParts(ctx, len(holders), l.cfg.CoordinatorOps/2, func(ctx context.Context, from, to int) error {
 			return l.readHolders(ctx, guard, holders[from:to])
 		})
 		if err != nil {

@@ -126,7 +126,7 @@ func (l *Lessor) checkMissing(ctx context.Context, epoch int64, guard []*pb.Comp
 		present, dead := l.cache.state(g)
 		return !present || dead || !getsReceipt(g.grant)
 	})
-	return inParts(ctx, len(missing), minCoordinatorOps, func(ctx context.Context, from, to int) error {
+	return inParts(ctx, len(missing), l.cfg.CoordinatorOps, func(ctx context.Context, from, to int) error {
 		req := &pb.TxnRequest{Compare: guard}
 		for _, g := range missing[from:to] {
 			req.Success = append(req.Success, getOp(receiptKey(g.grant), nil))
