@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -13,7 +12,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -79,8 +77,13 @@ func (s *site) clientOf(t *testing.T, member *metaetcdtest.Node) *clientv3.Clien
 	clusters, err := s.file(t).Connect(t.Context(), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = clusters.Close() })
-	members := clusters.Members
-	return members[slices.IndexFunc(members, func(m directory.Member) bool { return s.etcds[m.Name] == member })].Client
+	for _, m := range clusters.Members {
+		if s.etcds[m.Name] == member {
+			return m.Client
+		}
+	}
+	t.Fatal("the configuration file does not list the member")
+	return nil
 }
 
 // revisionOf returns a member's own revision.
