@@ -27,6 +27,10 @@ segments: 0
 config:
   auto-compaction-retention: 1h
 
+# For external etcd clusters with authentication: the user, and a Secret whose key
+# `password` has its password.
+login: {user: "", secret: ""}
+
 # The servers of each etcd cluster.
 etcd:
   servers: 3

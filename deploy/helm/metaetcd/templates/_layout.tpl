@@ -99,11 +99,26 @@ never had. Once all those members are gone, the wanted layout takes its place.
 {{- toJson $limits }}
 {{- end }}
 
+{{/* The keys of the file with which processes log in to external etcd clusters. */}}
+{{- define "metaetcd.login" -}}
+{{- $login := .Values.login }}
+{{- $keys := dict }}
+{{- if or $login.user $login.secret }}
+  {{- if or (not $login.user) (not $login.secret) (contains ":" ($login.user | default "")) }}
+    {{- fail "login: give a name without a colon as user, and the Secret with its password as secret" }}
+  {{- end }}
+  {{- if not (hasKey .Values.coordinator "endpoints") }}{{ fail "login: only external etcd clusters have passwords" }}{{ end }}
+  {{- $keys = dict "user" $login.user "password-file" "/pki/login/password" }}
+{{- end }}
+{{- toJson $keys }}
+{{- end }}
+
 {{/* Takes the root and a layout, and renders a configuration file. Clusters that the layout lacks are its spares. */}}
 {{- define "metaetcd.file" -}}
 {{- $root := first . }}
 {{- $file := merge (last . | fromJson) (include "metaetcd.limits" $root | fromJson) (deepCopy $root.Values.config) }}
 {{- $_ := merge $file (dict "cacert" "/pki/clusters/ca.crt" "cert" "/pki/clusters/tls.crt" "key" "/pki/clusters/tls.key") }}
+{{- $_ = merge $file (include "metaetcd.login" $root | fromJson) }}
 {{- range $cluster := (include "metaetcd.clusters" $root | fromJson).all }}
   {{- $entry := pick $cluster "name" "endpoints" }}
   {{- $listed := eq $cluster.name "coordinator" }}

@@ -102,16 +102,26 @@ readinessProbe:
 {{- define "metaetcd.mounts" -}}
 - {name: config, mountPath: /etc/metaetcd, readOnly: true}
 - {name: clusters, mountPath: /pki/clusters, readOnly: true}
+{{- if .Values.login.secret }}
+- {name: login, mountPath: /pki/login, readOnly: true}
+{{- end }}
 {{- end }}
 
 {{- define "metaetcd.volumes" -}}
 - {name: config, configMap: {name: {{ include "metaetcd.name" . }}}}
 - {name: clusters, secret: {secretName: {{ include "metaetcd.secret" (list . "clusters") | quote }}, defaultMode: 288}}
+{{- with .Values.login.secret }}
+- {name: login, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+{{- end }}
 {{- end }}
 
 {{/* Renders a map as arguments. JSON keeps large numbers whole. */}}
 {{- define "metaetcd.flags" -}}
 {{- range $name, $value := . }}
+{{- /* The schema's error would quote the password. */}}
+{{- if and (eq $name "user") (contains ":" (toString $value)) }}
+  {{- fail "flags: user has a password, which the pod's arguments would show: set login.user and login.secret" }}
+{{- end }}
 - {{ printf "--%s=%s" $name (ternary (toString $value) (toJson $value) (kindIs "string" $value)) | quote }}
 {{- end }}
 {{- end }}

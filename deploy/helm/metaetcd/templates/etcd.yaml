@@ -78,7 +78,7 @@ spec:
             - {name: metrics, containerPort: 2381}
           {{- include "metaetcd.probes" . | nindent 10 }}
           volumeMounts:
-            {{- include "metaetcd.mounts" . | nindent 12 }}
+            {{- include "metaetcd.mounts" $ | nindent 12 }}
             - {name: data, mountPath: /var/lib/metaetcd}
             - {name: tmp, mountPath: /tmp}
       volumes:
