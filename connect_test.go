@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/metaetcd/metaetcd"
 )
@@ -243,7 +244,9 @@ func TestLogsShowNoPassword(t *testing.T) {
 	require.NoError(t, err)
 	for _, value := range []any{
 		cfg, *cfg, cfg.Credentials, &cfg.Credentials, cfg.Members[0], &cfg.Members[0], fmt.Sprint(cfg.Members),
-		metaetcd.Credentials{Username: "bob:secret"},
+		cfg.Members, &cfg.Members, map[string]metaetcd.Credentials{"ash": cfg.Credentials}, struct{ Login metaetcd.Credentials }{cfg.Credentials},
+		metaetcd.Credentials{Username: "bob:secret"}, []metaetcd.Credentials{{Username: "bob:secret"}},
+		[]metaetcd.Credentials{{Username: "bob", TLS: &tls.Config{Certificates: []tls.Certificate{{PrivateKey: "secret"}}}}},
 		[]metaetcd.Member{{Name: "bob", Client: &clientv3.Client{Password: "secret"}}},
 	} {
 		var out bytes.Buffer
@@ -259,19 +262,26 @@ func TestLogsShowNoPassword(t *testing.T) {
 	}
 }
 
-func TestStoredConfigurationKeepsItsPasswords(t *testing.T) {
-	cfg, err := metaetcd.ParseConfig([]byte(withPasswords))
-	require.NoError(t, err)
-	type own struct {
-		metaetcd.Credentials
-		Members []metaetcd.ClusterConfig
+func TestEncodersOmitOnlyThePassword(t *testing.T) {
+	for name, codec := range map[string]struct {
+		marshal   func(any) ([]byte, error)
+		unmarshal func([]byte, any) error
+		given     string
+	}{
+		"JSON": {json.Marshal, json.Unmarshal, `[{"Name": "ash", "Endpoints": ["a:1"], "Credentials": {"CAFile": "ca", "Username": "bob", "Password": "secret"}}]`},
+		"YAML": {yaml.Marshal, yaml.Unmarshal, `[{name: ash, endpoints: ["a:1"], credentials: {cafile: ca, username: bob, password: secret}}]`},
+	} {
+		var members, stored []metaetcd.ClusterConfig
+		require.NoError(t, codec.unmarshal([]byte(codec.given), &members), name)
+		require.Equal(t, metaetcd.Credentials{CAFile: "ca", Username: "bob", Password: "secret"}, members[0].Credentials, name)
+
+		text, err := codec.marshal(members)
+		require.NoError(t, err, name)
+		require.NotContains(t, string(text), "secret", name)
+		require.NoError(t, codec.unmarshal(text, &stored), name)
+		members[0].Credentials.Password = ""
+		require.Equal(t, members, stored, name)
 	}
-	want := own{cfg.Credentials, cfg.Members}
-	text, err := json.Marshal(want) //nolint:staticcheck // TLS has functions, but is nil
-	require.NoError(t, err)
-	var got own
-	require.NoError(t, json.Unmarshal(text, &got))
-	require.Equal(t, want, got)
 }
 
 func mustReadConfig(t *testing.T, file string) *metaetcd.ConnConfig {

@@ -2,9 +2,11 @@ package metaetcd_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"sync/atomic"
 
+	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc"
 
 	"github.com/metaetcd/metaetcd"
@@ -49,6 +51,25 @@ func ExampleConnectConfig() {
 	defer c.Close()
 	fmt.Println("intercepted:", requests.Load() > 0)
 	// Output: intercepted: true
+}
+
+func ExampleCredentials_MarshalJSON() {
+	text, _ := json.Marshal([]metaetcd.Credentials{{Username: "app", Password: "secret"}})
+	fmt.Println(string(text))
+	// Output: [{"CAFile":"","CertFile":"","KeyFile":"","TLS":null,"Username":"app","PasswordFile":"","Password":""}]
+}
+
+func ExampleCredentials_MarshalYAML() {
+	text, _ := yaml.Marshal(metaetcd.Credentials{Username: "app", Password: "secret"})
+	fmt.Print(string(text))
+	// Output:
+	// cafile: ""
+	// certfile: ""
+	// keyfile: ""
+	// tls: null
+	// username: app
+	// passwordfile: ""
+	// password: ""
 }
 
 func ExampleCredentials_String() {
