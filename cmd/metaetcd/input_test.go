@@ -114,7 +114,7 @@ func TestConfigurationErrors(t *testing.T) {
 }
 
 func TestCertificatesImplyHTTPS(t *testing.T) {
-	c := configfile.Cluster{Endpoints: []string{"a:1, http://b:2"}}
+	c := configfile.Cluster{Endpoints: []string{"a:1, http://localhost:2"}}
 	require.NoError(t, c.Resolve(configfile.Credentials{CACert: makeCertificates(t, t.TempDir()).ca}))
-	require.Equal(t, []string{"https://a:1", "http://b:2"}, c.Endpoints)
+	require.Equal(t, []string{"https://a:1", "http://localhost:2"}, c.Endpoints)
 }

@@ -38,7 +38,7 @@ func (s *Source) parsePrefixes() error {
 		if p.File() == "" {
 			// --etcd-servers-overrides has semicolons.
 			p.cluster.Endpoints = []string{strings.ReplaceAll(from, ";", ",")}
-			if err := p.cluster.Resolve(s.cluster.Credentials); err != nil {
+			if err := p.cluster.ResolveOutside(s.cluster.Credentials); err != nil {
 				return cli.Usagef("%s: %w", p.flag, err)
 			}
 		}

@@ -82,7 +82,7 @@ func (s *Source) Check() error {
 			return cli.Usagef("--from takes one snapshot: name each other source with --from-prefix PREFIX=FILE")
 		}
 		s.cluster = configfile.Cluster{Endpoints: s.from}
-		if err := s.cluster.Resolve(given); err != nil {
+		if err := s.cluster.ResolveOutside(given); err != nil {
 			return cli.Usagef("--from: %w", err)
 		}
 	}
