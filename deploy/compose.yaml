@@ -92,7 +92,6 @@ services:
       - --cacert=/pki/clusters/ca.crt
       - --cert=/pki/clusters/tls.crt
       - --key=/pki/clusters/tls.key
-      - --space-reserve=10 # puts stop at 90% of a member's quota, so that deletes keep working
       - --auto-compaction-retention=1h
       - --listen-client-urls=https://0.0.0.0:2379
       - --advertise-client-urls=https://localhost:2379

@@ -109,23 +109,6 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-// Neither setting is on by default. The files for Kubernetes leave compaction to it.
-func TestShippedFilesReserveSpaceAndCompact(t *testing.T) {
-	for name, compacts := range map[string]bool{
-		"systemd/three-hosts.yaml":  true,
-		"systemd/metaetcd.yaml":     true,
-		"kubeadm/metaetcd.yaml":     false,
-		"kubernetes/3-members.yaml": false,
-		"kubernetes/5-members.yaml": false,
-	} {
-		text, err := os.ReadFile(filepath.Join(deployment, name))
-		require.NoError(t, err)
-		require.Contains(t, string(text), "\nspace-reserve: 10\n", name)
-		require.Equal(t, compacts, strings.Contains(string(text), "\nauto-compaction-retention: 1h\n"), name)
-	}
-	require.Subset(t, services(t)["metaetcd"].Command, []string{"--space-reserve=10", "--auto-compaction-retention=1h"})
-}
-
 // TestDeployment starts the services of compose.yaml in this process, and a
 // second metaetcd with the configuration file for systemd. metaetcd must accept
 // only user certificates, and the etcd clusters only metaetcd's.

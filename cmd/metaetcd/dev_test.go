@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
+	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
@@ -97,7 +98,7 @@ func TestDevKeepsAReserveOnTopOfTheQuota(t *testing.T) {
 	for percent, flags := range map[int][]string{10: nil, 0: {"--space-reserve=0"}} {
 		file := filepath.Join(t.TempDir(), "metaetcd.yaml")
 		running := startServing(t, append([]string{"dev", anyPort, "--members=1", "--write-config=" + file}, flags...)...)
-		c, err := metaetcd.Connect(bounded(t), file, func(cfg *metaetcd.Config) { require.Equal(t, percent, cfg.SpaceReserve) })
+		c, err := metaetcd.Connect(bounded(t), file, func(cfg *metaetcd.Config) { require.Equal(t, percent, settings.ReservePercent(cfg.SpaceReserve)) })
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
 		var s status.Status

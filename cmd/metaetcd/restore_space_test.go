@@ -42,7 +42,7 @@ func drawFilling(random *rand.Rand) filling {
 	}
 }
 
-// tightCluster has a reserve of 10%, and all keys on member-0.
+// tightCluster has small quotas, and all keys on member-0.
 type tightCluster struct {
 	*metaetcdtest.Cluster
 	t     *testing.T
@@ -62,7 +62,7 @@ func newTightCluster(t *testing.T) *tightCluster {
 
 func (c *tightCluster) call(args ...string) outcome {
 	file := filepath.Join(c.t.TempDir(), "metaetcd.yaml")
-	require.NoError(c.t, os.WriteFile(file, []byte("placement: [{prefix: /, members: [member-0]}]\nspace-reserve: 10"), 0o600))
+	require.NoError(c.t, os.WriteFile(file, []byte("placement: [{prefix: /, members: [member-0]}]"), 0o600))
 	return call(c.t, slices.Concat(args, flagsOf(c.Cluster), []string{"--config", file})...)
 }
 
@@ -79,7 +79,7 @@ func (c *tightCluster) percentUsed(member *clientv3.Client) int64 {
 }
 
 func (c *tightCluster) fill(f filling, random *rand.Rand) (keys int) {
-	ctx, client, member := c.t.Context(), c.Client(c.t), c.Members[0].Client(c.t)
+	ctx, client, member := c.t.Context(), clientWithoutReserve(c.t, c.Cluster), c.Members[0].Client(c.t)
 	defer client.Close()
 	var options [2][]clientv3.OpOption
 	if f.leased {

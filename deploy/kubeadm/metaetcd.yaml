@@ -10,8 +10,6 @@ key: /etc/metaetcd/pki/clusters.pem
 
 # HTTP on etcd's client ports slows gRPC. Probes and scrapes use the node's port.
 etcd-grpc-only: true
-# Puts stop at 90% of a member's quota, so that deletes keep working.
-space-reserve: 10
 
 placement:
   - {prefix: /registry/, members: [@FIRST@]}

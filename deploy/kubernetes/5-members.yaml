@@ -18,9 +18,6 @@ cacert: /etc/metaetcd/pki/metaetcd/clusters/ca.crt
 cert: /etc/metaetcd/pki/metaetcd/clusters/tls.crt
 key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
 
-# Puts stop at 90% of a member's quota, so that deletes keep working.
-space-reserve: 10
-
 placement:
   # Nodes (minions), the API servers' addresses (masterleases) and every other
   # resource without a rule below. The key that records compactions is the only

@@ -12,8 +12,6 @@ cacert: /etc/metaetcd/pki/metaetcd/clusters/ca.crt
 cert: /etc/metaetcd/pki/metaetcd/clusters/tls.crt
 key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
 
-# Puts stop at 90% of a member's quota, so that deletes keep working.
-space-reserve: 10
 # Keep an hour of history. That changes nothing for kube-apiserver, which compacts
 # sooner by itself. See docs/operations/compact.md.
 auto-compaction-retention: 1h

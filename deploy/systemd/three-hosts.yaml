@@ -15,8 +15,6 @@ key: pki/clusters.pem
 
 # HTTP on etcd's client ports slows gRPC. Probes and scrapes use the node's port.
 etcd-grpc-only: true
-# Puts stop at 90% of a member's quota, so that deletes keep working.
-space-reserve: 10
 # Keep an hour of history. That changes nothing for kube-apiserver, which compacts
 # sooner by itself. See docs/operations/compact.md.
 auto-compaction-retention: 1h

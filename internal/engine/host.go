@@ -24,7 +24,7 @@ func (p *Process) NewMover() *reshard.Mover {
 	return &reshard.Mover{
 		Host:         host{p},
 		Logger:       p.logger,
-		SpaceReserve: p.cfg.SpaceReserve,
+		SpaceReserve: p.reservePercent(),
 		OnWritten:    p.Metrics.Copied,
 		OnFreeze:     p.Metrics.Freeze,
 	}
@@ -126,7 +126,7 @@ func (p *Process) newRegistration() *registry.Registration {
 		e := p.Now()
 		_, guard := e.Clock.EpochGuard()
 		return registry.Coordinator{KV: e.coordinator().KV(), Lease: e.coordinator().Lease(), Guard: guard}
-	}, registry.Space{Reserve: p.cfg.SpaceReserve, AutoCompacts: p.cfg.AutoCompaction != settings.AutoCompaction{}})
+	}, registry.Space{Reserve: p.reservePercent(), AutoCompacts: p.cfg.AutoCompaction != settings.AutoCompaction{}})
 }
 
 // announce registers the engine's version in the background, once the watchers

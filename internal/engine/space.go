@@ -10,14 +10,17 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// newReserve measures a member's space until stopper stops. It returns nil if no reserve
-// is set.
+// reservePercent returns the space reserve, which is 0 if it is turned off.
+func (p *Process) reservePercent() int { return max(p.cfg.SpaceReserve, 0) }
+
+// newReserve measures a member's space until stopper stops. It returns nil if the
+// reserve is turned off.
 func (p *Process) newReserve(conn *directory.Conn, stopper *syncutil.Stopper) *member.Reserve {
-	if p.cfg.SpaceReserve == 0 {
+	if p.reservePercent() == 0 {
 		return nil
 	}
 	return member.NewReserve(member.ReserveConfig{
-		Percent: p.cfg.SpaceReserve,
+		Percent: p.reservePercent(),
 		Survey:  conn.Survey,
 		Leases:  conn.Lease(),
 		Stopper: stopper,

@@ -1,8 +1,6 @@
 package lease
 
 import (
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
@@ -11,7 +9,7 @@ import (
 // record of a new lease. Every member gets one, so leaked leases would fill them all.
 func checkReserve(m *member.Member) error {
 	if level, _ := m.Reserve.Level(); level >= member.SpaceForSmallUpdates {
-		return wire.WithMember(m.Name, rpctypes.ErrGRPCNoSpace)
+		return wire.WithMember(m.Name, wire.ErrInReserve)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ type Values struct {
 	Placement topology.Spec // the slots, the sharding and the rules
 
 	AutoCompaction   AutoCompaction
-	SpaceReserve     int
+	SpaceReserve     int // see ReservePercent
 	MaxTxnOps        int
 	MemberTxnOps     int
 	MemberTimeout    time.Duration

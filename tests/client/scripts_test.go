@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 )
 
 // An operator's script finds a full store, frees space and disarms the alarm, with the IDs
@@ -22,7 +22,8 @@ func TestScriptsRecoverFromNoSpace(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
 	cluster := newCluster(t, 3, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.QuotaBackendBytes = 2 << 20 }))
-	cli, other := cluster.Client(t).NewEtcdClient(), cluster.Client(t).NewEtcdClient()
+	cli := clienttest.WithoutReserve(t, cluster.Config()).NewEtcdClient()
+	other := clienttest.WithoutReserve(t, cluster.Config()).NewEtcdClient()
 	ctx := within(t, waitTimeout)
 	key, full := keyOn(t, cluster, 1, "hot"), cluster.Members[1]
 	var rev int64

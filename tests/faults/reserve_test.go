@@ -216,10 +216,10 @@ func (r *runaway) readWhileAllAreFull() {
 
 func TestAllMembersFillUp(t *testing.T) {
 	tier.Set(t, tier.CI)
-	newRunaway(t, 3, 2<<20, 0).readWhileAllAreFull()
+	newRunaway(t, 3, 2<<20, metaetcd.NoSpaceReserve).readWhileAllAreFull()
 }
 
 func TestAllMembersFillUpAsDeployed(t *testing.T) {
 	tier.Set(t, tier.Long)
-	newRunaway(t, 3, 8<<20, 0, deployed()...).degrade().readWhileAllAreFull()
+	newRunaway(t, 3, 8<<20, metaetcd.NoSpaceReserve, deployed()...).degrade().readWhileAllAreFull()
 }

@@ -10,16 +10,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/zap"
-
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
+	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
 	"github.com/metaetcd/metaetcd/tests/internal/phase"
 	"github.com/metaetcd/metaetcd/tests/internal/workload"
 )
@@ -110,8 +110,8 @@ func TestOutOfSpace(t *testing.T) {
 			cfg.QuotaBackendBytes = quota.Load()
 		}
 	}))
-	// This client has no reserve, which would keep the member from filling up.
-	running, member, group := b.cluster.Client(t), b.cluster.Members[0].DirectClient(t), b.groups[0][0]
+	running := clienttest.WithoutReserve(t, b.cluster.Config())
+	member, group := b.cluster.Members[0].DirectClient(t), b.groups[0][0]
 	key := func(i int) string { return fmt.Sprint(group, "k", i) }
 	value := strings.Repeat("v", 256<<10)
 	fill := func(keys int) (last int64) {
@@ -141,7 +141,7 @@ func TestOutOfSpace(t *testing.T) {
 	require.NoError(t, err)
 	_, err = running.Delete(requestContext(t), key(0))
 	require.ErrorIs(t, err, rpctypes.ErrNoSpace)
-	starting := b.cluster.Client(t)
+	starting := clienttest.WithoutReserve(t, b.cluster.Config())
 	runbook(starting, last)
 	for _, cli := range []*metaetcd.Client{running, starting} {
 		resp, err := cli.Get(requestContext(t), group, clientv3.WithPrefix(), clientv3.WithRev(last), clientv3.WithKeysOnly())

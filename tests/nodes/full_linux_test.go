@@ -36,7 +36,7 @@ func withQuota(file string, bytes int, members ...string) string {
 // unprotected returns an edit of the shipped file that lets some members reach a small quota.
 func unprotected(members ...string) func(string) string {
 	return func(file string) string {
-		return withQuota(regexp.MustCompile(`(?m)^space-reserve:.*\n`).ReplaceAllString(file, ""), smallQuota, members...)
+		return withQuota("space-reserve: 0\n"+file, smallQuota, members...)
 	}
 }
 

@@ -80,7 +80,7 @@ func (s *scenario) coordinator() int { return len(s.sites) - 1 }
 func drawScenario(random *rand.Rand) scenario {
 	s := scenario{
 		endpoints:    seed.OneOf(random, 1, 3, 3),
-		reserve:      seed.OneOf(random, 0, 10),
+		reserve:      seed.OneOf(random, metaetcd.NoSpaceReserve, 10),
 		betweenZones: seed.OneOf[time.Duration](random, 200, 500) * time.Millisecond,
 		burst:        seed.OneOf(random, 0, 0, 1, 1, 3),
 	}
@@ -185,7 +185,7 @@ func (s *scenario) clusterName(i int) string {
 
 func (s *scenario) describe() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, s.reserve, s.burst, s.betweenZones)
+	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, max(s.reserve, 0), s.burst, s.betweenZones)
 	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late; %s\n", s.compacted, s.reader, s.late, s.password)
 	for p, at := range s.hosts {
 		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)

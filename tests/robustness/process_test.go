@@ -37,7 +37,6 @@ func serve(ctx context.Context, config []byte) (string, func() error, error) {
 	}
 	metrics, steps := prometheus.NewRegistry(), &stepper{}
 	c.Servers.Metrics = metrics
-	c.Servers.SpaceReserve = 10 // as shipped; the traffic compacts
 	c.Servers.Options = []grpc.DialOption{grpc.WithChainUnaryInterceptor(steps.intercept)}
 	side, err := c.Servers.Open(ctx)
 	if err != nil {

@@ -56,7 +56,8 @@ func (f flows) spaceOn(name string) int64 {
 func (s space) check(flows flows) error {
 	for _, name := range slices.Sorted(maps.Keys(s)) {
 		if needs := flows.spaceOn(name); needs > s[name] {
-			return fmt.Errorf("%w: its copies need about %d bytes, and %d are free: raise its --quota-backend-bytes, or give it fewer keys",
+			return fmt.Errorf("%w: its copies need about %d bytes, and %d are free: "+
+				"raise its --quota-backend-bytes, give it fewer keys, or lower space-reserve",
 				wire.WithMember(name, rpctypes.ErrGRPCNoSpace), needs, max(s[name], 0))
 		}
 	}
@@ -79,7 +80,7 @@ func (w *writer) takeCredit(ctx context.Context, edits []edit) (end func(), err 
 		return nil, err
 	}
 	if !charged {
-		return nil, fmt.Errorf("%w: it is down to its space reserve: free space or raise its --quota-backend-bytes, "+
+		return nil, fmt.Errorf("%w: it is down to its space reserve: free space, raise its --quota-backend-bytes or lower space-reserve, "+
 			"and start the move again, or abort it", wire.WithMember(w.Name, rpctypes.ErrGRPCNoSpace))
 	}
 	return func() { w.reserve.End(size) }, nil

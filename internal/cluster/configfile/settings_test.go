@@ -66,8 +66,12 @@ func TestSpaceReserveIsAPercentage(t *testing.T) {
 	for _, text := range []string{"-1", "51", "10%", "0.1"} {
 		require.ErrorContains(t, f.Set("space-reserve", text), "from 0 to 50", text)
 	}
-	for _, text := range []string{"0", "50"} {
+	for text, want := range map[string]int{"": 10, "0": 0, "50": 50} {
 		require.NoError(t, f.Set("space-reserve", text))
+		values, err := f.Settings()
+		require.NoError(t, err)
+		require.NoError(t, values.Complete())
+		require.Equal(t, want, settings.ReservePercent(values.SpaceReserve), text)
 	}
 }
 

@@ -150,7 +150,7 @@ func (r *Reserve) run(ctx context.Context) {
 		case <-time.After(measureInterval - sizeLag):
 			if reading.level != SpaceAvailable {
 				r.cfg.Stopper.Spawn(func() { r.refreshSizes(ctx) })
-			} else if reading.known {
+			} else {
 				r.rest(ctx)
 			}
 		case <-ctx.Done():
@@ -247,7 +247,8 @@ func (r *Reserve) logChange(before, now spaceReading) {
 	r.unknown.End()
 	switch {
 	case now.level > before.level:
-		log.Warn("a member is down to its space reserve, so puts are refused; delete keys, and then a compaction or "+runbook.Reclaim,
+		log.Warn("a member is down to its space reserve, so puts are refused; raise its quota, lower space-reserve, "+
+			"or delete keys, and then a compaction or "+runbook.Reclaim,
 			zap.Int("space_level", int(now.level)), runbook.MemberFull.Field())
 	case now.level == SpaceAvailable && before.level != SpaceAvailable:
 		log.Info("a member has space for all puts again")

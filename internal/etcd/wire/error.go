@@ -53,6 +53,10 @@ func (e *Error) Error() string {
 	if status.Code(e.Err) == codes.PermissionDenied {
 		text += " (the user that its client logs in with needs readwrite on all keys, those that begin with byte 0 included; to compact, the role root)"
 	}
+	if errors.Is(e.Err, ErrInReserve) {
+		text += " (only its space reserve is left: delete keys and compact, raise its --quota-backend-bytes, " +
+			"or lower space-reserve, which is Config.SpaceReserve in Go)"
+	}
 	return text
 }
 

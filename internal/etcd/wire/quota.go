@@ -4,6 +4,8 @@ import (
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/status"
 )
 
 // defaultQuota is etcd's quota without --quota-backend-bytes.
@@ -18,3 +20,15 @@ func Quota(st *pb.StatusResponse) int64 {
 	}
 	return st.GetDbSizeQuota()
 }
+
+// ErrInReserve is etcd's ErrGRPCNoSpace from a member that has only its space reserve
+// left. Clients get the same status. The text of an [Error] adds what to do.
+var ErrInReserve error = inReserveError{}
+
+type inReserveError struct{}
+
+func (inReserveError) Error() string { return rpctypes.ErrGRPCNoSpace.Error() }
+func (inReserveError) Unwrap() error { return rpctypes.ErrGRPCNoSpace }
+
+// GRPCStatus implements the interface that package status looks for.
+func (inReserveError) GRPCStatus() *status.Status { return status.Convert(rpctypes.ErrGRPCNoSpace) }

@@ -9,7 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -157,7 +156,7 @@ func (w *Writer) checkPuts(
 	ctx context.Context, m *member.Member, puts []*pb.PutRequest, level member.SpaceLevel,
 ) (size int64, err error) {
 	if level == member.SpaceForDeletes {
-		return 0, wire.WithMember(m.Name, rpctypes.ErrGRPCNoSpace)
+		return 0, wire.WithMember(m.Name, wire.ErrInReserve)
 	}
 	old := make([]*mvccpb.KeyValue, len(puts))
 	if level != member.SpaceAvailable || slices.ContainsFunc(puts, (*pb.PutRequest).GetIgnoreValue) {
@@ -171,7 +170,7 @@ func (w *Writer) checkPuts(
 			length = len(old[i].GetValue())
 		}
 		if !allowedAt(level, old[i], length) {
-			return 0, wire.WithMember(m.Name, rpctypes.ErrGRPCNoSpace)
+			return 0, wire.WithMember(m.Name, wire.ErrInReserve)
 		}
 		size += int64(2*len(put.Key) + length + putOverhead)
 	}

@@ -149,9 +149,6 @@ func (s *site) startEmpty(members int, rules []metaetcd.Rule, group func(name st
 // added member from the topology.
 func (s *site) target() rig.Target {
 	t := rig.Target{Coordinator: s.Etcds[coordinator].endpoints(), Placement: s.Rules, TLS: s.tls}
-	if s.deployed {
-		t.SpaceReserve = 10 // as shipped
-	}
 	for _, name := range slices.Sorted(maps.Keys(s.Etcds)) {
 		if name != coordinator && name != addedMember {
 			t.Members = append(t.Members, rig.Address{Name: name, Endpoint: s.Etcds[name].endpoints()})
@@ -174,7 +171,6 @@ func (s *site) writeConfig() (string, error) {
 		text = fmt.Appendf(text, "  - {prefix: %s, members: [%s], segments: %d}\n", r.Prefix, strings.Join(r.Members, ", "), r.Segments)
 	}
 	if s.deployed {
-		text = fmt.Appendf(text, "space-reserve: %d\n", t.SpaceReserve)
 		text = fmt.Appendf(text, "cacert: %[1]q\ncert: %[1]q\nkey: %[2]q\n", s.certificate.Cert, s.certificate.Key)
 	}
 	path := s.path("metaetcd.yaml")

@@ -58,7 +58,7 @@ func parse(args []string) (*options, error) {
 	fs.IntVar(&o.keys, "keys", 480_000, "number of keys, whose mean size is 4.2 kB")
 	fs.IntVar(&o.perRequest, "keys-per-request", 1, "let the step load write up to this many keys in one transaction, which is faster")
 	fs.IntVar(&o.members, "members", 3, "number of members at first; each has a quota of 8 GiB")
-	fs.BoolVar(&o.deployed, "deployed", false, "use TLS, three servers per cluster and the shipped space reserve")
+	fs.BoolVar(&o.deployed, "deployed", false, "use TLS, and three servers per cluster")
 	fs.DurationVar(&o.compaction, "compaction", 5*time.Minute, "time between compactions")
 	fs.StringVar(&o.binary, "metaetcd", "", "the command (default: build it)")
 	fs.StringVar(&o.dir, "dir", os.TempDir(), "where the data goes without -state: a disk")

@@ -22,7 +22,6 @@ const hungPrefix = "/hung/"
 
 // configFile has the shipped reserve, and compacts soon enough to do so during a run.
 const configFile = `
-space-reserve: 10
 auto-compaction-retention: 3s
 coordinator: {endpoints: ["http://%s"]}
 members:

@@ -40,10 +40,20 @@ func Ring[M interface{ Name() string }](t testing.TB, members []M, slots int, po
 	return r
 }
 
-// AsShipped adds the settings of the files in deploy. No test lasts until their first
+// AsShipped adds the compaction of the files in deploy. No test lasts until their first
 // compaction, so package workload compacts too.
 func AsShipped(cfg metaetcd.Config) metaetcd.Config {
-	cfg.SpaceReserve = 10
 	cfg.AutoCompaction = metaetcd.AutoCompaction{Period: time.Hour}
 	return cfg
+}
+
+// WithoutReserve opens a client that can fill a member up to etcd's alarm. It is closed
+// when the test ends.
+func WithoutReserve(t testing.TB, cfg metaetcd.Config) *metaetcd.Client {
+	t.Helper()
+	cfg.SpaceReserve = metaetcd.NoSpaceReserve
+	client, err := metaetcd.New(t.Context(), cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+	return client
 }

@@ -25,13 +25,12 @@ type Address struct{ Name, Endpoint string }
 
 // Target is what a benchmark talks to: one plain etcd, or a meta cluster.
 type Target struct {
-	Members      []Address
-	Coordinator  string // its endpoint; empty: the only member is a plain etcd
-	MaxTxnOps    uint   // of the members; 0: etcd's default
-	Sharding     metaetcd.Sharding
-	Placement    []metaetcd.Rule
-	LogBytes     int64 // of the meta cluster's client; 0: the default
-	SpaceReserve int   // of the meta cluster's client
+	Members     []Address
+	Coordinator string // its endpoint; empty: the only member is a plain etcd
+	MaxTxnOps   uint   // of the members; 0: etcd's default
+	Sharding    metaetcd.Sharding
+	Placement   []metaetcd.Rule
+	LogBytes    int64 // of the meta cluster's client; 0: the default
 	// DefaultWindows lets gRPC size the clients' flow-control windows, as clientv3 does.
 	DefaultWindows bool
 
@@ -71,7 +70,6 @@ func (t Target) Open(ctx context.Context) (_ *Side, err error) {
 		return s, nil
 	}
 	cfg := metaetcd.Config{MemberTxnOps: int(t.MaxTxnOps), Sharding: t.Sharding, Placement: t.Placement, Metrics: t.Metrics, LogBytes: t.LogBytes}
-	cfg.SpaceReserve = t.SpaceReserve
 	engine.Tune(&cfg, mode.Tuning())
 	cfg.Dial = func(_ context.Context, m metaetcd.MemberInfo) (*clientv3.Client, error) {
 		return clientv3.New(t.clientConfig(m.Endpoints))

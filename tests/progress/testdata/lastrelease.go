@@ -11,7 +11,7 @@ import (
 
 func init() {
 	NewOfLastRelease = func(ctx context.Context, cfg metaetcd.Config) (Library, error) {
-		old := lastrelease.Config{Coordinator: cfg.Coordinator, SpaceReserve: cfg.SpaceReserve, Logger: cfg.Logger}
+		old := lastrelease.Config{Coordinator: cfg.Coordinator, SpaceReserve: max(cfg.SpaceReserve, 0), Logger: cfg.Logger}
 		for _, m := range cfg.Members {
 			old.Members = append(old.Members, lastrelease.Member{Name: m.Name, Client: m.Client})
 		}

@@ -126,7 +126,6 @@ const (
 	CheckDisk   Action = "check the disk"
 	CommitLess  Action = "commit less often"
 	Override    Action = "override"
-	Reserve     Action = "reserve space"
 	Import      Action = "import"
 	Reshard     Action = "reshard"
 )

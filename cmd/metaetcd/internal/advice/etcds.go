@@ -97,8 +97,7 @@ func (m model) split(a *Advice) bool {
 	a.Verdict = fmt.Sprintf("use metaetcd with %d members: %s", len(p.usage), m.whyMembers())
 	a.Steps = []Step{
 		m.quotaStep("member"),
-		{Action: Reserve, How: "Set `space-reserve: 10` in the configuration file, so that a full member still accepts deletes. " +
-			"Unless kube-apiserver compacts, set `auto-compaction-retention` too."},
+		{Action: Compact, How: "Unless kube-apiserver compacts, set `auto-compaction-retention` in the configuration file."},
 		{Action: Import, How: "Put the rules into the configuration file, and run `metaetcd import`. " +
 			"Keep the members' names, because they decide where a spread key goes."},
 	}

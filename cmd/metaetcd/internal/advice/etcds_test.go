@@ -105,7 +105,6 @@ func TestVerdictsOnOneEtcd(t *testing.T) {
 			_, err := json.Marshal(a)
 			require.NoError(t, err)
 			require.Equal(t, c.kind == Members, a.Layout != nil)
-			require.Equal(t, c.kind == Members, strings.Contains(a.Text(), "`space-reserve: 10`"), "only metaetcd has a reserve")
 			if a.Layout != nil {
 				requireSound(t, a.Layout, c.pairs)
 			}

@@ -13,6 +13,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -23,7 +24,7 @@ import (
 func (t *target) checkSizes(ctx context.Context, pairs sortedPairs, leases int, timeout time.Duration) ([]load, error) {
 	all := make([]load, len(t.members))
 	for i := range all {
-		all[i] = load{name: t.names[i], leases: leases, pages: newPageEstimate(), reserve: t.reservePercent}
+		all[i] = load{name: t.names[i], leases: leases, pages: newPageEstimate(), reserve: settings.ReservePercent(t.reservePercent)}
 	}
 	for kv, err := range pairs {
 		if err != nil {

@@ -46,8 +46,7 @@ the meta cluster.
 
 This is for development and tests. All clusters stop with the process.
 
-Unlike in serve, --space-reserve is 10 unless you set it. The reserve comes on
-top of each member's quota of 2 GiB.
+The space reserve comes on top of each member's quota of 2 GiB.
 
 With --config, it takes the file's placement rules, member names, settings and
 serve section. It ignores the clusters' endpoints and credentials.
@@ -96,11 +95,6 @@ func (c *command) config(exactCount bool) (cfg metaetcd.Config, names []string, 
 	file, err := c.settings.File()
 	if err != nil {
 		return cfg, nil, err
-	}
-	if !file.Has("space-reserve") {
-		if err := file.Set("space-reserve", "10"); err != nil {
-			return cfg, nil, err
-		}
 	}
 	if names, err = memberNames(file, c.members, exactCount); err != nil {
 		return cfg, nil, err

@@ -6,16 +6,16 @@ import (
 	"net/url"
 	"time"
 
-	"go.uber.org/zap"
-
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/storage"
 	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
 // etcd is an embedded single-node etcd and its client.
@@ -33,7 +33,7 @@ type limits struct {
 // memberLimits adds the space reserve on top of etcd's default quota, so that puts
 // can use all of that.
 func memberLimits(cfg metaetcd.Config) limits {
-	return limits{txnOps: cfg.MemberTxnOps, quota: storage.DefaultQuotaBytes * 100 / int64(100-cfg.SpaceReserve)}
+	return limits{txnOps: cfg.MemberTxnOps, quota: storage.DefaultQuotaBytes * 100 / int64(100-settings.ReservePercent(cfg.SpaceReserve))}
 }
 
 // shrinkWAL makes each etcd preallocate 8 MiB instead of 122. The setting is
