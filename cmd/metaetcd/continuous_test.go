@@ -167,7 +167,7 @@ func TestImportOfAnotherSpan(t *testing.T) {
 	require.Contains(t, succeed(t, append(importFrom, dir)...), "already complete")
 	o := call(t, append(importFrom, dir+"/20261227T105859.911Z-a0a2e12a60c40d61")...)
 	require.Equal(t, 1, o.code)
-	require.Contains(t, o.stderr, "wipe the members")
+	require.Contains(t, o.stderr, "metaetcd wipe")
 }
 
 func TestContinuousBackupErrors(t *testing.T) {

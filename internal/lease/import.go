@@ -1,9 +1,11 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"math/bits"
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -17,11 +19,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Imported describes a lease of the etcd cluster being imported. Times are in
-// seconds.
+// Imported is a lease of the etcd cluster being imported.
 type Imported struct {
-	ID, TTL   int64
-	Remaining int64 // at least 1
+	ID int64
+	// Record is what every member must have before the clock is created.
+	Record    format.LeaseRecord
+	Remaining int64 // in seconds, at least 1
+}
+
+// NewImported returns a new grant of a lease, with its full TTL remaining.
+func NewImported(id, ttl int64) Imported {
+	return Imported{ID: id, Record: format.LeaseRecord{Grant: newPlainGrant(), TTL: ttl, Imported: true}, Remaining: ttl}
+}
+
+// tempTTL returns the TTL of the lease's temporary timer. It is rounded up by less than
+// 1%, so that many leases share one timer.
+func (l Imported) tempTTL() int64 {
+	const significantBits = 8
+	ttl := max(l.Remaining, min(l.Record.TTL, minRemaining))
+	step := int64(1) << max(bits.Len64(uint64(ttl))-significantBits, 0)
+	rounded := (ttl + step - 1) / step * step
+	return max(ttl, min(rounded, l.Record.TTL))
 }
 
 // minRemaining is the least time, in seconds, that an imported lease has left,
@@ -30,8 +48,11 @@ type Imported struct {
 const minRemaining = 30
 
 // importBatchSize is the number of sentinels that Import puts in one transaction.
-// maxConcurrentGrants limits the timers that it starts concurrently.
-const importBatchSize, maxConcurrentGrants = 50, 32
+// maxImportBatches limits the batches that it works on concurrently.
+const importBatchSize, maxImportBatches = 50, 16
+
+// maxConcurrentGrants limits the own timers that a process starts concurrently.
+const maxConcurrentGrants = 32
 
 // keyImporter names the call of Import that may write to the coordinator. It is
 // never deleted.
@@ -40,25 +61,20 @@ const keyImporter = clock.Prefix + "bringer"
 var errCoordinatorTaken = errors.New("a meta cluster uses it, or another import has taken it over")
 
 // Import replaces all sentinels on a coordinator that has no clock yet with sentinels
-// for the given leases. It returns the records that every member must have before the
-// clock is created.
+// for the given leases.
 //
 // Import writes nothing once a clock exists or a later import has called it.
 // owns must fail if another import has taken over the members, which each
 // import does before it calls Import.
 //
 // An etcd lease cannot start part-way through its TTL. So the sentinel is first
-// attached to a temporary timer for the remaining time. Restore starts the
-// lease's own timer when the clock is created, and the first renewal or
-// revocation moves the sentinel there. If the coordinator loses its data before
-// that, the lease gets its full TTL again, like any other.
+// attached to a temporary timer for the remaining time. The first renewal or
+// revocation starts the lease's own timer, and moves the sentinel there. If the
+// coordinator loses its data before that, the lease gets its full TTL again, like
+// any other.
 func Import(
 	ctx context.Context, kv pb.KVClient, timers pb.LeaseClient, owns func(context.Context) error, leases []Imported,
-) (map[int64]format.LeaseRecord, error) {
-	recs := make(map[int64]format.LeaseRecord, len(leases))
-	for _, l := range leases {
-		recs[l.ID] = format.LeaseRecord{Grant: newPlainGrant(), TTL: l.TTL, Imported: true}
-	}
+) error {
 	send := func(req *pb.TxnRequest) (*pb.TxnResponse, error) {
 		resp, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.TxnResponse, error) {
 			return kv.Txn(ctx, req)
@@ -69,21 +85,25 @@ func Import(
 		return resp, wire.WithMember("", err)
 	}
 	mine, err := beginImport(ctx, send, owns)
+	if err != nil {
+		return err
+	}
+	leases = slices.SortedStableFunc(slices.Values(leases), func(a, b Imported) int { return cmp.Compare(a.tempTTL(), b.tempTTL()) })
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(maxImportBatches)
 	for part := range slices.Chunk(leases, importBatchSize) {
-		if err != nil {
-			break
-		}
-		// If a timer expires before its sentinel is attached, retry the chunk.
-		err = retryExpired.Do(ctx, func(ctx context.Context) error {
-			req, err := startTempTimers(ctx, timers, part, recs)
-			if err == nil {
-				req.Compare = mine
-				_, err = send(req)
-			}
-			return err
+		g.Go(func() error {
+			// If a timer expires before its sentinels are attached, retry the batch.
+			return retryExpired.Do(gctx, func(ctx context.Context) error {
+				puts, err := startTempTimers(ctx, timers, part)
+				if err == nil {
+					_, err = send(&pb.TxnRequest{Compare: mine, Success: puts})
+				}
+				return err
+			})
 		})
 	}
-	return recs, err
+	return g.Wait()
 }
 
 // beginImport removes all sentinels. It returns compares that hold until
@@ -127,36 +147,35 @@ func beginImport(
 }
 
 // startTempTimers starts timers for the remaining time of some leases, and
-// returns a transaction that attaches the sentinels to them.
-func startTempTimers(
-	ctx context.Context, timers pb.LeaseClient, part []Imported, recs map[int64]format.LeaseRecord,
-) (*pb.TxnRequest, error) {
-	req := &pb.TxnRequest{Success: make([]*pb.RequestOp, len(part))}
-	g, gctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxConcurrentGrants)
-	for i, l := range part {
-		g.Go(func() error {
-			rest, err := syncutil.Retry(gctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
-				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{
-					ID:  newPlainGrant(),
-					TTL: max(l.Remaining, min(l.TTL, minRemaining)),
-				})
+// returns the puts that attach the sentinels to them.
+func startTempTimers(ctx context.Context, timers pb.LeaseClient, part []Imported) (puts []*pb.RequestOp, err error) {
+	started := map[int64]int64{} // the timers by their TTL
+	for _, l := range part {
+		ttl := l.tempTTL()
+		if started[ttl] == 0 {
+			timer, err := syncutil.Retry(ctx, retryTransient, func(ctx context.Context) (*pb.LeaseGrantResponse, error) {
+				return timers.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: newPlainGrant(), TTL: ttl})
 			})
-			if err == nil {
-				req.Success[i] = putOp(sentinelKey(l.ID), recs[l.ID].Encode(), rest.ID)
+			if err != nil {
+				return nil, wire.WithMember("", err)
 			}
-			return wire.WithMember("", err)
-		})
+			started[ttl] = timer.ID
+		}
+		puts = append(puts, putOp(sentinelKey(l.ID), l.Record.Encode(), started[ttl]))
 	}
-	return req, g.Wait()
+	return puts, nil
 }
 
-// startOwnTimers starts the own timers of leases whose sentinels are attached to
-// temporary ones.
+// startOwnTimers restarts the own timers that this process has used, of leases whose
+// sentinels are back on temporary ones. Other leases get theirs in adoptSentinel, so
+// that the first clock does not wait for a request for each imported lease.
 func (l *Lessor) startOwnTimers(ctx context.Context, recs []format.LeaseRecord) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentGrants)
 	for _, rec := range recs {
+		if l.mayUseTempTimer(rec) {
+			continue
+		}
 		g.Go(func() error {
 			return retryExpired.Do(ctx, func(ctx context.Context) error {
 				_, err := l.startTimer(ctx, rec.Grant, rec.TTL)

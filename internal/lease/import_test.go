@@ -31,17 +31,17 @@ func importLeases(t *testing.T, n int64) (*leaseHarness, *Lessor) {
 	w := newLeaseHarness(t, 2)
 	var leases []Imported
 	for id := int64(1); id <= n; id++ {
-		leases = append(leases, Imported{ID: id, TTL: 600, Remaining: 5})
+		l := NewImported(id, 600)
+		l.Remaining = 5
+		leases = append(leases, l)
 	}
 	w.deleteClock()
 	etcdfake.Seed(t, w.coordinator, sentinelKey(99), []byte("of an earlier run"))
-	recs, err := Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases)
-	require.NoError(t, err)
-	require.Len(t, recs, int(n))
+	require.NoError(t, Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, leases))
 	require.EqualValues(t, n, w.sentinels())
-	for id, rec := range recs {
+	for _, l := range leases {
 		for _, m := range w.members {
-			etcdfake.Seed(t, m, format.LeaseKey(id), rec.Encode())
+			etcdfake.Seed(t, m, format.LeaseKey(l.ID), l.Record.Encode())
 		}
 	}
 	etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
@@ -93,6 +93,20 @@ func TestImportedLeasesExpireUnlessRenewed(t *testing.T) {
 	require.Equal(t, 2, w.records(1))
 }
 
+// An imported lease never ends early, and at most 1% late.
+func TestTempTimersAreRoundedUp(t *testing.T) {
+	l := NewImported(1, 100_001)
+	timers := map[int64]bool{}
+	for l.Remaining = minRemaining; l.Remaining <= l.Record.TTL; l.Remaining++ {
+		ttl := l.tempTTL()
+		timers[ttl] = true
+		if ttl < l.Remaining || ttl > min(l.Remaining+l.Remaining/100, l.Record.TTL) {
+			t.Fatalf("%d s become %d s", l.Remaining, ttl)
+		}
+	}
+	require.Less(t, len(timers), 1500)
+}
+
 func TestImportedLeasesAreRevoked(t *testing.T) { synctest.Test(t, testImportedLeasesAreRevoked) }
 
 func testImportedLeasesAreRevoked(t *testing.T) {
@@ -108,8 +122,7 @@ func testImportedLeasesAreRevoked(t *testing.T) {
 	require.Equal(t, 1, w.sentinels())
 }
 
-// The leases have ended, but they are still cached and their full-TTL timers
-// still run.
+// The leases have ended, but they are still cached.
 func TestExpiredImportedLeasesAreReaped(t *testing.T) {
 	w, l := importLeases(t, 2)
 	w.attach(0, "k", 2)
@@ -126,19 +139,17 @@ func TestExpiredImportedLeasesAreReaped(t *testing.T) {
 // An import may still be running after another has taken over the members. It
 // must not change the coordinator, however late it notices.
 func TestSupersededImportWritesNoLeases(t *testing.T) {
-	one, other := []Imported{{ID: 1, TTL: 600, Remaining: 600}}, []Imported{{ID: 1, TTL: 600, Remaining: 500}, {ID: 2, TTL: 600, Remaining: 600}}
+	one, other := []Imported{NewImported(1, 600)}, []Imported{NewImported(1, 600), NewImported(2, 600)}
+	want := map[int64]format.LeaseRecord{1: other[0].Record, 2: other[1].Record}
 	superseded := errors.New("superseded")
 	for name, clocked := range map[string]bool{"before there is a clock": false, "in a running meta cluster": true} {
 		t.Run(name, func(t *testing.T) {
 			for after := range 4 { // transactions before the takeover
 				w := newLeaseHarness(t, 1)
 				w.deleteClock()
-				var want map[int64]format.LeaseRecord
 				taken := false
 				takeOver := func() {
-					var err error
-					want, err = Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, other)
-					require.NoError(t, err)
+					require.NoError(t, Import(t.Context(), w.coordinator.Client(nil), w.timers, owns, other))
 					if taken = true; clocked {
 						etcdfake.Seed(t, w.coordinator, epochKey, []byte(fmt.Sprint(epoch)))
 					}
@@ -150,7 +161,7 @@ func TestSupersededImportWritesNoLeases(t *testing.T) {
 					}
 					return do()
 				}
-				_, err := Import(t.Context(), w.coordinator.Client(via), w.timers, func(context.Context) error {
+				err := Import(t.Context(), w.coordinator.Client(via), w.timers, func(context.Context) error {
 					if taken {
 						return superseded
 					}

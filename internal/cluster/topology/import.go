@@ -12,6 +12,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Import is a meta cluster under construction, which receives the keys of
@@ -46,6 +47,9 @@ type Import struct {
 	o   *opener
 	rec format.ImportRecord
 }
+
+// needsEmpty is the advice for an import that finds a meta cluster.
+const needsEmpty = "an import needs new etcds, or `metaetcd wipe` to delete what these hold"
 
 // ErrTakenOver reports that another run is now importing into the members.
 var ErrTakenOver = errors.New("metaetcd: another import has taken over the members")
@@ -121,13 +125,13 @@ func (f *Import) adopt(v *view) error {
 		f.Done = f.Done && m.topo != nil
 		if m.importing == nil || m.topo != nil && m.topo.HasChanged() {
 			if m.topo != nil {
-				return f.o.mismatch(ErrNotEmpty, i, "", "a member of a meta cluster: an import needs new etcds")
+				return f.o.mismatch(ErrNotEmpty, i, "", "a member of a meta cluster: "+needsEmpty)
 			}
 			continue
 		}
 		if m.importing.Source != f.rec.Source {
 			return f.o.mismatch(ErrNotEmpty, i, "",
-				fmt.Sprintf("an import from %s: resume it, or wipe the members", m.importing.Source))
+				fmt.Sprintf("an import from %s: resume it, or run `metaetcd wipe`", m.importing.Source))
 		}
 		f.Begun = true
 		if m.importing.Revision > f.Sealed {
@@ -136,8 +140,12 @@ func (f *Import) adopt(v *view) error {
 		f.o.want.ClusterID = m.importing.Topology.ClusterID
 		if got := m.importing.Topology; !slices.Equal(got.Encode(), f.o.want.Encode()) {
 			return f.o.mismatch(ErrNotEmpty, i, "",
-				fmt.Sprintf("an import that began with %s; resume it, or wipe the members", describe(got)))
+				fmt.Sprintf("an import that began with %s; resume it, or run `metaetcd wipe`", describe(got)))
 		}
+	}
+	// A sealed import copies no more keys, so it would complete without that member's.
+	if i := slices.IndexFunc(v.members, func(m memberView) bool { return m.importing == nil }); i >= 0 && f.Sealed != 0 {
+		return f.o.mismatch(ErrLostMember, i, "", "no keys of the import: run `metaetcd wipe`, and import again")
 	}
 	if f.o.want.ClusterID == 0 {
 		f.o.want.ClusterID = randomID()
@@ -205,15 +213,15 @@ func (f *Import) Complete(ctx context.Context, revision int64) error {
 		f.o.guard = []*pb.Compare{
 			request.Absent([]byte(format.KeyTopology), nil), request.ValueIs([]byte(format.KeyImport), sealed.Encode()),
 		}
-		for i, m := range v.members {
-			if m.topo != nil {
-				continue
+		return false, syncutil.FanOutAll(len(v.members), func(i int) error {
+			if v.members[i].topo != nil {
+				return nil
 			}
 			if rejected, err := f.o.createMember(ctx, i); rejected || err != nil {
-				return false, takenOver(f.o.names[i], rejected, err)
+				return takenOver(f.o.names[i], rejected, err)
 			}
-		}
-		return false, nil
+			return nil
+		})
 	})
 }
 

@@ -2,6 +2,7 @@ package topology_test
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -76,12 +77,13 @@ func TestInterruptedImportsComplete(t *testing.T) {
 	for left := 0; ; left++ {
 		w := newEtcdSet("a", "b", "c")
 		ctx, cancel := context.WithCancel(t.Context())
-		requests := left
+		var requests atomic.Int64
+		requests.Store(int64(left))
 		via := func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 			if !etcdfake.Writes(req) {
 				return do()
 			}
-			if requests--; requests < 0 {
+			if requests.Add(-1) < 0 {
 				cancel()
 				return nil, context.Canceled
 			}
@@ -97,7 +99,7 @@ func TestInterruptedImportsComplete(t *testing.T) {
 			return
 		}
 		before := f
-		requests = 1 << 30 // the previous importer was only slow
+		requests.Store(1 << 30) // the previous importer was only slow
 		f, err = w.beginImport(t.Context(), nil, "old")
 		require.NoError(t, err, "after %d writes", left)
 		require.False(t, f.Done)
@@ -114,6 +116,18 @@ func TestInterruptedImportsComplete(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 71, w.revision(t, info, w.members(nil, "a", "b", "c")))
 	}
+}
+
+// A member is emptied after the import was sealed.
+func TestSealedImportNeedsEveryMember(t *testing.T) {
+	w := newEtcdSet("a", "b")
+	f, err := w.beginImport(t.Context(), nil, "old")
+	require.NoError(t, err)
+	require.NoError(t, f.Complete(t.Context(), 71))
+	_, err = w.etcds["b"].Client(nil).DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
+	require.NoError(t, err)
+	_, err = w.beginImport(t.Context(), nil, "old")
+	require.ErrorIs(t, err, topology.ErrLostMember)
 }
 
 func TestImportRejectsUsedMembers(t *testing.T) {

@@ -1,13 +1,11 @@
 package importer
 
 import (
-	"context"
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"sync"
-
-	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 )
 
 // leaseIDs gives the leases of all sources distinct IDs. A lease keeps its own unless
@@ -88,38 +86,10 @@ func (l *leaseIDs) isOutdated() bool {
 	return l.outdated
 }
 
+// origin is the inverse of [leaseIDs.of]. An ID that this run has not met, which an
+// earlier run may have left on the members, counts as the main source's.
 func (l *leaseIDs) origin(id int64) sourceLease {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.origins[id]
-}
-
-// liveLeases is snapshot.Leases for all sources. attached and the result have the
-// meta cluster's IDs. renumbered describes the leases whose IDs change.
-func (all *sources) liveLeases(
-	ctx context.Context, attached map[int64]bool,
-) (leases []snapshot.Lease, renumbered []string, err error) {
-	for i, s := range all.list {
-		own := map[int64]bool{}
-		for id := range attached {
-			// An earlier run may have left an entry of a lease that this one has not met.
-			if from := all.leases.origin(id); from.id == 0 && i == 0 {
-				own[id] = true
-			} else if from.source == i {
-				own[from.id] = true
-			}
-		}
-		some, err := snapshot.Leases(ctx, s.Source, own)
-		if err != nil {
-			return nil, nil, fmt.Errorf("%v: %w", s, err)
-		}
-		for _, l := range some {
-			if id := all.leases.of(i, l.ID); id != l.ID {
-				renumbered = append(renumbered, fmt.Sprintf("lease %x of %v becomes %x", l.ID, s, id))
-				l.ID = id
-			}
-			leases = append(leases, l)
-		}
-	}
-	return leases, renumbered, nil
+	return cmp.Or(l.origins[id], sourceLease{id: id})
 }

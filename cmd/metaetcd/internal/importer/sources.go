@@ -39,9 +39,8 @@ type source struct {
 
 // sources holds the sources of one import, with the main source first.
 type sources struct {
-	list    []*source
-	leases  *leaseIDs
-	omitted int64 // keys that the survey has found not to be imported
+	list   []*source
+	leases *leaseIDs
 }
 
 // position has a revision of each source.
@@ -52,6 +51,14 @@ func (p position) String() string {
 		return fmt.Sprint("revision ", p[0])
 	}
 	return fmt.Sprint("the revisions ", []int64(p))
+}
+
+// behind returns the number of revisions that p lacks to reach another position.
+func (p position) behind(other position) (revisions int64) {
+	for i := range p {
+		revisions += max(other[i]-p[i], 0)
+	}
+	return revisions
 }
 
 // newSources orders the sources by their prefixes, so that a resumed import may
@@ -219,8 +226,11 @@ func (s *source) revision(ctx context.Context) (int64, error) {
 	return revision, nil
 }
 
-// count returns the number of keys to import, unless some have changed since the
-// survey.
+func (s *source) rolledBackError(from, to int64) error {
+	return fmt.Errorf("%v was rolled back from revision %d to %d", s, from, to)
+}
+
+// count returns the number of keys that the sources have, apart from reserved ones.
 func (all *sources) count(ctx context.Context, at position) (n int64, err error) {
 	for i, s := range all.list {
 		resp, err := s.Source.Get(ctx, format.FirstUserKey, clientv3.WithFromKey(), clientv3.WithCountOnly(),
@@ -230,5 +240,5 @@ func (all *sources) count(ctx context.Context, at position) (n int64, err error)
 		}
 		n += resp.Count
 	}
-	return max(n-all.omitted, 0), nil
+	return n, nil
 }

@@ -46,7 +46,7 @@ func (j *job) surveySource(ctx context.Context, i int, s *source) error {
 		j.sources.leases.of(i, int64(l.ID))
 	}
 	j.keys += count.Count
-	j.leases += len(leases.Leases)
+	j.leaseCount += len(leases.Leases)
 	label := "source"
 	if i > 0 {
 		label += " of " + quoted(s.Prefixes)
@@ -144,7 +144,7 @@ func (j *job) surveyPrefixes(ctx context.Context, s *source, found prefixSurvey)
 		case string(kv.Key) != keyspace.APIServerCompactionKey:
 			others = others.with(kv.Key)
 		}
-		j.sources.omitted++
+		j.omitted++
 	}
 	if others.n > 0 {
 		return s.otherKeysError(others.n, others.first)

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
@@ -42,27 +43,32 @@ func (j *job) attempt(ctx context.Context) (position, error) {
 	if err := j.copy(ctx, at); err != nil {
 		return nil, err
 	}
-	if j.CutOver == nil {
-		if err := j.finish(ctx); err != nil {
-			return nil, err
-		}
-		return at, j.checkIdle(ctx, at, read)
+	if j.CutOver != nil {
+		return j.followToCutOver(ctx, at)
 	}
-	if !j.cutting {
-		j.printf("following the source; press Enter, or send SIGUSR1, to cut over")
+	if err := j.finish(ctx); err != nil {
+		return nil, err
 	}
+	return at, j.checkIdle(ctx, at, read)
+}
+
+// followToCutOver follows the sources from a position at which all keys were compared.
+// It returns a position that the members match, and after which no client has written.
+func (j *job) followToCutOver(ctx context.Context, at position) (_ position, err error) {
 	for {
-		if at, err = j.follow(ctx, at); err != nil {
+		var doubt string
+		if at, doubt, err = j.follow(ctx, at); err != nil {
 			return nil, err
 		}
-		if err = j.compare(ctx, at); errors.Is(err, errDiffers) {
-			j.printf("the source's watch has not delivered every change up to %v: copying the rest", at)
-			err = j.copy(ctx, at)
+		if doubt == "" {
+			j.printf("verified: the members have the changes of every revision, and as many keys as the source, at %v", at)
+		} else if err := j.resolve(ctx, at, doubt); err != nil {
+			return nil, err
 		}
-		if err == nil {
-			err = j.finish(ctx)
+		if !j.cutting {
+			continue
 		}
-		if err != nil {
+		if err := j.finish(ctx); err != nil {
 			return nil, err
 		}
 		missed, err := j.missed(ctx, at)
@@ -73,8 +79,24 @@ func (j *job) attempt(ctx context.Context) (position, error) {
 	}
 }
 
-// finish imports what the members need besides the keys.
-func (j *job) finish(ctx context.Context) error {
+// resolve compares all keys because of a doubt, and copies those that differ.
+func (j *job) resolve(ctx context.Context, at position, doubt string) error {
+	j.printf("%s: comparing all keys", doubt)
+	err := j.compare(ctx, at)
+	if errors.Is(err, errDiffers) {
+		j.printf("the source's watch has not delivered every change up to %v: copying the rest", at)
+		return j.copy(ctx, at)
+	}
+	if err == nil && !j.cutting {
+		j.skipsRevisions = true
+		j.printf("no change was missing, so the source may skip revisions, as a meta cluster does: " +
+			"if it skips another, the cutover will compare all keys, and take as long as this comparison")
+	}
+	return err
+}
+
+// importRecords gives the members the sources' current users, roles and leases.
+func (j *job) importRecords(ctx context.Context) error {
 	for _, s := range j.sources.list {
 		if _, err := j.checkReserved(ctx, s); err != nil {
 			return err
@@ -83,11 +105,15 @@ func (j *job) finish(ctx context.Context) error {
 	if err := j.importAuth(ctx); err != nil {
 		return err
 	}
-	n, err := j.importLeases(ctx)
-	if err == nil && n > 0 {
-		j.printf("%d leases imported", n)
+	return j.importLeaseRecords(ctx)
+}
+
+// finish imports everything but the keys.
+func (j *job) finish(ctx context.Context) error {
+	if err := j.importRecords(ctx); err != nil {
+		return err
 	}
-	return err
+	return j.startLeases(ctx)
 }
 
 // copy makes the members match the sources at a position, and verifies that.
@@ -96,14 +122,14 @@ func (j *job) copy(ctx context.Context, at position) error {
 	if err != nil {
 		return err
 	}
-	j.progress = cli.NewProgress(j.Out, "keys copied", count)
-	j.keys = count
-	changes := creations(counted(j.sources.inAnyOrder(ctx, at), j.progress))
+	j.keys = max(count-j.omitted, 0)
+	progress := cli.NewProgress(j.Out, "keys copied", j.keys)
+	changes := creations(counted(j.sources.inAnyOrder(ctx, at), progress))
 	if j.filling.Begun {
-		changes = j.target.differences(ctx, counted(j.sources.pairs(ctx, at), j.progress))
+		changes = j.target.differences(ctx, counted(j.sources.pairs(ctx, at), progress))
 	}
 	err = j.target.apply(ctx, changes)
-	j.progress.Done()
+	progress.Done()
 	j.filling.Begun = true
 	if err != nil {
 		return err
@@ -114,17 +140,42 @@ func (j *job) copy(ctx context.Context, at position) error {
 	return err
 }
 
-// compare returns errDiffers unless the members match the sources at a position.
+// compare returns errDiffers unless the members match the sources at a position. If
+// they do, it takes the counts that a follower continues from there.
 func (j *job) compare(ctx context.Context, at position) error {
+	began := time.Now()
 	wanted := func(ctx context.Context) sortedPairs { return j.sources.pairs(ctx, at) }
 	err := j.target.compare(ctx, wanted, j.Out, j.keys)
 	if errors.Is(err, errDiffers) {
 		return fmt.Errorf("%w at %v", err, at)
 	}
-	if err == nil {
-		j.printf("verified: both sides have the same keys at %v", at)
+	if err != nil {
+		return err
 	}
+	j.comparisonTime = time.Since(began)
+	j.printf("verified: both sides have the same keys at %v", at)
+	j.leases.forgetTTLs()
+	if j.leases.attached, err = j.target.attached(ctx); err != nil || j.CutOver == nil {
+		return err
+	}
+	j.omitted, err = j.countOmitted(ctx, at)
 	return err
+}
+
+// countOmitted returns how many more keys the sources have at a position than the members.
+func (j *job) countOmitted(ctx context.Context, at position) (int64, error) {
+	var theirs, ours int64
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() (err error) {
+		theirs, err = j.sources.count(ctx, at)
+		return err
+	})
+	g.Go(func() (err error) {
+		ours, err = j.target.count(ctx)
+		return err
+	})
+	err := g.Wait()
+	return theirs - ours, err
 }
 
 // reported shows the progress of a pass over pairs, if that takes long.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -17,6 +18,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
 // Claim is one run's exclusive right to fill some members, which it has taken with
@@ -230,9 +232,21 @@ func (t *target) pairs(ctx context.Context, member int) iter.Seq2[*mvccpb.KeyVal
 	}
 }
 
-// attached returns the leases that keys are attached to.
-func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
-	ids := map[int64]bool{}
+// count returns the number of user keys on all members.
+func (t *target) count(ctx context.Context) (int64, error) {
+	var total atomic.Int64
+	keys := scan.UserKeys()
+	err := syncutil.FanOut(ctx, len(t.writers), func(ctx context.Context, i int) error {
+		resp, err := t.writers[i].Range(ctx, &pb.RangeRequest{Key: keys.Key, RangeEnd: keys.End, CountOnly: true})
+		total.Add(resp.GetCount())
+		return err
+	})
+	return total.Load(), err
+}
+
+// attached returns the number of keys that are attached to each lease.
+func (t *target) attached(ctx context.Context) (map[int64]int, error) {
+	ids := map[int64]int{}
 	from, end := format.AllAttachedRange()
 	for i, m := range t.members {
 		read := func(r *pb.RangeRequest) (*pb.RangeResponse, error) { return m.Range(ctx, r) }
@@ -241,7 +255,7 @@ func (t *target) attached(ctx context.Context) (map[int64]bool, error) {
 				return nil, fmt.Errorf("member %s: %w", t.names[i], err)
 			}
 			for _, kv := range page.Kvs {
-				ids[format.LeaseOf(kv.Key)] = true
+				ids[format.LeaseOf(kv.Key)]++
 			}
 		}
 	}
