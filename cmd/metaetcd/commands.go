@@ -19,6 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/snapshot"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/status"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/upgrade"
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/wipe"
 )
 
 // addCommands adds the subcommands to root, in the groups that its help shows. Their
@@ -48,6 +49,7 @@ func addCommands(root *cobra.Command) {
 		backup.Command(),
 		snapshot.Command(),
 		importer.Command(),
+		wipe.Command(),
 	)
 	root.AddCommand(versionCommand())
 }
