@@ -2,26 +2,19 @@ package releases_test
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
-
-	"github.com/metaetcd/metaetcd"
 )
 
-// commands holds today's metaetcd command and that of a release whose
-// processes may run beside today's.
+// commands holds today's metaetcd command and that of a release.
 type commands struct{ today, released string }
 
 // member returns `metaetcd member` with the given arguments for these clusters.
@@ -35,45 +28,12 @@ func (s *site) addSpare(binary string) {
 	succeeds(s.t, s.member(binary, "add", spare.Name()+"=http://"+spare.Endpoint()))
 }
 
-func (c commands) testReadBackRules(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, 0,
-		metaetcd.Rule{Prefix: "d1/", Members: []string{"member-2"}},
-		metaetcd.Rule{Start: "hot", End: "many/400", Members: []string{"member-0", "member-1"}})
-	file := filepath.Join(t.TempDir(), "rules.yaml")
-	require.NoError(t, os.WriteFile(file, []byte(`
-placement:
-  - {prefix: d1/, members: [member-2]}
-  - {start: hot, end: many/400, members: [member-0, member-1]}
-`), 0o600))
-	w := s.writerOf(s.serve(s.command(c.released, "serve", "--config="+file, fmt.Sprint("--slots=", slots))))
-	w.fill(true)
-	commit := w.crash(false)
-	require.Equal(t, 4, s.format())
-	commit(s.decidedRevision(w.model))
-	s.verifyAndContinue(binaries{today: c.today}, w.model)
-}
-
-// Part of the history is on a member that has left.
-func (c commands) testReadBackAMove(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, 0)
-	w := s.writerOf(s.serve(s.command(c.released, "serve", fmt.Sprint("--slots=", slots))))
-	w.fill(true)
-	succeeds(t, s.member(c.released, "remove", s.Members[0].Name()))
-	w.round("after the move")
-	commit := w.crash(false)
-	require.Equal(t, 5, s.format())
-	commit(s.decidedRevision(w.model))
-	s.verifyAndContinue(binaries{today: c.today}, w.model)
-}
-
 // Processes of both versions share keys and leases, through a move by each and
 // the loss of the coordinator. The released process's watch is the model.
 func (c commands) testSideBySide(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0)
-	today := s.serve(s.command(c.today, "serve", fmt.Sprint("--slots=", slots)))
+	today := s.create(c.today)
 	w := s.writerOf(s.serve(s.command(c.released, "serve")))
 	both := []*process{w.process, today}
 	for _, event := range []func(){
@@ -160,27 +120,8 @@ func (s *site) countTogether(processes []*process) {
 func (c commands) testUsersSideBySide(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 0)
-	const cheap = "--bcrypt-cost=4"
-	both := []*process{s.serve(s.command(c.released, "serve", cheap)), s.serve(s.command(c.today, "serve", cheap))}
-	addUser := func(root clientv3.Auth, name string) {
-		_, err := root.RoleAdd(s.ctx, name)
-		require.NoError(t, err)
-		_, err = root.RoleGrantPermission(s.ctx, name, name, name+"~", clientv3.PermissionType(clientv3.PermReadWrite))
-		require.NoError(t, err)
-		_, err = root.UserAdd(s.ctx, name, "secret")
-		require.NoError(t, err)
-		_, err = root.UserGrantRole(s.ctx, name, name)
-		require.NoError(t, err)
-	}
-	login := func(p *process, user string) *clientv3.Client {
-		cli, err := clientv3.New(clientv3.Config{
-			Endpoints: p.Endpoints(), Username: user, Password: "secret", Logger: zap.NewNop(), DialTimeout: time.Minute,
-		})
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = cli.Close() })
-		return cli
-	}
-	addUser(both[0], "root")
+	both := []*process{s.serve(s.command(c.released, "serve", cheapHashes)), s.serve(s.command(c.today, "serve", cheapHashes))}
+	s.addUser(both[0], "root")
 	_, err := both[0].AuthEnable(s.ctx)
 	require.NoError(t, err)
 
@@ -189,8 +130,8 @@ func (c commands) testUsersSideBySide(t *testing.T) {
 		require.ErrorIs(t, err, rpctypes.ErrUserEmpty)
 
 		name := fmt.Sprint("user", i)
-		addUser(login(p, "root"), name)
-		here, there := login(p, name), login(both[1-i], name)
+		s.addUser(s.login(p, "root"), name)
+		here, there := s.login(p, name), s.login(both[1-i], name)
 		granted, err := here.Grant(s.ctx, 600)
 		require.NoError(t, err)
 		_, err = there.Put(s.ctx, name+"/key", "v", clientv3.WithLease(granted.ID))
