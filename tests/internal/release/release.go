@@ -12,9 +12,11 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,6 +59,15 @@ const (
 
 // Last is the newest release.
 const Last = V0_11
+
+// All lists the releases, oldest first.
+var All = []Commit{V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11}
+
+// Name returns the version of a release, such as "0.7".
+func (c Commit) Name() string { return fmt.Sprintf("0.%d", slices.Index(All, c)+1) }
+
+// AtLeast reports whether c is the release first, or a later one.
+func (c Commit) AtLeast(first Commit) bool { return slices.Index(All, c) >= slices.Index(All, first) }
 
 // String returns the short hash.
 func (c Commit) String() string { return string(c[:7]) }
@@ -147,6 +158,27 @@ func (t *Tree) Go(tb testing.TB, verb string, args ...string) *exec.Cmd {
 	cmd := files.command(tb, verb, args)
 	cmd.Dir = tb.TempDir()
 	cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(t.virtual, "go.work"))
+	return cmd
+}
+
+// GoOnToday returns a go command for some of the tree's packages, such as "kube" or
+// "examples/guide". They get today's library and dependencies, as in a program that
+// has upgraded only the library.
+func (t *Tree) GoOnToday(tb testing.TB, packages []string, verb string, flags ...string) *exec.Cmd {
+	tb.Helper()
+	files, args := overlay{}, slices.Clone(flags)
+	for _, dir := range packages {
+		for _, name := range filesBelow(tb, t.checkout, dir) {
+			files[filepath.Join(t.checkout, name)] = ""
+		}
+		for _, name := range filesBelow(tb, t.Dir, dir) {
+			files[filepath.Join(t.checkout, name)] = filepath.Join(t.Dir, name)
+		}
+		args = append(args, "./"+dir)
+	}
+	maps.DeleteFunc(files, func(path, _ string) bool { return filepath.Ext(path) != ".go" })
+	cmd := files.command(tb, verb, args)
+	cmd.Dir = t.checkout
 	return cmd
 }
 
