@@ -11,7 +11,8 @@ import (
 // Member is a shard: one whole etcd cluster that stores part of the keyspace.
 type Member struct {
 	// Name identifies the member, also in errors and metrics. It is recorded
-	// when the member joins, and checked on each new connection to it.
+	// when the member joins, and checked on each new connection to it. A new member's
+	// name consists of ASCII letters, digits and "._-", and does not begin with "." or "-".
 	Name string
 	// Client is an etcd client for the cluster. metaetcd never closes the client, but
 	// forces it to reconnect in two cases: if an endpoint leads to the wrong etcd

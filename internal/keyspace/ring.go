@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"unicode/utf8"
 
@@ -68,6 +69,12 @@ func NewRing(names []string, slots int, p Policy) (*Ring, error) {
 	}
 	return r, nil
 }
+
+var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
+
+// IsPlainName reports whether a member's name needs no quotes in a message, a command line
+// or a path. New members need such a name. A ring accepts any name that was recorded.
+func IsPlainName(name string) bool { return plainName.MatchString(name) }
 
 func checkNames(names []string) error {
 	if len(names) == 0 {

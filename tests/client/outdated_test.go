@@ -61,6 +61,7 @@ func TestOutdatedServers(t *testing.T) {
 	cluster := newCluster(t, 1, metaetcdtest.WithServers(3), metaetcdtest.WithClientConfig(func(cfg *clientv3.Config) {
 		cfg.DialOptions = append(cfg.DialOptions, grpc.WithChainUnaryInterceptor(o.intercept))
 	}))
+	require.NoError(t, cluster.Client(t).Close()) // outdated servers cannot form a new meta cluster
 	endpoints := []string{cluster.Coordinator.Endpoint(), cluster.Members[0].Endpoints()[2]}
 	for _, endpoint := range endpoints {
 		o.old.Store(strings.TrimPrefix(endpoint, "http://"), true)

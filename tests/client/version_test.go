@@ -48,11 +48,18 @@ func TestServerVersion(t *testing.T) {
 	version = "3.4.30"
 	err := open()
 	require.ErrorIs(t, err, metaetcd.ErrVersion)
-	require.ErrorContains(t, err, "want 3.5 or later: got 3.4.30")
+	require.ErrorContains(t, err, "got 3.4.30")
+
+	version = "3.5.21"
+	err = open()
+	require.ErrorIs(t, err, metaetcd.ErrVersion)
+	require.ErrorContains(t, err, "want at least 3.5.22, 3.6.2 or 3.7.0: got 3.5.21")
 
 	for _, code = range []codes.Code{codes.Unimplemented, codes.PermissionDenied} {
 		require.NoError(t, open())
 	}
 	version, code = "", codes.OK
 	require.NoError(t, open(), "an empty version is accepted")
+	version = "3.5.21"
+	require.NoError(t, open(), "an existing meta cluster opens")
 }

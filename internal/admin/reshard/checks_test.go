@@ -62,6 +62,7 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 		n.fill(50)
 		etcdfake.Seed(t, f.etcd("used"), "/other", []byte("data"))
 		f.etcd("old").SetVersion("3.4.30")
+		f.etcd("outdated").SetVersion("3.6.1")
 		f.etcd("away").SetDown(true)
 		f.etcd("spare")
 		add := func(name string, s *etcdfake.Server) func() error {
@@ -86,6 +87,8 @@ func TestBadMovesAreRefusedBeforeAnyWrite(t *testing.T) {
 			{add("cedar", f.etcd("ash")), metaetcd.ErrSameCluster, "member ash"},
 			{add("ash", f.etcd("spare")), metaetcd.ErrConfig, "choose another name"},
 			{add("cedar", f.etcd("old")), metaetcd.ErrVersion, "3.4.30"},
+			{add("cedar", f.etcd("outdated")), metaetcd.ErrVersion, "3.6.1"},
+			{add("cedar; reboot", f.etcd("spare")), metaetcd.ErrConfig, "letters, digits"},
 			{add("cedar", f.etcd("away")), context.DeadlineExceeded, "cedar"},
 			{add("", f.etcd("spare")), metaetcd.ErrConfig, "name"},
 			{remove("ash"), metaetcd.ErrConfig, "/pods/"},

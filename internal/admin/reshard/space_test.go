@@ -74,7 +74,7 @@ func TestTheSpaceCheckKnowsEachVersionsQuota(t *testing.T) {
 		{"3.6.4", 0, true, false}, // the default
 		{"3.6.4", 4 << 30, false, false},
 		{"3.6.4", -1, false, false}, // none
-		{"3.5.21", 0, false, true},
+		{"3.5.22", 0, false, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFleet(t, layout("ash"))

@@ -31,7 +31,7 @@ const coordinatorWait = time.Second
 
 // inspectCoordinator inspects the coordinator. If that fails or is late, and the
 // members have a later version with another one, it returns a *LaterVersionError.
-func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection, err error) {
+func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection, version string, err error) {
 	known := format.TopologyRecord{ClusterID: o.serving}
 	if o.record != nil {
 		known = *o.record
@@ -46,7 +46,8 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		err := requireVersion(inspecting, "", o.version)
+		var err error
+		version, err = requireVersion(inspecting, "", o.version)
 		if err == nil {
 			found, err = clock.Inspect(inspecting, o.coordinator, 0)
 		}
@@ -61,12 +62,12 @@ func (o *opener) inspectCoordinator(ctx context.Context) (found clock.Inspection
 			if err != nil {
 				err = cmp.Or(replaced(), err)
 			}
-			return found, err
+			return found, version, err
 		case <-time.After(coordinatorWait):
 			if later := replaced(); later != nil {
 				cancel()
 				<-done //nolint:errcheck // it is the cancellation
-				return found, later
+				return found, version, later
 			}
 		}
 	}
@@ -111,7 +112,7 @@ func Stored(ctx context.Context, m Member) (format.TopologyRecord, error) {
 // CheckSuccessor returns an *Error unless an etcd can become the coordinator of a
 // meta cluster. It has no name. For suspended, see clock.CheckVacant.
 func CheckSuccessor(ctx context.Context, etcd Member, cluster uint64, suspended bool) error {
-	if err := requireSupported(ctx, etcd); err != nil {
+	if _, err := requireSupported(ctx, etcd); err != nil {
 		return err
 	}
 	err := clock.CheckVacant(ctx, etcd.KV, cluster, suspended)

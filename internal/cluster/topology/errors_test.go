@@ -125,12 +125,12 @@ func TestErrors(t *testing.T) {
 		},
 		"a member that is too old": {
 			damage: func(s *setup) { s.ms[1].Version = version("3.4.30") },
-			kind:   topology.ErrVersion, member: "b", text: []string{"want 3.5 or later", "got 3.4.30"},
+			kind:   topology.ErrVersion, member: "b", text: []string{"want at least 3.5.22", "got 3.4.30"},
 		},
 		"a coordinator that is too old": {
 			created: true,
 			damage:  func(s *setup) { s.spec.CoordinatorVersion = version("2.3.8") },
-			kind:    topology.ErrVersion, text: []string{"want 3.5 or later", "got 2.3.8"},
+			kind:    topology.ErrVersion, text: []string{"want at least 3.5.22", "got 2.3.8"},
 		},
 		"a member is missing": {
 			created: true,
@@ -280,7 +280,7 @@ func version(v string) topology.Version {
 // A recent or unknown version is accepted, and a failed version request is
 // retried.
 func TestVersions(t *testing.T) {
-	for _, v := range []string{"3.5.0", "3.5.35", "3.6.0-rc.1", "3.10.1", "4.0.0", "", "unknown"} {
+	for _, v := range []string{"3.5.22", "3.5.35", "3.6.2", "3.7.0-rc.1", "3.10.1", "4.0.0", "", "unknown"} {
 		w := newEtcdSet("a")
 		ms, asked := w.members(nil, "a"), 0
 		ms[0].Version = func(context.Context) (string, error) {

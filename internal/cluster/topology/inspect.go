@@ -26,12 +26,14 @@ const rpcTimeout = 10 * time.Second
 
 // view is the result of inspecting all clusters once.
 type view struct {
-	coordinator clock.Inspection
-	members     []memberView // sorted by name
+	coordinator        clock.Inspection
+	coordinatorVersion string       // empty if it is unknown
+	members            []memberView // sorted by name
 }
 
 type memberView struct {
-	etcdID uint64
+	etcdID  uint64
+	version string // empty if it is unknown, or the process is serving
 	// topo is nil if the member has no topology record. For an unknown format,
 	// only Format is set.
 	topo  *format.TopologyRecord
@@ -56,13 +58,16 @@ func (o *opener) inspect(ctx context.Context) (*view, error) {
 	supported, stop := o.checkSupportAhead(ctx)
 	defer stop()
 	var err error
-	if v.coordinator, err = o.inspectCoordinator(ctx); err != nil {
+	if v.coordinator, v.coordinatorVersion, err = o.inspectCoordinator(ctx); err != nil {
 		return nil, err
 	}
 	if err := o.checkCoordinatorCopy(ctx, v); err != nil {
 		return nil, err
 	}
-	return v, o.inspectMembers(ctx, v, supported)
+	if err := o.inspectMembers(ctx, v, supported); err != nil {
+		return v, err
+	}
+	return v, o.admitNew(v)
 }
 
 // inspectMembers adds the members to a view. Those that do not respond are
@@ -81,11 +86,13 @@ func (o *opener) inspectMembers(ctx context.Context, v *view, supported supportC
 	for i, m := range o.members {
 		v.members[i].missing = fmt.Errorf("metaetcd: member %s: %w", m.Name, context.DeadlineExceeded)
 		asked.Go(func() {
-			if err := supported(ctx, i); err != nil {
+			version, err := supported(ctx, i)
+			if err != nil {
 				results <- result{member: i, err: err}
 				return
 			}
 			view, err := o.identifyMember(ctx, m, v.coordinator.Cluster)
+			view.version = version
 			results <- result{i, view, err}
 		})
 	}
@@ -155,7 +162,8 @@ func (o *opener) identifyMember(ctx context.Context, m Member, served uint64) (v
 		}
 	}
 	if err == nil && o.serving != 0 {
-		return view, requireVersion(ctx, m.Name, m.Version)
+		_, err = requireVersion(ctx, m.Name, m.Version)
+		return view, err
 	}
 	return view, wire.WithMember(m.Name, err)
 }

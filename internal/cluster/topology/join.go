@@ -85,8 +85,14 @@ func (c candidate) notEmpty(name string, t format.TopologyRecord) error {
 // unsupported, not empty, or not the one with which t's move began. It writes
 // nothing.
 func CheckJoining(ctx context.Context, m Member, t format.TopologyRecord) error {
-	if err := requireSupported(ctx, m); err != nil {
+	version, err := requireSupported(ctx, m)
+	if err != nil {
 		return err
+	}
+	if !slices.Contains(t.Joining(), m.Name) { // a move that has begun may end
+		if err := admitMember(m.Name, version); err != nil {
+			return err
+		}
 	}
 	c, err := inspectCandidate(ctx, m)
 	if err != nil {

@@ -19,17 +19,13 @@ import (
 // if they do not disclose it.
 type Version func(context.Context) (string, error)
 
-// minVersion is the oldest supported version of etcd. Older ones were never
-// tested.
-var minVersion = struct{ major, minor int }{3, 5}
-
 // directTimeout limits the search for a proxy. A proxy that is not found in this time
 // is detected later, by the member's watch stream.
 const directTimeout = time.Second
 
 // CheckSupported returns an *Error if an etcd cannot be a member.
 func CheckSupported(ctx context.Context, m Member) error {
-	if err := requireSupported(ctx, m); err != nil {
+	if _, err := requireSupported(ctx, m); err != nil {
 		return err
 	}
 	_, err := m.KV.Txn(ctx,
@@ -40,21 +36,22 @@ func CheckSupported(ctx context.Context, m Member) error {
 	return wire.WithMember(m.Name, err)
 }
 
-// requireSupported rejects a member that is too old, or behind etcd's gRPC proxy.
-func requireSupported(ctx context.Context, m Member) error {
-	if err := requireVersion(ctx, m.Name, m.Version); err != nil || m.CheckDirect == nil {
-		return err
+// requireSupported rejects a member that is too old, or behind etcd's gRPC proxy. It
+// returns the member's version.
+func requireSupported(ctx context.Context, m Member) (version string, err error) {
+	if version, err = requireVersion(ctx, m.Name, m.Version); err != nil || m.CheckDirect == nil {
+		return version, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, directTimeout)
 	defer cancel()
 	if err := m.CheckDirect(ctx); errors.Is(err, wire.ErrProxy) {
-		return &Error{Kind: ErrConfig, Member: m.Name, Got: err.Error()}
+		return "", &Error{Kind: ErrConfig, Member: m.Name, Got: err.Error()}
 	}
-	return nil
+	return version, nil
 }
 
 // supportCheck is requireSupported for a member of an opener.
-type supportCheck func(ctx context.Context, member int) error
+type supportCheck func(ctx context.Context, member int) (version string, err error)
 
 // checkSupportAhead starts requireSupported for all members, so that they connect and
 // respond while the coordinator is inspected. The inspection may take long, so the
@@ -62,23 +59,30 @@ type supportCheck func(ctx context.Context, member int) error
 // checks a member's version only after its identity; see identifyMember.
 func (o *opener) checkSupportAhead(ctx context.Context) (_ supportCheck, stop func()) {
 	if o.serving != 0 {
-		return func(context.Context, int) error { return nil }, func() {}
+		return func(context.Context, int) (string, error) { return "", nil }, func() {}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var checking sync.WaitGroup
-	results := make([]chan error, len(o.members))
-	for i, m := range o.members {
-		results[i] = make(chan error, 1)
-		checking.Go(func() { results[i] <- requireSupported(ctx, m) })
+	type result struct {
+		version string
+		err     error
 	}
-	check := func(ctx context.Context, i int) error {
+	results := make([]chan result, len(o.members))
+	for i, m := range o.members {
+		results[i] = make(chan result, 1)
+		checking.Go(func() {
+			version, err := requireSupported(ctx, m)
+			results[i] <- result{version, err}
+		})
+	}
+	check := func(ctx context.Context, i int) (string, error) {
 		defer context.AfterFunc(ctx, cancel)()
 		finished := len(results[i]) > 0
-		err := <-results[i]
-		if err != nil && finished {
+		r := <-results[i]
+		if r.err != nil && finished {
 			return requireSupported(ctx, o.members[i])
 		}
-		return err
+		return r.version, r.err
 	}
 	return check, func() {
 		cancel()
@@ -86,30 +90,30 @@ func (o *opener) checkSupportAhead(ctx context.Context) (_ supportCheck, stop fu
 	}
 }
 
-// requireVersion rejects an etcd cluster that is too old. member is empty for
-// the coordinator.
-func requireVersion(ctx context.Context, member string, version Version) error {
+// requireVersion returns the version of an etcd cluster, and rejects a cluster that is too
+// old to work at all. It accepts a version that is undisclosed or cannot be parsed. member
+// is empty for the coordinator.
+func requireVersion(ctx context.Context, member string, version Version) (string, error) {
 	if version == nil {
-		return nil
+		return "", nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	got, err := version(ctx)
 	if err != nil {
-		return wire.WithMember(member, err)
+		return "", wire.WithMember(member, err)
 	}
-	// Accept a version that is undisclosed or cannot be parsed.
-	var major, minor int
-	if _, err := fmt.Sscanf(got, "%d.%d", &major, &minor); err != nil {
-		return nil
+	if wire.Untested(got) {
+		return "", tooOld(member, got)
 	}
-	if major > minVersion.major || major == minVersion.major && minor >= minVersion.minor {
-		return nil
-	}
+	return got, nil
+}
+
+func tooOld(member, version string) error {
 	return &Error{
 		Kind:   ErrVersion,
 		Member: member,
-		Want:   fmt.Sprintf("%d.%d or later", minVersion.major, minVersion.minor),
-		Got:    got,
+		Want:   "at least " + wire.MinVersions,
+		Got:    version + ", which can lose watch events; upgrade that etcd",
 	}
 }

@@ -3,7 +3,6 @@ package wire
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/coreos/go-semver/semver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
@@ -163,23 +163,31 @@ func compareCapability(a, b string) int {
 		}
 		return 2
 	}
-	return cmp.Or(cmp.Compare(rank(a), rank(b)), slices.Compare(parseVersion(a), parseVersion(b)))
+	order := cmp.Compare(rank(a), rank(b))
+	if order != 0 || parseVersion(a) == nil {
+		return order
+	}
+	return parseVersion(a).Compare(*parseVersion(b))
 }
 
-// parseVersion returns major, minor and patch, or nil for anything else.
-func parseVersion(version string) []int {
-	v := make([]int, 3)
-	if _, err := fmt.Sscanf(version, "%d.%d.%d", &v[0], &v[1], &v[2]); err != nil {
+// parseVersion returns nil for an unknown version. A prerelease counts as its release.
+func parseVersion(version string) *semver.Version {
+	v, err := semver.NewVersion(version)
+	if err != nil {
 		return nil
 	}
+	v.PreRelease = ""
 	return v
 }
 
 // olderThan reports whether a version is known and below the given one.
-func olderThan(version string, least ...int) bool {
+func olderThan(version string, major, minor, patch int64) bool {
 	v := parseVersion(version)
-	return v != nil && slices.Compare(v, least) < 0
+	return v != nil && v.LessThan(semver.Version{Major: major, Minor: minor, Patch: patch})
 }
+
+// Untested reports whether a version is known and older than 3.5.
+func Untested(version string) bool { return olderThan(version, 3, 5, 0) }
 
 // MinVersions names the oldest supported release of each etcd release line.
 const MinVersions = "3.5.22, 3.6.2 or 3.7.0"
@@ -187,7 +195,10 @@ const MinVersions = "3.5.22, 3.6.2 or 3.7.0"
 // Outdated reports whether a version is known and older than MinVersions. Such
 // servers can lose watch events, or send progress ahead of events.
 func Outdated(version string) bool {
-	return olderThan(version, 3, 5, 22) || !olderThan(version, 3, 6, 0) && olderThan(version, 3, 6, 2)
+	if olderThan(version, 3, 6, 0) {
+		return olderThan(version, 3, 5, 22)
+	}
+	return olderThan(version, 3, 6, 2)
 }
 
 // HasReliableProgress reports whether servers of this version respond to a

@@ -65,7 +65,7 @@ func TestOnlyTerminalsGetTablesByDefault(t *testing.T) {
 			require.NoError(t, output.Print(w, 7, cli.Table{Header: []string{"NUMBER", "NAME"}, Rows: [][]string{{"1", "ash"}, {"2", "a\tb"}}}))
 		}
 	}
-	const simple, table = "1, ash\n2, a\tb\n", "NUMBER  NAME\n1       ash\n2       \"a\\tb\"\n"
+	const simple, table = "1, ash\n2, \"a\\tb\"\n", "NUMBER  NAME\n1       ash\n2       \"a\\tb\"\n"
 	require.Equal(t, table, onTerminal(t, printWith()))
 	require.Equal(t, simple, onTerminal(t, printWith("-w=simple")))
 	require.Equal(t, "7\n", onTerminal(t, printWith("-w=json")))

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // changeTimeout limits a change of a member list.
@@ -62,8 +62,6 @@ type cluster struct {
 	outside *http.Client // reaches the own host as the others do
 }
 
-var plainName = regexp.MustCompile(`^\w[\w.-]*$`)
-
 // clustersOf returns the coordinator, the members and the spares.
 func clustersOf(file *configfile.File) ([]*cluster, error) {
 	if err := file.Check(); err != nil {
@@ -72,7 +70,7 @@ func clustersOf(file *configfile.File) ([]*cluster, error) {
 	var all []*cluster
 	coordinator := configfile.Member{Name: rules.CoordinatorName, Cluster: file.Coordinator}
 	for i, m := range slices.Concat([]configfile.Member{coordinator}, file.Members, file.Spares) {
-		if !plainName.MatchString(m.Name) || slices.ContainsFunc(all, func(c *cluster) bool { return c.name == m.Name }) {
+		if !keyspace.IsPlainName(m.Name) || slices.ContainsFunc(all, func(c *cluster) bool { return c.name == m.Name }) {
 			return nil, fmt.Errorf("a node cannot name a directory %q: each cluster needs its own name, of letters, digits and ._-", m.Name)
 		}
 		c := &cluster{name: m.Name, spare: i > len(file.Members), Cluster: m.Cluster, probeTimeout: probeTimeout}

@@ -21,6 +21,7 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/datadir"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // asideRow is a directory in the output of `metaetcd node status --aside`.
@@ -61,7 +62,7 @@ func printAsides(cmd *cobra.Command, dir string, output *cli.Output) error {
 	var problems []error
 	for _, name := range names {
 		d := datadir.Disk{Root: dir, Name: name}
-		if _, err := d.Find(); plainName.MatchString(name) && errors.Is(err, fs.ErrPermission) {
+		if _, err := d.Find(); keyspace.IsPlainName(name) && errors.Is(err, fs.ErrPermission) {
 			problems = append(problems, err)
 		}
 		for _, path := range d.Asides() {
