@@ -60,6 +60,7 @@ func (s *site) storeUsers(p *process) (clientv3.LeaseID, int64) {
 }
 
 // verifyUsers checks that a server enforces what storeUsers has stored, and can change it.
+// The server must be new, because its first request must be checked too.
 func (s *site) verifyUsers(p *process, lease clientv3.LeaseID) {
 	t := s.t
 	_, err := p.Put(s.ctx, "app/key", "anonymous")

@@ -67,6 +67,10 @@ func (o *opener) inspect(ctx context.Context) (*view, error) {
 	if err := o.inspectMembers(ctx, v, supported); err != nil {
 		return v, err
 	}
+	// No configuration says this, and a process without it would check no permissions.
+	o.want.NeedsAuth = slices.ContainsFunc(v.members, func(m memberView) bool {
+		return m.topo != nil && m.topo.NeedsAuth
+	})
 	return v, o.admitNew(v)
 }
 
