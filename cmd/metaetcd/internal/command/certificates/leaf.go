@@ -34,6 +34,7 @@ type leaf struct {
 	previous *x509.Certificate // what its file holds now, or nil
 
 	wantsNewKey bool
+	isRevoked   bool // a revocation list names the previous certificate
 }
 
 // readLeaf returns a leaf that renews the certificate in the files as it is, if there is one.
