@@ -38,7 +38,7 @@ func TestFounding(t *testing.T) {
 		w.awaitReady(a)
 		resolve(a)
 		w.awaitWhole()
-		require.Equal(t, []int{1, 0, 0}, []int{a.actions("found", "ash"), b.actions("found", "ash"), c.actions("found", "ash")})
+		require.Equal(t, []int{1, 0, 0}, []int{a.actions("bootstrap", "ash"), b.actions("bootstrap", "ash"), c.actions("bootstrap", "ash")})
 		require.Empty(t, w.newLoad().lost())
 	})
 }

@@ -120,7 +120,7 @@ func TestAdoptsSystemdAndGrows(t *testing.T) {
 			for range 4 { // longer than it listens
 				l.awaitWrites()
 			}
-			require.Zero(t, h.actions("found", "ash"))
+			require.Zero(t, h.actions("bootstrap", "ash"))
 			h.stop()
 		}, func() { h.start() })
 	})

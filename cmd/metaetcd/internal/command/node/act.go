@@ -66,7 +66,7 @@ func (s *server) change(ctx context.Context, d rules.Decision, now rules.Situati
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	switch via := s.clients[d.Via.Address]; d.Action {
-	case rules.Found:
+	case rules.Bootstrap:
 		err = s.found(now)
 	case rules.Remove:
 		err = s.requestRemoval(ctx, d.Via, now.Servers, d.Target)

@@ -52,7 +52,7 @@ func (s Situation) mayFound() Decision {
 	case called || !s.Listened:
 		return Because(Wait, "about to bootstrap the cluster")
 	}
-	return Because(Found, "no server has data")
+	return Because(Bootstrap, "no server has data")
 }
 
 // awaitSilent waits for the servers that may hold the cluster. A coordinator holds

@@ -112,14 +112,14 @@ var decideRows = []decideRow{
 	{"and that lasts", x1, "*silent, " + others, both(started, late), "run!", "etcd is starting; check the disk"},
 	{"etcd hangs", x1, "*silent, " + others, hung, "restart", ""},
 	{"exits cost no data", x1, "*x- 1a 2b 3c, " + others, exiting, "run!", "keeps exiting"},
-	{"exits before there is a log", none, "*empty", exiting, "found!", "keeps exiting"},
+	{"exits before there is a log", none, "*empty", exiting, "bootstrap!", "keeps exiting"},
 	{"nothing lasts in silence", x1, "*x 1a 2b 3c, " + others, late, "run!", "does not follow"},
 	{"the coordinator can be forced instead", none, "*empty, silent, silent", coordinator, "wait", "are lost, run `metaetcd node force"},
 	{"and a wait keeps its remedy", none, "*empty, silent", late, "wait!", "hear from b; start the nodes"},
 
 	// Founding.
-	{"all are empty", none, "*empty, empty, empty", member, "found", ""},
-	{"a sole server", none, "*empty", member, "found", ""},
+	{"all are empty", none, "*empty, empty, empty", member, "bootstrap", ""},
+	{"a sole server", none, "*empty", member, "bootstrap", ""},
 	{"only the lowest founds", none, "empty, *empty, empty", member, "wait", "for a to bootstrap"},
 	{"silence is not emptiness", none, "*empty, empty, silent", member, "wait", "hear from c"},
 	{"the files differ", none, "*empty, other, empty", member, "wait!", "file on b"},
@@ -129,11 +129,11 @@ var decideRows = []decideRow{
 	{"an unlisted etcd calls", none, "*empty", calledBy("z", 'x'), "wait!", "https://z:2 takes this server"},
 	{"and a listed one does not hide it", none, "*empty, empty", both(calledBy("z", 'x'), sought), "wait!", "https://z:2"},
 	{"a silent server calls", none, "*empty, silent, empty", both(coordinator, sought), "wait", "about to"},
-	{"the caller has become empty", none, "*empty, empty, silent", both(coordinator, sought), "found", ""},
-	{"init needs nobody", none, "silent, *founding, silent", ordered, "found", ""},
+	{"the caller has become empty", none, "*empty, empty, silent", both(coordinator, sought), "bootstrap", ""},
+	{"init needs nobody", none, "silent, *founding, silent", ordered, "bootstrap", ""},
 	{"init yields to data", none, "*founding, x 2b 3c, silent", ordered, "wait", "data is on b"},
 	{"init yields to a lower init", none, "founding, *founding, empty", ordered, "wait", "for a to bootstrap"},
-	{"the lower init wins", none, "*founding, founding, empty", ordered, "found", ""},
+	{"the lower init wins", none, "*founding, founding, empty", ordered, "bootstrap", ""},
 	{"the lowest yields to init", none, "*empty, founding, empty", member, "wait", "for b to bootstrap"},
 
 	// Joining.
@@ -239,7 +239,7 @@ var decideRows = []decideRow{
 	{"two interrupted founders start", x1, "*x- 1a, y- 5b, silent", justLost, "run", ""},
 	{"but not those of a member", x1, "*x- 1a, y- 5b, silent", member, "wait", "may be an old copy"},
 	{"nor beside data of an unknown cluster", x1, "*x- 1a, y- 5b, silent", both(coordinator, bIsUnknown), "wait", "may be an old copy"},
-	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "found", ""},
+	{"a majority founds anew", none, "silent, *empty, empty", coordinator, "bootstrap", ""},
 	{"unless one has just begun to", none, "silent, *empty, empty", both(coordinator, aWasEmpty), "wait", "for a to bootstrap"},
 	{"not before the meta cluster exists", none, "silent, *empty, empty", recording(0), "wait", "hear from a"},
 	{"but only with the members", none, "silent, *empty, empty", memberIsLost, "wait", "hear from a"},
@@ -320,7 +320,7 @@ func checkInvariants(t *rapid.T, s Situation, d Decision) {
 	require.True(t, d.Stuck || s.Unready < LagTime, "nothing waits in silence")
 	require.True(t, !d.Stuck || d.Why != "" && d.Remedy != "", "a stuck node names a cause and a remedy")
 	switch d.Action {
-	case Found:
+	case Bootstrap:
 		require.Equal(t, NoData, s.Data.Kind)
 		require.Empty(t, s.Others().In(Held, Running))
 		allEmpty := s.Self == 0 && len(s.Others().In(Empty)) == len(s.Others())

@@ -181,7 +181,7 @@ func (w *model) act(h *machine, d Decision, outdated bool) {
 		}
 	}
 	switch {
-	case d.Action == Found:
+	case d.Action == Bootstrap:
 		w.found(h)
 	case d.Action == Force:
 		w.force(h)

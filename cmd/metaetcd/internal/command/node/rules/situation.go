@@ -118,7 +118,7 @@ type Action string
 // The actions.
 const (
 	Wait      Action = "wait"       // and start no etcd
-	Found     Action = "found"      // a new cluster of this server alone
+	Bootstrap Action = "bootstrap"  // a new cluster of this server alone
 	Remove    Action = "remove"     // this server's former identity from its cluster
 	Join      Action = "join"       // as a learner
 	Run       Action = "run"        // etcd on the data
@@ -171,9 +171,6 @@ func (d Decision) StuckUntil(format string, args ...any) Decision {
 // keeps its reason too, since the remedy refers to that.
 func (d Decision) Failed(err error) Decision {
 	verb := strings.ReplaceAll(string(d.Action), "_", " ")
-	if d.Action == Found { // its name is a label of released metrics
-		verb = "bootstrap"
-	}
 	failure := fmt.Sprintf("cannot %s: %v", verb, err)
 	if d.Stuck {
 		failure += "; " + d.Why
