@@ -44,7 +44,7 @@ test-race: ## the quick tests of the library and the server, with the race detec
 
 .PHONY: test-releases
 test-releases: RUN = ^tests/releases
-test-releases: ## API, flags, metrics, behavior and data of every release (needs the git history)
+test-releases: ## the data of every release; API, flags, metrics and examples of the last (needs the git history)
 	@$(RUNNER) ci releases
 
 JOURNAL = -journal bin/journal.json $(if $(RESUME),-resume)
