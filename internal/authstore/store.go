@@ -58,8 +58,8 @@ type Config struct {
 	Route func(ctx context.Context, serve func(ctx context.Context, v View) error) error
 	// Now returns the newest view, which may have been superseded.
 	Now func() View
-	// ExcludeOldReleases implements the Store's method.
-	ExcludeOldReleases func(ctx context.Context) error
+	// LeaveFirstVersion implements the Store's method.
+	LeaveFirstVersion func(ctx context.Context) error
 }
 
 // View is one version of the topology.
@@ -99,10 +99,11 @@ func New(cfg Config) *Store {
 	return s
 }
 
-// ExcludeOldReleases stops the running processes of releases that do not check
-// users, and keeps them from opening the meta cluster again. The first call
-// pauses all requests briefly, and needs all clusters. Later ones change nothing.
-func (s *Store) ExcludeOldReleases(ctx context.Context) error { return s.cfg.ExcludeOldReleases(ctx) }
+// LeaveFirstVersion ends the first version of the topology. It must precede the
+// enabling of authentication, because servers skip the check of permissions in that
+// version; see Unprotected. The first call pauses all requests briefly, and needs all
+// clusters. Later calls change nothing.
+func (s *Store) LeaveFirstVersion(ctx context.Context) error { return s.cfg.LeaveFirstVersion(ctx) }
 
 // persist repeats an attempt while a member is unavailable or in a freeze.
 var persist = syncutil.RetryPolicy{

@@ -5,10 +5,10 @@ import "context"
 // Unprotected reports whether, as far as this process knows, authentication has
 // never been enabled. It sends no request.
 //
-// Every release changes the topology before it enables authentication on a meta
-// cluster that has the first version. No write and no linearizable read succeeds
-// in that version afterwards. So such a request needs no Load, provided that its
-// context comes from WithCheck.
+// Authentication is enabled only after LeaveFirstVersion, or by an import that sets
+// NeedsAuth. After the former, no write and no linearizable read succeeds in the first
+// version of the topology. So such a request needs no Load, provided that its context
+// comes from WithCheck.
 func (s *Store) Unprotected() bool {
 	v := s.cfg.Now()
 	return v.Unprotected && s.endedEpoch.Load() != v.Clock.Epoch()

@@ -76,9 +76,8 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 
 // FreezeEpoch returns the epoch of a freeze that suspends s, given the highest epoch
 // of a member. If the clock is not behind the members, the result is the epoch after
-// the clock's. Otherwise FreezeEpoch skips that epoch: a mover of release 0.4 may
-// have deleted the clock, and would assume that it had itself raised every member
-// that it finds in that epoch.
+// the clock's. Otherwise FreezeEpoch skips that epoch, because the freezer that
+// has deleted the clock may be using it.
 func (s Standing) FreezeEpoch(members int64) int64 {
 	if s.Epoch > 0 && s.Epoch >= members {
 		return format.FreezeEpoch(s.Epoch)

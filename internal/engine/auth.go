@@ -18,8 +18,8 @@ func (p *Process) NewAuthStore() *authstore.Store {
 				return serve(ctx, e.authView())
 			})
 		},
-		Now:                func() authstore.View { return p.Now().authView() },
-		ExcludeOldReleases: func(ctx context.Context) error { return p.NewMover().ExcludeOldReleases(ctx) },
+		Now:               func() authstore.View { return p.Now().authView() },
+		LeaveFirstVersion: func(ctx context.Context) error { return p.NewMover().LeaveFirstVersion(ctx) },
 	})
 }
 

@@ -214,7 +214,7 @@ func TestLostMemberReturnsDuringItsReplacement(t *testing.T) {
 				if !frozen {
 					last := s.put(c, "a/k", "returned")
 					other := p.open()
-					require.NoError(t, service.AuthOf(other).ExcludeOldReleases(s.within(time.Minute))) // a freeze
+					require.NoError(t, service.AuthOf(other).LeaveFirstVersion(s.within(time.Minute))) // a freeze
 					s.requireValue(other, "a/k", "returned")
 					require.Less(t, s.put(other, "a/k", "v"), last+1000)
 					return
@@ -401,7 +401,7 @@ func TestReplaceKeepsTheUsers(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		p := s.newPair("ours", 1)
 		store := service.AuthOf(p.open())
-		require.NoError(t, store.ExcludeOldReleases(s.within(time.Minute)))
+		require.NoError(t, store.LeaveFirstVersion(s.within(time.Minute)))
 		_, err := store.Swap(s.within(time.Minute), 0, []byte("users"))
 		require.NoError(t, err)
 		p.lose("a")
@@ -468,7 +468,7 @@ func TestReplaceRefusesBadInput(t *testing.T) {
 			onSite(t, func(t *testing.T, s *site) {
 				p := s.newPair("ours", 1)
 				first := p.open()
-				require.NoError(t, service.AuthOf(first).ExcludeOldReleases(s.within(time.Minute)))
+				require.NoError(t, service.AuthOf(first).LeaveFirstVersion(s.within(time.Minute)))
 				require.NoError(t, first.Close())
 				p.lose("a")
 				replacement := s.start(7, "new")

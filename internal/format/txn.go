@@ -66,8 +66,8 @@ type Holder struct {
 // two bytes.
 const holderSize = 8 + len(TxnID{}) + 2 + 2
 
-// Occupies reports whether the lock has no primary. Such a lock belongs to a
-// process rather than to one transaction.
+// Occupies reports whether the lock has no primary. Such a lock was left by a
+// process of release 0.2, and belongs to that process rather than to one transaction.
 func (h Holder) Occupies() bool { return h.Primary == 0 }
 
 // At returns the holder after round parts have been applied on the member.

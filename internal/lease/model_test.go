@@ -2,7 +2,6 @@ package lease
 
 import (
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -55,19 +54,17 @@ const (
 	stepBegin reaperStep = iota
 	stepStopTimer
 	stepRead
-	stepCheckEnded // release 0.7 reads the sentinel after the records
 	stepMark
 	stepDelete
 	stepRemove
 )
 
 type modelReaper struct {
-	released bool // it runs release 0.7
-	step     reaperStep
-	epoch    uint8
-	served   [2]bool // the members that have had this step's request
-	seen     [2]modelRecord
-	skipped  bool
+	step    reaperStep
+	epoch   uint8
+	served  [2]bool // the members that have had this step's request
+	seen    [2]modelRecord
+	skipped bool
 }
 
 type modelState struct {
@@ -108,13 +105,12 @@ type model struct {
 }
 
 // explore returns the first violation, and the number of states that it has reached.
-func explore(without rule, besideRelease bool) (violation string, states int) {
+func explore(without rule) (violation string, states int) {
 	m := &model{without: without, seen: map[modelState]struct{}{}}
 	for _, second := range []modelRecord{recordLive, recordMissing} { // Grant may skip a member.
 		m.reach(modelState{
 			sentinel: true, timed: true, mayPut: [2]bool{true},
 			members: [2]modelMember{{record: recordLive}, {record: second}},
-			reapers: [2]modelReaper{{}, {released: besideRelease}},
 		})
 	}
 	reapable := map[modelState]bool{}
@@ -146,22 +142,9 @@ func (m *model) reach(s modelState) {
 	}
 }
 
-// endTimer ends the timer, and reports false if the model excludes that.
-//
-// Release 0.7 trusts a record to stay missing from its read until the end of its
-// attempt. So beside it, the invariants hold only if the lease does not get that
-// record back and end once more within one attempt.
-func (s *modelState) endTimer() bool {
-	r := s.reapers[1]
-	for i, member := range s.members {
-		read := r.step > stepRead || r.served[i]
-		if r.released && read && r.seen[i] == recordMissing && member.record != recordMissing {
-			return false
-		}
-	}
+func (s *modelState) endTimer() {
 	s.sentinel = s.sentinel && !s.timed
 	s.timed = false
-	return true
 }
 
 // expire ends the timer, or restores a missing one.
@@ -169,7 +152,8 @@ func (m *model) expire(s modelState) {
 	if s.sentinel && !s.timed {
 		s.timed = true
 		m.reach(s)
-	} else if s.endTimer() {
+	} else {
+		s.endTimer()
 		m.reach(s)
 	}
 }
@@ -227,7 +211,7 @@ func (m *model) write(s modelState, i int) {
 func (m *model) reap(s modelState, p int) {
 	r := &s.reapers[p]
 	restarted := s
-	restarted.reapers[p] = modelReaper{released: r.released}
+	restarted.reapers[p] = modelReaper{}
 	m.reach(restarted)
 
 	switch r.step {
@@ -236,7 +220,7 @@ func (m *model) reap(s modelState, p int) {
 		switch {
 		case s.lost:
 			return
-		case r.released || !s.sentinel:
+		case !s.sentinel:
 			r.step = stepRead
 		case s.timed || !m.has(ruleOwnTimer):
 			r.step = stepStopTimer
@@ -246,14 +230,8 @@ func (m *model) reap(s modelState, p int) {
 		m.reach(s)
 	case stepStopTimer:
 		r.step = stepRead
-		if s.endTimer() {
-			m.reach(s)
-		}
-	case stepCheckEnded:
-		r.step = stepMark
-		if slices.Contains(r.seen[:], recordDead) || (!s.lost && s.epoch == r.epoch && !s.sentinel) {
-			m.reach(s)
-		}
+		s.endTimer()
+		m.reach(s)
 	default:
 		for i, served := range r.served {
 			if !served {
@@ -283,7 +261,7 @@ func (m *model) request(s modelState, p, i int) {
 		if !m.has(ruleReadMissing) {
 			assume(recordMissing, false)
 		}
-		if member.epoch > r.epoch && m.has(ruleReadEpoch) && !r.released {
+		if member.epoch > r.epoch && m.has(ruleReadEpoch) {
 			return
 		}
 		r.seen[i] = member.record
@@ -320,12 +298,10 @@ func (m *model) advance(s modelState, p int) {
 	}
 	r.served = [2]bool{}
 	switch {
-	case r.step == stepRead && !r.released:
-		r.step = stepMark
 	case r.step == stepDelete:
 		s.reported = s.reported || !r.skipped || !m.has(ruleReplyLast)
 		mayRemove := !r.skipped || !m.has(ruleKeepDead)
-		*r = modelReaper{released: r.released}
+		*r = modelReaper{}
 		if mayRemove {
 			r.step = stepRemove
 		}
@@ -339,11 +315,9 @@ func (m *model) advance(s modelState, p int) {
 
 func TestModelKeepsTheInvariants(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for _, besideRelease := range []bool{false, true} {
-		violation, states := explore("", besideRelease)
-		t.Logf("beside release 0.7: %t, %d states", besideRelease, states)
-		require.Empty(t, violation)
-	}
+	violation, states := explore("")
+	t.Logf("%d states", states)
+	require.Empty(t, violation)
 }
 
 func TestModelNeedsEveryRule(t *testing.T) {
@@ -352,7 +326,7 @@ func TestModelNeedsEveryRule(t *testing.T) {
 		ruleOwnTimer, ruleReadMissing, ruleReadEpoch, ruleMarkEpoch, ruleKeepDead, ruleReplyLast, ruleConfirm,
 		ruleAwaitHolds, ruleRewrite, ruleRewriteEpoch, rulePassHolds,
 	} {
-		violation, _ := explore(r, false)
+		violation, _ := explore(r)
 		require.NotEmpty(t, violation, "the model needs no rule that %s", r)
 		t.Logf("unless %s, %s", r, violation)
 	}

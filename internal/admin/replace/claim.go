@@ -93,9 +93,6 @@ func (r *Replacement) claim(ctx context.Context, e *etcd) error {
 // reaches only the etcd that Prepare has checked.
 func (r *Replacement) KV(member int) pb.KVClient { return r.members[member].KV }
 
-// Coordinator returns the KV service of the coordinator that Prepare has checked.
-func (r *Replacement) Coordinator() pb.KVClient { return r.coordinator }
-
 // Guard returns the compares that every write to a target must include. They hold
 // from Claim until another run takes over, or the target has become the member.
 func (r *Replacement) Guard(member int) []*pb.Compare {

@@ -12,10 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ExcludeOldReleases commits a version of the topology that changes nothing,
-// unless there has been a change already. Its freeze stops the processes of
-// releases that cannot follow a move, and its format keeps them out.
-func (m *Mover) ExcludeOldReleases(ctx context.Context) error {
+// LeaveFirstVersion commits a version of the topology that changes nothing, unless
+// there has been a change already. See authstore.Store.LeaveFirstVersion for why.
+func (m *Mover) LeaveFirstVersion(ctx context.Context) error {
 	return m.run(ctx, func(ctx context.Context, v *View) (done bool, err error) {
 		if v.HasChanged() {
 			return true, nil

@@ -139,7 +139,7 @@ func TestRetiredMemberServesNoAuth(t *testing.T) {
 	})
 }
 
-func TestExcludeOldReleases(t *testing.T) {
+func TestLeaveFirstVersion(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("a", "b"))
@@ -147,10 +147,10 @@ func TestExcludeOldReleases(t *testing.T) {
 		load := f.startLoad(first, second)
 		var calls sync.WaitGroup
 		for _, n := range []*node{first, second} {
-			calls.Go(func() { assert.NoError(t, service.AuthOf(n).ExcludeOldReleases(f.bounded())) })
+			calls.Go(func() { assert.NoError(t, service.AuthOf(n).LeaveFirstVersion(f.bounded())) })
 		}
 		calls.Wait()
-		require.NoError(t, service.AuthOf(f.open()).ExcludeOldReleases(f.bounded()))
+		require.NoError(t, service.AuthOf(f.open()).LeaveFirstVersion(f.bounded()))
 		for _, name := range []string{"a", "b"} {
 			stored, err := format.ParseTopology(f.etcd(name).Get(format.KeyTopology))
 			require.NoError(t, err)

@@ -42,9 +42,6 @@ func (c witnessCopy) lacks(w Witnesses) (anything, damage bool) {
 
 // keptBy returns the witnesses that belong into a member's copy. Evidence of damage
 // is rare and must not be lost, so every member keeps it.
-//
-// Release 0.5 writes and expects all witnesses. Its copies lack nothing, and it
-// completes the others.
 func (l layout) keptBy(keeper *Guard) Witnesses {
 	kept, first := l.witnesses(), slices.Index(l.guards, keeper)
 	for i := witnessesPerCopy; i < len(l.guards); i++ {

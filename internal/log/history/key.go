@@ -20,7 +20,7 @@ type KeyState struct {
 
 	ClockEpoch int64 // epoch of the `clock` record
 
-	// Occupied means that a process of an older release has locked the member
+	// Occupied means that a process of release 0.2 had locked the member
 	// for all its transactions. Their parts raise the slot clock when they
 	// delete a key, but fences do not stop them.
 	Occupied bool

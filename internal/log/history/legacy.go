@@ -6,7 +6,6 @@ import (
 	"sync"
 
 	"github.com/metaetcd/metaetcd/internal/format"
-	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
 // The `clock` record equals the highest stamp that manifests have named, and
@@ -246,18 +245,6 @@ func (p *memberHistory) firstNaming(
 		}
 	}
 	return 0, 0, nil
-}
-
-// MarksOf decodes a revision that Member.Manifests has returned.
-func MarksOf(r mergedlog.MemberRevision) (all []format.Mark, err error) {
-	for _, ev := range r.Events {
-		entries, err := format.DecodeManifest(ev.Kv.Value)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, entries...)
-	}
-	return all, nil
 }
 
 func highestOf(entries []format.Mark) (stamp int64) {

@@ -314,3 +314,15 @@ func (c *client) read(ctx context.Context, ranges ...*pb.RangeRequest) ([][]*mvc
 		}
 	}
 }
+
+// MarksOf decodes a revision that Member.Manifests has returned.
+func MarksOf(r mergedlog.MemberRevision) (all []format.Mark, err error) {
+	for _, ev := range r.Events {
+		entries, err := format.DecodeManifest(ev.Kv.Value)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, entries...)
+	}
+	return all, nil
+}

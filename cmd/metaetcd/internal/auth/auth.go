@@ -35,9 +35,9 @@ type Storage interface {
 	// Settle completes a Swap that was interrupted, so that every later Load
 	// sees the same state.
 	Settle(ctx context.Context) error
-	// ExcludeOldReleases stops the processes of releases that know no users,
-	// and keeps them from opening the meta cluster. It is idempotent.
-	ExcludeOldReleases(ctx context.Context) error
+	// LeaveFirstVersion ends the version of the topology in which servers skip the
+	// check of permissions. It is idempotent.
+	LeaveFirstVersion(ctx context.Context) error
 }
 
 // Config holds the dependencies of a Service.

@@ -86,7 +86,7 @@ func (s *Service) swap(ctx context.Context, old *view, edit func(*view) error) (
 		return false, err
 	}
 	if draft.data.enabled && !old.data.enabled {
-		if err := s.cfg.Storage.ExcludeOldReleases(ctx); err != nil {
+		if err := s.cfg.Storage.LeaveFirstVersion(ctx); err != nil {
 			return false, storageError(err)
 		}
 	}

@@ -25,7 +25,7 @@ var histories = map[string]func(p *process){
 	"new": func(p *process) { p.addUsers() },
 	"moved": func(p *process) {
 		p.addUsers()
-		require.NoError(p.t, service.AuthOf(p.meta).ExcludeOldReleases(p.t.Context())) // a new version, as in a move
+		require.NoError(p.t, service.AuthOf(p.meta).LeaveFirstVersion(p.t.Context())) // a new version, as in a move
 	},
 	"disabled again": func(p *process) {
 		p.enable()

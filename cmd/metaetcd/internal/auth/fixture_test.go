@@ -37,7 +37,7 @@ type world struct {
 	loads      int
 	loadDelay  time.Duration // between reading the state and returning it
 	down       bool
-	excluded   bool // ExcludeOldReleases was called
+	excluded   bool // LeaveFirstVersion was called
 }
 
 // noLeases panics if it is asked about a lease.
@@ -93,7 +93,7 @@ func (*world) Unprotected() bool { return false }
 
 func (*world) Settle(context.Context) error { return nil }
 
-func (w *world) ExcludeOldReleases(context.Context) error {
+func (w *world) LeaveFirstVersion(context.Context) error {
 	w.locked(func() { w.excluded = true })
 	return nil
 }

@@ -30,7 +30,7 @@ func TestChecksWaitForAChangeOfTheTopology(t *testing.T) {
 			onSite(t, func(t *testing.T, s *site) {
 				p, other := s.start(), s.start()
 				time.AfterFunc(pause, p.cut(s.coordinator))
-				require.NoError(t, service.AuthOf(other.meta).ExcludeOldReleases(t.Context())) // a new version, as in a move
+				require.NoError(t, service.AuthOf(other.meta).LeaveFirstVersion(t.Context())) // a new version, as in a move
 				time.Sleep(time.Second)
 				err := p.passes(t.Context(), &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Serializable: true})
 				require.Equal(t, want, status.Code(err), err)

@@ -18,8 +18,7 @@ import (
 
 // legacyClock is the advice for a record `clock` that disagrees with the
 // manifests.
-const legacyClock = "release 0.2 causes this and may then list, watch or compact wrongly; this release reads the member correctly. " +
-	"Replace all processes of that release, and restart clients that cache what they watched. " +
+const legacyClock = "release 0.2 causes this, and later releases read the member correctly. " +
 	"To clear the finding, write a key on this member, then compact at a later revision. " +
 	"If that release never ran here, another client has written to the member"
 

@@ -79,16 +79,6 @@ func TestProbeReadsPlaceholders(t *testing.T) {
 		Address: a.Address, State: rules.Held, ClusterID: 'x', MemberID: 1, Members: members,
 		SameList: true, Index: 7, Why: "a reason", Nonce: "n",
 	}, a)
-
-	a = probeOf(t, func(at rules.Address) http.Handler { // as release 0.5 answers
-		return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Metaetcd-State", "empty")
-			w.Header().Set("Metaetcd-Server", at.Client)
-			w.Header().Set("Metaetcd-Endpoints", at.Client)
-			http.Error(w, "some text", http.StatusServiceUnavailable)
-		})
-	})
-	require.Equal(t, rules.Answer{Address: a.Address, State: rules.Empty, SameList: true}, a)
 }
 
 // The files that the node has read at etcd's start do not show whom that has removed since.

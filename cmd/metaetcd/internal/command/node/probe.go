@@ -164,7 +164,7 @@ func (c *cluster) askPeer(ctx context.Context, client *http.Client, at rules.Add
 	}
 	if said, ok := placeholderStates[resp.Header.Get(stateHeader)]; ok && resp.Header.Get(serverHeader) == at.Client {
 		var h holding
-		_ = json.Unmarshal(body, &h) // release 0.5 sends text
+		_ = json.Unmarshal(body, &h) // the headers alone give the state
 		return rules.Answer{
 			Address: at, State: said, ClusterID: h.ClusterID, MemberID: h.MemberID, Members: h.Members,
 			SameList: resp.Header.Get(endpointsHeader) == c.list(), Index: h.Index, Why: h.Why, Nonce: h.Nonce,
