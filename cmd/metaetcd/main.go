@@ -13,6 +13,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -53,11 +54,20 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 1
 }
 
-// oneLine formats err for printing. It joins the lines and removes the
-// library's prefix.
+// oneLine formats err for printing. It joins the lines, removes the library's prefix, and
+// escapes what could control a terminal, because errors repeat the text of other servers.
 func oneLine(err error) string {
 	text := strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; ")
-	return strings.ReplaceAll(text, "metaetcd: ", "")
+	text = strings.ReplaceAll(text, "metaetcd: ", "")
+	var line strings.Builder
+	for _, r := range text {
+		if strconv.IsGraphic(r) {
+			line.WriteRune(r)
+		} else {
+			line.WriteString(strings.Trim(strconv.QuoteRune(r), "'"))
+		}
+	}
+	return line.String()
 }
 
 // newRoot returns the root command. It invokes called once the command line is
