@@ -45,7 +45,6 @@ func (m *model) passesHolds(s modelState, p int) bool {
 	switch {
 	case !s.holds.held:
 		return true
-	case r.released:
 	case s.holds.rewritten && (s.holds.epoch == r.epoch || !m.has(ruleRewriteEpoch)):
 		return (s.holds.late && m.has(rulePassHolds)) || !m.has(ruleAwaitHolds)
 	case !s.sentinel:
