@@ -58,15 +58,22 @@ type Store struct {
 // copied or applied. They must name no etcd servers or certificates. Open waits at
 // most a minute for the clusters.
 //
-// Three defaults of cfg differ from the library's: Logger is klog, Metrics is
-// the registry that the server exposes, and AwayTimeout is 10 seconds.
+// Four defaults of cfg differ from the library's: Logger is klog, Metrics is
+// the registry that the server exposes, AwayTimeout is 10 seconds, and
+// DefaultPlacement keeps the Lease objects and the compaction key on one member.
+// Open fails if the meta cluster spreads the Lease objects over several members,
+// and its error says how to move them.
 func Open(ctx context.Context, cfg metaetcd.Config, etcd *options.EtcdOptions) (*Store, error) {
 	storage, err := redirect(etcd)
 	if err != nil {
 		return nil, err
 	}
-	s, err := open(ctx, storage, func(ctx context.Context, adjust func(*metaetcd.Config)) (*metaetcd.Client, error) {
-		adjust(&cfg)
+	s, err := open(ctx, storage, "", func(ctx context.Context, adjust adjuster) (*metaetcd.Client, error) {
+		var members []string
+		for _, m := range cfg.Members {
+			members = append(members, m.Name)
+		}
+		adjust(&cfg, members)
 		return metaetcd.New(ctx, cfg)
 	})
 	if err != nil {
@@ -75,29 +82,36 @@ func Open(ctx context.Context, cfg metaetcd.Config, etcd *options.EtcdOptions) (
 	return s, err
 }
 
-// connector opens a meta cluster with the configuration that adjust has completed.
-type connector func(ctx context.Context, adjust func(*metaetcd.Config)) (*metaetcd.Client, error)
+// adjuster completes the configuration of a meta cluster with the named members.
+type adjuster func(cfg *metaetcd.Config, members []string)
 
-func open(ctx context.Context, storage storagebackend.Config, connect connector) (*Store, error) {
+// connector opens a meta cluster with the configuration that adjust has completed.
+type connector func(ctx context.Context, adjust adjuster) (*metaetcd.Client, error)
+
+// open returns a Store for what connect opens. file is only for errors, and may be empty.
+func open(ctx context.Context, storage storagebackend.Config, file string, connect connector) (*Store, error) {
 	if err := install(); err != nil {
 		return nil, err
 	}
 	opening, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	var logger *zap.Logger
-	meta, err := connect(opening, func(cfg *metaetcd.Config) {
+	meta, err := connect(opening, func(cfg *metaetcd.Config, members []string) {
 		logger = cmp.Or(cfg.Logger, newLogger())
 		cfg.Logger = logger
 		if cfg.Metrics == nil {
 			cfg.Metrics = legacyregistry.Registerer()
 		}
 		cfg.AwayTimeout = cmp.Or(cfg.AwayTimeout, awayTimeout)
+		if cfg.DefaultPlacement == nil {
+			cfg.DefaultPlacement = defaultPlacement(storage.Prefix, members)
+		}
 	})
 	if err != nil {
 		return nil, fmt.Errorf("open the meta cluster: %w", err)
 	}
-	if t, err := meta.Topology(opening); err == nil && len(t.Members) > 1 && len(t.Placement) == 0 && t.Sharding.Segments == 0 {
-		logger.Warn("without placement rules or segments, each resource is spread over all members, and one unavailable member stalls all watches")
+	if err := checkLeases(opening, meta, storage.Prefix, file); err != nil {
+		return nil, errors.Join(err, meta.Close())
 	}
 	s := &Store{
 		meta:     meta,

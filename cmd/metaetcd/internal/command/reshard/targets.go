@@ -116,6 +116,9 @@ func (s *session) reshard(ctx context.Context, file *configfile.File) error {
 		return cli.Usagef("--to: %w", err)
 	}
 	layout := metaetcd.Layout{Sharding: cfg.Sharding, Placement: cfg.Placement}
+	if s.keepsDefault(cfg) {
+		layout.Placement = cfg.DefaultPlacement
+	}
 	if len(file.Placement) == 0 && !file.Has("segments") && !file.Has("separator") {
 		// A process with this file would adopt the recorded placement.
 		layout.Sharding.Segments, layout.Sharding.Separator, layout.Placement = s.before.Sharding.Segments, s.before.Sharding.Separator, s.before.Placement
