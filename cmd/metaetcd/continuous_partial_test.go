@@ -78,6 +78,17 @@ func TestPartialBackup(t *testing.T) {
 	awaitPartial(last)
 	stop()
 	wipe(1)
+	empty := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+	for _, older := range [][]string{
+		{"backup", "export", dir, file},
+		append(flagsOf(empty), "import", "--from", dir),
+		slices.Concat(flags, []string{"member", "replace", "--yes", "member-0", "member-1", "--from", dir}),
+	} {
+		o := call(t, older...)
+		require.Equal(t, 1, o.code, older)
+		require.Contains(t, o.stderr, partial+" has the other members' writes")
+		require.Contains(t, o.stderr, fmt.Sprint("--to-revision ", backupSpans(t, dir)[0].ToRevision))
+	}
 	o := call(t, slices.Concat(flags, []string{"member", "replace", "--yes", "member-0", "member-1", "--from", partial})...)
 	require.Zero(t, o.code, o.stderr)
 	require.Regexp(t, fmt.Sprintf(`(?s)member-0 will.*after revision %d;.*member-1 will.*after revision %d;`,

@@ -102,8 +102,22 @@ func TestRestoreFromASnapshot(t *testing.T) {
 		alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_CORRUPT}
 		_, err := pb.NewMaintenanceClient(source.ActiveConnection()).Alarm(t.Context(), alarm)
 		require.NoError(t, err)
-		out := succeed(t, restore(saveEtcd(t, etcd), "--prefix=/", "--dry-run")...)
+		args := restore(saveEtcd(t, etcd), "--prefix=/")
+		require.Contains(t, call(t, args...).stderr, "add --skip-corrupt-alarm")
+		require.Equal(t, []string{"newer"}, get("/"))
+		out := succeed(t, append(args, "--dry-run", "--skip-corrupt-alarm")...)
 		require.Contains(t, out, "warning: the snapshot has the alarm CORRUPT")
+	})
+
+	t.Run("of another meta cluster", func(t *testing.T) {
+		other := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync())
+		target := other.Client(t)
+		args := slices.Concat([]string{"backup", "restore", ours, "--prefix=/other"}, flagsOf(other))
+		o := call(t, args...)
+		require.NotZero(t, o.code)
+		require.Contains(t, o.stderr, "add --skip-origin-check")
+		require.Empty(t, list(t, target))
+		require.Contains(t, succeed(t, append(args, "--skip-origin-check")...), "1 keys restored")
 	})
 
 	t.Run("of the meta cluster", func(t *testing.T) {

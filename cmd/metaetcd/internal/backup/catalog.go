@@ -123,8 +123,8 @@ func split(location string) (parent, last string) {
 	return cmp.Or(strings.TrimSuffix(parent, "/"), parent, "."), last
 }
 
-// loadWithPartial lists a backup and its partial backup. No restore needs the latter, so
-// a failure to list it only becomes a warning.
+// loadWithPartial lists a backup and its partial backup. A failure to list the latter
+// matters only to a restore of the newest state.
 func loadWithPartial(ctx context.Context, s store.Store) (*Catalog, error) {
 	c, err := loadLabeled(ctx, s)
 	if err != nil {

@@ -31,9 +31,8 @@
 //     skips a missing or damaged file, and never presents the state before such a
 //     file as the newest state.
 //   - A restore to a time includes no write that was made after that time, by the
-//     recording run's clock. The restore reports if another run's clock disagrees, or
-//     if the time is in a gap: a period in which the run did not keep up. If the
-//     right files are unusable, it does not fall back to an older state in a gap.
+//     recording run's clock. The restore fails if another run's clock disagrees, or if
+//     the time is in a gap with writes: a period in which the run did not keep up.
 //   - A jump of the wall clock does not change the order of the files, when they are
 //     written or deleted, or the reported age of the backup.
 //   - A chain records one unbroken history. No segment crosses a cut, the break in
@@ -49,7 +48,8 @@
 //   - The main backup has only states that existed. A partial state has the recorded
 //     members at one revision, and each absent member at the revision of its label.
 //     Only a transaction that includes an absent member can be incomplete in it. No
-//     restore chooses a partial state unless it is given that directory.
+//     restore chooses a partial state unless it is given that directory, and a restore
+//     of the newest state fails if the other backup has newer keys (choice.go).
 //   - Unless told to overwrite, PutBack changes no key that exists.
 //   - A run holds at most one segment in memory.
 package backup

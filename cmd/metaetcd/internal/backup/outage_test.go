@@ -72,12 +72,12 @@ func TestPartialBackupIsShownAndExpires(t *testing.T) {
 		label := fmt.Sprintf("member b as of revision %d, %s", asOf.Revision, ShowTime(asOf.Time))
 		require.Contains(t, restoreOutput(t, s.partial(), Point{}), "warning: this state is partial: it has "+label)
 
-		var out strings.Builder
-		restored, err := c.Restore(t.Context(), Point{}, t.TempDir(), &out)
+		_, err = c.Restore(t.Context(), Point{}, t.TempDir(), io.Discard)
+		require.ErrorContains(t, err, "has the other members' writes up to revision")
+		restored, err := c.Restore(t.Context(), Point{Members: []string{"b"}}, t.TempDir(), io.Discard)
 		require.NoError(t, err)
 		require.Equal(t, s.model(asOf.Revision, nil), keys(t, restored, 0), "a restore has chosen the partial state")
 		require.NoError(t, restored.Close())
-		require.Contains(t, out.String(), "has the other members' writes up to revision")
 		_, err = c.Restore(t.Context(), Point{Revision: newest.end().revision}, t.TempDir(), io.Discard)
 		require.ErrorContains(t, err, label)
 

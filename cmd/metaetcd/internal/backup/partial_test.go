@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -78,7 +79,7 @@ func TestOldSnapshotInColdStorage(t *testing.T) {
 		require.NoError(t, c.Check())
 		require.Contains(t, c.List().Partial[1].Absent, "b")
 		require.EqualValues(t, format.CutGap+30, c.Highest())
-		restored, err := c.Restore(t.Context(), Point{}, t.TempDir(), io.Discard)
+		restored, err := c.Restore(t.Context(), Point{Members: []string{"b"}}, t.TempDir(), io.Discard)
 		require.NoError(t, err)
 		require.NoError(t, restored.Close())
 	}
@@ -197,11 +198,56 @@ func TestTimeInAStallNamesThePartialBackup(t *testing.T) {
 	main.head(1)
 	w, _ := beginPartial(t, target, 10, 20)
 	w.segment(40, 30)
-	var out strings.Builder
-	restored, err := withPartial(t, target).Restore(t.Context(), Point{Time: minute(30)}, t.TempDir(), &out)
-	require.NoError(t, err)
-	require.NoError(t, restored.Close())
-	require.Contains(t, out.String(), "has the other members' writes up to revision 30")
+	_, err := withPartial(t, target).Restore(t.Context(), Point{Time: minute(30)}, t.TempDir(), io.Discard)
+	require.ErrorContains(t, err, "has the other members' writes up to revision 30")
+}
+
+// unlistedPartial is a store whose partial backup cannot be listed.
+type unlistedPartial struct{ store.Store }
+
+func (s unlistedPartial) Sub(string) store.Store { return unlisted(s) }
+
+type unlisted struct{ store.Store }
+
+func (unlisted) List(context.Context, *regexp.Regexp, func(store.File)) error {
+	return fs.ErrPermission
+}
+
+func TestNewestStateIsNotOlderThanTheOtherBackup(t *testing.T) {
+	target := newMemory()
+	main, _ := begin(t, target, 0, 10)
+	w, _ := beginPartial(t, target, 10, 20)
+	w.segment(20, 30)
+	try := func(c *Catalog, p Point) error {
+		restored, err := c.Restore(t.Context(), p, t.TempDir(), io.Discard)
+		if err != nil {
+			return err
+		}
+		return restored.Close()
+	}
+	onlyA := Point{Members: []string{"a"}}
+	onlyB := Point{Members: []string{"b"}}
+
+	c := withPartial(t, target)
+	require.ErrorContains(t, try(c, Point{}), "--to-revision 10")
+	require.ErrorContains(t, try(c, onlyA), "has the other members' writes up to revision 30")
+	require.NoError(t, try(c, onlyB), "both have the same keys of b")
+	require.NoError(t, try(c, Point{Revision: 10}))
+	require.NoError(t, try(c.partial, Point{}))
+	c = withPartial(t, unlistedPartial{target})
+	require.ErrorIs(t, try(c, Point{}), fs.ErrPermission)
+	require.NoError(t, try(c, Point{Revision: 10}))
+
+	main.segment(21, 15) // b was back for a moment
+	c = withPartial(t, target)
+	require.ErrorContains(t, try(c.partial, Point{}), "--to-revision 30")
+	require.ErrorContains(t, try(c.partial, onlyB), "all members at revision 15")
+	require.NoError(t, try(c.partial, onlyA))
+
+	main.segment(22, 40)
+	c = withPartial(t, target)
+	require.NoError(t, try(c, Point{}))
+	require.ErrorContains(t, try(c.partial, onlyA), "all members at revision 40")
 }
 
 func TestFlawsOfThePartialBackupAreWarnings(t *testing.T) {

@@ -13,11 +13,14 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
 )
 
-// Point chooses the state to restore. At most one field is set, and the zero
-// value means the newest state.
+// Point chooses the state to restore, by a revision or by a time. Without either, it
+// means the newest state.
 type Point struct {
 	Revision int64
 	Time     time.Time
+	// Members are the members whose keys are needed, or nil for all. The newest state
+	// must have their newest keys.
+	Members []string
 }
 
 // PointFlags are --to-revision and --to-time.
@@ -45,7 +48,7 @@ func (f *PointFlags) Point() (Point, error) {
 	if err == nil && f.revision != 0 && !t.IsZero() {
 		err = cli.Usagef("give either --to-revision or --to-time")
 	}
-	return Point{f.revision, t}, err
+	return Point{Revision: f.revision, Time: t}, err
 }
 
 // TimeFlag is a flag that takes a time. It is parsed after the command line,

@@ -39,7 +39,7 @@ func TestBackupOfRelease04(t *testing.T) {
 		require.Equal(t, m.Users, userNames(restored.Auth))
 	}
 	require.Equal(t, moments[4].Keys, keys(t, restore(t, c.store, Point{}), 0))
-	require.Contains(t, restoreOutput(t, c.store, Point{Time: moments[1].Time.Add(5 * time.Second)}), "is in a gap")
+	require.Contains(t, restoreError(t, c.store, Point{Time: moments[1].Time.Add(5 * time.Second)}), "is in a gap")
 	require.Empty(t, c.expired(time.Hour))
 
 	// A directory that `backup list` prints has its own newest state, but knows how

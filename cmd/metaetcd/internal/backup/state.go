@@ -17,9 +17,9 @@ type state struct {
 	revision int64
 
 	// These are only for a time.
-	gap       Gap  // the part of a gap that the time is in, or zero
-	ambiguous bool // the run's clock has shown the time more than once
-	disputed  bool // by another run's clock, the state has later writes
+	gap      Gap   // the part of a gap that the time is in, or zero
+	repeated int64 // another revision at which the run's clock has shown the time, or 0
+	disputed int64 // the lower revision that another run had at the time, or 0
 }
 
 func (st *state) inGap() bool { return st.gap != Gap{} }
@@ -101,9 +101,9 @@ func (c *Catalog) findTime(ctx context.Context, t time.Time) (*state, error) {
 // a restore doubts their clocks.
 const maxSkew = 5 * time.Second
 
-// receivedLater reports whether another span was keeping up at t, and still lacked
-// the revision of st.
-func (c *Catalog) receivedLater(ctx context.Context, all []*span, st *state, t time.Time) (bool, error) {
+// receivedLater returns the revision of another span that was keeping up at t, and still
+// lacked the revision of st. It returns 0 if there is none.
+func (c *Catalog) receivedLater(ctx context.Context, all []*span, st *state, t time.Time) (int64, error) {
 	for _, s := range all {
 		other := s.atTime(t)
 		if s == st.span || other == nil || other.inGap() {
@@ -112,12 +112,12 @@ func (c *Catalog) receivedLater(ctx context.Context, all []*span, st *state, t t
 		switch err := other.extendTo(ctx, c.store, t); {
 		case isFlaw(err): // The restore does not need that segment.
 		case err != nil:
-			return false, err
+			return 0, err
 		case other.revision < st.revision:
-			return true, nil
+			return other.revision, nil
 		}
 	}
-	return false, nil
+	return 0, nil
 }
 
 func (st *state) isBetterThan(other *state) bool {
@@ -140,13 +140,16 @@ func (s *span) atTime(t time.Time) *state {
 	for end := range len(s.segments) + 1 {
 		begun := end == 0 || !s.segments[end-1].time.After(t)
 		ended := end < len(s.segments) && !s.segments[end].time.After(t) || end == len(s.segments) && t.After(s.last().time)
-		if st != nil && begun && end > st.end {
-			st.ambiguous = true
+		if st != nil && st.end > 0 && begun && end > st.end {
+			st.repeated = s.segments[end-1].revision
 		}
 		if !begun || ended {
 			continue
 		}
-		pass := &state{span: s, end: end, ambiguous: st != nil && !st.inGap()}
+		pass := &state{span: s, end: end}
+		if st != nil && st.end > 0 && !st.inGap() {
+			pass.repeated = s.segments[st.end-1].revision
+		}
 		if end < len(s.segments) {
 			f := s.segments[end]
 			if since, ok := s.chain.gapBefore(f); ok && t.After(since) {

@@ -94,8 +94,11 @@ func TestWallClockSteps(t *testing.T) {
 			require.Len(t, s.spans(), 1)
 			require.Equal(t, oldest, s.spans()[0].first())
 			for at, revision := range moments {
-				require.Equal(t, keys(t, cli, revision), keys(t, restore(t, s.target, Point{Time: at}), 0))
-				require.NotContains(t, restoreOutput(t, s.target, Point{Time: at}), "set back")
+				// A restore refuses the last moments before a jump, because they belong to its gap.
+				st, err := catalogOf(t, s.target).find(t.Context(), Point{Time: at})
+				require.NoError(t, err)
+				require.Zero(t, st.repeated)
+				require.Equal(t, keys(t, cli, revision), keys(t, restore(t, s.target, Point{Revision: st.revision}), 0))
 			}
 			require.Contains(t, restoreError(t, s.target, Point{Time: now().Add(time.Hour)}), "does not have the state of")
 			for _, gap := range s.spans()[0].gaps() {
@@ -115,11 +118,11 @@ func TestTimesOutOfOrder(t *testing.T) {
 		w.segment(30-twoDays, 40)
 		w.late(30-twoDays, 40, 50)
 		w.segment(50, 60)
-		require.Equal(t, "20", valueAt(t, target, at(15)))
+		require.Contains(t, restoreError(t, target, at(15)), "at the revisions 20 and 40")
 		require.Equal(t, "50", valueAt(t, target, at(45)))
 		require.Empty(t, catalogOf(t, target).expired(time.Hour))
 	})
-	for behind, warns := range map[int]bool{0: false, 5: true} {
+	for behind, fails := range map[int]bool{0: false, 5: true} {
 		t.Run(fmt.Sprintf("a second run is %d minutes behind", behind), func(t *testing.T) {
 			target := newMemory()
 			w, _ := begin(t, target, 0, 10)
@@ -128,8 +131,12 @@ func TestTimesOutOfOrder(t *testing.T) {
 				w.segment(i, int64(i))
 				other.segment(i-behind, int64(i))
 			}
-			require.Equal(t, warns, strings.Contains(restoreOutput(t, target, at(27)), "the clocks of two runs disagree"))
-			require.NotContains(t, restoreOutput(t, target, at(22)), "warning", "both have the same state")
+			if fails {
+				require.Contains(t, restoreError(t, target, at(27)), "disagree, and put --to-time at the revisions 20 and 30")
+			} else {
+				require.Equal(t, "20", valueAt(t, target, at(27)))
+			}
+			require.Equal(t, "20", valueAt(t, target, at(22)), "both have the same state")
 		})
 	}
 	t.Run("a clock that was ahead, and is corrected", func(t *testing.T) {
@@ -140,8 +147,7 @@ func TestTimesOutOfOrder(t *testing.T) {
 		w.segment(30, 40)
 		require.Equal(t, "30", valueAt(t, target, at(25)))
 		w.segment(80, 50)
-		require.Equal(t, "40", valueAt(t, target, at(65)))
-		require.Contains(t, restoreOutput(t, target, at(65)), "the run's clock was set back")
+		require.Contains(t, restoreError(t, target, at(65)), "set back, so it has passed --to-time at the revisions 10 and 40")
 	})
 	t.Run("a clock that stays ahead", func(t *testing.T) {
 		target := newMemory()
@@ -163,7 +169,7 @@ func TestTimesOutOfOrder(t *testing.T) {
 func TestGaps(t *testing.T) {
 	p := Point{Time: minute(35)}
 	want := []Gap{{20, 50, minute(12), minute(60)}}
-	const warning = "may lack the writes of the 23m0s since 2026-01-02T00:12:00.000Z"
+	const refusal = "had revision 20 at 2026-01-02T00:12:00.000Z, and revision 50 at 2026-01-02T01:00:00.000Z"
 	for _, unmarked := range []bool{false, true} {
 		t.Run(fmt.Sprint("of release 0.4: ", unmarked), func(t *testing.T) {
 			target := newMemory()
@@ -180,11 +186,22 @@ func TestGaps(t *testing.T) {
 				w.late(12, 60, 50)
 			}
 			require.Equal(t, want, catalogOf(t, target).List().Spans[0].Gaps)
-			require.Contains(t, restoreOutput(t, target, p), "revision 20, received by 2026-01-02T00:10:00.000Z, 25m0s before --to-time")
-			require.Contains(t, restoreOutput(t, target, p), warning)
-			require.NotContains(t, restoreOutput(t, target, Point{Time: minute(11)}), "warning")
+			require.Contains(t, restoreError(t, target, p), refusal)
+			require.Contains(t, restoreOutput(t, target, Point{Time: minute(11)}),
+				"revision 20, received by 2026-01-02T00:10:00.000Z, 1m0s before --to-time")
 		})
 	}
+
+	t.Run("a gap without writes is no obstacle", func(t *testing.T) {
+		target := newMemory()
+		w, _ := begin(t, target, 0, 10)
+		w.segment(10, 20)
+		w.late(12, 60, 20)
+		w.head(12)
+		require.Contains(t, restoreError(t, target, p), "is in a gap", "the run may still be behind")
+		w.segment(61, 30)
+		require.Equal(t, "20", valueAt(t, target, p))
+	})
 
 	t.Run("the same time never gives an older state", func(t *testing.T) {
 		target := newMemory()
@@ -217,7 +234,7 @@ func TestGaps(t *testing.T) {
 		require.True(t, slices.ContainsFunc(s.spans()[0].gaps(), func(g Gap) bool {
 			return g.FromRevision < during && g.ToRevision >= during && g.ToTime.Sub(g.FromTime) >= time.Hour
 		}))
-		require.Contains(t, restoreOutput(t, s.target, Point{Time: now().Add(time.Minute)}), "is in a gap")
+		require.Contains(t, restoreError(t, s.target, Point{Time: now().Add(time.Minute)}), "is in a gap")
 	})
 }
 
@@ -235,9 +252,10 @@ func TestTimesOfABackupThatStandsStill(t *testing.T) {
 	require.NoError(t, catalogOf(t, target).Verify(t.Context(), &verified))
 	require.Contains(t, verified.String(), "revision 21 of "+complete)
 	require.Equal(t, minute(11), catalogOf(t, target).List().Spans[0].ToTime)
-	for _, p := range []Point{{}, {Revision: 21}, {Time: minute(35)}} {
+	for _, p := range []Point{{}, {Revision: 21}} {
 		require.Contains(t, restoreOutput(t, target, p), "revision 21, complete up to "+complete, "%s", p)
 	}
+	require.Contains(t, restoreError(t, target, Point{Time: minute(35)}), "is in a gap")
 	require.Contains(t, restoreError(t, target, Point{Revision: 22}), " to "+complete)
 	require.Empty(t, catalogOf(t, target).List().Lost)
 

@@ -67,6 +67,17 @@ func newRestored(t *table, leases []Lease) *Restored {
 	return r
 }
 
+// RefuseCorrupt fails if the snapshot, which errors call name, has etcd's CORRUPT alarm.
+func (r *Restored) RefuseCorrupt(name string) error {
+	for _, a := range r.Alarms {
+		if a.Alarm == pb.AlarmType_CORRUPT {
+			return fmt.Errorf("%s has etcd's CORRUPT alarm, so its keys may be wrong: "+
+				"make sure that it is from a healthy server, and add --skip-corrupt-alarm", name)
+		}
+	}
+	return nil
+}
+
 // Warn prints what a copy of the snapshot's keys does not carry over as it is.
 func (r *Restored) Warn(out io.Writer) {
 	for _, a := range r.Alarms {
