@@ -23,7 +23,7 @@ spec:
       env:
         - {name: AWS_SHARED_CREDENTIALS_FILE, value: /etc/metaetcd/aws/credentials}
         - {name: AWS_CONFIG_FILE, value: /etc/metaetcd/aws/config}
-      resources: {requests: {cpu: 100m, memory: 256Mi}}
+      resources: {requests: {cpu: 100m, memory: 512Mi}}
       volumeMounts:
         - {name: config, mountPath: /etc/metaetcd, readOnly: true}
         - {name: backup, mountPath: @DIRECTORY@}

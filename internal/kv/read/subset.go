@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -30,6 +31,9 @@ type Subset struct {
 	members []int
 	broken  int // the log's BrokenAssumptions before the first result
 }
+
+// Members returns the members of the reader's topology. The caller must not change the slice.
+func (r *Reader) Members() []*member.Member { return r.cfg.Members }
 
 // OutOfService returns the names of the members that are down or damaged, or so full that
 // they refuse the fence which their closed revision needs. all is true if no other is left.

@@ -28,6 +28,7 @@ func (r *runner) newPartialRunner() *runner {
 	cfg.Metrics = nil
 	cfg.stallLimit = max(r.stallLimit, r.PartialAfter)
 	partial := newRunner(cfg)
+	partial.isPartial = true
 	partial.clock = r.clock
 	partial.metrics.failures = r.metrics.failures
 	partial.metrics.bytes = r.metrics.bytes
@@ -53,6 +54,10 @@ func (r *runner) coverOutages(ctx context.Context) {
 	defer cancel()
 	if c, err := loadLabeled(listing, r.partial.Store); err == nil { // otherwise retention reports it
 		r.partial.noteStored(c)
+		if n := len(c.chains); n > 0 { // A run that keeps restarting must not add a copy each time.
+			age := max(0, r.clock.now().Sub(c.chains[n-1].begun()))
+			_ = syncutil.Pause(ctx, r.PartialAfter-age)
+		}
 	}
 	var wait time.Duration
 	var covered time.Time // when the last covered outage ended
@@ -180,6 +185,7 @@ func (r *runner) preparePartial(ctx context.Context, meta *metaetcd.Client, abse
 	r.partial.stall = stall{}
 	rec := r.partial.newRecorder(meta, nil, id, revision)
 	rec.source = src
+	rec.absent = absent
 	rec.Logger.Warn("the backup stands still; recording the available members in a partial backup",
 		zap.Strings("absent", absent), zap.String("directory", rec.Store.String()+"/"+rec.chain))
 	return rec, nil
