@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -33,11 +34,19 @@ type command struct {
 
 // start runs a command against a meta cluster.
 func (o *options) start(ctx context.Context, on rig.Target, args ...string) (*command, error) {
-	args = append(args, "--temp-dir", o.work, "--dial-timeout=1m", "--coordinator", "http://"+on.Coordinator)
-	for _, m := range on.Members {
-		args = append(args, "--member", m.Name+"=http://"+m.Endpoint)
+	if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--dial-timeout") }) {
+		args = append(args, "--dial-timeout=1m")
 	}
-	return o.launch(ctx, args...)
+	return o.launch(ctx, slices.Concat(args, []string{"--temp-dir", o.work}, flagsOf(on))...)
+}
+
+// flagsOf returns the flags that name a meta cluster.
+func flagsOf(on rig.Target) []string {
+	flags := []string{"--coordinator", "http://" + on.Coordinator}
+	for _, m := range on.Members {
+		flags = append(flags, "--member", m.Name+"=http://"+m.Endpoint)
+	}
+	return flags
 }
 
 // launch runs a command with just these arguments.
@@ -101,8 +110,24 @@ func (o *options) startBackup(ctx context.Context, of rig.Target) (c *command, d
 func newest(dir, kind string) (revision int64) {
 	files, _ := filepath.Glob(filepath.Join(dir, "*", "*."+kind))
 	for _, name := range files {
-		r, _ := strconv.ParseInt(strings.Split(filepath.Base(name), "-")[2], 10, 64)
-		revision = max(revision, r)
+		revision = max(revision, revisionOf(name))
 	}
+	return revision
+}
+
+// restorable returns the highest revision among a backup's chains that have a snapshot, or 0.
+func restorable(dir string) (revision int64) {
+	snapshots, _ := filepath.Glob(filepath.Join(dir, "*", "*.snapshot"))
+	for _, snapshot := range snapshots {
+		segments, _ := filepath.Glob(filepath.Join(filepath.Dir(snapshot), "*.segment"))
+		for _, name := range append(segments, snapshot) {
+			revision = max(revision, revisionOf(name))
+		}
+	}
+	return revision
+}
+
+func revisionOf(file string) int64 {
+	revision, _ := strconv.ParseInt(strings.Split(filepath.Base(file), "-")[2], 10, 64)
 	return revision
 }

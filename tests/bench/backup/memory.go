@@ -9,12 +9,7 @@ import (
 	"os"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/tests/internal/floor"
-	"github.com/metaetcd/metaetcd/tests/internal/load"
-	"github.com/metaetcd/metaetcd/tests/internal/rig"
 )
 
 const keysPerTxn = 100
@@ -48,12 +43,7 @@ func report(what string, keys int, c *command, start time.Time) {
 }
 
 func (o *options) backUp(ctx context.Context, keys int) (dir string, peak int64, err error) {
-	// Each transaction stays on one member, which makes the filling quick.
-	layout, names := o.layout, rig.MemberNames(members)
-	for _, name := range names {
-		layout.Placement = append(layout.Placement, metaetcd.Rule{Prefix: "/" + name + "/", Members: []string{name}})
-	}
-	cluster, err := layout.Meta(members)
+	cluster, err := o.pinned().Meta(members) // Each transaction stays on one member, which makes the filling quick.
 	if err != nil {
 		return "", 0, err
 	}
@@ -62,15 +52,7 @@ func (o *options) backUp(ctx context.Context, keys int) (dir string, peak int64,
 	if err != nil {
 		return "", 0, err
 	}
-	err = load.Each(ctx, 2*members, keys/keysPerTxn, func(ctx context.Context, txn int) error {
-		puts := make([]clientv3.Op, keysPerTxn)
-		for i := range puts {
-			puts[i] = clientv3.OpPut(fmt.Sprintf("/%s/%08d/%d", names[txn%members], txn, i), value())
-		}
-		_, err := side.Txn(ctx).Then(puts...).Commit()
-		return err
-	})
-	if err = errors.Join(err, side.Close()); err != nil {
+	if err = errors.Join(fill(ctx, side, members, keys/members), side.Close()); err != nil {
 		return "", 0, err
 	}
 	start := time.Now()
