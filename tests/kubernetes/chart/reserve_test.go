@@ -8,6 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -17,14 +18,14 @@ func TestReserveComesOnTopOfTheQuota(t *testing.T) {
 	const quota = "etcd: {flags: {quota-backend-bytes: 900000}}\n"
 	for name, want := range map[string]struct {
 		values              string
-		reserve             string // the value of serve's flag
+		reserve             string // the value of serve's flag, if it has one
 		member, coordinator int64  // their quotas, or 0 if the file has none
 	}{
-		"default":        {noKeys, "10", (8<<30)*10/9 + 1, 0},
-		"own quota":      {noKeys + quota, "10", 1000001, 900000},
-		"etcd's default": {noKeys + "etcd: {flags: {quota-backend-bytes: 0}}", "10", (2<<30)*10/9 + 1, 0},
-		"no quota":       {noKeys + "etcd: {flags: {quota-backend-bytes: -1}}", "10", -1, -1},
-		"in the file":    {noKeys + quota + "config: {space-reserve: 50}", "50", 1800001, 900000},
+		"default":        {noKeys, "", (8<<30)*100/(100-settings.DefaultReserve) + 1, 0},
+		"own quota":      {noKeys + quota, "", 1000001, 900000},
+		"etcd's default": {noKeys + "etcd: {flags: {quota-backend-bytes: 0}}", "", (2<<30)*10/9 + 1, 0},
+		"no quota":       {noKeys + "etcd: {flags: {quota-backend-bytes: -1}}", "", -1, -1},
+		"in the file":    {noKeys + quota + "config: {space-reserve: 50}", "", 1800001, 900000},
 		"off":            {noKeys + "config: {space-reserve: 50}\nserve: {flags: {space-reserve: 0}}", "0", 0, 0},
 		"external etcd":  {external, "", 0, 0},
 	} {

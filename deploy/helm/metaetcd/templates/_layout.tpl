@@ -1,9 +1,6 @@
-{{/*
-The percentage of each member's quota that `serve` keeps free. An external etcd
-has none by default, because the chart cannot add it to that etcd's quota.
-*/}}
+{{/* The percentage of each member's quota that `serve` keeps free. */}}
 {{- define "metaetcd.spaceReserve" -}}
-{{- $percent := ternary 0 10 (hasKey .Values.coordinator "endpoints") }}
+{{- $percent := 10 }}
 {{- range list .Values.config .Values.serve.flags }}
   {{- $percent = dig "space-reserve" $percent . }}
 {{- end }}

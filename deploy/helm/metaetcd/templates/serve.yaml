@@ -51,8 +51,6 @@ spec:
             - --cert-file=/pki/serve/tls.crt
             - --key-file=/pki/serve/tls.key
             {{- $defaults := dict "advertise-client-urls" (printf "https://%s:2379" (include "metaetcd.serveHost" .)) }}
-            {{- /* A flag, since pods of an earlier release would reject the key in the file during an upgrade. */}}
-            {{- with include "metaetcd.spaceReserve" . | int }}{{ $_ := set $defaults "space-reserve" . }}{{ end }}
             {{- include "metaetcd.flags" (mergeOverwrite $defaults .Values.serve.flags) | indent 12 }}
           env:
             # Also for the commands that an operator runs in this pod.
