@@ -91,7 +91,7 @@ func TestConfigurationErrors(t *testing.T) {
 	const serve, dev = "serve " + anyPort + " ", "dev " + anyPort + " "
 	badRule := configFlag(t, "placement:\n- {prefix: /a/, members: [ash, oak]}\n- {prefix: /a/}\n")
 	for args, want := range map[string]string{
-		serve + configFlag(t, "serve:\n- trusted-ca-file: ca.pem\n"): "line 1, column 1: serve: want lines",
+		serve + configFlag(t, "serve:\n- trusted-ca-file: ca.pem\n"): "line 2: serve: want lines",
 		serve + configFlag(t, "serve:\n  trusted_ca_file: ca.pem\n"): "line 2, column 3: serve: unknown key; did you mean trusted-ca-file?",
 		serve + configFlag(t, "serve:\n  trusted-ca-file: [a, b]\n"): "line 2, column 3: trusted-ca-file: want a single value",
 		serve + configFlag(t, "serve:\n  client-cert-auth: sure\n"):  "line 2, column 3: client-cert-auth: want true or false",

@@ -46,7 +46,7 @@ func TestUsageErrors(t *testing.T) {
 		{"member list " + clock + " --member=ash=https://127.0.0.1:2 --cacert " + dir + "/none.pem", "none.pem: no such file"},
 		{"member list " + clock + " --member=ash=https://127.0.0.1:2 --cacert " + file("bad.pem", "no certificate"), "bad.pem"},
 		{"member list --config " + dir + "/none.yaml", "none.yaml: no such file"},
-		{"member list --config " + file("unknown.yaml", "coordinator:\n  endpoints: []\n  ports: []\n"), "line 3, column 3: coordinator: unknown key"},
+		{"member list --config " + file("unknown.yaml", "coordinator:\n  endpoints: []\n  ports: []\n"), "line 3: coordinator: unknown key"},
 		{"member list --config " + file("broken.yaml", "a: [\n"), "line "},
 		{"member list --config " + file("nameless.yaml", "coordinator: {endpoints: ['http://127.0.0.1:1']}\nmembers: [{endpoints: ['http://127.0.0.1:2']}]"), "member 1 in the file has no name"},
 		{"serve " + clock + " " + ash + " --listen-client-urls=127.0.0.1:0", `"127.0.0.1:0" is not a URL`},

@@ -15,8 +15,7 @@ import (
 	"os"
 	"strings"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+	"github.com/metaetcd/metaetcd/internal/textfile"
 )
 
 // joints repairs the places where files have been concatenated.
@@ -33,8 +32,7 @@ func Read(path string) ([]byte, error) {
 }
 
 func normalize(raw []byte) []byte {
-	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), raw) // It replaces what it cannot decode.
-	return []byte(joints.Replace(string(text)))
+	return []byte(joints.Replace(string(textfile.Decode(raw))))
 }
 
 // Pool returns the certificates in a file, or nil if path is empty.

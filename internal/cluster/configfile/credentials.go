@@ -11,8 +11,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
+	"github.com/metaetcd/metaetcd/internal/textfile"
 )
 
 // Credentials authenticate a client and a cluster to each other.
@@ -101,10 +100,11 @@ func readPassword(path string) (string, error) {
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return "", fmt.Errorf("the password-file cannot be read: %w", errors.Unwrap(err))
+		return "", fmt.Errorf("the password-file cannot be read: %w; in a configuration file, "+
+			"a relative path starts at that file's directory", errors.Unwrap(err))
 	}
-	text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
-	if err != nil || !utf8.Valid(text) || bytes.ContainsRune(text, 0) {
+	text = textfile.Decode(text)
+	if !utf8.Valid(text) || bytes.ContainsRune(text, 0) {
 		return "", errors.New("the password-file is neither UTF-8, nor UTF-16 with a byte order mark: save it as UTF-8")
 	}
 	password := strings.TrimRight(string(text), "\r\n")

@@ -8,8 +8,8 @@
 package configfile
 
 import (
-	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -37,6 +37,7 @@ type File struct {
 
 	settings map[string]string // valid values, by name
 	path     string
+	dir      string // at which relative paths start; empty for the working directory
 }
 
 // Cluster says how to connect to an etcd cluster.
@@ -61,11 +62,14 @@ type Flag struct {
 	Position
 }
 
-// Position is a place in the file.
+// Position is a place in the file. Column is 0 if only the line is known.
 type Position struct{ Line, Column int }
 
 // Errorf returns an error that begins with the position.
 func (p Position) Errorf(format string, args ...any) error {
+	if p.Column == 0 {
+		return fmt.Errorf("line %d: %w", p.Line, fmt.Errorf(format, args...))
+	}
 	return fmt.Errorf("line %d, column %d: %w", p.Line, p.Column, fmt.Errorf(format, args...))
 }
 
@@ -74,11 +78,19 @@ func (p Position) Errorf(format string, args ...any) error {
 // flags may add to it; see [File.Check].
 func Read(path string) (*File, error) {
 	path = ExpandHome(path)
-	text, err := os.ReadFile(path)
+	opened, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = opened.Close() }()
+	text, err := io.ReadAll(io.LimitReader(opened, maxFileBytes+1))
 	if err != nil {
 		return nil, err
 	}
 	f := &File{path: path}
+	if info, err := opened.Stat(); err == nil && info.Mode().IsRegular() { // a pipe has no directory
+		f.dir = filepath.Dir(path)
+	}
 	if err := f.parse(text); err != nil {
 		return nil, f.named(err)
 	}
@@ -130,19 +142,13 @@ func (f *File) ServeValues(name string) []string {
 }
 
 // Path resolves a path that the file contains. A relative path starts at the
-// file's directory, or at the working directory if it exists only there.
+// file's directory.
 func (f *File) Path(path string) string {
 	path = ExpandHome(path)
 	if path == "" || filepath.IsAbs(path) {
 		return path
 	}
-	beside := filepath.Join(filepath.Dir(f.path), path)
-	if _, err := os.Stat(beside); errors.Is(err, os.ErrNotExist) {
-		if _, err := os.Stat(path); err == nil {
-			return path
-		}
-	}
-	return beside
+	return filepath.Join(f.dir, path)
 }
 
 // ExpandHome replaces a leading ~ with the home directory. Shells do not do

@@ -1,11 +1,15 @@
 package configfile_test
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/text/encoding/unicode"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -32,33 +36,33 @@ func mustRead(t *testing.T, text string) *configfile.File {
 // Every piece of a password in these files contains "xyzzy".
 func TestMistakesAreRejectedWithTheirLine(t *testing.T) {
 	for text, want := range map[string]string{
-		"- a\n":                                  "line 1, column 1: top level: want lines of `key: value`, but found a list",
-		"root:xyzzy\n":                           "line 1, column 1: top level: want lines",
+		"- a\n":                                  "line 1: top level: want lines of `key: value`",
+		"root:xyzzy\n":                           "line 1: top level: want lines",
 		"\nCoordinator: {}\n":                    "line 2, column 1: top level: unknown key; did you mean coordinator?",
-		"coordinator:\n  endpoint: a:1\n":        "line 2, column 3: coordinator: unknown key; did you mean endpoints?",
-		"coordinator: [a:1]\n":                   "line 1, column 1: coordinator: want lines",
-		"members:\n  ash: a:1\n":                 "line 1, column 1: members: want a list",
-		"members:\n- a:1\n":                      "line 2, column 3: members: want lines",
-		"members:\n-\n":                          "members: want lines of `key: value`, but found nothing",
+		"coordinator:\n  endpoint: a:1\n":        "line 2: coordinator: unknown key; did you mean endpoints?",
+		"coordinator: [a:1]\n":                   "line 1: coordinator: want lines",
+		"members:\n  ash: a:1\n":                 "line 2: members: want a list",
+		"members:\n- a:1\n":                      "line 2: members: want lines",
+		"members:\n-\n":                          "line 2, column 2: members: the list has an empty item",
 		"members:\n- endpoints: a:1\n":           "line 2, column 3: members: member 1 in the file has no name",
 		"members:\n- name: a\n- name: a\n":       "line 3, column 3: members: members 1 and 2 have the same name",
-		"cacert: [a]\n":                          "line 1, column 1: cacert: want a single value, but found a list",
-		"slots: 1\nslots: 2\n":                   "line 2, column 1: top level: line 1 has this key already",
+		"cacert: [a]\n":                          "line 1, column 1: cacert: want a single value",
+		"slots: 1\nslots: 2\n":                   "line 2, column 1: slots: line 1 has this key already",
 		"slots: 1\n---\nslots: 2\n":              "line 2, column 1: a second document",
 		"slots: 1.5\n":                           "line 1, column 1: slots: want a whole number",
 		"away-timeout: 5\n":                      "away-timeout: want a duration",
 		"member-max-txn-ops: 19\n":               "want a whole number of at least 20",
-		"serve:\n- trusted-ca-file: a\n":         "line 1, column 1: serve: want lines of `key: value`, but found a list",
-		"serve: trusted-ca-file=a\n":             "line 1, column 1: serve: want lines",
+		"serve:\n- trusted-ca-file: a\n":         "line 2: serve: want lines of `key: value`",
+		"serve: trusted-ca-file=a\n":             "line 1: serve: want lines",
 		"serve:\n  a: 1\n  b: 2\n c: 3\n":        "line 4: did not find expected key",
 		"serve:\n  trusted-ca-file: {a: b}\n":    "line 2, column 3: serve: want a value",
-		"serve:\n  cors:\n  - [a]\n":             "line 3, column 5: serve: want a single value",
-		"serve:\n  name: a\n  name: b\n":         "line 3, column 3: serve: line 2 has this key already",
+		"serve:\n  cors:\n  - [a]\n":             "line 2, column 3: serve: want a value or a list of values",
+		"serve:\n  name: a\n  name: b\n":         "line 3, column 3: name: line 2 has this key already",
 		"serve:\ntrusted-ca-file: a\n":           "line 2, column 1: top level: unknown key",
-		"serve: &a {<<: *a}\n":                   "an anchor merges itself",
-		"placement: {prefix: /a}\n":              "line 1, column 1: placement: want a list",
-		"placement:\n- {prefix: , members: a}\n": "line 2, column 4: prefix: want a single value, but found nothing",
-		"placement:\n- {prefix: /a, member: a}":  "line 2, column 16: placement: unknown key; did you mean members?",
+		"serve: &a {<<: *a}\n":                   "serve: an anchor contains itself",
+		"placement: {prefix: /a}\n":              "line 1: placement: want a list",
+		"placement:\n- {prefix: , members: a}\n": "line 2, column 4: prefix: want a value, but found nothing",
+		"placement:\n- {prefix: /a, member: a}":  "line 2: placement: unknown key; did you mean members?",
 		"placement:\n- segments: -1\n":           "line 2, column 3: segments: want a whole number",
 		"shards: [{end: a}]\n":                   "the shard has no address",
 		"shards: [{endBytes: [256]}]\n":          "a list of numbers from 0 to 255",
@@ -79,18 +83,31 @@ func TestMistakesAreRejectedWithTheirLine(t *testing.T) {
 		"user: !xyzzy\n":                         "user: unknown tag",
 		"user: !!int root:xyzzy\n":               "user: unknown tag",
 		"user: \"root:xyzzy\\q\"\n":              "not valid YAML",
+		"spares: [{user: root:x,xyzzy}]\n":       "line 1: spares: unknown key",
+		"members: root:xyzzy\n":                  "line 1: members: want a list",
+		"serve: {user: root:x,xyzzy: [[a]]}\n":   "line 1, column 22: serve: want a value",
+		"\n!!int xyzzy: 1\n":                     "line 2, column 1: top level: unknown key",
+		"\n~: xyzzy\n":                           "line 2, column 1: top level: unknown key",
+		"coordinator: {<<: xyzzy}\n":             "line 1, column 15: coordinator: << wants lines",
+		"serve: &xyzzy {<<: *xyzzy}\n":           "an anchor contains itself",
 		"slots: root:xyzzy\n":                    "slots: want a whole number",
 		"key: -----BEGIN KEY----- xyzzy\n":       "key: want the path of a file",
 		"coordinator: {endpoints: root:xyzzy}\n": "endpoints: endpoint 1 is not a URL",
 
 		"coordinator: {endpoints: [http://root:xyzzy1,xyzzy2@a:1]}\n": "endpoints: a URL contains credentials",
-		"coordinator: {endpoints: http://root:xyzzy1,xyzzy2@a:1}\n":   "endpoint 1 is not a URL",
+		"coordinator: {endpoints: http://root:xyzzy1,xyzzy2@a:1}\n":   "line 1: coordinator: unknown key",
 		"coordinator: {endpoints: 'unix://root:xyzzy@a:1'}\n":         "cannot have a user",
 	} {
 		_, err := read(t, text)
 		require.ErrorContains(t, err, want, text)
 		require.NotContains(t, err.Error(), "xyzzy", text)
 	}
+}
+
+func inUTF16(t *testing.T, text string) string {
+	encoded, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+	require.NoError(t, err)
+	return encoded
 }
 
 func TestLenientFormsMeanTheSame(t *testing.T) {
@@ -104,6 +121,8 @@ func TestLenientFormsMeanTheSame(t *testing.T) {
 		"\u200bcoordinator:\u202f{endpoints:\u00a0[\u00a0'a:1',\u00a0'b:2'\u00a0]\u00a0}\n",
 		"members: [{name: m, endpoints: &both [a:1, b:2]}]\ncoordinator: {endpoints: *both}\n",
 		"coordinator: {<<: [{endpoints: [a:1, b:2]}, {endpoints: c:3}]}\n",
+		"---\n---\ncoordinator: {endpoints: [a:1, b:2]}\n",
+		inUTF16(t, "coordinator:\r\n\u00a0\u00a0endpoints: a:1, b:2\r\n"),
 		"coordinator: {<<: {endpoints: c:3}, endpoints: [a:1, b:2]}\n",
 	} {
 		f := mustRead(t, text)
@@ -134,8 +153,23 @@ func TestPaths(t *testing.T) {
 	require.NoError(t, os.WriteFile(etc+"/f.yaml", []byte("cacert: both\ncert: here\nkey: ~/key\ncoordinator: {cacert: pki/none, key: /key}\n"), 0o600))
 	f, err := configfile.Read(etc + "/f.yaml")
 	require.NoError(t, err)
-	require.Equal(t, configfile.Credentials{CACert: etc + "/both", Cert: "here", Key: home + "/key"}, f.Credentials)
+	require.Equal(t, configfile.Credentials{CACert: etc + "/both", Cert: etc + "/here", Key: home + "/key"}, f.Credentials)
 	require.Equal(t, configfile.Credentials{CACert: etc + "/pki/none", Key: "/key"}, f.Coordinator.Credentials)
+}
+
+// With --config <(…), the file is in /dev/fd.
+func TestPathsInAPipeStartAtTheWorkingDirectory(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("a pipe has no path")
+	}
+	reader, writer, err := os.Pipe()
+	require.NoError(t, err)
+	defer func() { require.NoError(t, reader.Close()) }()
+	_, err = writer.WriteString("cacert: pki/ca.crt\n")
+	require.NoError(t, errors.Join(err, writer.Close()))
+	f, err := configfile.Read(fmt.Sprint("/dev/fd/", reader.Fd()))
+	require.NoError(t, err)
+	require.Equal(t, "pki/ca.crt", f.CACert)
 }
 
 func rulesOf(t *testing.T, f *configfile.File) []keyspace.Rule {

@@ -1,6 +1,9 @@
 package configfile
 
 import (
+	"cmp"
+	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -9,143 +12,161 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/metaetcd/metaetcd/internal/settings"
+	"github.com/metaetcd/metaetcd/internal/textfile"
 )
 
+// parser fills a File from its keys. It keeps the first error, and goes on with zero values.
+type parser struct {
+	file          *File
+	origins       map[Position]origin // by the position of a value
+	expandedBytes int
+	err           error
+}
+
 func (f *File) parse(text []byte) error {
+	if len(text) > maxFileBytes {
+		return fmt.Errorf("the file exceeds the limit of %d KiB", maxFileBytes>>10)
+	}
+	text = withPlainSpaces(textfile.Decode(text))
 	root, err := document(text)
 	if root == nil {
 		return err
 	}
-	known := f.credentialFields(&f.Credentials)
-	known["coordinator"] = optional(func(e entry) error { return e.decode(f.clusterFields(&f.Coordinator)) })
-	var sawShards, sawOwn bool
-	exclusive := func(saw *bool, decode func(entry) error) func(entry) error {
-		return optional(func(e entry) error {
-			*saw = true
-			if sawShards && sawOwn {
-				return e.errorf("shards stands for members and placement, and cannot be combined with them")
-			}
-			return decode(e)
-		})
+	p := &parser{file: f, origins: map[Position]origin{}}
+	if err := p.survey(root, origin{topLevel, at(root)}, 0); err != nil {
+		return err
 	}
-	known["members"] = exclusive(&sawOwn, each(f.memberTo(&f.Members)))
-	known["placement"] = exclusive(&sawOwn, each(f.parseRule))
-	known["shards"] = exclusive(&sawShards, f.parseShards)
-	known["spares"] = each(f.memberTo(&f.Spares))
-	known["serve"] = flagsTo(&f.Serve)
-	known["etcd-flags"] = flagsTo(&f.EtcdFlags)
-	known["etcd-grpc-only"] = optional(func(e entry) error {
-		if e.value.Decode(&f.EtcdGRPCOnly) != nil {
-			return e.errorf("want true or false")
-		}
-		return nil
-	})
-	for _, s := range settings.All() {
-		known[s.Name] = optional(func(e entry) error { return f.parseSetting(s, e) })
-	}
-	return entry{"top level", root, root}.decode(known)
-}
-
-func (f *File) credentialFields(c *Credentials) fields {
-	path := func(to *string) func(entry) error {
-		return optional(func(e entry) error {
-			text, err := e.text()
-			if strings.Contains(text, "-----BEGIN") {
-				return e.errorf("want the path of a file, not its content")
-			}
-			*to = f.Path(text)
-			return err
-		})
-	}
-	checked := func(decode func(entry) error) func(entry) error {
-		return optional(func(e entry) error {
-			if err := decode(e); err != nil {
-				return err
-			}
-			if err := c.checkUser(); err != nil {
-				return e.errorf("%w", err)
-			}
-			return nil
-		})
-	}
-	return fields{
-		"cacert": path(&c.CACert), "cert": path(&c.Cert), "key": path(&c.Key),
-		"user": checked(textTo(&c.User)), "password-file": checked(path(&c.PasswordFile)),
-	}
-}
-
-func (f *File) clusterFields(c *Cluster) fields {
-	known := f.credentialFields(&c.Credentials)
-	known["endpoints"] = endpointsTo(&c.Endpoints)
-	known["etcd-flags"] = flagsTo(&c.EtcdFlags)
-	return known
-}
-
-// endpointsTo returns a decoder that checks endpoints, but stores them without a
-// default scheme. The default scheme depends on certificates, which flags may add.
-func endpointsTo(to *[]string) func(entry) error {
-	return optional(func(e entry) error {
-		texts, err := e.texts()
-		if err != nil {
-			return err
-		}
-		*to = SplitList(texts...)
-		if _, err := parseEndpoints(*to, false); err != nil {
-			return e.errorf("%w", err)
-		}
-		return nil
-	})
-}
-
-// memberTo returns a decoder that appends a member to a list.
-func (f *File) memberTo(list *[]Member) func(entry) error {
-	return func(e entry) error {
-		var m Member
-		known := f.clusterFields(&m.Cluster)
-		known["name"] = textTo(&m.Name)
-		if err := e.decode(known); err != nil {
-			return err
-		}
-		if m.Name == "" {
-			return e.errorf("member %d in the file has no name", len(*list)+1)
-		}
-		if i := slices.IndexFunc(*list, func(other Member) bool { return other.Name == m.Name }); i >= 0 {
-			return e.errorf("members %d and %d have the same name", i+1, len(*list)+1)
-		}
-		*list = append(*list, m)
-		return nil
-	}
-}
-
-func (f *File) parseSetting(s settings.Setting, e entry) error {
-	text, err := e.text()
+	keys, err := decode(text)
 	if err != nil {
 		return err
 	}
-	if err := f.Set(s.Name, FlagValue(s.Type, text)); err != nil {
-		return e.errorf("%w", err)
+	var lists struct{ Members, Spares, Placement, Shards yaml.Node } // for the positions of their items
+	if err := root.Decode(&lists); err != nil {
+		return decodeError(err)
 	}
-	return nil
+
+	p.settings(keys.Settings)
+	f.Credentials = p.credentials(&keys.credentialKeys)
+	f.Coordinator = p.cluster(&keys.Coordinator)
+	for i, item := range resolve(&lists.Members).Content {
+		f.Members = p.appendMember(f.Members, item, &keys.Members[i])
+	}
+	for i, item := range resolve(&lists.Spares).Content {
+		f.Spares = p.appendMember(f.Spares, item, (*memberKeys)(&keys.Spares[i]))
+	}
+	for i, item := range resolve(&lists.Placement).Content {
+		f.Placement = append(f.Placement, p.rule(item, &keys.Placement[i]))
+	}
+	if keys.Shards != nil && (keys.Members != nil || keys.Placement != nil) {
+		p.fail(&lists.Shards, "shards stands for members and placement, and cannot be combined with them")
+	}
+	p.shards(resolve(&lists.Shards).Content, keys.Shards)
+	f.Serve = p.flags(keys.Serve)
+	f.EtcdFlags = p.flags(keys.EtcdFlags)
+	if keys.EtcdGRPCOnly.Decode(&f.EtcdGRPCOnly) != nil {
+		p.fail(&keys.EtcdGRPCOnly, "want true or false")
+	}
+	return p.err
 }
 
-// flagsTo returns a decoder for a section of flags.
-func flagsTo(list *[]Flag) func(entry) error {
-	return optional(func(e entry) error {
-		all, err := e.entries()
-		if err != nil {
-			return err
-		}
-		for _, one := range all {
-			flag := Flag{Name: one.key.Value, List: one.value.Kind == yaml.SequenceNode, Position: at(one.key)}
-			if !isNull(one.value) {
-				if flag.Values, err = one.texts(); err != nil {
-					return err
-				}
-			}
-			*list = append(*list, flag)
-		}
+// fail records an error about a value.
+func (p *parser) fail(value *yaml.Node, format string, args ...any) {
+	p.check(value, fmt.Errorf(format, args...))
+}
+
+// check is like fail, unless err is nil.
+func (p *parser) check(value *yaml.Node, err error) {
+	if p.err == nil && err != nil {
+		p.err = p.origins[at(value)].errorf("%w", err)
+	}
+}
+
+// text returns a single value, which is empty if there is none.
+func (p *parser) text(value *yaml.Node) (text string) {
+	if value.Decode(&text) != nil {
+		p.fail(value, "want a single value")
+	}
+	return text
+}
+
+// texts returns a single value, the values of a list, or nothing.
+func (p *parser) texts(value *yaml.Node) (all []string) {
+	switch {
+	case isNull(value):
 		return nil
+	case resolve(value).Kind == yaml.ScalarNode:
+		return []string{p.text(value)}
+	case value.Decode(&all) != nil:
+		p.fail(value, "want a value or a list of values")
+	}
+	return all
+}
+
+// inOrder returns the keys of a mapping in the order of the file.
+func inOrder(mapping map[string]yaml.Node) []string {
+	return slices.SortedFunc(maps.Keys(mapping), func(a, b string) int {
+		return cmp.Or(mapping[a].Line-mapping[b].Line, mapping[a].Column-mapping[b].Column)
 	})
+}
+
+func (p *parser) settings(mapping map[string]yaml.Node) {
+	for _, name := range inOrder(mapping) {
+		value := mapping[name]
+		if s, ok := settings.Lookup(name); ok {
+			p.check(&value, p.file.Set(name, FlagValue(s.Type, p.text(&value))))
+		} else {
+			p.fail(&value, "unknown key; %s", Suggest(name, sections["topKeys"].keys))
+		}
+	}
+}
+
+func (p *parser) flags(mapping map[string]yaml.Node) (all []Flag) {
+	for _, name := range inOrder(mapping) {
+		value := mapping[name]
+		isList := resolve(&value).Kind == yaml.SequenceNode
+		all = append(all, Flag{Name: name, Values: p.texts(&value), List: isList, Position: p.origins[at(&value)].Position})
+	}
+	return all
+}
+
+func (p *parser) path(value *yaml.Node) string {
+	text := p.text(value)
+	if strings.Contains(text, "-----BEGIN") {
+		p.fail(value, "want the path of a file, not its content")
+	}
+	return p.file.Path(text)
+}
+
+func (p *parser) credentials(keys *credentialKeys) Credentials {
+	c := Credentials{CACert: p.path(&keys.CACert), Cert: p.path(&keys.Cert), Key: p.path(&keys.Key), User: p.text(&keys.User)}
+	p.check(&keys.User, c.checkUser())
+	c.PasswordFile = p.path(&keys.PasswordFile)
+	p.check(&keys.PasswordFile, c.checkUser())
+	return c
+}
+
+// endpoints checks endpoints, but returns them without a default scheme. The default
+// scheme depends on certificates, which flags may add.
+func (p *parser) endpoints(value *yaml.Node) []string {
+	endpoints := SplitList(p.texts(value)...)
+	_, err := parseEndpoints(endpoints, false)
+	p.check(value, err)
+	return endpoints
+}
+
+func (p *parser) cluster(keys *coordinatorKeys) Cluster {
+	return Cluster{Endpoints: p.endpoints(&keys.Endpoints), Credentials: p.credentials(&keys.credentialKeys), EtcdFlags: p.flags(keys.EtcdFlags)}
+}
+
+func (p *parser) appendMember(list []Member, item *yaml.Node, keys *memberKeys) []Member {
+	m := Member{Name: p.text(&keys.Name), Cluster: p.cluster(&keys.coordinatorKeys)}
+	if m.Name == "" {
+		p.fail(item, "member %d in the file has no name", len(list)+1)
+	}
+	if i := slices.IndexFunc(list, func(other Member) bool { return other.Name == m.Name }); i >= 0 {
+		p.fail(item, "members %d and %d have the same name", i+1, len(list)+1)
+	}
+	return append(list, m)
 }
 
 // FlagValue converts a value of the file to what a flag of that type takes.

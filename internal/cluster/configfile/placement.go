@@ -21,30 +21,24 @@ type Rule struct {
 	Position
 }
 
-// parseRule requires a value for every key, because a rule that loses its
-// prefix or its members is still valid, and only a move can correct it.
-func (f *File) parseRule(e entry) error {
-	r := Rule{Position: at(e.key)}
-	err := e.decode(fields{
-		"prefix": textTo(&r.Prefix), "start": textTo(&r.Start), "end": textTo(&r.End),
-		"members": func(e entry) error {
-			texts, err := e.texts()
-			r.Members = SplitList(texts...)
-			return err
-		},
-		"segments": func(e entry) error {
-			text, err := e.text()
-			if err != nil {
-				return err
-			}
-			if r.Segments, err = settings.ParseCount(text); err != nil {
-				return e.errorf("%w", err)
-			}
-			return nil
-		},
-	})
-	f.Placement = append(f.Placement, r)
-	return err
+// rule requires a value for every key, because a rule that loses its prefix or its
+// members is still valid, and only a move can correct it.
+func (p *parser) rule(item *yaml.Node, keys *ruleKeys) Rule {
+	for _, value := range []*yaml.Node{&keys.Prefix, &keys.Start, &keys.End, &keys.Members, &keys.Segments} {
+		if !value.IsZero() && isNull(value) {
+			p.fail(value, "want a value, but found nothing")
+		}
+	}
+	rule := keyspace.Rule{
+		Prefix: p.text(&keys.Prefix), Start: p.text(&keys.Start), End: p.text(&keys.End),
+		Members: SplitList(p.texts(&keys.Members)...),
+	}
+	if !keys.Segments.IsZero() {
+		var err error
+		rule.Segments, err = settings.ParseCount(p.text(&keys.Segments))
+		p.check(&keys.Segments, err)
+	}
+	return Rule{rule, at(item)}
 }
 
 // CheckPlacement checks the rules for a meta cluster of the named members. The
@@ -71,64 +65,50 @@ func (f *File) CheckPlacement(members []string) error {
 
 func withoutPrefix(err error) error { return errors.New(strings.TrimPrefix(err.Error(), "metaetcd: ")) }
 
-// parseShards reads the file of etcd-sharding-proxy: a list of adjacent ranges,
+// shards reads the file of etcd-sharding-proxy: a list of adjacent ranges,
 // each with an address. Each address becomes a member, and each range a rule.
 // Like the proxy, it ignores the first start and the last end.
-func (f *File) parseShards(e entry) error {
-	err := each(func(e entry) error {
-		r := Rule{Position: at(e.key)}
-		var address []string
-		err := e.decode(fields{
-			"start":      boundTo(&r.Start),
-			"startBytes": boundTo(&r.Start),
-			"end":        boundTo(&r.End),
-			"endBytes":   boundTo(&r.End),
-			"address":    endpointsTo(&address),
-		})
-		if err != nil {
-			return err
-		}
+func (p *parser) shards(items []*yaml.Node, all []shardKeys) {
+	f := p.file
+	for n, item := range items {
+		keys := &all[n]
+		rule := keyspace.Rule{Start: p.bound(&keys.Start, &keys.StartBytes), End: p.bound(&keys.End, &keys.EndBytes)}
+		address := p.endpoints(&keys.Address)
 		if len(address) == 0 {
-			return e.errorf("the shard has no address")
+			p.fail(item, "the shard has no address")
 		}
-		if n := len(f.Placement); n == 0 {
-			r.Start = ""
-		} else if r.Start == "" || r.Start != f.Placement[n-1].End {
-			return e.errorf("the start of shard %d is not the end of the shard before it", n)
+		if n == 0 {
+			rule.Start = ""
+		} else if rule.Start == "" || rule.Start != f.Placement[n-1].End {
+			p.fail(item, "the start of shard %d is not the end of the shard before it", n)
+		}
+		if n == len(items)-1 {
+			rule.End = ""
 		}
 		i := slices.IndexFunc(f.Members, func(m Member) bool { return slices.Equal(m.Endpoints, address) })
 		if i < 0 {
 			i = len(f.Members)
-			f.Members = append(f.Members, Member{fmt.Sprint("shard-", len(f.Placement)), Cluster{Endpoints: address}})
+			f.Members = append(f.Members, Member{fmt.Sprint("shard-", n), Cluster{Endpoints: address}})
 		}
-		r.Members = []string{f.Members[i].Name}
-		f.Placement = append(f.Placement, r)
-		return nil
-	})(e)
-	if n := len(f.Placement); n > 0 {
-		f.Placement[n-1].End = ""
+		rule.Members = []string{f.Members[i].Name}
+		f.Placement = append(f.Placement, Rule{rule, at(item)})
 	}
-	return err
 }
 
-// boundTo returns a decoder for a bound of a shard: text, or a list of bytes.
-// An empty value leaves room for the other form.
-func boundTo(to *string) func(entry) error {
-	return optional(func(e entry) (err error) {
-		var bound string
-		if e.value.Kind == yaml.SequenceNode {
-			var list []byte
-			if e.value.Decode(&list) != nil {
-				return e.errorf("want text, or a list of numbers from 0 to 255")
-			}
-			bound = string(list)
-		} else if bound, err = e.text(); err != nil {
-			return err
+// bound returns a bound of a shard. Each of its keys takes text, or a list of bytes.
+// An empty value leaves room for the other key.
+func (p *parser) bound(values ...*yaml.Node) (bound string) {
+	for _, value := range values {
+		var list []byte
+		if resolve(value).Kind != yaml.SequenceNode {
+			list = []byte(p.text(value))
+		} else if value.Decode(&list) != nil {
+			p.fail(value, "want text, or a list of numbers from 0 to 255")
 		}
-		if bound != "" && *to != "" {
-			return e.errorf("the shard has this bound twice, as text and as bytes")
+		if bound != "" && len(list) > 0 {
+			p.fail(value, "the shard has this bound twice, as text and as bytes")
 		}
-		*to = cmp.Or(bound, *to)
-		return nil
-	})
+		bound += string(list)
+	}
+	return bound
 }

@@ -27,7 +27,7 @@ var (
 // pasting a file from a web page. YAML would take them for a part of a key or a
 // value. Those within a value stay.
 func withPlainSpaces(text []byte) []byte {
-	if !utf8.Valid(text) { // UTF-16, or a mistake that the parser reports
+	if !utf8.Valid(text) { // the parser reports it
 		return text
 	}
 	var plain []byte

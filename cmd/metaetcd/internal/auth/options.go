@@ -1,18 +1,19 @@
 package auth
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
+	etcdauth "go.etcd.io/etcd/server/v3/auth"
 	"go.uber.org/zap"
 	"golang.org/x/crypto/bcrypt"
 
-	etcdauth "go.etcd.io/etcd/server/v3/auth"
-
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cli"
+	"github.com/metaetcd/metaetcd/internal/pemfile"
 )
 
 // Options holds the flags, which have etcd's names and defaults.
@@ -67,9 +68,20 @@ func (o *Options) provider() (etcdauth.TokenProvider, error) {
 	}
 	provider, err := etcdauth.NewTokenProvider(zap.NewNop(), spec, nil, 0)
 	if err != nil {
+		err = cmp.Or(pemfile.CheckPlain(keyFiles(options)...), err) // etcd reads them itself
 		return nil, cli.Usagef("--auth-token: want %s, with readable keys for that method: %w", jwtForm, err)
 	}
 	return provider, nil
+}
+
+// keyFiles returns the paths in the options of a JWT provider.
+func keyFiles(options string) (paths []string) {
+	for option := range strings.SplitSeq(options, ",") {
+		if _, path, ok := strings.Cut(option, "-key="); ok {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 func (o *Options) newTokens() (*tokens, error) {
