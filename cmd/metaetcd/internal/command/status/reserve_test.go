@@ -76,10 +76,7 @@ func TestStatusFollowsTheSettingsOfTheProcesses(t *testing.T) {
 		return c
 	}
 
-	careful := start(func(cfg *metaetcd.Config) {
-		cfg.SpaceReserve = 10
-		cfg.AutoCompaction.Period = time.Hour
-	})
+	careful := start(func(cfg *metaetcd.Config) { cfg.AutoCompaction.Period = time.Hour })
 	out, warnings := shown(1, "table")
 	require.Regexp(t, `(?m)^member-0 .* GB +ok `, out)
 	require.NotContains(t, warnings, "no running process")
@@ -90,7 +87,7 @@ func TestStatusFollowsTheSettingsOfTheProcesses(t *testing.T) {
 	_, warnings = shown(0, "table")
 	require.NotContains(t, warnings, "no running process", "nothing tells what the next one will do")
 
-	plain := start()
+	plain := start(func(cfg *metaetcd.Config) { cfg.SpaceReserve = metaetcd.NoSpaceReserve })
 	_, warnings = shown(1, "table")
 	require.Contains(t, warnings, noReserve)
 	require.Contains(t, warnings, noCompaction)
