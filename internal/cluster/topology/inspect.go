@@ -124,7 +124,7 @@ func (o *opener) inspectMembers(ctx context.Context, v *view, supported supportC
 			// import that once created this meta cluster.
 			if t := a.view.topo; o.importing && t != nil && t.HasChanged() {
 				return o.mismatch(ErrNotEmpty, a.member, "",
-					"a member of a meta cluster that has been resharded: an import needs new etcds")
+					"a member of a meta cluster that has been resharded: "+needsEmpty)
 			}
 			if err := o.later(a.view.topo, v.coordinator.Cluster); err != nil {
 				return err
