@@ -122,6 +122,7 @@ var parts = []part{
 
 	bench("bench-moves", 22, in{"tests/bench/reshard", "tests/bench/resume"}),
 	bench("bench-backup", 15, in{"tests/bench/backup", "tests/bench/fleet"}),
+	bench("bench-migrate", 10, in{"tests/bench/migrate"}),
 	bench("bench-capacity", 17, in{"tests/bench/capacity"}),
 	bench("bench-disks", 38, in{"tests/bench/scale TestFloorsOnRealDisks"}),
 	bench("bench-scale", 26, in{"tests/bench/scale", "tests/bench/tuning", "tests/bench/advice", "tests/bench/neighbour", "tests/internal"}),
