@@ -111,6 +111,8 @@ type Layout struct {
 	YAML string `json:"yaml"`
 	// Moves is the bytes of the keys that would change their member.
 	Moves float64 `json:"moves_bytes,omitempty"`
+	// Spanning is nil unless the writes of a plain etcd were counted.
+	Spanning *Spanning `json:"spanning,omitempty"`
 }
 
 // Action is the kind of a step.

@@ -30,6 +30,7 @@ type Etcd struct {
 // concurrent use.
 type Census struct {
 	keys, writes sample
+	revisions    revisionSample
 	kubernetes   signs
 }
 
@@ -45,7 +46,7 @@ const (
 // so it takes their number.
 func NewCensus(etcds int) *Census {
 	size := max(sampledKeys/etcds, minSampledKeys)
-	return &Census{keys: newSample(size), writes: newSample(size)}
+	return &Census{keys: newSample(size), writes: newSample(size), revisions: revisionSample{random: newRandom()}}
 }
 
 // AddKey counts a current key. size is the bytes of the key and its value.
@@ -75,8 +76,10 @@ type record struct {
 	priority float64
 }
 
-// newSample has a fixed seed, so that the same keys get the same advice.
-func newSample(size int) sample { return sample{size: size, random: rand.New(rand.NewPCG(1, 1))} }
+func newSample(size int) sample { return sample{size: size, random: newRandom()} }
+
+// newRandom has a fixed seed, so that the same keys get the same advice.
+func newRandom() *rand.Rand { return rand.New(rand.NewPCG(1, 1)) }
 
 func weight(size int64) float64 { return float64(size + recordBytes) }
 

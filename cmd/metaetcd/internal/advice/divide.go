@@ -13,6 +13,8 @@ type piece struct {
 	Usage
 	// divisible is set if the piece may be spread by the segment after its prefix.
 	divisible bool
+	// bundled has all prefixes of a bundle's piece, and is nil otherwise.
+	bundled []string
 }
 
 // grain says how finely to divide the keys. Its unit is a member's fair share.
@@ -47,12 +49,15 @@ type divider struct {
 // divide returns the pieces of all keys. One of them has the empty prefix.
 func (m model) divide(g grain, fair float64) []piece {
 	d := divider{model: m, grain: g, fair: fair}
-	d.addPiece("", d.cut("", m.items), true)
+	d.addPiece("", d.cut("", m.loose), true)
+	for _, b := range m.bundled {
+		d.pieces = append(d.pieces, piece{prefix: b.prefixes[0], items: b.items, Usage: sum(b.items), bundled: b.prefixes})
+	}
 	return d.pieces
 }
 
 func (d *divider) addPiece(prefix string, items []item, divisible bool) {
-	d.pieces = append(d.pieces, piece{prefix, items, sum(items), divisible})
+	d.pieces = append(d.pieces, piece{prefix: prefix, items: items, Usage: sum(items), divisible: divisible})
 }
 
 func (d *divider) shares(items []item) float64 { return d.limits.fullness(sum(items)) / d.fair }

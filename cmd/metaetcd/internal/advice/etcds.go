@@ -88,7 +88,7 @@ func (m model) split(a *Advice) bool {
 			"Then delete the old ones, compact and defragment.")
 		return true
 	}
-	p, ok := m.fewestMembers(1, func(n int) []plan { return nearlyBest(m.plans(newNames(nil, n), topology.DefaultSlots)) })
+	p, ok := m.planForEtcds(topology.DefaultSlots)
 	if !ok {
 		return false
 	}

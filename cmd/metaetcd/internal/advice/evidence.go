@@ -35,9 +35,10 @@ func (m model) assumptions() []string {
 	}
 	assume("History is ten minutes of writes, as in Kubernetes, at the rate that was counted. Use --watch at a busy time.",
 		func(e Measured) bool { return e.Seconds > 0 })
-	assume("Writes were not counted (--watch), so their history and the load on the disks are unknown.",
+	assume("Writes were not counted (--watch), so their history, their transactions and the load on the disks are unknown.",
 		func(e Measured) bool { return e.Seconds == 0 && !e.Snapshot })
-	assume("A snapshot shows no quota, no disk and no rate of writes. Its old revisions stand in for the writes.",
+	assume("A snapshot shows no quota, no disk and no rate of writes. Its old revisions stand in for the writes, "+
+		"but transactions are not considered.",
 		func(e Measured) bool { return e.Snapshot })
 	assume("Nothing shows that the snapshot's etcd is compacted regularly, so its old revisions do not count as needed.",
 		func(e Measured) bool { return !e.needsHistory() })
@@ -94,7 +95,7 @@ func (m model) shares(p plan) (all []Share) {
 }
 
 func (m model) layout(p plan) *Layout {
-	return &Layout{Members: m.shares(p), YAML: yamlOf(p.ring, m.separator)}
+	return &Layout{Members: m.shares(p), YAML: yamlOf(p.ring, m.separator), Spanning: m.spanning(p)}
 }
 
 // part is 0 if the whole is.

@@ -68,6 +68,11 @@ type model struct {
 	separator byte
 	quota     int64 // the largest that an etcd may get
 	limits    limits
+
+	transactions []transaction
+	hasRevisions bool     // transactions would have been seen
+	bundled      []bundle // none, unless plans are to keep them whole
+	loose        []item   // the items outside the bundles
 }
 
 func newModel(etcds []Etcd, quota int64, separator byte) model {
@@ -82,6 +87,8 @@ func newModel(etcds []Etcd, quota int64, separator byte) model {
 	}
 	slices.SortStableFunc(m.items, func(a, b item) int { return bytes.Compare(a.key, b.key) })
 	m.total = sum(m.items)
+	m.loose = m.items
+	m.transactions, m.hasRevisions = transactionsOf(etcds)
 	return m
 }
 

@@ -23,11 +23,13 @@ type plan struct {
 	usage   []Usage // by the ring's members
 	fullest float64
 	moves   float64 // the bytes that are now on an etcd with another name
+	// spanning is the share of the writes that change keys on several members.
+	spanning float64
 }
 
 func (m model) predict(ring *keyspace.Ring) plan {
 	names := ring.Names()
-	p := plan{ring: ring, usage: make([]Usage, len(names))}
+	p := plan{ring: ring, usage: make([]Usage, len(names)), spanning: m.spanningShare(ring)}
 	for _, it := range m.items {
 		member := ring.MemberOf(it.key)
 		p.usage[member].add(it.Usage)
@@ -119,10 +121,12 @@ func (p *packer) candidates(pc piece) []string {
 	return p.forOthers
 }
 
-// pack places the pieces with the fewest candidates first, and among those the largest.
+// pack places the bundles first, then the pieces with the fewest candidates, and among
+// equals the largest.
 func (p *packer) pack(pieces []piece) (rules []keyspace.Rule) {
 	slices.SortStableFunc(pieces, func(a, b piece) int {
 		return cmp.Or(
+			cmp.Compare(min(len(b.bundled), 1), min(len(a.bundled), 1)),
 			cmp.Compare(len(p.candidates(a)), len(p.candidates(b))),
 			cmp.Compare(p.limits.fullness(b.Usage), p.limits.fullness(a.Usage)),
 		)
@@ -131,6 +135,9 @@ func (p *packer) pack(pieces []piece) (rules []keyspace.Rule) {
 		best := p.choose(pc)
 		maps.Copy(p.usage, best.usage)
 		rules = append(rules, best.rule)
+		for i := 1; i < len(pc.bundled); i++ {
+			rules = append(rules, keyspace.Rule{Prefix: pc.bundled[i], Members: best.rule.Members})
+		}
 	}
 	return rules
 }

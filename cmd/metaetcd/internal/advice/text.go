@@ -32,6 +32,9 @@ func (a *Advice) Text() string {
 	bullets("What to do", a.stepTexts())
 	if a.Layout != nil {
 		table(shareTable("PREDICTED", a.Layout.Members))
+		if a.Layout.Spanning != nil {
+			fmt.Fprint(&text, "\n", a.Layout.Spanning.text())
+		}
 		fmt.Fprint(&text, "\n", a.Layout.YAML)
 	}
 	return text.String()

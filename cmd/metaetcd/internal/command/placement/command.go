@@ -69,7 +69,8 @@ that writes the most bytes.
 With --from, show the largest and the busiest prefixes of a plain etcd, of kine
 or of a snapshot instead. The advice is then the cheapest that suffices: one
 etcd, Kubernetes' --etcd-servers-overrides, or a number of members with their
-rules.
+rules. The rules keep prefixes that change together on one member if they fit,
+and the advice names the writes that would still span members.
 
 The command only reads. In the simple format, which a pipe gets, the advice goes
 to standard error.

@@ -70,10 +70,23 @@ func (c *command) countWrites(ctx context.Context, all sources, prefixes *rankin
 		}
 		group.Go(func() error {
 			before := s.metrics.scrape(ctx)
+			var keys [][]byte // of the latest revision
+			var latest int64
+			endRevision := func() {
+				if len(keys) > 0 {
+					s.Census.AddRevision(keys)
+				}
+				keys = keys[:0]
+			}
 			err := s.reader.eachWrite(ctx, c.watch, func(kv *mvccpb.KeyValue) {
 				if all.owner(kv.Key) != s {
 					return
 				}
+				if kv.ModRevision != latest {
+					endRevision()
+					latest = kv.ModRevision
+				}
+				keys = append(keys, kv.Key)
 				s.Census.AddWrite(kv.Key, int64(len(kv.Key)+len(kv.Value)))
 				mu.Lock()
 				defer mu.Unlock()
@@ -83,6 +96,7 @@ func (c *command) countWrites(ctx context.Context, all sources, prefixes *rankin
 			if err != nil {
 				return s.failed(err)
 			}
+			endRevision()
 			s.Seconds = c.watch.Seconds()
 			s.Disk = diskBetween(before, s.metrics.scrape(ctx))
 			return nil
