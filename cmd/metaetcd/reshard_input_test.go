@@ -107,7 +107,7 @@ func TestMovesRefuseBadInput(t *testing.T) {
 		{"member add oak=" + urls(cluster.Coordinator), "as the coordinator: a new member must be an etcd of its own"},
 		{"member add oak=" + urls(one), "as member member-1: a new member must be an etcd of its own"},
 		{"member add member-1=" + urls(spare), "it is another etcd: choose another name"},
-		{"member add oak=" + startOldEtcd(t), "too old.*3.4.37; upgrade that etcd"},
+		{"member add oak=" + startOldEtcd(t), "too old.*3.4.37.*; upgrade that etcd"},
 		{"member add oak=" + urls(small), "member oak.*raise its --quota-backend-bytes"},
 		{"member add --dry-run oak=" + urls(small), "member oak.*raise its --quota-backend-bytes"},
 		{"member remove --dry-run oak", `want one of \["member-0" "member-1"\]`},
