@@ -130,7 +130,7 @@ func TestStatus(t *testing.T) {
 		require.True(t, server.Up && server.Leader, server)
 		require.Positive(t, server.DBSize)
 	}
-	require.Regexp(t, `(?s)^META CLUSTER .*\n\nCLUSTER .*coordinator .*member-0 .* up .*member-1 `, succeed(t, append(args, "-w=table")...))
+	require.Regexp(t, `(?s)^healthy: [^\n]*\n\nMETA CLUSTER .*\n\nCLUSTER .*coordinator .*member-0 .* up .*member-1 `, succeed(t, append(args, "-w=table")...))
 
 	cluster.Members[1].Stop()
 	args[1] = "--dial-timeout=1s"

@@ -24,13 +24,22 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/connect"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 )
 
 func main() {
 	node.RunIfEtcd(os.Args)
+	registry.Program = programOf(os.Args[1:])
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal ends the process at once
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
+}
+
+// programOf returns the name that `metaetcd status` shows for a command line, such as
+// "metaetcd serve".
+func programOf(args []string) string {
+	cmd, _, _ := newRoot(func() {}).Find(args) // run reports an unknown command
+	return cmd.CommandPath()
 }
 
 // run executes a command line and returns the exit code.

@@ -50,6 +50,7 @@ type Process struct {
 	Host      string   `json:"host"`
 	PID       int      `json:"pid"`
 	Release   string   `json:"release"`
+	Program   string   `json:"program,omitempty"`   // empty if its release does not report that
 	Version   int64    `json:"version"`             // of the topology that it uses
 	Unreached []string `json:"unreached,omitempty"` // joining members
 
@@ -67,7 +68,7 @@ func Processes(ctx context.Context, clusters *connect.Clusters) (all []Process, 
 	})
 	for _, p := range records {
 		all = append(all, Process{
-			Host: p.Host, PID: p.PID, Release: p.Release, Version: p.Version, Unreached: p.Unreached, Space: p.Space,
+			Host: p.Host, PID: p.PID, Release: p.Release, Program: p.Program, Version: p.Version, Unreached: p.Unreached, Space: p.Space,
 		})
 	}
 	slices.SortFunc(all, func(a, b Process) int {
@@ -128,10 +129,11 @@ func (t *Topology) ProcessTables() []cli.Table {
 	if len(t.Processes) == 0 {
 		return nil
 	}
-	table := cli.Table{Header: []string{"PROCESS", "HOST", "RELEASE", "TOPOLOGY", "HAS NOT REACHED"}}
+	table := cli.Table{Header: []string{"PROCESS", "HOST", "RELEASE", "TOPOLOGY", "HAS NOT REACHED", "PROGRAM"}}
 	for _, p := range t.Processes {
-		table.Rows = append(table.Rows,
-			[]string{fmt.Sprint("pid ", p.PID), p.Host, p.Release, fmt.Sprint(p.Version), strings.Join(p.Unreached, " ")})
+		table.Rows = append(table.Rows, []string{
+			fmt.Sprint("pid ", p.PID), p.Host, p.Release, fmt.Sprint(p.Version), strings.Join(p.Unreached, " "), cmp.Or(p.Program, "?"),
+		})
 	}
 	return []cli.Table{table}
 }

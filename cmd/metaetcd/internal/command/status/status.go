@@ -32,6 +32,9 @@ import (
 
 // Status is the command's output.
 type Status struct {
+	// Verdict is one line, which begins with "healthy" or "unhealthy".
+	Verdict string `json:"verdict"`
+
 	Meta    *Meta    `json:"meta,omitempty"` // nil if it cannot be opened
 	Servers []Server `json:"servers"`
 
@@ -96,15 +99,18 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the status of a meta cluster and its servers",
-		Long: `Show the meta cluster as a new process sees it, and each server: whether it
+		Long: `Begin with a verdict of one line, which starts with "healthy" or "unhealthy". In
+the simple format, which a pipe gets, the verdict goes to standard error.
+
+Show the meta cluster as a new process sees it, and each server: whether it
 responds, version, leader, size of its database, slots of its member, alarms.
 The table and JSON also have its quota, which etcd reports from 3.6 on. Some
 versions of etcd show version, leader and sizes only to the role root; other
 users see ? in their place. The revision is 0 while an unavailable or damaged
 member keeps a new process from knowing it.
 
-Then come the running processes and, if the layout has ever changed, the
-members' states and the move under way.
+Then come the running processes with their programs and, if the layout has ever
+changed, the members' states and the move under way.
 
 A server's state is up, down, damaged (the error says why, and what to run),
 unauthenticated (it needs another --user) or tls-error (check the certificates
@@ -137,6 +143,12 @@ func show(ctx context.Context, flags *connect.Flags, output *cli.Output, w, side
 	defer func() { _ = clusters.Close() }()
 	var s Status
 	problems := s.collect(ctx, clusters, flags.CertificateFiles())
+	s.Verdict = s.verdict(problems)
+	if output.IsTable(w) {
+		fmt.Fprint(w, s.Verdict, "\n\n")
+	} else if !output.IsJSON() { // scripts read the rows of the simple format
+		fmt.Fprintln(side, s.Verdict)
+	}
 	if err := output.Print(w, s, s.tables(output.IsTable(w))...); err != nil {
 		return err
 	}
@@ -384,7 +396,7 @@ func (s *Status) tables(withQuota bool) []cli.Table {
 			state = string(server.Denied)
 		case !server.Up:
 			state = "down"
-		case slices.ContainsFunc(s.Damaged, func(d Damage) bool { return d.Member == server.Cluster }):
+		case s.isDamaged(server.Cluster):
 			state = "damaged"
 		}
 		reported := []string{
