@@ -42,7 +42,12 @@ func built(name string) string {
 
 func requireBinaries(t *testing.T) {
 	t.Helper()
-	for _, path := range []string{binaries.Metaetcd, binaries.Linked, etcdBinary} {
+	requireBuilt(t, binaries.Metaetcd, binaries.Linked, etcdBinary)
+}
+
+func requireBuilt(t *testing.T, paths ...string) {
+	t.Helper()
+	for _, path := range paths {
 		if _, err := os.Stat(path); err != nil {
 			tier.Missing(t, err.Error()+"; run make kube-binaries")
 		}

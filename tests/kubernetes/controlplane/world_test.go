@@ -67,13 +67,13 @@ func startWorld(t *testing.T, p procedure) *world {
 // newWorld starts only the etcd clusters.
 func newWorld(t *testing.T, p procedure, servers int) *world {
 	t.Helper()
-	requireBinaries(t)
+	requireBuilt(t, binaries.Metaetcd)
 	apiserver, err := binaries.Linked, error(nil)
 	if p.serve != "" {
 		apiserver, err = binaries.Stock("kube-apiserver")
 		require.NoError(t, err)
 	}
-	require.FileExists(t, apiserver)
+	requireBuilt(t, apiserver)
 	w := &world{site: newSite(t, apiserver, p.members), procedure: p, serves: make([]*controlplane.Process, servers)}
 	w.plane, err = controlplane.New(t.TempDir(), w.logs, servers)
 	require.NoError(t, err)
