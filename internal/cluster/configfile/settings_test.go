@@ -44,7 +44,7 @@ space-reserve: 12
 	}, cfg)
 
 	cfg.AutoCompaction.Revisions = 1 // it excludes Period; see TestAutoCompaction
-	fromTheProgram := []string{"Coordinator", "Members", "Logger", "Metrics", "Tracing", "Dial"}
+	fromTheProgram := []string{"Coordinator", "Members", "Logger", "Metrics", "Tracing", "Dial", "DefaultPlacement"}
 	var check func(v reflect.Value)
 	check = func(v reflect.Value) {
 		for field, value := range v.Fields() {
