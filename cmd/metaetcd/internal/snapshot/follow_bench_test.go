@@ -1,0 +1,109 @@
+package snapshot_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/metaetcdtest"
+)
+
+// BenchmarkCutOver measures the time from the signal until the file has its name. The meta
+// cluster has three members, values of 8 KiB and 10,000 leases, and takes writes until the
+// signal. The cutover should take at most 3 s longer than checksumming the file.
+//
+//	go test -run '^$' -bench CutOver -benchtime 1x ./internal/snapshot
+func BenchmarkCutOver(b *testing.B) {
+	for _, megabytes := range []int{200, 2000} {
+		b.Run(fmt.Sprint(megabytes, "MB"), func(b *testing.B) {
+			cluster := metaetcdtest.New(b, 3, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 3}),
+				metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { cfg.QuotaBackendBytes = 8 << 30 }))
+			open := func() *metaetcd.Client {
+				cli, err := metaetcd.New(b.Context(), cluster.DirectConfig())
+				require.NoError(b, err)
+				b.Cleanup(func() { _ = cli.Close() })
+				return cli
+			}
+			writer := open()
+			fillForCutOver(b, writer, megabytes)
+			reader := open()
+			for b.Loop() {
+				measureCutOver(b, writer, reader)
+			}
+		})
+	}
+}
+
+const benchValueBytes = 8 << 10
+
+func fillForCutOver(b *testing.B, cli *metaetcd.Client, megabytes int) {
+	const keysPerTxn, leases = 50, 10_000
+	value := strings.Repeat("v", benchValueBytes)
+	g, ctx := errgroup.WithContext(b.Context())
+	g.SetLimit(64)
+	for txn := range megabytes * 1e6 / benchValueBytes / keysPerTxn {
+		g.Go(func() error {
+			puts := make([]clientv3.Op, keysPerTxn)
+			for i := range puts {
+				puts[i] = clientv3.OpPut(fmt.Sprintf("/jobs/%05d/%d", txn, i), value)
+			}
+			_, err := cli.Txn(ctx).Then(puts...).Commit()
+			return err
+		})
+	}
+	for i := range leases {
+		g.Go(func() error {
+			lease, err := cli.Grant(ctx, int64(3600+i))
+			if err == nil {
+				_, err = cli.Put(ctx, fmt.Sprint("/workers/", i), "", clientv3.WithLease(lease.ID))
+			}
+			return err
+		})
+	}
+	require.NoError(b, g.Wait())
+}
+
+func measureCutOver(b *testing.B, writer, reader *metaetcd.Client) {
+	writing, stopWriting := context.WithCancel(b.Context())
+	defer stopWriting()
+	var writes errgroup.Group
+	writes.Go(func() (err error) {
+		for i := 0; writing.Err() == nil && err == nil; i++ {
+			_, err = writer.Put(b.Context(), fmt.Sprintf("/jobs/%05d/0", i%400), strings.Repeat("w", benchValueBytes))
+			time.Sleep(5 * time.Millisecond)
+		}
+		return err
+	})
+	began := time.Now()
+	f := startFollowing(b, reader, nil)
+	f.awaitReady(b)
+	ready := time.Since(began)
+	time.Sleep(2 * time.Second)
+	stopWriting()
+	require.NoError(b, writes.Wait())
+	began = time.Now()
+	require.NoError(b, f.cutOver(b))
+	downtime := time.Since(began)
+
+	file, err := os.Open(f.path)
+	require.NoError(b, err)
+	defer func() { _ = file.Close() }()
+	began = time.Now()
+	size, err := io.Copy(sha256.New(), file)
+	require.NoError(b, err)
+	b.ReportMetric(time.Since(began).Seconds(), "checksum-s")
+	b.ReportMetric(downtime.Seconds(), "cutover-s")
+	b.ReportMetric(ready.Seconds(), "ready-s")
+	b.ReportMetric(float64(size)/1e6, "file-MB")
+}
