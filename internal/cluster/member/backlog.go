@@ -20,17 +20,17 @@ const (
 	bytesPerEvent = 200
 )
 
-// BacklogExceeds estimates whether the member has committed more than limit bytes since the
-// first stamp above after. It reads a sample of those revisions. A watch would count exactly,
-// but etcd reads everything since a watch's start into memory at once.
-func (m *Member) BacklogExceeds(ctx context.Context, after, limit int64) (bool, error) {
+// Backlog estimates how many bytes the member has committed since the first stamp above after.
+// It reads a sample of those revisions, and stops once the estimate exceeds limit. A watch
+// would count exactly, but etcd reads everything since a watch's start into memory at once.
+func (m *Member) Backlog(ctx context.Context, after, limit int64) (int64, error) {
 	newest, err := m.Revision(ctx)
 	if err != nil {
-		return false, err
+		return 0, err
 	}
 	last, err := m.LastRevisionUpTo(ctx, after, newest)
 	if err != nil || last == newest {
-		return false, err
+		return 0, err
 	}
 	// Each sample stands for stride revisions. Its place among them is drawn, because a
 	// load may repeat a pattern, but is the same in each call.
@@ -40,17 +40,17 @@ func (m *Member) BacklogExceeds(ctx context.Context, after, limit int64) (bool, 
 	for first := last + 1; first+stride-1 <= newest; first += stride {
 		samples = append(samples, first+random.Int64N(stride))
 	}
-	var sampled int64
+	var estimate int64
 	for some := range slices.Chunk(samples, samplesPerRequest) {
 		bytes, err := m.sizeOfRevisions(ctx, some)
 		if err != nil {
-			return false, err
+			return 0, err
 		}
-		if sampled += bytes; sampled*stride > limit {
-			return true, nil
+		if estimate += bytes * stride; estimate > limit {
+			break
 		}
 	}
-	return false, nil
+	return estimate, nil
 }
 
 // sizeOfRevisions estimates the size of some revisions' events. The manifests name them,

@@ -166,7 +166,7 @@ func (s *outage) takeDown(ctx context.Context) error {
 func (s *outage) bringBack() error { return s.cluster.Member(failing).Thaw() }
 
 func (s *outage) startRun(ctx context.Context) (err error) {
-	s.running, err = s.start(ctx, s.cluster.Target, "backup", "run", "--to", s.dir, "--partial-after=5s", "--dial-timeout=10s")
+	s.running, err = s.start(ctx, s.cluster.Target, "backup", "run", "--to", s.dir, "--partial-after=5s", "--dial-timeout=10s") // the default timeout
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 // by reading all later events into memory, so catching up on gigabytes could kill a healthy
 // member. A snapshot is read in pages.
 
-// errBacklog ends a watch that lacks more than MaxBacklog of a member's writes.
+// errBacklog ends a watch that lacks more than MaxBacklog of writes.
 var errBacklog = errors.New("the backup is further behind than --max-backlog-bytes")
 
 // backlogPatience is how long beyond its interval a recorder may be behind before its
@@ -66,18 +66,20 @@ func (r *recorder) checkBacklog(ctx context.Context) error {
 	if r.MaxBacklog == 0 {
 		return nil
 	}
+	after := r.lastReceived.Load()
+	left := r.MaxBacklog // for all members together, because the run buffers them all
 	for _, m := range service.ReaderOf(r.meta).Members() {
 		if !m.Up() || slices.Contains(r.absent, m.Name) {
 			continue
 		}
-		after := r.lastReceived.Load()
 		asking, cancel := context.WithTimeout(ctx, r.Timeout)
-		exceeds, err := m.BacklogExceeds(asking, after, r.MaxBacklog)
+		bytes, err := m.Backlog(asking, after, left)
 		cancel()
 		if err != nil {
 			r.Logger.Debug("cannot measure the backlog", zap.String("member", m.Name), zap.Error(err))
-		} else if exceeds {
-			return fmt.Errorf("%w: member %s has over %d MB of writes after revision %d", errBacklog, m.Name, r.MaxBacklog/1e6, after)
+		}
+		if left -= bytes; left < 0 {
+			return fmt.Errorf("%w: the members have over %d MB of writes after revision %d", errBacklog, r.MaxBacklog/1e6, after)
 		}
 	}
 	return nil

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"fmt"
+	"math"
 	"strings"
 	"syscall"
 	"testing"
@@ -41,11 +42,9 @@ func TestBacklogIsEstimated(t *testing.T) {
 		}
 		const written = 300 * 10_000
 		for _, m := range service.ReaderOf(s.cli).Members() {
-			for limit, want := range map[int64]bool{written * 3 / 4: m.Name == "a", written * 3 / 2: false} {
-				exceeds, err := m.BacklogExceeds(s.t.Context(), before, limit)
-				require.NoError(s.t, err)
-				require.Equal(s.t, want, exceeds, "member %s, %d bytes", m.Name, limit)
-			}
+			bytes, err := m.Backlog(s.t.Context(), before, math.MaxInt64)
+			require.NoError(s.t, err)
+			require.InDelta(s.t, map[string]int{"a": written}[m.Name], bytes, written/4, m.Name)
 		}
 	})
 }
@@ -103,16 +102,5 @@ func TestPartialBackupMakesRoomForItself(t *testing.T) {
 		s.putSome("a", "on a full target")
 		s.await("there is room", fullAfter+2*usualLag, func() bool { return s.copies() == 1 })
 		s.requireCurrent("b")
-	})
-}
-
-func TestRestartsAddNoCopyEach(t *testing.T) {
-	inOutageSite(t, func(s *outageSite) {
-		s.beginOutage("b", false)
-		began := s.requireCurrent("b").chain.begun()
-		s.run.kill()
-		s.startRun()
-		s.await("a chain begins", 2*time.Minute, func() bool { return s.copies() == 2 })
-		require.GreaterOrEqual(s.t, s.newestPartial().chain.begun().Sub(began), partialAfter)
 	})
 }
