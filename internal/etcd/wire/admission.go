@@ -100,15 +100,15 @@ func (r *route) record(ctx context.Context) context.Context {
 	return context.WithValue(ctx, routeKey{}, r)
 }
 
-// serves reports whether the call's server serves a linearizable read over the same
-// connection. It returns false if no connection is recorded.
-func (r *route) serves(ctx context.Context) bool {
+// ping sends a linearizable read over the call's connection. It returns nil if the read
+// fails, or no connection is recorded.
+func (r *route) ping(ctx context.Context) *pb.RangeResponse {
 	a := r.admission.Load()
 	if a == nil {
-		return false
+		return nil
 	}
-	_, _, err := a.gate.readOn(ctx, a.via, a.link.Load(), pingRequest())
-	return err == nil
+	resp, _, _ := a.gate.readOn(ctx, a.via, a.link.Load(), pingRequest())
+	return resp
 }
 
 // admit makes a call through a gate, and again while gRPC picks connections

@@ -70,21 +70,17 @@ type watches struct {
 
 // Watch implements pb.WatchClient. It avoids a hung server.
 func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_WatchClient, error) {
-	c, _ := w.connect(ctx)
-	return c.Watch(ctx, opts...)
+	return w.connect(ctx).Watch(ctx, opts...)
 }
 
-// connect returns the client for the next stream, and a probe that uses the
-// same connection, so that it fails when that connection does.
-func (w *watches) connect(ctx context.Context) (pb.WatchClient, serverProbe) {
+// connect returns the client for the next stream.
+func (w *watches) connect(ctx context.Context) pb.WatchClient {
 	w.servers.awaitSearch(ctx, openTimeout)
 	var via grpc.ClientConnInterface = w.conn
 	if c := w.servers.detour(); c != nil {
 		via = w.servers.gate.around(c)
 	}
-	return pb.NewWatchClient(via), func(ctx context.Context, server uint64, timeout time.Duration) bool {
-		return responds(ctx, pb.NewKVClient(via), len(w.servers.cli.Endpoints()), server, timeout)
-	}
+	return pb.NewWatchClient(via)
 }
 
 // hangsWhileOpening blocks until ctx ends (false), or until it finds a server that hangs

@@ -109,26 +109,26 @@ func (d *watchdog) timedOut(wait uint64, alive bool) bool {
 	return !alive || d.busy >= d.maxBusy
 }
 
-// probeRounds is how many rounds of reads a probe spreads over its timeout.
+// probeRounds is how many reads a probe spreads over its timeout.
 const probeRounds = 8
 
-// responds implements serverProbe. The client picks the server of each read, so
-// it sends rounds of reads until the right server has responded to one.
-func responds(ctx context.Context, kv pb.KVClient, servers int, server uint64, timeout time.Duration) bool {
+// responds implements serverProbe for the stream that r has recorded. Only the stream's own
+// connection counts, because several endpoints may lead to one server, as through two proxies
+// of which one hangs. A proxy may also pick a server for each read, so responds repeats the
+// read until the right server has answered.
+func (r *route) responds(ctx context.Context, server uint64, timeout time.Duration) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer syncutil.AfterAwake(timeout, cancel).Stop()
 	var reads sync.WaitGroup
 	var responded atomic.Bool
 	for round := 0; round < probeRounds && ctx.Err() == nil; round++ {
-		for range servers {
-			reads.Go(func() {
-				if resp, err := kv.Range(ctx, pingRequest()); err == nil && resp.Header.GetMemberId() == server {
-					responded.Store(true)
-					cancel()
-				}
-			})
-		}
+		reads.Go(func() {
+			if resp := r.ping(ctx); resp != nil && resp.Header.GetMemberId() == server {
+				responded.Store(true)
+				cancel()
+			}
+		})
 		_ = syncutil.Pause(ctx, timeout/probeRounds)
 	}
 	<-ctx.Done()
