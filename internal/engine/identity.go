@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/topology"
@@ -25,8 +27,9 @@ func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 }
 
 // explain replaces the error of a request that has waited in vain for a member
-// that is damaged, or whose address is wrong. It also names a cluster that rejects
-// the process's user, if the error names no cluster yet.
+// that is damaged, or whose address is wrong. After a deadline, it also names a cluster
+// that rejects the process's user or is unavailable, unless the error has a cause already.
+// Cancellation is the caller's own doing, and keeps its plain error.
 func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
 	if err == nil || ctx.Err() == nil || errors.Is(err, commit.ErrUnknown) {
 		return err
@@ -45,7 +48,9 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 			}
 		}
 	}
-	if errors.As(err, new(*wire.Error)) || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+	failure, named := errors.AsType[*wire.Error](err)
+	hasCause := named && status.Code(failure) != codes.DeadlineExceeded && status.Code(failure) != codes.Canceled
+	if hasCause || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return err
 	}
 	for _, i := range members {
@@ -57,5 +62,25 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 	if denial := e.coordinator().Denial(); coordinator && denial != nil {
 		return wire.WithMember(coordinatorName, denial)
 	}
+	for _, i := range members {
+		if m := e.Members[i]; m.Unavailable() || e.clusters[m.Name].Disconnected() {
+			return wire.WithMember(m.Name, waitedInVainError{})
+		}
+	}
+	if coordinator && (e.Clock.NoLeader() || !e.Clock.Available() || e.coordinator().Disconnected()) {
+		return wire.WithMember(coordinatorName, waitedInVainError{})
+	}
 	return err
+}
+
+// waitedInVainError means that a request's deadline has passed while a cluster that it needs
+// was unavailable. Its code is Unavailable, because clientv3 replaces an error with the code
+// DeadlineExceeded by the context's.
+type waitedInVainError struct{}
+
+func (waitedInVainError) Error() string { return "unavailable: " + context.DeadlineExceeded.Error() }
+
+// GRPCStatus implements the interface that package status looks for.
+func (e waitedInVainError) GRPCStatus() *status.Status {
+	return status.New(codes.Unavailable, e.Error())
 }

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
 )
 
@@ -38,6 +39,11 @@ func reconnectOnFailure(cli *clientv3.Client) grpc.CallOption {
 			conn.ResetConnectBackoff()
 		}
 	})
+}
+
+// Disconnected reports whether the client has failed to connect to any server.
+func (s *Servers) Disconnected() bool {
+	return s.cli.ActiveConnection().GetState() == connectivity.TransientFailure
 }
 
 // throttle allows something once in each reconnectInterval.
