@@ -14,17 +14,19 @@ type Member struct {
 	// when the member joins, and checked on each new connection to it. A new member's
 	// name consists of ASCII letters, digits and "._-", and does not begin with "." or "-".
 	Name string
-	// Client is an etcd client for the cluster. metaetcd never closes the client, but
-	// forces it to reconnect in two cases: if an endpoint leads to the wrong etcd
-	// cluster, and if the client has only one endpoint and the server there does not
-	// respond or has no leader. Pass any per-RPC credentials as dial options, not call
-	// options, because metaetcd sets the call option grpc.PerRPCCredentials itself.
+	// Client is an etcd client for the cluster, from clientv3.New. metaetcd neither changes
+	// nor closes it, but opens connections of its own with the client's configuration,
+	// including its dial options and interceptors. Unless that configuration says
+	// otherwise, they get the keep-alives and flow-control windows of [Connect].
 	//
-	// metaetcd sends requests directly on the client's gRPC connection, through the
-	// connection's interceptors. A client without a connection, such as the result of
-	// v3client.New, is rejected with [ErrConfig]. A client whose KV, Watcher or Lease
-	// is wrapped, for example by package namespace, is rejected too, because metaetcd
-	// would bypass the wrapper.
+	// Those connections follow later changes of the client's endpoints, Username,
+	// Password, Token and Auth, and end when the client is closed. Pass any per-RPC
+	// credentials as dial options, not call options, because metaetcd sets the call
+	// option grpc.PerRPCCredentials itself.
+	//
+	// A client without a connection, such as the result of v3client.New, is rejected
+	// with [ErrConfig]. A client whose KV, Watcher or Lease is wrapped, for example by
+	// package namespace, is rejected too, because metaetcd would bypass the wrapper.
 	//
 	// JSON and YAML encoders, and the loggers that use them, omit this field, because a
 	// clientv3.Client has its password in an exported field.

@@ -15,7 +15,6 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -112,18 +111,6 @@ func (d *Dialer) Recorded(f *File) DialFunc {
 	}
 }
 
-// FixedWindows returns the options that fix a client's flow-control windows at the
-// largest size that gRPC would grow them to.
-//
-// By default, gRPC grows a window only when it measures the connection's highest
-// bandwidth so far. Once a busy CPU has lengthened the round trips, that may never
-// happen again. The member's stream then falls behind, and lists and watches with it,
-// while writes go on, because their responses are small.
-func FixedWindows() []grpc.DialOption {
-	const window = 16 << 20
-	return []grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)}
-}
-
 // Dial creates a client for a cluster that has passed [Cluster.Resolve].
 func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) {
 	reloads := cmp.Or(d.Logger, zap.NewNop()).With(zap.Strings("endpoints", to.Endpoints))
@@ -135,12 +122,7 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 	if err != nil {
 		return nil, err
 	}
-	first := &login{timeout: d.LoginTimeout}
-	defer first.opened.Store(true)
-	options := slices.Concat(FixedWindows(), []grpc.DialOption{
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}),
-		grpc.WithChainUnaryInterceptor(first.unary),
-	}, d.Options)
+	options := slices.Clone(d.Options)
 	if !d.Outside {
 		options = append(options, grpc.WithNoProxy())
 	}
@@ -161,21 +143,15 @@ func (d Dialer) Dial(ctx context.Context, to Cluster) (*clientv3.Client, error) 
 		options = append(options, grpc.WithChainUnaryInterceptor(withCurrentPassword(user, password, currentPassword)))
 	}
 	if user != "" && (to.Cert != "" || to.TLS != nil) {
-		options = append(options, grpc.WithChainUnaryInterceptor(new(preferPassword).unary))
+		options = append(options, wire.PreferPassword())
 	}
-	cli, err := clientv3.New(clientv3.Config{
+	return wire.NewClient(clientv3.Config{
 		Endpoints: to.Endpoints, TLS: fixedTLS, Username: user, Password: password,
-		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
 		MaxCallSendMsgSize: math.MaxInt32, // the servers enforce their own limits
 		DialOptions:        options,
 		Logger:             lg,
 		Context:            context.WithoutCancel(ctx), // the client must outlive its users
-	})
-	if err != nil {
-		return nil, err
-	}
-	wire.ShareLogins(cli)
-	return cli, nil
+	}, d.LoginTimeout)
 }
 
 // isPlain reports whether clientv3 would reach an endpoint of c without TLS.

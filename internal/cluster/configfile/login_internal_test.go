@@ -11,6 +11,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
 // oldEtcd is an etcd before 3.5.10 whose auth is disabled.
@@ -39,7 +41,7 @@ func TestPasswordThatAnOldServerDoesNotNeed(t *testing.T) {
 	go func() { _ = g.Serve(lis) }()
 	defer g.Stop()
 
-	dialer := Dialer{Options: []grpc.DialOption{grpc.WithChainUnaryInterceptor(new(preferPassword).unary)}}
+	dialer := Dialer{Options: []grpc.DialOption{wire.PreferPassword()}}
 	to := Cluster{Endpoints: []string{lis.Addr().String()}, Credentials: Credentials{User: "ann:secret"}}
 	cli, err := dialer.Dial(t.Context(), to)
 	require.NoError(t, err)

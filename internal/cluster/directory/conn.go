@@ -53,7 +53,7 @@ func (c *Conn) Member() topology.Member {
 		Only:        func(id wire.Identity) pb.KVClient { return c.Only(id).KV() },
 		CheckAhead:  func(id wire.Identity) { c.Only(id).CheckAhead() },
 		Version:     c.Version,
-		CheckDirect: func(ctx context.Context) error { return wire.CheckDirect(ctx, c.Client) },
+		CheckDirect: c.CheckDirect,
 	}
 }
 

@@ -112,8 +112,6 @@ func (d direct) stale() bool {
 	return d.conn.GetState() == connectivity.TransientFailure && time.Since(d.dialed) >= reconnectInterval
 }
 
-func (d direct) ready() bool { return d.conn.GetState() == connectivity.Ready }
-
 // dial returns a connection for each endpoint. They have the client's settings,
 // and are kept.
 func (c *cluster) dial() []direct {
@@ -140,7 +138,7 @@ func (c *cluster) dial() []direct {
 		if !kept {
 			d = direct{endpoint: name, err: errClosed, dialed: time.Now()}
 			if !c.closed {
-				d.conn, d.err = dialWithAuth(c.cli, c.auth, endpoint)
+				d.conn, d.err = c.cli.Dial(endpoint)
 			}
 			if d.err == nil {
 				c.conns[name] = d
@@ -173,6 +171,9 @@ func (c *cluster) hangUpLocked(endpoint string) {
 // Close closes the connections that s has dialed. Nothing may be sent
 // afterwards.
 func (s *Servers) Close() {
+	if s.release != nil {
+		defer s.release()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true

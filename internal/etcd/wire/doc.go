@@ -11,6 +11,8 @@
 //
 // The files divide the work:
 //
+//   - client.go creates etcd clients, and twin.go gives the application's clients the
+//     same settings.
 //   - once.go sends a write at most once.
 //   - hedge.go sends a slow read again while the first attempt is still running, and
 //     spread.go sends each attempt to another server.

@@ -54,19 +54,16 @@ func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.
 
 func (r keepAliveRoutes) refresh() { r.servers.refreshTerm(keepAliveHedgeDelay) }
 
-// open uses a direct connection in two cases. The client's round robin might send each
-// copy to the hung server. And a client that shares no logins would log in for each stream.
+// open sends a copy over a direct connection, because the client's round robin might send
+// each copy to the hung server.
 func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
 	s, isCopy := r.servers, attempt > 0
 	if isCopy {
 		ctx = withRecentLogin(ctx)
 	}
 	var conns []direct
-	if (isCopy && s.several()) || s.auth != nil {
+	if isCopy && s.several() {
 		conns = slices.DeleteFunc(s.dial(), func(d direct) bool { return d.err != nil })
-	}
-	if !isCopy && slices.ContainsFunc(conns, direct.ready) { // The failure of this attempt would fail the stream.
-		conns = slices.DeleteFunc(conns, func(d direct) bool { return !d.ready() })
 	}
 	if len(conns) == 0 {
 		return r.LeaseClient.LeaseKeepAlive(ctx, r.opts...)

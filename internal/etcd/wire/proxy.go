@@ -40,6 +40,9 @@ func CheckDirect(ctx context.Context, cli *clientv3.Client) error {
 	return err
 }
 
+// CheckDirect is the function CheckDirect for the client of s.
+func (s *Servers) CheckDirect(ctx context.Context) error { return CheckDirect(ctx, s.cli) }
+
 // Proxied reports whether the latest stream that chose IDs for its watchers has
 // reached the proxy.
 func (s *Servers) Proxied() bool { return s.proxied.Load() }

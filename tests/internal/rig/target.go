@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/stats"
 
 	"github.com/metaetcd/metaetcd"
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
 )
 
@@ -129,7 +129,7 @@ func (s *Side) dial(ctx context.Context, t Target, endpoints string) (*clientv3.
 func ClientConfig(endpoint string, opts ...grpc.DialOption) clientv3.Config {
 	return clientv3.Config{
 		Endpoints: []string{endpoint}, Logger: zap.NewNop(),
-		DialOptions: append(opts, configfile.FixedWindows()...),
+		DialOptions: append(opts, wire.FixedWindows()...),
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/metaetcd/metaetcd"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/server"
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/settings"
 )
 
@@ -86,7 +86,7 @@ func startEtcd(
 		Context:              context.WithoutCancel(ctx),
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
-		DialOptions:          append(configfile.FixedWindows(), server.LimitedClient()),
+		DialOptions:          append(wire.FixedWindows(), server.LimitedClient()),
 	})
 	return e, err
 }

@@ -1,0 +1,131 @@
+package wire
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/metadata"
+)
+
+// NewClient creates an etcd client that suits metaetcd, unless cfg says otherwise: it has
+// fixed windows, notices a silent partition within 15 s, and shares its logins.
+//
+// loginTimeout is how long to wait for the cluster to check the password. If it does not
+// respond, or loginTimeout is 0, the client logs in when it is first used.
+func NewClient(cfg clientv3.Config, loginTimeout time.Duration) (*clientv3.Client, error) {
+	first := &firstLogin{timeout: loginTimeout}
+	defer first.opened.Store(true)
+	cfg.DialKeepAliveTime = cmp.Or(cfg.DialKeepAliveTime, 10*time.Second)
+	cfg.DialKeepAliveTimeout = cmp.Or(cfg.DialKeepAliveTimeout, 5*time.Second)
+	cfg.DialOptions = slices.Concat(FixedWindows(), []grpc.DialOption{
+		madeByNewClient{},
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}),
+		grpc.WithChainUnaryInterceptor(first.unary),
+	}, cfg.DialOptions)
+	cli, err := clientv3.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	shareLogins(cli)
+	return cli, nil
+}
+
+// madeByNewClient marks the configuration of a client.
+type madeByNewClient struct{ grpc.EmptyDialOption }
+
+// FixedWindows returns the options that fix a client's flow-control windows at the
+// largest size that gRPC would grow them to.
+//
+// By default, gRPC grows a window only when it measures the connection's highest
+// bandwidth so far. Once a busy CPU has lengthened the round trips, that may never
+// happen again. The member's stream then falls behind, and lists and watches with it,
+// while writes go on, because their responses are small.
+func FixedWindows() []grpc.DialOption {
+	const window = 16 << 20
+	return []grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)}
+}
+
+// firstLogin lets a client with a password be created while its cluster is
+// unavailable. clientv3 authenticates at once and fails if there is no
+// response. firstLogin then reports that authentication is disabled, so clientv3
+// authenticates later, when a server requires it.
+type firstLogin struct {
+	timeout time.Duration // limits the first attempt; 0 skips it
+	opened  atomic.Bool
+}
+
+func (l *firstLogin) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,
+) error {
+	if strings.HasPrefix(method, "/"+pb.Auth_ServiceDesc.ServiceName+"/") {
+		// These calls go through raft, and are not hedged. With this, a server that
+		// is cut off from its peers rejects them, and clientv3 asks the next.
+		ctx = clientv3.WithRequireLeader(ctx)
+	}
+	if l.opened.Load() {
+		return invoker(ctx, method, req, reply, cc, opts...)
+	}
+	if l.timeout == 0 {
+		return rpctypes.ErrGRPCAuthNotEnabled
+	}
+	ctx, cancel := context.WithTimeout(ctx, l.timeout)
+	defer cancel()
+	err := invoker(ctx, method, req, reply, cc, opts...)
+	if IsTransient(err) {
+		return rpctypes.ErrGRPCAuthNotEnabled
+	}
+	return err
+}
+
+// PreferPassword returns the option for a client that may have both a password and a
+// certificate. It must follow the client's other interceptors.
+func PreferPassword() grpc.DialOption {
+	return grpc.WithChainUnaryInterceptor(new(preferPassword).unary)
+}
+
+// preferPassword keeps a client with a password from acting as the common name
+// of its certificate. etcd takes a request without a token for that name's, and
+// so never asks for the login that was deferred, or that came before auth was
+// enabled.
+//
+// Each request therefore ends with an invalid token. etcd reads only the first,
+// which is clientv3's if it has one. Otherwise etcd rejects the request, and
+// clientv3 logs in and repeats it. Streams need nothing, because clientv3 logs
+// in before each.
+type preferPassword struct {
+	rejected atomic.Bool // a server has rejected a token since the last login
+	// omit is set for etcd before 3.5.10, which checks tokens even while auth is
+	// disabled.
+	omit atomic.Bool
+}
+
+func (p *preferPassword) unary(
+	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
+	isLogin := method == pb.Auth_Authenticate_FullMethodName
+	if !isLogin && !p.omit.Load() {
+		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "none")
+	}
+	err := invoker(ctx, method, req, reply, cc, opts...)
+	switch cause := rpctypes.Error(err); {
+	case errors.Is(cause, rpctypes.ErrInvalidAuthToken):
+		p.rejected.Store(true)
+	case isLogin && errors.Is(cause, rpctypes.ErrAuthNotEnabled):
+		p.omit.Store(p.rejected.Load())
+	case isLogin && err == nil:
+		p.rejected.Store(false)
+		p.omit.Store(false)
+	}
+	return err
+}
