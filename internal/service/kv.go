@@ -105,6 +105,16 @@ func (s *KV) txn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, e
 	return resp, s.Errors.OfRequest(ctx, err)
 }
 
+// CheckSize implements bridge.SizeChecker.
+func (s *KV) CheckSize(ctx context.Context, r *pb.TxnRequest, size int) error {
+	r = translate.ZeroKeyAsRange(r)
+	if err := translate.ValidateTxn(r, s.MaxTxnOps); err != nil {
+		return err
+	}
+	err := s.Process.Serve(ctx, r, func(ctx context.Context, e *engine.Engine) error { return e.CheckSize(ctx, r, size) })
+	return s.Errors.OfRequest(ctx, err)
+}
+
 // Compact implements pb.KVServer. See [engine.Engine.Compact].
 func (s *KV) Compact(ctx context.Context, r *pb.CompactionRequest) (_ *pb.CompactionResponse, err error) {
 	ctx, request := s.Process.Begin(ctx, "Compact")

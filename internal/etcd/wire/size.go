@@ -1,0 +1,51 @@
+package wire
+
+import (
+	"context"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/mem"
+)
+
+// CheckSize returns the cluster's refusal if it accepts no message of size bytes. It waits
+// while the cluster is unavailable. It allocates little, however large size is.
+//
+// etcd does not report its limit. So CheckSize sends a message of that size which no server
+// can decode. gRPC refuses an oversized message as soon as it has read the length.
+func (s *Servers) CheckSize(ctx context.Context, size int) error {
+	if int64(size) <= s.acceptedBytes.Load() {
+		return nil
+	}
+	err := WhileTransient.Do(ctx, func(ctx context.Context) error {
+		via := s.cli.ActiveConnection()
+		if s.several() {
+			if responsive := s.firstResponsive(ctx); responsive != nil {
+				via = responsive
+			}
+		}
+		_, err := pb.NewKVClient(s.gate.around(via)).Txn(ctx, &pb.TxnRequest{}, append(callOptions(), grpc.ForceCodecV2(zerosCodec{size: size}))...)
+		return err
+	})
+	if TooLarge(err) || (err != nil && ctx.Err() != nil) {
+		return err
+	}
+	s.acceptedBytes.Raise(int64(size)) // The request itself will meet any other error again.
+	return nil
+}
+
+// zerosCodec encodes any request as size zero bytes, which share their memory. They are no
+// valid message, because protobuf has no field 0.
+type zerosCodec struct {
+	probeCodec
+	size int
+}
+
+// Marshal implements encoding.CodecV2.
+func (c zerosCodec) Marshal(any) (message mem.BufferSlice, _ error) {
+	zeros := make(mem.SliceBuffer, 64<<10)
+	for left := c.size; left > 0; left -= len(zeros) {
+		message = append(message, zeros[:min(left, len(zeros))])
+	}
+	return message, nil
+}
