@@ -277,7 +277,7 @@ func (w *worker) lockAndUnlock() {
 	key := fmt.Sprintf("%s/%x", prefix, w.own)
 	// Lock also needs the members on which earlier holders must delete their keys.
 	lock := &request{name: "Lock", process: w.process, compares: prefixSpan(prefix + "/"), writes: []span{{key: []byte(key)}}}
-	w.track(lock, func() error { return mutex.Lock(w.process.ctx) })
+	w.track(lock, func() error { return w.excuseCompaction(mutex.Lock(w.process.ctx)) })
 	for w.awaitProcess() { // A worker must not fall silent while it has the mutex.
 		if _, ok := w.do("Unlock", clientv3.OpDelete(key)); ok {
 			return
@@ -390,7 +390,11 @@ func (w *worker) observe() {
 	w.do("get", clientv3.OpGet(key))
 	if written {
 		w.track(&request{name: "a watch event", process: w.process, reads: prefixSpan(area)}, func() error {
-			return simnet.AwaitEvent(w.events, put.Put().Header.Revision)
+			err := simnet.AwaitEvent(w.events, put.Put().Header.Revision)
+			if errors.Is(err, rpctypes.ErrCompacted) {
+				w.events = nil
+			}
+			return w.excuseCompaction(err)
 		})
 	}
 	w.do("list", clientv3.OpGet(area, clientv3.WithPrefix()))

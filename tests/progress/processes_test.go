@@ -50,9 +50,11 @@ func (tr *trial) newProcess(number int) *process {
 	p.cfg = metaetcd.Config{SpaceReserve: tr.reserve, Logger: tr.logger.Named(p.String())}
 	for i, e := range tr.clusters {
 		options := tr.countSent(p, i)
+		pings := keepalive.ClientParameters{Time: time.Hour} // instead of the keep-alive that New would add
 		if tr.needsKeepAlive() {
-			options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}))
+			pings = keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}
 		}
+		options = append(options, grpc.WithKeepaliveParams(pings))
 		way := simnet.Route{RoundTrip: tr.distance(number, i), Endpoints: tr.endpoints, Process: &p.link, Random: tr.random, Password: tr.password}
 		cli := e.DialOver(tr.t, way, options...)
 		if i == tr.coordinator() {

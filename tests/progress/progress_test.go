@@ -75,6 +75,7 @@ type trial struct {
 	sent     [][maxMembers + 1]atomic.Int64 // etcd requests, by process and site
 
 	endedSessions atomic.Int64
+	compacting    atomic.Bool // frequent compactions have begun
 
 	fault atomic.Pointer[fault] // of the kind noFault while none is on
 	// noticed is by when the processes must have noticed the last start or end of a fault.
@@ -99,6 +100,9 @@ func deploy(t *testing.T, s scenario, random *rand.Rand) *trial {
 	tr.ring.Store(tr.newRing(s.rules))
 	for i := range s.sites {
 		tr.clusters = append(tr.clusters, simnet.StartEtcd(t, s.clusterName(i)))
+		if s.proxies {
+			tr.clusters[i].UseProxies()
+		}
 	}
 	for number := range s.hosts {
 		if number == s.late {
@@ -138,6 +142,15 @@ func (tr *trial) run() {
 	tr.resume()
 	tr.released.Notify()
 	time.Sleep(time.Second)
+	if tr.changesPasswords {
+		for _, e := range tr.clusters {
+			e.ChangePassword()
+		}
+		tr.judge("after a change of the passwords", time.Second)
+	}
+	if tr.compactsOften {
+		tr.compactOften()
+	}
 	for _, f := range tr.faults {
 		tr.released.Notify() // The fault meets a burst.
 		time.Sleep(tr.upTo(burstSpread + 3*tr.sites[0].roundTrip))

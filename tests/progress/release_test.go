@@ -18,7 +18,8 @@ import (
 )
 
 // TestProgressWithTheLastRelease runs TestProgress with the last release in every second process,
-// and TestBatchesAreStrictlySerializable with it in one.
+// TestBatchesAreStrictlySerializable with it in one, and TestHistoriesOfDistantProcesses with it in
+// the compactor.
 // Simulated time exists only within one program, so the release gets another import path there.
 func TestProgressWithTheLastRelease(t *testing.T) {
 	tier.Set(t, tier.Long)
@@ -35,7 +36,7 @@ func TestProgressWithTheLastRelease(t *testing.T) {
 
 	for _, args := range [][]string{
 		{".", "-run", "^TestProgress$", "-scenarios", "20"},
-		{"../roundtrips", "-run", "^TestBatchesAreStrictlySerializable$"},
+		{"../roundtrips", "-run", "^(TestBatchesAreStrictlySerializable|TestHistoriesOfDistantProcesses)$"},
 	} {
 		cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-overlay", overlay, "-vet=off", "-v"}, args...)...)
 		out, err := cmd.CombinedOutput()

@@ -32,6 +32,11 @@ type scenario struct {
 	reader, late int           // the process that only reads and the one that starts during a fault, or noProcess
 	betweenZones time.Duration // added to each round trip from one zone to another
 	loads        []load
+
+	proxies          bool // a cluster's endpoints lead to the same server
+	changesPasswords bool // once the loads have begun
+	compactsOften    bool // before the first fault
+
 	// burst is how many steps each worker takes before all fall silent, or 0 if they never pause.
 	burst  int
 	faults []fault // one after the other, with a recovery in between
@@ -187,6 +192,7 @@ func (s *scenario) describe() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, max(s.reserve, 0), s.burst, s.betweenZones)
 	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late; %s\n", s.compacted, s.reader, s.late, s.password)
+	fmt.Fprintf(&b, "proxies: %t; the passwords change: %t; frequent compactions: %t\n", s.proxies, s.changesPasswords, s.compactsOften)
 	for p, at := range s.hosts {
 		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)
 	}

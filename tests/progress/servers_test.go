@@ -1,9 +1,12 @@
 package progress
 
 import (
+	"errors"
 	"math/rand/v2"
+	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/metaetcd/metaetcd"
@@ -16,7 +19,8 @@ const (
 	interruptedStarts = 4
 )
 
-// drawServers draws what only the servers show: their passwords, and when one hangs.
+// drawServers draws what only the servers show: their passwords and proxies, when one hangs,
+// and how often they are compacted.
 func (s *scenario) drawServers(random *rand.Rand) {
 	s.password = seed.OneOf(random, simnet.NoPassword, simnet.NoPassword, simnet.BorrowedPassword, simnet.ConnectPassword)
 	if simnet.NewOfLastRelease != nil { // Release 0.10 logs in for each copy of a keep-alive.
@@ -25,6 +29,34 @@ func (s *scenario) drawServers(random *rand.Rand) {
 	for i := range s.faults {
 		s.faults[i].interruptsStarts = s.faults[i].is(serverHangs) && random.IntN(3) > 0
 	}
+	if s.password == simnet.BorrowedPassword {
+		s.password = seed.OneOf(random, simnet.BorrowedPassword, simnet.WrappedPassword)
+		s.changesPasswords = random.IntN(4) > 0
+	}
+	if simnet.NewOfLastRelease == nil { // Release 0.11 survives neither.
+		s.proxies = random.IntN(2) == 0
+		takesLocks := slices.ContainsFunc(s.loads, func(l load) bool { return l.kind.name == "mutexes" })
+		s.compactsOften = random.IntN(2) == 0 || takesLocks // Of all loads, only these read and write at once.
+	}
+}
+
+// compactOften lets a near process compact at the newest revision, several times in each round
+// trip of the loads.
+func (tr *trial) compactOften() {
+	tr.compacting.Store(true)
+	stop := simnet.CompactOften(tr.t, tr.clusters[tr.coordinator()], tr.clusters[:tr.coordinator()], tr.trip()/4, tr.random)
+	tr.released.Notify()
+	tr.judge("during frequent compactions", 20*tr.trip())
+	tr.t.Log(stop(), "compactions")
+	tr.judge("after frequent compactions", 0)
+}
+
+// excuseCompaction hides the error of a watch that a compaction has overtaken, as it may on etcd.
+func (tr *trial) excuseCompaction(err error) error {
+	if errors.Is(err, rpctypes.ErrCompacted) && tr.compacting.Load() {
+		return nil
+	}
+	return err
 }
 
 // beginStarts starts short-lived processes one after another, and returns while each is at

@@ -33,16 +33,9 @@ func TestBatchesAreStrictlySerializable(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, 3)
 				w.useTheLastRelease(2)
-				leases := []clientv3.LeaseID{clientv3.NoLease, clientv3.NoLease}
 				plain := newWorld(t, 0)
-				for range 2 {
-					lease, err := w.p[0].Grant(w.ctx, 3600)
-					w.must(err)
-					_, err = plain.members[0].Server.LeaseGrant(w.ctx, &pb.LeaseGrantRequest{ID: int64(lease.ID), TTL: 3600})
-					w.must(err)
-					leases = append(leases, lease.ID)
-				}
-				calls := w.raceTransactions(leases)
+				leases := w.grantOnBoth(plain)
+				calls := w.raceTransactions(36, 300, leases)
 				plain.repeatSerially(calls)
 
 				// The revokes delete the keys that the batches have attached.
@@ -60,6 +53,62 @@ func TestBatchesAreStrictlySerializable(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestHistoriesOfDistantProcesses is TestBatchesAreStrictlySerializable for processes with etcd
+// clients of their own, up to 300 ms from the clusters. Their passwords change, and a near process
+// keeps compacting at the newest revision, so there are no events to compare.
+func TestHistoriesOfDistantProcesses(t *testing.T) {
+	tier.Set(t, tier.CI)
+	for round := range tier.Size(1, 20) {
+		t.Run(fmt.Sprint(round), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newBareWorld(t)
+				w.members = append(w.members, simnet.StartEtcd(t, "m1"))
+				way := simnet.Route{
+					RoundTrip: seed.OneOf[time.Duration](w.random, 30, 100, 300) * time.Millisecond,
+					Endpoints: seed.OneOf(w.random, 1, 3),
+					Process:   new(simnet.Link),
+					Random:    w.random,
+					Password:  seed.OneOf(w.random, simnet.BorrowedPassword, simnet.WrappedPassword),
+				}
+				t.Log(way.RoundTrip, way.Endpoints, way.Password)
+				for i := range w.p {
+					w.p[i] = w.openOver(way).NewEtcdClient()
+				}
+				plain := newWorld(t, 0)
+				plain.ctx = w.ctx // The race may take longer than its timeout.
+				leases := w.grantOnBoth(plain)
+				for _, e := range append(slices.Clone(w.members), w.coordinator) {
+					e.ChangePassword()
+				}
+				stop := simnet.CompactOften(t, w.coordinator, w.members, way.RoundTrip/2, w.random)
+				calls := w.raceTransactions(12, 60, leases)
+				t.Log(stop(), "compactions")
+				for _, cli := range w.p {
+					_, err := cli.KeepAliveOnce(w.ctx, leases[2])
+					assert.NoError(t, err)
+				}
+				require.False(t, t.Failed())
+				plain.repeatSerially(calls)
+				want := plain.get(0, "/r/", clientv3.WithPrefix()).Kvs
+				require.Equal(t, describePairs(want...), describePairs(w.get(0, "/r/", clientv3.WithPrefix()).Kvs...))
+			})
+		})
+	}
+}
+
+// grantOnBoth returns two leases that also exist on a plain etcd, after two entries for no lease.
+func (w *world) grantOnBoth(plain *world) []clientv3.LeaseID {
+	leases := []clientv3.LeaseID{clientv3.NoLease, clientv3.NoLease}
+	for range 2 {
+		lease, err := w.p[0].Grant(w.ctx, 3600)
+		w.must(err)
+		_, err = plain.members[0].Server.LeaseGrant(w.ctx, &pb.LeaseGrantRequest{ID: int64(lease.ID), TTL: 3600})
+		w.must(err)
+		leases = append(leases, lease.ID)
+	}
+	return leases
 }
 
 // useTheLastRelease replaces a process, if TestProgressWithTheLastRelease has built this binary.
@@ -126,9 +175,9 @@ func (w *world) drawRangeTxn(leases []clientv3.LeaseID) clientv3.Op {
 }
 
 // raceTransactions returns the transactions in the order of their revisions.
-func (w *world) raceTransactions(leases []clientv3.LeaseID) (calls []racedTxn) {
+func (w *world) raceTransactions(workers, transactions int, leases []clientv3.LeaseID) (calls []racedTxn) {
 	var mu sync.Mutex
-	w.together(36, 300, func(worker int) {
+	w.together(workers, transactions, func(worker int) {
 		c := racedTxn{op: w.drawRangeTxn(leases), began: time.Now()}
 		resp, err := w.p[worker%len(w.p)].Do(w.ctx, c.op)
 		if assert.NoError(w.t, err) {

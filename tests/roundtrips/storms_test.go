@@ -31,15 +31,27 @@ func newBareWorld(t *testing.T) *world {
 
 // configWith returns the configuration of a process that has so many endpoints of each cluster.
 func (w *world) configWith(endpoints int, password simnet.PasswordUse) metaetcd.Config {
-	way := simnet.Route{RoundTrip: simnet.RoundTrip, Endpoints: endpoints, Process: new(simnet.Link), Random: w.random, Password: password}
-	return metaetcd.Config{
-		Coordinator: w.coordinator.DialOver(w.t, way),
-		Members:     []metaetcd.Member{{Name: "m0", Client: w.members[0].DialOver(w.t, way)}},
+	return w.configOver(w.route(endpoints, password))
+}
+
+func (w *world) route(endpoints int, password simnet.PasswordUse) simnet.Route {
+	return simnet.Route{RoundTrip: simnet.RoundTrip, Endpoints: endpoints, Process: new(simnet.Link), Random: w.random, Password: password}
+}
+
+func (w *world) configOver(way simnet.Route) metaetcd.Config {
+	cfg := metaetcd.Config{Coordinator: w.coordinator.DialOver(w.t, way)}
+	for _, m := range w.members {
+		cfg.Members = append(cfg.Members, metaetcd.Member{Name: m.Config().Name, Client: m.DialOver(w.t, way)})
 	}
+	return cfg
 }
 
 func (w *world) openWith(endpoints int, password simnet.PasswordUse) *metaetcd.Client {
-	c, err := metaetcd.New(w.ctx, w.configWith(endpoints, password))
+	return w.openOver(w.route(endpoints, password))
+}
+
+func (w *world) openOver(way simnet.Route) *metaetcd.Client {
+	c, err := metaetcd.New(w.ctx, w.configOver(way))
 	w.must(err)
 	w.t.Cleanup(func() { c.Close() })
 	return c
@@ -76,7 +88,7 @@ func growth(counter *atomic.Int64, f func()) int64 {
 
 // withPasswords runs a test for each kind of client that has a password, with one and three endpoints.
 func withPasswords(t *testing.T, test func(w *world, endpoints int, password simnet.PasswordUse)) {
-	for _, password := range []simnet.PasswordUse{simnet.BorrowedPassword, simnet.ConnectPassword} {
+	for _, password := range []simnet.PasswordUse{simnet.BorrowedPassword, simnet.WrappedPassword, simnet.ConnectPassword} {
 		for _, endpoints := range []int{1, 3} {
 			t.Run(fmt.Sprint(password, ", ", endpoints, " endpoints"), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { test(newBareWorld(t), endpoints, password) })
@@ -249,6 +261,27 @@ func (w *world) startWhileHanging(cfg metaetcd.Config, server *simnet.Link, afte
 	_, err = c.Get(ctx, "/", clientv3.WithPrefix())
 	w.must(err)
 	return time.Since(began)
+}
+
+// A stream must leave a hung proxy, although its server responds through the other endpoints.
+func TestAStreamLeavesAHungProxy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newBareWorld(t)
+		w.members[0].UseProxies()
+		c, writer := w.openWith(3, simnet.NoPassword), w.openWith(3, simnet.NoPassword)
+		for i := range w.members[0].Endpoints { // One of them has the stream.
+			proxy := &w.members[0].Endpoints[i]
+			proxy.Hang()
+			_, err := writer.Put(w.ctx, "/k", "v")
+			w.must(err)
+			began := time.Now()
+			_, err = c.Get(w.ctx, "/", clientv3.WithPrefix())
+			proxy.Repair()
+			w.must(err)
+			require.Less(t, time.Since(began), simnet.HungServerDelay)
+			time.Sleep(15 * time.Second) // until the detours have ended
+		}
+	})
 }
 
 // The round robin alone would send some reads to the hung server several times in a row.

@@ -96,6 +96,8 @@ type Etcd struct {
 	// Renewals counts the keep-alives that have been served, for leases of at least a minute.
 	Renewals atomic.Int64
 
+	password password
+
 	mu       sync.Mutex
 	diskFree time.Time // when the disk will have written its queue
 	clients  []*restraint
@@ -166,7 +168,15 @@ func StartEtcd(t *testing.T, name string) *Etcd {
 	return e
 }
 
-// Endpoint signs its responses with a member ID of its own, by which a client tells servers apart.
+// UseProxies makes the endpoints stand for proxies in front of one server, so that they all
+// have its member ID. Call it before the first request.
+func (e *Etcd) UseProxies() {
+	for i := range e.Endpoints {
+		e.Endpoints[i].id = uint64(e.Server.MemberID())
+	}
+}
+
+// Endpoint signs its responses with a member ID of its own, as a server does.
 type Endpoint struct {
 	Link
 	id   uint64

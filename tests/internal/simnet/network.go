@@ -167,7 +167,7 @@ func (e *Etcd) DialOver(t *testing.T, r Route, options ...grpc.DialOption) *clie
 		go r.carry(far, server, &at.Link)
 		return addressedConn{near, &net.TCPAddr{}}, nil
 	}
-	cli := newClient(t, endpoints, r.Password, append([]grpc.DialOption{
+	cli := e.newClient(t, endpoints, r.Password, append([]grpc.DialOption{
 		grpc.WithContextDialer(dial), grpc.WithInitialWindowSize(window), grpc.WithInitialConnWindowSize(window),
 		grpc.WithChainUnaryInterceptor(e.countRequest, e.newRestraint(t).observe),
 	}, options...))
