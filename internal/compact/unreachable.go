@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/metaetcd/metaetcd/internal/cluster/damage"
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
@@ -30,6 +31,9 @@ type unreachableError struct{ member string }
 func (e unreachableError) Error() string { return "metaetcd: member " + e.member + " is unreachable" }
 
 func isUnreachable(err error) bool { return errors.As(err, new(unreachableError)) }
+
+// isOutOfService reports whether err says that a member is unreachable or damaged.
+func isOutOfService(err error) bool { return isUnreachable(err) || errors.As(err, new(*damage.Error)) }
 
 // whileReachable runs a step that needs a member, and ends it once the member is unreachable.
 func whileReachable(ctx context.Context, m *member.Member, step func(context.Context) error) error {
