@@ -15,10 +15,6 @@ var (
 	cleanupKeepsDecision = newRule("eKeep", "a writer does not remove its abort record while a decision with parts has that record's key")
 )
 
-// releasesEarly is false for every third process, which gives each member a part as
-// release 0.8 does. All processes resolve locks in the same way.
-func (p *Process) releasesEarly() bool { return p.id%3 != 2 }
-
 // genCompared makes op write one of ks, which share a member, and compare a key of every
 // other member under locks.
 func (w *World) genCompared(p *Process, op *Op, ks []int) {

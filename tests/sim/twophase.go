@@ -162,9 +162,7 @@ func (t *Task) newAttempt(shs []Share, ops ...*Op) (*attempt, bool) {
 		id: w.ids, epoch: t.p.epoch, primary: shs[0].member, shares: shs,
 		locked: make([]bool, len(shs)), clocks: make([][]int64, len(shs)),
 	}
-	if t.p.releasesEarly() {
-		w.decideOnWritten(a, ops)
-	}
+	w.decideOnWritten(a, ops)
 	w.lockExpiry[a.id] = w.step + w.rng.Intn(2000)<<min(t.lockLosses, 4)
 	if !w.enabled(idsAreUnique) {
 		T, _, ok := t.stamp()
