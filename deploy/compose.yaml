@@ -1,6 +1,6 @@
 # A meta cluster on one machine: a coordinator in memory, three members, and metaetcd in front of them.
 #
-#   ./certificates.sh
+#   metaetcd certificates --config compose-hosts.yaml
 #   docker compose up --detach
 #   etcdctl --endpoints https://localhost:2379 --cacert pki/user/ca.crt --cert pki/user/tls.crt --key pki/user/tls.key put /greeting hello
 #
@@ -48,7 +48,7 @@ services:
       ETCD_INITIAL_CLUSTER_TOKEN: coordinator
       ETCD_ADVERTISE_CLIENT_URLS: https://coordinator:2379
     tmpfs: ["/data:size=1g"]
-    volumes: ["./pki/coordinator:/pki:ro"]
+    volumes: ["./pki/metaetcd/clusters:/pki:ro"]
 
   ash:
     <<: *etcd
@@ -58,7 +58,7 @@ services:
       ETCD_INITIAL_CLUSTER: ash=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: ash
       ETCD_ADVERTISE_CLIENT_URLS: https://ash:2379
-    volumes: ["ash:/data", "./pki/ash:/pki:ro"]
+    volumes: ["ash:/data", "./pki/metaetcd/clusters:/pki:ro"]
 
   birch:
     <<: *etcd
@@ -68,7 +68,7 @@ services:
       ETCD_INITIAL_CLUSTER: birch=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: birch
       ETCD_ADVERTISE_CLIENT_URLS: https://birch:2379
-    volumes: ["birch:/data", "./pki/birch:/pki:ro"]
+    volumes: ["birch:/data", "./pki/metaetcd/clusters:/pki:ro"]
 
   cedar:
     <<: *etcd
@@ -78,11 +78,11 @@ services:
       ETCD_INITIAL_CLUSTER: cedar=http://127.0.0.1:2380
       ETCD_INITIAL_CLUSTER_TOKEN: cedar
       ETCD_ADVERTISE_CLIENT_URLS: https://cedar:2379
-    volumes: ["cedar:/data", "./pki/cedar:/pki:ro"]
+    volumes: ["cedar:/data", "./pki/metaetcd/clusters:/pki:ro"]
 
   metaetcd: # stateless, so you can run several
     build: ..
-    user: "0" # certificates.sh makes the keys readable only by you
+    user: "0" # the keys are readable only by you
     command:
       - serve
       - --coordinator=https://coordinator:2379

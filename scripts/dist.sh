@@ -33,11 +33,10 @@ trap 'rm -rf "$temp"' EXIT
 # build OS/ARCH writes the command and its licenses to $temp/OS/ARCH.
 build() { GOOS=${1%/*} GOARCH=${1#*/} VERSION=$version scripts/build.sh "$temp/$1"; }
 
-# All platforms ship these files. Certificates that certificates.sh left in
+# All platforms ship these files. Certificates that were issued for Compose in
 # deploy must not be among them, so deploy is not copied as a whole.
 mkdir -p "$temp/common/completions" "$temp/common/deploy"
 cp LICENSE README.md CHANGELOG.md "$temp/common"
-cp deploy/certificates.sh "$temp/common/deploy"
 for file in deploy/{systemd,prometheus,grafana,kubernetes,kubeadm}/*.{service,mount,yaml,json,sh} deploy/systemd/*.d/*.conf; do
 	[[ -e $file ]] || continue
 	mkdir -p "$temp/common/${file%/*}"

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"strings"
@@ -114,13 +113,8 @@ func TestUnits(t *testing.T) {
 // only user certificates, and the etcd clusters only metaetcd's.
 func TestDeployment(t *testing.T) {
 	tier.Set(t, tier.CI)
-	if _, err := exec.LookPath("openssl"); err != nil {
-		t.Log("without openssl there are no certificates, and nothing can be started")
-		return
-	}
-	pki := t.TempDir()
-	out, err := exec.Command("sh", filepath.Join(deployment, "certificates.sh"), pki).CombinedOutput()
-	require.NoError(t, err, string(out))
+	pki := filepath.Join(t.TempDir(), "pki")
+	succeed(t, "certificates", "--config", filepath.Join(deployment, "compose-hosts.yaml"), "--dir", pki)
 
 	of := services(t)
 	for name, s := range of {
@@ -142,7 +136,7 @@ func TestDeployment(t *testing.T) {
 		if name == "metaetcd" {
 			continue
 		}
-		here := at(addresses[name], "/pki", filepath.Join(pki, name), "/data", t.TempDir(), "0.0.0.0:2381", freeAddr(t), "127.0.0.1:2380", freeAddr(t))
+		here := at(addresses[name], "/pki", filepath.Join(pki, "metaetcd", "clusters"), "/data", t.TempDir(), "0.0.0.0:2381", freeAddr(t), "127.0.0.1:2380", freeAddr(t))
 		for key, value := range s.Environment {
 			s.Environment[key] = here.Replace(value)
 		}
@@ -204,9 +198,9 @@ func TestDeployment(t *testing.T) {
 		{composed.url, "user", "user", true},
 		{installed.url, "user", "user", true},
 		{composed.url, "user", "metaetcd/clusters", false},
-		{"https://" + addresses["ash"], "ash", "metaetcd/clusters", true},
-		{"https://" + addresses["ash"], "ash", "user", false},
-		{"https://" + addresses["coordinator"], "coordinator", "user", false},
+		{"https://" + addresses["ash"], "metaetcd/clusters", "metaetcd/clusters", true},
+		{"https://" + addresses["ash"], "metaetcd/clusters", "user", false},
+		{"https://" + addresses["coordinator"], "metaetcd/clusters", "user", false},
 	} {
 		tls, err := secrets(c.of, c.as).ClientConfig()
 		require.NoError(t, err)

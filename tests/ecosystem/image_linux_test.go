@@ -42,7 +42,6 @@ func TestImageAndCompose(t *testing.T) {
 		h.Boot()
 		t.Log(h.Run("dpkg-query --show podman docker-compose"))
 		h.Run(delegated + "/share/checkout/tests/ecosystem/testdata/podman.sh")
-		h.Run("cd /share/checkout/deploy; ./certificates.sh")
 
 		t.Log("the build")
 		t.Log(h.Run("time " + delegated + "make --directory /share/checkout image DOCKER=podman-offline VERSION=" + version))
@@ -84,6 +83,8 @@ func checkCompose(t *testing.T, h *hosts.Host) {
 	awaitHealth := func() { awaitOutput(t, h, user+"https://localhost:2379/health", `"health":\s*"true"`) }
 
 	logOnFailure(t, h, compose+"logs --tail 30")
+	h.Run(delegated + "podman run --rm --network none --user 0 --volume /share/checkout/deploy:/deploy " + image +
+		" certificates --config /deploy/compose-hosts.yaml")
 	h.Run("podman tag " + image + " metaetcd-metaetcd") // the name of what Compose would build
 	h.Run(up)
 	awaitHealth()

@@ -47,7 +47,7 @@ func TestDist(t *testing.T) {
 	dist.run("tar", "-xzf", files[1], "-C", elsewhere)
 	archive := here.in(filepath.Join(elsewhere, name))
 	requireWorks(t, filepath.Join(archive.dir, "metaetcd"), regexp.QuoteMeta(version))
-	for _, file := range []string{"LICENSE", "deploy/certificates.sh", "deploy/kubeadm/configure.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
+	for _, file := range []string{"LICENSE", "deploy/kubeadm/configure.sh", "deploy/systemd/metaetcd.service", "deploy/prometheus/alerts.yaml"} {
 		require.Equal(t, here.read(file), archive.read(file), file)
 	}
 	requireDependencies(t, archive)
@@ -91,7 +91,7 @@ func inspectPackage(t *testing.T, deb string, archive shell) {
 	root.run("dpkg-deb", "--raw-extract", deb, ".")
 	require.Contains(t, root.run("usr/bin/metaetcd", "version"), "v1.2.3-rc.1")
 	root.run("cmp", "usr/share/doc/metaetcd/THIRD_PARTY_LICENSES", filepath.Join(archive.dir, "THIRD_PARTY_LICENSES"))
-	root.run("test", "-x", "usr/share/metaetcd/certificates.sh")
+	root.run("test", "-x", "usr/share/metaetcd/kubeadm/configure.sh")
 	require.Equal(t, here.read("deploy/prometheus/alerts.yaml"), root.read("usr/share/metaetcd/prometheus/alerts.yaml"))
 
 	for _, unit := range []string{"metaetcd-node.service", "metaetcd.service", "metaetcd-backup.service", "metaetcd-coordinator.service", "metaetcd-member@.service"} {

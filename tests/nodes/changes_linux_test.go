@@ -14,15 +14,23 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
+	"github.com/metaetcd/metaetcd/tests/internal/release"
 )
 
 // These cases are planned changes.
 
-// withScript replaces the certificates with those of deploy/certificates.sh.
-func (w *world) withScript() {
+// releasedScript returns the script with which release 0.11 issued certificates for external etcd.
+func releasedScript(t *testing.T) string {
+	return program("certificates.sh", func(path string) {
+		script(t, `cp "$1/deploy/certificates.sh" "$2"`, release.Export(t, release.V0_11).Dir, path)
+	})
+}
+
+// withScript replaces the certificates with those of releasedScript.
+func (w *world) withScript(path string) {
 	require.NoError(w, os.RemoveAll(w.path("pki")))
 	require.NoError(w, os.RemoveAll(w.authorities()))
-	script(w.T, `../../deploy/certificates.sh "$@"`,
+	script(w.T, `sh "$@"`, path,
 		w.path("pki"), w.hosts[0].ip, w.hosts[1].ip, w.hosts[2].ip, "metaetcd="+w.subnet+".100")
 }
 
@@ -42,8 +50,9 @@ func (h *host) plainEtcd(cluster, dir, peer, peers string) *process {
 
 func TestAdoptsKubeadm(t *testing.T) {
 	tier.Set(t, tier.Root)
+	issuer := releasedScript(t)
 	isolate(t, func(w *world) {
-		w.withScript()
+		w.withScript(issuer)
 		plain := map[*host][]*process{}
 		for _, name := range w.clusters {
 			peer := func(h *host) string { return fmt.Sprintf("https://%s:%d", h.ip, clientPorts[name]+1) }
@@ -72,8 +81,9 @@ func TestAdoptsKubeadm(t *testing.T) {
 // Each cluster has one server on a host of its own, whose peer URL is on loopback.
 func TestAdoptsSystemdAndGrows(t *testing.T) {
 	tier.Set(t, tier.Root)
+	issuer := releasedScript(t)
 	isolate(t, func(w *world) {
-		w.withScript()
+		w.withScript(issuer)
 		sole := w.file(w.hosts...)
 		var plain []*process
 		for i, name := range w.clusters {

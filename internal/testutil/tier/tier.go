@@ -25,7 +25,7 @@ type Tier string
 const (
 	// Quick needs only Go. A contributor runs it before each commit.
 	Quick Tier = "quick"
-	// CI needs a few minutes more, the git history, helm and openssl. Every change must pass it.
+	// CI needs a few minutes more, the git history and helm. Every change must pass it.
 	CI Tier = "ci"
 	// Long needs more time than CI has. When it runs, the packages that use [Size] run again.
 	Long Tier = "long"

@@ -66,7 +66,7 @@ func localize(text string, urls map[string]string) (_ string, err error) {
 // the other tests run, or gains one that they do not.
 func TestPageHasTheTestedBlocks(t *testing.T) {
 	tier.Set(t, tier.CI)
-	want := []string{"prepare", "import", "import-overrides", "check", "reshard", stock.serve}
+	want := []string{"prepare", "certificates", "import", "import-overrides", "check", "reshard", stock.serve}
 	for _, p := range []procedure{linked, stock} {
 		want = append(want, p.server, p.probes)
 		probes(t, p.probes)

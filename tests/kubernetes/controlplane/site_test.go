@@ -39,6 +39,10 @@ func newSite(t *testing.T, apiserver string, members int) *site {
 	require.NoError(t, os.Symlink(binaries.Metaetcd, s.path("/bin/metaetcd")))
 	require.NoError(t, os.Symlink(apiserver, s.path("/bin/kube-apiserver")))
 	s.run(t, "prepare", strings.ReplaceAll(s.page["prepare"], "3-members", fmt.Sprintf("%d-members", members)))
+	shipped, err := os.ReadFile(s.path(configFile))
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(s.path(configFile), []byte(s.relocate(string(shipped))), 0o600))
+	s.run(t, "certificates", s.page["certificates"])
 	s.startEtcds(t)
 	return s
 }
@@ -58,7 +62,7 @@ func (s *site) startEtcds(t *testing.T) {
 	shipped, err := os.ReadFile(s.path(configFile))
 	require.NoError(t, err)
 	require.Empty(t, anyURL.FindAllString(endpointList.ReplaceAllString(string(shipped), ""), -1), "URLs without a local server")
-	text := endpointList.ReplaceAllStringFunc(s.relocate(string(shipped)), func(list string) string {
+	text := endpointList.ReplaceAllStringFunc(string(shipped), func(list string) string {
 		name, servers := endpointList.FindStringSubmatch(list)[1], 1
 		if name == "coordinator" {
 			servers = len(anyURL.FindAllString(list, -1))
@@ -75,7 +79,7 @@ func (s *site) startEtcds(t *testing.T) {
 // returns its URLs, separated by commas.
 func (s *site) startEtcd(t *testing.T, name string, servers int) string {
 	t.Helper()
-	pki := s.path("/etc/metaetcd/pki/coordinator-0") // every certificate is valid for loopback
+	pki := s.path("/etc/metaetcd/pki/metaetcd/clusters") // it is valid for loopback
 	s.etcds[name] = metaetcdtest.Plain(t, metaetcdtest.WithServers(servers), metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithEtcdConfig(func(c *embed.Config) {
 		c.ListenClientUrls[0].Scheme, c.AdvertiseClientUrls[0].Scheme = "https", "https"
 		c.ClientTLSInfo.CertFile, c.ClientTLSInfo.KeyFile = filepath.Join(pki, "tls.crt"), filepath.Join(pki, "tls.key")

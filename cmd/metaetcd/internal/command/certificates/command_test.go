@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,7 +14,6 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
-	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const file = `coordinator: {endpoints: ["https://192.0.2.1:12400", "[2001:db8::1]:12400"]}
@@ -257,21 +255,6 @@ func TestIntermediateAuthorities(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, encode(root.certificate()), 0o600))
 	}
 	require.Contains(t, succeed(t), "warning: pki/clusters-ca.crt trusts the CA of the users too")
-}
-
-func TestReusesTheAuthoritiesOfTheScript(t *testing.T) {
-	tier.Set(t, tier.CI)
-	tier.Tool(t, "openssl")
-	script, err := filepath.Abs("../../../../../deploy/certificates.sh")
-	require.NoError(t, err)
-	setUp(t)
-	out, err := exec.Command(script, "pki", "old").CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	before := leafIn(t, "old")
-	require.NoError(t, issue())
-	require.False(t, before.Equal(leafIn(t, "old")), "it is renewed")
-	require.NoError(t, verify(t, etcd, "old", "192.0.2.1", x509.ExtKeyUsageServerAuth))
-	require.NoError(t, verify(t, "old", etcd, "old", x509.ExtKeyUsageServerAuth))
 }
 
 func TestCopyInTheWorkingDirectoryIsLeftAlone(t *testing.T) {
