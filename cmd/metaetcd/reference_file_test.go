@@ -85,7 +85,7 @@ func fileSections() []fileSection {
 		intro:  "These keys go into each item of ~members~ and of ~spares~.",
 		places: []string{"members: [{x: 1}]", "spares: [{x: 1}]"},
 		keys: slices.Concat([]fileKey{
-			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins. Required"},
+			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins, and may have letters, digits and ~._-~. Required"},
 		}, clusterKeys),
 	}, {
 		title:  "A placement rule",
