@@ -73,7 +73,7 @@ func fileSections() []fileSection {
 			{"shards", "list of [shards](#a-shard)", "Stands for ~members~ and ~placement~, in a file of etcd-sharding-proxy"},
 			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
 			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
-			{"etcd-grpc-only", "~true~ or ~false~", "The TLS client ports of those servers [serve no HTTP](../operations/node.md#health)"},
+			{"etcd-grpc-only", "~true~ or ~false~", "The TLS client ports of those servers [serve no HTTP](../operations/node.md#health). The default is ~true~"},
 		}, credentialKeys, settingKeys()),
 	}, {
 		title:  "The coordinator",

@@ -8,9 +8,6 @@ cacert: /etc/metaetcd/pki/clusters-ca.crt
 cert: /etc/metaetcd/pki/clusters.pem
 key: /etc/metaetcd/pki/clusters.pem
 
-# HTTP on etcd's client ports slows gRPC. Probes and scrapes use the node's port.
-etcd-grpc-only: true
-
 placement:
   - {prefix: /registry/, members: [@FIRST@]}
   - {prefix: compact_rev_key, members: [@FIRST@]}

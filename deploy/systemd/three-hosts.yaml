@@ -13,8 +13,6 @@ cacert: pki/clusters-ca.crt
 cert: pki/clusters.pem
 key: pki/clusters.pem
 
-# HTTP on etcd's client ports slows gRPC. Probes and scrapes use the node's port.
-etcd-grpc-only: true
 # Keep an hour of history. That changes nothing for kube-apiserver, which compacts
 # sooner by itself. See docs/operations/compact.md.
 auto-compaction-retention: 1h

@@ -38,8 +38,8 @@ func TestOneHost(t *testing.T) {
 	require.Contains(t, metrics, "\netcd_server_quota_backend_bytes 3e+09\n")
 	socket := filepath.Join(h.dir, ".node", "ash.http")
 	port := fmt.Sprint(h.ip, ":", clientPorts["ash"])
-	require.Equal(t, etcdRoutes, h.servedRoutes("tcp", port), "as in release 0.6")
-	require.Equal(t, etcdRoutes, h.servedRoutes("unix", socket), "as in release 0.7")
+	require.Empty(t, h.servedRoutes("tcp", port), "gRPC would go through net/http")
+	require.Equal(t, etcdRoutes, h.servedRoutes("unix", socket))
 	_, metrics = h.get("/metrics")
 	require.Contains(t, metrics, "metaetcd_certificate_expiry_timestamp_seconds{")
 	require.Contains(t, w.fail(h.flags("node")...), "another node runs on")
@@ -50,7 +50,7 @@ func TestOneHost(t *testing.T) {
 	old := h.status("coordinator").Header.ClusterId
 	h.crash()
 	h.wipe("coordinator")
-	w.write(w.config(), w.file(h)+"etcd-grpc-only: true\n")
+	w.write(w.config(), w.file(h)+"etcd-grpc-only: false\n")
 	h.start("--serve", "--", "--listen-client-urls", url)
 	w.await("a new coordinator", func() bool { return h.actions("replace_coordinator", "coordinator") == 1 })
 	require.NotEqual(t, old, h.status("coordinator").Header.ClusterId, "each founding has a new cluster ID")
@@ -58,7 +58,7 @@ func TestOneHost(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first.Header.Revision, second.PrevKv.ModRevision)
 	require.Greater(t, second.Header.Revision, first.Header.Revision)
-	require.Empty(t, h.servedRoutes("tcp", port), "gRPC would go through net/http")
+	require.Equal(t, etcdRoutes, h.servedRoutes("tcp", port))
 	require.Equal(t, etcdRoutes, h.servedRoutes("unix", socket))
 	h.stop()
 }

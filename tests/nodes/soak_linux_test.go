@@ -86,8 +86,8 @@ func newSoak(w *world) *soak {
 func (w *world) shippedSettings() string {
 	text, err := os.ReadFile(filepath.Join(top, "deploy", "systemd", "three-hosts.yaml"))
 	require.NoError(w, err)
-	lines := regexp.MustCompile(`(?m)^(auto-compaction-retention|etcd-grpc-only): .*\n`).FindAllString(string(text), -1)
-	require.Len(w, lines, 2)
+	lines := regexp.MustCompile(`(?m)^auto-compaction-retention: .*\n`).FindAllString(string(text), -1)
+	require.Len(w, lines, 1)
 	return strings.Replace(strings.Join(lines, ""), "retention: 1h", "retention: 20s", 1)
 }
 

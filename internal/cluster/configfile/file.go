@@ -28,8 +28,8 @@ type File struct {
 	// EtcdFlags are for all etcd servers that `metaetcd node` runs. Only etcd knows
 	// their names and types.
 	EtcdFlags []Flag
-	// EtcdGRPCOnly moves HTTP off the TLS client ports of those servers.
-	EtcdGRPCOnly bool
+	// EtcdServesHTTP is `etcd-grpc-only: false`, which keeps HTTP on their TLS client ports.
+	EtcdServesHTTP bool
 
 	// Serve holds flags of `metaetcd serve`. Only the command knows their names
 	// and types, so Read checks no more than their shape.

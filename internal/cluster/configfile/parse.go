@@ -63,9 +63,11 @@ func (f *File) parse(text []byte) error {
 	p.shards(resolve(&lists.Shards).Content, keys.Shards)
 	f.Serve = p.flags(keys.Serve)
 	f.EtcdFlags = p.flags(keys.EtcdFlags)
-	if keys.EtcdGRPCOnly.Decode(&f.EtcdGRPCOnly) != nil {
+	grpcOnly := true
+	if keys.EtcdGRPCOnly.Decode(&grpcOnly) != nil {
 		p.fail(&keys.EtcdGRPCOnly, "want true or false")
 	}
+	f.EtcdServesHTTP = !grpcOnly
 	return p.err
 }
 

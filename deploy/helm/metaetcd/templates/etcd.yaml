@@ -70,8 +70,6 @@ spec:
             - --listen-metrics-urls=http://:2381
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            {{- /* Not in the file, which pods of an earlier release read during an upgrade. */}}
-            - {name: METAETCD_ETCD_GRPC_ONLY, value: {{ dig "etcd-grpc-only" true $.Values.config | quote }}}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
