@@ -21,7 +21,9 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/space"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/survey"
 	"github.com/metaetcd/metaetcd/internal/cluster/directory"
+	"github.com/metaetcd/metaetcd/internal/cluster/registry"
 	"github.com/metaetcd/metaetcd/internal/compact"
+	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/runbook"
 )
@@ -38,9 +40,10 @@ compacts up to the latest revision, defragments one server at a time, and
 disarms the alarm NOSPACE. It needs neither serve nor a coordinator, and is safe
 to repeat. If the clusters have users, it needs the role root.
 
-No key is lost, but watchers that lag must list again. A server answers nothing
-while it is defragmented, and its disk needs room for a copy of its live keys.
-A damaged member keeps its history, which a repair needs.
+No key is lost, but watchers that lag must list again. If a running backup is
+behind, the command names the revisions that it would lose before it asks. A
+server answers nothing while it is defragmented, and its disk needs room for a
+copy of its live keys. A damaged member keeps its history, which a repair needs.
 
 The exit code is 1 if a member is unavailable or damaged, or if live keys fill
 its quota or reach its space reserve. The error then says what to change.`,
@@ -56,6 +59,7 @@ its quota or reach its space reserve. The error then says what to change.`,
 			return err
 		}
 		defer func() { _ = clusters.Close() }()
+		nameBackupLosses(ctx, clusters, cmd.ErrOrStderr())
 		if err := confirm.Ask(ctx, "Discard all revisions but the latest?"); err != nil {
 			return err
 		}
@@ -67,6 +71,23 @@ its quota or reach its space reserve. The error then says what to change.`,
 		return err
 	}
 	return cmd
+}
+
+// listTimeout limits the wait for a coordinator, which the command does not need.
+const listTimeout = 2 * time.Second
+
+// nameBackupLosses says what the compaction costs each running backup that is behind. That
+// is no reason to refuse: a full member may be what holds the backup up.
+func nameBackupLosses(ctx context.Context, clusters *connect.Clusters, out io.Writer) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	processes, _ := registry.List(ctx, wire.KV(clusters.Coordinator))
+	for _, p := range processes {
+		if p.BackupStalledAt > 0 {
+			fmt.Fprintf(out, "The backup of %s is behind. It will lose the revisions after %d, and continue from a new snapshot.\n",
+				p, p.BackupStalledAt)
+		}
+	}
 }
 
 // Reclaimed is the output of `metaetcd member reclaim`.
