@@ -55,6 +55,13 @@ func (k *ownKV) Txn(ctx context.Context, req *pb.TxnRequest, opts ...grpc.CallOp
 	if isDivisible(req) && slices.ContainsFunc(req.Success, isPartial) {
 		return k.rangeEach(ctx, req.Success, opts)
 	}
+	if len(req.Compare) == 0 && len(req.Success) == 1 && isPartial(req.Success[0]) {
+		// Range reads less, but takes several requests, which a compaction may overtake.
+		resp, err := k.rangeEach(ctx, req.Success, opts)
+		if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			return resp, err
+		}
+	}
 	resp, err := k.KVClient.Txn(ctx, k.widenTxn(req), opts...)
 	if err == nil {
 		k.narrowTxn(req, resp)

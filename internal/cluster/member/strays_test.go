@@ -103,11 +103,16 @@ func TestALimitInATransactionSparesTheOtherValues(t *testing.T) {
 		read.Add(int64(proto.Size(resp)))
 		return resp, err
 	})
-	first := request.Range(&pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: etcd.Revision(), Limit: 2})
-	resp, err := newOwnKV(counting, NewStrays(ring, other, 0), syncutil.NewStopper(t.Context())).Txn(t.Context(), kvtest.Txn(first))
-	require.NoError(t, err)
-	require.Len(t, resp.Responses[0].GetResponseRange().Kvs, 2)
-	require.Less(t, read.Load(), int64(20*valueBytes))
+	own := newOwnKV(counting, NewStrays(ring, other, 0), syncutil.NewStopper(t.Context()))
+	for _, revision := range []int64{etcd.Revision(), 0} {
+		read.Store(0)
+		first := request.Range(&pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: revision, Limit: 2})
+		resp, err := own.Txn(t.Context(), kvtest.Txn(first))
+		require.NoError(t, err)
+		require.Len(t, resp.Responses[0].GetResponseRange().Kvs, 2)
+		require.Equal(t, etcd.Revision(), resp.Header.Revision)
+		require.Less(t, read.Load(), int64(20*valueBytes), "at revision %d", revision)
+	}
 }
 
 func TestACensusOutlastsItsCallers(t *testing.T) {
