@@ -142,7 +142,7 @@ func TestProcessesAreListedWhileTheyRun(t *testing.T) {
 		host, err := os.Hostname()
 		require.NoError(t, err)
 		first := Process{Host: host, PID: os.Getpid(), Release: Release, Program: Program, Version: 1, ReadsAuthCopy: true, FollowsCuts: true}
-		first.Space = &Space{Reserve: 10}
+		first.Space = Space{Reserve: 10}
 		second := first
 		second.Version = 2
 

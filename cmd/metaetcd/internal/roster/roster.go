@@ -54,7 +54,7 @@ type Process struct {
 	Version   int64    `json:"version"`             // of the topology that it uses
 	Unreached []string `json:"unreached,omitempty"` // joining members
 
-	Space *registry.Space `json:"space,omitempty"` // nil if its release does not report that
+	Space registry.Space `json:"space"`
 }
 
 // Processes lists the running processes by host and PID. Call it before opening

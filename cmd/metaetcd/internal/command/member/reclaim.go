@@ -196,9 +196,7 @@ func (r *reclaimer) run(ctx context.Context) (result Reclaimed, err error) {
 func (r *reclaimer) readReserve(ctx context.Context) (percent int) {
 	processes, _ := roster.Processes(ctx, r.clusters) // Without them, only a piece of advice is lost.
 	for _, p := range processes {
-		if p.Space != nil {
-			percent = max(percent, p.Space.Reserve)
-		}
+		percent = max(percent, p.Space.Reserve)
 	}
 	return percent
 }

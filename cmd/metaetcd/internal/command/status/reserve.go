@@ -38,9 +38,7 @@ var refused = map[member.SpaceLevel]string{
 func (s *Status) checkReserve(processes []roster.Process) {
 	percent := 0
 	for _, p := range processes {
-		if p.Space != nil {
-			percent = max(percent, p.Space.Reserve)
-		}
+		percent = max(percent, p.Space.Reserve)
 	}
 	if percent == 0 {
 		if len(processes) > 0 {
@@ -76,8 +74,8 @@ func (s *Status) checkReserve(processes []roster.Process) {
 
 // checkCompaction adds a warning if processes run, and nothing is seen to compact.
 func (s *Status) checkCompaction(ctx context.Context, meta clientv3.KV, processes []roster.Process) {
-	mayCompact := func(p roster.Process) bool { return p.Space == nil || p.Space.AutoCompacts }
-	if len(processes) == 0 || slices.ContainsFunc(processes, mayCompact) {
+	compacts := func(p roster.Process) bool { return p.Space.AutoCompacts }
+	if len(processes) == 0 || slices.ContainsFunc(processes, compacts) {
 		return
 	}
 	// During an incident the read could wait, and the operator has more urgent findings.

@@ -31,7 +31,7 @@ func TestSpaceLevels(t *testing.T) {
 		up("unlimited", 999, -1),
 		{Cluster: "down", ofMember: true},
 	}}
-	s.checkReserve([]roster.Process{{}, {Space: &registry.Space{Reserve: 10}}, {Space: &registry.Space{}}})
+	s.checkReserve([]roster.Process{{}, {Space: registry.Space{Reserve: 10}}, {}})
 	var cells []string
 	for _, server := range s.Servers {
 		cells = append(cells, server.spaceCell())
@@ -40,15 +40,6 @@ func TestSpaceLevels(t *testing.T) {
 	require.Len(t, s.Warnings, 2)
 	require.Contains(t, s.Warnings[0], "member birch: it has reached its space reserve of 10%, and refuses all puts but small updates")
 	require.Contains(t, s.Warnings[1], "member old: its quota is unknown")
-}
-
-// A process of an earlier release has no reserve, but may compact without saying so.
-func TestWarningsBesideAnEarlierRelease(t *testing.T) {
-	var s Status
-	processes := []roster.Process{{}, {Space: &registry.Space{}}}
-	s.checkReserve(processes)
-	s.checkCompaction(t.Context(), nil, processes)
-	require.Equal(t, []string{noReserve}, s.Warnings)
 }
 
 // The configuration file has neither setting, so they can only come from the processes.
