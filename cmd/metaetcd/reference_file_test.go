@@ -69,7 +69,7 @@ func fileSections() []fileSection {
 			{"coordinator", "[a cluster](#the-coordinator)", "The etcd cluster that allocates revisions. Required"},
 			{"members", "list of [members](#a-member)", "The etcd clusters that hold the keys. At least one is required"},
 			{"spares", "list of [members](#a-member)", "Clusters that nodes run, but that hold no keys until you run ~metaetcd member add~"},
-			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is what is recorded, or no rule"},
+			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is what is recorded. A new meta cluster gets [default rules](../operations/placement.md#keep-kubernetes-leases-on-one-member)"},
 			{"shards", "list of [shards](#a-shard)", "Stands for ~members~ and ~placement~, in a file of etcd-sharding-proxy"},
 			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
 			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
