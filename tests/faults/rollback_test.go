@@ -37,7 +37,14 @@ func newRollbackSite(t *testing.T) *rollbackSite {
 	ctx, cancel := context.WithTimeout(t.Context(), workload.Timeout)
 	t.Cleanup(cancel)
 	s := &rollbackSite{t: t, ctx: ctx, logger: zap.New(core), logs: logs}
-	s.Cluster = metaetcdtest.New(t, 2, metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { s.dirs.Store(cfg.Name, cfg.Dir) }))
+	opts := []metaetcdtest.Option{metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) { s.dirs.Store(cfg.Name, cfg.Dir) })}
+	if tier.AtNight() { // as deployed
+		opts = append(opts, metaetcdtest.WithSecurity(), metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
+	}
+	s.Cluster = metaetcdtest.New(t, 2, opts...)
+	if tier.AtNight() {
+		s.Members[0].StopServer(0)
+	}
 	return s
 }
 
