@@ -261,6 +261,16 @@ func TestManyGetsOutlastCompactions(t *testing.T) {
 	})
 }
 
+// A manifest names a long key only by its first bytes, which here span the range that is read.
+func TestALongNeighborDoesNotPreventRewinding(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := newOvertaken(t, rand.New(rand.NewPCG(1, 0)))
+		shared := o.Key(0, 0) + strings.Repeat("x", 64)
+		o.inTurn(func() { o.keys = []string{shared + strings.Repeat("y", 300)} })
+		o.requireAsOnEtcd(kvtest.Txn(kvtest.Put(shared+"/a", "own"), kvtest.Get(shared+"/", shared+"0")))
+	})
+}
+
 // A compaction that follows the commit does not affect a read of an earlier revision.
 func TestAReadOfANamedRevisionPrecedesTheCommit(t *testing.T) {
 	run(t, func(t *testing.T, w *world) {

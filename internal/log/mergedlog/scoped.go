@@ -110,6 +110,9 @@ func (p *parser) parseUndelivered(stamp int64, n *format.Name, all []delivered, 
 		return // there was nothing to delete
 	}
 	p.unread(stamp, n)
+	if n.Cut && !covered.Empty() {
+		p.evs[len(p.evs)-1].notIn = new(covered)
+	}
 }
 
 // unreadKey is the storage for an unread event's Kv and Unread.
