@@ -85,8 +85,10 @@ func TestHistoriesOfDistantProcesses(t *testing.T) {
 				stop := simnet.CompactOften(t, w.coordinator, w.members, way.RoundTrip/2, w.random)
 				calls := w.raceTransactions(12, 60, leases)
 				t.Log(stop(), "compactions")
+				renewing, cancel := context.WithTimeout(w.ctx, time.Minute)
+				defer cancel()
 				for _, cli := range w.p {
-					_, err := cli.KeepAliveOnce(w.ctx, leases[2])
+					_, err := cli.KeepAliveOnce(renewing, leases[2])
 					assert.NoError(t, err)
 				}
 				require.False(t, t.Failed())
