@@ -135,3 +135,19 @@ func TestWipeOfAnUnfinishedImport(t *testing.T) {
 	succeed(t, append(flagsOf(cluster), "wipe", "--yes")...)
 	require.Zero(t, keysOn(t, cluster.Nodes()...))
 }
+
+// The clusters require TLS and a user who is not root, and each has lost one of three servers.
+func TestWipeAsDeployed(t *testing.T) {
+	tier.Set(t, tier.CI)
+	t.Parallel()
+	cluster := metaetcdtest.New(t, 1, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSecurity(),
+		metaetcdtest.WithServers(3), metaetcdtest.WithCoordinatorServers(3))
+	client := cluster.Client(t)
+	require.NoError(t, errorOf(client.Put(bounded(t), "/key", "")))
+	require.NoError(t, client.Close())
+	for _, n := range cluster.Nodes() {
+		n.StopServer((n.Leader() + 1) % 3)
+	}
+	succeed(t, "wipe", "--yes", "--config", cluster.ConfigFile(t))
+	require.Zero(t, keysOn(t, cluster.Nodes()...))
+}
