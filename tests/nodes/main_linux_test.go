@@ -81,7 +81,7 @@ func currentCommand(t *testing.T) string {
 }
 
 // etcdTools are the programs of etcd that the pages use.
-var etcdTools = []string{"etcdctl"}
+var etcdTools = []string{"etcdctl", "etcdutl"}
 
 // buildEtcdTools puts them beside the command.
 func buildEtcdTools(t *testing.T) {
