@@ -344,6 +344,7 @@ func TestWrongEtcdAtCoordinatorsAddress(t *testing.T) {
 		} {
 			untouched := s.untouched(c.etcd)
 			s.Replace("ours-c0:2379", c.etcd)
+			synctest.Wait() // Until gRPC sees the old connection close, calls get that connection's refusal.
 			_, err = cli.Revision(s.within(time.Minute))
 			require.ErrorAs(t, err, c.as)
 			require.ErrorContains(t, err, "http://ours-c0:2379")
