@@ -244,8 +244,11 @@ func TestLogsShowNoPassword(t *testing.T) {
 	require.NoError(t, err)
 	for _, value := range []any{
 		cfg, *cfg, cfg.Credentials, &cfg.Credentials, cfg.Members[0], &cfg.Members[0], fmt.Sprint(cfg.Members),
-		cfg.Members, &cfg.Members, map[string]metaetcd.Credentials{"ash": cfg.Credentials}, struct{ Login metaetcd.Credentials }{cfg.Credentials},
-		metaetcd.Credentials{Username: "bob:secret"}, []metaetcd.Credentials{{Username: "bob:secret"}},
+		cfg.Members, &cfg.Members,
+		map[string]metaetcd.Credentials{"ash": cfg.Credentials},
+		struct{ Login metaetcd.Credentials }{cfg.Credentials},
+		metaetcd.Credentials{Username: "bob:secret"},
+		[]metaetcd.Credentials{{Username: "bob:secret"}},
 		[]metaetcd.Credentials{{Username: "bob", TLS: &tls.Config{Certificates: []tls.Certificate{{PrivateKey: "secret"}}}}},
 		[]metaetcd.Member{{Name: "bob", Client: &clientv3.Client{Password: "secret"}}},
 	} {

@@ -297,15 +297,15 @@ func (m *model) advance(s modelState, p int) {
 		return
 	}
 	r.served = [2]bool{}
-	switch {
-	case r.step == stepDelete:
+	switch r.step {
+	case stepDelete:
 		s.reported = s.reported || !r.skipped || !m.has(ruleReplyLast)
 		mayRemove := !r.skipped || !m.has(ruleKeepDead)
 		*r = modelReaper{}
 		if mayRemove {
 			r.step = stepRemove
 		}
-	case r.step == stepRemove:
+	case stepRemove:
 		r.step = stepBegin
 	default:
 		r.step++

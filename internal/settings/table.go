@@ -156,9 +156,9 @@ func (a amount[N]) complete(v *Values) error {
 	case *value == 0:
 		*value = a.byDefault
 	case *value < 0:
-		return fmt.Errorf("Config.%s is negative: %v", a.field, *value)
+		return fmt.Errorf("%s is negative: %v", "Config."+a.field, *value)
 	case *value < a.minimum:
-		return fmt.Errorf("Config.%s is %v, but the minimum is %v", a.field, *value, a.minimum)
+		return fmt.Errorf("%s is %v, but the minimum is %v", "Config."+a.field, *value, a.minimum)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 // read-only transaction is canceled, times out or loses its connection. etcd
 // fixed one such panic in 3.5.5 and a second one in 3.5.7. Servers that hide
 // their version are not affected: Status needed no permission back then.
-func panicsOnCancel(version string) bool { return olderThan(version, 3, 5, 7) }
+func panicsOnCancel(version string) bool { return olderThan(version, "3.5.7") }
 
 // oldServerGuard sends no read-only transaction to a cluster in which a server might
 // panic on it. It adds a delete that matches no key. etcd then applies the

@@ -92,7 +92,7 @@ func (g oldServerGuard) Range(ctx context.Context, in *pb.RangeRequest, opts ...
 	if err != nil {
 		return nil, err
 	}
-	if version == nil || parseVersion(*version) == nil || olderThan(*version, 3, 7, 0) {
+	if version == nil || parseVersion(*version) == nil || olderThan(*version, "3.7.0") {
 		in = proto.CloneOf(in)
 		in.Limit = maxLoadedValues
 	}

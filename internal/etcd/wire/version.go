@@ -180,14 +180,14 @@ func parseVersion(version string) *semver.Version {
 	return v
 }
 
-// olderThan reports whether a version is known and below the given one.
-func olderThan(version string, major, minor, patch int64) bool {
+// olderThan reports whether a version is known and below a release, such as "3.6.2".
+func olderThan(version, release string) bool {
 	v := parseVersion(version)
-	return v != nil && v.LessThan(semver.Version{Major: major, Minor: minor, Patch: patch})
+	return v != nil && v.LessThan(*semver.New(release))
 }
 
 // Untested reports whether a version is known and older than 3.5.
-func Untested(version string) bool { return olderThan(version, 3, 5, 0) }
+func Untested(version string) bool { return olderThan(version, "3.5.0") }
 
 // MinVersions names the oldest supported release of each etcd release line.
 const MinVersions = "3.5.22, 3.6.2 or 3.7.0"
@@ -195,10 +195,10 @@ const MinVersions = "3.5.22, 3.6.2 or 3.7.0"
 // Outdated reports whether a version is known and older than MinVersions. Such
 // servers can lose watch events, or send progress ahead of events.
 func Outdated(version string) bool {
-	if olderThan(version, 3, 6, 0) {
-		return olderThan(version, 3, 5, 22)
+	if olderThan(version, "3.6.0") {
+		return olderThan(version, "3.5.22")
 	}
-	return olderThan(version, 3, 6, 2)
+	return olderThan(version, "3.6.2")
 }
 
 // HasReliableProgress reports whether servers of this version respond to a

@@ -31,16 +31,17 @@ func CompactOften(t *testing.T, coordinator *Etcd, members []*Etcd, pause time.D
 	require.NoError(t, err)
 	client := library.NewEtcdClient()
 
-	pausing, end := context.WithCancel(t.Context())
+	ctx := t.Context()
+	pausing, end := context.WithCancel(ctx)
 	var compactions int
 	var running sync.WaitGroup
 	running.Go(func() {
 		for syncutil.Pause(pausing, pause) == nil {
-			put, err := client.Put(t.Context(), "/compactor/"+string(rune('a'+compactions%26)), "")
+			put, err := client.Put(ctx, "/compactor/"+string(rune('a'+compactions%26)), "")
 			if err == nil {
-				_, err = client.Compact(t.Context(), put.Header.Revision)
+				_, err = client.Compact(ctx, put.Header.Revision)
 			}
-			if t.Context().Err() == nil {
+			if ctx.Err() == nil {
 				assert.NoError(t, err)
 			}
 			compactions++

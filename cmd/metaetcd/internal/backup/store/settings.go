@@ -53,8 +53,6 @@ func readProfileFile(named, defaultPath string) (profileFile, error) {
 }
 
 // readSettings sends no request.
-//
-//nolint:contextcheck // the SDK only reads files here
 func readSettings() (_ *settings, err error) {
 	s := &settings{}
 	if s.env, err = config.NewEnvConfig(); err != nil {
