@@ -24,6 +24,10 @@ var errBacklog = errors.New("the backup is further behind than --max-backlog-byt
 // backlog is measured.
 const backlogPatience = time.Second
 
+// maxBacklogPause limits the pause that keeps the measurements a small load. One that has
+// waited for a member that hangs must not suspend them while the backlog grows.
+const maxBacklogPause = 5 * time.Second
+
 // limitBacklog returns the context of the recorder's watch, which ends with errBacklog as
 // its cause once the watch is too far behind. The caller must call stop.
 //
@@ -48,7 +52,7 @@ func (r *recorder) limitBacklog(ctx context.Context) (watching context.Context, 
 					cancel(err)
 				}
 			}
-			pause = max(backlogPatience, 10*time.Since(began)) // so that it stays a small load
+			pause = min(max(backlogPatience, 10*time.Since(began)), maxBacklogPause)
 		}
 	}()
 	return watching, func() {

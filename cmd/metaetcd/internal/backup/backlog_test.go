@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/service"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
@@ -79,6 +80,28 @@ func TestBothBackupsSkipALargeBacklog(t *testing.T) {
 		s.run.target.failWith(nil)
 		require.NotEqual(s.t, first.chain.name, s.requireCurrent("b").chain.name)
 		s.bringBack("b")
+		s.requireMainIsCurrent(2)
+	})
+}
+
+func TestBacklogIsMeasuredBesideAMemberThatHangs(t *testing.T) {
+	inOutageSite(t, func(s *outageSite) {
+		const hang = 11 * time.Second // longer than the run's timeout
+		s.maxBacklog = testBacklog
+		s.startRun()
+		s.awaitMain()
+		s.run.target.failWith(syscall.EIO)
+		s.putSome("a", "blocks the recorder")
+		s.before.Store(new(func(member string, _ proto.Message) {
+			if member == "b" {
+				time.Sleep(hang)
+			}
+		}))
+		time.Sleep(usualLag + hang)
+		s.before.Store(nil)
+		s.putBytes(2*testBacklog, 10_000)
+		time.Sleep(2 * hang)
+		s.run.target.failWith(nil)
 		s.requireMainIsCurrent(2)
 	})
 }
