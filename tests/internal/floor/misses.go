@@ -15,6 +15,7 @@ const (
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 	reapsFill   = "the reaps fill the two cores for seconds, and fewer reaps at once would not keep up on distant or slow members"
+	inOrder     = "a restore keeps the order of creation, so it makes one two-phase commit at a time"
 	ownCopies   = "each watcher gets its own copy of each event, and with one allocation per response, a kept event would retain the others"
 )
 
@@ -36,6 +37,9 @@ var knownMisses = map[string]miss{
 
 	// resume
 	"outage, 100 watchers, s": {2.8, ownCopies},
+
+	// backup
+	"time of backup restore, × that of member replace": {1.8, inOrder},
 
 	// capacity
 	"restore: time, × etcdutl's and etcd's start": {11, throughRaft},
