@@ -21,7 +21,6 @@ spec:
         - --to=@TO@
         - --listen-metrics-urls=http://@SELF@:23794
       env:
-        - {name: GOMEMLIMIT, value: 400MiB}
         - {name: AWS_SHARED_CREDENTIALS_FILE, value: /etc/metaetcd/aws/credentials}
         - {name: AWS_CONFIG_FILE, value: /etc/metaetcd/aws/config}
       resources: {requests: {cpu: 100m, memory: 512Mi}}

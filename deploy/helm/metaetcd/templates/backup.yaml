@@ -1,10 +1,6 @@
 {{- include "metaetcd.fillEmptySections" . -}}
 {{- if and .Values.backup.enabled (not (include "metaetcd.importing" .)) }}
-{{- $backup := deepCopy .Values.backup }}
-{{- /* The run follows a container's memory limit. Without one, it must still fit its request. */}}
-{{- if not (or (($backup.resources).limits).memory (toJson $backup.env | contains "GOMEMLIMIT")) }}
-{{- $_ := set $backup "env" (append ($backup.env | default list) (dict "name" "GOMEMLIMIT" "value" "400MiB")) }}
-{{- end }}
+{{- $backup := .Values.backup }}
 {{- $onVolume := not (hasPrefix "s3://" $backup.to) }}
 {{- $name := printf "%s-backup" (include "metaetcd.name" .) }}
 {{- $labels := include "metaetcd.labels" (list . "backup") }}
