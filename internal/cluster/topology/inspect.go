@@ -68,7 +68,8 @@ func (o *opener) inspect(ctx context.Context) (*view, error) {
 		return v, err
 	}
 	// No configuration says this, and a process without it would check no permissions.
-	o.want.NeedsAuth = slices.ContainsFunc(v.members, func(m memberView) bool {
+	// An import learns it from its source, and its own records do not contain it.
+	o.want.NeedsAuth = !o.importing && slices.ContainsFunc(v.members, func(m memberView) bool {
 		return m.topo != nil && m.topo.NeedsAuth
 	})
 	return v, o.admitNew(v)
