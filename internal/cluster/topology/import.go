@@ -51,8 +51,8 @@ type Import struct {
 // needsEmpty is the advice for an import that finds a meta cluster.
 const needsEmpty = "an import needs new etcds, or `metaetcd wipe` to delete what these hold"
 
-// ErrTakenOver reports that another run is now importing into the members.
-var ErrTakenOver = errors.New("metaetcd: another import has taken over the members")
+// ErrTakenOver reports that another run is now importing into the members, or deleting them.
+var ErrTakenOver = errors.New("metaetcd: another import, or `metaetcd wipe`, has taken over the members")
 
 // BeginImport claims the members for one run. They must be empty, or left by an
 // earlier run with the same source and configuration, which then cannot write

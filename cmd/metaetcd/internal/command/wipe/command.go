@@ -27,7 +27,7 @@ The coordinator and the members keep running, and are empty afterwards, as
 
 It refuses while any process uses the meta cluster, such as "metaetcd serve" or
 "metaetcd backup run". It also refuses if a configured etcd holds other data.
-If it is interrupted, run it again.`,
+A running import fails. If wipe is interrupted, run it again.`,
 		Example: "  metaetcd wipe --config metaetcd.yaml",
 		Args:    cobra.NoArgs,
 	}

@@ -36,7 +36,10 @@ type member struct {
 	etcdID   uint64
 	record   *mvccpb.KeyValue // `topology`, or else `import`; nil if it has neither
 	topology format.TopologyRecord
-	sealed   bool // its unfinished import would copy no more keys
+	// mayComplete is true if its unfinished import could be completed without deleted keys:
+	// it would copy no more, or its importer could not be stopped.
+	mayComplete bool
+
 	hasFence bool // processes can use it
 	keys     int64
 }
@@ -103,7 +106,7 @@ func inspectMember(ctx context.Context, name string, kv pb.KVClient) (*member, e
 		var importing format.ImportRecord
 		importing, err = format.ParseImport(m.record.Value)
 		m.topology = importing.Topology
-		m.sealed = importing.Revision != 0 || importing.Replaces != nil
+		m.mayComplete = importing.Revision != 0 || importing.Replaces != nil
 	}
 	return m, wire.WithMember(name, err)
 }

@@ -1,7 +1,9 @@
 package wipe
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -20,17 +22,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// wipe empties all clusters. It only deletes, which a full etcd still accepts. Wherever
+// wipe empties all clusters. It needs only deletes, which a full etcd still accepts. Wherever
 // it is interrupted, no process serves a part of the keys, and another run can finish:
 //
-//  1. Delete every member's fence. No write commits without it, and no process opens
-//     such a member.
+//  1. Take over an unfinished import, which stops its importer. Delete every member's
+//     fence. No write commits without it, and no process opens such a member.
 //  2. Empty the coordinator, while the members' records still prove whose it is.
-//  3. Delete each member's keys, a page at a time. A sealed import would be completed
-//     without them, so it skips this step.
+//  3. Delete each member's keys, a page at a time. Skip this step if an import could be
+//     completed without them.
 //  4. Delete the rest of each member, with its record, in one transaction.
 func (s *site) wipe(ctx context.Context, out io.Writer) error {
 	err := s.eachMember(ctx, func(ctx context.Context, m *member) error {
+		if err := m.stopImporter(ctx); err != nil {
+			return err
+		}
 		_, err := m.delete(ctx, keyspace.RangeOf([]byte(format.KeyFence), nil))
 		return err
 	})
@@ -42,9 +47,9 @@ func (s *site) wipe(ctx context.Context, out io.Writer) error {
 	}
 	progress := cli.NewLateProgress(out, "keys deleted", s.keys())
 	defer progress.Done()
-	sealed := slices.ContainsFunc(s.members, func(m *member) bool { return m.sealed })
+	mayComplete := slices.ContainsFunc(s.members, func(m *member) bool { return m.mayComplete })
 	return s.eachMember(ctx, func(ctx context.Context, m *member) error {
-		if !sealed {
+		if !mayComplete {
 			if err := m.deleteKeys(ctx, progress); err != nil {
 				return err
 			}
@@ -61,6 +66,40 @@ func (s *site) eachMember(ctx context.Context, f func(context.Context, *member) 
 	return syncutil.FanOut(ctx, len(s.members), func(ctx context.Context, i int) error { return f(ctx, s.members[i]) })
 }
 
+// stopImporter names another run in the record of an import that is not sealed. An importer
+// is no listed process, so one may still be running.
+func (m *member) stopImporter(ctx context.Context) error {
+	if !m.isImporting() || m.mayComplete {
+		return nil
+	}
+	record, err := format.ParseImport(m.record.Value)
+	if err != nil {
+		return wire.WithMember(m.Name, err)
+	}
+	record.Run = rand.Text()
+	taken := record.Encode()
+	resp, err := m.Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{request.ValueIs(m.record.Key, m.record.Value)},
+		Success: []*pb.RequestOp{request.Set(format.KeyImport, taken)},
+		Failure: []*pb.RequestOp{request.Get(format.KeyImport)}, // This may be a repeated request.
+	})
+	switch {
+	case wire.IsFull(err):
+		m.mayComplete = true
+		return nil
+	case err != nil:
+		return err
+	case !resp.Succeeded && !bytes.Equal(request.Found(resp.Responses[0]).GetValue(), taken):
+		return m.changedError()
+	}
+	m.record.Value = taken
+	return nil
+}
+
+func (m *member) changedError() error {
+	return fmt.Errorf("member %s has changed since it was inspected", m.Name)
+}
+
 func deletion(keys keyspace.Range) *pb.RequestOp {
 	return request.Delete(&pb.DeleteRangeRequest{Key: keys.Key, RangeEnd: keys.End})
 }
@@ -74,7 +113,7 @@ func (m *member) delete(ctx context.Context, keys keyspace.Range) (revision int6
 		Failure: []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true})},
 	})
 	if err == nil && !resp.Succeeded && resp.Responses[0].GetResponseRange().Count > 0 {
-		err = fmt.Errorf("member %s has changed since it was inspected", m.Name)
+		err = m.changedError()
 	}
 	return resp.GetHeader().GetRevision(), err
 }
