@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cutover"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
@@ -89,15 +90,20 @@ func (j *job) liveLeases(ctx context.Context) (leases []snapshot.Lease, err erro
 			}
 		}
 		if j.leases.ttls[i] == nil {
-			j.leases.ttls[i] = &ttlCache{Source: s.Source}
+			j.leases.ttls[i] = &ttlCache{Source: s.Source, expiries: &s.expiries}
 		}
 		some, err := snapshot.Leases(ctx, j.leases.ttls[i], attached)
 		if err != nil {
 			return nil, fmt.Errorf("%v: %w", s, err)
 		}
+		ttls := make(map[int64]int64, len(some))
 		for _, l := range some {
+			ttls[l.ID] = l.TTL
 			l.ID = ids.of(i, l.ID)
 			leases = append(leases, l)
+		}
+		if !j.cutting {
+			s.expiries.Retain(ttls)
 		}
 	}
 	if ids.isOutdated() {
@@ -116,13 +122,18 @@ func (j *job) startLeases(ctx context.Context) error {
 			j.printf("lease %x of %v becomes %x, because another source uses its ID", from.id, j.sources.list[from.source], id)
 		}
 	}
-	coordinator := j.Target.Coordinator
-	id := clock.Identity{ClusterID: j.filling.ClusterID, CoordinatorID: j.filling.CoordinatorID}
-	err := lease.Import(ctx, wire.KVOf(coordinator, id), wire.LeaseOf(coordinator, id), j.owns, leases)
+	kv, timers := j.coordinator()
+	err := lease.Import(ctx, kv, timers, j.owns, leases)
 	if err == nil && len(leases) > 0 {
 		j.printf("%d leases imported", len(leases))
 	}
 	return err
+}
+
+// coordinator returns services that reach only the meta cluster's own coordinator.
+func (j *job) coordinator() (pb.KVClient, pb.LeaseClient) {
+	id := clock.Identity{ClusterID: j.filling.ClusterID, CoordinatorID: j.filling.CoordinatorID}
+	return wire.KVOf(j.Target.Coordinator, id), wire.LeaseOf(j.Target.Coordinator, id)
 }
 
 // owns fails if another run has taken over. Checking one member is enough,
@@ -144,6 +155,7 @@ func (t *target) applyToAll(ctx context.Context, ops []*pb.RequestOp) error {
 // ttlCache is a source that reads the TTL of a lease only once while that lease is listed.
 type ttlCache struct {
 	snapshot.Source
+	expiries *cutover.Expiries // gets each reading
 
 	mu   sync.Mutex
 	read map[clientv3.LeaseID]cachedTTL
@@ -183,11 +195,16 @@ func (c *ttlCache) TimeToLive(
 		left := max(ttl.left-int64(time.Since(ttl.at)/time.Second), 0)
 		return &clientv3.LeaseTimeToLiveResponse{ID: id, TTL: left, GrantedTTL: ttl.granted}, nil
 	}
+	asked := time.Now()
 	resp, err := c.Source.TimeToLive(ctx, id)
-	if err == nil && resp.TTL > 0 {
+	if err != nil {
+		return nil, err
+	}
+	c.expiries.Note(int64(id), asked, resp.TTL, resp.GrantedTTL)
+	if resp.TTL > 0 {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.read[id] = cachedTTL{granted: resp.GrantedTTL, left: resp.TTL, at: time.Now()}
 	}
-	return resp, err
+	return resp, nil
 }

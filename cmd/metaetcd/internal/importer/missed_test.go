@@ -36,7 +36,7 @@ func sealing(t *testing.T, f func()) metaetcd.Config {
 // The resumed import reports the missing write.
 func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 	source := metaetcdtest.Plain(t, metaetcdtest.WithUnsafeNoFsync()).Client(t)
-	lease, err := source.Grant(t.Context(), 600)
+	lease, err := source.Grant(t.Context(), shortTTL)
 	require.NoError(t, err)
 	for _, key := range []string{"/leased/1", "/leased/2"} {
 		_, err = source.Put(t.Context(), key, "", clientv3.WithLease(lease.ID))
@@ -49,7 +49,7 @@ func TestWritesAfterAnInterruptedCutOver(t *testing.T) {
 	follow := importer.Config{Source: source, Name: "an etcd", Target: sealing(t, stop), CutOver: cut, Bump: 10, Out: io.Discard}
 	require.ErrorIs(t, importer.Run(interrupted, follow), context.Canceled)
 
-	_, err = source.Revoke(t.Context(), lease.ID) // not a missed write, as the lease was imported
+	_, err = source.Revoke(t.Context(), lease.ID) // as if it had expired
 	require.NoError(t, err)
 	_, err = source.Put(t.Context(), "/late", "")
 	require.NoError(t, err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"hash"
 	"hash/fnv"
 	"sync"
 )
@@ -65,11 +66,34 @@ func (l *leaseIDs) of(source int, id int64) int64 {
 // assign gives a lease its own ID if that is free, and otherwise a hash.
 func (l *leaseIDs) assign(lease sourceLease) int64 {
 	id := lease.id
-	for hash := fnv.New64a(); id == 0 || l.shared[id] || l.origins[id].id != 0; id = int64(hash.Sum64() >> 1) {
-		fmt.Fprint(hash, lease)
+	for state := fnv.New64a(); id == 0 || l.shared[id] || l.origins[id].id != 0; {
+		id = lease.nextID(state)
 	}
 	l.imported[lease], l.origins[id] = id, lease
 	return id
+}
+
+// nextID returns the next of the IDs that a lease may get in place of its own.
+func (l sourceLease) nextID(state hash.Hash64) int64 {
+	fmt.Fprint(state, l)
+	return int64(state.Sum64() >> 1)
+}
+
+// candidates returns the IDs that this run, or an earlier one, may have given to a lease.
+func (l *leaseIDs) candidates(source int, id int64) []int64 {
+	if !l.several {
+		return []int64{id}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lease := sourceLease{source, id}
+	if given, ok := l.imported[lease]; ok {
+		return []int64{given}
+	}
+	if _, taken := l.origins[id]; taken {
+		return nil
+	}
+	return []int64{id, lease.nextID(fnv.New64a())}
 }
 
 // beginCopy notes that all keys are about to be copied with the current IDs.

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cutover"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/kine"
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/snapshot"
 	"github.com/metaetcd/metaetcd/internal/format"
@@ -35,6 +36,8 @@ type source struct {
 	Prefixed
 	etcd *clientv3.Client // Source, if it can be watched
 	all  *sources
+
+	expiries cutover.Expiries // by the source's own lease IDs
 }
 
 // sources holds the sources of one import, with the main source first.
@@ -68,7 +71,7 @@ func newSources(cfg Config) *sources {
 	for _, p := range append([]Prefixed{{Source: cfg.Source, Name: cfg.Name}}, cfg.Prefixed...) {
 		p.Prefixes = slices.Sorted(slices.Values(p.Prefixes))
 		etcd, _ := p.Source.(*clientv3.Client)
-		all.list = append(all.list, &source{p, etcd, all})
+		all.list = append(all.list, &source{Prefixed: p, etcd: etcd, all: all})
 	}
 	slices.SortFunc(all.list, func(a, b *source) int { return slices.Compare(a.Prefixes, b.Prefixes) })
 	return all

@@ -135,11 +135,11 @@ func TestWriteDuringTheLastComparison(t *testing.T) {
 }
 
 // A write after the cutover is found even if the source's watch hides it. The
-// end of a lease is no write.
+// expiry of a lease is no write.
 func TestHiddenWritesAfterTheCutOver(t *testing.T) {
 	t.Parallel()
 	source := lyingSource(t)
-	lease, err := source.Grant(t.Context(), 600)
+	lease, err := source.Grant(t.Context(), shortTTL)
 	require.NoError(t, err)
 	leased := clientv3.WithLease(lease.ID)
 	apply(t, source, clientv3.OpPut("/hidden/a", "", leased), clientv3.OpPut("/hidden/b", ""), clientv3.OpPut("/hidden/c", "", leased))

@@ -207,10 +207,15 @@ func (f *follower) awaitCutOver(ctx context.Context) error {
 	if err := f.mirror.sync(); err != nil {
 		return err
 	}
+	if err := f.readLongExpiries(ctx); err != nil {
+		return err
+	}
 	if err := f.verify(ctx); err != nil {
 		return err
 	}
 	fmt.Fprintln(f.Out, cutover.ReadyMessage)
+	expiries := time.NewTicker(expiryInterval)
+	defer expiries.Stop()
 	progress := cli.NewProgress(f.Out, "changes followed", 0)
 	defer progress.Done()
 	for {
@@ -221,6 +226,10 @@ func (f *follower) awaitCutOver(ctx context.Context) error {
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
+		case <-expiries.C:
+			if err := f.readLongExpiries(ctx); err != nil {
+				return err
+			}
 		case <-time.After(syncInterval):
 		}
 		if _, err := f.catchUp(ctx); err != nil { // which reports an outage
@@ -239,6 +248,9 @@ func (f *follower) awaitIdle(ctx context.Context) (unwatched, error) {
 	for quietSince := time.Now(); ; {
 		f.mirror.takeChanges()
 		if err := f.mirror.sync(); err != nil {
+			return unwatched{}, err
+		}
+		if _, err := f.readExpiries(ctx, 0); err != nil {
 			return unwatched{}, err
 		}
 		if err := syncutil.Pause(ctx, idleTime-time.Since(quietSince)); err != nil {

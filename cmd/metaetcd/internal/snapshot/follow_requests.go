@@ -18,11 +18,11 @@ import (
 
 func (f *follower) readUnwatched(ctx context.Context) (u unwatched, err error) {
 	err = f.retry(ctx, func() (err error) {
+		if u.ttls, err = f.grantedTTLs(ctx); err != nil {
+			return err
+		}
 		ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 		defer cancel()
-		if u.ttls, err = service.GrantedTTLs(ctx, f.From); err != nil {
-			return fmt.Errorf("listing the leases: %w", err)
-		}
 		u.auth, err = loadAuth(ctx, f.Users)
 		return err
 	})

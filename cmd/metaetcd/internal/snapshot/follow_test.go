@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -94,6 +96,13 @@ func TestFollowFailsAtAWriteAfterTheCutOver(t *testing.T) {
 			_, err := cli.Delete(ctx, "/leased")
 			return err
 		},
+		`DELETE of the key "/leased" at`: func(ctx context.Context, cli *metaetcd.Client) error {
+			leased, err := cli.Get(ctx, "/leased")
+			if err == nil {
+				_, err = cli.Revoke(ctx, clientv3.LeaseID(leased.Kvs[0].Lease))
+			}
+			return err
+		},
 		"was granted": func(ctx context.Context, cli *metaetcd.Client) error {
 			_, err := cli.Grant(ctx, 600)
 			return err
@@ -123,7 +132,50 @@ func TestFollowFailsAtAWriteAfterTheCutOver(t *testing.T) {
 	}
 }
 
-// Leases keep ending after the writers have stopped. That neither delays nor fails the
+// aboutToExpire is a meta cluster whose leases all seem about to expire.
+type aboutToExpire struct{ *metaetcd.Client }
+
+func (aboutToExpire) TimeToLive(context.Context, clientv3.LeaseID, ...clientv3.LeaseOption) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return &clientv3.LeaseTimeToLiveResponse{GrantedTTL: 600}, nil
+}
+
+// Workers close their sessions one after another, for longer than the idle time. None of
+// their locks is saved, whether their leases are read before or during the cutover.
+func TestFollowWaitsForRevocations(t *testing.T) {
+	t.Parallel()
+	for _, ttl := range []int64{60, 3600} {
+		t.Run(fmt.Sprint(ttl), func(t *testing.T) {
+			t.Parallel()
+			_, cli := newSmallCluster(t)
+			var leases []clientv3.LeaseID
+			for i := range 20 {
+				lease, err := cli.Grant(t.Context(), ttl)
+				require.NoError(t, err)
+				put(t, cli, fmt.Sprint("/locks/", i), "", clientv3.WithLease(lease.ID))
+				leases = append(leases, lease.ID)
+			}
+			var workers sync.WaitGroup
+			f := startFollowing(t, cli, func(line string) {
+				if !strings.Contains(line, cutover.CuttingMessage) {
+					return
+				}
+				workers.Go(func() {
+					for _, id := range leases {
+						time.Sleep(100 * time.Millisecond)
+						_, err := cli.Revoke(t.Context(), id)
+						assert.NoError(t, err)
+					}
+				})
+			})
+			err := f.cutOver(t)
+			workers.Wait()
+			require.NoError(t, err)
+			requireSameKeys(t, cli, f.path)
+		})
+	}
+}
+
+// Leases keep expiring after the writers have stopped. That neither delays nor fails the
 // cutover, and the meta cluster's revision stays below the file's.
 func TestFollowCutsOverWhileLeasesEnd(t *testing.T) {
 	t.Parallel()
@@ -135,7 +187,7 @@ func TestFollowCutsOverWhileLeasesEnd(t *testing.T) {
 		put(t, cli, fmt.Sprint("/", i), "", clientv3.WithLease(lease.ID))
 		leases <- lease.ID
 	}
-	f := startFollowing(t, cli, func(line string) {
+	f := startFollowing(t, aboutToExpire{cli}, func(line string) {
 		if strings.Contains(line, cutover.CuttingMessage) || strings.HasPrefix(line, afterCutOver) {
 			_, err := cli.Revoke(t.Context(), <-leases)
 			assert.NoError(t, err)

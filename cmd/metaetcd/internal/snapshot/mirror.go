@@ -15,6 +15,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/cutover"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
@@ -29,6 +30,7 @@ import (
 type mirror struct {
 	snap     *Snapshot
 	advanced chan struct{} // gets a value after each response of the watch
+	expiries cutover.Expiries
 
 	mu        sync.Mutex
 	w         *writer
@@ -58,7 +60,7 @@ type entry struct {
 
 // changes summarizes events, to tell whether clients are still writing.
 type changes struct {
-	write     *clientv3.Event           // the last event that no lease's end can explain
+	write     *clientv3.Event           // the last event that no lease's expiry can explain
 	writtenAt time.Time                 // when it was received
 	byLease   map[int64]*clientv3.Event // a delete of one of each lease's keys
 }
@@ -161,7 +163,7 @@ func (m *mirror) apply(e *clientv3.Event) error {
 	old := m.index[key]
 	deleted := e.Type == clientv3.EventTypeDelete
 	m.events++
-	if deleted && old.lease != 0 {
+	if deleted && old.lease != 0 && m.expiries.MayExpireBy(old.lease, time.Now()) {
 		m.changes.byLease[old.lease] = e
 	} else {
 		m.changes.write = e
