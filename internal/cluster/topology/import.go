@@ -121,7 +121,6 @@ func (f *Import) claim(ctx context.Context, v *view) (again bool, err error) {
 // adopt takes over the decisions of earlier runs.
 func (f *Import) adopt(v *view) error {
 	f.Begun, f.Sealed, f.Cuts, f.Done = false, 0, nil, true
-	f.o.want.NeedsAuth = false // Complete sets it, so no `import` record has it.
 	for i, m := range v.members {
 		f.Done = f.Done && m.topo != nil
 		if m.importing == nil || m.topo != nil && m.topo.HasChanged() {
