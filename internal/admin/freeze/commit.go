@@ -51,7 +51,8 @@ type freeze struct {
 //     that were read. Only one freezer can make that step, and no earlier one can commit
 //     afterwards. No stamp commits any more, except in parts of decided transactions.
 //  4. Drain: apply those parts, and free all other locks. No key changes any more.
-//  5. Seal: read the revisions at which the period ends on each member.
+//  5. Seal: read the revisions at which the period ends on each member, if all are still in
+//     the freeze. Otherwise a replacement may have dropped a decision before step 4 read it.
 //  6. Commit: put the next version on the home, if that is still in the freeze.
 //  7. Thaw. Any process now rebuilds the clock, which gives every member the version.
 func Commit(ctx context.Context, c Change) (Result, error) {

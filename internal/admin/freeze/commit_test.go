@@ -14,6 +14,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/admin/freeze"
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/cluster/damage"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
@@ -71,6 +72,24 @@ func TestOnlyOneOfTwoFreezersCommits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A replacement that has frozen a member may have dropped a decision there.
+func TestNoVersionCommitsOnceAnyMemberHasLeftTheFreeze(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := idle(t, func(*fakemeta.Cluster) {})
+		change := naming(t, c, "new", nil)
+		require.Equal(t, change.Members[0].Name, change.Topology.Home())
+		change.Frozen = func(ctx context.Context, epoch int64) error {
+			later := format.FreezeEpoch(format.NextEpoch(epoch))
+			_, err := change.Members[1].KV.Txn(ctx, request.Only(request.Set(format.KeyFence, format.Pair(later, 0))))
+			return err
+		}
+		before := c.Members[0].Get(format.KeyTopology)
+		_, err := freeze.Commit(t.Context(), change)
+		require.ErrorIs(t, err, clock.ErrOvertaken)
+		require.Equal(t, before, c.Members[0].Get(format.KeyTopology))
+	})
 }
 
 func TestNoFreezeBeginsBesideAMemberThatHasGoneBack(t *testing.T) {

@@ -93,14 +93,6 @@ func (h *History) checkClock(epoch, start int, t *Topology) {
 	h.rebuilds++
 }
 
-// checkRaise is called when a rebuild writes a member's epoch. A released
-// process omits the top bit, and no process could parse the result.
-func (p *Process) checkRaise(m *Member, epoch int) {
-	if p.released && epoch > reshardedEpochs && p.enabled(setsTopBit) {
-		p.fail("malformed: a released process stores epoch %d on %v without the top bit", epoch, m)
-	}
-}
-
 // checkTopology is called when a mover commits the version after from.
 func (h *History) checkTopology(from, t *Topology) {
 	switch {
@@ -122,6 +114,15 @@ func (h *History) checkTopology(from, t *Topology) {
 		h.homeMoves++
 	}
 	h.current = t
+}
+
+// checkBar is called when a replacer freezes the survivor, from which on the lost member
+// cannot return. The steps before it give up nothing, so a process may take them for an
+// outdated intent, such as one on a coordinator that has been replaced.
+func (h *History) checkBar(c Change) {
+	if c.finishing && c.intent.clocks != len(h.clocks) {
+		h.fail("void: a process replaces %v, which has served since the intent", c.intent.lost)
+	}
 }
 
 // checkCut is called when a replacer commits the version after from. It may skip
@@ -155,7 +156,8 @@ func (w *World) checkKeys() {
 		switch {
 		case m.values[key] == w.expected[key], m.lock != nil && m.lock.stamp != 0:
 		case m.behind(): // No process uses it.
-		case m == t.added && m.topology == nil && m.claim.run != t.run: // It is lost again.
+		case t.lostAgain(m):
+		case w.torn && m == w.victim: // Its part is dropped, and checkClock allows no clock before a cut.
 		case w.dropped:
 			w.expected[key], w.torn = m.values[key], true
 		default:
@@ -165,11 +167,17 @@ func (w *World) checkKeys() {
 			continue
 		}
 		for _, other := range t.layout {
-			if other != m && other.values[key] != 0 {
+			if other != m && other.values[key] != 0 && !t.lostAgain(other) {
 				w.fail("stray: key %d is on %v after the move", key, other)
 			}
 		}
 	}
+}
+
+// lostAgain reports whether another run has claimed the etcd that t has added, before
+// that got the topology. The etcd then has any keys, and t never gets a clock.
+func (t *Topology) lostAgain(m *Member) bool {
+	return m == t.added && m.topology == nil && m.claim.run != t.run
 }
 
 // checkRecovery runs once faults have stopped. A process that knows only the

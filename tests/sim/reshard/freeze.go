@@ -10,12 +10,12 @@ var (
 	needsItsVersion  = newRule("surveyVersion", "a freezer needs its version complete on all members, unless it gives one up")
 	endsAnyClock     = newRule("endAny", "a freezer ends the clock, and any rebuild, before it raises a member")
 	hasOneFreezer    = newRule("oneFreezer", "a freezer ends only the clock that it has read")
-	skipsAFreeze     = newRule("ownFreeze", "a freezer that finds no clock skips the freeze that a mover of 0.4 would use")
 	swapsEpoch       = newRule("swapEpoch", "a freezer raises a member only from the epoch that it has read")
 	comparesTopology = newRule("sameTopology", "a freezer raises a member only with the topology that it has read")
 	appliesDecided   = newRule("drain", "a freezer applies all decisions")
 	freesLocks       = newRule("unlock", "a freezer frees the locks of undecided transactions")
 	guardsUnlock     = newRule("unlockEpoch", "a freezer frees locks only in the epoch of its freeze")
+	confirmsFreeze   = newRule("confirm", "a freezer commits only if all members are still in its freeze after the drain")
 	guardsCommit     = newRule("commitEpoch", "a topology commits only while the home member is in the epoch of the freeze")
 )
 
@@ -85,9 +85,8 @@ func (p *Process) epochAfter(c Coordinator, highest int) int {
 	if c.epoch != 0 && c.epoch >= highest {
 		return freezeEpoch(c.epoch)
 	}
-	if highest = max(highest, c.claim); !isFreeze(highest) && !p.enabled(skipsAFreeze) {
-		return freezeEpoch(highest)
-	}
+	// The freezer that has ended the clock may be using the next epoch.
+	highest = max(highest, c.claim)
 	if highest++; isFreeze(highest) {
 		highest++
 	}
@@ -127,6 +126,7 @@ func (p *Process) raise(c Change, m *Member, was Member, epoch int) {
 		}
 		m.epoch = epoch
 		if c.intent != nil && m != c.intent.next {
+			p.checkBar(c)
 			m.barred = t
 		}
 		return true
@@ -147,6 +147,11 @@ func (p *Process) finishFreeze(c Change, at *Coordinator, epoch int) {
 	}
 	if c.frozen != nil {
 		c.frozen(epoch)
+	}
+	if c.intent == nil && p.enabled(confirmsFreeze) { // A cut commits on its only survivor.
+		for _, m := range p.members() {
+			require(p.read(m, "confirm").epoch == epoch)
+		}
 	}
 	next := c.next(epoch, start)
 	next.coordinator = at
@@ -184,34 +189,7 @@ func advance(from *Topology, stage Stage, layout, other Layout) func(epoch, star
 // change commits the next version of a move.
 func (p *Process) change(stage Stage, layout, other Layout, frozen func(epoch int)) {
 	p.sync()
-	c := Change{inUse: true, frozen: frozen, next: advance(p.topology, stage, layout, other)}
-	if p.former {
-		p.freezeAsFormer(c)
-	} else {
-		p.freeze(c)
-	}
-}
-
-// freezeAsFormer is the freeze of a mover of release 0.4. It reads no topology, and
-// takes a member that is in the epoch of its freeze for one that it has raised.
-func (p *Process) freezeAsFormer(c Change) {
-	ended, epoch := p.epoch, freezeEpoch(p.epoch)
-	p.try(coordinator, "end clock", func() bool {
-		if p.coord.epoch != ended {
-			return false
-		}
-		*p.coord = Coordinator{note: true}
-		return true
-	})
-	for _, m := range p.members() {
-		p.try(m, "freeze", func() bool {
-			if m.epoch == ended {
-				m.epoch = epoch
-			}
-			return m.epoch == epoch
-		})
-	}
-	p.finishFreeze(c, p.topology.coordinator, epoch)
+	p.freeze(Change{inUse: true, frozen: frozen, next: advance(p.topology, stage, layout, other)})
 }
 
 // drain finishes all transactions while the members are frozen.

@@ -54,10 +54,8 @@ var violations = map[string]string{
 	"firstFence":   "revision",
 	"lastCopy":     "data",
 	"noDowngrade":  "layout",
-	"oneFreezer":   "layout",
 	"raiseJoining": "epoch",
 	"sequence":     "data",
-	"topBit":       "layout",
 	"unlockEpoch":  "data",
 }
 
@@ -68,7 +66,6 @@ var violationsWithLosses = map[string]string{
 	"endAny":     "liveness",
 	"run":        "data",
 	"swapEpoch":  "layout",
-	"voidIntent": "void",
 }
 
 // violationsWithSuccessions is like violations, for runs that also replace the
@@ -88,7 +85,7 @@ func TestRulesAreNeeded(t *testing.T) {
 
 func testRules(t *testing.T, violations map[string]string, s Settings) {
 	for name, want := range violations {
-		if !tier.AtNight() && (rules[name] == guardsEpoch || rules[name] == voidsIntent) {
+		if !tier.AtNight() && rules[name] == guardsEpoch {
 			continue // it needs thousands of seeds
 		}
 		t.Run(name, func(t *testing.T) {
@@ -105,12 +102,9 @@ func testRules(t *testing.T, violations map[string]string, s Settings) {
 	}
 }
 
-// The exception is markClock: it makes a released process stop early, but the
-// members would reject its requests anyway.
 func TestEveryRuleIsTested(t *testing.T) {
 	for name, r := range rules {
-		if _, scripted := races[r]; violations[name]+violationsWithLosses[name]+violationsWithSuccessions[name] == "" &&
-			!scripted && r != marksClock {
+		if _, scripted := races[r]; violations[name]+violationsWithLosses[name]+violationsWithSuccessions[name] == "" && !scripted {
 			t.Errorf("no test disables the rule %s", name)
 		}
 	}

@@ -6,9 +6,7 @@ import "iter"
 // the scheduler before each request.
 type Process struct {
 	*World
-	name     string
-	released bool // it runs a release that cannot follow a change of the layout
-	former   bool // it runs release 0.4, whose movers have a freeze of their own
+	name string
 
 	// unguarded is set for a command whose connections do not know the witnesses.
 	// rollbacksSeen is how many there had been when its attempt began.

@@ -11,29 +11,6 @@ var races = map[*Rule]struct {
 	violation string
 	play      func(s script)
 }{
-	// A released process adopts the claim that follows a freeze, and raises the
-	// member that the freezer has not reached.
-	marksClaim: {"malformed", func(s script) {
-		freezer := s.spawn("freezer", s.begin)
-		s.runTo(freezer, "freeze")
-		released := s.spawn("released", (*Process).sync)
-		released.released = true
-		s.runTo(released, "claim")
-		freezer.proceed()
-		s.runTo(s.spawn("rebuilder", (*Process).sync), "raise epoch")
-		released.runToEnd()
-	}},
-
-	// A mover of 0.4 has deleted the clock, and takes another freezer's epoch for its own.
-	skipsAFreeze: {"layout", func(s script) {
-		former := s.spawn("former", s.begin)
-		former.former = true
-		s.runTo(former, "freeze")
-		successor := s.spawn("successor", (*Process).succeed)
-		s.runTo(successor, "commit")
-		former.runToEnd()
-	}},
-
 	// A writer dies with its locks, and its primary leaves. The first layout lacks that too.
 	freesLocks: {"liveness", func(s script) {
 		s.do(s.begin)
@@ -131,6 +108,70 @@ var races = map[*Rule]struct {
 			s.fail("liveness: no writes after the command has died")
 		}
 	}},
+
+	// The same, and a mover that has slept since before the freeze erases the intent.
+	hasOneFreezer: {"liveness", func(s script) {
+		mover := s.spawn("mover", s.begin)
+		s.runTo(mover, "end clock")
+		s.dieAt(s.replacer(0), "commit")
+		mover.runToEnd()
+		s.do((*Process).sync)
+		if s.do(putAllKeys); s.writes == 0 {
+			s.fail("liveness: no writes after the command has died")
+		}
+	}},
+
+	// The command dies before it freezes a member, and the lost one returns. One process
+	// fails to carry out the intent and creates a clock, before another looks for an intent.
+	voidsIntent: {"void", func(s script) {
+		s.dieAt(s.replacer(0), "freeze")
+		s.victim.down = false
+		late, rebuilder := s.spawn("late", (*Process).sync), s.spawn("rebuilder", (*Process).sync)
+		s.runTo(late, "read intent")
+		s.runTo(rebuilder, "survey")
+		rebuilder.lose()
+		rebuilder.runToEnd()
+		late.runToEnd()
+	}},
+
+	// A replacer drops a decision while a mover sleeps in its freeze, and dies. The lost
+	// home returns, and the mover takes the lock there for one without a decision.
+	confirmsFreeze: {"torn", func(s script) {
+		s.do(putAllKeys)
+		s.dieAt(s.spawn("writer", deleteAll), "abort")
+		mover := s.spawn("mover", s.begin)
+		s.runTo(mover, "read decisions")
+		s.dieAt(s.replacer(0), "commit")
+		*s.current.coordinator, s.victim.down = Coordinator{}, false
+		mover.runToEnd()
+		s.do((*Process).sync)
+	}},
+}
+
+// A process finds an intent on a coordinator that is being replaced, and acts on it when
+// the lost member has returned and served under the new one.
+func TestAnIntentOnAReplacedCoordinatorGivesUpNoMember(t *testing.T) {
+	for seed := range uint64(16) {
+		s := script{newWorld(seed, Settings{}), t}
+		s.quiet = true
+		s.dieAt(s.replacer(0), "freeze")
+		finisher := s.spawn("finisher", (*Process).sync)
+		s.runTo(finisher, "end clock")
+		s.victim.down = false
+		successor := s.spawn("successor", (*Process).succeed)
+		s.runTo(successor, "end old clock")
+		unreached := *s.original.coordinator
+		successor.runToEnd()
+		*s.original.coordinator = unreached
+		s.do(putAllKeys)
+		finisher.runToEnd()
+		if s.violation != "" || s.writes != keys || s.cuts != 0 || s.executed["end clock"] != 3 {
+			t.Errorf("seed %d: violation %q, %+v, requests %v", seed, s.violation, s.Counts, s.executed)
+		}
+		if survivor := s.current.layout[1]; survivor.barred != nil {
+			t.Errorf("seed %d: %v has given up the member that has returned", seed, survivor)
+		}
+	}
 }
 
 // Each race must be harmless with its rule, and break an invariant without it.

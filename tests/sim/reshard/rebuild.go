@@ -8,19 +8,7 @@ var (
 	dropsLowClaim    = newRule("dropClaim", "a rebuild removes a claim that the first freeze has overtaken")
 	fencesFirst      = newRule("firstFence", "a rebuild raises the fences to the first revision of the period")
 	neverDowngrades  = newRule("noDowngrade", "a member's topology record is replaced only by a later version")
-
-	setsTopBit = newRule("topBit", "a released process cannot parse a member's epoch from the first freeze on")
-	marksClock = newRule("markClock", "a released process cannot parse the coordinator's record of such an epoch")
-	marksClaim = newRule("markClaim", "a released process cannot parse the claim of such an epoch")
 )
-
-// parse abandons the attempt if the process is a released one, and the rule
-// hides the epoch from it.
-func (p *Process) parse(epoch int, hiddenBy *Rule) { require(!p.malformed(epoch, hiddenBy)) }
-
-func (p *Process) malformed(epoch int, hiddenBy *Rule) bool {
-	return p.released && epoch > reshardedEpochs && p.enabled(hiddenBy)
-}
 
 // sync adopts the coordinator's epoch, after a rebuild if there is no clock.
 func (p *Process) sync() {
@@ -30,7 +18,6 @@ func (p *Process) sync() {
 	if c.epoch == 0 {
 		c = p.rebuild()
 	}
-	p.parse(c.epoch, marksClock)
 	if p.enabled(epochNamesLayout) {
 		p.follow(c.topology)
 	}
@@ -40,7 +27,7 @@ func (p *Process) sync() {
 // follow abandons the attempt if t is later than the process's topology, and
 // moves the process to t.
 func (p *Process) follow(t *Topology) {
-	if !p.released && t != nil && t.version > p.topology.version {
+	if t != nil && t.version > p.topology.version {
 		p.topology = t
 		panic(abandoned{})
 	}
@@ -70,10 +57,9 @@ func (p *Process) rebuild() (c Coordinator) {
 	epoch := p.claim(incarnation)
 	for _, m := range p.members() {
 		p.try(m, "raise epoch", func() bool {
-			if m.epoch > epoch || p.malformed(m.epoch, setsTopBit) {
+			if m.epoch > epoch {
 				return false
 			}
-			p.checkRaise(m, epoch)
 			m.epoch = epoch
 			return true
 		})
@@ -98,9 +84,6 @@ func (p *Process) rebuild() (c Coordinator) {
 
 // awaitThaw waits for the freezer's note to go, and removes it after a while.
 func (p *Process) awaitThaw() {
-	if p.released {
-		return
-	}
 	for polls, note := 0, true; note; polls++ {
 		p.call(coordinator, "read note", func() {
 			p.coord.note = p.coord.note && polls < p.maxPolls
@@ -112,9 +95,6 @@ func (p *Process) awaitThaw() {
 // prepare follows a later topology if a member has one. Otherwise it completes
 // the process's version on all members.
 func (p *Process) prepare() {
-	if p.released {
-		return
-	}
 	t := p.topology
 	var incomplete []*Member
 	for _, m := range p.members() {
@@ -147,10 +127,9 @@ func (p *Process) claim(incarnation int) (epoch int) {
 	highest := 0
 	for _, m := range p.members() {
 		highest = max(highest, p.read(m, "read epoch").epoch)
-		p.parse(highest, setsTopBit)
 	}
 	next := highest + 1
-	if isFreeze(next) && !p.released && p.enabled(skipsFreezes) {
+	if isFreeze(next) && p.enabled(skipsFreezes) {
 		next++
 	}
 	p.try(coordinator, "claim", func() bool {
@@ -160,7 +139,6 @@ func (p *Process) claim(incarnation int) (epoch int) {
 		epoch = p.coord.claim
 		return p.coord.incarnation == incarnation
 	})
-	p.parse(epoch, marksClaim)
 	if epoch < highest && p.enabled(dropsLowClaim) {
 		p.call(coordinator, "drop claim", func() {
 			if p.coord.incarnation == incarnation && p.coord.epoch == 0 {

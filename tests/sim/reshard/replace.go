@@ -108,7 +108,7 @@ func survivorOf(t *Topology, lost *Member) *Member {
 
 // finishReplacement carries out an intent that the coordinator still has.
 func (p *Process) finishReplacement() {
-	if !p.losses || p.released || !p.enabled(finishesIntent) {
+	if !p.losses || !p.enabled(finishesIntent) {
 		return
 	}
 	var found *Intent
@@ -139,9 +139,6 @@ func (p *Process) recordIntent(c Change) *Intent {
 	mine := *c.intent
 	if !c.finishing {
 		mine.clocks = len(p.clocks)
-	}
-	if mine.clocks != len(p.clocks) {
-		p.fail("void: a process replaces %v, which has served since the intent", mine.lost)
 	}
 	return &mine
 }

@@ -28,7 +28,7 @@ func (p *Process) succeed() {
 // checkEpoch makes a process leave a clock that a freezer could not end. A later version
 // has another coordinator, and without one the clock is rebuilt.
 func (p *Process) checkEpoch() {
-	if !p.successions || p.released || !p.enabled(checksEpoch) {
+	if !p.successions || !p.enabled(checksEpoch) {
 		return
 	}
 	shown := p.read(p.members()[0], "read epoch").epoch

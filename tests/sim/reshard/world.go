@@ -22,11 +22,8 @@ func (s *Settings) enabled(r *Rule) bool { return !slices.Contains(s.disabled, r
 // World is one run: the stores, the network and the scheduler.
 //
 // Two keys move between members that join and leave, the home member included. Two
-// movers begin, switch, abort and finish moves; in half of the runs, one has the
-// freeze of release 0.4. Three processes put keys, delete the range of both by
-// two-phase commit, close revisions, resolve locks and rebuild the clock. One of them
-// is a released process, which keeps the first layout and adopts any epoch that it
-// can parse.
+// movers begin, switch, abort and finish moves. Three processes put keys, delete the
+// range of both by two-phase commit, close revisions, resolve locks and rebuild the clock.
 type World struct {
 	Settings
 	History
@@ -106,7 +103,7 @@ func (w *World) newMember() *Member {
 // startProcesses starts two movers, three other processes, and two replacers of each
 // kind that the settings ask for. They repeat their work until faults stop.
 func (w *World) startProcesses() {
-	names := []string{"mover", "mover0.4", "p1", "p2", "released"}
+	names := []string{"mover1", "mover2", "p1", "p2", "p3"}
 	if w.losses {
 		names = append(names, "replacer1", "replacer2")
 	}
@@ -115,7 +112,6 @@ func (w *World) startProcesses() {
 	}
 	for _, name := range names {
 		p := w.newProcess(name, w.original)
-		p.released, p.former = name == "released", name == "mover0.4" && w.chance(0.5)
 		work := p.serve
 		switch {
 		case strings.HasPrefix(name, "mover"):

@@ -45,16 +45,13 @@ func (p *Process) allocate(k int) Stamp {
 	return s
 }
 
-// admits is the epoch guard of every write. With the top bit, a member's epoch
-// compares above any that a released process sends.
-func (p *Process) admits(m *Member, epoch int) bool {
-	return m.epoch <= epoch && !p.malformed(m.epoch, setsTopBit)
-}
+// admits is the epoch guard of every write.
+func (m *Member) admits(epoch int) bool { return m.epoch <= epoch }
 
 func (p *Process) put(key int) {
 	s, m := p.allocate(1), p.topology.layout[key]
 	p.call(m, "put", func() {
-		if p.admits(m, s.epoch) && m.lock == nil && s.n > max(m.fence, m.highest) {
+		if m.admits(s.epoch) && m.lock == nil && s.n > max(m.fence, m.highest) {
 			if p.checkCommit(m, s) {
 				p.expected[key] = s.n
 			}
@@ -70,7 +67,7 @@ func (p *Process) closeRevision() {
 	s := p.allocate(0)
 	for _, m := range p.members() {
 		p.try(m, "fence", func() bool {
-			if !p.admits(m, s.epoch) {
+			if !m.admits(s.epoch) {
 				return false
 			}
 			m.fence = max(m.fence, s.n)
@@ -86,7 +83,7 @@ func (p *Process) deleteRange() {
 	for _, m := range t.members {
 		var locked bool
 		p.call(m, "lock", func() {
-			if locked = p.admits(m, epoch) && m.lock == nil; locked {
+			if locked = m.admits(epoch) && m.lock == nil; locked {
 				m.lock = t
 			}
 		})
@@ -97,7 +94,7 @@ func (p *Process) deleteRange() {
 	}
 	s, primary := p.allocate(1), t.members[0]
 	p.call(primary, "decide", func() {
-		if p.admits(primary, epoch) && primary.lock == t && s.n > primary.fence {
+		if primary.admits(epoch) && primary.lock == t && s.n > primary.fence {
 			if p.checkCommit(primary, s) {
 				p.expected = [keys]int{}
 			}
