@@ -181,7 +181,7 @@ func (f *follower) load(ctx context.Context, start int64) error {
 			return diskErr
 		})
 		if diskErr != nil {
-			return nil // a retry would not help
+			return nil //nolint:nilerr // a retry would not help, and the caller returns diskErr
 		}
 		return err
 	})
