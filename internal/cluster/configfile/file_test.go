@@ -13,6 +13,7 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
 const clusters = `coordinator: {endpoints: ['http://127.0.0.1:1']}
@@ -160,7 +161,7 @@ func TestPaths(t *testing.T) {
 // With --config <(…), the file is in /dev/fd.
 func TestPathsInAPipeStartAtTheWorkingDirectory(t *testing.T) {
 	if runtime.GOOS == "windows" {
-		t.Skip("a pipe has no path")
+		tier.NotApplicable(t, "a pipe has no path")
 	}
 	reader, writer, err := os.Pipe()
 	require.NoError(t, err)
