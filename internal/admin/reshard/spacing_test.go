@@ -66,6 +66,9 @@ func TestHealthyMovesLogNoWarning(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t, layout("ash", "birch"))
+		for _, name := range []string{"ash", "birch", "cedar", "dogwood"} {
+			f.etcd(name).Quota.Store(2 << 30) // A healthy etcd reports its quota.
+		}
 		core, warnings := observer.New(zap.WarnLevel)
 		var stops []func() time.Duration
 		for range 3 {
