@@ -24,7 +24,7 @@ func TestMinimumTxnOps(t *testing.T) {
 	const ops, keys = 20, 100
 	cluster := metaetcdtest.New(t, 2, metaetcdtest.WithUnsafeNoFsync(), metaetcdtest.WithSharding(metaetcd.Sharding{Segments: 1, Slots: 64}),
 		metaetcdtest.WithEtcdConfig(func(cfg *embed.Config) {
-			if cfg.Name != "coordinator" {
+			if cfg.Name != "coordinator-0" {
 				cfg.MaxTxnOps = ops
 			}
 		}))
