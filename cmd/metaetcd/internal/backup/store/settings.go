@@ -53,6 +53,8 @@ func readProfileFile(named, defaultPath string) (profileFile, error) {
 }
 
 // readSettings sends no request.
+//
+//nolint:contextcheck,nolintlint // the SDK only reads files here; this hides it from its callers' checks
 func readSettings() (_ *settings, err error) {
 	s := &settings{}
 	if s.env, err = config.NewEnvConfig(); err != nil {
