@@ -54,5 +54,8 @@ func runCharts(ctx context.Context, o *options) error {
 			return err
 		}
 	}
-	return errors.Join(rates.Save(filepath.Join(o.charts, "puts.svg")), latencies.Save(filepath.Join(o.charts, "latency.svg")))
+	return errors.Join(
+		chart.Save(filepath.Join(o.charts, "puts.svg"), rates),
+		chart.Save(filepath.Join(o.charts, "latency.svg"), latencies),
+	)
 }

@@ -119,9 +119,30 @@ func printWarning(results []*result) {
 	}
 }
 
-// draw draws each series' ratios over the number of members.
+// draw draws each series' ratios over the number of members. The series that limit the
+// disks are in one panel, and those that limit the CPUs in another.
 func draw(curves []curve, file string) error {
-	c := &chart.Chart{Title: "Requests per second, by what limits each etcd", X: "members", Y: "× one etcd", LogY: true}
+	var disks, cpus []curve
+	for _, c := range curves {
+		if c.limitsCPUs {
+			cpus = append(cpus, c)
+		} else {
+			disks = append(disks, c)
+		}
+	}
+	var panels []*chart.Chart
+	if len(disks) > 0 {
+		panels = append(panels, panel("Throughput when disks are the limit", disks))
+	}
+	if len(cpus) > 0 {
+		panels = append(panels, panel("Throughput when CPUs are the limit", cpus))
+	}
+	return chart.Save(file, panels...)
+}
+
+// panel returns a chart of the curves, beside the line of linear scaling.
+func panel(title string, curves []curve) *chart.Chart {
+	c := &chart.Chart{Title: title, X: "members", Y: "× one etcd", LogY: true}
 	var sizes []int
 	for _, curve := range curves {
 		for _, p := range curve.points {
@@ -130,12 +151,12 @@ func draw(curves []curve, file string) error {
 	}
 	slices.Sort(sizes)
 	for _, n := range slices.Compact(sizes) {
-		c.Add("N × one etcd", float64(n), float64(n))
+		c.Add("linear", float64(n), float64(n))
 	}
 	for _, curve := range curves {
 		for _, p := range curve.points {
 			c.Add(curve.name, float64(p.members), p.ratio)
 		}
 	}
-	return c.Save(file)
+	return c
 }

@@ -20,8 +20,9 @@ import (
 
 // curve is the result of a series.
 type curve struct {
-	name   string
-	points []point
+	name       string
+	limitsCPUs bool // otherwise the series limits the disks
+	points     []point
 }
 
 type point struct {
@@ -58,7 +59,7 @@ func (o *options) measure(ctx context.Context) (curve, error) {
 		last = first
 	}
 	plain := (first.rate() + last.rate()) / 2
-	c := curve{name: o.name}
+	c := curve{name: o.name, limitsCPUs: o.cores > 0}
 	for _, r := range results[1 : 1+len(o.members)] {
 		reads := max(r.total.readsOver(first.total), r.total.readsOver(last.total))
 		c.points = append(c.points, point{r.members, r.rate() / plain, reads})

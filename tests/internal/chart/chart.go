@@ -2,15 +2,19 @@
 package chart
 
 import (
+	"bytes"
+	"cmp"
 	"fmt"
 	"image/color"
 	"math"
+	"os"
 	"slices"
 
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/plotter"
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
+	"gonum.org/v1/plot/vg/vgsvg"
 )
 
 // Chart is a line chart with a logarithmic x axis that has a tick at each
@@ -40,8 +44,10 @@ func (c *Chart) Add(line string, x, y float64) {
 	c.Lines[i].Points = append(c.Lines[i].Points, Point{x, y})
 }
 
-const width, height = 16 * vg.Centimeter, 9 * vg.Centimeter
+// The size of one chart.
+const width, height = 15 * vg.Centimeter, 10 * vg.Centimeter
 
+// colours has one colour for each line of a chart. The first line is the baseline, and is gray.
 var colours = []color.Color{
 	color.RGBA{R: 0x6b, G: 0x72, B: 0x80, A: 0xff},
 	color.RGBA{R: 0x1d, G: 0x6f, B: 0xd8, A: 0xff},
@@ -51,34 +57,113 @@ var colours = []color.Color{
 	color.RGBA{R: 0xc6, G: 0x28, B: 0x39, A: 0xff},
 }
 
-// Save writes the chart to a file, whose name must end in .svg.
-func (c *Chart) Save(file string) error {
+// Save writes the charts side by side to an SVG file.
+func Save(file string, charts ...*Chart) error {
+	canvas := vgsvg.New(width*vg.Length(len(charts)), height)
+	page := draw.New(canvas)
+	page.SetColor(color.White)
+	page.Fill(page.Path())
+	const margin = 3 * vg.Millimeter
+	tiles := draw.Tiles{Rows: 1, Cols: len(charts), PadX: 2 * margin, PadLeft: margin, PadRight: margin, PadTop: margin, PadBottom: margin}
+	for i, c := range charts {
+		p, err := c.plot()
+		if err != nil {
+			return fmt.Errorf("%s: %w", c.Title, err)
+		}
+		p.Draw(tiles.At(page, i, 0))
+	}
+	var svg bytes.Buffer
+	if _, err := canvas.WriteTo(&svg); err != nil {
+		return err
+	}
+	return os.WriteFile(file, svg.Bytes(), 0o600)
+}
+
+func (c *Chart) plot() (*plot.Plot, error) {
+	if len(c.Lines) > len(colours) {
+		return nil, fmt.Errorf("%d lines would share %d colours", len(c.Lines), len(colours))
+	}
 	p := plot.New()
-	p.Title.Text, p.X.Label.Text, p.Y.Label.Text = c.Title, c.X, c.Y
-	p.Title.Padding, p.BackgroundColor = 3*vg.Millimeter, color.White
-	p.X.Scale, p.X.Tick.Marker = plot.LogScale{}, counts(c.Lines)
+	p.Title.Text = c.Title
+	p.Title.Padding = 3 * vg.Millimeter
+	p.X.Label.Text, p.Y.Label.Text = c.X, c.Y
+	p.X.Scale = plot.LogScale{}
+	p.X.Tick.Marker = counts(c.Lines)
 	if c.LogY {
-		p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, doublings{}
+		p.Y.Scale = plot.LogScale{}
+		p.Y.Tick.Marker = doublings{}
 	} else {
 		p.Y.Min = 0
 	}
-	p.Legend.Top, p.Legend.Left, p.Legend.Padding = true, true, vg.Millimeter
-	p.Add(plotter.NewGrid())
+	grid := plotter.NewGrid()
+	grid.Vertical.Color = color.Gray{Y: 0xd0}
+	grid.Horizontal.Color = grid.Vertical.Color
+	p.Add(grid)
+	var names labels
 	for i, l := range c.Lines {
 		xys := make(plotter.XYs, len(l.Points))
 		for j, pt := range l.Points {
-			xys[j].X, xys[j].Y = pt.X, pt.Y
+			xys[j] = plotter.XY(pt)
 		}
 		line, points, err := plotter.NewLinePoints(xys)
 		if err != nil {
-			return fmt.Errorf("%s: %w", l.Name, err)
+			return nil, fmt.Errorf("%s: %w", l.Name, err)
 		}
-		line.Color, line.Width = colours[i%len(colours)], vg.Points(1.5)
-		points.Color, points.Shape, points.Radius = line.Color, draw.CircleGlyph{}, vg.Points(2)
+		line.LineStyle = draw.LineStyle{Color: colours[i], Width: vg.Points(1.5)}
+		points.GlyphStyle = draw.GlyphStyle{Color: colours[i], Shape: draw.CircleGlyph{}, Radius: vg.Points(2)}
 		p.Add(line, points)
-		p.Legend.Add(l.Name, line, points)
+
+		style := p.Legend.TextStyle
+		style.Color = colours[i]
+		style.YAlign = draw.YTop
+		names = append(names, label{text: l.Name, at: l.Points[len(l.Points)-1], style: style})
 	}
-	return p.Save(width, height, file)
+	p.Add(names)
+	return p, nil
+}
+
+// label names a line. It hangs below and to the right of the line's last point, where a
+// rising line leaves room.
+type label struct {
+	text  string
+	at    Point
+	style draw.TextStyle
+}
+
+// labelGap is the horizontal distance between a point and its label.
+const labelGap = 2 * vg.Millimeter
+
+// labels draws the names of all lines, in place of a legend that could cover the data.
+type labels []label
+
+// Plot implements plot.Plotter. It moves a label down if it would overlap a higher label.
+func (ls labels) Plot(c draw.Canvas, p *plot.Plot) {
+	toX, toY := p.Transforms(&c)
+	highestFirst := slices.SortedStableFunc(slices.Values(ls), func(a, b label) int { return cmp.Compare(b.at.Y, a.at.Y) })
+	var drawn []vg.Rectangle
+	for _, l := range highestFirst {
+		corner := vg.Point{X: toX(l.at.X) + labelGap, Y: toY(l.at.Y)}
+		box := l.style.Rectangle(l.text)
+		for _, other := range drawn {
+			sameColumn := corner.X < other.Max.X && other.Min.X < corner.X+box.Size().X
+			if sameColumn {
+				corner.Y = min(corner.Y, other.Min.Y)
+			}
+		}
+		c.FillText(l.style, corner, l.text)
+		drawn = append(drawn, box.Add(corner))
+	}
+}
+
+// GlyphBoxes implements plot.GlyphBoxer, so that the plot leaves room for the labels.
+func (ls labels) GlyphBoxes(p *plot.Plot) []plot.GlyphBox {
+	boxes := make([]plot.GlyphBox, len(ls))
+	for i, l := range ls {
+		box := l.style.Rectangle(l.text).Add(vg.Point{X: labelGap})
+		box.Max.X *= 1.35 // A viewer that lacks the font substitutes a wider one.
+		boxes[i] = plot.GlyphBox{X: p.X.Norm(l.at.X), Y: p.Y.Norm(l.at.Y), Rectangle: box}
+	}
+	return boxes
 }
 
 // counts returns a tick for each measured x value.

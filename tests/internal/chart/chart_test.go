@@ -1,6 +1,7 @@
 package chart_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -18,11 +19,20 @@ func TestSave(t *testing.T) {
 			{"plain etcd", []chart.Point{{1, 1700}, {16, 8000}, {128, 16000}}}, {"meta cluster", []chart.Point{{1, 1200}, {16, 7000}, {256, 30000}}},
 		}}
 		file := filepath.Join(t.TempDir(), "puts.svg")
-		require.NoError(t, c.Save(file))
+		require.NoError(t, chart.Save(file, &c))
 		svg, err := os.ReadFile(file)
 		require.NoError(t, err)
 		for _, text := range []string{"<svg", "Puts", "writers", "per second", "plain etcd", "meta cluster", ">256<"} {
 			require.Contains(t, string(svg), text)
 		}
 	}
+}
+
+func TestLinesNeverShareAColour(t *testing.T) {
+	tier.Set(t, tier.CI)
+	var c chart.Chart
+	for i := range 7 {
+		c.Add(fmt.Sprint("line ", i), 1, 1)
+	}
+	require.ErrorContains(t, chart.Save(filepath.Join(t.TempDir(), "lines.svg"), &c), "7 lines would share 6 colours")
 }
