@@ -50,8 +50,7 @@ type Sharding struct {
 	//
 	// A key that equals a hashed prefix without its last Separator is stored with that
 	// prefix. For example, if Segments is 3, "/pods/default" is on the same member as
-	// "/pods/default/web". Meta clusters that an early release created with topology
-	// format 2 place such a key separately.
+	// "/pods/default/web".
 	//
 	// The default for Segments is 0, which hashes the whole key.
 	Segments int
