@@ -56,7 +56,7 @@ groups:
             the keys. After foreign_write or bad_records, run `metaetcd repair`. After gone_back or
             empty, check the address, and run `metaetcd member replace {{ $labels.member }}` with
             --empty, --from BACKUP or --as-is.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md#a-member-is-damaged
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md
       - alert: MetaetcdCanaryRefused
         expr: metaetcd_canary_refusals_total > 0
         labels:
@@ -81,7 +81,7 @@ groups:
           description: >-
             No process can reach the member. Requests for its keys wait, as do lists and watches
             that span it. Check that its servers run and have a leader.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md
       - alert: MetaetcdMemberUnreachable
         expr: metaetcd_member_up == 0 and on (job, member) max by (job, member) (metaetcd_member_up) == 1
         for: 1m
@@ -118,7 +118,7 @@ groups:
           description: >-
             The server is down, is cut off from its peers, or is still a learner; `metaetcd status`
             says which. Requests are served, but the next failure may stop the cluster.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md#lost-host
       - alert: MetaetcdCertificateExpires
         # The backup's host has files of its own, so only those count there.
         expr: >-
@@ -132,7 +132,7 @@ groups:
           description: >-
             From then on, every new connection that needs it fails. Renew it, or the CA that
             has signed it.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-ended.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-expired.md
       - alert: MetaetcdClockRebuilt
         expr: increase(metaetcd_clock_rebuilds_total[15m]) > 0
         labels:
@@ -332,7 +332,7 @@ groups:
             {{ with printf "min(metaetcd_backup_partial_age_seconds{job=%q})" $labels.job | query -}}
             Their state there is {{ . | first | value | humanizeDuration }} old.{{ end }}
             A restore uses it only if you name that directory.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md#if-it-stays-down
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md#if-a-member-stays-down
       - alert: MetaetcdBackupFails
         expr: sum by (job, step) (increase(metaetcd_backup_failures_total{step=~"snapshot|retention|leases|users|partial"}[12m])) > 0
         for: 15m
@@ -390,7 +390,7 @@ groups:
           description: >-
             The data belongs to a server that was removed from its cluster, and takes up space. Delete
             the directory aside-TIME once the cluster is healthy.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md#corrupt-data
 
   # `metaetcd serve` exports some of these metrics too, for the whole meta cluster.
   - name: metaetcd-servers
@@ -433,7 +433,7 @@ groups:
           description: >-
             If a majority of its cluster reports this, the cluster is unavailable. Restore its
             other servers, or the network between them.
-          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/two-hosts-lost.md
+          runbook_url: https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/quorum-lost.md
       - alert: MetaetcdServerDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

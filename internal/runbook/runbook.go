@@ -9,17 +9,17 @@ type Page string
 
 // The addresses are spelt out, so that the test of the manual's links finds them.
 const (
-	Index             Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md"
-	AddressesChanged  Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/addresses-changed.md"
-	CertificatesEnded Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-ended.md"
-	CoordinatorLost   Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md"
-	DiskLost          Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/disk-lost.md"
-	ForeignWrite      Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/foreign-write.md"
-	MemberFull        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md"
-	MemberLost        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-lost.md"
-	MemberRolledBack  Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-rolled-back.md"
-	NodeStuck         Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md"
-	ProcessFails      Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md"
+	Index               Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/README.md"
+	AddressesChanged    Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md#changed-addresses"
+	CertificatesExpired Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/certificates-expired.md"
+	CoordinatorLost     Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/coordinator-lost.md"
+	DataAside           Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/host-lost.md#corrupt-data"
+	ForeignWrite        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md#foreign-writes"
+	MemberFull          Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-full.md"
+	MemberLost          Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md"
+	MemberRolledBack    Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/member-damaged.md#rollback"
+	NodeStuck           Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/node-stuck.md"
+	ProcessFails        Page = "https://github.com/metaetcd/metaetcd/blob/main/docs/runbooks/process-fails.md"
 )
 
 // Reclaim names the remedy in a message about a member that may be full.

@@ -106,9 +106,8 @@ func (d *drill) setQuota(bytes string) {
 
 // freeSpace follows the runbook, and checks that nothing is lost.
 func (d *drill) freeSpace() {
-	for _, heading := range []string{"Free space", verification} {
-		d.followSection(runbook(fullPage), heading)
-	}
+	d.followSection(runbook(fullPage), "Free space")
+	d.followSection(runbook(indexPage), verification)
 	d.verify(false)
 }
 

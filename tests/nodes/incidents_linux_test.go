@@ -16,46 +16,61 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-const notice, verification = "How you notice", "Verify"
+// Pages and headings that several incidents share.
+const (
+	indexPage   = "README.md"
+	hostPage    = "host-lost.md"
+	quorumPage  = "quorum-lost.md"
+	damagedPage = "member-damaged.md"
+
+	notice         = "Symptoms"
+	checkBackup    = "Check the backup"
+	loadFromBackup = "Load the member from the backup"
+	verification   = "Verify"
+)
 
 // The load writes through the last host, so the faults of one host strike the second.
 var incidents = []incident{
 	{
-		name: "host-lost", page: "host-lost.md", cause: loseAHost,
-		sections: []string{notice, "Replace the host", verification},
+		name: "host-lost", page: hostPage, cause: loseAHost,
+		sections: []string{"Lost host", "Replace the host", verification},
 	},
 	{
-		name: "two-hosts-lost", page: "two-hosts-lost.md", cause: loseTwoHosts, then: loseTheSurvivor, losesWrites: true,
+		name: "two-hosts-lost", page: quorumPage, cause: loseTwoHosts, then: loseTheSurvivor, losesWrites: true,
 		sections: []string{notice, "Recover from the survivor", "Check the survivor", "Bring the other hosts back", verification},
 	},
 	{
-		name: "wrong-survivor", page: "wrong-survivor.md", cause: forceTheWrongHost,
-		sections: []string{notice, "Bring the data back", verification},
+		name: "wrong-survivor", page: quorumPage, cause: forceTheWrongHost,
+		sections: []string{"If you forced the wrong survivor", "Bring the data back", verification},
 	},
 	{
-		name: "disk-lost", page: "disk-lost.md", cause: loseADisk,
-		sections: []string{notice, "Replace the disk", verification},
+		name: "disk-lost", page: hostPage, cause: loseADisk,
+		sections: []string{"Lost disk", "Replace the disk", verification},
 	},
 	{
-		name: "disk-corrupt", page: "disk-lost.md", cause: corruptADisk,
-		sections: []string{"If the data is corrupt", verification, "Delete the old data"},
+		name: "disk-corrupt", page: hostPage, cause: corruptADisk,
+		sections: []string{"Corrupt data", verification, "Delete the old data"},
 	},
 	{
-		name: "member-lost", page: "member-lost.md", cause: loseAMember, backup: true,
-		sections: []string{notice, "Load it from the backup", verification},
+		name: "member-lost", page: damagedPage, cause: loseAMember, backup: true,
+		sections: []string{"Lost data", checkBackup, loadFromBackup, verification},
 	},
 	{
-		name: "member-stays-down", page: "member-lost.md", cause: loseAllDisksInAnOutage, then: checkTheNewMetaCluster,
+		name: "member-stays-down", page: damagedPage, cause: loseAllDisksInAnOutage, then: checkTheNewMetaCluster,
 		edit: forALongOutage, backup: true, s3: true,
-		sections: []string{"If it stays down", "If all members are lost", verification},
+		sections: []string{"If a member stays down", "If all members are lost", verification},
 	},
 	{
-		name: "member-rolled-back", page: "member-rolled-back.md", cause: rollAMemberBack, backup: true,
-		sections: []string{notice, "Load it from the backup", verification},
+		name: "member-own-snapshot", page: damagedPage, cause: loseAMember, edit: jobsOnAsh, losesWrites: true,
+		sections: []string{"Restore a member's own snapshot", verification},
 	},
 	{
-		name: "member-rolled-back-no-backup", page: "member-rolled-back.md", cause: rollAMemberBack, losesWrites: true,
-		sections: []string{notice, "Accept it as it is", verification},
+		name: "member-rolled-back", page: damagedPage, cause: rollAMemberBack, backup: true,
+		sections: []string{"Rollback", checkBackup, "Empty the member", loadFromBackup, verification},
+	},
+	{
+		name: "member-rolled-back-no-backup", page: damagedPage, cause: rollAMemberBack, losesWrites: true,
+		sections: []string{"Rollback", "Accept the earlier state", verification},
 	},
 	{
 		name: "member-full", page: fullPage, cause: fillAMember, edit: unprotected("birch"),
@@ -78,24 +93,24 @@ var incidents = []incident{
 		sections: []string{notice, "Start a new coordinator", verification},
 	},
 	{
-		name: "certificates-ended", page: "certificates-ended.md", cause: expireTheCertificates,
+		name: "certificates-expired", page: "certificates-expired.md", cause: expireTheCertificates,
 		sections: []string{notice, "Renew the certificates", verification},
 	},
 	{
 		name: "keys-deleted", page: "keys-deleted.md", cause: deleteKeys, backup: true,
-		sections: []string{"Put the keys back", verification},
+		sections: []string{"Put the keys back"},
 	},
 	{
-		name: "one-address-changed", page: "addresses-changed.md", cause: moveOneHost, then: startTheOldHost,
-		sections: []string{notice, "One host has a new address", verification},
+		name: "one-address-changed", page: hostPage, cause: moveOneHost, then: startTheOldHost, verifyOn: "host-4",
+		sections: []string{"Changed addresses", "One host has a new address", verification},
 	},
 	{
-		name: "all-addresses-changed", page: "addresses-changed.md", cause: moveAllHosts,
-		sections: []string{notice, "All hosts have new addresses", verification},
+		name: "all-addresses-changed", page: hostPage, cause: moveAllHosts, verifyOn: "host-4",
+		sections: []string{"Changed addresses", "All hosts have new addresses", verification},
 	},
 	{
-		name: "foreign-write", page: "foreign-write.md", cause: writeToAMember,
-		sections: []string{notice, "Repair the member", verification},
+		name: "foreign-write", page: damagedPage, cause: writeToAMember,
+		sections: []string{"Foreign writes", "Repair the member", verification},
 	},
 	{
 		name: "node-stuck", page: "node-stuck.md", cause: corruptASurvivor,
@@ -103,11 +118,11 @@ var incidents = []incident{
 	},
 	{
 		name: "process-fails", page: "process-fails.md", cause: killAServe,
-		sections: []string{"Find the cause", verification},
+		sections: []string{"Find the cause", "Check the process"},
 	},
 	{
 		name: "backup-behind", page: "backup-behind.md", cause: killTheBackup, then: (*drill).awaitBackup, backup: true,
-		sections: []string{notice, "Make it catch up", verification},
+		sections: []string{notice, "Make it catch up"},
 	},
 }
 
@@ -161,7 +176,7 @@ func loseTheSurvivor(d *drill) {
 func forceTheWrongHost(d *drill) adapter {
 	beforeForce := d.leaveALaggingSurvivor()
 	for _, heading := range []string{notice, "Recover from the survivor", "Bring the other hosts back"} {
-		d.followSection(runbook("two-hosts-lost.md"), heading)
+		d.followSection(runbook(quorumPage), heading)
 	}
 	d.awaitWhole()
 	d.awaitWrites()
@@ -218,6 +233,11 @@ func (d *drill) whileOff(change func(*host)) {
 func loseAMember(d *drill) adapter {
 	d.whileOff(func(h *host) { h.wipe("birch") })
 	return nil
+}
+
+// jobsOnAsh places the jobs on ash, so that they outlive the loss of birch.
+func jobsOnAsh(file string) string {
+	return strings.Replace(file, "{prefix: /jobs/, members: [birch]}", "{prefix: /jobs/, members: [ash]}", 1)
 }
 
 func rollAMemberBack(d *drill) adapter {

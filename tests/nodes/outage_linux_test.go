@@ -41,10 +41,7 @@ func provideRclone(t *testing.T) {
 
 // forALongOutage places the jobs on ash, and keeps only half a minute of history.
 func forALongOutage(file string) string {
-	return strings.NewReplacer(
-		"{prefix: /jobs/, members: [birch]}", "{prefix: /jobs/, members: [ash]}",
-		"auto-compaction-retention: 1h", "auto-compaction-retention: 30s",
-	).Replace(file)
+	return strings.ReplaceAll(jobsOnAsh(file), "auto-compaction-retention: 1h", "auto-compaction-retention: 30s")
 }
 
 func loseAllDisksInAnOutage(d *drill) adapter {

@@ -137,8 +137,8 @@ func TestHostsReturnAfterForce(t *testing.T) {
 				}
 				l, lost, survivor := w.newDrill(nil).load, w.hosts[:2], w.hosts[2]
 				each(lost, (*host).unplug)
-				w.followSection(runbook("two-hosts-lost.md"), notice)
-				w.followSection(runbook("two-hosts-lost.md"), "Recover from the survivor")
+				w.followSection(runbook(quorumPage), notice)
+				w.followSection(runbook(quorumPage), "Recover from the survivor")
 				l.awaitWrites()
 				l.Log("force has lost", len(l.lost()), "writes")
 				coordinator, members := survivor.coordinatorID(), identities(survivor)

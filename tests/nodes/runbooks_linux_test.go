@@ -21,6 +21,8 @@ type incident struct {
 	page string // in docs/runbooks
 	// sections are the headings whose commands the reader runs, in this order.
 	sections []string
+	// verifyOn is the host on which the reader verifies the result. It defaults to host-1.
+	verifyOn string
 
 	edit        func(file string) string // may be nil
 	backup      bool                     // the continuous backup runs
@@ -38,6 +40,23 @@ type incident struct {
 type adapter func(text string) string
 
 func runbook(page string) string { return "runbooks/" + page }
+
+// pageOf returns the page that contains a section. All runbooks share the verification in the index.
+func (in incident) pageOf(heading string) string {
+	if heading == verification {
+		return indexPage
+	}
+	return in.page
+}
+
+// steps returns the steps of a section that contain commands.
+func (in incident) steps(t *testing.T, heading string) []string {
+	text := sectionOf(t, runbook(in.pageOf(heading)), heading)
+	if heading == verification && in.verifyOn != "" {
+		text = strings.ReplaceAll(text, "host-1", in.verifyOn)
+	}
+	return slices.DeleteFunc(stepNumber.Split(text, -1), func(step string) bool { return !consoleBlock.MatchString(step) })
+}
 
 // Each incident happens on three hosts, and its page fixes it.
 func TestRunbooks(t *testing.T) {
@@ -65,14 +84,11 @@ func (in incident) play(w *world) {
 		return
 	}
 	for _, heading := range in.sections {
-		for _, step := range stepNumber.Split(sectionOf(w.T, runbook(in.page), heading), -1) {
-			if !consoleBlock.MatchString(step) {
-				continue
-			}
+		for _, step := range in.steps(w.T, heading) {
 			if adapt != nil {
 				step = adapt(step)
 			}
-			w.follow(runbook(in.page), step)
+			w.follow(runbook(in.pageOf(heading)), step)
 		}
 	}
 	d.verify(in.losesWrites)
@@ -101,16 +117,16 @@ func TestEveryCommandOfTheRunbooksHasAnIncident(t *testing.T) {
 	}
 	for _, in := range incidents {
 		for _, heading := range in.sections {
-			followed = append(followed, in.page+": "+heading)
+			followed = append(followed, in.pageOf(heading)+": "+heading)
 		}
 	}
 	require.ElementsMatch(t, written, slices.Compact(slices.Sorted(slices.Values(followed))))
 }
 
 func TestTheIndexHasEveryRunbookAndDrill(t *testing.T) {
-	index := readPage(t, runbook("README.md"))
+	index := readPage(t, runbook(indexPage))
 	for _, page := range runbookPages(t) {
-		assert.True(t, page == "README.md" || strings.Contains(index, "]("+page), "the index lacks %s", page)
+		assert.True(t, page == indexPage || strings.Contains(index, "]("+page), "the index lacks %s", page)
 	}
 	for _, in := range incidents {
 		assert.True(t, strings.Contains(index, "`"+in.name+"`"), "the index lacks the drill %s", in.name)

@@ -174,7 +174,7 @@ func (s *server) moveAside(has rules.Data) error {
 	if err != nil {
 		return err
 	}
-	s.lg.Warn("moved the data aside; delete it once the cluster is healthy", zap.String("path", to), runbook.DiskLost.Field())
+	s.lg.Warn("moved the data aside; delete it once the cluster is healthy", zap.String("path", to), runbook.DataAside.Field())
 	return nil
 }
 

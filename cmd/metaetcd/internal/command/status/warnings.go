@@ -38,7 +38,7 @@ func warningsOf(servers []survey.Server, files []string, now time.Time) (all []s
 				verb = "has expired"
 			}
 			all = append(all, fmt.Sprintf("%s %s on %s: renew it%s",
-				which, verb, expires.UTC().Format(time.RFC3339), runbook.CertificatesEnded.See()))
+				which, verb, expires.UTC().Format(time.RFC3339), runbook.CertificatesExpired.See()))
 		}
 	}
 	for _, s := range servers {

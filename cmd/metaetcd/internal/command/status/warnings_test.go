@@ -54,7 +54,7 @@ func TestWarnings(t *testing.T) {
 			s[0].Status.DbSize, s[0].Status.DbSizeInUse, s[0].Status.DbSizeQuota = 90, 85, 100
 			return s
 		},
-		"the certificate of http://1 expires on 2030-01-30T00:00:00Z: renew it" + runbook.CertificatesEnded.See(): func(s []survey.Server) []survey.Server {
+		"the certificate of http://1 expires on 2030-01-30T00:00:00Z: renew it" + runbook.CertificatesExpired.See(): func(s []survey.Server) []survey.Server {
 			s[0].Expires = now.AddDate(0, 0, 29)
 			return s
 		},
