@@ -11,11 +11,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
@@ -24,6 +27,12 @@ import (
 type meteredProcess struct {
 	*metaetcd.Client
 	calls, bytes atomic.Int64
+	removals     atomic.Int64 // the calls that try to remove a lease's record
+}
+
+func deletesLeaseRecord(op *pb.RequestOp) bool {
+	records, end := format.LeaseRange()
+	return keyspace.Range{Key: records, End: end}.Contains(op.GetRequestDeleteRange().GetKey())
 }
 
 func (w *world) openMetered() *meteredProcess {
@@ -32,6 +41,9 @@ func (w *world) openMetered() *meteredProcess {
 		ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		p.calls.Add(1)
+		if txn, ok := req.(*pb.TxnRequest); ok && slices.ContainsFunc(txn.Success, deletesLeaseRecord) {
+			p.removals.Add(1)
+		}
 		err := invoke(ctx, method, req, reply, conn, opts...)
 		p.bytes.Add(int64(proto.Size(reply.(proto.Message))))
 		return err
@@ -46,10 +58,12 @@ func (w *world) openMetered() *meteredProcess {
 	return p
 }
 
-// cost returns the least calls and bytes of three operations. Periodic work can only add some.
+const costSamples = 7
+
+// cost returns the least calls and bytes of several operations. Periodic work can only add some.
 func (p *meteredProcess) cost(prepare func() (op func())) (calls, bytes int) {
 	var allCalls, allBytes []int64
-	for range 3 {
+	for range costSamples {
 		op := prepare()
 		time.Sleep(330 * time.Millisecond)
 		p.calls.Store(0)
@@ -101,6 +115,7 @@ func TestCostsOfALeasesKeys(t *testing.T) {
 		})
 		t.Logf("Revoke with 3 keys: %d calls", calls)
 		assert.LessOrEqual(t, calls, 19)
+		assert.EqualValues(t, costSamples*len(w.members), p.removals.Load(), "no removal overtakes the delete of a key")
 	})
 }
 

@@ -142,9 +142,11 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {
 		release(x.primary()) // Its only part committed with the decision.
 	}
+	endApplying := x.runner.beginApplying(d)
 	apply := func() {
 		decided := format.Decided{ID: holder.ID, Stamp: d.Stamp, Parts: d.Parts}
 		applied := x.runner.applyAll(x.callers.In(x.runner.cfg.Stopper.Context()), decided, release) == nil
+		endApplying()
 		if applied && len(d.Parts) > 0 {
 			x.runner.cleaner.add(x.primary(), holder.ID)
 		}

@@ -94,6 +94,9 @@ func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int
 			last = resp.Header.Revision
 		}
 	}
+	// The reap's next step would fail on a member that still has the keys' entries, and the
+	// whole reap would be repeated.
+	w.cfg.Cross.AwaitApplied(ctx, last)
 	return last, nil
 }
 
