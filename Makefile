@@ -155,7 +155,7 @@ sim: ## simulate the protocol (SIM='-n 20000 -x 30 -f xNote' removes a rule)
 
 # tests/bench/README.md describes the benchmarks. Those in tests/bench need no
 # target of their own; bench-NAME and NAME's variable, as in FLEET=-help, work too.
-BENCHMARKS := advice away backup capacity fleet migrate neighbour overload processes reshard resume scale serve tuning
+BENCHMARKS := advice away backup capacity fleet migrate neighbour overload processes requests reshard resume scale serve tuning
 NAMES := $(BENCHMARKS) before kube kubernetes
 # Some systems have NAME in the environment.
 NAMED := $(if $(filter command line,$(origin NAME)),$(NAME))

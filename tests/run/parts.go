@@ -127,7 +127,7 @@ var parts = []part{
 	bench("bench-disks", 38, in{"tests/bench/scale TestFloorsOnRealDisks"}),
 	bench("bench-scale", 26, in{"tests/bench/scale", "tests/bench/tuning", "tests/bench/advice", "tests/bench/neighbour", "tests/internal"}),
 	bench("bench-overload", 10, in{"tests/bench/overload"}),
-	bench("bench-one", 26, in{"tests/bench"}),
+	bench("bench-one", 32, in{"tests/bench"}),
 	{name: "bench-kube", every: week, minutes: 17, tier: tier.Bench, mode: timed, make: "kube-binaries", alone: true},
 }
 
