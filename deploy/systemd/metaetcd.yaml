@@ -13,7 +13,7 @@ cert: /etc/metaetcd/pki/metaetcd/clusters/tls.crt
 key: /etc/metaetcd/pki/metaetcd/clusters/tls.key
 
 # Keep an hour of history. That changes nothing for kube-apiserver, which compacts
-# sooner by itself. See docs/operations/compact.md.
+# sooner by itself. See docs/operations/configure.md.
 auto-compaction-retention: 1h
 
 serve:

@@ -14,7 +14,7 @@ cert: pki/clusters.pem
 key: pki/clusters.pem
 
 # Keep an hour of history. That changes nothing for kube-apiserver, which compacts
-# sooner by itself. See docs/operations/compact.md.
+# sooner by itself. See docs/operations/configure.md.
 auto-compaction-retention: 1h
 
 serve:

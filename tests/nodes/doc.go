@@ -14,5 +14,5 @@
 //     in docs/runbooks. With `-hold DIRECTORY`, it lets a person do that instead.
 //   - TestTutorial, TestReadme and TestThreeHostsByHand follow those texts. The tutorial
 //     needs no Debian host.
-//   - procedures_linux_test.go follows the planned changes of docs/operations/node.md.
+//   - procedures_linux_test.go follows the planned changes of docs/operations/deploy.md.
 package nodes

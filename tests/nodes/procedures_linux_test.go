@@ -11,7 +11,7 @@ import (
 )
 
 // These tests follow the planned changes of this page.
-const nodePage = "operations/node.md"
+const nodePage = deployPage
 
 func (w *world) restartInTurn(hosts ...*host) {
 	p := w.procedure(nodePage, "Restart the nodes")

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// The limits of docs/operations/capacity.md, in MB.
+	// The limits of docs/operations/configure.md, in MB.
 	runMemory    = 512
 	memberGrowth = 500
 
