@@ -73,7 +73,7 @@ func fileSections() []fileSection {
 			{"shards", "list of [shards](#a-shard)", "Stands for ~members~ and ~placement~, in a file of etcd-sharding-proxy"},
 			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
 			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
-			{"etcd-grpc-only", "~true~ or ~false~", "The TLS client ports of those servers [serve no HTTP](../operations/node.md#health). The default is ~true~"},
+			{"etcd-grpc-only", "~true~ or ~false~", "The TLS client ports of those servers [serve no HTTP](../operations/deploy.md#health). The default is ~true~"},
 		}, credentialKeys, settingKeys()),
 	}, {
 		title:  "The coordinator",
@@ -100,7 +100,7 @@ func fileSections() []fileSection {
 		},
 	}, {
 		title:  "A shard",
-		intro:  "These keys go into each item of ~shards~.\nSee [the migration](../operations/other-proxies.md#from-etcd-sharding-proxy).",
+		intro:  "These keys go into each item of ~shards~.\nSee [the migration](../operations/import.md#from-etcd-sharding-proxy).",
 		places: []string{"shards: [{x: 1}]"},
 		keys: []fileKey{
 			{"address", "list of URLs", "The endpoints of the member that holds the range. Required"},
