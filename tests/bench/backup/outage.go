@@ -69,7 +69,11 @@ func (o *options) withOutage(ctx context.Context, name string, measure func(*out
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
 	s := &outage{options: o, name: name, dir: filepath.Join(work, "backup")}
-	if s.cluster, err = o.pinned().Meta(members); err != nil {
+	layout := o.pinned()
+	// etcd keeps up to 15,000 Raft entries in memory, with or without a backup. They would
+	// hide what the run costs a member.
+	layout.EtcdFlags = []string{"--snapshot-count=200", "--snapshot-catchup-entries=100"}
+	if s.cluster, err = layout.Meta(members); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.bringBack(), s.cluster.Stop()) }()
