@@ -3,7 +3,7 @@
 // coordinator (the etcd cluster that allocates revisions). It does so in a freeze, a
 // short pause of all writes. Packages reshard, repair and replace all call [Commit],
 // which needs only clients of those clusters, and no running metaetcd client. See
-// docs/architecture/resharding.md, and its model in tests/sim/reshard.
+// docs/architecture/protocol.md, and its model in tests/sim/reshard.
 //
 // The coordinator's revision counter, the clock, has a generation number called the
 // epoch, and a member accepts writes only from its own epoch. The process that runs a

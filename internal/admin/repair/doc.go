@@ -1,8 +1,8 @@
 // Package repair undoes foreign writes: puts and deletes that were sent directly to a
 // member (an etcd cluster that holds some of the keys), and not through metaetcd. For
-// example, after `etcdctl del /a` on a member, a repair finds the previous value of
-// /a in that member's etcd history and puts it back. `metaetcd repair` calls this
-// package. See docs/architecture/recovery.md.
+// example, after `etcdctl del /a` on a member, a repair finds the previous value of /a
+// in that member's etcd history and puts it back. `metaetcd repair` calls this package.
+// See docs/architecture/protocol.md.
 //
 // [Run] repeats these steps until it finds no more foreign writes (repair.go):
 //
@@ -17,7 +17,9 @@
 //
 // Only step 4 needs a running metaetcd client (an engine). The earlier steps work
 // without an engine, because an engine cannot start while a member's records are
-// missing.
+// missing. A cut requires all clusters, but replacing a lost cluster requires intact
+// records on the others. So while a cluster is lost, the command must run twice: before
+// and after that replacement.
 //
 // # Invariants
 //

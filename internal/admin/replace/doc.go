@@ -4,11 +4,11 @@
 // example, if the disks of member birch are lost, `metaetcd member replace` can load
 // birch's keys from a backup into an empty etcd, which then becomes birch.
 //
-// A replacement needs all other members, called the survivors, and the coordinator,
-// the etcd cluster that allocates revisions. The coordinator's revision counter, the
-// clock, may be missing. The result is a cut: a new version of the topology (the
-// record that lists the members), in which the replaced member's earlier revisions
-// count as compacted. See docs/architecture/recovery.md.
+// A replacement needs all other members, called the survivors, and the coordinator, the
+// etcd cluster that allocates revisions. The coordinator's revision counter, the clock,
+// may be missing. The result is a cut: a new version of the topology (the record that
+// lists the members), in which the replaced member's earlier revisions count as
+// compacted. See docs/architecture/protocol.md.
 //
 // A replacement goes through these steps:
 //
@@ -24,8 +24,10 @@
 //     the targets (cut.go, package freeze).
 //  5. Commit creates the clock of the new version, so that writes can resume.
 //
-// If the command dies after it has stored the intent, any process can call Finish to
-// complete steps 4 and 5.
+// A wiped etcd keeps its address and cluster ID, so processes recognize the new member
+// by the name of the run. The clock cannot be rebuilt without the lost member, which is
+// why the intent is needed. If the command dies after it has stored the intent, any
+// process can call Finish to complete steps 4 and 5.
 //
 // [Coordinator] replaces the coordinator instead of a member (succession.go). With
 // Config.NewCoordinator, one cut replaces both members and the coordinator

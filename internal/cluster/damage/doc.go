@@ -26,6 +26,14 @@
 //     is stored in the witness, because a compaction would erase the evidence. Only
 //     repairing or replacing the member clears it.
 //
+// Processes update a witness on the coordinator every second, and copy it to up to
+// eight members every two seconds. If no witness of some member is left when the
+// revision counter must be rebuilt, the process cannot rule out a rollback. It logs
+// that, and starts the counter a billion revisions higher. Automatic compaction that
+// keeps a number of revisions then discards all earlier history. This normally happens
+// only in a meta cluster of one member, and in the first seconds after a member was
+// added. docs/architecture/dependencies.md lists the damage that can go unnoticed.
+//
 // # Invariants
 //
 //   - A connection is used only if its server has reached the position that was known

@@ -27,8 +27,27 @@
 //   - A read at a given revision uses that revision, and fails if it is
 //     compacted or in the future.
 //
-// A read waits only for the members that can hold its keys. See
-// docs/architecture/reads.md.
+// A read waits only for the members that can hold its keys. If the revision of a
+// serializable read does not close on those members within 2 s, the read uses their
+// closed revision, but never less than the process has returned.
+//
+// # Speculation
+//
+// A linearizable get of one key is speculative, to save a round trip. The process reads
+// the key at its closed revision, say 50, and reads the clock at the same time. If the
+// clock says 53, and the log shows that the writes 51 to 53 did not change the key, the
+// process returns what it has read. Otherwise it reads the key again. Transactions that
+// write nothing do the same, and so do the requests of etcd's locks for the oldest or
+// newest key of a range. Other lists wait for the clock first, because a failed
+// speculation would read a large list twice.
+//
+// # Memory
+//
+// A key's revisions are in a header inside its value, and etcd cannot return only that
+// header. So some lists without values must read the values too. They read a few
+// megabytes at a time, and keep only the headers (base.go). As in etcd, RangeStream
+// estimates the size of a chunk from the earlier chunks, so one chunk is larger where
+// large values follow small values.
 //
 // # Invariants
 //

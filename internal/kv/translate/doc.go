@@ -30,8 +30,7 @@
 // Plan.Guard (exclusive.go). A transaction that spans members uses two-phase commit
 // (participant.go, twophase.go, abort.go).
 //
-// The requests maintain these invariants (see docs/architecture/writes.md and
-// transactions.md):
+// The requests maintain these invariants (see docs/architecture/protocol.md):
 //
 //   - A stamp T commits on a key only if T is above every stamp that wrote, deleted
 //     or compared the key. Each touched key is guarded by a pin, or by Value(key) <

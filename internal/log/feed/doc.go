@@ -25,6 +25,40 @@
 //   - watched.go and replay.go provide the events that package watch sends to
 //     clients.
 //
+// # Streams
+//
+// A stream receives the watched records of every member revision, but the values of
+// only those ranges that the process's own clients watch. Any other write is known from
+// its manifest, and enters the log as an unread event, without a value. A reader that
+// needs the value fetches it, so the watched ranges affect speed, never results. The
+// stream watches all keys if the clients watch very many ranges, or if the etcd server
+// is so old that its progress notifications are unreliable.
+//
+// If a stream skips a revision, a new stream asks for it again. If that stream skips it
+// too, the process opens a new feed.
+//
+// The process requests a progress notification on each stream twice a second. If the
+// stream stays silent, and its server answers no reads, the member counts as down until
+// a new stream responds. Such timeouts do not count the time in which the process
+// itself was starved of CPU. gRPC's keep-alive does count that time, so 15 s of
+// starvation can cause a reconnect.
+//
+// A member that is unavailable or damaged when a feed opens joins it later. Until then,
+// only the other members have closed revisions.
+//
+// # Full members
+//
+// A full etcd refuses fences but accepts deletes, so a process could imitate a fence by
+// deleting a record that every write compares. But the other processes would treat the
+// missing record as damage, and could not write to the member again. So a full member
+// is not fenced at all, and full.go looks for other evidence.
+//
+// If all members are full, none can store the mark of a refused write. The writer then
+// records the stamp as abandoned on the coordinator, and takes no further stamp for a
+// full member until a probe finds space there. Readers use the highest stamp or fence
+// on any member in place of the clock. That is correct at any time, so processes need
+// not agree on whether all members are full.
+//
 // # Invariants
 //
 //   - A feed misses nothing. It first reads a member's records (metaetcd's own keys),

@@ -52,9 +52,11 @@
 // # Sharing
 //
 // Many replays often need the same revisions at once. They share their watches on the
-// members (shared.go). They also share the reads that fetch the values of events
-// which are known only from a manifest (recent.go). A replay never waits for a slower
-// replay, and fails only if a revision that it needs itself cannot be read.
+// members (shared.go). They also share the reads that fetch the values of events which
+// are known only from a manifest (recent.go). A replay never waits for a slower replay,
+// and fails only if a revision that it needs itself cannot be read. Besides the
+// replays' own memory, a shared watch holds its last 8 MiB, gRPC's window, and one
+// response from etcd.
 //
 // # Compaction
 //

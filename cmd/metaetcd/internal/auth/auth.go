@@ -1,8 +1,43 @@
 // Package auth implements etcd's Auth service for `metaetcd serve`, and checks the
-// permissions of the requests to all other services. For example, it denies a put of
-// /b to a user whose role covers only /a. The decision is made by etcd's own package
-// auth, on the users and roles that package authstore keeps.
-// docs/architecture/auth.md explains the design.
+// permissions of the requests to all other services. For example, it denies a put of /b
+// to a user whose role covers only /a. The decision is made by etcd's own package auth,
+// on the users and roles that package authstore keeps.
+//
+// The checks run in gRPC interceptors, which the JSON gateway and websockets pass
+// through too. Each request of a stream is checked when it arrives. The lock and
+// election services call the library directly, so the interceptor checks in advance
+// everything that they will do for the caller, and again before each response.
+//
+// # Changes
+//
+// Reading the users and roles for each request would add a round trip. So a server, one
+// process of `metaetcd serve`, caches them for 100 ms from when it sent the read. In
+// return, a change is acknowledged only 110 ms after all members have stored it. This
+// assumes that the rates of the servers' clocks differ by less than a tenth.
+//
+// For example, one server sends a read at 0 ms, and gets a state in which alice may put
+// /a. At 5 ms, another server has stored the removal of that permission on all members.
+// The first server still lets alice put /a until 100 ms. The second acknowledges the
+// change at 115 ms, when every server refuses her.
+//
+// A request waits for a fresh state for up to 5 s, or a minute during a change of the
+// topology, and is then rejected. Two kinds of request need no member for their check
+// (shortcuts.go):
+//
+//   - Writes and linearizable reads need none while the topology has never changed.
+//     Enabling authentication would change it, so their success proves that
+//     authentication is still off.
+//   - Keep-alives and TimeToLive requests use the coordinator's copy of the users if no
+//     member responds in time.
+//
+// # Leases
+//
+// To check a user's permission for a lease, a server must ask every member for the
+// lease's keys, so one slow member could end everyone's leases. A user who has granted
+// a lease, or has passed the check once, therefore becomes a holder (holders.go). A
+// holder's requests run at once, and the check follows in the background. They wait
+// briefly for the check if users or roles have changed. Other users, and every Revoke,
+// always wait.
 package auth
 
 import (

@@ -1,8 +1,8 @@
 // Package backup continuously records every write to a meta cluster (several etcd
 // clusters that act as one), for point-in-time restore. For example, to restore
-// revision 58, it reads a snapshot of revision 44 and applies the recorded writes
-// from 45 to 58. `metaetcd backup` and `metaetcd import` call it.
-// docs/architecture/backup.md describes the stored format.
+// revision 58, it reads a snapshot of revision 44 and applies the recorded writes from
+// 45 to 58. `metaetcd backup` and `metaetcd import` call it.
+// docs/architecture/storage.md describes the stored format.
 //
 // A run, one process of `metaetcd backup run`, watches all keys. It writes the events
 // of each interval into a file called a segment (recorder.go), together with the
@@ -24,6 +24,58 @@
 //
 // log.go lists the recorded writes, and putback.go restores selected keys into the
 // running meta cluster. The commands are in command/backup.
+//
+// # Chains
+//
+// A run also begins a new chain if its watch makes no progress for 30 to 40 seconds
+// while other requests succeed, or if it is too far behind. etcd serves a watch from
+// the past by reading all later events into memory. So while the run is behind, it
+// estimates each member's backlog from a sample of 256 revisions, and ends its watch
+// once their sum exceeds --max-backlog-bytes.
+//
+// A missing segment is noticed because the next one names it. Each run names its last
+// segment in a small file, the head. A head that names newer files gets a new file
+// name. So a tool that lists the directory first, and copies it later, never copies a
+// head that names files which it lacks.
+//
+// # The partial backup
+//
+// A state of all members requires that the outcome of every write up to its revision is
+// known. That is impossible above a write in doubt on a member that is down or full.
+// The run then opens a second client, and records the other members in DIR/partial,
+// which is an ordinary backup. Each snapshot there also contains the absent members'
+// newest keys from either backup, so restores need no other logic.
+//
+// A watch would wait for transactions that only an absent member can decide. So the run
+// treats them as aborted, as `member replace` does, and reads the members' histories in
+// each interval. If the member returns and commits such a transaction, a new chain
+// begins. A chain also begins after a restart, a compaction of the last interval, a
+// large backlog, or another member's outage. Chains begin at least --partial-after
+// apart, even across restarts.
+//
+// # Time
+//
+// The monotonic clock schedules the work and measures the backup's age. The times of
+// day in the files are only labels for --to-time, and need not be monotonic. A label
+// that is too early could put a write from after the chosen time into a restore, so
+// labels follow the wall clock back only after a minute.
+//
+// A gap is a time in which the run did not keep up, so it does not know when the writes
+// were made. A segment that comes more than two intervals plus 3 seconds after the
+// backup was last up to date is preceded by a .gap file. A stalled run still writes
+// such segments, for leases, so commands print the time at which the gap began.
+//
+// A restore to a time looks for two successive segments whose labels enclose that time.
+// If the wall clock has jumped, several places may do so, and the restore takes the
+// place with the shortest gap. For example, the clock jumps from 12:00 to 13:00, and is
+// soon corrected. The labels pass 12:30 in the jump, and again at the real 12:30, which
+// wins. The restore fails if the clock has really shown the time twice.
+//
+// Gaps do not count towards --keep, so neither an outage nor a jump of the clock makes
+// history expire. The time for which the target has been refusing files does count, so
+// that a full target gets room again. Once the target has refused either backup's files
+// for a minute, the partial backup keeps only its newest state, and the last state
+// before a cut.
 //
 // # Invariants
 //

@@ -1,5 +1,17 @@
 // Package cutover lets an operator end a command that follows a source, such as
 // `metaetcd import --follow`, with Enter or SIGUSR1.
+//
+// Leases keep expiring after the writers have stopped, and they expire in the copy too.
+// So the deletes of their keys do not count as writes. A revocation causes the same
+// events, but the copy would bring its keys back. [Expiries] therefore notes how long
+// each lease has left, and a delete is excused only if its lease has ended and could
+// have expired by then. For example, if a lease had 40 seconds left and is gone 5
+// seconds later, a client has revoked it.
+//
+// Two revocations go unnoticed, and their leases expire in the copy: that of a lease
+// without keys, and that of a lease whose time was up anyway. A run that resumes a
+// sealed import takes the remaining times from the coordinator's timers. It cannot do
+// so for a lease that was renumbered, or that had at most 30 seconds left.
 package cutover
 
 import (

@@ -16,5 +16,36 @@
 // together take about its size, plus the writes made meanwhile. They go in dir, or in
 // the system's temporary directory if dir is empty.
 //
-// [Follow] keeps a snapshot current until the operator cuts over to a plain etcd.
+// # A snapshot that follows
+//
+// [Follow] keeps a snapshot current until the operator cuts over to a plain etcd. A
+// running etcd cannot be given keys with their revisions, but its database file can,
+// because the file's key bucket is ordered by revision.
+//
+//  1. Follow starts a watch, and then reads all keys. A key's last event gives its
+//     state, and a key without events is stored as it was read. So no revision has to
+//     outlast compaction.
+//  2. Each event appends its pair, and removes the pair that it replaces (mirror.go).
+//     The file is synced every second, so little is left to write at the cutover.
+//  3. After the operator's signal, Follow waits for a second without writes. Deletes by
+//     expired leases do not count (package cutover). It has read the remaining time of
+//     long leases beforehand, and reads that of short ones during this second. It then
+//     adds the leases and users, and computes the checksum.
+//  4. It checks that no client has changed a key, granted a lease or changed a user
+//     since. Only then does the file get its checksum and its name, so no tool accepts
+//     the file of a killed command.
+//
+// A meta cluster's revisions have gaps, so they cannot show that an event is missing.
+// Each member's revisions have none, and the library asks again for a revision that a
+// member's watch has skipped. Follow also checks that each event continues its key's
+// versions, and compares the number of keys at the cutover. If either check fails, it
+// reads all keys again, and gives up after five attempts. It does not compare every
+// key, so it would not notice if a member's history permanently lacked a key's last
+// update.
+//
+// Leases go on expiring in the meta cluster after the cutover, and watchers that are
+// still connected see those deletes. If the restored etcd reused their revisions, such
+// a watcher would miss events. So if any key has a lease, the file is compacted at a
+// revision that is a billion higher, and watchers list again. Otherwise the file has
+// the meta cluster's revision, and watchers resume.
 package snapshot

@@ -60,7 +60,7 @@ var errStalled = errors.New("the watch does not reach the current revision")
 // watch cannot continue. It fails if a member is damaged, or if a client writes while the
 // file is being completed.
 //
-// docs/architecture/way-back.md describes the steps, and how a lost event is noticed.
+// The package comment describes the steps, and how a lost event is noticed.
 func Follow(ctx context.Context, cfg FollowConfig) error {
 	for incomplete := 0; ; {
 		err := (&follower{FollowConfig: cfg}).run(ctx)

@@ -1,5 +1,5 @@
-// Package authstate defines the users and roles of a meta cluster, and the
-// format in which they are stored. docs/architecture/auth.md describes it.
+// Package authstate defines the users and roles of a meta cluster, and the format in
+// which they are stored. docs/architecture/storage.md describes it.
 package authstate
 
 import (

@@ -8,8 +8,8 @@
 // disk and queries the other servers of its cluster. [rules.Decide] chooses one action
 // from those observations, and act.go carries it out. For example, if a server's disk
 // was wiped while the other two servers have a quorum, successive actions remove its
-// old raft ID, add it as a learner, and promote it. docs/architecture/node.md gives
-// the reasons for the rules.
+// old raft ID, add it as a learner, and promote it. Nodes have no leader, and send each
+// other no orders.
 //
 // This package has the loops, the network and the subcommands, which command.go lists.
 // It builds on three packages:
@@ -17,6 +17,27 @@
 //   - [rules] decides, without I/O.
 //   - [datadir] reads and changes a server's files.
 //   - [child] runs etcd and `metaetcd serve`.
+//
+// # Principles
+//
+//   - Absence proves nothing. A silent server may hold the only copy of the data, and a
+//     member list (etcd's own list of a cluster's servers) that lacks a server may come
+//     from an old copy. So a node gives up a member's data only on a quorum's evidence,
+//     and even then only sets it aside.
+//   - Look before starting. An etcd that is its cluster's only voter accepts writes as
+//     soon as it runs. So the node first compares the member list in the database with
+//     what the other servers report.
+//   - The members choose the coordinator. They record its cluster ID, and reject writes
+//     that use an earlier coordinator. So a majority of hosts can safely bootstrap a
+//     new coordinator without hearing from the other hosts.
+//   - Nothing waits in silence. A node that cannot decide safely is stuck: it says why,
+//     names a remedy, and raises a metric.
+//
+// After an action has failed, the node pauses for a tenth of the time for which it has
+// been failing: between 5 minutes and an hour for a defragmentation, and less for other
+// actions. The metric metaetcd_node_action_failing is 1 until the action succeeds or is
+// no longer needed. A server that has been due for defragmentation for two hours counts
+// too, whatever the reason.
 //
 // # Invariants
 //
@@ -68,4 +89,43 @@
 //     loss. The member may have lost writes, so it then counts as damaged until a cut
 //     has ended its old history. Otherwise their revisions would be used again.
 //   - A server that stays out of service is reported as stuck, with a remedy.
+//
+// # Limits
+//
+//   - Nodes rely on internals of etcd, which docs/architecture/dependencies.md lists.
+//     If a release changes them, nodes are stuck where they would have healed, but lose
+//     nothing.
+//   - An etcd that hangs before its first answer is not restarted, because it looks
+//     like an etcd that loads a large database. The node is stuck after five minutes.
+//   - If two servers try to join at once, etcd refuses one of them. etcd 3.7.5 may
+//     still call the refused raft ID until its next snapshot, and the host logs "ID
+//     mismatch". That ID has no vote.
+//   - An old disk image of a cluster's only voter can start if no other server answers
+//     or calls, and the image has either the operator's permission to run alone or a
+//     configuration file with only that host. With that file, its new writes are later
+//     set aside with its data. A resumed snapshot of a running virtual machine is not
+//     checked first at all.
+//   - A majority can be wrong. If a majority of servers was rolled back, and the good
+//     disk sits in the wrong host, the node sets the good data aside. `node bring-back`
+//     restores it.
+//   - `force` overrides the other servers. Servers that return afterwards give up their
+//     data, even if they have continued to accept writes. If they have changed their
+//     own member list too, they keep their data, and their nodes are stuck.
+//   - If a cluster's only voter crashes just as a second voter is promoted, its node
+//     can mistake the data for an old copy, and waits for a third host or for `force`.
+//   - A second machine that uses a listed host's name can join while the real host is
+//     down and has no raft ID in the cluster. Until the operator stops that machine,
+//     the real host's node is stuck, and after a further fault a new coordinator may
+//     not serve.
+//   - If a replaced coordinator regains a majority, the operator must step in, because
+//     the members refuse that coordinator.
+//   - Two followers can be defragmented together, if their nodes disagree about whose
+//     turn it is.
+//   - Disk space is checked, not reserved. Another program can still fill the disk, and
+//     so can several servers that join at once.
+//   - The best survivor of a quorum loss is not always known. It is the voter with the
+//     highest committed Raft index, which says nothing about histories that have
+//     forked. An etcd that has had no quorum since it started does not report its
+//     index, so `force` then needs --anyway. The node of that etcd logs the index as
+//     committed_index.
 package node
