@@ -29,35 +29,41 @@ func TestCallerAndServerShareNoBytes(t *testing.T) {
 }
 
 // The test changes the server's bytes while nobody reads. Only the events that were copied
-// before that still have the old value.
+// before that still have the old value. The second backlog shows that the copies shrink again.
 func TestAnUnreadWatchCopiesOnlyItsNextEvents(t *testing.T) {
 	runScript(t, func(t *testing.T, s *scriptedService) {
 		const revisions, eventsPerRevision = 100, 3
-		shared := bytes.Repeat([]byte{'a'}, maxCopiedBytes/2)
 		w := s.watch(t.Context(), "key")
-		backlog := at(w.id, revisions+5)
-		for i := range int64(revisions * eventsPerRevision) {
-			backlog.Events = append(backlog.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: 1 + i/eventsPerRevision, Value: shared}})
-		}
-		w.send(backlog)
-		shared[0] = 'b'
+		for _, first := range []int64{1, 1000} {
+			shared := bytes.Repeat([]byte{'a'}, firstCopyBytes/2)
+			backlog := at(w.id, first+revisions+5)
+			for i := range int64(revisions * eventsPerRevision) {
+				backlog.Events = append(backlog.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: first + i/eventsPerRevision, Value: shared}})
+			}
+			w.send(backlog)
+			shared[0] = 'b'
 
-		copiedEarly := 0
-		for rev := int64(1); rev <= revisions; rev++ {
-			resp := <-w.out()
-			require.Len(t, resp.Events, eventsPerRevision, "a revision must stay whole")
-			require.Equal(t, rev, resp.Events[0].Kv.ModRevision)
-			if rev < revisions {
-				require.Equal(t, rev, resp.Header.Revision, "it must be safe to resume from the header")
+			var responses, copiedEarly int
+			for next := first; next < first+revisions; responses++ {
+				resp := <-w.out()
+				require.Zero(t, len(resp.Events)%eventsPerRevision, "a revision must stay whole")
+				require.Equal(t, next, resp.Events[0].Kv.ModRevision)
+				next += int64(len(resp.Events) / eventsPerRevision)
+				if next < first+revisions {
+					require.Equal(t, next-1, resp.Header.Revision, "it must be safe to resume from the header")
+				}
+				for _, ev := range resp.Events {
+					if ev.Kv.Value[0] == 'a' {
+						copiedEarly++
+					}
+					clear(ev.Kv.Value)
+				}
 			}
-			if resp.Events[0].Kv.Value[0] == 'a' {
-				copiedEarly++
-			}
-			clear(resp.Events[0].Kv.Value)
+			synctest.Wait()
+			require.Equal(t, 2*eventsPerRevision, copiedEarly)
+			require.Equal(t, 4, responses, "a caller that reads must get a backlog of 1.2 MB in few responses")
+			require.NotContains(t, shared, byte(0))
 		}
-		synctest.Wait()
-		require.Equal(t, 2, copiedEarly)
-		require.NotContains(t, shared, byte(0))
 	})
 }
 
