@@ -82,6 +82,17 @@ func (r Range) Overlaps(o Range) bool {
 	return r.Contains(o.Key) || o.Contains(r.Key)
 }
 
+// Includes reports whether every key of o is in the range.
+func (r Range) Includes(o Range) bool {
+	if o.Empty() || o.Single() {
+		return o.Empty() || r.Contains(o.Key)
+	}
+	if !r.Contains(o.Key) {
+		return false
+	}
+	return r.Unbounded() || (!o.Unbounded() && bytes.Compare(o.End, r.span().to) <= 0)
+}
+
 // String returns a string that identifies the range uniquely.
 func (r Range) String() string {
 	return strconv.Quote(string(r.Key)) + "-" + strconv.Quote(string(r.End))

@@ -119,3 +119,38 @@ func (s Set) Outside(r Range) (out []Range) {
 	}
 	return append(out, rest.asRange())
 }
+
+// Coarsen returns a superset that has at most n ranges, for n >= 1. It joins the neighbors
+// whose keys share the longest prefixes, because other keys are least likely to lie between them.
+func (s Set) Coarsen(n int) Set {
+	if len(s.spans) <= n {
+		return s
+	}
+	type gap struct{ before, shared int }
+	gaps := make([]gap, len(s.spans)-1)
+	for i := range gaps {
+		gaps[i] = gap{i + 1, sharedPrefixLen(s.spans[i].from, s.spans[i+1].from)}
+	}
+	slices.SortStableFunc(gaps, func(a, b gap) int { return a.shared - b.shared })
+	staysOpen := make([]bool, len(s.spans))
+	for _, g := range gaps[:n-1] {
+		staysOpen[g.before] = true
+	}
+	spans := make([]span, 0, n)
+	for i, sp := range s.spans {
+		if i == 0 || staysOpen[i] {
+			spans = append(spans, sp)
+		} else {
+			spans[len(spans)-1].to = sp.to
+		}
+	}
+	return Set{spans}
+}
+
+func sharedPrefixLen(a, b []byte) int {
+	n := 0
+	for n < min(len(a), len(b)) && a[n] == b[n] {
+		n++
+	}
+	return n
+}

@@ -54,6 +54,13 @@ func TestSets(t *testing.T) {
 			require.Equal(t, keyspace.SetOf(other), outside)
 		}
 		require.Equal(t, set, keyspace.SetOf(set.Ranges()...))
+		limit := rapid.IntRange(1, 4).Draw(t, "limit")
+		coarse := set.Coarsen(limit)
+		require.Len(t, coarse.Ranges(), min(limit, len(set.Ranges())))
+		for _, r := range all {
+			require.Empty(t, coarse.Outside(r))
+			require.Equal(t, len(keyspace.SetOf(other).Outside(r)) == 0, other.Includes(r), "%v", r)
+		}
 		for i, r := range set.Ranges() {
 			require.False(t, r.Empty())
 			for _, o := range set.Ranges()[:i] {
