@@ -197,7 +197,7 @@ func (p *memberHistory) written(
 	var named []keyspace.Range
 	for _, e := range of {
 		if e.Unread != nil && e.Unread.Cut {
-			err := p.Watch(ctx, rev, true, func(whole mergedlog.MemberRevision) (bool, error) {
+			err := p.watchAll(ctx, rev, true, func(whole mergedlog.MemberRevision) (bool, error) {
 				r = whole
 				return false, nil
 			})

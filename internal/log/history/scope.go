@@ -25,22 +25,13 @@ var (
 	allValues = keyspace.From(firstUserKey)
 )
 
-// includes reports whether all keys of inner are in outer.
-func includes(outer, inner keyspace.Range) bool {
-	return len(keyspace.SetOf(outer).Outside(inner)) == 0
-}
-
 // scopeOf returns the smallest scope that has all user keys of a set.
 func scopeOf(keys keyspace.Set) keyspace.Range {
-	ranges := keys.Ranges()
-	if len(ranges) == 0 {
+	hull := keys.Coarsen(1).Ranges()
+	if len(hull) == 0 {
 		return noValues
 	}
-	last := ranges[len(ranges)-1]
-	if last.Single() {
-		last.End = append(slices.Clip(last.Key), 0)
-	}
-	return keyspace.RangeOf(ranges[0].Key, last.End).Above(firstUserKey)
+	return hull[0].Above(firstUserKey)
 }
 
 // errNeedsAllEvents means that a revision cannot be parsed from its manifests.
@@ -54,8 +45,8 @@ var errNeedsAllEvents = errors.New("the revision needs a watch of all keys")
 func (p *memberHistory) watchScope(
 	ctx context.Context, scope keyspace.Range, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
 ) error {
-	if includes(scope, allValues) {
-		return p.Watch(ctx, from, prevKV, fn)
+	if scope.Includes(allValues) {
+		return p.watchAll(ctx, from, prevKV, fn)
 	}
 	values := p.watchValues(ctx, scope, from, prevKV)
 	err := p.WatchRange(ctx, format.FollowedRange(), from, false, func(r mergedlog.MemberRevision) (bool, error) {
@@ -78,10 +69,36 @@ func (p *memberHistory) watchScope(
 	})
 	values.close()
 	if errors.Is(err, errNeedsAllEvents) {
-		return p.Watch(ctx, from, prevKV, fn)
+		return p.watchAll(ctx, from, prevKV, fn)
 	}
 	return err
 }
+
+// watchAll is like Member.Watch, but verifies that no revision is missing. Like a feed's
+// stream, it asks again for a revision that the server has skipped. If the server skips it
+// twice, as some versions do with the compacted revision, it counts as compacted.
+func (p *memberHistory) watchAll(ctx context.Context, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error)) error {
+	next := max(from, firstWrittenRevision)
+	for missed := int64(0); ; missed = next {
+		skipped := false
+		err := p.Watch(ctx, next, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
+			if skipped = r.Rev > next; skipped {
+				return false, nil
+			}
+			next++
+			return fn(r)
+		})
+		if !skipped {
+			return err
+		}
+		if next == missed {
+			return &MemberCompactedError{Rev: next}
+		}
+	}
+}
+
+// firstWrittenRevision is the first revision of an etcd that has events.
+const firstWrittenRevision = 2
 
 // marksAmong decodes the manifests among the records of a revision.
 func marksAmong(records []*mvccpb.Event) ([]format.Mark, error) {

@@ -3,6 +3,7 @@ package history
 import (
 	"context"
 	"fmt"
+	"math"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -129,7 +130,7 @@ func TestReadersOfManyRangesShareFewWatches(t *testing.T) {
 			scope := keyspace.Prefix(fmt.Appendf(nil, "%d/", i))
 			w := p.join(t.Context(), scope, 5, 100)
 			defer p.leave(w)
-			require.True(t, includes(w.scope, scope))
+			require.True(t, w.scope.Includes(scope))
 		}
 		require.Len(t, p.watches.all, maxScopes+1)
 	})
@@ -164,5 +165,37 @@ func TestScopedWatchGetsAllEventsWhereManifestsAreNotEnough(t *testing.T) {
 			}), name)
 			require.Equal(t, map[int64]bool{2: true, 3: false}, scoped, name)
 		})
+	}
+}
+
+// skipping is a member whose first watches leave out one revision.
+type skipping struct {
+	Member
+	rev   int64
+	times int
+}
+
+func (s *skipping) Watch(ctx context.Context, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error)) error {
+	return s.Member.Watch(ctx, from, prevKV, func(r mergedlog.MemberRevision) (bool, error) {
+		if r.Rev == s.rev && s.times > 0 {
+			s.times--
+			return true, nil
+		}
+		return fn(r)
+	})
+}
+
+func TestReplayNeverAcceptsASkippedRevision(t *testing.T) {
+	for times, want := range map[int]error{1: nil, math.MaxInt: new(CompactedError)} {
+		p := directed(t, 1, func(*historyModel) {}, putsOfOneKey(10))
+		m := p.h.members[0]
+		m.Member = &skipping{Member: m.Member, rev: p.members[0].rev() - 5, times: times}
+		var events int
+		err := p.h.Replay(t.Context(), everything, p.log.Began(0)+1, p.log.Closed(), func(evs []*mergedlog.Event) error {
+			events += len(evs)
+			return nil
+		})
+		require.IsType(t, want, err)
+		require.Equal(t, err == nil, events == 10, "%d events", events)
 	}
 }

@@ -86,7 +86,7 @@ func (p *memberHistory) join(ctx context.Context, scope keyspace.Range, from, ta
 	defer p.watches.mu.Unlock()
 	var w *sharedWatch
 	passing := slices.DeleteFunc(slices.Clone(p.watches.all), func(w *sharedWatch) bool { return !w.passes(from) })
-	if i := slices.IndexFunc(passing, func(w *sharedWatch) bool { return includes(w.scope, scope) }); i >= 0 {
+	if i := slices.IndexFunc(passing, func(w *sharedWatch) bool { return w.scope.Includes(scope) }); i >= 0 {
 		w = passing[i]
 	} else {
 		if len(passing) >= maxScopes {
