@@ -3,6 +3,7 @@ package feed
 import (
 	"context"
 	"errors"
+	"sort"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -36,18 +37,14 @@ func (f *Feed) replayPresent(
 ) error {
 	for from <= to {
 		evs, next, err := f.Log.Since(from, replayBatch)
+		evs = evs[:sort.Search(len(evs), func(i int) bool { return evs[i].Rev > to })]
 		if err != nil || next == from || countUnread(evs, keys) > maxUnread {
 			return f.view.history.Replay(ctx, keys, from, to, fn)
 		}
 		if evs, err = f.view.history.Fill(ctx, evs, keys); err != nil {
 			return err
 		}
-		if err := mergedlog.EachStamp(evs, func(stamp []*mergedlog.Event) error {
-			if stamp[0].Rev > to {
-				return nil
-			}
-			return fn(stamp)
-		}); err != nil {
+		if err := mergedlog.EachStamp(evs, fn); err != nil {
 			return err
 		}
 		from = next

@@ -1,7 +1,6 @@
 package feed
 
 import (
-	"bytes"
 	"container/list"
 	"context"
 	"math"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"github.com/metaetcd/metaetcd/internal/keyspace"
+	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
 const (
@@ -37,22 +37,13 @@ func (f *Feed) Retain(keys keyspace.Set) *Retention {
 	}
 	for m, ranges := range r.followed {
 		if len(ranges) > maxRetainedRanges {
-			r.followed[m] = []keyspace.Range{hull(ranges)}
+			r.followed[m] = keyspace.SetOf(ranges...).Coarsen(1).Ranges()
 		}
 		if len(ranges) > 0 {
 			f.streams[m].wantSoon(r.followed[m])
 		}
 	}
 	return r
-}
-
-// hull returns the smallest range that contains some sorted, disjoint ranges.
-func hull(ranges []keyspace.Range) keyspace.Range {
-	last := ranges[len(ranges)-1]
-	if last.Single() {
-		last.End = append(bytes.Clone(last.Key), 0)
-	}
-	return keyspace.RangeOf(ranges[0].Key, last.End)
 }
 
 // Ready reports whether Wait would return at once.
@@ -93,7 +84,7 @@ func (r *Retention) Release() {
 	time.AfterFunc(retainLinger, func() {
 		for m, ranges := range r.followed {
 			for _, k := range ranges {
-				r.f.streams[m].leave(k)
+				r.f.streams[m].leave(mergedlog.Interest{Keys: k})
 			}
 		}
 	})
@@ -105,7 +96,7 @@ func (s *stream) wantSoon(ranges []keyspace.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range ranges {
-		s.scope.Want(k)
+		s.scope.Want(mergedlog.Interest{Keys: k})
 	}
 	actions := s.scope.Actions()
 	actions.RequestProgress = actions.RequestProgress || len(actions.Open) > 0
@@ -119,7 +110,7 @@ func (s *stream) pending(ranges []keyspace.Range) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range ranges {
-		if _, covered := s.scope.Covered(k); !covered && s.rejection == nil {
+		if _, covered := s.scope.Covered(mergedlog.Interest{Keys: k}); !covered && s.rejection == nil {
 			return s.changed.Receive()
 		}
 	}

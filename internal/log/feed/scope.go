@@ -3,7 +3,6 @@ package feed
 import (
 	"errors"
 	"fmt"
-	"math"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -26,10 +25,11 @@ var (
 
 // watchSpec describes a watcher to open on the stream.
 type watchSpec struct {
-	ID     int64
-	Keys   keyspace.Range
-	PrevKV bool
-	From   int64 // member revision; 0 means from now
+	ID          int64
+	Keys        keyspace.Range
+	PrevKV      bool
+	DeletesOnly bool
+	From        int64 // member revision; 0 means from now
 }
 
 // streamActions lists what the caller must do on the stream.
@@ -49,9 +49,10 @@ type streamActions struct {
 // keys, such as the manifests, which name the keys that were written. It needs values
 // only for the ranges that its clients watch. So a stream has a leading watcher,
 // which delivers every revision, with either only the watched records or all keys. In
-// the first case, each watched range has its own watcher. A revision is released to
-// the log once all writes that its manifests name in those ranges have arrived. The
-// other writes become unread events, for which the log has the key but no value.
+// the first case, further watchers deliver the watched ranges, as a rangePlan decides. A
+// revision is released to the log once all writes that its manifests name in those ranges
+// have arrived. The other writes become unread events, for which the log has the key but
+// no value. So do the puts in a range of which only the deletes are watched.
 //
 // For example, clients watch only /pods/, and that range's watcher is synced:
 //
@@ -74,11 +75,12 @@ type streamActions struct {
 //     until Leave. So do the revisions that the next stream catches up on,
 //     unless their events may be incomplete.
 //   - The leading watcher is replaced only when its successor has caught up and
-//     all ranges are covered.
+//     all ranges are covered. Likewise, a range watcher is closed only when the
+//     watchers that replace it are synced.
 //   - A revision waits for a range only if that range's watcher is known to be
 //     synced.
 type streamScope struct {
-	interests interests
+	writes, deletes *rangePlan // for all events, and for deletes only
 
 	begun      bool
 	unreliable bool  // the server may report progress too early
@@ -127,7 +129,9 @@ type revision struct {
 }
 
 // newScope returns a scope with no watched ranges.
-func newScope() *streamScope { return &streamScope{interests: newInterests()} }
+func newScope() *streamScope {
+	return &streamScope{writes: newRangePlan(false), deletes: newRangePlan(true)}
+}
 
 // Begin starts a new stream after rev, the last released revision. Revisions
 // that the previous stream had not released arrive again. If the server's
@@ -137,14 +141,20 @@ func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	s.begun, s.start, s.last, s.released, s.since, s.quiet = true, rev, rev, rev, rev, 0
 	s.byID, s.ids, s.lastAcked, s.next, s.queue, s.rangeEvents = map[int64]*scopeWatcher{}, 0, 0, nil, nil, map[int64][]*mvccpb.Event{}
 	s.names.rev, s.actions = 0, streamActions{}
+	for r := range s.followed() {
+		r.watch = nil
+	}
+	for _, p := range s.plans() {
+		p.planWanted()
+		s.dropRetired(p)
+	}
 	s.leading = s.openLeading(s.sawSkip || s.prefersAll())
 	s.leading.resumes = true
 	s.sawSkip, s.ranged = false, !s.leading.everything
-	for _, i := range s.interests.list {
-		i.watch = nil
-		if s.ranged {
-			i.watch = s.open(i.keys, true)
-			i.watch.from, i.watch.resumes = rev+1, true
+	if s.ranged {
+		for r := range s.followed() {
+			s.openRange(r)
+			r.watch.from, r.watch.resumes = rev+1, true
 		}
 	}
 	s.coverage.forget()
@@ -155,15 +165,15 @@ func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 // records.
 func (s *streamScope) openLeading(everything bool) *scopeWatcher {
 	if !everything {
-		return s.open(format.FollowedRange(), false)
+		return s.open(watchSpec{Keys: format.FollowedRange()})
 	}
-	w := s.open(keyspace.From([]byte{format.Reserved}), true)
+	w := s.open(watchSpec{Keys: keyspace.From([]byte{format.Reserved}), PrevKV: true})
 	w.everything = true
 	return w
 }
 
-func (s *streamScope) open(keys keyspace.Range, prevKV bool) *scopeWatcher {
-	w := &scopeWatcher{watchSpec: watchSpec{Keys: keys, PrevKV: prevKV}}
+func (s *streamScope) open(spec watchSpec) *scopeWatcher {
+	w := &scopeWatcher{watchSpec: spec}
 	s.requestWatcher(w, 0)
 	s.synced = false
 	return w
@@ -190,7 +200,7 @@ func (s *streamScope) Actions() streamActions {
 	if !s.begun {
 		return o
 	}
-	s.synced = s.synced || s.allSynced(math.MaxInt64)
+	s.synced = s.synced || s.allSynced(anyRevision)
 	o.Waits = s.next != nil || len(s.queue) > 0 || !s.synced
 	return o
 }
@@ -361,9 +371,9 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 		s.reconsider()
 		s.follow()
 	default:
-		for _, i := range s.interests.list {
-			if i.watch == w {
-				i.watch = s.open(i.keys, true)
+		for r := range s.followed() {
+			if r.watch == w {
+				s.openRange(r)
 			}
 		}
 	}
@@ -394,8 +404,8 @@ func (s *streamScope) allSynced(rev int64) bool {
 	if s.target().everything {
 		return true
 	}
-	for _, i := range s.interests.list {
-		if i.watch == nil || i.watch.from == 0 || i.watch.from > rev {
+	for r := range s.followed() {
+		if !r.covers(rev) {
 			return false
 		}
 	}
@@ -409,9 +419,10 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 		r := &s.queue[n]
 		m := mergedlog.MemberRevision{Rev: r.rev, Events: r.events}
 		if !r.all {
-			m.Scoped, m.Covered = true, s.coverageAt(r.rev)
+			covered := s.coverageAt(r.rev)
+			m.Scoped, m.Covered, m.CoveredDeletes = true, covered.writes, covered.deletes
 			for _, ev := range s.rangeEvents[r.rev] {
-				if m.Covered.Contains(ev.Kv.Key) {
+				if m.CoveredFor(ev.Type == mvccpb.Event_DELETE).Contains(ev.Kv.Key) {
 					m.Events = append(m.Events, ev)
 				}
 			}
@@ -428,63 +439,4 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 		}
 	}
 	return out
-}
-
-// waits reports whether a range watcher still has to deliver events of r.
-func (s *streamScope) waits(r *revision) bool {
-	if len(s.interests.list) == 0 {
-		return false
-	}
-	for _, keys := range s.names.of(r) {
-		if !s.interests.overlap(keys) || keys.Single() && contains(s.rangeEvents[r.rev], keys.Key) || !s.interests.await(keys, r.rev) {
-			continue
-		}
-		if s.names.asked != r.rev && !s.names.puts {
-			// A range or a delete may match no keys, so only a progress
-			// notification shows that all events have arrived.
-			s.names.asked, s.actions.RequestProgress = r.rev, true
-		}
-		return true
-	}
-	return false
-}
-
-func contains(evs []*mvccpb.Event, key []byte) bool {
-	for _, ev := range evs {
-		if string(ev.Kv.Key) == string(key) {
-			return true
-		}
-	}
-	return false
-}
-
-// names caches the keys that one revision's manifests name as written.
-type names struct {
-	rev     int64
-	decoder format.ManifestDecoder
-	keys    []keyspace.Range
-	puts    bool  // all writes are puts of single keys
-	asked   int64 // last revision that triggered a progress request
-}
-
-func (n *names) of(r *revision) []keyspace.Range {
-	if n.rev == r.rev {
-		return n.keys
-	}
-	n.rev, n.keys, n.puts = r.rev, n.keys[:0], true
-	n.decoder.Reset()
-	for _, ev := range r.events {
-		if kind := format.KindOf(ev.Kv.Key); kind == format.KindManifest || kind == format.KindNested {
-			_ = n.decoder.Decode(ev.Kv.Value) // the log reports any error
-		}
-	}
-	for i := range n.decoder.Entries {
-		for j := range n.decoder.Entries[i].Names {
-			if name := &n.decoder.Entries[i].Names[j]; name.Writes() {
-				n.keys = append(n.keys, name.Keys())
-				n.puts = n.puts && name.Touch == format.TouchPut && n.keys[len(n.keys)-1].Single()
-			}
-		}
-	}
-	return n.keys
 }

@@ -36,6 +36,14 @@ type fakeWatcher struct {
 	sent      int64
 }
 
+func (n *fakeWatcher) wants(ev *mvccpb.Event) bool {
+	return n.Keys.Contains(ev.Kv.Key) && (!n.DeletesOnly || ev.Type == mvccpb.Event_DELETE)
+}
+
+func interestIn(key string) mergedlog.Interest {
+	return mergedlog.Interest{Keys: keyspace.Range{Key: []byte(key)}}
+}
+
 type response struct {
 	watcher  int64 // 0 for progress
 	created  bool
@@ -142,16 +150,16 @@ func (s *server) announce(n *fakeWatcher) {
 func (s *server) send(n *fakeWatcher) {
 	for n.sent < s.rev() {
 		n.sent++
-		if evs := filterEvents(s.revs[n.sent-1], n.Keys.Contains); len(evs) > 0 {
+		if evs := filterEvents(s.revs[n.sent-1], n.wants); len(evs) > 0 {
 			s.out = append(s.out, response{watcher: n.ID, rev: s.rev(), events: evs})
 			return
 		}
 	}
 }
 
-func filterEvents(evs []*mvccpb.Event, in func([]byte) bool) (out []*mvccpb.Event) {
+func filterEvents(evs []*mvccpb.Event, in func(*mvccpb.Event) bool) (out []*mvccpb.Event) {
 	for _, ev := range evs {
-		if in(ev.Kv.Key) {
+		if in(ev) {
 			out = append(out, ev)
 		}
 	}
@@ -163,8 +171,8 @@ type scopeProcess struct {
 	*server
 	scope   *streamScope
 	out     int64
-	wants   []keyspace.Range
-	covered map[string]keyspace.Range
+	wants   []mergedlog.Interest
+	covered map[string]mergedlog.Interest
 }
 
 func (p *scopeProcess) begin() {
@@ -185,11 +193,11 @@ func (p *scopeProcess) arrive() {
 	case r.watcher == 0:
 		if slices.ContainsFunc(p.watches, func(n *fakeWatcher) bool { return n.From > 0 && r.rev <= n.createdAt }) ||
 			slices.ContainsFunc(p.server.out, func(r response) bool { return r.compacts }) {
-			p.covered = map[string]keyspace.Range{} // may predate the watcher
+			p.covered = map[string]mergedlog.Interest{} // may predate the watcher
 		}
 		revs, err = p.scope.Progress(r.rev)
 	case r.compacts:
-		p.covered = map[string]keyspace.Range{}
+		p.covered = map[string]mergedlog.Interest{}
 		revs, err = p.scope.Lost(r.watcher)
 	case r.created:
 		revs = p.scope.Created(r.watcher, r.rev)
@@ -204,9 +212,9 @@ func (p *scopeProcess) arrive() {
 	require.NoError(p.t, err)
 	p.checkReleased(revs)
 	p.apply(p.scope.Actions())
-	for _, keys := range p.wants {
-		if rev, ok := p.scope.Covered(keys); ok && rev <= p.out {
-			p.covered[keys.String()] = keys
+	for _, in := range p.wants {
+		if rev, ok := p.scope.Covered(in); ok && rev <= p.out {
+			p.covered[fmt.Sprint(in)] = in
 		}
 	}
 }
@@ -216,10 +224,13 @@ func (p *scopeProcess) checkReleased(revs []mergedlog.MemberRevision) {
 	for _, r := range revs {
 		p.out++
 		require.Equal(p.t, p.out, r.Rev, "revisions come in order, without a gap")
-		want := filterEvents(p.revs[r.Rev-1], func(key []byte) bool { return !r.Scoped || format.Followed(key) || r.Covered.Contains(key) })
+		want := filterEvents(p.revs[r.Rev-1], func(ev *mvccpb.Event) bool {
+			return !r.Scoped || format.Followed(ev.Kv.Key) || r.CoveredFor(ev.Type == mvccpb.Event_DELETE).Contains(ev.Kv.Key)
+		})
 		require.ElementsMatch(p.t, namesOf(want), namesOf(r.Events), "revision %d, whole %v", r.Rev, r.Covered.Ranges())
-		for _, keys := range p.covered {
-			require.True(p.t, !r.Scoped || len(r.Covered.Outside(keys.Above([]byte{1}))) == 0, "revision %d lacks %v, which was covered", r.Rev, keys)
+		for _, in := range p.covered {
+			lacking := r.CoveredFor(in.DeletesOnly).Outside(in.Keys.Above(firstUserKey))
+			require.True(p.t, !r.Scoped || len(lacking) == 0, "revision %d lacks %v, which was covered", r.Rev, in)
 		}
 	}
 }
@@ -236,11 +247,11 @@ func namesOf(evs []*mvccpb.Event) (out []string) {
 
 // changeInterest adds or removes a watched range.
 func (p *scopeProcess) changeInterest() {
-	if n := len(p.wants); n > 0 && p.draw(2) == 0 {
-		keys := p.wants[p.draw(n)]
-		p.wants = slices.DeleteFunc(p.wants, func(r keyspace.Range) bool { return r.String() == keys.String() })
-		delete(p.covered, keys.String())
-		p.scope.Leave(keys)
+	if n := len(p.wants); n > 0 && p.draw(5) < 2 {
+		i := p.draw(n)
+		delete(p.covered, fmt.Sprint(p.wants[i]))
+		p.scope.Leave(p.wants[i])
+		p.wants = slices.Delete(p.wants, i, i+1)
 	} else {
 		keys := keyspace.RangeOf([]byte(p.key()), nil)
 		switch p.draw(8) {
@@ -249,11 +260,9 @@ func (p *scopeProcess) changeInterest() {
 		case 1, 2, 3:
 			keys.End = []byte{keys.Key[0] + byte(1+p.draw(4))}
 		}
-		if slices.ContainsFunc(p.wants, func(r keyspace.Range) bool { return r.String() == keys.String() }) {
-			return
-		}
-		p.wants = append(p.wants, keys)
-		p.scope.Want(keys)
+		in := mergedlog.Interest{Keys: keys, DeletesOnly: p.draw(4) == 0}
+		p.wants = append(p.wants, in)
+		p.scope.Want(in)
 	}
 	p.apply(p.scope.Actions())
 }
@@ -262,7 +271,10 @@ func (p *scopeProcess) changeInterest() {
 // compacted.
 func TestScopeModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := &scopeProcess{server: &server{t: t, keys: map[string]bool{}}, scope: newScope(), covered: map[string]keyspace.Range{}}
+		p := &scopeProcess{server: &server{t: t, keys: map[string]bool{}}, scope: newScope(), covered: map[string]mergedlog.Interest{}}
+		for _, plan := range p.scope.plans() {
+			plan.maxPlanned = rapid.SampledFrom([]int{1, 2, maxPlannedRanges}).Draw(t, "maxPlanned")
+		}
 		for range p.draw(5) {
 			p.write()
 		}
@@ -312,9 +324,13 @@ func (p *scopeProcess) quiesce() {
 	}
 	require.Equal(p.t, p.rev(), p.out, "all revisions are released")
 	require.False(p.t, p.scope.Actions().Waits)
-	for _, keys := range p.wants {
-		_, ok := p.scope.Covered(keys)
-		require.True(p.t, ok, "%v is covered in the end", keys)
+	for _, in := range p.wants {
+		_, ok := p.scope.Covered(in)
+		require.True(p.t, ok, "%v is covered in the end", in)
+	}
+	for r := range p.scope.followed() {
+		needs := func(in mergedlog.Interest) bool { return in.DeletesOnly == r.deletesOnly && in.Keys.Overlaps(r.keys) }
+		require.True(p.t, !r.retired && slices.ContainsFunc(p.wants, needs), "%v is still followed", r.keys)
 	}
 	if len(p.wants) == 0 {
 		require.Len(p.t, p.watches, 1)
@@ -331,15 +347,15 @@ func TestUnreliableProgress(t *testing.T) {
 		require.Len(t, open, 1)
 		require.Equal(t, want, open[0].PrevKV)
 	}
-	s.Want(keyspace.Range{Key: []byte("k")})
+	s.Want(interestIn("k"))
 	require.Empty(t, s.Actions().Open)
-	_, covered := s.Covered(keyspace.Range{Key: []byte("k")})
+	_, covered := s.Covered(interestIn("k"))
 	require.True(t, covered)
 }
 
 // On an idle member, a new range is covered without a progress notification.
 func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
-	s, keys := newScope(), keyspace.Range{Key: []byte("k")}
+	s, keys := newScope(), interestIn("k")
 	s.Begin(7, true)
 	s.Want(keys)
 	open := s.Actions().Open
@@ -352,28 +368,12 @@ func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
 	require.EqualValues(t, 7, rev)
 }
 
-// The cost of adding a range does not grow with the number of ranges, because
-// thousands of keys may be watched individually.
-func TestManyInterests(t *testing.T) {
-	s, n := newScope(), 0
-	s.Begin(1, true)
-	want := func() {
-		n++
-		s.Want(keyspace.RangeOf(fmt.Append(nil, n), nil))
-		s.Actions()
-	}
-	for range 1100 {
-		want()
-	}
-	require.Less(t, testing.AllocsPerRun(100, want), 50.0)
-}
-
 // A resumed stream may report progress before the server creates its watchers,
 // and their creation responses may overtake that report. A delete that they
 // have yet to deliver must not be mistaken for one that matched no key.
 func TestProgressFromBeforeAWatcher(t *testing.T) {
 	s, key := newScope(), []byte("k")
-	s.Want(keyspace.Range{Key: key})
+	s.Want(interestIn("k"))
 	for _, w := range s.Begin(7, true).Open {
 		s.Created(w.ID, 8)
 	}

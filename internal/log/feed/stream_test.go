@@ -109,6 +109,22 @@ func TestOnlyWatchedKeysAreStreamed(t *testing.T) {
 	})
 }
 
+// The log knows of the puts that a watch filters, but does not receive their values.
+func TestFilteredPutsAreNotStreamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newFeedHarness(t)
+		f := w.open()
+		key := w.keyOn(0)
+		filters := []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}
+		_, end := openWatch(t, w, &pb.WatchCreateRequest{Key: []byte(key), Filters: filters})
+		defer end()
+		stamp := w.write(0, key)
+		require.NoError(t, f.Log.WaitClosed(t.Context(), stamp))
+		require.Equal(t, []string{key}, unreadOf(t, f))
+		require.False(t, f.Log.Unchanged([]int{0}, []byte(key), nil, stamp-1, stamp))
+	})
+}
+
 // A list that is fetching unread events ends when the process stops.
 func TestAListEndsWithTheProcess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -153,7 +169,8 @@ func TestCoveredDoesNotWaitForUnavailableMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFeedHarness(t)
 		f := w.open()
-		keys, others := keyspace.From([]byte("k")), keyspace.From([]byte("l"))
+		keys := mergedlog.Interest{Keys: keyspace.From([]byte("k"))}
+		others := mergedlog.Interest{Keys: keyspace.From([]byte("j"))}
 		f.Follow(keys)
 		defer f.Leave(keys)
 		require.Positive(t, f.Covered(t.Context(), keys))
@@ -193,9 +210,9 @@ func TestADeniedRange(t *testing.T) {
 		st, key := w.streams[0], w.keyOn(0)
 		st.denied = key
 		f := w.open()
-		f.streams[0].want(keyspace.Range{Key: []byte(key)})
+		f.streams[0].want(interestIn(key))
 		time.Sleep(time.Second) // retried on a new stream
-		f.streams[0].want(keyspace.RangeOf([]byte(key), []byte("z")))
+		f.streams[0].want(mergedlog.Interest{Keys: keyspace.RangeOf([]byte(key), []byte("z"))})
 		time.Sleep(renewAfter / 2)
 		st.mu.Lock()
 		asked := st.progress

@@ -26,17 +26,17 @@ func (f *Feed) MembersOf(keys keyspace.Range) []int {
 	return nil
 }
 
-// Follow makes the streams deliver the values of a range, until Leave.
-func (f *Feed) Follow(keys keyspace.Range) {
-	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
-		f.streams[m].want(keys)
+// Follow makes the streams deliver the events of an interest, until Leave.
+func (f *Feed) Follow(in mergedlog.Interest) {
+	for _, m := range f.cfg.Ring.MembersOf(in.Keys.Key, in.Keys.End) {
+		f.streams[m].want(in)
 	}
 }
 
 // Leave undoes one call of Follow.
-func (f *Feed) Leave(keys keyspace.Range) {
-	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
-		f.streams[m].leave(keys)
+func (f *Feed) Leave(in mergedlog.Interest) {
+	for _, m := range f.cfg.Ring.MembersOf(in.Keys.Key, in.Keys.End) {
+		f.streams[m].leave(in)
 	}
 }
 
@@ -44,13 +44,13 @@ func (f *Feed) Leave(keys keyspace.Range) {
 // keys to be covered, because a member may be unavailable.
 const coverTimeout = time.Second
 
-// Covered returns a revision above which the log has the values of a followed
-// range, or 0.
-func (f *Feed) Covered(ctx context.Context, keys keyspace.Range) (above int64) {
+// Covered returns a revision above which the log has the events of a followed
+// interest, or 0.
+func (f *Feed) Covered(ctx context.Context, in mergedlog.Interest) (above int64) {
 	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()
-	for _, m := range f.cfg.Ring.MembersOf(keys.Key, keys.End) {
-		highest, ok := f.streams[m].covered(ctx, keys)
+	for _, m := range f.cfg.Ring.MembersOf(in.Keys.Key, in.Keys.End) {
+		highest, ok := f.streams[m].covered(ctx, in)
 		if !ok {
 			return 0
 		}

@@ -93,7 +93,7 @@ func (p *parser) parse(r *MemberRevision) error {
 	}
 	parse := p.parseEvents
 	if r.Scoped {
-		parse = func(evs []*mvccpb.Event, users int) error { return p.parseScoped(evs, users, r.Covered) }
+		parse = func(evs []*mvccpb.Event, users int) error { return p.parseScoped(evs, users, r) }
 	}
 	if err := parse(r.Events, users); err != nil {
 		return err

@@ -10,9 +10,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
+// Interest names events whose contents a reader of the log needs.
+type Interest struct {
+	Keys        keyspace.Range
+	DeletesOnly bool
+}
+
+// CoveredFor returns the keys for which a scoped revision has all deletes, or else all puts.
+func (r *MemberRevision) CoveredFor(deletes bool) keyspace.Set {
+	if deletes && !r.CoveredDeletes.Empty() {
+		return r.CoveredDeletes
+	}
+	return r.Covered
+}
+
 // parseScoped builds the events of a scoped revision, in manifest order. Writes
 // for which the stream delivered no event become unread events.
-func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Set) error {
+func (p *parser) parseScoped(evs []*mvccpb.Event, users int, r *MemberRevision) error {
 	events := deliveredOf(evs, users)
 	for i := range p.manifest.Entries {
 		e := &p.manifest.Entries[i]
@@ -25,7 +39,7 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, covered keyspace.Se
 			if err := p.parseDelivered(e, n, events); err != nil {
 				return err
 			}
-			p.parseUndelivered(e.Stamp, n, events, covered)
+			p.parseUndelivered(e.Stamp, n, events, r.CoveredFor(n.Touch == format.TouchDelete))
 			if len(n.End) > 0 { // The events of one operation are sorted by key.
 				slices.SortFunc(p.evs[first:], func(a, b Event) int { return slices.Compare(a.Kv.Key, b.Kv.Key) })
 			}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
@@ -21,11 +22,14 @@ func (m *model) scope(r MemberRevision) MemberRevision {
 		ranges = append(ranges, keyspace.RangeOf(key, end))
 	}
 	r.Scoped, r.Covered = true, keyspace.SetOf(ranges...)
+	if m.w.Draw(2) == 0 {
+		r.CoveredDeletes = keyspace.SetOf(append(ranges, keyspace.RangeOf(m.randomRange()))...)
+	}
 	records, users := r.Events[:0:0], r.Events[:0:0]
 	for _, ev := range r.Events {
 		switch {
 		case format.KindOf(ev.Kv.Key) == format.KindUser:
-			if r.Covered.Contains(ev.Kv.Key) {
+			if r.CoveredFor(ev.Type == mvccpb.Event_DELETE).Contains(ev.Kv.Key) {
 				users = append(users, ev)
 				if m.w.Draw(4) == 0 { // delivered by two watchers
 					users = append(users, ev)

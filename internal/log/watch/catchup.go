@@ -17,6 +17,11 @@ const (
 	noLimit = math.MaxInt64 - 1
 	// noRevision is above every revision.
 	noRevision = math.MaxInt64
+	// maxSparseUnread is how many unread events a single key may have in a chunk
+	// for its replay to end with that chunk.
+	maxSparseUnread = 16
+	// reportedPerTurn is how many watchers report may visit in an average turn.
+	reportedPerTurn = 256
 )
 
 // laggards holds the watchers of a stream that catch up from the log.
@@ -27,6 +32,7 @@ type laggards struct {
 
 	reported  int64 // the lowest needed revision that the hub was last told
 	processed int   // items of stream.queuedBehind processed since then
+	turns     int   // of the sender since report last visited the watchers
 }
 
 // add takes a watcher that has been sent everything below cursor.
@@ -61,18 +67,6 @@ func (l *laggards) next(limit int64) *watcher {
 	return nil
 }
 
-// firstUnread returns the revision of the first unread event that a watcher
-// with a cursor at or above from still needs, or 0.
-func (l *laggards) firstUnread(evs []*mergedlog.Event, from int64) int64 {
-	for _, ev := range evs {
-		lacks := func(w *watcher) bool { return w.lacks(ev, from) }
-		if ev.Unread != nil && l.index.wants(ev) && slices.ContainsFunc(l.watchers, lacks) {
-			return ev.Rev
-		}
-	}
-	return 0
-}
-
 // catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
 // that is behind, and delivers it to every watcher that can use it. The
 // watchers take turns, so that one far behind does not delay the others.
@@ -94,23 +88,12 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	evs, next, evicted := s.hub.source().Since(from, chunkEvents)
 	if evicted {
 		floor := s.hub.source().Floor()
-		s.setAsideForReplay(func(w *watcher) bool { return w.sender.cursor < floor })
-		s.replays.planSoon()
+		s.setAsideEvicted(func(w *watcher) bool { return w.sender.cursor < floor })
 		return true, nil
 	}
 	evs, next = s.oneChunk(evs, next)
-	if next > limit+1 {
-		next = limit + 1
-	}
-	switch at := s.behind.firstUnread(evs, from); {
-	case at == from:
-		s.replayUnread(evs, from)
-		return true, nil
-	case at > 0:
-		next = min(next, at)
-	}
-	evs = evs[:len(evs)-len(since(evs, next))]
-	if err := s.deliver(s.behind.index, s.behind.watchers, evs, from, next); err != nil {
+	next = min(next, limit+1)
+	if err := s.deliverLogged(evs, next, func(w *watcher) bool { return w.sender.cursor >= from }); err != nil {
 		return false, err
 	}
 	if next > s.hub.position.Load() {
@@ -119,30 +102,60 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	return true, nil
 }
 
-// setAsideForReplay moves the matching watchers from s.behind to s.replays.
-func (s *stream) setAsideForReplay(which func(w *watcher) bool) {
+// setAsideEvicted moves the matching watchers from s.behind to s.replays.
+func (s *stream) setAsideEvicted(which func(w *watcher) bool) {
 	for _, w := range slices.Backward(s.behind.watchers) {
 		if which(w) {
 			s.behind.remove(w)
-			s.replays.add(w)
+			s.replays.add(w, noLimit)
 		}
 	}
+	s.replays.planSoon()
 }
 
-// replayUnread replays the watchers that need an unread event at revision from.
-func (s *stream) replayUnread(evs []*mergedlog.Event, from int64) {
-	for _, ev := range evs {
-		if ev.Rev == from && ev.Unread != nil {
-			s.setAsideForReplay(func(w *watcher) bool { return w.lacks(ev, from) })
+// deliverLogged sends the log's events below next to the matching watchers in s.behind,
+// and advances their cursors. A watcher that needs an unread event gets only the events
+// before it, and is replayed from there.
+func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w *watcher) bool) error {
+	evs = before(evs, next)
+	for _, g := range s.behind.index.match(evs) {
+		evs := g.take()
+		for _, w := range slices.Backward(g.watchers) {
+			if !which(w) {
+				continue
+			}
+			own, end := since(evs, w.sender.cursor), next
+			if i := slices.IndexFunc(own, w.needsContents); i >= 0 {
+				end = own[i].Rev
+				s.setAsideUnread(w, own[i:], next)
+			}
+			if err := s.sendEvents(w, before(own, end), end-1); err != nil {
+				return err
+			}
 		}
 	}
+	for _, w := range s.behind.watchers {
+		if which(w) {
+			w.sender.cursor = max(w.sender.cursor, next)
+		}
+	}
+	return nil
+}
+
+// setAsideUnread moves a watcher to s.replays. own has its events from the first
+// unread one to the end of a chunk, which is below next.
+//
+// Single keys do not share a replay, so thousands of them would each scan the rest of the
+// log. A key with few events therefore returns after this chunk, and catches up with the others.
+func (s *stream) setAsideUnread(w *watcher, own []*mergedlog.Event, next int64) {
+	limit := int64(noLimit)
+	if len(own) <= maxSparseUnread {
+		limit = next - 1
+	}
+	s.behind.remove(w)
+	w.sender.cursor = own[0].Rev
+	s.replays.add(w, limit)
 	s.replays.planNow() // the replay is short, and later watchers would need other revisions
-}
-
-// lacks reports whether a watcher that is behind still needs an event and has
-// its cursor at or above from.
-func (w *watcher) lacks(ev *mergedlog.Event, from int64) bool {
-	return w.sender.cursor >= from && w.sender.cursor <= ev.Rev && w.keys().Overlaps(ev.Keys())
 }
 
 // rejoin syncs the watchers that have caught up with the dispatcher.
@@ -162,32 +175,33 @@ func (s *stream) oneChunk(evs []*mergedlog.Event, next int64) ([]*mergedlog.Even
 	return slices.Clone(evs[:n]), evs[n].Rev
 }
 
-// deliver sends the events in [from, next) to the watchers of an index whose
-// cursor is in that interval, and advances their cursors.
-func (s *stream) deliver(x *index, watchers []*watcher, evs []*mergedlog.Event, from, next int64) error {
-	for _, g := range x.match(evs) {
+// deliver sends events below next to the watchers of a replay, and advances their cursors.
+func (s *stream) deliver(r *replay, evs []*mergedlog.Event, next int64) error {
+	for _, g := range r.index.match(evs) {
 		evs := g.take()
 		for _, w := range g.watchers {
-			if w.sender.cursor < from {
-				continue
-			}
 			if err := s.sendEvents(w, since(evs, w.sender.cursor), next-1); err != nil {
 				return err
 			}
 		}
 	}
-	for _, w := range watchers {
-		if w.sender.cursor >= from {
-			w.sender.cursor = max(w.sender.cursor, next)
-		}
+	for _, w := range r.watchers {
+		w.sender.cursor = max(w.sender.cursor, next)
 	}
 	return nil
 }
 
 // report passes the lowest revision that the stream's watchers need to the hub,
-// so that the log retains it.
+// so that the log retains it. Each watcher can cause a turn, so report skips turns
+// while very many are behind. The hub then keeps an earlier, lower revision.
 func (s *stream) report() {
-	l, lowest := &s.behind, s.replays.needs()
+	l := &s.behind
+	l.turns++
+	if l.turns*reportedPerTurn < len(l.watchers)+s.replays.waiting() {
+		return
+	}
+	l.turns = 0
+	lowest := s.replays.needs()
 	for _, w := range l.watchers {
 		lowest = min(lowest, w.sender.cursor)
 	}

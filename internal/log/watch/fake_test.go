@@ -3,6 +3,7 @@ package watch
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"slices"
 	"sort"
 	"sync"
@@ -38,6 +39,7 @@ type fakeSource struct {
 	err        error
 	replay     func(from int64) error // called before each replayed stamp
 	replays    int
+	replayed   int64                          // revisions that all replays have spanned
 	noKeys     bool                           // ReplayKey declines
 	isUnread   func(ev *mergedlog.Event) bool // selects unread events; may be nil
 	follows    map[string]int                 // watchers by key range
@@ -313,24 +315,24 @@ func unreadOf(ev *mergedlog.Event) *mergedlog.Event {
 	return &mergedlog.Event{Rev: ev.Rev, Type: ev.Type, Kv: &mvccpb.KeyValue{Key: n.Key, ModRevision: ev.Rev}, Unread: n}
 }
 
-func (f *fakeSource) Follow(keys keyspace.Range) {
+func (f *fakeSource) Follow(in mergedlog.Interest) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.follows == nil {
 		f.follows = map[string]int{}
 	}
-	f.follows[keys.String()]++
+	f.follows[fmt.Sprint(in)]++
 }
 
-func (f *fakeSource) Leave(keys keyspace.Range) {
+func (f *fakeSource) Leave(in mergedlog.Interest) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.follows[keys.String()]--; f.follows[keys.String()] == 0 {
-		delete(f.follows, keys.String())
+	if f.follows[fmt.Sprint(in)]--; f.follows[fmt.Sprint(in)] == 0 {
+		delete(f.follows, fmt.Sprint(in))
 	}
 }
 
-func (f *fakeSource) Covered(context.Context, keyspace.Range) int64 {
+func (f *fakeSource) Covered(context.Context, mergedlog.Interest) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.covered
@@ -342,6 +344,7 @@ func (f *fakeSource) Replay(ctx context.Context, keys keyspace.Set, from, to int
 }
 
 func (f *fakeSource) replayOf(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
+	f.set(func(f *fakeSource) { f.replayed += to + 1 - from })
 	for from <= to {
 		f.mu.Lock()
 		hook, compacted := f.replay, f.compacted

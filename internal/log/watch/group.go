@@ -2,7 +2,6 @@ package watch
 
 import (
 	"encoding/binary"
-	"slices"
 
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
@@ -238,12 +237,11 @@ func (h *Hub) movedLocked(r positions) bool {
 // watchers of the same members.
 func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) {
 	from := w.sender.cursor
+	isPeer := func(o *watcher) bool { return o.groupKey == w.groupKey && o.sender.cursor >= from }
 	evs, next, evicted := s.hub.source().SinceOn(w.members, from, chunkEvents)
 	if evicted {
-		s.setAsideForReplay(func(o *watcher) bool {
-			return o.groupKey == w.groupKey && o.sender.cursor >= from && o.sender.cursor <= s.hub.closedFor(w)
-		})
-		s.replays.planSoon()
+		closed := s.hub.closedFor(w)
+		s.setAsideEvicted(func(o *watcher) bool { return isPeer(o) && o.sender.cursor <= closed })
 		return true, nil
 	}
 	evs, next = s.oneChunk(evs, next)
@@ -252,24 +250,8 @@ func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) 
 		s.rejoin()
 		return false, nil
 	}
-	var peers []*watcher
-	for _, o := range s.behind.watchers {
-		if o.groupKey == w.groupKey && o.sender.cursor >= from {
-			peers = append(peers, o)
-		}
-	}
-	for _, o := range peers {
-		own := slices.DeleteFunc(slices.Clone(since(evs, o.sender.cursor)), func(ev *mergedlog.Event) bool { return !o.keys().Overlaps(ev.Keys()) })
-		if n := slices.IndexFunc(own, func(ev *mergedlog.Event) bool { return ev.Unread != nil }); n >= 0 {
-			s.setAsideForReplay(func(b *watcher) bool { return b == o })
-			s.replays.planNow()
-			continue
-		}
-		own = own[:len(own)-len(since(own, next))]
-		if err := s.sendEvents(o, own, next-1); err != nil {
-			return false, err
-		}
-		o.sender.cursor = max(o.sender.cursor, next)
+	if err := s.deliverLogged(evs, next, isPeer); err != nil {
+		return false, err
 	}
 	s.rejoin()
 	return true, nil

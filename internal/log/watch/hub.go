@@ -161,10 +161,11 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	for _, g := range synced.match(evs) {
 		b := &batch{rev: rev, events: g.take()}
 		b.bytes = sizeAll(b.events)
-		unread := lastUnread(b.events)
+		hasUnread := slices.ContainsFunc(b.events, isUnread)
 		for _, w := range slices.Backward(g.watchers) {
 			own := since(b.events, w.next)
-			if len(own) > 0 && (unread >= w.next || !w.stream.offer(w, b, own)) {
+			lacksContents := hasUnread && slices.ContainsFunc(own, w.needsContents)
+			if len(own) > 0 && (lacksContents || !w.stream.offer(w, b, own)) {
 				h.fallBehindLocked(w, own[0].Rev)
 			}
 		}
@@ -271,7 +272,7 @@ func (h *Hub) create(w *watcher, start int64) bool {
 	}
 	var covered int64
 	if start == 0 {
-		covered = h.source().Covered(w.stream.ctx, w.keys())
+		covered = h.source().Covered(w.stream.ctx, w.interest())
 	}
 	return h.register(w, start, covered)
 }
@@ -285,7 +286,7 @@ func (h *Hub) follow(w *watcher) bool {
 		return false
 	}
 	h.watchers[w] = struct{}{}
-	h.source().Follow(w.keys())
+	h.source().Follow(w.interest())
 	return true
 }
 
@@ -376,7 +377,7 @@ func (h *Hub) removeLocked(w *watcher) {
 	}
 	if _, ok := h.watchers[w]; ok {
 		delete(h.watchers, w)
-		h.source().Leave(w.keys())
+		h.source().Leave(w.interest())
 	}
 }
 

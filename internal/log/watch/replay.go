@@ -85,13 +85,20 @@ type replays struct {
 	reading      sync.WaitGroup
 }
 
-// add makes a watcher wait for a replay. The caller then schedules plan.
-func (rs *replays) add(w *watcher) {
+// add makes a watcher wait for a replay. The replay of a single key ends at limit or
+// earlier. The caller then schedules plan.
+func (rs *replays) add(w *watcher, limit int64) {
+	w.sender.replayLimit = limit
 	if w.keys().Single() {
 		rs.keyWaiters = append(rs.keyWaiters, w)
 	} else {
 		rs.rangeWaiters = append(rs.rangeWaiters, w)
 	}
+}
+
+// waiting returns the number of watchers and replays that have yet to start.
+func (rs *replays) waiting() int {
+	return len(rs.rangeWaiters) + len(rs.keyWaiters) + len(rs.keyReplays)
 }
 
 func (rs *replays) planNow() { rs.due = time.After(0) }
@@ -113,11 +120,12 @@ func (rs *replays) plan() {
 		}
 		r := of[string(w.key)]
 		if r == nil {
-			r = &replay{singleKey: true, from: w.sender.cursor, to: rs.replayTo(w), index: newIndex()}
+			r = &replay{singleKey: true, from: w.sender.cursor, index: newIndex()}
 			of[string(w.key)] = r
 			rs.keyReplays = append(rs.keyReplays, r)
 		}
 		r.from = min(r.from, w.sender.cursor)
+		r.to = max(r.to, min(rs.replayTo(w), w.sender.replayLimit))
 		r.add(w)
 	}
 	rs.keyWaiters = nil
@@ -380,7 +388,7 @@ func (s *stream) handleChunk(p chunk) error {
 		return nil
 	}
 	if !p.done {
-		return s.deliver(r.index, r.watchers, p.events, r.from, p.next)
+		return s.deliver(r, p.events, p.next)
 	}
 	for _, w := range r.watchers {
 		w.sender.replay = nil

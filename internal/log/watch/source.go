@@ -64,15 +64,14 @@ type Members interface {
 	// MembersOf returns the members that may hold keys of a range, or nil for
 	// all members.
 	MembersOf(keys keyspace.Range) []int
-	// Follow adds a reference to a range of watched keys, and Leave removes
-	// one. The log should hold the events of followed keys in full, not as
-	// unread events.
-	Follow(keys keyspace.Range)
-	Leave(keys keyspace.Range)
-	// Covered waits briefly until the log receives all writes to the followed
-	// keys, and returns a revision above which it has them. It returns 0 if
+	// Follow adds a reference to a watcher's interest, and Leave removes one. The
+	// log should hold the followed events in full, not as unread events.
+	Follow(in mergedlog.Interest)
+	Leave(in mergedlog.Interest)
+	// Covered waits briefly until the log receives all events of a followed
+	// interest, and returns a revision above which it has them. It returns 0 if
 	// that does not happen in time.
-	Covered(ctx context.Context, keys keyspace.Range) int64
+	Covered(ctx context.Context, in mergedlog.Interest) int64
 	// Uneven reports whether some members hold up the closed revision, so that
 	// the others may be ahead of it.
 	Uneven() bool
@@ -121,7 +120,7 @@ func (h *Hub) Attach(ctx context.Context, src Source) {
 	// The previous log may still advance, but not into the new version.
 	next.before = max(next.before, previous.Closed())
 	for w := range h.watchers {
-		next.Follow(w.keys())
+		next.Follow(w.interest())
 	}
 	h.attached.Store(next)
 	close(previous.replaced)
@@ -140,7 +139,7 @@ func (h *Hub) WaitSynced(ctx context.Context) {
 	rev := src.Closed()
 	for _, w := range watchers { // Until a range is covered, its events are unread.
 		if !w.canceled.Load() {
-			rev = max(rev, src.Covered(ctx, w.keys()))
+			rev = max(rev, src.Covered(ctx, w.interest()))
 		}
 	}
 	src.Await(rev)

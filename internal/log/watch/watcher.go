@@ -63,6 +63,7 @@ type senderState struct {
 	lastTick    int     // last progress interval that was handled
 	notifyDue   bool    // no events since the last tick
 	replay      *replay // the replay in progress, if any
+	replayLimit int64   // while it waits for a single-key replay: the last revision to replay
 }
 
 // notified records a progress notification at rev.
@@ -87,6 +88,11 @@ func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 // keys returns the watched range.
 func (w *watcher) keys() keyspace.Range { return keyspace.RangeOf(w.key, w.end) }
 
+// interest returns the events whose contents the watcher needs from the log.
+func (w *watcher) interest() mergedlog.Interest {
+	return mergedlog.Interest{Keys: w.keys(), DeletesOnly: w.noPut}
+}
+
 // watchKey returns the key of a request. An empty key means the smallest
 // possible one.
 func watchKey(req *pb.WatchCreateRequest) []byte {
@@ -105,6 +111,9 @@ func KeysOf(req *pb.WatchCreateRequest) keyspace.Range {
 func (w *watcher) filtered(ev *mergedlog.Event) bool {
 	return w.noPut && ev.Type == mvccpb.Event_PUT || w.noDelete && ev.Type == mvccpb.Event_DELETE
 }
+
+// needsContents reports whether an event of the watcher's keys is unread, and passes its filters.
+func (w *watcher) needsContents(ev *mergedlog.Event) bool { return isUnread(ev) && !w.filtered(ev) }
 
 // cell and prevCell hold a watcher's copy of an event in one allocation.
 type cell struct {
@@ -199,15 +208,12 @@ func since(evs []*mergedlog.Event, rev int64) []*mergedlog.Event {
 	return evs[sort.Search(len(evs), func(i int) bool { return evs[i].Rev >= rev }):]
 }
 
-// lastUnread returns the revision of the last unread event, or 0.
-func lastUnread(evs []*mergedlog.Event) int64 {
-	for _, ev := range slices.Backward(evs) {
-		if ev.Unread != nil {
-			return ev.Rev
-		}
-	}
-	return 0
+// before returns the events with revisions < rev.
+func before(evs []*mergedlog.Event, rev int64) []*mergedlog.Event {
+	return evs[:len(evs)-len(since(evs, rev))]
 }
+
+func isUnread(ev *mergedlog.Event) bool { return ev.Unread != nil }
 
 // wholeRevisions returns how many events fit into a response of maxBytes. It
 // counts only whole revisions, and at least one.

@@ -1,0 +1,226 @@
+package feed
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+const (
+	// maxPlannedRanges limits the ranges of a plan. The member visits each watcher for
+	// every progress request, and a resumed stream waits until all have caught up.
+	maxPlannedRanges = 1024
+	// plannedPerCredit spreads the cost of a plan. Each wanted range that is left, and each
+	// progress notification after that, pays for planning this many ranges.
+	plannedPerCredit = 64
+)
+
+// rangePlan chooses the ranges that a stream follows so that they include all wanted ranges.
+// It does not open or close watchers.
+//
+// A plan is the union of the wanted ranges. If that has too many ranges, the plan joins the
+// closest, and the stream also receives the keys between them. A wanted range that the plan
+// does not include is followed by itself until the next plan. That plan is made when half as
+// many ranges have been added as a plan may have, or some time after a range has been left.
+// It retires the ranges that it does not use. Similar wishes give similar plans, so a
+// change opens few watchers.
+type rangePlan struct {
+	deletesOnly bool
+	maxPlanned  int
+
+	wanted map[string]*wantedRange // by Range.String
+	credit int                     // 0 unless a range has been left since the last plan of the wanted ranges
+
+	planned []*followedRange // ascending and disjoint
+	added   int              // ranges followed in addition to planned
+
+	list    []*followedRange          // planned, added and retired ranges
+	byName  map[string]*followedRange // by Range.String
+	ranged  []*followedRange          // those with more than one key
+	keys    keyspace.Set              // union of list; see overlap
+	changed bool                      // keys is stale
+}
+
+type wantedRange struct {
+	keys  keyspace.Range
+	users int
+}
+
+// followedRange is a range that needs a watcher, unless the leading watcher delivers everything.
+type followedRange struct {
+	keys        keyspace.Range
+	deletesOnly bool
+	retired     bool          // it remains only until the plan's ranges are covered
+	watch       *scopeWatcher // may be nil
+}
+
+func newRangePlan(deletesOnly bool) *rangePlan {
+	return &rangePlan{
+		deletesOnly: deletesOnly,
+		maxPlanned:  maxPlannedRanges,
+		wanted:      map[string]*wantedRange{},
+		byName:      map[string]*followedRange{},
+	}
+}
+
+// want adds a reference to a range, and reports whether that has caused a new plan.
+func (p *rangePlan) want(keys keyspace.Range) (replanned bool) {
+	name := keys.String()
+	if p.wanted[name] == nil {
+		p.wanted[name] = &wantedRange{keys: keys}
+	}
+	p.wanted[name].users++
+	if p.serving(keys) != nil {
+		return false
+	}
+	p.keep(keys)
+	p.added++
+	if p.added <= p.maxPlanned/2 {
+		return false
+	}
+	var ranges []keyspace.Range // The followed ranges are few, however many are wanted.
+	for _, r := range p.list {
+		if !r.retired {
+			ranges = append(ranges, r.keys)
+		}
+	}
+	p.plan(ranges)
+	return true
+}
+
+// leave undoes a want.
+func (p *rangePlan) leave(keys keyspace.Range) {
+	name := keys.String()
+	w := p.wanted[name]
+	if w == nil {
+		return
+	}
+	w.users--
+	if w.users == 0 {
+		delete(p.wanted, name)
+		p.credit++
+	}
+}
+
+// serving returns the followed range that will go on including a wanted range, or nil.
+func (p *rangePlan) serving(keys keyspace.Range) *followedRange {
+	n := sort.Search(len(p.planned), func(n int) bool { return bytes.Compare(p.planned[n].keys.Key, keys.Key) > 0 })
+	if n > 0 && p.planned[n-1].keys.Includes(keys) {
+		return p.planned[n-1]
+	}
+	if r := p.byName[keys.String()]; r != nil && !r.retired {
+		return r
+	}
+	return nil
+}
+
+// keep follows a range, or revokes its retirement.
+func (p *rangePlan) keep(keys keyspace.Range) *followedRange {
+	name := keys.String()
+	r := p.byName[name]
+	if r == nil {
+		r = &followedRange{keys: keys, deletesOnly: p.deletesOnly}
+		p.byName[name] = r
+		p.list = append(p.list, r)
+		if !keys.Single() {
+			p.ranged = append(p.ranged, r)
+		}
+		p.changed = true
+	}
+	r.retired = false
+	return r
+}
+
+// plan follows the union of some ranges, and retires all others.
+func (p *rangePlan) plan(ranges []keyspace.Range) {
+	for _, r := range p.list {
+		r.retired = true
+	}
+	p.planned, p.added = nil, 0
+	for _, keys := range keyspace.SetOf(ranges...).Coarsen(p.maxPlanned).Ranges() {
+		p.planned = append(p.planned, p.keep(keys))
+	}
+}
+
+// planWanted makes a plan without the ranges that have been left.
+func (p *rangePlan) planWanted() {
+	ranges := make([]keyspace.Range, 0, len(p.wanted))
+	for _, w := range p.wanted {
+		ranges = append(ranges, w.keys)
+	}
+	p.plan(ranges)
+	p.credit = 0
+}
+
+// tick counts a progress notification, and calls planWanted if that is due. It lets the
+// previous plan take over first.
+func (p *rangePlan) tick() {
+	if p.credit == 0 {
+		return
+	}
+	p.credit++
+	isRetired := func(r *followedRange) bool { return r.retired }
+	if p.credit*plannedPerCredit >= len(p.wanted) && !slices.ContainsFunc(p.list, isRetired) {
+		p.planWanted()
+	}
+}
+
+// dropRetired removes the retired ranges that no revision from rev on needs, and returns them.
+func (p *rangePlan) dropRetired(rev int64) (dropped []*followedRange) {
+	replaced := !slices.ContainsFunc(p.planned, func(r *followedRange) bool { return !r.covers(rev) })
+	unneeded := func(r *followedRange) bool { return r.retired && (replaced || !r.covers(anyRevision)) }
+	for _, r := range p.list {
+		if unneeded(r) {
+			delete(p.byName, r.keys.String())
+			dropped = append(dropped, r)
+		}
+	}
+	if len(dropped) > 0 {
+		p.list = slices.DeleteFunc(p.list, unneeded)
+		p.ranged = slices.DeleteFunc(p.ranged, unneeded)
+		p.changed = true
+	}
+	return dropped
+}
+
+// overlap reports whether keys overlaps a followed range. It rebuilds the union
+// lazily, because ranges can be added by the thousand.
+func (p *rangePlan) overlap(keys keyspace.Range) bool {
+	if p.changed {
+		ranges := make([]keyspace.Range, len(p.list))
+		for n, r := range p.list {
+			ranges[n] = r.keys
+		}
+		p.keys, p.changed = keyspace.SetOf(ranges...), false
+	}
+	return p.keys.Overlaps(keys)
+}
+
+// await reports whether a synced watcher that overlaps keys has yet to reach rev.
+func (p *rangePlan) await(keys keyspace.Range, rev int64) bool {
+	awaits := func(r *followedRange) bool { return r.covers(rev) && r.watch.complete < rev && r.keys.Overlaps(keys) }
+	if !keys.Single() {
+		return slices.ContainsFunc(p.list, awaits)
+	}
+	if r := p.byName[keys.String()]; r != nil && awaits(r) {
+		return true
+	}
+	return slices.ContainsFunc(p.ranged, awaits)
+}
+
+// coveredAt returns the ranges whose watchers deliver rev.
+func (p *rangePlan) coveredAt(rev int64) (ranges []keyspace.Range) {
+	for _, r := range p.list {
+		if r.covers(rev) {
+			ranges = append(ranges, r.keys)
+		}
+	}
+	return ranges
+}
+
+// covers reports whether the range's watcher is synced from rev on.
+func (r *followedRange) covers(rev int64) bool {
+	return r.watch != nil && r.watch.from > 0 && r.watch.from <= rev
+}

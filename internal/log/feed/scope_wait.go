@@ -1,0 +1,83 @@
+package feed
+
+import (
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
+)
+
+// waits reports whether a range watcher still has to deliver events of r.
+func (s *streamScope) waits(r *revision) bool {
+	if len(s.writes.list)+len(s.deletes.list) == 0 {
+		return false
+	}
+	for _, write := range s.names.of(r) {
+		if !s.awaits(write, r.rev) {
+			continue
+		}
+		if s.names.asked != r.rev && !s.names.puts {
+			// A range or a delete may match no keys, so only a progress
+			// notification shows that all events have arrived.
+			s.names.asked, s.actions.RequestProgress = r.rev, true
+		}
+		return true
+	}
+	return false
+}
+
+// awaits reports whether a range watcher may still deliver an event of a write.
+func (s *streamScope) awaits(write namedWrite, rev int64) bool {
+	watched := s.writes.overlap(write.keys) || (write.deletes && s.deletes.overlap(write.keys))
+	if !watched || (write.keys.Single() && contains(s.rangeEvents[rev], write.keys.Key)) {
+		return false
+	}
+	return s.writes.await(write.keys, rev) || (write.deletes && s.deletes.await(write.keys, rev))
+}
+
+func contains(evs []*mvccpb.Event, key []byte) bool {
+	for _, ev := range evs {
+		if string(ev.Kv.Key) == string(key) {
+			return true
+		}
+	}
+	return false
+}
+
+// namedWrite is a put or a delete in a manifest.
+type namedWrite struct {
+	keys    keyspace.Range
+	deletes bool
+}
+
+// names caches the writes that one revision's manifests name.
+type names struct {
+	rev     int64
+	decoder format.ManifestDecoder
+	writes  []namedWrite
+	puts    bool  // all writes are puts of single keys
+	asked   int64 // last revision that triggered a progress request
+}
+
+func (n *names) of(r *revision) []namedWrite {
+	if n.rev == r.rev {
+		return n.writes
+	}
+	n.rev, n.writes, n.puts = r.rev, n.writes[:0], true
+	n.decoder.Reset()
+	for _, ev := range r.events {
+		if kind := format.KindOf(ev.Kv.Key); kind == format.KindManifest || kind == format.KindNested {
+			_ = n.decoder.Decode(ev.Kv.Value) // the log reports any error
+		}
+	}
+	for i := range n.decoder.Entries {
+		for j := range n.decoder.Entries[i].Names {
+			if name := &n.decoder.Entries[i].Names[j]; name.Writes() {
+				write := namedWrite{name.Keys(), name.Touch == format.TouchDelete}
+				n.writes = append(n.writes, write)
+				n.puts = n.puts && !write.deletes && write.keys.Single()
+			}
+		}
+	}
+	return n.writes
+}
