@@ -154,7 +154,7 @@ func drawHistory(d *draw) script {
 func drawResume(d *draw) script {
 	d.chooseCallers(1, 1, 4)
 	d.rounds = 4
-	missed := choose(d, "missed", 1, 4, 12, 40, 120)
+	missed := choose(d, "missed", 1, 4, 12, 40, 120, 600)
 	keys := choose(d, "watched", 1, 10, 10) // More than one are a prefix.
 	unrelated := choose(d, "unrelated", 0, 0, 5)
 	size := choose(d, "value", 16, 1_000)
