@@ -65,9 +65,11 @@
 //
 // A member's stream must deliver, in order, every revision after the revision passed
 // to [Log.Open]. The stream may deliver the events of users' keys, with their
-// previous values, for only some ranges ([MemberRevision.Covered]). The log then
-// knows of the other writes only from the manifests, which name keys but hold no
-// values. The log relies on a fence only once the stream has reached a revision that
-// has the fence. A response that reports the fence is not enough, because writes that
+// previous values, for only some ranges ([MemberRevision.Covered]), and only the
+// deletes for others. The log then knows of the other writes only from the manifests,
+// which name keys but hold no values.
+//
+// The log relies on a fence only once the stream has reached a revision that has the
+// fence. A response that reports the fence is not enough, because writes that
 // committed before the fence may still be on their way in the stream.
 package mergedlog

@@ -3,6 +3,7 @@ package watch
 import (
 	"math"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -21,14 +22,19 @@ const (
 	// for its replay to end with that chunk.
 	maxSparseUnread = 16
 	// reportedPerTurn is how many watchers report may visit in an average turn.
-	reportedPerTurn = 256
+	reportedPerTurn = 32
+	// skipPause and maxSkipBurst pace a stream that catches up; see laggards.skipped.
+	// Skipping an event takes about a tenth of skipPause.
+	skipPause    = time.Microsecond
+	maxSkipBurst = 10 * time.Millisecond
 )
 
 // laggards holds the watchers of a stream that catch up from the log.
 type laggards struct {
 	watchers []*watcher
-	index    *index // of watchers
-	turn     int    // round-robin position in watchers
+	index    *index    // of watchers
+	turn     int       // round-robin position in watchers
+	resume   time.Time // when the next chunk may be read
 
 	reported  int64 // the lowest needed revision that the hub was last told
 	processed int   // items of stream.queuedBehind processed since then
@@ -65,6 +71,24 @@ func (l *laggards) next(limit int64) *watcher {
 		}
 	}
 	return nil
+}
+
+// skipped records that a chunk had n events which no watcher needs. Watchers that arrive one
+// by one would each scan the log alone. So a stream that skips many events pauses, and the
+// watchers that arrive meanwhile share its next chunks, as in etcd.
+func (l *laggards) skipped(n int) {
+	if earliest := time.Now().Add(-maxSkipBurst); l.resume.Before(earliest) {
+		l.resume = earliest
+	}
+	l.resume = l.resume.Add(time.Duration(n) * skipPause)
+}
+
+// pause returns how long the next chunk must wait, or 0.
+func (l *laggards) pause() time.Duration {
+	if len(l.watchers) == 0 {
+		return 0
+	}
+	return max(time.Until(l.resume), 0)
 }
 
 // catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
@@ -118,8 +142,10 @@ func (s *stream) setAsideEvicted(which func(w *watcher) bool) {
 // before it, and is replayed from there.
 func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w *watcher) bool) error {
 	evs = before(evs, next)
+	unmatched := len(evs)
 	for _, g := range s.behind.index.match(evs) {
 		evs := g.take()
+		unmatched -= len(evs)
 		for _, w := range slices.Backward(g.watchers) {
 			if !which(w) {
 				continue
@@ -134,6 +160,7 @@ func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w 
 			}
 		}
 	}
+	s.behind.skipped(max(unmatched, 0))
 	for _, w := range s.behind.watchers {
 		if which(w) {
 			w.sender.cursor = max(w.sender.cursor, next)

@@ -3,6 +3,8 @@ package watch
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,36 +12,35 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// watchEachKey puts n keys, which the log knows only as unread events. It then watches each
-// key from the first revision, and returns when every watcher has its event.
-func watchEachKey(t testing.TB, n int) *fakeSource {
-	f := setup(t, Options{})
-	f.src.set(func(f *fakeSource) { f.isUnread = func(*mergedlog.Event) bool { return true } })
-	for i := range n {
-		f.src.commit(put(fmt.Sprint("k", i), "v"))
-	}
-	c := f.open()
-	go func() {
-		for i := range n {
-			req := &pb.WatchCreateRequest{WatchId: int64(i + 1), Key: fmt.Append(nil, "k", i), StartRevision: 2}
-			_ = c.cs.Send(createReq(req)) // recv reports a broken stream
+// Each key has one unread event, and gets its own watcher. The watchers arrive one by one,
+// and so do the results of their replays.
+func TestWatchersOfManyKeysDoNotEachScanTheLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const chunks = 8
+		const keys = chunks * chunkEvents
+		f := setup(t, Options{})
+		f.src.set(func(f *fakeSource) { f.isUnread = func(*mergedlog.Event) bool { return true } })
+		for i := range keys {
+			f.src.commit(put(fmt.Sprint("k", i), "v"))
 		}
-	}()
-	for received := 0; received < n; {
-		if r := c.recv(); !r.Created {
-			require.Equal(t, []string{fmt.Sprintf("PUT k%d=v", r.WatchId-1)}, show(r))
-			received++
+		c := f.open()
+		go func() {
+			for i := range keys {
+				time.Sleep(20 * time.Microsecond)
+				req := &pb.WatchCreateRequest{WatchId: int64(i + 1), Key: fmt.Append(nil, "k", i), StartRevision: 2}
+				_ = c.cs.Send(createReq(req)) // recv reports a broken stream
+			}
+		}()
+		for received := 0; received < keys; {
+			if r := c.recv(); !r.Created {
+				require.Equal(t, []string{fmt.Sprintf("PUT k%d=v", r.WatchId-1)}, show(r))
+				received++
+			}
 		}
-	}
-	c.cancel()
-	return f.src
-}
-
-func TestWatchersOfManyKeysDoNotEachReplayTheLog(t *testing.T) {
-	const keys = 6 * chunkEvents
-	src := watchEachKey(t, keys)
-	require.Equal(t, keys, src.count(func(f *fakeSource) int { return f.replays }))
-	require.LessOrEqual(t, src.count(func(f *fakeSource) int { return int(f.replayed) }), keys*chunkEvents)
+		require.Equal(t, keys, f.src.count(func(f *fakeSource) int { return f.replays }))
+		require.LessOrEqual(t, f.src.count(func(f *fakeSource) int { return int(f.replayed) }), keys*chunkEvents)
+		require.Less(t, f.src.count(func(f *fakeSource) int { return f.sinceCalls }), keys/4, "alone, each would read %d chunks", chunks)
+	})
 }
 
 // The unread events of one chunk take one read of the log, however many watchers need them.
@@ -70,16 +71,4 @@ func TestFilteredEventsNeedNoReplay(t *testing.T) {
 	f.src.commit(del("k"))
 	require.Equal(t, []string{"DELETE k"}, c.events(1))
 	require.Zero(t, f.src.count(func(f *fakeSource) int { return f.replays }))
-}
-
-// BenchmarkWatchEachKey shows whether the time per watch grows with the number of watches.
-func BenchmarkWatchEachKey(b *testing.B) {
-	for _, keys := range []int{1000, 10_000, 20_000} {
-		b.Run(fmt.Sprint("keys=", keys), func(b *testing.B) {
-			for b.Loop() {
-				watchEachKey(b, keys)
-			}
-			b.ReportMetric(float64(b.Elapsed().Microseconds())/float64(b.N*keys), "µs/watch")
-		})
-	}
 }

@@ -59,7 +59,8 @@
 //   - Behind: the watcher was created at a past revision, or its stream's queue was
 //     full. It is in its stream's own index, and has a cursor: the next revision that
 //     it needs. After draining the queue, the sender reads the log from the cursor in
-//     chunks, until the watcher is synced again (catchup.go).
+//     chunks, until the watcher is synced again. The stream's watchers share these
+//     chunks (catchup.go).
 //   - Replaying: it is behind, and the events at its cursor are not in memory.
 //     A goroutine reads the members' history for it, and for other watchers of
 //     the stream that lack about the same revisions or watch the same single

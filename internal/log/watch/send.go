@@ -34,11 +34,15 @@ func (s *stream) send(broken <-chan error) error {
 			return s.streamError(err)
 		}
 		var again <-chan struct{}
-		if busy {
+		var resume <-chan time.Time
+		if pause := s.behind.pause(); pause > 0 {
+			resume = time.After(pause)
+		} else if busy {
 			again = always
 		}
 		select {
 		case <-again:
+		case <-resume:
 		case <-s.wake:
 		case <-s.replays.due:
 			s.replays.plan()
@@ -100,7 +104,8 @@ func (s *stream) turn() (busy bool, err error) {
 	}
 	// Watchers in groups do not wait for the others to align, which may take as
 	// long as a member is unavailable.
-	if err == nil && (!aligning || s.progress.wanted && s.positions.grouped != nil) {
+	mayCatchUp := !aligning || (s.progress.wanted && s.positions.grouped != nil)
+	if err == nil && mayCatchUp && s.behind.pause() == 0 {
 		_, err = s.catchUp(noLimit)
 	}
 	if err == nil && s.progress.wanted && s.positions.grouped != nil {
