@@ -24,13 +24,14 @@ func heldClockSettings() Settings {
 }
 
 func TestProtocolHolds(t *testing.T) {
-	var cross, proved, early, rebuilt, watched int
+	var cross, proved, skipped, early, rebuilt, watched int
 	for seed := int64(1); seed <= tier.Size[int64](500, 5000); seed++ {
 		w := run(seed, settings())
 		if w.violation != "" {
 			t.Fatalf("seed %d: %s", seed, w.violation)
 		}
 		proved += w.proved
+		skipped += w.skippedProofs
 		early += w.earlyReleases
 		rebuilt += w.rebuilds
 		watched += w.watched
@@ -40,9 +41,9 @@ func TestProtocolHolds(t *testing.T) {
 			}
 		}
 	}
-	if cross == 0 || proved == 0 || early == 0 || rebuilt == 0 || watched == 0 {
-		t.Fatalf("%d transactions across members, %d proved, %d early releases, %d rebuilt clocks, %d events for watchers: the runs cover too little",
-			cross, proved, early, rebuilt, watched)
+	if cross == 0 || proved == 0 || skipped == 0 || early == 0 || rebuilt == 0 || watched == 0 {
+		t.Fatalf("%d transactions across members, %d proved, %d skipped proofs, %d early releases, %d rebuilt clocks, "+
+			"%d events for watchers: the runs cover too little", cross, proved, skipped, early, rebuilt, watched)
 	}
 }
 
@@ -83,7 +84,7 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
 var rareViolations = []string{
 	"mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
-	"pOvertaken", "eOnce", "eWhole",
+	"pOvertaken", "pProved", "eOnce", "eWhole",
 }
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
@@ -97,6 +98,7 @@ var rareViolations = []string{
 //	awRead                  -n 50000 -x 30 -loss 3 -maxloss 4
 //	awRebuildE              disable awRebuild too
 //	cWhole                  very rare; a model test of the library's merged log covers it
+//	pEpoch                  very rare; a test of the library's package write covers it
 //	xPartEpoch              very rare; races_test.go spells out its race
 //	fEpoch                  no violation is known; a test of the library's merged log covers it
 //	xAbortEpoch             no violation is known; mMarkEpoch shows the same guard on another request
@@ -123,6 +125,11 @@ func TestRulesAreNeeded(t *testing.T) {
 		"pWave":      "replay",
 		"pOvertaken": "replay",
 		"pWritten":   "replay",
+		"pSame":      "replay",
+		"pClosed":    "replay",
+		"pUnchanged": "replay",
+		"pProved":    "replay",
+		"pSpared":    "replay",
 
 		// Early releases.
 		"eClock":    "replay",

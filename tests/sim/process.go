@@ -57,6 +57,10 @@ type Process struct {
 	// whole. The next batch then commits its operations separately.
 	lastRejected []bool
 
+	// Guarded writes.
+	guardKey int                  // the key that the last one has compared
+	premises [maxKeys]HeldPremise // by key: the last premise that is known to have held
+
 	tasks []*Task
 }
 

@@ -5,6 +5,9 @@ import "slices"
 // A write to one member may compare a key of another, its premise, without locks. One
 // allocation, a wave, gives a proof the stamp P and the write a later one, T. The proof
 // establishes the key's state at P, and the process owns every stamp from there to T.
+//
+// The proof is skipped if the premise has held at an earlier stamp, and no stamp between
+// that one and the wave has written the key.
 
 var (
 	proofsPin         = newRule("pPin", "a proof commits only if the key has the assumed state")
@@ -14,14 +17,30 @@ var (
 	proofsShareWave   = newRule("pWave", "a proof and its write get their stamps from one allocation")
 	wavesSparePremise = newRule("pWritten", "no operation of the wave writes the premise between the proof and the write")
 	overtakenIsUnsent = newRule("pOvertaken", "a write that has waited for a proof is not sent below a slot clock of its own process")
+
+	skipsNeedSameState = newRule("pSame", "a proof is skipped only if the remembered state is the assumed one")
+	skipsNeedSameEpoch = newRule("pEpoch", "a proof is skipped only in the epoch in which its premise was remembered")
+	skipsNeedClosed    = newRule("pClosed", "a proof is skipped only if all stamps since the premise held are closed for its key")
+	skipsCheckLog      = newRule("pUnchanged", "a proof is skipped only if the log has no write to its key since the premise held")
+	onlyProvedIsKept   = newRule("pProved", "a premise is remembered only if its proof has committed or was skipped")
+	onlySparedIsKept   = newRule("pSpared", "a premise is remembered only if no operation of its wave writes the key")
 )
+
+// HeldPremise is the state of a key at a stamp.
+type HeldPremise struct {
+	state KV
+	at    Stamp
+}
 
 // Stamp is a stamp with its epoch.
 type Stamp struct{ T, epoch int64 }
 
 // genPremise makes op write some of ks, which share a member, under a guard on another.
 func (w *World) genPremise(p *Process, op *Op, ks []int) {
-	guard := w.randomKey(w.allKeys() &^ keysOf(ks...))
+	if slices.Contains(ks, p.guardKey) || w.coin(0.2) { // A leader keeps comparing the same key.
+		p.guardKey = w.randomKey(w.allKeys() &^ keysOf(ks...))
+	}
+	guard := p.guardKey
 	w.rng.Shuffle(len(ks), func(i, j int) { ks[i], ks[j] = ks[j], ks[i] })
 	op.premise = keysOf(guard)
 	op.cmps = []Compare{w.genCompare(p, guard)}
@@ -49,6 +68,14 @@ func (op *Op) assuming(st State, premise KV) State {
 func (t *Task) guardedOp(op *Op) {
 	x, key := t.newWrite(op), op.premiseKey()
 	m := t.w.members[t.w.memberOf(key)]
+	if held := t.p.premises[key]; held.at.T != 0 && t.w.coin(0.7) { // as if the state were cached
+		if t.w.coin(0.7) { // Otherwise the cache has the key as absent.
+			x.premise = held.state
+		}
+		if x.attempt() {
+			return
+		}
+	}
 	for range t.w.rng.Intn(5) {
 		r, ok := t.callMember(m, "read premise", func() any { return m.keys[key] })
 		if !ok {
@@ -73,25 +100,37 @@ func (w *World) withGuardFirst(shs []Share, op *Op) []Share {
 }
 
 // prove allocates a wave of three stamps: for the proof, for another client's put, and
-// for the write. It reports whether the write may be sent with its stamp.
+// for the write. The put comes last if it writes the premise. prove reports whether the
+// write may be sent with its stamp.
 func (x *write) prove() bool {
 	t, w, key := x.t, x.t.w, x.op.premiseKey()
-	between := w.rng.Intn(w.keys)
-	if between == key && w.enabled(wavesSparePremise) {
-		return false
-	}
-	other := t.newWrite(w.beginOp(&Op{then: []Action{w.genPut(between)}}))
+	otherKey := w.rng.Intn(w.keys)
+	other := t.newWrite(w.beginOp(&Op{then: []Action{w.genPut(otherKey)}}))
 	before, epoch, ok := t.add(3)
 	if !ok {
 		return false
 	}
-	other.giveStamp(Stamp{before + 2, epoch})
+	ofOther, ofWrite := Stamp{before + 2, epoch}, Stamp{before + 3, epoch}
+	if otherKey == key && w.enabled(wavesSparePremise) {
+		ofOther, ofWrite = ofWrite, ofOther
+	}
+	other.giveStamp(ofOther)
 	w.spawn(t.p, true, func(t *Task) {
 		for other.t = t; !other.attempt(); {
 		}
 	})
-	x.giveStamp(Stamp{before + 3, epoch})
-	proved := t.sendProof(key, x.premise, Stamp{before + 1, epoch})
+	x.giveStamp(ofWrite)
+	proved := t.p.stillHolds(key, x.premise, Stamp{before, epoch})
+	if proved {
+		w.skippedProofs++
+		t.markLater(abandonedStamps([]int64{before + 1}), epoch)
+	} else {
+		proved = t.sendProof(key, x.premise, Stamp{before + 1, epoch})
+	}
+	spared := otherKey != key || !w.enabled(onlySparedIsKept)
+	if spared && (proved || !w.enabled(onlyProvedIsKept)) {
+		t.p.premises[key] = HeldPremise{x.premise, Stamp{before + 3, epoch}}
+	}
 	if !proved || !w.enabled(proofsShareWave) {
 		t.markLater(abandonedStamps([]int64{x.given.T}), epoch)
 		x.dropStamp()
@@ -99,6 +138,24 @@ func (x *write) prove() bool {
 	}
 	w.proved++
 	return true
+}
+
+// stillHolds reports whether the process knows, without a proof, that a key is in the given
+// state at stamp s.
+func (p *Process) stillHolds(key int, state KV, s Stamp) bool {
+	w, held := p.w, p.premises[key]
+	switch {
+	case held.at.T == 0,
+		held.state.nativeMod != state.nativeMod && w.enabled(skipsNeedSameState),
+		held.at.epoch != s.epoch && w.enabled(skipsNeedSameEpoch):
+		return false
+	case held.at.T == s.T:
+		return true
+	case held.at.T < p.streams[w.memberOf(key)].C0,
+		p.closedFor(keysOf(key)) < s.T && w.enabled(skipsNeedClosed):
+		return false
+	}
+	return !p.written(keysOf(key), held.at.T, s.T) || !w.enabled(skipsCheckLog)
 }
 
 // sendProof reports whether a key is in the given state at stamp s.

@@ -71,6 +71,7 @@ type World struct {
 	acquired, released, revoked int // changes of clock ownership
 
 	proved           int // writes that were sent after their proofs
+	skippedProofs    int
 	earlyReleases    int // compared shares that their writers have released
 	fastGets         int
 	settlements      int // fences that evidence has replaced
