@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/metaetcd/metaetcd"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 	"github.com/metaetcd/metaetcd/tests/internal/clienttest"
@@ -164,7 +165,7 @@ func TestReserveOutlastsARunawayAsDeployed(t *testing.T) {
 	newRunaway(t, 2, 64<<20, 10, deployed()...).degrade().cleanUpWithinTheReserve()
 }
 
-// Each guarded write leaves a proof on the member of the leader's key.
+// The leader's key is so long that each guarded write leaves a proof on its member.
 func TestGuardedWritesLeaveRoomForDeletes(t *testing.T) {
 	tier.Set(t, tier.Long)
 	placement := metaetcdtest.WithPlacement(
@@ -173,7 +174,8 @@ func TestGuardedWritesLeaveRoomForDeletes(t *testing.T) {
 	)
 	r := newRunaway(t, 2, 16<<20, 10, placement)
 	cli := r.clients[0]
-	leads := clientv3.Compare(clientv3.CreateRevision("junk/leader"), "=", clienttest.Put(t, cli, "junk/leader", ""))
+	leader := "junk/" + strings.Repeat("l", commit.MaxRememberedKeyLen)
+	leads := clientv3.Compare(clientv3.CreateRevision(leader), "=", clienttest.Put(t, cli, leader, ""))
 	r.fill(3, 64<<10)
 	var err error
 	for err == nil {

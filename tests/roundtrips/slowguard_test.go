@@ -1,6 +1,7 @@
 package roundtrips
 
 import (
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -9,17 +10,24 @@ import (
 	"github.com/stretchr/testify/assert"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/tests/internal/simnet"
 )
 
-// 64 workers put leased keys on a quick member, guarded by a key on a slow one. Readers of the
-// quick member wait for the proofs. Costs are counted in commits of the slow member.
+// 64 workers put leased keys on a quick member, guarded by a key on a slow one. The key is so long
+// that every wave needs a proof, for which readers of the quick member wait. Costs are counted in
+// commits of the slow member.
 func TestWritesWithASlowGuard(t *testing.T) {
 	tier.Set(t, tier.CI)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		guard, key, lease := byRevision(w), w.keyOn(0), w.grant(0, time.Hour)
+		var leader string
+		for leader == "" || w.meta.MembersOf(leader)[0] != "m1" {
+			leader = w.key() + strings.Repeat("l", commit.MaxRememberedKeyLen)
+		}
+		guard := clientv3.Compare(clientv3.CreateRevision(leader), "=", w.put(0, leader))
+		key, lease := w.keyOn(0), w.grant(0, time.Hour)
 		w.put(1, key)
 		for _, slow := range tier.Size([]int64{10}, []int64{10, 25, 100}) {
 			w.members[1].CommitTrips.Store(slow - 1)
@@ -41,6 +49,6 @@ func TestWritesWithASlowGuard(t *testing.T) {
 
 		w.members[1].CommitTrips.Store(0)
 		time.Sleep(5 * time.Second)
-		assert.LessOrEqual(t, guardedPut(w).commits, 2.0, "the writes take locks")
+		assert.LessOrEqual(t, guardedPut(w).commits, 1.0, "the writes take locks")
 	})
 }

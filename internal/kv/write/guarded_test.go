@@ -3,6 +3,7 @@ package write_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/kv/commit"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
@@ -22,9 +24,9 @@ import (
 )
 
 // leader creates a key on a member, and returns a function that puts keys while that
-// key is unchanged.
+// key is unchanged. The key is so long that every wave needs a proof.
 func leader(t *testing.T, w fakemeta.World, member int) (put func(keys ...string)) {
-	key := w.Key(member, 0) + "leader"
+	key := w.Key(member, 0) + strings.Repeat("l", commit.MaxRememberedKeyLen)
 	guard := request.ModIs([]byte(key), w.Put(key, ""))
 	return func(keys ...string) {
 		req := &pb.TxnRequest{Compare: []*pb.Compare{guard}}
@@ -38,12 +40,12 @@ func leader(t *testing.T, w fakemeta.World, member int) (put func(keys ...string
 }
 
 // slowDisk delays each write to a member, and counts the requests for locks.
-func slowDisk(g *fakemeta.Gate, commit time.Duration, locked *atomic.Int32) {
+func slowDisk(g *fakemeta.Gate, delay time.Duration, locked *atomic.Int32) {
 	g.Set(func(ctx context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
 		if locks(req) {
 			locked.Add(1)
 		}
-		if etcdfake.Writes(req) && syncutil.Pause(ctx, commit) != nil {
+		if etcdfake.Writes(req) && syncutil.Pause(ctx, delay) != nil {
 			return nil, ctx.Err()
 		}
 		return do()
@@ -99,22 +101,22 @@ func TestGuardedWritesTakeNoLocksOnSlowDisks(t *testing.T) {
 
 func TestProofsStarveNoWriteToTheirMember(t *testing.T) {
 	fakemeta.Run(t, 2, func(t *testing.T, w fakemeta.World) {
-		const commit = 10 * time.Millisecond
+		const delay = 10 * time.Millisecond
 		put := leader(t, w, 1)
-		slowDisk(w.Gates[1], commit, new(atomic.Int32))
+		slowDisk(w.Gates[1], delay, new(atomic.Int32))
 		var wg sync.WaitGroup
 		for n := range 300 {
 			wg.Go(func() {
-				time.Sleep(time.Duration(n) * commit / 3)
+				time.Sleep(time.Duration(n) * delay / 3)
 				put(fmt.Sprint(w.Key(0, 0), n))
 			})
 		}
-		time.Sleep(2 * commit)
+		time.Sleep(2 * delay)
 		began, key := time.Now(), w.Key(1, 1)
 		w.Put(key, "")
 		fakemeta.Do(t, w.Engine, kvtest.DeleteTxn(key, key+"z"))
 		// Guarded writes that meet the range delete may take locks, for which it waits.
-		assert.Less(t, time.Since(began), 50*commit, "the proofs continue for 100 commits")
+		assert.Less(t, time.Since(began), 50*delay, "the proofs continue for 100 commits")
 		wg.Wait()
 	})
 }

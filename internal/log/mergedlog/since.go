@@ -2,6 +2,7 @@ package mergedlog
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"sort"
 
@@ -58,6 +59,12 @@ func (l *Log) SinceFor(
 // the events above from are still in memory. An unread event counts for every key
 // that it may have written.
 func (l *Log) Unchanged(members []int, key, end []byte, from, to int64) bool {
+	return l.UnchangedWithin(members, key, end, from, to, math.MaxInt)
+}
+
+// UnchangedWithin is like Unchanged, but returns false if it would have to search more
+// than maxEvents events of a member.
+func (l *Log) UnchangedWithin(members []int, key, end []byte, from, to int64, maxEvents int) bool {
 	slot, keys := l.slotOf(key, end), keyspace.RangeOf(key, end)
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -69,7 +76,8 @@ func (l *Log) Unchanged(members []int, key, end []byte, from, to int64) bool {
 		m := l.members[id]
 		lo, _, ok := m.index.bounds(from, m.Rev)
 		inMemory := ok && from >= m.closing.began && !m.tail.lacksFrom(lo, from+1, to)
-		if !inMemory || slices.ContainsFunc(m.tail.after(lo), writes) {
+		events := m.tail.after(lo)
+		if !inMemory || len(events) > maxEvents || slices.ContainsFunc(events, writes) {
 			return false
 		}
 	}

@@ -1,0 +1,96 @@
+package commit
+
+import (
+	"slices"
+
+	"github.com/metaetcd/metaetcd/internal/kv/translate"
+)
+
+// A leader compares the same key in every write, and that key rarely changes. So the pipeline
+// remembers the last stamp L at which each premise has held, and skips the proof if it can show
+// that the premise still holds. That saves a round trip, and a commit on the key's member.
+//
+//  1. The premise holds just below the wave if no stamp between L and the wave has written the
+//     key. Either there is no such stamp, or the log has closed them all and shows no such write.
+//  2. From there on, the stamps belong to the wave, as in premise.go.
+//  3. If no operation of the wave may write the key, the premise holds at the wave's last stamp,
+//     which becomes L. A proof that was sent sets L in the same way once it has committed.
+//
+// For example, a wave has the stamps 20 to 22, and its proof of /leader commits. The next wave
+// begins at 23, and needs no proof. If it begins at 26, it needs none once the log shows what the
+// stamps 23 to 25 have written. A wave never waits for the log, but sends the proof instead.
+//
+// A proof also raises a slot clock to stop delayed lower stamps. Step 1 leaves none to stop.
+// L counts only in its own epoch, because the next epoch may allocate the same numbers again.
+//
+// A proof gets its stamp before the pipeline knows where the wave begins. If the proof is skipped,
+// the batch of the guarded write marks that stamp as abandoned.
+
+// MaxRememberedKeyLen limits the key of a remembered premise. A longer key needs a proof in every wave.
+const MaxRememberedKeyLen = 1024
+
+// maxRemembered limits the number of remembered premises, whose keys thus take at most 1 MiB.
+const maxRemembered = 1024
+
+// heldPremise says that a key had a member revision at a stamp. The revision is 0 if the key was absent.
+type heldPremise struct {
+	memberMod int64
+	at        Stamp
+}
+
+// skipProofs removes the proofs that a stamped wave does not need from its operations, and returns
+// the other proofs. written has the keys that the wave may write, and last is its last stamp.
+func (p *Pipeline) skipProofs(proofs []proof, wave [][]*Op, written map[keyHash]bool, last Stamp) (needed []proof) {
+	if len(proofs) == 0 {
+		return nil
+	}
+	before := proofs[0].stamp - 1
+	for _, pr := range proofs {
+		pr.skipped = p.stillHolds(pr, before)
+		if pr.skipped {
+			pr.neededBy.unused = append(pr.neededBy.unused, Stamp{pr.stamp, pr.epoch})
+		} else {
+			needed = append(needed, pr)
+		}
+		if !written[hashOf(pr.premise.Key)] {
+			p.remember(pr, last)
+		}
+	}
+	for _, ops := range wave {
+		for _, op := range ops {
+			op.proofs = slices.DeleteFunc(op.proofs, func(pr proof) bool { return pr.skipped })
+		}
+	}
+	return needed
+}
+
+// stillHolds reports whether a proof's premise is known to hold at the stamp before its wave.
+func (p *Pipeline) stillHolds(pr proof, before int64) bool {
+	held, found := p.remembered.Get(string(pr.premise.Key))
+	if !found || held.memberMod != pr.premise.State.MemberMod || held.at.Epoch != pr.epoch {
+		return false
+	}
+	if held.at.Rev != before && !p.cfg.Unchanged(pr.premise.Member, pr.premise.Key, held.at.Rev, before) {
+		return false
+	}
+	return !p.cfg.NeedsProof(*pr.premise) // This comes last, so that it knows all that the log has shown.
+}
+
+// remember records that a premise holds at a stamp: at once if its proof is skipped, and otherwise
+// when the proof commits.
+func (p *Pipeline) remember(pr proof, at Stamp) {
+	if len(pr.premise.Key) > MaxRememberedKeyLen {
+		return
+	}
+	key := string(pr.premise.Key)
+	held := heldPremise{pr.premise.State.MemberMod, at}
+	if pr.skipped {
+		p.remembered.Add(key, held)
+		return
+	}
+	pr.OnOutcome = func(_ int64, o translate.Outcome) {
+		if o.Committed {
+			p.remembered.Add(key, held)
+		}
+	}
+}
