@@ -59,7 +59,7 @@ coordinator:
 serve:
   replicas: 2
   # The members follow max-request-bytes, member-max-txn-ops and space-reserve.
-  # That is 10 by default, or 0 with external etcd: see docs/kubernetes/helm.md.
+  # The reserve is 10% by default: see docs/kubernetes/helm.md.
   flags: {}
   service:
     type: ClusterIP
@@ -73,7 +73,7 @@ serve:
 
 # The backup, the import and snapshots through `serve` need temporary space of
 # up to 1.5 times the data. They use their node's disk, or with a size a volume
-# for each pod: {size: 32Gi, className: fast}.
+# for each pod: {size: 32Gi, className: fast} suits three members with the default quota.
 tempStorage: {}
 
 certificates:
