@@ -1,4 +1,4 @@
-# The demo and the quick tests need only Go. CONTRIBUTING.md and docs/testing.md say
+# The demo and the quick tests need only Go. CONTRIBUTING.md says
 # what the other tests need. The images need docker, and some benchmarks root.
 
 # The modules of go.work.
@@ -183,7 +183,7 @@ bench-kubernetes: ### an API server's storage layer (BENCH=-help)
 	@cd tests/kubernetes && go run ./bench $(BENCH)
 
 .PHONY: bench-kube
-bench-kube: ### three kube-apiservers on one etcd, overrides and four members (as bench-scale; BENCH=-help)
+bench-kube: ### three kube-apiservers on one etcd, overrides and four members (needs root; BENCH=-help)
 	@$(if $(filter -stock,$(BENCH)),$(call need-stock,kube-apiserver),$(MAKE) --no-print-directory kube-apiserver)
 	@go build -o bin/metaetcd ./cmd/metaetcd
 	@go run ./tests/kubernetes/controlplane/bench $(KUBE_FLAGS) $(BENCH)

@@ -1,4 +1,4 @@
-// Command run runs the parts of docs/testing.md. It finds the tests of every
+// Command run runs the parts of CONTRIBUTING.md. It finds the tests of every
 // module, and fails if one that belongs to a part fails, is skipped or does not
 // run.
 //

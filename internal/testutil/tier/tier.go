@@ -3,7 +3,7 @@
 //
 // A test is in the quick tier unless its first statement is a call of [Set].
 // The runner in tests/run finds those calls in the source, so a new test needs
-// no entry in a list. docs/testing.md describes the tiers.
+// no entry in a list. CONTRIBUTING.md describes the tiers.
 package tier
 
 import (
