@@ -85,8 +85,8 @@ func newRoot(called func()) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "metaetcd",
 		Short: "Several etcd clusters as one etcd, for etcdctl and every other client",
-		Long: `metaetcd makes several etcd clusters behave as one etcd: one coordinator, and
-any number of members.
+		Long: `metaetcd shards one keyspace across several etcd clusters ("members"). To try
+it, run "metaetcd dev".
 
 Every flag can be given as an environment variable too: --config is
 METAETCD_CONFIG, and --dial-timeout is METAETCD_DIAL_TIMEOUT. Flags override the

@@ -34,11 +34,11 @@ const rewriteTimeout = 30 * time.Minute
 func reclaimCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reclaim",
-		Short: "Free space: compact, defragment, and disarm the alarm NOSPACE",
+		Short: "Free space: compact, defragment, and disarm the NOSPACE alarm",
 		Long: `Free space on all members, and on the coordinator if that is full. The command
 compacts up to the latest revision, defragments one server at a time, and
-disarms the alarm NOSPACE. It needs neither serve nor a coordinator, and is safe
-to repeat. If the clusters have users, it needs the role root.
+disarms the NOSPACE alarm. It works without serve or a coordinator, and is safe
+to repeat. If the clusters have users, it requires the root role.
 
 No key is lost, but watchers that lag must list again. If a running backup is
 behind, the command names the revisions that it would lose before it asks. A

@@ -28,7 +28,8 @@ runs.
 
 A member loses the writes that this server lacks, and is out of service until
 you run metaetcd member replace NAME --as-is. The coordinator starts empty
-instead. It needs this command only while a majority of its hosts is down.`,
+instead. You need this command for the coordinator only while a majority of its
+hosts is down.`,
 		Example: `  metaetcd node force ash --config metaetcd.yaml --host 192.0.2.1 \
     --data-dir /var/lib/metaetcd`,
 		Args:              cobra.ExactArgs(1),

@@ -40,9 +40,9 @@ func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show every server of every cluster, and what it waits for",
-		Long: `Show every server of every cluster, and what it waits for. It needs no quorum.
-For a member that has none, it names the best survivor: the voter with the
-highest committed index.
+		Long: `Show every server of every cluster, and what it waits for. This works without a
+quorum. For a member that has lost quorum, it names the best survivor: the voter
+with the highest committed index.
 
 The exit code is 1 unless all clusters are healthy.
 

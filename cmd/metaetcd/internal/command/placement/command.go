@@ -67,10 +67,11 @@ With --tenants, sum each /NAME/ over all members instead, and show first the one
 that writes the most bytes.
 
 With --from, show the largest and the busiest prefixes of a plain etcd, of kine
-or of a snapshot instead. The advice is then the cheapest that suffices: one
-etcd, Kubernetes' --etcd-servers-overrides, or a number of members with their
-rules. The rules keep prefixes that change together on one member if they fit,
-and the advice names the writes that would still span members.
+or of a snapshot instead. The advice is then the cheapest option that is
+sufficient: one etcd, Kubernetes' --etcd-servers-overrides, or a number of
+members with their rules. The rules keep prefixes that change together on one
+member if they fit, and the advice names the writes that would still span
+members.
 
 The command only reads. In the simple format, which a pipe gets, the advice goes
 to standard error.

@@ -105,7 +105,7 @@ the simple format, which a pipe gets, the verdict goes to standard error.
 Show the meta cluster as a new process sees it, and each server: whether it
 responds, version, leader, size of its database, slots of its member, alarms.
 The table and JSON also have its quota, which etcd reports from 3.6 on. Some
-versions of etcd show version, leader and sizes only to the role root; other
+versions of etcd show version, leader and sizes only to the root role; other
 users see ? in their place. The revision is 0 while an unavailable or damaged
 member keeps a new process from knowing it.
 
@@ -124,8 +124,8 @@ certificates that expire within 30 days. They also say if no running process
 keeps a space reserve, if a member has reached it or reports no quota, and if
 nothing compacts. They do not change the exit code.
 
-The exit code is 1 if a server is in another state than up or has an alarm, if
-an endpoint belongs to another cluster, or if the meta cluster cannot be opened.`,
+The exit code is 1 if a server is not up or has an alarm, if an endpoint belongs
+to another cluster, or if the meta cluster cannot be opened.`,
 		Args: cobra.NoArgs,
 	}
 	flags, output := connect.AddFlags(cmd.Flags()), cli.AddOutputFlag(cmd.Flags())
