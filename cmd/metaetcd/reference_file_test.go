@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 
 	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
@@ -29,6 +27,8 @@ type fileSection struct {
 	// places are files with the unknown key x in each place where such a mapping may be.
 	places []string
 	keys   []fileKey
+	// inherited are accepted too, and the intro says where they are described.
+	inherited []fileKey
 }
 
 const fileIntro = `# metaetcd.yaml
@@ -51,42 +51,40 @@ var credentialKeys = []fileKey{
 
 var clusterKeys = []fileKey{
 	{"endpoints", "list of URLs", "The client URLs of the cluster's servers. Required"},
-	{"etcd-flags", "flags", "Flags for this cluster's servers. They override the top level's [~etcd-flags~](#etcd-flags)"},
-	{"cacert", "path", "Overrides the top level's for this cluster"},
-	{"cert", "path", "Overrides the top level's, together with ~key~"},
-	{"key", "path", "The key of this ~cert~"},
-	{"user", "~NAME:PASSWORD~ or ~NAME~", "Overrides the top level's user and password for this cluster"},
-	{"password-file", "path", "Overrides the top level's password for this cluster"},
+	{"etcd-flags", "flags", "Flags for this cluster's servers. They override the top-level [~etcd-flags~](#etcd-flags)"},
 }
 
 func fileSections() []fileSection {
 	return []fileSection{{
 		title: "The top level",
-		intro: "~cacert~, ~cert~, ~key~, ~user~ and ~password-file~ apply to every cluster that has none of its own.\n" +
-			"The keys after those are flags too.",
+		intro: "The credentials, from ~cacert~ to ~password-file~, apply to every cluster that has none of its own.\n" +
+			"The keys below them are also command-line flags.",
 		places: []string{"x: 1"},
 		keys: slices.Concat([]fileKey{
-			{"coordinator", "[a cluster](#the-coordinator)", "The etcd cluster that allocates revisions. Required"},
+			{"coordinator", "[a cluster](#a-cluster)", "The etcd cluster that allocates revisions. Required"},
 			{"members", "list of [members](#a-member)", "The etcd clusters that hold the keys. At least one is required"},
 			{"spares", "list of [members](#a-member)", "Clusters that nodes run, but that hold no keys until you run ~metaetcd member add~"},
-			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is what is recorded. A new meta cluster gets [default rules](../operations/placement.md#keep-kubernetes-leases-on-one-member)"},
-			{"shards", "list of [shards](#a-shard)", "Stands for ~members~ and ~placement~, in a file of etcd-sharding-proxy"},
+			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is the placement that the meta cluster has recorded. A new meta cluster gets [default rules](../operations/placement.md#keep-kubernetes-leases-on-one-member)"},
+			{"shards", "list of [shards](#a-shard)", "Replaces ~members~ and ~placement~ in a file written for etcd-sharding-proxy"},
 			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
 			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
 			{"etcd-grpc-only", "~true~ or ~false~", "The TLS client ports of those servers [serve no HTTP](../operations/deploy.md#health). The default is ~true~"},
 		}, credentialKeys, settingKeys()),
 	}, {
-		title:  "The coordinator",
-		intro:  "These keys go below ~coordinator~.",
-		places: []string{"coordinator: {x: 1}"},
-		keys:   clusterKeys,
+		title: "A cluster",
+		intro: "These keys describe the coordinator, a member or a spare. A cluster may also have its own ~cacert~,\n" +
+			"~cert~ and ~key~, or ~user~ and ~password-file~, which override the top-level credentials.",
+		places:    []string{"coordinator: {x: 1}"},
+		keys:      clusterKeys,
+		inherited: credentialKeys,
 	}, {
 		title:  "A member",
-		intro:  "These keys go into each item of ~members~ and of ~spares~.",
+		intro:  "Each item of ~members~ and of ~spares~ is [a cluster](#a-cluster) with a name.",
 		places: []string{"members: [{x: 1}]", "spares: [{x: 1}]"},
-		keys: slices.Concat([]fileKey{
-			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins, and may have letters, digits and ~._-~. Required"},
-		}, clusterKeys),
+		keys: []fileKey{
+			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins, and may contain letters, digits and ~._-~. Required"},
+		},
+		inherited: slices.Concat(clusterKeys, credentialKeys),
 	}, {
 		title:  "A placement rule",
 		intro:  "These keys go into each item of ~placement~.\n[Place keys](../operations/placement.md) says how to choose rules.",
@@ -94,9 +92,9 @@ func fileSections() []fileSection {
 		keys: []fileKey{
 			{"prefix", "text", "The rule covers the keys that begin with it"},
 			{"start", "text", "Instead of a prefix: the first key that the rule covers"},
-			{"end", "text", "The first key that the rule no longer covers. The default is no bound"},
+			{"end", "text", "The exclusive end of the rule's range. The default is no bound"},
 			{"members", "list of names", "The members that share these keys. The default is all"},
-			{"segments", "number", "Keeps keys on one member if they are equal up to that separator. The default, 0, places each key by itself"},
+			{"segments", "number", "Keeps keys together if they are equal up to the Nth separator, so 3 keeps ~/registry/pods/~ on one member. The default, 0, places each key separately"},
 		},
 	}, {
 		title:  "A shard",
@@ -128,16 +126,14 @@ func settingKeys() (keys []fileKey) {
 const fileOutro = `
 ## serve
 
-Each key is a flag of [~metaetcd serve~](commands/serve.md) without its dashes. ~metaetcd dev~ takes
-those that it has too, and programs ignore the section.
+This section accepts every flag of [~metaetcd serve~](commands/serve.md) except ~--config~, without
+the dashes. ~metaetcd dev~ uses the flags that it shares with ~serve~. Programs ignore the section.
 
 ~~~yaml
 serve:
   listen-client-urls: [https://0.0.0.0:2379]
   client-cert-auth: true
 ~~~
-
-The keys are: %s.
 
 ## etcd-flags
 
@@ -161,15 +157,15 @@ flags. If no etcd can run there even without the flags, or after 30 s in all, th
 continues. The throwaway etcd uses the real ~listen-metrics-urls~ and ~log-outputs~, because those
 can fail too.
 
-* ~listen-metrics-urls~ needs another port for each cluster, so it cannot stand at the top level.
+* ~listen-metrics-urls~ needs a different port for each cluster, so you cannot set it at the top level.
   The node's own flag of that name serves the metrics of all its servers.
 * If ~log-outputs~ lacks ~stderr~, the node cannot read why an etcd has exited. It then never moves
   corrupt data aside by itself.
-* Give ~max-request-bytes~ to ~serve~ instead. The node gives the members that much, and room for
-  metaetcd's headers.
+* Set ~max-request-bytes~ in the ~serve~ section instead. The node passes that limit to the members,
+  with room added for metaetcd's headers.
 `
 
-func filePage(t *testing.T, root *cobra.Command) string {
+func filePage(t *testing.T) string {
 	var page strings.Builder
 	page.WriteString(fileIntro)
 	for _, section := range fileSections() {
@@ -179,20 +175,14 @@ func filePage(t *testing.T, root *cobra.Command) string {
 			fmt.Fprintf(&page, "| ~%s~ | %s | %s |\n", key.name, key.value, key.meaning)
 			described = append(described, key.name)
 		}
+		for _, key := range section.inherited {
+			described = append(described, key.name)
+		}
 		for _, place := range section.places {
 			require.ElementsMatch(t, acceptedKeys(t, place), described, "the parser (A) and fileSections (B) differ at %s", place)
 		}
 	}
-
-	serve, _, err := root.Find([]string{"serve"})
-	require.NoError(t, err)
-	var names []string
-	serve.Flags().VisitAll(func(f *pflag.Flag) {
-		if !f.Hidden && f.Name != "config" {
-			names = append(names, "~"+f.Name+"~")
-		}
-	})
-	fmt.Fprintf(&page, fileOutro, strings.Join(names, ",\n"))
+	page.WriteString(fileOutro)
 	return backticks(page.String())
 }
 

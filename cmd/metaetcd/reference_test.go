@@ -21,7 +21,7 @@ const (
 func TestFlagReference(t *testing.T) {
 	root := newRoot(func() {})
 	want := commandPages(root)
-	want["file.md"] = filePage(t, root)
+	want["file.md"] = filePage(t)
 	if *rewrite {
 		require.NoError(t, os.RemoveAll(filepath.Join(referenceDir, commandsDir)))
 		require.NoError(t, os.MkdirAll(filepath.Join(referenceDir, commandsDir), 0o755))
