@@ -1,8 +1,9 @@
 // Package watch implements etcd's Watch service for keys that are spread over several
 // members (etcd clusters). A [Hub] serves all watches of one process from the merged
 // log, in which package feed collects the members' events in revision order. Package
-// engine creates the hub. docs/architecture/watches.md explains delivery, replays and
-// outages, with an example.
+// engine creates the hub. For example, a client watches /jobs/ from revision 80, and
+// the log begins at 100. The hub replays the events from 80 to 99 from the history of
+// the members, and then continues with the log.
 //
 // # From the member to the channel
 //
@@ -79,6 +80,16 @@
 // that the log has not received yet. The hub then continues on a new log, and its
 // watchers read the revisions between the two logs from the members' history
 // (source.go).
+//
+// A requested progress notification covers every revision that the process has
+// returned.
+//
+// Over gRPC, only a whole stream can fail. If some watchers of a stream with
+// WithRequireLeader need a member without a leader, the stream serves the others, and
+// ends with Unavailable once it is 30 s old. clientv3 then resumes all its watchers on
+// the next endpoint, where another process may reach the member. It resumes them one at
+// a time, so in its first 30 s, a stream does not end with ErrNoLeader as long as
+// watchers with a start revision keep arriving.
 //
 // # Invariants
 //
