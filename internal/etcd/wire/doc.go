@@ -20,6 +20,7 @@
 //   - chunked.go splits a read whose response is too large.
 //   - servers.go avoids servers that hang, learner.go servers that have no leader,
 //     and gate.go servers that are not what the configuration says they are.
+//   - shortcut.go sends writes and linearizable transactions to the Raft leader.
 //   - stream.go receives watch streams.
 //   - askall.go sends a request to each server separately.
 //   - scan.go limits the page size of bulk reads.

@@ -165,7 +165,7 @@ func (c *call[T]) try(ctx context.Context, attempt int) attemptResult[T] {
 		}
 		defer done()
 	}
-	own := &claim{spread: &c.spread}
+	own := &claim{spread: &c.spread, isCopy: attempt > 1}
 	defer own.release()
 	began := time.Now()
 	v, err := c.Send(context.WithValue(ctx, claimKey{}, own))

@@ -3,6 +3,7 @@ package wire
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -47,7 +48,14 @@ func (l *lease) LeaseRevoke(
 func (l *lease) LeaseTimeToLive(
 	ctx context.Context, in *pb.LeaseTimeToLiveRequest, opts ...grpc.CallOption,
 ) (*pb.LeaseTimeToLiveResponse, error) {
+	var sent atomic.Bool
 	return read(ctx, l.servers.cli, &l.latency, in, func(ctx context.Context, in *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
-		return l.LeaseClient.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
+		send := func(via pb.LeaseClient) (*pb.LeaseTimeToLiveResponse, error) {
+			return via.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
+		}
+		if sent.Swap(true) { // The server of the detour may hang too.
+			return send(l.LeaseClient)
+		}
+		return overBestRoute(ctx, l.servers, l.LeaseClient, newLease, send)
 	})
 }

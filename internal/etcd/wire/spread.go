@@ -25,6 +25,7 @@ func (s *spread) everywhere() bool {
 // claim is the connection that one attempt uses.
 type claim struct {
 	spread *spread
+	isCopy bool // the attempt is not the first
 	// spread.mu guards these.
 	link     *link // nil until gRPC has picked one
 	declined int
