@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"reflect"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -97,6 +96,7 @@ type Etcd struct {
 	Renewals atomic.Int64
 
 	password password
+	raft     raft
 
 	mu       sync.Mutex
 	diskFree time.Time // when the disk will have written its queue
@@ -124,12 +124,11 @@ func (e *Etcd) enqueue(txn *pb.TxnRequest) time.Duration {
 
 func (e *Etcd) awaitDisk(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	txn, isTxn := req.(*pb.TxnRequest)
-	read, isRange := req.(*pb.RangeRequest)
 	switch {
 	case isTxn && etcdfake.Writes(txn):
 		time.Sleep(e.enqueue(txn) + time.Duration(e.CommitTrips.Load())*RoundTrip)
 		ctx = context.WithoutCancel(ctx) // What waits for the disk has been proposed, and will commit.
-	case isTxn && slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), isLinearizable), isRange && !read.Serializable:
+	case readsLinearizably(req):
 		time.Sleep(time.Duration(e.ReadTrips.Load()) * RoundTrip)
 	}
 	return handle(ctx, req)
@@ -159,7 +158,8 @@ func StartEtcd(t *testing.T, name string) *Etcd {
 		at.id = uint64(e.Server.MemberID()) + uint64(i)
 		at.Pipe = bufconn.Listen(1 << 16)
 		server := v3rpc.Server(e.Server, nil, e.awaitDisk, grpc.InitialWindowSize(window), grpc.InitialConnWindowSize(window),
-			grpc.ChainUnaryInterceptor(at.signUnary, e.authenticate(at)), grpc.ChainStreamInterceptor(at.signStream, e.delayRenewals),
+			grpc.ChainUnaryInterceptor(at.signUnary, e.authenticate(at), e.replicate(at)),
+			grpc.ChainStreamInterceptor(at.signStream, e.delayRenewals),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: cfg.GRPCKeepAliveMinTime}),
 			grpc.WaitForHandlers(true)) // A handler that outlives etcd's backend can panic.
 		go func() { _ = server.Serve(at.Pipe) }()
@@ -179,15 +179,26 @@ func (e *Etcd) UseProxies() {
 // Endpoint signs its responses with a member ID of its own, as a server does.
 type Endpoint struct {
 	Link
+	// Writes counts the requests that have arrived and that write keys or leases.
+	Writes atomic.Int64
+
 	id   uint64
 	Pipe *bufconn.Listener
 	cpu  cpu
 }
 
 func (at *Endpoint) sign(resp any) {
-	if r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok && r.GetHeader() != nil {
-		r.GetHeader().MemberId = at.id
+	if header := headerOf(resp); header != nil {
+		header.MemberId = at.id
 	}
+}
+
+// headerOf returns the header of a response, or nil.
+func headerOf(resp any) *pb.ResponseHeader {
+	if r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader }); ok {
+		return r.GetHeader()
+	}
+	return nil
 }
 
 func (at *Endpoint) signUnary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {

@@ -98,6 +98,23 @@ type Route struct {
 	Process   *Link
 	Random    *rand.Rand
 	Password  PasswordUse
+	// Except replaces RoundTrip and Process for some of the endpoints, by index.
+	Except map[int]Path
+}
+
+// Path is the way from a process to one endpoint.
+type Path struct {
+	RoundTrip time.Duration
+	Link      *Link
+}
+
+// to returns the route as it applies to one endpoint.
+func (r Route) to(endpoint int) Route {
+	if p, differs := r.Except[endpoint]; differs {
+		r.RoundTrip = p.RoundTrip
+		r.Process = p.Link
+	}
+	return r
 }
 
 // carry copies bytes in order, each after half a round trip, give or take 2 %.
@@ -147,14 +164,15 @@ func (e *Etcd) Dial(t *testing.T, roundTrip time.Duration, random *rand.Rand) *c
 // DialOver returns a client, which is closed when the test ends.
 func (e *Etcd) DialOver(t *testing.T, r Route, options ...grpc.DialOption) *clientv3.Client {
 	var endpoints []string
-	byHost := map[string]*Endpoint{}
+	byHost := map[string]int{}
 	for i := range r.Endpoints {
 		host := fmt.Sprintf("%s-%d.invalid", e.Config().Name, i)
 		endpoints = append(endpoints, "http://"+host)
-		byHost[host] = &e.Endpoints[i]
+		byHost[host] = i
 	}
 	dial := func(ctx context.Context, host string) (net.Conn, error) {
-		at := byHost[host]
+		at := &e.Endpoints[byHost[host]]
+		r := r.to(byHost[host])
 		near, far := net.Pipe()
 		if !at.accept(far) || !r.Process.accept(far) {
 			return nil, errors.New("connection refused")
