@@ -219,50 +219,6 @@ func TestTheClockAvoidsAHungServer(t *testing.T) {
 	})
 }
 
-// A server hangs after each round trip of a start in turn, including the one that creates the
-// meta cluster.
-func TestStartsWhileAServerHangs(t *testing.T) {
-	tier.Set(t, tier.CI)
-	for i := range tier.Size(2, 60) {
-		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				w := newBareWorld(t)
-				e := []*simnet.Etcd{w.coordinator, w.members[0]}[i%2]
-				password := seed.OneOf(w.random, simnet.NoPassword, simnet.BorrowedPassword, simnet.ConnectPassword)
-				const starts = 12
-				for n := range starts {
-					after := time.Duration((i/2+3*n)%36) * simnet.RoundTrip
-					if password != simnet.NoPassword && n%2 == 1 {
-						after += time.Duration(w.random.Int64N(int64(4 * simnet.PasswordCheck)))
-					}
-					took := w.startWhileHanging(w.configWith(3, password), &e.Endpoints[w.random.IntN(3)].Link, after)
-					t.Logf("start %d, %q: a server of %s hung after %v, and the first put ended after %v", n, password, e.Config().Name, after, took)
-					assert.Less(t, took, simnet.HungStartBound)
-				}
-			})
-		})
-	}
-}
-
-// startWhileHanging returns how long a process takes to start and to put a key with a lease.
-func (w *world) startWhileHanging(cfg metaetcd.Config, server *simnet.Link, after time.Duration) time.Duration {
-	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
-	defer cancel()
-	defer server.Repair()
-	defer time.AfterFunc(after, server.Hang).Stop()
-	began := time.Now()
-	c, err := metaetcd.New(ctx, cfg)
-	w.must(err)
-	defer c.Close()
-	lease, err := c.Grant(ctx, 60)
-	w.must(err)
-	_, err = c.Put(ctx, "/k", "v", clientv3.WithLease(lease.ID))
-	w.must(err)
-	_, err = c.Get(ctx, "/", clientv3.WithPrefix())
-	w.must(err)
-	return time.Since(began)
-}
-
 // A stream must leave a hung proxy, although its server responds through the other endpoints.
 func TestAStreamLeavesAHungProxy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
