@@ -41,6 +41,8 @@ type fault struct {
 	meetsStart bool
 	// interruptsStarts says that the server begins to hang while further processes are starting.
 	interruptsStarts bool
+	// elects says that the server after the failed one becomes the leader.
+	elects bool
 	// rest is for how long new requests begin between the fault's end and the next fault.
 	rest time.Duration
 }
@@ -208,6 +210,9 @@ func (tr *trial) inflict(f *fault) {
 		tr.restart(p.number, p.closed)
 	case keysMove:
 		tr.move(p, f.rules)
+	}
+	if f.elects {
+		e.Elect((f.server + 1) % tr.endpoints)
 	}
 	if f.cluster == tr.coordinator() && f.is(clusterHangs, clusterRefuses) {
 		for _, p := range tr.processes() {

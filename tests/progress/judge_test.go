@@ -245,7 +245,7 @@ func (tr *trial) meetsLock(r *request, locks []lockedSlot) bool {
 func (tr *trial) trip() (trip time.Duration) {
 	for p := range tr.hosts {
 		for i, at := range tr.sites {
-			trip = max(trip, tr.distance(p, i)+at.commit)
+			trip = max(trip, tr.distance(p, i)+at.commit+2*tr.peerTrip)
 		}
 	}
 	if f := tr.fault.Load(); f.kind == membersSlow {

@@ -230,6 +230,10 @@ func (w *worker) write(name string, ops ...clientv3.Op) {
 	for _, op := range ops {
 		r.writes = append(r.writes, spanOf(op))
 	}
+	if w.writesRead {
+		r.reads = prefixSpan(w.prefix(0))
+		ops = append(ops, clientv3.OpGet(w.prefix(0), clientv3.WithPrefix()))
+	}
 	var guards []clientv3.Cmp
 	if w.leader != nil {
 		guards = append(guards, w.leader.IsOwner())
@@ -372,6 +376,9 @@ func (tr *trial) awaitDeletion(r *request) error {
 // probe observes once a second, or in each burst.
 func (w *worker) probe() {
 	w.observe()
+	if w.writesRead {
+		w.write("put", w.put(w.ownKey(0)))
+	}
 	if w.burst == 0 {
 		time.Sleep(time.Second)
 	}

@@ -25,7 +25,7 @@ import (
 
 // fixedSeeds draw the first scenarios, which are all that CI runs. Their waits are far below the
 // bounds, whereas a random scenario's races for locks may come close.
-var fixedSeeds = []uint64{686, 10100, 7541, 89119}
+var fixedSeeds = []uint64{686, 10100, 7541, 89119, 15213020}
 
 var scenarios = flag.Int("scenarios", tier.Size(len(fixedSeeds), 100), "how many scenarios TestProgress draws")
 
@@ -100,6 +100,7 @@ func deploy(t *testing.T, s scenario, random *rand.Rand) *trial {
 	tr.ring.Store(tr.newRing(s.rules))
 	for i := range s.sites {
 		tr.clusters = append(tr.clusters, simnet.StartEtcd(t, s.clusterName(i)))
+		tr.clusters[i].UseFollowers(s.peerTrip)
 		if s.proxies {
 			tr.clusters[i].UseProxies()
 		}

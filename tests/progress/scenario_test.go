@@ -33,9 +33,11 @@ type scenario struct {
 	betweenZones time.Duration // added to each round trip from one zone to another
 	loads        []load
 
-	proxies          bool // a cluster's endpoints lead to the same server
-	changesPasswords bool // once the loads have begun
-	compactsOften    bool // before the first fault
+	peerTrip         time.Duration // between a cluster's servers; 0 if followers cost nothing
+	proxies          bool          // a cluster's endpoints lead to the same server
+	changesPasswords bool          // once the loads have begun
+	compactsOften    bool          // before the first fault
+	writesRead       bool          // each transaction of the loads and probes also lists its first area
 
 	// burst is how many steps each worker takes before all fall silent, or 0 if they never pause.
 	burst  int
@@ -104,6 +106,7 @@ func drawScenario(random *rand.Rand) scenario {
 	s.faults = s.drawFaults(random)
 	s.drawNewcomers(random, zones)
 	s.drawServers(random)
+	s.drawRaces(random, zones)
 	return s
 }
 
@@ -193,6 +196,7 @@ func (s *scenario) describe() string {
 	fmt.Fprintf(&b, "%d endpoints, a reserve of %d %%, bursts of %d, %v between zones\n", s.endpoints, max(s.reserve, 0), s.burst, s.betweenZones)
 	fmt.Fprintf(&b, "compacted: %t; process %d only reads; process %d starts late; %s\n", s.compacted, s.reader, s.late, s.password)
 	fmt.Fprintf(&b, "proxies: %t; the passwords change: %t; frequent compactions: %t\n", s.proxies, s.changesPasswords, s.compactsOften)
+	fmt.Fprintf(&b, "%v between servers; writes also read: %t\n", s.peerTrip, s.writesRead)
 	for p, at := range s.hosts {
 		fmt.Fprintf(&b, "process %d: %v in zone %d; ", p, at.detour, at.zone)
 	}
@@ -206,8 +210,8 @@ func (s *scenario) describe() string {
 		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
 	for _, f := range s.faults {
-		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t, interrupted starts: %t)",
-			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart, f.interruptsStarts)
+		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t, interrupted starts: %t, an election: %t)",
+			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart, f.interruptsStarts, f.elects)
 	}
 	return b.String()
 }

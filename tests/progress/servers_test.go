@@ -17,6 +17,8 @@ import (
 const (
 	// interruptedStarts is how many processes are starting when a server begins to hang.
 	interruptedStarts = 4
+	// farthest is the longest round trip within a zone.
+	farthest = 300 * time.Millisecond
 )
 
 // drawServers draws what only the servers show: their passwords and proxies, when one hangs,
@@ -36,7 +38,34 @@ func (s *scenario) drawServers(random *rand.Rand) {
 	if simnet.NewOfLastRelease == nil { // Release 0.11 survives neither.
 		s.proxies = random.IntN(2) == 0
 		takesLocks := slices.ContainsFunc(s.loads, func(l load) bool { return l.kind.name == "mutexes" })
-		s.compactsOften = random.IntN(2) == 0 || takesLocks // Of all loads, only these read and write at once.
+		s.compactsOften = random.IntN(2) == 0 || takesLocks // These always read and write at once.
+	}
+}
+
+// drawRaces draws what gives a compaction or a server's failure time to come between two steps of
+// a request: distant clusters, followers, and writes that read.
+func (s *scenario) drawRaces(random *rand.Rand, zones int) {
+	s.writesRead = random.IntN(3) > 0
+	if s.compactsOften && zones == 1 && !s.hasCrowd() {
+		least := seed.OneOf(random, 0, 0, farthest/3, farthest)
+		for i := range s.sites {
+			s.sites[i].roundTrip = max(s.sites[i].roundTrip, least)
+		}
+	}
+	if s.endpoints == 1 {
+		return
+	}
+	if !s.proxies {
+		s.peerTrip = seed.OneOf[time.Duration](random, 0, 2, 10) * time.Millisecond
+	}
+	// Among all kinds of faults, a hung server is too rare to meet each kind of deployment.
+	if len(s.faults) == 1 && !s.hasCrowd() {
+		f := s.drawFault(random, serverHangs, s.faults[0].process)
+		f.interruptsStarts = true
+		s.faults = slices.Insert(s.faults, 0, f)
+	}
+	for i := range s.faults {
+		s.faults[i].elects = s.faults[i].is(serverHangs, serverRefuses) && !s.proxies && random.IntN(2) == 0
 	}
 }
 
