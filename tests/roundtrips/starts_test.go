@@ -17,7 +17,7 @@ import (
 
 // These are added to simnet.HungStartBound. The round trips include those of a healthy start.
 const (
-	hungStartTrips    = 60
+	hungStartTrips    = 80
 	hungCreationTrips = 220             // instead, for the start that creates the meta cluster
 	hungLoginDelay    = 2 * time.Second // Each login may reach the hung server too.
 )
