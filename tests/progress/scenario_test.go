@@ -210,8 +210,11 @@ func (s *scenario) describe() string {
 		fmt.Fprintf(&b, "\nload %d: %s in %v by the processes %v, %s, %s", i, l.kind.name, l.areas, l.senders, l.lease, l.guard)
 	}
 	for _, f := range s.faults {
-		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t, interrupted starts: %t, an election: %t)",
-			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart, f.interruptsStarts, f.elects)
+		fmt.Fprintf(&b, "\nfault: %s (%s, process %d, commits of %v, a prefix delete: %t, the late start: %t, interrupted starts: %t)",
+			f.kind, s.clusterName(f.cluster), f.process, f.commit, f.meetsDelete, f.meetsStart, f.interruptsStarts)
+		if f.elects {
+			b.WriteString(", with an election")
+		}
 	}
 	return b.String()
 }

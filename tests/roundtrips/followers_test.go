@@ -112,7 +112,8 @@ func TestWritesGoToTheLeader(t *testing.T) {
 					w.must(err)
 				}
 				meanTime(3, plainPut) // connects and logs in
-				t.Logf("round trips: a put %.2f, a get %.2f, TimeToLive %.2f, a plain etcd's put %.2f", put, get, ttl, meanTime(12, plainPut))
+				t.Logf("round trips: a put %.2f, a get %.2f, TimeToLive %.2f", put, get, ttl)
+				t.Logf("round trips of a plain etcd's put: %.2f", meanTime(12, plainPut))
 				assert.Less(t, get, 2.3)
 				assert.Less(t, ttl, 1.3)
 			})
