@@ -72,6 +72,26 @@ func onExisting(name string, valueSize int, op func(key string) clientv3.Op) row
 	}}
 }
 
+// inRotation makes a repeatable row take turns among n preparations, so that its cost does
+// not depend on where a few keys happen to lie.
+func (r row) inRotation(n int) row {
+	prepare := r.prepare
+	r.prepare = func(ctx context.Context, s *site) (_ operation, err error) {
+		ops := make([]operation, n)
+		for i := range ops {
+			if ops[i], err = prepare(ctx, s); err != nil {
+				return nil, err
+			}
+		}
+		turn := 0
+		return func(ctx context.Context, c *clientv3.Client) error {
+			turn++
+			return ops[turn%n](ctx, c)
+		}, nil
+	}
+	return r
+}
+
 func (r row) cpuAtMost(limit float64) row {
 	r.cpu = floor.AtMost(limit)
 	return r
@@ -323,7 +343,7 @@ func leaseRows() []row {
 			return errOf(c.TimeToLive(ctx, id))
 		}),
 		simple("TimeToLive, missing", func(ctx context.Context, c *clientv3.Client) error { return errOf(c.TimeToLive(ctx, 12345)) }),
-		listKeys(3).cpuAtMost(15),
+		listKeys(3).inRotation(30).cpuAtMost(15),
 		listKeys(1000).cpuAtMost(15),
 		revoke(0),
 		revoke(3).cpuAtMost(25),

@@ -12,6 +12,8 @@ const (
 	secondHop   = "each get is a gRPC call to serve, as on etcd, and then a read of the library"
 	withinNoise = "it meets the goal by less than the noise"
 	throughRaft = "an import writes each key through Raft and reads it back, and etcdutl only copies a file"
+	readsTwice  = "each member lists the lease's entries, and then their keys, because a range delete leaves entries behind"
+	everyMember = "a revoke commits twice on every member, and deletes the keys with a two-phase commit"
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 	reapsFill   = "the reaps fill the two cores for seconds, and fewer reaps at once would not keep up on distant or slow members"
@@ -34,6 +36,11 @@ var knownMisses = map[string]miss{
 	"get, 192 readers, library: CPU × etcd's":                {1.3, withinNoise},
 	"lease cycle, 32 workers, library: throughput × etcd's":  {0.1, withinNoise},
 	"idle: CPU × etcd's":                                     {8, withinNoise},
+
+	// requests
+	"TimeToLive with 3 keys: CPU × etcd's":    {32, readsTwice},
+	"TimeToLive with 1000 keys: CPU × etcd's": {22, readsTwice},
+	"Revoke with 3 keys: CPU × etcd's":        {34, everyMember},
 
 	// resume
 	"outage, 100 watchers, s": {2.8, ownCopies},
