@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	nightlyDraws = 414
+	nightlyDraws = 432
 )
 
 var (

@@ -1,10 +1,12 @@
 package comparison
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
 
+	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -43,6 +45,7 @@ var drawnKinds = []*drawnKind{
 	{"swap", drawSwap},
 	{"gets", drawManyGets},
 	{"swap", drawSwap},
+	{"replace", drawReplace},
 }
 
 const (
@@ -242,6 +245,58 @@ func (x txnShape) operations(a *actor, value string) []clientv3.Op {
 		all = append(all, clientv3.OpGet(leaderKey))
 	}
 	return all
+}
+
+// drawReplace lets each caller compare and swap a key of its own, and delete a prefix of its own.
+// The callers conflict only if metaetcd makes them. A caller may know its key's revision although
+// its process has never read the key, as a controller does from its watch or from before a restart.
+func drawReplace(d *draw) script {
+	d.chooseCallers(4, 20, 20)
+	d.rounds = choose(d, "rounds", 1, 4, 4)
+	known := choose(d, "revision", "remembered", "remembered", "from-get", "absent")
+	together := choose(d, "requests", 1, 1, 2) == 1
+	deleted := choose(d, "prefix", "filled", "filled", "empty")
+	revisions := map[string]int64{}
+	return script{
+		prepare: func(s *stage) {
+			s.fillOwn(16, "filled/1", "filled/2")
+			clear(revisions)
+			if known == "absent" {
+				return
+			}
+			s.fillOwn(16, "key")
+			resp, err := s.writer.Get(s.t.Context(), drawnRoot+"own/", clientv3.WithPrefix())
+			require.NoError(s.t, err)
+			for _, kv := range resp.Kvs {
+				revisions[string(kv.Key)] = kv.ModRevision
+			}
+		},
+		round: func(a *actor) error {
+			key := a.ownKey("key")
+			revision := revisions[key]
+			if known == "from-get" {
+				resp, err := a.Get(a.ctx, key)
+				if err != nil {
+					return err
+				}
+				revision = resp.Kvs[0].ModRevision
+			}
+			remove := clientv3.OpDelete(a.ownKey(deleted+"/"), clientv3.WithPrefix())
+			ops := []clientv3.Op{clientv3.OpPut(key, a.value(16))}
+			if together {
+				ops = append(ops, remove)
+			}
+			resp, err := a.Txn(a.ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revision)).Then(ops...).Commit()
+			switch {
+			case err != nil:
+			case !resp.Succeeded:
+				err = errors.New("the swap of a caller's own key has failed")
+			case !together:
+				_, err = a.Do(a.ctx, remove)
+			}
+			return err
+		},
+	}
 }
 
 func drawSTM(d *draw) script {

@@ -91,6 +91,32 @@ func TestRangesAndLeasesShareBatches(t *testing.T) {
 	}
 }
 
+// The callers know their keys' revisions, but their process has not cached the keys. When it
+// reads them, it must not conclude that they have changed, and that the swaps have lost.
+func TestSwapsOfUncachedKeysShareBatches(t *testing.T) {
+	tier.Set(t, tier.CI)
+	synctest.Test(t, func(t *testing.T) {
+		const callers = 20
+		w := newWorld(t, 3)
+		swaps := make(chan clientv3.Op, 2*callers)
+		w.together(cap(swaps), cap(swaps), func(int) {
+			key := w.key()
+			w.put(1, key+"/a")
+			unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", w.put(1, key))
+			swaps <- clientv3.OpTxn([]clientv3.Cmp{unchanged}, []clientv3.Op{clientv3.OpPut(key, "v"), deletePrefix(key + "/")}, nil)
+		})
+		w.get(0, "/k/", clientv3.WithPrefix(), clientv3.WithCountOnly()) // The process sees all puts.
+		got := w.together(callers, cap(swaps), func(int) {
+			resp, err := w.p[0].Do(w.ctx, <-swaps)
+			if assert.NoError(t, err) {
+				assert.True(t, resp.Txn().Succeeded)
+			}
+		})
+		t.Logf("%.1f round trips", got.trips)
+		assert.LessOrEqual(t, got.trips, 15.0)
+	})
+}
+
 // Every member of a batch holds all its leases, which a low limit on operations may not allow.
 func TestABatchWithManyLeases(t *testing.T) {
 	tier.Set(t, tier.CI)
