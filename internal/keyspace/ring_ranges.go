@@ -86,6 +86,33 @@ func (r *Ring) OneSlot(key, end []byte) (slot int, shared bool) {
 	return 0, false
 }
 
+// SlotSpan is the slots from First to Last, inclusive.
+type SlotSpan struct{ First, Last int }
+
+// SlotsIn returns a span that contains the slot of every key in a range, which must not be empty.
+func (r *Ring) SlotsIn(keys Range) SlotSpan {
+	if slot, shared := r.OneSlot(keys.Key, keys.End); shared {
+		return SlotSpan{slot, slot}
+	}
+	all := SlotSpan{0, r.Slots() - 1}
+	if r.regions == nil {
+		return all
+	}
+	span := SlotSpan{First: all.Last}
+	for i, in := range r.regions[r.regionAt(keys.Key):] {
+		if i > 0 && !keys.Contains(in.from) {
+			break
+		}
+		if in.rule == NoRule {
+			return all
+		}
+		p := &r.placed[in.rule]
+		span.First = min(span.First, p.first)
+		span.Last = max(span.Last, p.first+len(p.members)*BlockSlots-1)
+	}
+	return span
+}
+
 // isZeros reports whether end is key followed by zero bytes. Only then does
 // [key, end) hold finitely many keys.
 func isZeros(key, end []byte) bool {

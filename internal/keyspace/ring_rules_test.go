@@ -138,6 +138,8 @@ func TestRulesAgainstModel(t *testing.T) {
 			if asked.Contains([]byte(k)) {
 				require.Contains(t, members, r.MemberOf([]byte(k)), "%q", k)
 				require.True(t, !shared || slot == r.Slot([]byte(k)), "%q", k)
+				span := r.SlotsIn(asked)
+				require.True(t, span.First <= r.Slot([]byte(k)) && r.Slot([]byte(k)) <= span.Last, "%q", k)
 			}
 		}
 	})

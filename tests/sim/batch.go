@@ -6,7 +6,8 @@ var (
 	epochGuardsBatches   = newRule("noEpoch", "a batch commits only in the epoch of its stamps")
 	fencesReject         = newRule("noFence", "a member rejects stamps at or below its fence")
 	memberLocksReject    = newRule("xWholeLock", "a member that is locked as a whole rejects batches")
-	exclusiveNeedsFree   = newRule("awExclLock", "an exclusive operation commits only if no slot is locked")
+	exclusiveNeedsFree   = newRule("awExclLock", "an exclusive operation commits only if none of its slots is locked")
+	exclusiveSeesLocks   = newRule("xQuiet", "an exclusive operation that skips the guards of its slots requires the manifest to be no newer than a revision without locks")
 	fencedReadsAreAbove  = newRule("awFb", "a fenced read needs a stamp above the key's")
 	rejectionsRaiseClock = newRule("awClkRef", "a rejected stamp also raises the clock record")
 	outerNamesCertain    = newRule("mOuter", "the outer manifest names only stamps with a certain outcome; a nested operation has its own manifest")
@@ -31,6 +32,8 @@ type Guarded struct {
 	mark    []int // slots whose clocks the operation sets
 	excl    bool
 	premise KV // the assumed state of op.premise
+
+	slotsFreeAt int // for an exclusive operation: a member revision without locked slots, or 0
 }
 
 // entry returns the manifest entry of an operation that commits.
@@ -144,7 +147,7 @@ func (w *World) guardHolds(m *Member, o *Guarded) bool {
 		return false
 	}
 	if o.excl { // the clock record and the locks replace the key guards
-		return m.clock.max < o.T && (!m.slotsLocked() || !w.enabled(exclusiveNeedsFree))
+		return m.clock.max < o.T && w.slotsFreeFor(m, o)
 	}
 	for _, s := range o.slots {
 		if m.slots[s] >= o.T || m.lock[s] != 0 {
@@ -157,6 +160,14 @@ func (w *World) guardHolds(m *Member, o *Guarded) bool {
 		}
 	}
 	return o.op.read != fencedRead || m.keys[o.op.rkey].stamp < o.T || !w.enabled(fencedReadsAreAbove)
+}
+
+// slotsFreeFor is an exclusive operation's guard against locks.
+func (w *World) slotsFreeFor(m *Member, o *Guarded) bool {
+	if o.slotsFreeAt > 0 {
+		return m.lastManifest <= o.slotsFreeAt || !w.enabled(exclusiveSeesLocks)
+	}
+	return !slices.ContainsFunc(o.slots, func(s int) bool { return m.lock[s] != 0 }) || !w.enabled(exclusiveNeedsFree)
 }
 
 // matches reports whether the key has its pinned state, for a write at stamp T.

@@ -23,16 +23,21 @@ type Share struct {
 
 // LockResponse is a member's response to a step of a two-phase commit.
 type LockResponse struct {
-	status      status
-	keys        State
-	clocks      []int64 // the slots' clocks before they were locked
-	slotsLocked bool    // rejected by slot locks, not by a member lock
-	pos         int
+	status       status
+	keys         State
+	clocks       []int64 // the slots' clocks before they were locked
+	prevManifest int     // the last revision that put the manifest before the locks
+	pos          int
 }
 
 // slotsLocked reports whether any slot is locked.
 func (m *Member) slotsLocked() bool {
 	return slices.ContainsFunc(m.lock[:], func(l int64) bool { return l != 0 })
+}
+
+// slotsLockedAt reports whether any slot was locked after a member revision.
+func (m *Member) slotsLockedAt(rev int) bool {
+	return rev > 0 && m.log[rev-1].slotOwners != [maxKeys]int64{}
 }
 
 func (m *Member) locks() (ls []Lock) {
@@ -61,15 +66,16 @@ func (w *World) locksLeft() bool {
 	return slices.ContainsFunc(w.members, func(m *Member) bool { return len(m.locks()) > 0 })
 }
 
-// prepare locks a share and reads the member.
+// prepare locks a share and reads the member. It locks a whole member even if other
+// transactions still hold slots there.
 func (w *World) prepare(m *Member, epoch, id int64, primary int, sh Share) any {
 	if m.epoch != epoch {
 		return LockResponse{status: wrongEpoch}
 	}
-	if m.whole != 0 || sh.whole && m.slotsLocked() {
-		return LockResponse{status: rejected, slotsLocked: m.whole == 0, pos: len(m.log)}
+	if m.whole != 0 {
+		return LockResponse{status: rejected, pos: len(m.log)}
 	}
-	r := LockResponse{keys: m.keys}
+	r := LockResponse{keys: m.keys, prevManifest: m.lastManifest, pos: m.nextRevision()}
 	for _, s := range sh.slots {
 		if m.lock[s] != 0 {
 			return LockResponse{status: rejected, pos: len(m.log)}
@@ -87,19 +93,6 @@ func (w *World) prepare(m *Member, epoch, id int64, primary int, sh Share) any {
 	}
 	m.commit(m.recorded())
 	return r
-}
-
-// claim locks a whole member while other transactions still hold slots there.
-func (w *World) claim(m *Member, epoch, id int64, primary int) any {
-	if m.epoch != epoch {
-		return LockResponse{status: wrongEpoch}
-	}
-	if m.whole != 0 {
-		return LockResponse{status: rejected}
-	}
-	m.whole, m.wholePrimary = id, primary
-	m.commit(m.recorded())
-	return LockResponse{}
 }
 
 var claimsWaitForSlots = newRule("xClaimRead", "a claimed member is read only when its slots are unlocked")

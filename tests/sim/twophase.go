@@ -233,8 +233,8 @@ func (t *Task) lockShare(a *attempt, i int) nextStep {
 		return waitFirst
 	}
 	resp := r.(LockResponse)
-	if resp.status == rejected && sh.whole && resp.slotsLocked {
-		if resp, ok = t.claimMember(a, m); !ok {
+	if resp.status == done && sh.whole && !t.slotsWereFree(m, resp) {
+		if resp, ok = t.readWhenFree(a, m); !ok {
 			return restart
 		}
 	}
@@ -256,21 +256,38 @@ func (t *Task) lockShare(a *attempt, i int) nextStep {
 	return proceed
 }
 
+var (
+	streamShowsSlotLocks = newRule("xSeeLocks", "a stream shows a locked member's slots as free only if it has reached the manifest before the lock")
+	streamShowsReleases  = newRule("xSeeRelease", "a locked member is read again if a slot has been released since the lock")
+)
+
+// slotsWereFree reports whether the stream proves that no slot was locked when the
+// whole member was locked and read.
+func (t *Task) slotsWereFree(m *Member, lock LockResponse) bool {
+	w := t.w
+	t.wait(true, func() bool { return t.p.streams[m.id].pos >= lock.prevManifest || !w.enabled(streamShowsSlotLocks) })
+	if w.coin(0.1) { // The process may be slow to look.
+		t.idle()
+	}
+	s := t.p.streams[m.id]
+	if s.pos < 0 || s.begin > lock.pos || (s.pos < lock.prevManifest && w.enabled(streamShowsSlotLocks)) {
+		return false
+	}
+	for rev := lock.pos; rev < s.pos && w.enabled(streamShowsReleases); rev++ {
+		if m.slotsLockedAt(rev) {
+			return false
+		}
+	}
+	return !m.slotsLockedAt(s.pos)
+}
+
 var claimsEnd = newRule("xClaimEnd", "a claimed member is released if its slots stay locked, because they may wait for an unavailable member")
 
-// claimMember locks a whole member that has locked slots, waits until they are
-// released, and reads it. If that takes long, it releases the member, because
+// readWhenFree waits until the slots of a claimed member, one that is locked as a whole,
+// are released, and reads it. If that takes long, it releases the member, because
 // the claim blocks all other writers.
-func (t *Task) claimMember(a *attempt, m *Member) (LockResponse, bool) {
+func (t *Task) readWhenFree(a *attempt, m *Member) (LockResponse, bool) {
 	w := t.w
-	r, ok := t.callMember(m, "claim", func() any { return w.claim(m, a.epoch, a.id, a.primary) })
-	if !ok {
-		return LockResponse{}, false
-	}
-	resp := r.(LockResponse)
-	if resp.status != done {
-		return resp, true
-	}
 	for attemptsLeft := 5; ; attemptsLeft-- {
 		if attemptsLeft == 0 && w.enabled(claimsEnd) {
 			t.callMember(m, "unclaim", func() any { return w.unlock(m, a.id, Share{whole: true}, nil) })
@@ -280,7 +297,7 @@ func (t *Task) claimMember(a *attempt, m *Member) (LockResponse, bool) {
 		if !t.wait(true, func() bool { return !m.slotsLocked() || !w.enabled(claimsWaitForSlots) }) {
 			t.resolveBlockingLocks(m.id, nil)
 		}
-		r, ok = t.callMember(m, "read claimed", func() any { return w.readClaimed(m, a.epoch, a.id) })
+		r, ok := t.callMember(m, "read claimed", func() any { return w.readClaimed(m, a.epoch, a.id) })
 		if !ok {
 			return LockResponse{}, false
 		}

@@ -116,6 +116,9 @@ func (x *write) guard(T int64, sw SingleWriter) *Guarded {
 	w, op := x.t.w, x.op
 	o := &Guarded{op: op, T: T, slots: x.slots, excl: op.excl, premise: x.premise}
 	if op.excl {
+		if s := x.t.p.streams[x.member]; s.pos > 0 && !s.m.slotsLockedAt(s.pos) && w.coin(0.5) {
+			o.slotsFreeAt = s.pos
+		}
 		return o
 	}
 	if x.refresh || sw.last > 0 && w.enabled(singleWriterReevaluates) {

@@ -30,8 +30,7 @@ func TestSingleWriterBatchIsRejected(t *testing.T) {
 		return &translate.NewPlan(kvtest.DeleteTxn("a", "z"), c.ring).Participants(c.ring, 128)[0]
 	}
 	for name, upset := range map[string]func(c *cluster) *pb.TxnRequest{
-		"lock":  func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
-		"claim": func(c *cluster) *pb.TxnRequest { return whole(c).Claim(1, holder) },
+		"lock": func(c *cluster) *pb.TxnRequest { return whole(c).Lock(1, holder) },
 		"fence": func(c *cluster) *pb.TxnRequest {
 			return kvtest.PutTxn(format.KeyFence, string(format.Pair(1, c.clock.next+1)))
 		},

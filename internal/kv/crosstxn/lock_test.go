@@ -2,6 +2,8 @@ package crosstxn
 
 import (
 	"context"
+	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
@@ -70,6 +73,64 @@ func TestAMemberIsReserved(t *testing.T) {
 		require.Empty(t, w.locks())
 		require.Zero(t, w.stamps.count("taken"))
 	})
+}
+
+// comparesSlots reports whether a request makes its member load a range of slot records.
+func comparesSlots(w write) bool {
+	return slices.ContainsFunc(w.req.Compare, func(c *pb.Compare) bool { return len(c.RangeEnd) > 0 })
+}
+
+// The log shows that no slot is locked, or the member does if its stream lags.
+func TestAWholeMemberIsLockedWithoutLoadingItsSlots(t *testing.T) {
+	for name, wantReads := range map[string]int{"current": 0, "lagging": 1} {
+		t.Run(name, func(t *testing.T) {
+			within(t, func(t *testing.T, w *txnHarness) {
+				if wantReads > 0 {
+					defer w.hold(1)()
+				}
+				w.start().revision(w.plan("old"))
+				synctest.Wait()
+				var reads atomic.Int64
+				w.setRead(func(int, int) { reads.Add(1) })
+				x, ended := w.start().begin(w.removal())
+				require.Len(t, ended, 1)
+				require.NoError(t, <-ended)
+				require.EqualValues(t, wantReads, reads.Load())
+				require.False(t, slices.ContainsFunc(w.tried(), comparesSlots))
+				x.abandon()
+			})
+		})
+	}
+}
+
+// The holder of a slot creates a key just after the member was locked and read. The log
+// may show that the slot is free because it is behind the slot's lock, or past its release.
+func TestAWholeMemberIsReadAfterItsSlotsAreReleased(t *testing.T) {
+	for _, lagging := range []bool{false, true} {
+		within(t, func(t *testing.T, w *txnHarness) {
+			if lagging {
+				defer w.hold(1)()
+			}
+			other := w.start().locked(w.plan("new"), 0, 1)
+			d, err := other.decideNow(t)
+			require.NoError(t, err)
+			p := w.start()
+			var applied atomic.Bool
+			w.setFault(func(_ context.Context, _ proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+				resp, err := do()
+				if !applied.Swap(true) {
+					other.finish(d)
+					time.Sleep(time.Millisecond)
+				}
+				return resp, err
+			})
+			x := p.locked(w.removal(), 1)
+			require.NoError(t, x.lockParticipant(t.Context(), w.feed, 0))
+			deleted, err := x.decideNow(t)
+			require.NoError(t, err)
+			require.EqualValues(t, 2, deleted.Results[0][0].Deleted, "lagging: %t", lagging)
+		})
+	}
 }
 
 // A transaction that needs a member reserved by another takes the next

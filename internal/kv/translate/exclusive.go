@@ -1,16 +1,19 @@
 package translate
 
 import (
+	"slices"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
 // Exclusive is a transaction that needs the whole member at its stamp. It
-// commits only if no higher stamp has reached the member, and it raises the
-// fence so that no lower stamp commits after it. It is alone in its member
-// revision.
+// commits only if no higher stamp has reached the member and none of its slots is
+// locked. It raises the fence so that no lower stamp commits after it. It is alone
+// in its member revision.
 type Exclusive struct {
 	Epoch, Stamp int64
 	Txn          *pb.TxnRequest
@@ -20,8 +23,8 @@ type Exclusive struct {
 
 // BuildExclusive builds the exclusive member transaction for run. readRev is
 // the member revision at which the compared ranges were read. The guards reject
-// the transaction if a key in those ranges was put since, or any key on the
-// member was deleted. closed is a revision that the sender knows to be closed.
+// the transaction if a key in those ranges was put since, or any key in
+// their slots was deleted. closed is a revision that the sender knows to be closed.
 // After ErrRounds the caller must lock the member.
 func (p *Plan) BuildExclusive(
 	run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int,
@@ -32,12 +35,10 @@ func (p *Plan) BuildExclusive(
 	x := &Exclusive{Epoch: epoch, Stamp: stamp}
 	be := format.Number(stamp)
 	cs := append(guardMember(epoch, stamp),
-		request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)), slotsFree())
+		request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)))
+	cs = p.guardSlots(cs, run.SlotsFreeAt, readRev)
 	if len(p.Compared) > 0 {
-		// A delete updates a slot clock. A range delete updates the fence or
-		// the member's lock.
-		slots, slotsEnd := format.SlotRange()
-		cs = append(cs, request.ModBelow(slots, slotsEnd, readRev+1))
+		// A range delete updates the fence or the member's lock.
 		for _, k := range []string{format.KeyFence, format.KeyLock} {
 			cs = append(cs, request.ModBelow([]byte(k), nil, readRev+1))
 		}
@@ -66,6 +67,60 @@ func (p *Plan) BuildExclusive(
 		PutManifest(format.Mark{Stamp: stamp, Kind: format.MarkExclusive, Names: run.names(p.Compared, slotOf)}))
 	x.Txn = &pb.TxnRequest{Compare: cs, Success: then, Failure: []*pb.RequestOp{ifEpoch(epoch, rejected)}}
 	return x, nil
+}
+
+// maxSlotSpans limits the compares of guardSlots.
+const maxSlotSpans = 3
+
+// slotSpans returns spans that contain the slots of the plan's keys and ranges, or
+// nil if that takes all slots or more than maxSlotSpans.
+func (p *Plan) slotSpans(r *keyspace.Ring) (spans []keyspace.SlotSpan) {
+	all := slices.Concat(p.Compared, p.Deleted)
+	for _, key := range p.Keys {
+		all = append(all, Range{Key: key})
+	}
+	for _, keys := range all {
+		span := r.SlotsIn(keys)
+		covers := func(s keyspace.SlotSpan) bool { return s.First <= span.First && span.Last <= s.Last }
+		if slices.ContainsFunc(spans, covers) {
+			continue
+		}
+		if len(spans) == maxSlotSpans || span.Last-span.First+1 == r.Slots() {
+			return nil
+		}
+		spans = append(spans, span)
+	}
+	return spans
+}
+
+// guardSlots appends compares which hold only if none of the plan's slots is locked. If the plan
+// compares a range, they also require that no key in those slots has been deleted since readRev.
+//
+// etcd loads every record in a compared range while it applies no other write, which takes
+// milliseconds for all slots. So the compares name as few records as they can:
+//
+//   - Every request that locks a slot or deletes a key puts the manifest. If no slot was
+//     locked at the member revision freeAt, it is enough that the manifest is no newer.
+//   - Otherwise they name the plan's own slots. The holder of another slot's lock shares no key with
+//     the plan. To that holder, the commit is like an ordinary write and a fence for a gap.
+func (p *Plan) guardSlots(cs []*pb.Compare, freeAt, readRev int64) []*pb.Compare {
+	compares := len(p.Compared) > 0
+	if coversDeletes := !compares || freeAt <= readRev; freeAt > 0 && coversDeletes {
+		return append(cs, request.ModBelow([]byte(format.KeyManifest), nil, freeAt+1))
+	}
+	guard := func(key, end []byte) {
+		cs = append(cs, slotsFree(key, end))
+		if compares { // A delete updates a slot clock.
+			cs = append(cs, request.ModBelow(key, end, readRev+1))
+		}
+	}
+	if p.slots == nil {
+		guard(format.SlotRange())
+	}
+	for _, span := range p.slots {
+		guard(format.SlotKey(span.First), append(format.SlotKey(span.Last), 0))
+	}
+	return cs
 }
 
 // Cost returns how much of a member's max-txn-ops the transaction uses.

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/metaetcd/metaetcd/internal/format"
+	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
@@ -113,10 +114,17 @@ func compared() *pb.TxnRequest {
 // commitExclusive evaluates an exclusive transaction on v and sends it.
 func (m *member) commitExclusive(req *pb.TxnRequest, v *view, stamp int64) translate.Outcome {
 	m.t.Helper()
+	return m.commitExclusiveIfQuiet(req, v, stamp, 0)
+}
+
+// commitExclusiveIfQuiet is commitExclusive with Run.SlotsFreeAt.
+func (m *member) commitExclusiveIfQuiet(req *pb.TxnRequest, v *view, stamp, slotsFreeAt int64) translate.Outcome {
+	m.t.Helper()
 	plan := translate.NewPlan(req, m.ring)
 	require.True(m.t, plan.Exclusive())
 	run, err := v.evaluate(plan)
 	require.NoError(m.t, err)
+	run.SlotsFreeAt = slotsFreeAt
 	x, err := plan.BuildExclusive(run, v.state, v.rev, stamp, 1, knownClosed, m.ring.Slot)
 	require.NoError(m.t, err)
 	out, err := x.Decode(m.send(x.Txn))
@@ -147,6 +155,45 @@ func TestComparedRangesArePinned(t *testing.T) {
 		v := m.readView()
 		tt.change(m)
 		require.Equal(t, tt.commits, m.commitExclusive(compared(), v, 30).Committed, name)
+	}
+}
+
+// The manifest stands in for the slots, but only for the revisions after SlotsFreeAt.
+func TestTheManifestGuardsAQuietMember(t *testing.T) {
+	lockSlot := func(m *member) { m.send(kvtest.Txn(kvtest.Put(format.SlotKey(0), infinity), translate.PutManifest())) }
+	deleteKey := func(m *member) { m.commit(remove("a", ""), m.readView(), 20) }
+	nothing := func(*member) {}
+	for name, tt := range map[string]struct {
+		before, after func(m *member) // SlotsFreeAt, but after the read
+		commits       bool
+	}{
+		"nothing":           {nothing, nothing, true},
+		"an earlier put":    {func(m *member) { m.commit(kvtest.PutTxn("e", ""), m.readView(), 20) }, nothing, true},
+		"an earlier delete": {deleteKey, nothing, false},
+		"a later delete":    {nothing, deleteKey, false},
+		"a later lock":      {nothing, lockSlot, false},
+	} {
+		m := newMember(t)
+		require.True(t, m.commit(kvtest.PutTxn("a", "old"), m.readView(), 10).Committed)
+		v := m.readView()
+		tt.before(m)
+		freeAt := m.readView().rev
+		tt.after(m)
+		require.Equal(t, tt.commits, m.commitExclusiveIfQuiet(compared(), v, 30, freeAt).Committed, name)
+	}
+}
+
+// A range within one slot depends on that slot and on those of the transaction's keys.
+func TestOnlyAnExclusiveTransactionsOwnSlotsAreGuarded(t *testing.T) {
+	ring, err := keyspace.NewRing([]string{"m"}, slots, keyspace.Policy{Segments: 1})
+	require.NoError(t, err)
+	req := both(remove("p/", "p0"), kvtest.PutTxn("a", "v"))
+	for slot := range slots {
+		m := newMember(t)
+		m.ring = ring
+		m.put(string(format.SlotKey(slot)), infinity)
+		own := slot == ring.Slot([]byte("p/")) || slot == ring.Slot([]byte("a"))
+		require.Equal(t, !own, m.commitExclusive(req, m.readView(), 10).Committed, "slot %d is locked", slot)
 	}
 }
 

@@ -102,12 +102,14 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 
 // Lock builds the request that locks the participant for h, provided that none
 // of it is locked, and reads the state needed to evaluate the transaction.
+//
+// A whole member is locked even if some of its slots are. No further slots can be locked
+// then, so the transaction cannot starve. But the holders of those slots may still write,
+// so the state counts only if the caller knows that there were none; see Locked.PrevManifest.
+// Otherwise the caller sends Read once they are gone.
 func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	cs := append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
-	if s.Whole {
-		cs = append(cs, slotsFree())
-	}
 	for i, slot := range s.Slots {
 		cs = append(cs, request.ValueBelow(format.SlotKey(slot), format.Infinity()))
 		then[i].GetRequestPut().PrevKv = true
@@ -118,7 +120,9 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	for _, id := range s.Leases {
 		then = append(then, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
 	}
-	then = append(then, PutManifest()) // see SingleWriter
+	manifest := PutManifest() // see SingleWriter and Locked.PrevManifest
+	manifest.GetRequestPut().PrevKv = s.Whole
+	then = append(then, manifest)
 	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: readFenceAndLock()}
 }
 
@@ -180,32 +184,13 @@ func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.Request
 	return ops
 }
 
-// Claim builds the request that locks the member for h even though some of its
-// slots are locked. No further slots can be locked then, and Read succeeds once
-// the existing locks are released. Without it, a transaction that needs a whole
-// member could starve.
-func (s *Participant) Claim(epoch int64, h format.Holder) *pb.TxnRequest {
-	return &pb.TxnRequest{
-		Compare: append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil)),
-		Success: grouped(s.claims(h), s.maxOps),
-		Failure: readFenceAndLock(),
-	}
-}
-
-func (s *Participant) claims(h format.Holder) []*pb.RequestOp {
-	ops := s.lockFor(h)
-	for _, id := range s.Leases {
-		ops = append(ops, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
-	}
-	return ops
-}
-
-// Read builds the request that reads a claimed participant, provided that no
-// slot is still locked.
-func (s *Participant) Read(epoch int64, h format.Holder) *pb.TxnRequest {
-	req := &pb.TxnRequest{
-		Compare: append(append(request.InEpoch(epoch), slotsFree()), s.held(h)...),
-		Failure: readFenceAndLock(),
+// Read builds the request that reads a member which h has locked as a whole. The caller
+// sets checkSlots unless it knows that no slot is locked any more. The member then loads all
+// its slot records, which takes milliseconds, and rejects the request if one is locked.
+func (s *Participant) Read(epoch int64, h format.Holder, checkSlots bool) *pb.TxnRequest {
+	req := &pb.TxnRequest{Compare: append(request.InEpoch(epoch), s.held(h)...), Failure: readFenceAndLock()}
+	if checkSlots {
+		req.Compare = append(req.Compare, slotsFree(format.SlotRange()))
 	}
 	if !s.Chunked {
 		req.Success = grouped(s.reads(), s.maxOps)
@@ -242,8 +227,8 @@ func (s *Participant) numReads() int {
 	return len(s.Keys) + len(s.Compared) + len(s.Deleted) + len(s.Leases)
 }
 
-func slotsFree() *pb.Compare {
-	key, end := format.SlotRange()
+// slotsFree returns the compare that holds while none of a range of slot records is locked.
+func slotsFree(key, end []byte) *pb.Compare {
 	free := request.ValueBelow(key, format.Infinity())
 	free.RangeEnd = end
 	return free
@@ -288,6 +273,10 @@ type Locked struct {
 	Holder    format.Holder // if Rejected and Held, the owner of the member's lock
 	Held      bool          // the whole member is locked
 	MemberRev int64
+	// PrevManifest is the last member revision that put the manifest before a whole member was
+	// locked, or 0. Every request that locks a slot puts the manifest, so a slot that was locked
+	// at MemberRev has been locked since PrevManifest at least.
+	PrevManifest int64
 
 	clocks  [][]byte // the clocks of Slots before locking
 	states  []State  // the states of Keys
@@ -311,15 +300,6 @@ func (s *Participant) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, er
 	return s.decode(epoch, resp, puts, len(s.Leases)+1)
 }
 
-// DecodeClaim parses the response to Claim. Unless it was rejected, the caller
-// sends Read next.
-func (s *Participant) DecodeClaim(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
-	if resp.Succeeded {
-		return &Locked{MemberRev: resp.Header.GetRevision()}, nil
-	}
-	return s.decode(epoch, resp, 0, 0)
-}
-
 // DecodeRead parses the response to Read. A rejection means that a slot is
 // still locked, or that another transaction now holds the member.
 func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
@@ -327,7 +307,7 @@ func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, er
 }
 
 // decode parses a response that holds the results of puts lock puts, then the
-// reads, then rest results to ignore. It can fail with *WrongEpochError.
+// reads, then rest results that end with the manifest's. It can fail with *WrongEpochError.
 func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
 	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]Attachment{}}
 	if l.Rejected {
@@ -349,6 +329,9 @@ func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) 
 	}
 	if len(l.clocks) != len(s.Slots) {
 		return nil, errShape
+	}
+	if rest > 0 {
+		l.PrevManifest = rs[n-1].GetResponsePut().GetPrevKv().GetModRevision()
 	}
 	if s.Chunked {
 		return l, nil

@@ -34,6 +34,8 @@ type Plan struct {
 	blind bool
 
 	absent map[string]struct{} // see RequiresAbsent; nil if there are few compares
+
+	slots []keyspace.SlotSpan // of an exclusive transaction on one member; see slotSpans
 }
 
 // NewPlan analyzes a transaction that ValidateTxn has accepted.
@@ -58,6 +60,9 @@ func NewPlan(req *pb.TxnRequest, r *keyspace.Ring) *Plan {
 		}
 	}
 	p.Members = p.members(x.members[:0], r)
+	if p.Exclusive() && len(p.Members) == 1 {
+		p.slots = p.slotSpans(r)
+	}
 	p.blind = len(req.Compare) == 0 && len(req.Success) == 1 && isPlainPut(req.Success[0].GetRequestPut())
 	return p
 }

@@ -4,17 +4,21 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
+	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 )
 
 // Concurrent deletes of separate prefixes share member revisions. Each still has its own
@@ -64,4 +68,30 @@ func TestRangeDeletesAcrossMembersAreBatched(t *testing.T) {
 		require.Equal(t, prefixes*keys, events)
 		require.LessOrEqual(t, len(memberRevs), 2*5, "at most five batches on two members")
 	})
+}
+
+// A member applies no other write while it loads the records of a compared range.
+func TestRangeWritesDoNotCompareAllSlots(t *testing.T) {
+	for _, members := range []int{1, 2} {
+		fakemeta.Run(t, members, func(t *testing.T, w fakemeta.World) {
+			_, slotsEnd := format.SlotRange()
+			for _, g := range w.Gates {
+				g.Set(func(_ context.Context, req proto.Message, do func() (proto.Message, error)) (proto.Message, error) {
+					txn, _ := req.(*pb.TxnRequest)
+					for _, c := range txn.GetCompare() {
+						assert.NotEqual(t, slotsEnd, c.RangeEnd, "%d members", members)
+					}
+					return do()
+				})
+			}
+			compare := kvtest.PutTxn("q", "v")
+			compare.Compare = []*pb.Compare{request.ModBelow([]byte("p"), []byte("q"), 1000)}
+			for _, req := range []*pb.TxnRequest{kvtest.PutTxn("p1", "v"), compare, kvtest.DeleteTxn("p", "q")} {
+				resp, err := w.Writes.Do(t.Context(), req)
+				require.NoError(t, err)
+				require.True(t, resp.Succeeded)
+				synctest.Wait()
+			}
+		})
+	}
 }

@@ -8,7 +8,7 @@ func (l *Log) Holders(member int, slots ...int) (holders []format.TxnID) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	for _, slot := range append([]int{WholeMember}, slots...) {
-		if h, held := l.members[member].locks[slot]; held && !h.Occupies() {
+		if h, held := l.members[member].locks.bySlot[slot]; held && !h.Occupies() {
 			holders = append(holders, h.ID)
 		}
 	}

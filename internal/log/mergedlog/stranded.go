@@ -30,7 +30,7 @@ func (l *Log) AssumeClosed(members, out []int, rev int64) bool {
 			return false
 		}
 		for slot, lim := range m.closing.limits {
-			stranded := slices.ContainsFunc(out, func(i int) bool { return l.cfg.Numbers[i] == m.locks[slot].Primary })
+			stranded := slices.ContainsFunc(out, func(i int) bool { return l.cfg.Numbers[i] == m.locks.bySlot[slot].Primary })
 			if lim.at < rev && !stranded {
 				return false
 			}
