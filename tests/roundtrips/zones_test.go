@@ -74,6 +74,20 @@ func (w *world) processInZone(zone int) *clientv3.Client {
 	})
 }
 
+// processesInNearbyZones starts processes in two zones that are 50 ms apart, every other one in
+// each. The second zone has the second member, and the first zone has all other clusters.
+func (w *world) processesInNearbyZones(n int) (clients []*clientv3.Client) {
+	for process := range n {
+		clients = append(clients, w.routedProcess(new(simnet.Link), func(e *simnet.Etcd) time.Duration {
+			if inSecondZone := e == w.members[1]; inSecondZone == (process%2 == 1) {
+				return withinAZone
+			}
+			return withinAZone + 50*time.Millisecond
+		}))
+	}
+	return clients
+}
+
 // pace is how many requests finished in a period, and how long the slowest took. A
 // request that is still waiting at the end counts for the latter.
 type pace struct {
@@ -201,15 +215,7 @@ func TestWritersOfTwoZonesDoNotStarve(t *testing.T) {
 		t.Run(fmt.Sprint(processes, " processes"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorldWithoutProcesses(t, 2)
-				var clients []*clientv3.Client
-				for process := range processes {
-					clients = append(clients, w.routedProcess(new(simnet.Link), func(e *simnet.Etcd) time.Duration {
-						if inSecondZone := e == w.members[1]; inSecondZone == (process%2 == 1) {
-							return withinAZone
-						}
-						return withinAZone + 50*time.Millisecond
-					}))
-				}
+				clients := w.processesInNearbyZones(processes)
 				lease, err := clients[0].Grant(w.ctx, 3600)
 				w.must(err)
 				leads := clientv3.Compare(clientv3.CreateRevision("/m0/leader"), "=", 0)
@@ -221,6 +227,36 @@ func TestWritersOfTwoZonesDoNotStarve(t *testing.T) {
 				})
 				t.Log(got)
 				assert.LessOrEqual(t, got.longest, limits[processes])
+			})
+		})
+	}
+}
+
+// As above, but the transactions cannot share a batch, or their batch needs a whole member. If
+// the same keys are written in strict turns, a worker waits for each other worker's transaction.
+func TestConflictingWritersOfTwoZonesTakeTurns(t *testing.T) {
+	tier.Set(t, tier.CI)
+	const processes = 4
+	workers := tier.Size(12, 64)
+	period := tier.Size(8*time.Second, time.Minute)
+	for name, c := range map[string]struct {
+		ops     func(worker int) []clientv3.Op
+		longest time.Duration
+	}{
+		"the same keys":  {func(int) []clientv3.Op { return putOnEach(2, "hot") }, tier.Size(6*time.Second, 15*time.Second)},
+		"prefix deletes": {func(worker int) []clientv3.Op { return replacePrefix("/m1/", worker) }, 6 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorldWithoutProcesses(t, 2)
+				clients := w.processesInNearbyZones(processes)
+				leads := clientv3.Compare(clientv3.CreateRevision("/m0/leader"), "=", 0)
+				got := w.repeatFor(period, workers, func(ctx context.Context, worker int) error {
+					_, err := clients[worker%processes].Txn(ctx).If(leads).Then(c.ops(worker)...).Commit()
+					return err
+				})
+				t.Log(got)
+				assert.LessOrEqual(t, got.longest, c.longest)
 			})
 		})
 	}

@@ -44,6 +44,9 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 			t.runAlone <- func() {}
 		}
 	}
+	if b.serial { // The next batch could not start earlier, and so takes all who arrive meanwhile.
+		x.standingBack.Wait()
+	}
 }
 
 // awaitCommonLatch waits, without a limit, until a latch that each of the batch's transactions

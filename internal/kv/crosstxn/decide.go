@@ -136,6 +136,7 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	for range d.Results {
 		x.runner.cfg.OnDecided()
 	}
+	x.standBack()
 	holder, held := x.holder, x.latches
 	x.latches = nil
 	release := func(member int) { x.releaseLatches(held, member) }

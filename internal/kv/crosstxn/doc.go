@@ -16,7 +16,8 @@
 //
 //   - Locking and reading the keys: lock.go. Which participant comes first: order.go.
 //   - Which participant is the primary: primary.go.
-//   - Who waits for whom: latches.go within a process, waitdie.go beside a slow member.
+//   - Who waits for whom: latches.go within a process, waitdie.go beside a slow member,
+//     turns.go between zones.
 //   - Writing the decision, which is the commit point: decide.go.
 //   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
