@@ -84,7 +84,7 @@ func TestProtocolHoldsWithFullMembers(t *testing.T) {
 // rareViolations are the rules of TestRulesAreNeeded that take the most seeds.
 var rareViolations = []string{
 	"mOwn", "mOldEntry", "hFence", "hProve", "bParts", "gBegan", "fOwn", "fEvery", "fReach", "fCover", "pSlot",
-	"pOvertaken", "pProved", "eOnce", "eWhole",
+	"pOvertaken", "pProved", "eOnce", "eWhole", "xQuiet", "xSeeLocks",
 }
 
 // Each rule that a few seeds show to be needed is disabled in turn. The run
@@ -116,6 +116,12 @@ func TestRulesAreNeeded(t *testing.T) {
 		"xNote":      "",
 		"xPins":      "",
 		"xLowest":    "W=",
+
+		// Ranges beside locked slots.
+		"awExclLock":  "replay",
+		"xQuiet":      "replay",
+		"xSeeLocks":   "replay",
+		"xSeeRelease": "replay",
 
 		// Proofs.
 		"pPin":       "replay",
