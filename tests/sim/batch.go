@@ -7,7 +7,7 @@ var (
 	fencesReject         = newRule("noFence", "a member rejects stamps at or below its fence")
 	memberLocksReject    = newRule("xWholeLock", "a member that is locked as a whole rejects batches")
 	exclusiveNeedsFree   = newRule("awExclLock", "an exclusive operation commits only if none of its slots is locked")
-	exclusiveSeesLocks   = newRule("xQuiet", "an exclusive operation that skips the guards of its slots requires the manifest to be no newer than a revision without locks")
+	exclusiveSeesLocks   = newRule("xQuiet", "an exclusive operation that skips its slots compares the manifest")
 	fencedReadsAreAbove  = newRule("awFb", "a fenced read needs a stamp above the key's")
 	rejectionsRaiseClock = newRule("awClkRef", "a rejected stamp also raises the clock record")
 	outerNamesCertain    = newRule("mOuter", "the outer manifest names only stamps with a certain outcome; a nested operation has its own manifest")

@@ -257,7 +257,7 @@ func (t *Task) lockShare(a *attempt, i int) nextStep {
 }
 
 var (
-	streamShowsSlotLocks = newRule("xSeeLocks", "a stream shows a locked member's slots as free only if it has reached the manifest before the lock")
+	streamShowsSlotLocks = newRule("xSeeLocks", "slots count as free only if the stream has reached the manifest before the lock")
 	streamShowsReleases  = newRule("xSeeRelease", "a locked member is read again if a slot has been released since the lock")
 )
 
