@@ -12,7 +12,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
-// errDamaged means that the epoch record exists but some digits are missing.
+// errDamaged means that the epoch record exists, but some of the clock's digits (the keys
+// w_00 to w_11) are missing.
 var errDamaged = errors.New("metaetcd: the coordinator has lost digits of the clock")
 
 // allocate adds k to the clock and returns its new value. The caller owns the
@@ -34,7 +35,8 @@ func (c *Clock) allocate(ctx context.Context, k int64) (clock, epoch int64, err 
 			}
 		}
 		var done bool
-		switch clock, epoch, held := c.hold.count(k); {
+		clock, epoch, held := c.hold.count(k)
+		switch {
 		case held && k > 0:
 			return clock, epoch, nil
 		case held:
@@ -59,9 +61,9 @@ func (c *Clock) allocate(ctx context.Context, k int64) (clock, epoch int64, err 
 	}
 }
 
-// allocateShared allocates on the coordinator. If it returns neither done nor
-// an error, the process has updated its view of the clock and the caller must
-// retry.
+// allocateShared allocates k stamps on the coordinator, for a clock that no process holds.
+// If done is false and err is nil, the process has updated its view of the clock, and the
+// caller must retry.
 func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	a, err := c.allocateHedged(ctx, in, k)
 	switch {
@@ -79,12 +81,14 @@ func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (cl
 	return a.clock, true, nil
 }
 
-// reached returns the highest value that this process has seen an epoch's clock at.
+// reached returns the highest value of the clock that this process has seen in the given
+// epoch, on the coordinator or during its own holds.
 func (c *Clock) reached(in *epochState) int64 {
 	return max(in.reached.Load(), c.hold.lastCounted(in.rec.Epoch))
 }
 
-// discardRestored discards a clock that is below a stamp which had been seen before.
+// discardRestored discards and rebuilds a clock whose value is below seen, a stamp that
+// this process saw earlier. Such a clock was probably restored from a snapshot.
 func (c *Clock) discardRestored(ctx context.Context, in *epochState, clock, seen int64) error {
 	return c.discard(ctx, in, "the coordinator's clock went backwards"+restoredHint,
 		zap.Int64("clock", clock), zap.Int64("highest_stamp_seen", seen))
@@ -103,11 +107,12 @@ type allocResult struct {
 // that had already been seen.
 func (a allocResult) wentBack(k int64) bool { return a.clock-k < a.highest }
 
-// allocateHedged sends an allocation and hedges it if it is late, because a
-// server that hangs or has lost its leader can stay silent for a long time. The
-// first response wins. Any will do, since every attempt is sent after the
-// callers arrived. The stamps of other attempts go to Config.Unused if their
-// responses arrive, and otherwise become gaps. Package wire hedges reads.
+// allocateHedged sends an allocation, and sends it again if the response is late, because
+// a server that hangs or has lost its leader can stay silent for a long time. It returns
+// the first response. Any response is valid, since every attempt is sent after the callers
+// arrived. The stamps of the other attempts go to Config.Unused if their responses arrive,
+// and otherwise become gaps, which readers close with fences. Reads (k = 0) are hedged by
+// package wire instead.
 func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (allocResult, error) {
 	req := wire.HedgedRequest[allocResult]{
 		Timer:       &c.hedgeTimer,
@@ -122,7 +127,7 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 			clock, found, err := c.sendAllocation(ctx, in, k)
 			if err == nil && found == nil {
 				in.reached.Raise(clock)
-				c.observe(k, time.Since(start))
+				c.callHook(k, time.Since(start))
 			}
 			return allocResult{clock, found, highest}, err
 		},
@@ -166,8 +171,10 @@ func (c *Clock) sendAllocation(ctx context.Context, in *epochState, k int64) (cl
 	return in.rec.Start + in.ownership.Ahead + sum, nil, nil
 }
 
-func (c *Clock) observe(k int64, took time.Duration) {
-	switch h := c.cfg.Hooks; {
+// callHook reports a successful allocation of k stamps, or a read if k is 0, to the Hooks.
+func (c *Clock) callHook(k int64, took time.Duration) {
+	h := c.cfg.Hooks
+	switch {
 	case k > 0 && h.Allocated != nil:
 		h.Allocated(k, took)
 	case k == 0 && h.Read != nil:

@@ -11,9 +11,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// keyClosed holds the nonce of an incarnation, and then a revision that some process
-// has closed in it. It is not among the clock's own records, where earlier releases
-// would take it for a digit.
+// keyClosed is the coordinator's key for a revision that some process has closed. Its
+// value is the nonce of the coordinator's incarnation, followed by the revision. The key
+// is outside clockPrefix, because earlier releases would mistake it for a digit of the
+// clock there.
 const keyClosed = Prefix + "closed"
 
 // closedValue returns the value of keyClosed. The values of one incarnation sort by
@@ -22,10 +23,13 @@ func (in *epochState) closedValue(rev int64) []byte {
 	return append([]byte(in.rec.Nonce), format.Number(rev)...)
 }
 
-// RecordClosed stores a revision that this process has closed on all members, for
-// processes that start while one of them is full. It never lowers the record.
+// RecordClosed stores on the coordinator a revision that this process has closed on all
+// members. A process that starts while a member is full cannot fence that member, and uses
+// the stored revision (RecordedClosed) in place of the marks that a compaction has
+// discarded. RecordClosed never lowers the stored revision.
 func (c *Clock) RecordClosed(ctx context.Context, rev int64) error {
-	in, key := c.epoch.Load(), []byte(keyClosed)
+	in := c.epoch.Load()
+	key := []byte(keyClosed)
 	raise := &pb.TxnRequest{
 		Compare: []*pb.Compare{request.ValueAbove(key, in.closedValue(rev)), request.ValueBelow(key, in.closedValue(math.MaxInt64))},
 		Failure: []*pb.RequestOp{request.Set(keyClosed, in.closedValue(rev))},

@@ -9,9 +9,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// maybeCompact compacts the coordinator in the background every CompactEvery
-// revisions, since nothing needs the clock's history. Every process does so,
-// and all but the first get a harmless error.
+// maybeCompact compacts the coordinator in the background every CompactEvery revisions,
+// since nothing needs the clock's history. Every process does so. If another process has
+// compacted further already, the request fails with ErrCompacted, which is harmless.
 func (c *Clock) maybeCompact(rev int64) {
 	if !c.compactionDue(rev) {
 		return

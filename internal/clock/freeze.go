@@ -14,47 +14,51 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A freeze stops all writes so that the topology can change; see admin/freeze. The
-// freezer deletes the clock (suspend.go) and raises the members to an epoch that never
-// has one. This file is the side of the other processes. Any of them ends the freeze by
-// rebuilding the clock in the next epoch, after which the freezer's requests fail their
-// guards.
+// A freeze stops all writes so that the topology can change; see admin/freeze. The process
+// that runs it, the freezer, deletes the clock (suspend.go) and raises the members to an
+// epoch that never gets a clock. This file has what the other processes do meanwhile. Any
+// of them can end the freeze by rebuilding the clock in the next epoch, after which the
+// freezer's requests fail their guards.
 
 // ErrSuperseded means that the topology has changed since a component was created.
 // The request that fails with it has had no effect, and can be routed again.
 var ErrSuperseded = errors.New("metaetcd: the topology has changed")
 
-// ErrOvertaken means that another process has ended a freeze, or the epoch that
-// it was to end.
+// ErrOvertaken tells a freezer that another process has interfered: it has ended the
+// freeze, or has already ended the epoch that the freezer was about to end.
 var ErrOvertaken = errors.New("metaetcd: another process has started a new epoch")
 
 // Layout ties a Clock to one version of the topology. The zero Layout is the
 // first version, without checks.
 type Layout struct {
-	// Version is 0 or 1 for the first. The clock adopts no epoch of another.
+	// Version is the version of the topology. Both 0 and 1 mean the first version. The
+	// Clock never adopts an epoch that belongs to another version.
 	Version int64
-	// Record is stored on the coordinator with each clock that is created, if it
-	// is not nil; see ReadLayout.
+	// Record is the encoded topology. Unless it is nil, the Clock stores it on the
+	// coordinator whenever it creates a clock; see ReadLayout.
 	Record []byte
-	// Prepare is called during a rebuild. It must fail with ErrSuperseded if a
-	// member has a later version, and otherwise complete this one on them all.
+	// Prepare is called during a rebuild, and when a member shows a later epoch. It must
+	// fail with ErrSuperseded if a member has a later version of the topology. Otherwise
+	// it must make sure that every member has this version.
 	Prepare func(ctx context.Context) error
 	// OnSuperseded is called before a call fails with ErrSuperseded.
 	OnSuperseded func()
-	// Finish is called by a rebuild that finds the intent of a Suspension after its
-	// freeze has expired. It returns true once the intent is gone. It may be nil.
+	// Finish completes the work of a freezer that has died. A rebuild calls it if the
+	// freeze has expired and has left an intent (see Suspension). It returns true once the
+	// intent is gone. Finish may be nil.
 	Finish func(ctx context.Context) bool
 }
 
 const (
 	// FreezeTimeout is how long other processes wait for a freezer.
 	FreezeTimeout = 2 * time.Second
-	// freezePollInterval is how often they check whether it has finished.
+	// freezePollInterval is how often they check whether the freezer has finished.
 	freezePollInterval = 5 * time.Millisecond
 )
 
-// PrepareFreeze makes the members' Highest quick, and returns a copy of the members. Its
-// first call may search a member's history, and later ones remember the result.
+// PrepareFreeze returns a copy of the members, after it has tried to call Member.Highest
+// on each. The first call of Highest may search the member's history, and later calls
+// reuse the result. So this keeps the search out of the freeze, during which writes wait.
 func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
 	_, _ = c.readStart(ctx, c.Epoch()) // The freeze reports any failure.
 	return slices.Clone(c.cfg.Members)
@@ -82,9 +86,10 @@ func senderTo(coordinator pb.KVClient) sender {
 	}
 }
 
-// AwaitThaw waits until no freezer asks other processes to wait. It ends the freeze
-// of a freezer that shows no activity for FreezeTimeout. Safety does not depend on
-// it: a rebuild that starts earlier makes the freeze fail.
+// AwaitThaw waits until the coordinator has no freeze note (keyFrozen), by which a freezer
+// asks other processes to wait. If the note does not change for FreezeTimeout, AwaitThaw
+// deletes it. Safety does not depend on this wait: a rebuild that starts earlier only
+// makes the freeze fail.
 func AwaitThaw(ctx context.Context, coordinator pb.KVClient, log *zap.Logger) error {
 	return awaitThaw(ctx, senderTo(coordinator), log)
 }
@@ -98,11 +103,13 @@ func awaitThaw(ctx context.Context, send sender, log *zap.Logger) error {
 		if err != nil {
 			return err
 		}
-		switch note := request.Found(resp.Responses[0]); {
+		note := request.Found(resp.Responses[0])
+		switch {
 		case note == nil:
 			return nil
 		case !bytes.Equal(note.Value, last):
-			last, since = note.Value, time.Now()
+			last = note.Value
+			since = time.Now()
 		case time.Since(since) >= FreezeTimeout:
 			log.Warn("a change of the topology takes too long; ending its freeze", zap.Duration("after", FreezeTimeout))
 			_, err := send(ctx, &pb.TxnRequest{
@@ -136,8 +143,9 @@ func (c *Clock) superseded() error {
 	return ErrSuperseded
 }
 
-// ReadLayout returns the Layout.Record that a coordinator has, or nil. It may be
-// outdated. A process needs it if all members that it knows have left.
+// ReadLayout returns the Layout.Record that is stored on a coordinator, or nil. The record
+// may be outdated. A process uses it to find the current members if all the members that
+// it knows have left the meta cluster.
 func ReadLayout(ctx context.Context, coordinator pb.KVClient) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()

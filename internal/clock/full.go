@@ -13,13 +13,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// While all members are full, none can mark or fence the stamp of a refused write.
-// Let H be the highest stamp or fence that a member has recorded.
+// A full member (one that has reached its quota) refuses every put. While all members are
+// full, the stamp of a refused write can therefore be neither marked as abandoned nor
+// fenced on any member. Let H be the highest stamp or fence that a member has recorded.
 //
 //   - Stamps above H stay open, because a clock that is rebuilt from the members
 //     would allocate them again. No reader needs them: every revision that was
 //     returned to a caller is at most H, so H is a valid reading of the clock.
-//   - Stamps below H must close. Their writers record them on the coordinator.
+//   - Stamps below H must close, because reads at H wait for them. So the process
+//     whose write was refused records its stamp as abandoned on the coordinator.
 
 // fullReadTimeout limits a read of the clock from full members.
 const fullReadTimeout = time.Second
@@ -29,8 +31,9 @@ const fullReadTimeout = time.Second
 // than an earlier reading.
 func (c *Clock) ReadsMembers() bool { return c.cfg.AllFull != nil && c.cfg.AllFull() }
 
-// readFull reads the clock from the members. It returns false if one of them fails
-// or is in another epoch, and the caller must then read as usual.
+// readFull returns the highest stamp or fence of the members as the clock's value. ok is
+// false if a member fails or is in another epoch, and the caller must then read the clock
+// in the usual way.
 func (c *Clock) readFull(ctx context.Context, in *epochState) (clock int64, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, fullReadTimeout)
 	defer cancel()
@@ -38,22 +41,24 @@ func (c *Clock) readFull(ctx context.Context, in *epochState) (clock int64, ok b
 	return clock, err == nil
 }
 
-// Each record in [abandonedPrefix, abandonedEnd) is a manifest of abandoned stamps.
-// Its key has the clock's nonce, the epoch, its highest stamp and a random suffix.
-// Like keyClosed, these are not among the clock's own records.
+// Each record in [abandonedPrefix, abandonedEnd) lists abandoned stamps, encoded as a
+// manifest. Its key consists of the incarnation's nonce, the epoch, the record's highest
+// stamp and a random suffix. Like keyClosed, these records are outside clockPrefix.
 const (
 	abandonedPrefix = Prefix + "abandoned/"
 	abandonedEnd    = Prefix + "abandoned0"
 )
 
-// abandonedKey returns the key below which an epoch's records have only lower stamps.
+// abandonedKey returns the prefix of the keys of this epoch's records whose highest stamp
+// is the given stamp. The epoch's records that sort below it contain only lower stamps.
 func (in *epochState) abandonedKey(stamp int64) string {
 	return abandonedPrefix + in.rec.Nonce + string(format.Number(in.rec.Epoch)) + string(format.Number(stamp))
 }
 
-// RecordAbandoned stores one or more stamps that will never commit, unless their
-// epoch has ended. It removes the records that no process needs: the records of other
-// epochs, and of stamps up to fenced, which must be at or below every member's fence.
+// RecordAbandoned stores on the coordinator one or more stamps that will never commit. It
+// does nothing if their epoch has ended. It also removes the records that no process
+// needs: those of other epochs, and those whose stamps are all at or below fenced. fenced
+// must be at or below every member's fence.
 func (c *Clock) RecordAbandoned(ctx context.Context, epoch int64, stamps []int64, fenced int64) error {
 	in := c.epoch.Load()
 	stamps = slices.Compact(slices.Sorted(slices.Values(stamps)))

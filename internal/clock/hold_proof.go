@@ -39,52 +39,52 @@ func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 	now, epoch, held := c.hold.count(0)
 	if !held {
 		r := c.StartRead(ctx)
-		r.of = &memberReading{members: members, uses: uses}
+		r.scoped = &memberReading{members: members, uses: uses}
 		return r
 	}
-	of := &memberReading{members: members, now: now, epoch: epoch, proved: make(chan error, 1), released: released}
-	if !c.stopper.Spawn(func() { of.proved <- c.proveOn(ctx, members, epoch) }) {
-		of.proved <- ErrClosed
+	scoped := &memberReading{members: members, now: now, epoch: epoch, proved: make(chan error, 1), released: released}
+	if !c.stopper.Spawn(func() { scoped.proved <- c.proveOn(ctx, members, epoch) }) {
+		scoped.proved <- ErrClosed
 	}
-	return Reading{c: c, of: of}
+	return Reading{c: c, scoped: scoped}
 }
 
 // memberReading is the part of a Reading that StartReadOf adds.
 type memberReading struct {
 	members []int
-	uses    int64 // of the hold before a shared read began
+	uses    int64 // hold.uses before the shared read began, if the clock was not held
 
-	// These are set if the process held the clock instead.
+	// The remaining fields are set if this process held the clock when the read began.
 	now, epoch int64
 	proved     chan error
 	released   <-chan struct{}
 }
 
-// waitOf is Wait for a Reading from StartReadOf. It returns a value of the clock only
+// waitScoped is Wait for a Reading from StartReadOf. It returns a value of the clock only
 // if the value came from the coordinator, or if one of the Reading's members has
 // proved the hold. Otherwise it reads the clock again.
-func (r Reading) waitOf(ctx context.Context) (now, epoch int64, err error) {
+func (r Reading) waitScoped(ctx context.Context) (now, epoch int64, err error) {
 	c := r.c
-	for retry := (syncutil.Backoff{}); ; r = c.StartReadOf(ctx, r.of.members) {
+	for retry := (syncutil.Backoff{}); ; r = c.StartReadOf(ctx, r.scoped.members) {
 		if r.b != nil {
 			if err := c.await(ctx, r.b, span{}); err != nil {
 				return 0, 0, err
 			}
-			if uses, _, _ := c.hold.used(); uses == r.of.uses { // No hold has begun meanwhile.
+			if uses, _, _ := c.hold.used(); uses == r.scoped.uses { // No hold has begun meanwhile.
 				return r.b.clock, r.b.epoch, nil
 			}
 			continue
 		}
 		select {
-		case err = <-r.of.proved:
-		case <-r.of.released: // The member may be unable to give a proof, and none is needed now.
+		case err = <-r.scoped.proved:
+		case <-r.scoped.released: // The hold has ended, so stop waiting for a member that may be down.
 			continue
 		case <-ctx.Done():
 			return 0, 0, ctx.Err()
 		}
 		switch {
 		case err == nil:
-			return r.of.now, r.of.epoch, nil
+			return r.scoped.now, r.scoped.epoch, nil
 		case c.stopper.Stopped():
 			return 0, 0, ErrClosed
 		case permanent(err), !retry.Wait(ctx):
@@ -93,8 +93,8 @@ func (r Reading) waitOf(ctx context.Context) (now, epoch int64, err error) {
 	}
 }
 
-// proveOn is prove for some members. It fails with errStartOver if the epoch has
-// ended.
+// proveOn checks that this process's hold has not ended, like prove, but asks only the
+// given members. It fails with errStartOver if the epoch has ended.
 func (c *Clock) proveOn(ctx context.Context, members []int, epoch int64) error {
 	ctx, cancel := c.stopper.WithContext(ctx)
 	defer cancel()

@@ -9,13 +9,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// heldReadTimeout limits a member's part in a read of a held clock.
+// heldReadTimeout limits how long a read of a held clock waits for a member.
 const heldReadTimeout = 250 * time.Millisecond
 
-// prove checks that the epoch in which this process holds the clock has not
-// ended. One member that is still in it is proof, because all members are
-// raised before the next epoch allocates a stamp. If prove returns neither done
-// nor an error, the epoch has ended.
+// prove checks that the epoch in which this process holds the clock has not ended. One
+// member that is still in that epoch is proof, because all members are raised to the next
+// epoch before it allocates a stamp. If done is false and err is nil, the epoch has ended,
+// and the caller must retry.
 func (c *Clock) prove(ctx context.Context, in *epochState, epoch int64) (done bool, err error) {
 	found, err := c.quickestEpoch(ctx)
 	if err != nil || found == epoch {
@@ -32,7 +32,8 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 		member int
 		epoch  int64
 	}
-	members, first := len(c.cfg.Members), int(c.prover.Load())
+	members := len(c.cfg.Members)
+	first := int(c.prover.Load())
 	r, failures := syncutil.Quickest(ctx, members, func(ctx context.Context, n int) (reply, error) {
 		ctx, cancel := context.WithTimeout(ctx, heldReadTimeout)
 		defer cancel()
@@ -47,14 +48,16 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 	return r.epoch, nil
 }
 
-// readHeld reads a clock that this process does not count on. The members have
-// recorded every revision that any process has returned, so it asks them, and
-// requests the clock only if one fails or is late. A process can therefore start
-// and compact while a full member prevents the revocation of a dead holder's hold.
+// readHeld reads a clock that another process holds, or that this process is releasing. It
+// returns the members' highest stamp or fence, which covers every revision that any
+// process has returned. Only if a member fails or is late does readHeld wait for the
+// clock's release, and request it if necessary. A process can therefore start and compact
+// while a full member prevents it from revoking a dead holder's hold.
 func (c *Clock) readHeld(ctx context.Context, in *epochState) (clock int64, done bool, err error) {
 	reading, cancel := context.WithTimeout(ctx, heldReadTimeout)
 	defer cancel()
-	switch clock, err := c.readStart(reading, in.rec.Epoch); {
+	clock, err = c.readStart(reading, in.rec.Epoch)
+	switch {
 	case err == nil:
 		return clock, true, nil
 	case errors.Is(err, errStartOver):

@@ -11,15 +11,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
-// Identity is the wire.Identity of the coordinator. It may have lost its data,
-// so any etcd with the recorded cluster ID passes unless it has another user.
+// Identity is the wire.Identity that checks whether a server belongs to the coordinator.
+// The coordinator may have lost its data, so any etcd with the recorded cluster ID passes,
+// unless another meta cluster or another program uses it.
 type Identity struct {
 	ClusterID     uint64 // the meta cluster's id
 	CoordinatorID uint64 // the coordinator's etcd cluster id
 }
 
-// Probe implements wire.Identity. The clock's records are the first keys of a
-// coordinator.
+// Probe implements wire.Identity. It reads the first keys of the server, which on a
+// coordinator include the clock's records.
 func (Identity) Probe() *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Limit: 2 * digits}
 }
@@ -43,7 +44,8 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 			foreign = kv.Key
 		}
 	}
-	// The clock reports records that are malformed.
+	// Malformed records are no reason to refuse the server. The Clock reports them when it
+	// reads them.
 	if found, err := parseRecords(own); err == nil && found.check(id.ClusterID) != nil {
 		return &wire.RefusedError{
 			Cause:   found.check(id.ClusterID),

@@ -43,7 +43,9 @@ func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Insp
 	}
 	seen := Inspection{EtcdID: resp.Header.ClusterId, Cluster: found.cluster()}
 	if found.epochRaw != nil && !found.damaged {
-		seen.Epoch, seen.Now, seen.Held = found.epoch.Epoch, found.clock(), found.ownership.Held
+		seen.Epoch = found.epoch.Epoch
+		seen.Now = found.clock()
+		seen.Held = found.ownership.Held
 	}
 	return seen, err
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fence is a member's fence record.
+// fence is a member's fence record. The member accepts a write only if its stamp belongs
+// to epoch and is above f. raw is the record as it is stored.
 type fence struct {
 	epoch, f int64
 	raw      []byte
@@ -45,8 +46,8 @@ func (c *Clock) highestEpoch(ctx context.Context) (int64, error) {
 // first has responded.
 const stragglerTimeout = 200 * time.Millisecond
 
-// seenEpoch returns the highest epoch among the members that respond. One is
-// enough, because every member was raised to each epoch that has had a clock.
+// seenEpoch returns the highest epoch among the members that respond in time. One response
+// is enough, because an epoch gets a clock only after every member has been raised to it.
 func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	var asked sync.WaitGroup
@@ -63,8 +64,12 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 			replies <- reply{now.epoch, wire.WithMember(m.Name, err)}
 		})
 	}
-	highest, some, failed := int64(0), false, error(nil)
-	var late <-chan time.Time
+	var (
+		highest   int64
+		responded bool // at least one member has returned its epoch
+		failed    error
+		late      <-chan time.Time
+	)
 	for range c.cfg.Members {
 		select {
 		case a := <-replies:
@@ -72,15 +77,16 @@ func (c *Clock) seenEpoch(ctx context.Context) (int64, error) {
 				failed = a.err
 				continue
 			}
-			if !some {
+			if !responded {
 				late = time.After(stragglerTimeout)
 			}
-			highest, some = max(highest, a.epoch), true
+			highest = max(highest, a.epoch)
+			responded = true
 		case <-late:
 			return highest, nil
 		}
 	}
-	if !some {
+	if !responded {
 		return 0, failed
 	}
 	return highest, nil
@@ -122,7 +128,9 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 		now, err := readFence(ctx, m)
 		for err == nil {
 			var to fence
-			if to, err = next(now); err != nil || to.epoch == now.epoch && to.f == now.f {
+			to, err = next(now)
+			unchanged := to.epoch == now.epoch && to.f == now.f
+			if err != nil || unchanged {
 				return err
 			}
 			now, err = swapFence(ctx, m, now, to)
@@ -131,9 +139,9 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 	})
 }
 
-// readStart returns the highest stamp or fence on any member. It returns
-// errStartOver unless all members are in the given epoch, which ensures that
-// only stamps of that epoch's clock can still commit above the result.
+// readStart returns the highest stamp or fence on any member, which is where a rebuilt
+// clock starts. It fails with errStartOver unless all members are in the given epoch. That
+// ensures that only stamps from this epoch's clock can still commit above the result.
 func (c *Clock) readStart(ctx context.Context, epoch int64) (int64, error) {
 	highest := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {

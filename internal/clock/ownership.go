@@ -32,12 +32,12 @@ const (
 	releaseTimeout = 500 * time.Millisecond
 )
 
-// singleWriterDetector decides when this process has been the only one to take
-// stamps for long enough to acquire the clock. It notices writers that
-// Config.Alone misses, and spares busy processes that question. It is safe for
-// concurrent use.
+// singleWriterDetector decides when to try to acquire the clock: once no other process has
+// taken stamps for long enough. It notices writers that Config.Alone misses. It also saves
+// calls of Config.Alone, which sends a request, while several processes are writing. It is
+// safe for concurrent use.
 type singleWriterDetector struct {
-	patience
+	acquirePolicy
 
 	mu sync.Mutex
 	// Allocations and reads are tracked separately, because they run
@@ -50,8 +50,13 @@ type singleWriterDetector struct {
 // took stamps.
 type streak struct {
 	clock int64 // value after the last request
-	n     int
+	n     int   // number of requests
 	since time.Time
+}
+
+func (s *streak) restart() {
+	s.n = 0
+	s.since = time.Now()
 }
 
 // observe records that an allocation of k stamps (0 for a read) left the clock
@@ -65,9 +70,10 @@ func (s *singleWriterDetector) observe(clock, k int64, wake chan<- struct{}) {
 		run = &s.allocs
 	}
 	if clock-k != run.clock {
-		run.n, run.since = 0, time.Now()
+		run.restart() // Another request has moved the clock.
 	}
-	run.clock, run.n = clock, run.n+1
+	run.clock = clock
+	run.n++
 	if run.n >= s.minStreak && time.Since(run.since) >= max(s.cooldown, s.minCooldown) {
 		s.reset()
 		syncutil.Wake(wake)
@@ -76,17 +82,18 @@ func (s *singleWriterDetector) observe(clock, k int64, wake chan<- struct{}) {
 
 // reset restarts both streaks.
 func (s *singleWriterDetector) reset() {
-	s.allocs.n, s.allocs.since = 0, time.Now()
-	s.reads.n, s.reads.since = 0, time.Now()
+	s.allocs.restart()
+	s.reads.restart()
 }
 
-// lost records that a hold ended after the given time. A short hold doubles the
-// cooldown, so that two writers take the clock from each other less and less
-// often.
-func (s *singleWriterDetector) lost(held time.Duration) {
+// adjustCooldown records that a hold has ended after the given time, which is 0 for a
+// failed acquisition. A long hold resets the cooldown. A short hold doubles it, so that
+// two writers take the clock from each other less and less often.
+func (s *singleWriterDetector) adjustCooldown(held time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.cooldown = max(s.cooldown, s.minCooldown); held > 10*s.cooldown {
+	s.cooldown = max(s.cooldown, s.minCooldown)
+	if held > 10*s.cooldown {
 		s.cooldown = s.minCooldown
 	} else {
 		s.cooldown = min(2*s.cooldown, s.maxCooldown)
@@ -111,13 +118,14 @@ func (c *Clock) runOwnership() {
 			c.runHold(acquired)
 		} else if err := c.acquire(); err != nil {
 			c.log.Debug("failed to acquire the clock", zap.Error(err))
-			c.singleWriter.lost(0)
+			c.singleWriter.adjustCooldown(0)
 		}
 	}
 }
 
-// alone reports whether this process may hold the clock. If a holder dies
-// together with a member, no other process can write until one of them returns.
+// alone reports whether no other process is running, which is the condition for holding
+// the clock. If a holder and a member failed together, no other process could write until
+// one of the two returned.
 func (c *Clock) alone(ctx context.Context) (bool, error) {
 	if c.cfg.Alone == nil || c.cfg.Tuning.BesideOthers {
 		return true, nil
@@ -148,8 +156,9 @@ func (c *Clock) acquire() error {
 		return err
 	}
 	mine := ownershipRecord{Nonce: c.hold.propose(rand.Text()), Ahead: in.ownership.Ahead, Held: true}
-	// The hold may be in effect already, and nothing would release it until
-	// this returns. So a late response counts as lost.
+	// Once the request is sent, the coordinator may name this process as the holder, and
+	// nothing would release the clock until changeOwner returns. So use a short timeout,
+	// and treat a late response as lost.
 	reqCtx, cancel = context.WithTimeout(c.stopper.Context(), monitorInterval)
 	found, err := c.changeOwner(reqCtx, in, mine)
 	cancel()
@@ -157,15 +166,16 @@ func (c *Clock) acquire() error {
 	defer cancel()
 	shared := ownershipRecord{Nonce: rand.Text(), Ahead: in.ownership.Ahead}
 	for retry := (syncutil.Backoff{}); wire.IsTransient(err) && retry.Wait(ctx); {
-		// The acquisition may have been applied, or may still be, and then no
-		// process would release the clock. A second change of ownership either
-		// reveals it or prevents it.
+		// The acquisition may have been applied, or may still be applied, and then no
+		// process would release the clock. So try to replace the same record with a shared
+		// one. If the acquisition came first, the response shows it. Otherwise the
+		// acquisition can no longer succeed.
 		found, err = c.changeOwner(ctx, in, shared)
 	}
 	if err != nil && !wire.IsTransient(err) && !permanent(err) {
-		// The request was rejected, and any attempt still in flight will be
-		// too. But a coordinator that is out of space may have applied it
-		// anyway.
+		// The coordinator has rejected the request, and will reject any attempt that is
+		// still in flight. But a coordinator that is out of space may have applied the
+		// request anyway, so read the records to find out.
 		rejection := err
 		if found, err = c.readRecords(ctx); err == nil && found.ownership.Nonce != mine.Nonce {
 			err = rejection
@@ -212,7 +222,7 @@ func (c *Clock) runHold(acquired *records) {
 	}
 	c.hold.end(acquired.epoch.Epoch)
 	if !errors.Is(why, errIdle) {
-		c.singleWriter.lost(time.Since(begin))
+		c.singleWriter.adjustCooldown(time.Since(begin))
 	}
 	c.log.Info("this process no longer holds the clock",
 		zap.Duration("after", time.Since(begin)), zap.NamedError("because", why), zap.Error(err))
@@ -227,11 +237,14 @@ func (c *Clock) watchHold(acquired *records) error {
 	nonce := acquired.ownership.Nonce
 	ctx, cancel := context.WithCancel(c.stopper.Context())
 	defer cancel()
-	wanted, checks := make(chan struct{}, 1), make(chan error, 1)
+	wanted := make(chan struct{}, 1)
+	checks := make(chan error, 1)
 	c.stopper.Spawn(func() { c.watchRequests(ctx, nonce, wanted) })
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
-	last, used, space := int64(0), time.Now(), time.Now()
+	var lastUses int64
+	lastUsed := time.Now()
+	lastSpaceCheck := time.Now()
 	for checking := false; ; {
 		select {
 		case <-ctx.Done():
@@ -248,15 +261,16 @@ func (c *Clock) watchHold(acquired *records) error {
 			switch {
 			case !held:
 				return errStartOver
-			case uses != last:
-				last, used = uses, time.Now()
-			case time.Since(used) > idleTimeout:
+			case uses != lastUses:
+				lastUses = uses
+				lastUsed = time.Now()
+			case time.Since(lastUsed) > idleTimeout:
 				return errIdle
 			}
 			if !checking {
-				due := time.Since(space) >= spaceCheckInterval
+				due := time.Since(lastSpaceCheck) >= spaceCheckInterval
 				if due {
-					space = time.Now()
+					lastSpaceCheck = time.Now()
 				}
 				checking = c.stopper.Spawn(func() { checks <- c.check(ctx, nonce, epoch, due) })
 			}
@@ -291,11 +305,11 @@ func (c *Clock) watchRequests(ctx context.Context, nonce string, wanted chan<- s
 	}
 }
 
-// check returns an error if the hold should end: a member fails or has left the
-// epoch, the coordinator has lost the hold's record, or another process has
-// started or has requested the clock (the watch may report that late). A
-// coordinator that does not respond is no reason. If space is set, check also
-// fails if a member is full.
+// check returns an error if the hold should end. That is the case if a member fails or has
+// left the epoch, if the coordinator has lost the hold's record, or if another process has
+// started or has requested the clock (watchRequests may report a request late). If space
+// is set, a full member ends the hold too. A coordinator that does not respond does not
+// end the hold.
 func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -333,10 +347,10 @@ func requestsHold(events []*mvccpb.Event, nonce string) bool {
 	return false
 }
 
-// release makes the clock shared again, continuing after the last stamp
-// counted. It first waits until the coordinator responds and accepts writes.
-// Until then this process keeps counting, since no other process could
-// allocate.
+// release makes the clock shared again, so that the coordinator continues after the last
+// stamp that this process has counted. It first waits until the coordinator responds and
+// accepts writes. This process keeps counting during that wait, since no other process
+// could allocate anyway.
 func (c *Clock) release(acquired *records) error {
 	ctx, cancel := c.stopper.WithGrace(syncutil.Forever, releaseTimeout)
 	defer cancel()
@@ -360,8 +374,8 @@ func (c *Clock) release(acquired *records) error {
 	})
 }
 
-// patience says when a process acquires the clock.
-type patience struct {
+// acquirePolicy says when a process acquires the clock.
+type acquirePolicy struct {
 	// minCooldown is how long a process must be the only one to take stamps
 	// before it acquires the clock. The wait doubles, up to maxCooldown, after
 	// each short hold.
@@ -382,11 +396,11 @@ type Tuning struct {
 	LeaveHolds func() bool
 }
 
-func (t Tuning) patience() patience {
+func (t Tuning) acquirePolicy() acquirePolicy {
 	if t.AcquireEagerly {
-		return patience{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2}
+		return acquirePolicy{minCooldown: time.Microsecond, maxCooldown: time.Microsecond, minStreak: 2}
 	}
-	return patience{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
+	return acquirePolicy{minCooldown: 250 * time.Millisecond, maxCooldown: time.Minute, minStreak: 16}
 }
 
 func (t Tuning) leavesHolds() bool { return t.LeaveHolds != nil && t.LeaveHolds() }

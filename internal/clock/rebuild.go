@@ -28,8 +28,8 @@ import (
 //     member to the claimed epoch. From now on, no write of an older epoch commits.
 //  4. Read the members' highest stamps and fences. Their maximum is the start;
 //     no higher revision was ever returned. If a member may have gone back
-//     unnoticed, skip as many revisions as a cut does. If the coordinator has lost
-//     its data, call Config.Restore.
+//     unnoticed, add format.CutGap, so that no revision of its lost data is used
+//     again. If the coordinator has lost its data, call Config.Restore.
 //  5. Create the clock at the start, guarded by the nonce and the claim.
 //
 // A process that fails a step starts over. The caller must hold c.recovery.
@@ -67,7 +67,7 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	}
 	lost := !found.intact(claim)
 	var unwitnessed []string
-	if lost && claim > 1 && c.cfg.Check != nil { // The first clock has no past.
+	if lost && claim > 1 && c.cfg.Check != nil { // Before the first clock, there is nothing to check.
 		if unwitnessed, err = c.cfg.Check(ctx); err != nil {
 			return err
 		}
@@ -75,7 +75,8 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	if err := c.raiseEpochs(ctx, claim); err != nil {
 		return err
 	}
-	// A freezer may have committed meanwhile. From here on it cannot.
+	// Check the topology again, because a freezer may have committed a new version since
+	// the first check. It can no longer do so once the members are raised.
 	if err := c.prepareLayout(ctx); err != nil {
 		return err
 	}
@@ -86,12 +87,14 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	if len(unwitnessed) > 0 {
 		start += format.CutGap
 	}
-	// After a revoked hold, a lease without a sentinel has expired or was
-	// revoked, and Restore would revive it. If the coordinator loses its data
-	// from here on, create fails on the incarnation and the rebuild restarts.
+	// Call Restore only if the coordinator has lost data. After a revoked hold, a lease
+	// that is missing on the coordinator has expired or was revoked, and Restore would
+	// revive it. If the coordinator loses its data from here on, create fails its compare
+	// of the incarnation, and the rebuild restarts.
 	if lost && c.cfg.Restore != nil {
-		// Once a clock exists, anything else that is missing has ended since.
-		// The second compare keeps a late process from restoring it.
+		// Once another process has created the clock, the data is complete, and a lease
+		// that is missing has ended since. The second compare keeps a late process from
+		// restoring such a lease.
 		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, incarnation), absent(keyEpoch)}); err != nil {
 			return err
 		}
@@ -126,11 +129,12 @@ func (c *Clock) nameIncarnation(ctx context.Context) (*records, error) {
 	return found, err
 }
 
-// claim returns the epoch claimed in this incarnation, and claims one if there
-// is none.
+// claim returns the epoch that the next clock will have. If no process has claimed an
+// epoch in this incarnation yet, claim claims the next epoch above the members'.
 func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
-	// Read the epochs only after the incarnation is named. An earlier read
-	// could miss an incarnation in between, and claim its epoch again.
+	// Read the members' epochs only after the incarnation is named. If they were read
+	// earlier, another incarnation could come and go in between, and this process would
+	// claim that incarnation's epoch again.
 	highest, err := c.highestEpoch(ctx)
 	if err != nil {
 		return 0, err
@@ -144,7 +148,8 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 		return 0, errStartOver
 	}
 	if found.claim < highest && format.IsFreeze(highest) {
-		// The first freeze of a meta cluster has overtaken the claim.
+		// Since the epoch was claimed, the meta cluster's first freeze has raised the
+		// members above it. Delete the incarnation and its claim, and start over.
 		_, err := c.exchange(ctx, &pb.TxnRequest{
 			Compare: []*pb.Compare{valueIs(keyIncarnation, incarnation), absent(keyEpoch)},
 			Success: []*pb.RequestOp{deleteRecords(keyIncarnation, ""), deleteRecords(keyClaim, "")},

@@ -16,12 +16,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A suspension is the coordinator's side of a freeze. It needs no clock and no member,
-// and is safe at any time, because a coordinator may always lose its clock.
+// A suspension is the part of a freeze that happens on the coordinator: the freezer
+// deletes the clock, and leaves a note (keyFrozen) that asks other processes not to
+// rebuild it yet. A suspension needs neither a clock nor a member. It is safe at any time,
+// because the protocol allows a coordinator to lose its clock at any time.
 //
-// No ordinary rebuild can end a freeze that gives up members, so that leaves an intent
-// from which any process can finish it. The intent is a part of the record keyRevoked,
-// so the next clock voids it, whichever release creates that.
+// A rebuild needs every member, so it cannot end a freeze that replaces lost members. Such
+// a freeze therefore stores an intent, a description from which any process can finish the
+// replacement. The intent is part of the record keyRevoked, so creating the next clock
+// deletes it, whichever release creates that clock.
 
 const (
 	// intentMark separates the intent from the epoch in keyRevoked.
@@ -32,21 +35,23 @@ const (
 	// noteTimeout limits a request that renews or removes the note.
 	noteTimeout = time.Second
 
-	// DistrustWait is how long after a freeze has begun some process may still trust
-	// its coordinator. It allows for clocks whose rates differ by a tenth.
+	// DistrustWait is how long a freezer must wait, after it has raised the members, until
+	// no process trusts the old coordinator any more (trust.go). It allows for machines
+	// whose timers run at rates that differ by a tenth.
 	DistrustWait = trustPeriod * 11 / 10
 )
 
-// Standing is the state of a coordinator, which may have no clock.
+// Standing is the state of a coordinator as a freezer reads it. The coordinator may have
+// no clock.
 type Standing struct {
 	EtcdID  uint64 // etcd's own cluster id
 	Cluster uint64 // the meta cluster that it serves, or 0
 	Version int64  // the version of the clock's topology, or 0 if there is no clock
-	Epoch   int64  // the clock's, or 0
+	Epoch   int64  // the clock's epoch, or 0 if there is no clock
 	Now     int64  // the clock's value; if held, its value when acquired
 	Frozen  bool   // a freezer asks the others to wait
 	Layout  []byte // see ReadLayout
-	Intent  []byte // the intent of a suspension that no clock has followed, or empty
+	Intent  []byte // the intent of a suspension, until the next clock is created
 
 	found *records
 }
@@ -69,15 +74,18 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 		found:   found,
 	}
 	if found.epochRaw != nil {
-		s.Version, s.Epoch, s.Now = max(found.epoch.Layout, 1), found.epoch.Epoch, found.clock()
+		s.Version = max(found.epoch.Layout, 1)
+		s.Epoch = found.epoch.Epoch
+		s.Now = found.clock()
 	}
 	return s, nil
 }
 
-// FreezeEpoch returns the epoch of a freeze that suspends s, given the highest epoch
-// of a member. If the clock is not behind the members, the result is the epoch after
-// the clock's. Otherwise FreezeEpoch skips that epoch, because the freezer that
-// has deleted the clock may be using it.
+// FreezeEpoch returns the epoch to which a new freeze must raise the members. members is
+// the highest epoch of any member. If the coordinator has a clock that is not behind the
+// members, the result is the freeze epoch that follows the clock's epoch. Otherwise
+// FreezeEpoch skips a freeze epoch, because another freezer may have deleted the clock and
+// be using that epoch.
 func (s Standing) FreezeEpoch(members int64) int64 {
 	if s.Epoch > 0 && s.Epoch >= members {
 		return format.FreezeEpoch(s.Epoch)
@@ -89,21 +97,24 @@ func (s Standing) FreezeEpoch(members int64) int64 {
 // Shown is the highest epoch, and the highest stamp or fence, that members have shown.
 type Shown struct{ Epoch, Stamp int64 }
 
-// KeepsUpWith reports whether the coordinator has lost nothing, as far as its records
-// show. s must have been read after the members. A held clock stands still, so only its
-// epoch counts, as when a hold is revoked.
+// KeepsUpWith reports whether the coordinator's records are at least as recent as what the
+// members have shown, so that there is no sign of lost data. s must have been read after
+// the members. The coordinator's value of a held clock does not advance, so for a held
+// clock KeepsUpWith compares only the epochs, as the revocation of a hold does.
 func (s Standing) KeepsUpWith(members Shown) bool {
 	r := s.found
 	if r.epochRaw != nil {
-		return !r.damaged && s.Epoch >= members.Epoch && (r.ownership.Held || s.Now >= members.Stamp)
+		coversStamps := r.ownership.Held || s.Now >= members.Stamp
+		return !r.damaged && s.Epoch >= members.Epoch && coversStamps
 	}
 	ended, err := r.ended()
 	return err == nil && ended > 0 && members.Epoch <= max(format.FreezeEpoch(ended), r.claim)
 }
 
-// CheckVacant returns a *ForeignCoordinatorError unless an etcd is empty, except for
-// what a suspension of the meta cluster has left there. Those leftovers may include
-// an intent only if intended is set.
+// CheckVacant checks that an etcd can become the coordinator of a meta cluster. It returns
+// a *ForeignCoordinatorError if the etcd has any key other than those that a suspension of
+// that meta cluster leaves. The record that carries an intent (keyRevoked) is allowed only
+// if intended is set.
 func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended bool) error {
 	if _, err := Inspect(ctx, etcd, cluster); err != nil {
 		return err
@@ -112,15 +123,17 @@ func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended
 	defer cancel()
 	resp, err := etcd.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true, Limit: 4})
 	for _, kv := range resp.GetKvs() {
-		if key := string(kv.Key); key != keyIncarnation && key != keyFrozen && (!intended || key != keyRevoked) {
+		key := string(kv.Key)
+		leftBySuspension := key == keyIncarnation || key == keyFrozen || (intended && key == keyRevoked)
+		if !leftBySuspension {
 			return &ForeignCoordinatorError{Key: kv.Key}
 		}
 	}
 	return wire.WithMember("", err)
 }
 
-// Suspension ends a coordinator's clock and any rebuild, and leaves a note that asks
-// the other processes to wait. It is not safe for concurrent use.
+// Suspension deletes a coordinator's clock, makes any rebuild in progress fail, and leaves
+// a note that asks the other processes to wait. It is not safe for concurrent use.
 type Suspension struct {
 	Coordinator pb.KVClient
 	ClusterID   uint64 // the meta cluster's id
@@ -129,7 +142,7 @@ type Suspension struct {
 	Intact int64
 	Intent []byte // may be nil
 
-	note     string // the beginning of the note; empty unless there may be one
+	note     string // the random prefix of the note's value; empty if s has left no note
 	stop     context.CancelFunc
 	renewing sync.WaitGroup
 }
@@ -139,8 +152,8 @@ type Suspension struct {
 // afterwards, also after an error.
 func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 	s.note = rand.Text()
-	// A new incarnation fails every rebuild that has begun. It also tells processes that
-	// start which meta cluster this is.
+	// Writing a new incarnation record makes every rebuild in progress fail its guard. The
+	// record also tells starting processes which meta cluster the coordinator serves.
 	incarnation := incarnationRecord{Nonce: rand.Text(), Cluster: s.ClusterID}.encode()
 	req := &pb.TxnRequest{Success: []*pb.RequestOp{
 		// etcd rejects a transaction that puts a key within a range that it deletes.
@@ -186,7 +199,8 @@ func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
 	return deleteRecords(keyRevoked, "")
 }
 
-// unchanged holds while a record has a value or, unless it exists, stays absent.
+// unchanged returns a compare that holds if a record still has the given value or, if
+// exists is false, is still absent.
 func unchanged(key string, value []byte, exists bool) *pb.Compare {
 	if !exists {
 		return absent(key)
@@ -219,8 +233,9 @@ func (s *Suspension) KeepAlive(ctx context.Context) {
 	})
 }
 
-// Thaw lets the other processes go on, even if ctx has ended. If it fails, they do so
-// after FreezeTimeout.
+// Thaw removes the note, which lets the other processes rebuild the clock. It works even
+// if ctx has ended. If the request fails, the other processes continue after
+// FreezeTimeout.
 func (s *Suspension) Thaw(ctx context.Context) {
 	if s.stop != nil {
 		s.stop()
@@ -231,9 +246,10 @@ func (s *Suspension) Thaw(ctx context.Context) {
 	}
 }
 
-// Resume makes one attempt to create the clock unless there is one, without waiting
-// for a thaw. A freezer calls it for the version that it has committed, because
-// other processes may be unable to reach all of its members.
+// Resume makes one attempt to create the clock, or adopts the clock if it exists. Unlike a
+// rebuild, it does not wait for the freeze note to be removed. A freezer calls Resume for
+// the version of the topology that it has committed, because other processes may be unable
+// to reach all members of that version.
 func (c *Clock) Resume(ctx context.Context) error {
 	err := c.transition(ctx, c.epoch.Load(), func() error {
 		found, err := c.nameIncarnation(ctx)

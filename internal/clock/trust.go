@@ -12,16 +12,19 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A coordinator that has been replaced may still have a clock, if the replacer
-// could not reach it. Members reject writes with its stamps, but a read would
-// trust it and miss later writes. So a process trusts its coordinator only for a
-// while after a member has shown that no later epoch has begun, and such a
-// replacer waits for longer than that in its freeze (DistrustWait).
+// A coordinator that has been replaced may still have a clock, if the process that
+// replaced it could not reach it. Members reject writes with stamps from that clock, but a
+// read at its value would miss later writes. So a process trusts its coordinator only for
+// trustPeriod after a member has shown that no later epoch has begun. A process that
+// replaces an unreachable coordinator waits longer than that (DistrustWait) before it lets
+// the new coordinator have a clock.
 
-// trustPeriod counts from when the request to the member was sent.
+// trustPeriod is how long a process trusts its coordinator after a member has shown no
+// later epoch. It counts from when the request to the member was sent.
 const trustPeriod = 3 * monitorInterval
 
-// trust is what the members have shown about this process's coordinator.
+// trust records until when this process may rely on its coordinator's clock, and lets
+// callers of Confirm wait for the next check.
 type trust struct {
 	until   atomic.Pointer[time.Time] // nil before Open
 	highest syncutil.Watermark        // the highest epoch that a member has shown
@@ -37,7 +40,9 @@ func (t *trust) covers(at time.Time) bool {
 	return until != nil && at.Before(*until)
 }
 
-// observeEpoch records that a member was in an epoch at some time after sent.
+// observeEpoch records the epoch that a member has returned for a request, which was sent
+// at the given time. Unless that epoch is later than this process's, it extends the trust
+// in the coordinator.
 func (c *Clock) observeEpoch(epoch int64, sent time.Time) {
 	c.trust.highest.Raise(epoch)
 	if until := sent.Add(trustPeriod); epoch <= c.Epoch() && !c.trust.covers(until) {
@@ -93,10 +98,13 @@ func (c *Clock) renewTrust() {
 	}
 }
 
-// checkEpoch reads the epoch of one member. If that is a later one, it looks for
-// a later topology, which a coordinator that is gone cannot report.
+// checkEpoch reads the epoch of one member. If the member is in a later epoch than this
+// process, checkEpoch also looks for a later topology on the members. The coordinator may
+// have been replaced, and then cannot report the change itself.
 func (c *Clock) checkEpoch(ctx context.Context) error {
-	sent, members, first := time.Now(), c.cfg.Members, int(c.prover.Load())
+	sent := time.Now()
+	members := c.cfg.Members
+	first := int(c.prover.Load())
 	epoch, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, n int) (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 		defer cancel()
