@@ -27,7 +27,8 @@ type page struct {
 	baseDetail detail
 }
 
-// bookmark holds a list's position and the keys that were read beyond it.
+// bookmark holds the position of a paginated list after a page, and the keys that were
+// already read beyond that position.
 type bookmark struct {
 	next   page
 	pager  *pager

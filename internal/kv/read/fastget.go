@@ -11,21 +11,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fastGet serves a linearizable get while this process holds the clock and has
-// writes to other keys in flight. It does not wait for those writes. It reads
-// at the last stamp allocated before the call, because nothing can still commit
-// on the key at or below that stamp. closed is the key's closed revision.
-// fastGet returns errUseGeneralRoute if it does not apply.
+// fastGet serves a linearizable get while this process holds the clock and has writes to
+// other keys in flight. It does not wait for those writes. It reads at n.Now, the last
+// stamp allocated before the call, after checking that no write with such a stamp can
+// still change the key. closed is the key's closed revision. fastGet returns
+// errUseGeneralRoute if it does not apply.
 //
 // Without this route, a get waits for every write in flight. With it, the "get
 // and update" rows of tests/bench are 20 to 30% faster.
 func (r *Reader) fastGet(
 	ctx context.Context, f *feed.Feed, set readSet, req *pb.RangeRequest, n clock.Count, closed int64,
 ) (*pb.RangeResponse, error) {
-	// The clock was read first, so any write queued after this check gets a
-	// higher stamp.
-	unsure, quiet := r.cfg.Commit.Quiet(req.Key)
-	if !quiet || closed < max(n.Since, unsure) {
+	// The caller has read the clock already, so any write that is queued after this check
+	// gets a stamp above n.Now. Quiet says nothing about stamps up to maxUnknown, or about
+	// other processes' stamps, which go up to n.Since. So those must be closed.
+	maxUnknown, quiet := r.cfg.Commit.Quiet(req.Key)
+	if !quiet || closed < max(n.Since, maxUnknown) {
 		return nil, errUseGeneralRoute
 	}
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
@@ -42,10 +43,12 @@ func (r *Reader) fastGet(
 	return r.readWhenClosed(ctx, f, set, req, n.Now, n.Epoch)
 }
 
-// slotToRead returns the key's slot, or member.NoSlot if the get probably does
-// not need it. The slot reveals unapplied parts and deletes. Closed
-// transactions have no unapplied parts, and an existing key carries its own
-// stamp.
+// slotToRead returns the slot (the key's hash bucket) whose record the get should read
+// with the key, or member.NoSlot if the get probably does not need that record. The record
+// shows whether a cross-member transaction has yet to apply its writes there, and when a
+// key of the slot may have been deleted. The get needs neither if this process's
+// cross-member transactions are all closed, and the key exists, because an existing key
+// carries its own stamp.
 func (r *Reader) slotToRead(key []byte, closed int64) int {
 	if s, _ := r.cfg.Cache.PeekOverwritten(key); s.MemberCreate != 0 && closed >= r.cfg.Commit.MaxCrossStamp() {
 		return member.NoSlot
@@ -53,9 +56,9 @@ func (r *Reader) slotToRead(key []byte, closed int64) int {
 	return r.cfg.Ring.Slot(key)
 }
 
-// responseFromRead returns the key's state at rev, based on g. It returns nil
-// if the key may have changed after rev, or a part of a transaction may be
-// unapplied.
+// responseFromRead builds the response to a get at rev from g, a later read of the member.
+// It returns nil if the key may have changed after rev, or if a cross-member transaction
+// may have yet to apply its writes to the member.
 func responseFromRead(g *member.Inspection, req *pb.RangeRequest, rev int64) *pb.RangeResponse {
 	if g.SeenAbove(rev) || len(g.Lock) > 0 {
 		return nil
@@ -63,10 +66,10 @@ func responseFromRead(g *member.Inspection, req *pb.RangeRequest, rev int64) *pb
 	return asOf(req, g.Key, rev)
 }
 
-// waitStampSeen waits briefly until some member's stream shows the last
-// allocated stamp or a later one, and reports whether that happened in the same
-// epoch. If the stamp never reached a member, other processes could read a
-// lower revision, and the next epoch would allocate the stamp again.
+// waitStampSeen waits briefly until some member's stream shows the stamp n.Now or a later
+// stamp, and reports whether that happened in the epoch n.Epoch. A get must not return a
+// revision that no member has stored: other processes could then read at a lower revision,
+// and the next epoch would allocate the same stamp again.
 func (r *Reader) waitStampSeen(ctx context.Context, f *feed.Feed, n clock.Count) bool {
 	if f.Log.Highest() < n.Now { // avoid the timer if possible
 		waiting, cancel := context.WithTimeout(ctx, syncutil.MinStraggle) // The stamp may be bound for a slow member.

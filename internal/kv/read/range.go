@@ -46,12 +46,13 @@ func (r *Reader) pairsAt(
 	return resp, f.OrEnd(err)
 }
 
-// pairsIn is pairsAt in the view of the revision's period.
+// pairsIn implements pairsAt, given the view of the topology that was in force at the
+// revision.
 func (r *Reader) pairsIn(
 	ctx context.Context, v *feed.View, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
 ) (resp *pb.RangeResponse, err error) {
 	if v.Past {
-		when.own = placed(when.own, v.Ring)
+		when.own = withMembersIn(when.own, v.Ring)
 	}
 	key, end, empty := req.Key, req.RangeEnd, false
 	if len(end) > 0 {
@@ -60,7 +61,8 @@ func (r *Reader) pairsIn(
 	if empty {
 		return selectPairs(req, nil)
 	}
-	if len(end) == 0 && !req.CountOnly && (resultDetail == detailValues || !v.Cache.Has(key)) {
+	getsOneKey := len(end) == 0 && !req.CountOnly
+	if getsOneKey && (resultDetail == detailValues || !v.Cache.Has(key)) {
 		baseDetail, resultDetail = detailValues, detailValues // cheaper than a second request
 	}
 	members := v.Ring.MembersOf(key, end)
@@ -69,7 +71,8 @@ func (r *Reader) pairsIn(
 		if err == nil {
 			b := r.newBaseReader(v, when.at, members, snaps, baseDetail, resultDetail)
 			resp, err = b.read(ctx, rangeCopy(req, key, end), when.own)
-			// As in etcd, a request that names a compacted revision must fail.
+			// If a member has compacted the base, reconstruct it (rewind.go). But a
+			// request that names a compacted revision must fail, as in etcd.
 			if errors.Is(err, rpctypes.ErrGRPCCompacted) && req.Revision <= 0 && !v.Past {
 				b.rewindWith = v.Log
 				b.fresh = false
@@ -82,9 +85,10 @@ func (r *Reader) pairsIn(
 	}
 }
 
-// placed returns a transaction's own writes with the members that they had in an
-// earlier layout.
-func placed(own []*mergedlog.Event, ring *keyspace.Ring) []*mergedlog.Event {
+// withMembersIn returns copies of a transaction's own writes in which each write names the
+// member that ring assigns its key to. A read under an earlier topology needs them,
+// because the keys may have moved since.
+func withMembersIn(own []*mergedlog.Event, ring *keyspace.Ring) []*mergedlog.Event {
 	own = slices.Clone(own)
 	for i, ev := range own {
 		moved := *ev
@@ -94,8 +98,8 @@ func placed(own []*mergedlog.Event, ring *keyspace.Ring) []*mergedlog.Event {
 	return own
 }
 
-// maxCompactedAttempts limits the attempts of a read that keeps losing to
-// compactions by other processes.
+// maxCompactedAttempts limits the attempts of a read whose base is compacted by other
+// processes again and again.
 const maxCompactedAttempts = 3
 
 // retryAfterCompaction reports whether to retry a read that failed with err. It
@@ -113,8 +117,8 @@ func (r *Reader) retryAfterCompaction(
 	}
 	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	// A stale record costs only futile attempts here, so the read does not wait
-	// for the other members' records.
+	// Read the compacted revision only from the home member. If its record is stale, the
+	// read only makes some futile attempts, which is better than waiting for all members.
 	home := []*member.Member{r.cfg.Home}
 	if err := member.ReadCompacted(ctx, home, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err

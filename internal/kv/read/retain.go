@@ -15,12 +15,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A transaction that has committed at the stamp T reads its response at T-1, and any process
-// may compact at T or above as soon as T has committed. The transaction cannot start over, so
-// it prepares before it takes a stamp. It asks nothing of the compacting process.
+// A transaction that has committed at the stamp T computes its response from the snapshot
+// at T-1. But any process may compact at T or above as soon as T has committed, and a
+// committed transaction cannot start over. So before it takes a stamp, the transaction
+// makes sure that it will be able to reconstruct that snapshot. The compacting process
+// need not cooperate. Below, lo(T-1) is a member's base revision for T-1 (snapshot.go).
 //
-//  1. It makes the members' streams deliver the values of the ranges that it will read, and
-//     keeps the log from forgetting compacted events (feed.Retention).
+//  1. The transaction makes the members' watch streams deliver the values of the ranges that
+//     it will read, and keeps the log from forgetting compacted events (feed.Retention).
 //  2. It waits until the streams do so. Every stamp from T on is allocated later, so each
 //     member's base lo(T-1) lies at or after the revision from which its stream delivers them.
 //  3. All events after lo(T-1) in those ranges therefore reach the log with their values and
@@ -29,11 +31,12 @@ import (
 //
 // A read that names a revision does not depend on T, and is served before the commit.
 //
-// The argument needs the streams. It fails only if a stream is broken or blocked until a
-// compaction has passed it, if the topology changes, or if more events arrive before the
+// The argument relies on the streams. It fails only if a stream is broken or blocked until
+// a compaction has passed it, if the topology changes, or if more events arrive before the
 // response than the log holds. The transaction then returns commit.ErrUnknown.
 
-// Retention is what keeps a transaction's response readable. A nil Retention keeps nothing.
+// Retention keeps the events in the log that a transaction needs to compute its response
+// after a compaction. A nil Retention keeps nothing.
 type Retention struct {
 	feed *feed.Feed
 	kept *feed.Retention
@@ -68,10 +71,13 @@ func (r *Reader) Retain(ctx context.Context, steps []translate.Step) (t *Retenti
 	return t, nil
 }
 
-// readEarly serves the reads that name a revision. If the transaction has to wait for the
-// streams, it also serves the small reads meanwhile, which makes up for that round trip unless
-// their keys change. It ignores errors: the transaction may not take that branch, and checks
-// the revisions of its reads before it commits.
+// readEarly serves some of a transaction's reads before the commit, and stores the
+// responses in t. It always serves the reads that name a revision. If the transaction has
+// to wait for the streams, readEarly also serves the small reads meanwhile. Unless their
+// keys change, Replay then need not read them, which makes up for the wait.
+//
+// readEarly ignores errors, because the transaction may not take the read's branch, and
+// checks the revisions of its reads before it commits.
 func (r *Reader) readEarly(ctx context.Context, t *Retention, steps []translate.Step) {
 	var named, small []*pb.RangeRequest
 	var smallKeys []keyspace.Range
@@ -115,7 +121,8 @@ func (r *Reader) readAtOrNamed(ctx context.Context, f *feed.Feed, req *pb.RangeR
 	return r.rangeAt(ctx, f, req, readPoint{at: at})
 }
 
-// Lapsed reports whether the Retention has ended with its feed.
+// Lapsed reports whether the Retention no longer keeps anything, because its feed has
+// ended.
 func (t *Retention) Lapsed() bool { return t != nil && t.feed.Ended() }
 
 // Release ends the Retention.
@@ -149,8 +156,10 @@ func takeEarly(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeRespons
 	return resp, t.earlyAt
 }
 
-// withCreated returns the response to a small read after a transaction's own writes, given its
-// response before them. It returns nil unless those writes have only created keys in the range.
+// withCreated updates before, the response to a small read, with the transaction's own
+// writes. It returns before if none of the writes is in the range. Otherwise it handles
+// only a read of the oldest or newest key of a range in which the writes have only created
+// keys, as when a client joins the queue of a lock. In all other cases it returns nil.
 func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlog.Event) *pb.RangeResponse {
 	keys := keyspace.RangeOf(req.Key, req.RangeEnd)
 	own = slices.DeleteFunc(slices.Clone(own), func(e *mergedlog.Event) bool { return !keys.Contains(e.Kv.Key) })
@@ -158,10 +167,11 @@ func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlo
 		return before
 	}
 	replaces := func(e *mergedlog.Event) bool { return e.PrevKv != nil || e.Type != mvccpb.Event_PUT }
-	if !findsWaiter(req) || window(req) > 0 || slices.ContainsFunc(own, replaces) {
+	if !wantsOldestOrNewest(req) || window(req) > 0 || slices.ContainsFunc(own, replaces) {
 		return nil
 	}
-	// The first key of the whole range is either the first old key, or a new key.
+	// In the request's sort order, the first key of the whole range is either the key in
+	// before or a key that the transaction has created.
 	resp, err := selectPairs(req, []snapshotPart{{Kvs: before.Kvs, Count: before.Count, Tail: own}})
 	if err != nil {
 		return nil
@@ -173,15 +183,18 @@ func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlo
 // maxUnretainedAttempts is how often a read is attempted before it retains its ranges.
 const maxUnretainedAttempts = 2
 
-// serveRetaining is Serve for a read that chooses its own revision. If compactions are more
-// frequent than the round trips to a member, each attempt would be overtaken. So later attempts
-// retain the read set before they choose the revision.
+// serveRetaining is Serve for a read that chooses its own revision. If compactions come
+// more often than a round trip to a member takes, every attempt could find its revision
+// compacted. So after maxUnretainedAttempts, serveRetaining retains the read set, as a
+// transaction does, before the read chooses its revision.
 func (r *Reader) serveRetaining(ctx context.Context, set func() readSet, read func(*feed.Feed) error) error {
 	var t *Retention
 	defer func() { t.Release() }()
 	attempts := 0
 	return r.Serve(ctx, func(f *feed.Feed) error {
-		if attempts++; attempts > maxUnretainedAttempts && (t == nil || t.feed != f) {
+		attempts++
+		retained := t != nil && t.feed == f
+		if attempts > maxUnretainedAttempts && !retained {
 			t.Release()
 			t = &Retention{feed: f, kept: f.Retain(set().keys())}
 			waiting, done := syncutil.Until(ctx, r.cfg.Stopper.Context())

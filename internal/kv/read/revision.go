@@ -23,8 +23,9 @@ const (
 	maxClockRecheck = time.Second
 )
 
-// Serve calls read with the current feed. It retries if a compaction by another
-// process overtook the read or the feed.
+// Serve calls read with the current feed, the process's watches on all members. It calls
+// read again if a compaction by another process has removed the revision that read chose,
+// or has ended the feed.
 func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error {
 	for {
 		f, err := r.cfg.Feeds.Wait(ctx)
@@ -49,11 +50,12 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 	}
 }
 
-// catchUp fetches the compacted revision after a compaction by another process.
-// The next read then uses at least that revision, and waits until it is closed
-// for the range. catchUp returns as soon as it finds a revision above known,
-// because the read may not need the other members. If there is none, as when
-// all members were too full to record it, catchUp pauses.
+// catchUp reads the compacted revision from the members, after a compaction by another
+// process. The next read then uses at least that revision, and waits until it is closed
+// for the range. catchUp returns as soon as one member shows a revision above known,
+// because the read may not need the other members. If no member does, as when all were too
+// full to record the compaction, catchUp pauses, so that the caller does not retry in a
+// tight loop.
 func (r *Reader) catchUp(ctx context.Context, known int64) error {
 	compacted := &r.cfg.Feeds.Compacted
 	asking, cancel := context.WithCancel(ctx)
@@ -115,8 +117,10 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, targ
 		if r.cfg.Stopper.Stopped() { // see waitKnown
 			return 0, r.cfg.Stopper.Cause()
 		}
-		// A rebuilt clock may never reach a value from the previous epoch, and full members
-		// cannot close a revision above the stamps and fences that they have stored.
+		// The wait has timed out, so read the clock again, in case target can never close.
+		// A rebuilt clock may never reach a value from the previous epoch, and full
+		// members cannot close a revision above the stamps and fences that they have
+		// stored.
 		within := minClockRecheck
 		if r.cfg.Clock.Epoch() != epoch || r.cfg.Clock.ReadsMembers() {
 			// A new reading is probably required, so allow for a slow
@@ -131,8 +135,9 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, targ
 	}
 }
 
-// confirm makes sure that the clock was not read on a coordinator that has been
-// replaced. A response without keys does not depend on that, and needs no member.
+// confirm makes sure that the clock was not read on a coordinator that has been replaced.
+// It skips the check for an empty read set, because such a response contains no keys that
+// could be stale, and should not have to wait for a member.
 func (r *Reader) confirm(ctx context.Context, set readSet) error {
 	if len(set) == 0 {
 		return nil
@@ -174,9 +179,10 @@ func (r *Reader) readRevision(
 	return readPoint{at: at}, constant(max(w, at)), nil
 }
 
-// startHeaderRevision reads the clock concurrently with a read at a closed
-// revision. The reading only determines the header, and whether the revision
-// has been compacted meanwhile.
+// startHeaderRevision starts to read the clock for a request that names a closed revision,
+// so that the keys can be read at the same time. The returned function waits for the
+// clock. It returns the revision for the header, and fails if the request's revision has
+// been compacted meanwhile.
 func (r *Reader) startHeaderRevision(
 	ctx context.Context, f *feed.Feed, set readSet, req *pb.RangeRequest,
 ) headerRevision {
@@ -211,10 +217,10 @@ func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, set readSet, r
 // when its own revision is already closed.
 const compactWait = 250 * time.Millisecond
 
-// RevisionFor returns the current closed revision for a call of Compact(rev). If rev
-// is already closed, it waits at most compactWait and then returns the closed
-// revision as it is. The closed revision may be stuck because a member needs the
-// space that the compaction would free.
+// RevisionFor returns the current revision for a call of Compact(rev), once that revision
+// is closed on all members. If rev itself is already closed, RevisionFor waits at most
+// compactWait, and then returns the process's closed revision instead. The closed revision
+// may be stuck because a member needs the space that the compaction would free.
 func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int64, error) {
 	if rev > f.Log.Closed() {
 		return r.linearize(ctx, f, r.allKeys())

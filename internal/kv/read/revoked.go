@@ -13,8 +13,8 @@ import (
 type leaseSearch struct {
 	reader *Reader
 	call   *feed.Revoke
-	before int64
-	known  int64 // covers what earlier engines have deleted
+	before int64 // the search covers only higher revisions
+	known  int64 // Feeds.Known when the search began; it covers the deletes of earlier engines
 }
 
 // BeginLeaseSearch prepares to search the revisions above before for the end of a
@@ -30,17 +30,20 @@ func (s *leaseSearch) Close() { s.reader.cfg.Feeds.Revokes.End(s.call) }
 // revision at which the lease had no keys, and which is at least s.before. The result
 // is never the revision of a write under a later grant of the same lease ID.
 //
-// If a compaction has removed the answer, LeaseEnd fails as etcd does when it has
-// lost track of a request that may have been applied. Any other revision would
-// claim that the keys outlived writes that came after them.
+// If a compaction has removed the answer, LeaseEnd fails with ErrTimeout, as etcd does
+// when it has lost track of a request that may have been applied. It does not guess a
+// revision, because a wrong guess would claim that the keys still existed after writes
+// that in fact followed their deletion.
 func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (int64, error) {
 	r := s.reader
 	before := s.before
 	if len(revoked.Unsettled) == 0 {
 		before = max(before, s.known)
 	}
-	rev, whole := revoked.Rev, true
-	// search raises rev to the last detachment on some members.
+	rev := revoked.Rev
+	whole := true // no compaction has hidden a part of the searched revisions
+	// search raises rev to the last revision at which the lease lost a key on one of the
+	// members in upTo.
 	search := func(upTo map[int]int64) error {
 		return r.Serve(ctx, func(f *feed.Feed) error {
 			if _, err := r.linearize(ctx, f, r.allKeys()); err != nil {
@@ -48,7 +51,8 @@ func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (i
 			}
 			found, all, err := f.LastDetached(ctx, s.call, revoked.Grant, max(before, rev)+1, upTo)
 			if err == nil {
-				rev, whole = max(rev, found), all
+				rev = max(rev, found)
+				whole = all
 			}
 			return err
 		})
@@ -67,7 +71,7 @@ func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (i
 		return 0, rpctypes.ErrGRPCTimeout
 	case rev == 0:
 		return max(before, keyless), nil
-	case rev < keyless: // A writer may have taken a key from the lease on one of those members.
+	case rev < keyless: // On a member in KeylessSince, a writer may have detached a key after rev.
 		err := search(revoked.KeylessSince)
 		return rev, err
 	}

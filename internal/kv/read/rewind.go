@@ -18,15 +18,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// A compaction can remove a snapshot's base between the choice of the revision and the read.
-// But no compaction removes a member's current state, and the log knows of every write. So
-// the process can rewind: it reads the range at the member's current revision, c, waits until
-// the log has reached c, and undoes the range's events in (lo, c]. A key without such an event
-// is unchanged since lo. For any other key, the first event's previous pair is the key's
-// state at lo.
+// A compaction can remove a snapshot's base, at the member revision lo, between the choice
+// of the revision and the read. But no compaction removes a member's current state, and
+// the log knows of every write. So the process can rewind: it reads the range at the
+// member's current revision, c, waits until the log has reached c, and undoes the range's
+// events in (lo, c]. A key without such an event is unchanged since lo. For any other key,
+// the first event's previous pair is the key's state at lo.
 //
-// Rewinding fails, and is never wrong, if one of those events is unread or has left the log.
-// retain.go rules that out for the reads that must not fail.
+// Rewinding never returns a wrong result. It fails if the log has dropped one of those
+// events, or has not received its values. retain.go rules that out for the reads that must
+// not fail.
 
 // baseSource reads a member's keys at the member revision that a request names.
 type baseSource interface {
@@ -57,7 +58,8 @@ func (w rewinder) RangeAt(ctx context.Context, req *pb.RangeRequest) (*pb.RangeR
 func (w rewinder) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.RangeResponse, error) {
 	ctx, cancel := w.member.Stopper.WithContext(ctx)
 	defer cancel()
-	// Each new key may take the place of an old one within a request's limit.
+	// A key that was created since the base may push a base key beyond a request's limit.
+	// So ask for a margin of extra keys, and repeat the read if the margin was too small.
 	for margin := int64(0); ; {
 		known, err := w.changes(reqs, w.log.Position(w.member.Index).Rev)
 		if err != nil {
@@ -124,8 +126,9 @@ func (w rewinder) changes(reqs []*pb.RangeRequest, upTo int64) ([][]change, erro
 	return all, nil
 }
 
-// undo returns the response that a member would have given before some changes. If the later
-// response was cut at a limit, the result ends at the same key at the latest.
+// undo returns the response that a member would have given before the changes, given its
+// later response. If the later response was cut at a limit, the result has no key beyond
+// the later response's last key.
 func undo(req *pb.RangeRequest, later *pb.RangeResponse, changes []change) *pb.RangeResponse {
 	resp := &pb.RangeResponse{Header: later.Header, Count: later.Count - growth(changes)}
 	if req.CountOnly {
@@ -150,8 +153,8 @@ func undo(req *pb.RangeRequest, later *pb.RangeResponse, changes []change) *pb.R
 	return resp
 }
 
-// unknownMemberRev stands for the member revisions that the log does not keep. It matches no
-// entry of the state cache.
+// unknownMemberRev replaces the member's own revisions in a pair from the log, which does
+// not keep them. It matches no entry of the state cache.
 const unknownMemberRev = math.MaxInt64
 
 // asStored reverses format.ToUser, on a copy of the pair.

@@ -11,9 +11,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// serializableRevision chooses the revision for a serializable range request.
-// It covers every revision that this process has returned. The coordinator is
-// asked only if the request names a higher one.
+// serializableRevision chooses the revision at which to serve a serializable range
+// request, and the revision for its header. The header covers every revision that this
+// process has returned. The coordinator is asked only if the request names a higher
+// revision than the process knows of.
 func (r *Reader) serializableRevision(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest,
 ) (at int64, header headerRevision, err error) {
@@ -30,7 +31,7 @@ func (r *Reader) serializableRevision(
 	if req.Revision < r.cfg.Feeds.Compacted.Load() {
 		return 0, nil, WrapIfRequested(rpctypes.ErrGRPCCompacted, true)
 	}
-	return req.Revision, constant(r.towardsPresent(f, set, r.cfg.Feeds.Known())), r.waitKnown(ctx, f, set, req.Revision)
+	return req.Revision, constant(r.raiseToPresent(f, set, r.cfg.Feeds.Known())), r.waitKnown(ctx, f, set, req.Revision)
 }
 
 func constant(rev int64) headerRevision {
@@ -40,37 +41,42 @@ func constant(rev int64) headerRevision {
 // serialize returns a revision that covers every revision returned before the
 // call and is closed for the set.
 func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
-	// Present comes first, so that it exceeds at only while the closed revision stalls.
+	// Present normally equals Known. While the closed revision is stalled, as by a member
+	// that is down, Present follows the highest stamp on any member instead, so that reads
+	// of healthy members do not stay stale. Read Present before Known, so that it exceeds
+	// at only during such a stall.
 	present := r.cfg.Feeds.Present()
 	at := max(r.cfg.Feeds.Known(), 1) // Known is 0 until a member has joined the first feed.
 	if present > at {
-		r.awaitPresent(ctx, f, set, present)
+		r.waitCommittedClosed(ctx, f, set, present)
 	}
 	if err := r.waitKnown(ctx, f, set, at); err != nil {
 		return 0, err
 	}
-	return r.towardsPresent(f, set, max(at, f.Log.Closed())), nil
+	return r.raiseToPresent(f, set, max(at, f.Log.Closed())), nil
 }
 
-// presentWait limits the wait for the present, which a full member or a stranded lock
-// may never close. It allows for a distant member's fence.
+// presentWait limits the wait in waitCommittedClosed, because a full member or a lock that
+// cannot be released may keep a revision from ever closing. It is long enough to raise the
+// fence of a distant member.
 const presentWait = 2 * time.Second
 
-// awaitPresent waits until the writes that the set's members have committed are closed,
-// up to the present.
-func (r *Reader) awaitPresent(ctx context.Context, f *feed.Feed, set readSet, present int64) {
+// waitCommittedClosed waits until the highest stamp that the set's members have committed
+// is closed for the set, or until the revision present is, if that is lower. It gives up
+// after presentWait.
+func (r *Reader) waitCommittedClosed(ctx context.Context, f *feed.Feed, set readSet, present int64) {
 	var committed int64
 	for _, m := range set.members() {
 		committed = max(committed, f.Log.Position(m).Clock)
 	}
 	ctx, cancel := context.WithTimeout(ctx, presentWait)
 	defer cancel()
-	_ = r.waitKnown(ctx, f, set, min(present, committed)) // The read may be stale.
+	_ = r.waitKnown(ctx, f, set, min(present, committed)) // A serializable read is allowed to be stale.
 }
 
-// towardsPresent raises a known revision to the present, as far as that is closed for
-// the set, and records the result as returned.
-func (r *Reader) towardsPresent(f *feed.Feed, set readSet, known int64) int64 {
+// raiseToPresent returns the highest revision up to Feeds.Present that is closed for the
+// set, but at least known. If Present is above known, it records the result as returned.
+func (r *Reader) raiseToPresent(f *feed.Feed, set readSet, known int64) int64 {
 	present := r.cfg.Feeds.Present()
 	if present <= known {
 		return known

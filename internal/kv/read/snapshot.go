@@ -48,10 +48,11 @@ import (
 // survive the tail, so w keys again precede every unread key. Further keys from
 // other members only increase k.
 //
-// If placement rules give the beginning of the range to other members, a member's
-// first keys are probably on a later page, and each page would read them in vain.
-// Such a member is only counted at first: its base is cut before its first possible
-// key, and the same argument holds.
+// If placement rules give the beginning of the range to other members, a member's first
+// keys probably belong to a later page, and each earlier page would read them and drop
+// them. So the first request to such a member only counts its keys. Its base is then
+// treated as cut just before the first key that the member could hold, and the same
+// argument holds.
 
 // fewKeys is the largest limit at which a member is always asked for its keys at
 // once, without being counted first. Reading so few keys in vain costs less than a
@@ -63,7 +64,7 @@ type snapshotPart struct {
 	Kvs   []*mvccpb.KeyValue // the base, in key order and in the user's view
 	Count int64              // the member's count of keys in the range
 	More  bool               // the member cut the base at the limit
-	From  []byte             // if the base was only counted, it has no key below this one
+	From  []byte             // set if the base was only counted: the first key that the member could hold
 	Tail  []*mergedlog.Event // events in the range, in member order; read-only
 }
 
@@ -101,7 +102,8 @@ func initialLimit(w int64, members int) int64 {
 // The only possible error is errOverlap.
 func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest, error) {
 	w := window(req)
-	if w == 0 || req.CountOnly || len(parts) < 2 || !slices.ContainsFunc(parts, func(p snapshotPart) bool { return p.More }) {
+	mergesLimitedBases := w != 0 && !req.CountOnly && len(parts) >= 2
+	if !mergesLimitedBases || !slices.ContainsFunc(parts, func(p snapshotPart) bool { return p.More }) {
 		return nil, nil
 	}
 	first, _, err := collect(parts, w)
@@ -195,7 +197,7 @@ func overlayTail(tail, writes []*mergedlog.Event, member int, key, end []byte) [
 // the target, so such a request has a window too.
 func window(req *pb.RangeRequest) int64 {
 	cutByKey := req.SortOrder == pb.RangeRequest_NONE ||
-		req.SortOrder == pb.RangeRequest_ASCEND && req.SortTarget == pb.RangeRequest_KEY
+		(req.SortOrder == pb.RangeRequest_ASCEND && req.SortTarget == pb.RangeRequest_KEY)
 	if req.Limit <= 0 || !cutByKey || filtered(req) {
 		return 0
 	}

@@ -28,7 +28,7 @@ func filter(kvs []*mvccpb.KeyValue, req *pb.RangeRequest) []*mvccpb.KeyValue {
 
 // excluded reports whether rev is outside [low, high]. A bound of 0 is ignored.
 func excluded(rev, low, high int64) bool {
-	return low != 0 && rev < low || high != 0 && rev > high
+	return (low != 0 && rev < low) || (high != 0 && rev > high)
 }
 
 // order sorts kvs, which must be in key order, as req specifies. Ties stay in
@@ -70,8 +70,8 @@ func comparator(target pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) i
 	return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) }
 }
 
-// stripPairs reduces the pairs to what etcd 3.6 returns for KeysOnly. etcd 3.7 also
-// drops the lease, by which Vitess recognizes a lock.
+// stripPairs removes the values, for a KeysOnly request. Like etcd 3.6, it keeps the
+// lease. etcd 3.7 drops the lease too, but Vitess needs it to recognize a lock.
 func stripPairs(kvs []*mvccpb.KeyValue) {
 	for _, kv := range kvs {
 		kv.Value = nil

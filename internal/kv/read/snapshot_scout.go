@@ -10,23 +10,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// For every request, etcd counts all keys up to the end of its range, whatever
-// the limit. If each chunk of a list asked for the rest of the range, the list
-// would take quadratic time. So a scout reads the keys ahead of the list, many at
-// a time and without values, and each request of the list ends at one of those.
+// For every request, etcd counts all keys up to the end of its range, whatever the limit.
+// If each chunk of a list asked for the rest of the range, the list would take quadratic
+// time. So a scout reads the keys ahead of the list, many at a time and without values.
+// The list then uses those keys as the ends of its requests' ranges.
 //
-// The list continues wherever such a request has ended. So the scout decides only
-// the sizes of the responses, and may see keys that the list does not.
+// Each request of the list begins where the previous range ended, so no key is skipped.
+// The scout therefore affects only the sizes of the responses, and it does no harm if the
+// scout sees keys that the list does not.
 
 const (
-	// scoutAfter is the number of a member's responses before it is scouted. Many
-	// callers want only the first page of a range.
+	// scoutAfter is how many responses a member must have sent before its scout starts.
+	// Many callers want only the first page of a range.
 	scoutAfter = 2
-	// scoutRatio is the number of requests that the rest of a range must fill to
-	// be scouted. Counting a key is much cheaper than sending it.
+	// A scout starts only if the member's remaining keys would fill at least scoutRatio
+	// requests. For fewer it does not pay, because counting a key is much cheaper than
+	// sending it.
 	scoutRatio = 16
-	// A scout reads the keys of scoutAhead requests at once, and at most
-	// maxScoutKeys. etcd may load their values although it does not send them.
+	// In one request, a scout reads enough keys for scoutAhead requests of the list, but
+	// at most maxScoutKeys. etcd may load their values although it does not send them.
 	scoutAhead   = 64
 	maxScoutKeys = 1 << 15
 )
@@ -35,15 +37,16 @@ const (
 // started.
 type scout struct {
 	at   *request.Cursor
-	done bool     // it has reached the end of the range
-	keys [][]byte // those that it has read and the list has not, in order
+	done bool     // the scout has reached the end of the range
+	keys [][]byte // the keys that the scout has read and the list has not, in order
 }
 
 // keyReader sends a request without values to a member's base.
 type keyReader func(*pb.RangeRequest) (*pb.RangeResponse, error)
 
-// Narrow replaces the limit of a request from Plan to member i with an earlier end,
-// if that saves the member work. Calls for different members may be concurrent.
+// Narrow changes req, a request from Plan to member i, if that saves the member work: it
+// removes the limit, and instead ends the range just after the keys that the limit
+// allowed. Calls for different members may be concurrent.
 func (p *pager) Narrow(i int, req *pb.RangeRequest, readKeys keyReader) error {
 	s := &p.sources[i]
 	worthwhile := s.responses >= scoutAfter && s.left/scoutRatio >= req.Limit

@@ -17,8 +17,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// ReadState reads the state needed to evaluate an exclusive transaction,
-// linearizably and at one member revision.
+// ReadState reads the state needed to evaluate an exclusive transaction, which is a
+// transaction that compares or deletes a range on its member. It reads linearizably, and
+// at one member revision.
 func (r *Reader) ReadState(ctx context.Context, m *member.Member, plan *translate.Plan) (*member.Reading, error) {
 	for {
 		rd, err := r.readState(ctx, m, plan)
@@ -58,7 +59,8 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 		if err != nil {
 			return nil, err
 		}
-		rd.States, rs = append(rd.States, s), rs[1:]
+		rd.States = append(rd.States, s)
+		rs = rs[1:]
 	}
 	for _, span := range plan.Compared {
 		kvs := rs[0].GetResponseRange().GetKvs()
@@ -70,10 +72,12 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 		if err != nil {
 			return nil, err
 		}
-		rd.Ranges[span.String()], rs = kvs, rs[1:]
+		rd.Ranges[span.String()] = kvs
+		rs = rs[1:]
 	}
 	for _, span := range plan.Deleted {
-		rd.EmptyRanges[span.String()], rs = rs[0].GetResponseRange().GetCount() == 0, rs[1:]
+		rd.EmptyRanges[span.String()] = rs[0].GetResponseRange().GetCount() == 0
+		rs = rs[1:]
 	}
 	return rd, nil
 }

@@ -13,18 +13,21 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ErrAssumptionBroken means that a transaction which a Subset has taken for aborted has
-// committed, at a revision that the Subset had passed.
+// ErrAssumptionBroken means that a Subset assumed that a transaction had aborted, and has
+// returned a revision beyond it, but the transaction turned out to have committed.
 var ErrAssumptionBroken = errors.New("a transaction of an unavailable member has committed after all")
 
 // Subset reads the keys of some members, for a backup while the others are out of service.
 // It is safe for concurrent use.
 //
-// It takes a transaction for aborted if only a member that is out of service can decide it,
-// as a replacement of that member does. So its results must never reach a client.
+// If the outcome of a cross-member transaction is stored only on a member that is out of
+// service, the Subset assumes that the transaction has aborted, as a replacement of that
+// member would. The assumption can be wrong, so the Subset's results must never reach a
+// client.
 //
-// Its results form one unbroken history. Once that is no longer possible, it fails for
-// good: after ErrAssumptionBroken, the end of its feed, or a change of the topology.
+// All results of a Subset belong to one consistent history. Once that is no longer
+// possible, the Subset fails permanently: after ErrAssumptionBroken, the end of its feed,
+// or a change of the topology.
 type Subset struct {
 	reader  *Reader
 	feed    *feed.Feed
@@ -35,8 +38,9 @@ type Subset struct {
 // Members returns the members of the reader's topology. The caller must not change the slice.
 func (r *Reader) Members() []*member.Member { return r.cfg.Members }
 
-// OutOfService returns the names of the members that are down or damaged, or so full that
-// they refuse the fence which their closed revision needs. all is true if no other is left.
+// OutOfService returns the names of the members that are down or damaged, or are full and
+// therefore refuse the fence that their closed revision needs in order to advance. all is
+// true if every member is out of service.
 func (r *Reader) OutOfService() (names []string, all bool) {
 	for _, i := range r.outOfService(r.cfg.Feeds.Now()) {
 		names = append(names, r.cfg.Members[i].Name)
@@ -44,7 +48,7 @@ func (r *Reader) OutOfService() (names []string, all bool) {
 	return names, len(names) == len(r.cfg.Members)
 }
 
-// outOfService returns the indexes of those members. f may be nil.
+// outOfService returns the indexes of the members that OutOfService names. f may be nil.
 func (r *Reader) outOfService(f *feed.Feed) (out []int) {
 	for i, m := range r.cfg.Members {
 		stuck := f != nil && m.RefusesWrites() && f.Log.MissingOn(i) <= f.Log.Highest()
@@ -79,7 +83,8 @@ func (s *Subset) MemberOf(key []byte) string {
 
 // Revision returns a revision that covers the writes which the members have acknowledged.
 func (s *Subset) Revision(ctx context.Context) (int64, error) {
-	cfg, log := &s.reader.cfg, s.feed.Log
+	cfg := &s.reader.cfg
+	log := s.feed.Log
 	rev, epoch, err := cfg.Clock.StartReadOf(ctx, s.members).Wait(ctx)
 	if err == nil {
 		err = cfg.Clock.Confirm(ctx)
@@ -88,7 +93,8 @@ func (s *Subset) Revision(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	s.feed.Fencer.Await(epoch, rev, s.members)
-	// No event tells when a lock becomes stranded, so this polls.
+	// Poll, because no event signals that a lock has come to depend on a member that is
+	// out of service.
 	for retry := (syncutil.Backoff{}); ; {
 		closed := log.AssumeClosed(s.members, s.reader.outOfService(s.feed), rev)
 		switch {
@@ -127,15 +133,17 @@ func (s *Subset) Scan(ctx context.Context, visit Visitor) error {
 	}
 }
 
-// Changes passes the members' events between two results of Revision to visit, one revision
-// at a time. It reads the members' histories, because a watch would wait for stranded locks.
+// Changes passes the members' events between two results of Revision to visit, one
+// revision at a time. It reads the members' histories, because a watch would wait for the
+// locks of transactions that only a member that is out of service can decide.
 func (s *Subset) Changes(ctx context.Context, after, to int64, visit func([]*mergedlog.Event) error) error {
 	return s.at(ctx, to, func(ctx context.Context, v *feed.View) error {
 		return v.History().ReplayMembers(ctx, s.members, after+1, to, visit)
 	})
 }
 
-// at calls read with the view of a revision, and ends it when the engine stops.
+// at calls read with the view of the topology at rev. It cancels read when the engine
+// stops.
 func (s *Subset) at(ctx context.Context, rev int64, read func(context.Context, *feed.View) error) error {
 	ctx, done := syncutil.Until(ctx, s.reader.cfg.Stopper.Context())
 	return done(s.feed.OrEnd(s.feed.At(ctx, rev, read)))
