@@ -6,8 +6,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/authstore"
 )
 
-// NewAuthStore returns a store of users and roles that follows the process's
-// engines. It stops with the process.
+// NewAuthStore returns a store of users and roles that always uses the process's current
+// engine. It stops with the process.
 func (p *Process) NewAuthStore() *authstore.Store {
 	return authstore.New(authstore.Config{
 		Stopper: p.stopper,
@@ -37,6 +37,8 @@ func (e *Engine) authView() authstore.View {
 	}
 }
 
-// unprotected reports whether enabling authentication takes a later version of
-// the topology than the engine's.
+// unprotected reports whether authentication is certain to be off for as long as this
+// engine runs, so that requests need no check of permissions. That is the case in the
+// first version of the topology, because enabling authentication first commits a later
+// version. The exception is a meta cluster that was imported with authentication on.
 func (e *Engine) unprotected() bool { return !e.record.HasChanged() && !e.record.NeedsAuth }

@@ -15,12 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fail stops the process because the meta cluster's state violates the
-// protocol, so that serving on could do harm. It stops the write queues and the
-// lessor explicitly; everything else follows the Stopper. Close must still be
-// called.
+// fail stops the process because the meta cluster's state violates the protocol, so that
+// serving further requests could do harm. It stops the write queues and the lessor
+// explicitly. All other components stop with the Stopper. Close must still be called.
 func (e *Engine) fail(err error) {
-	if e.superseded() { // Its view of the members no longer counts.
+	if e.superseded() { // The engine's topology is outdated, so its errors prove no violation.
 		return
 	}
 	e.Process.stop(err)
@@ -58,7 +57,7 @@ func (p *Process) Close() {
 			e.shutDown()
 			e.flushWitnesses()
 		}
-		p.stopper.Wait() // also for superseded engines, which shut down there
+		p.stopper.Wait() // This also waits for superseded engines that are still shutting down.
 		p.dir.Close()
 		p.Metrics.Unregister()
 	})
@@ -78,13 +77,14 @@ func (p *Process) Close() {
 //  5. The write queues stop once every batch in flight has an outcome, from the
 //     member's response or from the feed.
 //  6. The feed stops, with its resolvers and streams. If the process is closing,
-//     they first deliver its last writes, for the witnesses.
+//     the streams first deliver its last writes, so that flushWitnesses covers them.
 //  7. The clock stops. Until now, any step might have needed the epoch.
 //
-// A superseded engine has no further use for stamps, so its clock stops first.
-// It gives its writes in flight all the time that they need, because callers
-// must not notice the change. For the same reason its lessor keeps renewing
-// leases until the next engine has opened, which may wait for a member.
+// A superseded engine (one that has stopped because the topology has changed) has no
+// further use for stamps, so its clock stops first. It waits up to supersededWait for its
+// writes in flight, because callers must not notice the change. For the same reason, its
+// lessor keeps renewing leases until the next engine has opened, which may have to wait
+// for a member.
 //
 //nolint:contextcheck,nolintlint // no caller's context may cut it short; this hides it from their checks
 func (e *Engine) shutDown() {
@@ -136,8 +136,9 @@ func (e *Engine) shutDown() {
 // write. Its member may have left and been switched off.
 const supersededWait = time.Minute
 
-// limitWaits ends the waits for the outcomes of a superseded engine's writes after
-// supersededWait, or once no feed can show them. The caller must call stop.
+// limitWaits starts a goroutine that fails a superseded engine's writes in flight after
+// supersededWait, or as soon as the feed ends and so can no longer show their outcomes.
+// The caller must call stop.
 func (e *Engine) limitWaits() (stop func()) {
 	s := syncutil.NewStopper(context.Background())
 	s.Spawn(func() {

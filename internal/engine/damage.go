@@ -18,12 +18,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file keeps a process running while a member is damaged. Package damage decides
-// which members are damaged.
+// This file keeps a process running while a member is damaged, which means that the member
+// no longer holds what metaetcd wrote. Package damage decides which members are damaged.
 
-// guard gives each member its guard, and restricts its connection to servers that
-// are not damaged. A starting process first learns what earlier ones have seen.
-func (e *Engine) guard(ctx context.Context, id topology.Info) error {
+// attachGuards gives each member its damage.Guard, and restricts the member's connection
+// to servers that are not damaged. A starting process first loads the witnesses: the
+// records of the states that earlier processes have seen the members reach.
+func (e *Engine) attachGuards(ctx context.Context, id topology.Info) error {
 	monitor := e.Process.monitor
 	monitor.Follow(id.Record, e.coordinator().PlainKV())
 	for _, m := range id.Record.Members {
@@ -44,16 +45,19 @@ func (e *Engine) guard(ctx context.Context, id topology.Info) error {
 		e.confirmForeignKey(ctx, id, i)
 	}
 	for _, i := range id.Lost {
-		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout()) // The guard learns the cause.
+		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout()) // The error tells the guard how the member is damaged.
 	}
 	return nil
 }
 
-// confirmForeignKey passes a key that topology.Open has found on member i to its
-// guard, unless the server that showed it was lagging or a copy: the key may have been
-// a stray, or repaired. If the member does not respond, Health's scan finds the key.
+// confirmForeignKey checks a foreign key (one that metaetcd did not write) that
+// topology.Open has found on member i, and reports it to the member's guard. It reads the
+// key again first, because the server that showed it may have been lagging or a copy. The
+// key may since have been repaired, or may be a stray of a resharding. If the member does
+// not respond, Health's scan finds the key later.
 func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int) {
-	key, name := id.Foreign[i], id.Names[i]
+	key := id.Foreign[i]
+	name := id.Names[i]
 	if key == nil {
 		return
 	}
@@ -68,18 +72,20 @@ func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int)
 	if err != nil {
 		return
 	}
-	_, _, bare := format.ParseHeader(resp.Kvs[0].Value)
-	if bare == nil && (ring.MemberOf(key) == i || member.NewStrays(ring, other, i).Is(key)) {
+	_, _, headerErr := format.ParseHeader(resp.Kvs[0].Value)
+	if headerErr == nil && (ring.MemberOf(key) == i || member.NewStrays(ring, other, i).Is(key)) {
 		return
 	}
-	// A later version may have made it a stray.
+	// Report the key only if the member has no later version of the topology, in which the
+	// key could be a stray.
 	if t, err := topology.Read(ctx, m, id.Record, 0); err == nil && t.Version() <= id.Record.Version() {
 		e.guards[i].ForeignKey(key)
 	}
 }
 
-// recheckDamaged notices when a member with foreign writes is restored or wiped, until
-// the engine stops. No stream or request would.
+// recheckDamaged pings the members that have lasting damage, such as foreign writes, until
+// the engine stops. It thereby notices when such a member is restored or wiped. Nothing
+// else would, because the process sends the member no requests and has no stream to it.
 func (e *Engine) recheckDamaged() {
 	ctx := e.Stopper.Context()
 	for syncutil.Pause(ctx, recheckDelay) == nil {
@@ -102,7 +108,7 @@ func (e *Engine) witnessJoining(ctx context.Context, name string, rev int64) err
 // isDamaged reports whether member i is known to be damaged.
 func (e *Engine) isDamaged(i int) bool { return e.guards[i].Damage() != nil }
 
-// anyDamaged reports whether any member is.
+// anyDamaged reports whether any member is known to be damaged.
 func (e *Engine) anyDamaged() bool {
 	return slices.ContainsFunc(e.guards, func(g *damage.Guard) bool { return g.Damage() != nil })
 }
@@ -116,8 +122,9 @@ func (e *Engine) Damage() error {
 	return errors.Join(errs...)
 }
 
-// UntilHarmed is syncutil.Until for new damage of any member. The cause is a
-// *damage.Error.
+// UntilHarmed returns a child of ctx that also ends when any member is found to have new
+// damage, with a *damage.Error as its cause. The caller must call done; see
+// syncutil.Until.
 func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(error) error) {
 	var harmed []context.Context
 	for _, g := range e.guards {
@@ -126,10 +133,11 @@ func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(
 	return syncutil.Until(ctx, harmed...)
 }
 
-// despiteDamage runs a step of opening, and starts it over whenever a member turns
-// out to be damaged, because it may be waiting for that member. A starting process
-// fails if the clock can read no member at all.
-func (e *Engine) despiteDamage(ctx context.Context, step func(context.Context) error) error {
+// restartOnDamage runs a step of opening the engine. It cancels and restarts the step
+// whenever a member turns out to be damaged, because the step may be waiting for that
+// member. In a starting process, it fails if no member has usable records, because the
+// clock must read at least one member.
+func (e *Engine) restartOnDamage(ctx context.Context, step func(context.Context) error) error {
 	for {
 		within, done := e.UntilHarmed(ctx)
 		if e.Process.Now() == nil && !slices.ContainsFunc(e.guards, (*damage.Guard).HasRecords) {
@@ -137,8 +145,10 @@ func (e *Engine) despiteDamage(ctx context.Context, step func(context.Context) e
 			return e.Damage()
 		}
 		err := step(within)
-		interrupted := err != nil && within.Err() != nil && ctx.Err() == nil && !errors.Is(err, feed.ErrFatal)
-		if _ = done(nil); !interrupted {
+		canceledByDamage := err != nil && within.Err() != nil && ctx.Err() == nil
+		restart := canceledByDamage && !errors.Is(err, feed.ErrFatal)
+		_ = done(nil)
+		if !restart {
 			return err
 		}
 	}
@@ -146,7 +156,7 @@ func (e *Engine) despiteDamage(ctx context.Context, step func(context.Context) e
 
 // openFeed is feed.Open, without the members that are damaged.
 func (e *Engine) openFeed(ctx context.Context) (f *feed.Feed, err error) {
-	err = e.despiteDamage(ctx, func(ctx context.Context) (err error) {
+	err = e.restartOnDamage(ctx, func(ctx context.Context) (err error) {
 		f, err = feed.Open(ctx, &e.feedCfg)
 		return err
 	})
@@ -157,9 +167,10 @@ func (e *Engine) openFeed(ctx context.Context) (f *feed.Feed, err error) {
 // still damaged.
 const damagePollInterval = 100 * time.Millisecond
 
-// awaitUndamaged holds back a request for keys while a member that it needs is
-// damaged. A write that had gone further could only end in ErrUnknown, and this one
-// is routed again after a cut.
+// awaitUndamaged makes a range, put or transaction wait while a member that it needs is
+// damaged. A write that had already been sent to such a member could only end in
+// ErrUnknown. A write that waits here has had no effect, so it can be routed again once
+// the member has been repaired or replaced.
 func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err error) {
 	if !e.anyDamaged() {
 		return nil
@@ -190,8 +201,9 @@ func (e *Engine) closing() bool {
 	return e.guards != nil && e == e.Process.Now() && errors.Is(e.Process.stopper.Cause(), syncutil.ErrClosed)
 }
 
-// awaitStreams waits briefly, in a closing process, until the streams have
-// delivered every revision that a response has shown.
+// awaitStreams waits briefly, in a closing process, until each member's watch stream has
+// delivered the highest member revision that the process has seen in a response. The
+// witnesses that flushWitnesses stores then cover the process's last writes.
 func (e *Engine) awaitStreams(f *feed.Feed) {
 	if !e.closing() || e.superseded() {
 		return
@@ -205,8 +217,9 @@ func (e *Engine) awaitStreams(f *feed.Feed) {
 	}
 }
 
-// flushWitnesses leaves what a closing process has seen on the coordinator, if that
-// responds soon.
+// flushWitnesses stores the witnesses of a closing process (the latest state that it has
+// seen of each member), so that later processes can detect a rollback. It gives up after
+// member.CloseTimeout.
 //
 //nolint:contextcheck,nolintlint // as for shutDown
 func (e *Engine) flushWitnesses() {
@@ -215,5 +228,5 @@ func (e *Engine) flushWitnesses() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), member.CloseTimeout)
 	defer cancel()
-	_ = e.Process.monitor.Flush(ctx) // The witnesses are then up to a second older.
+	_ = e.Process.monitor.Flush(ctx) // After a failure, the stored witnesses are up to a second older.
 }

@@ -32,9 +32,9 @@ func (p *Process) MembersOf(req proto.Message) fair.Members {
 	case *pb.DeleteRangeRequest:
 		return e.membersOfRange(r.Key, r.RangeEnd)
 	case *pb.RangeRequest:
-		return e.membersOfRange(r.GetKey(), r.GetRangeEnd()) | markIf(r.GetSerializable())
+		return e.membersOfRange(r.GetKey(), r.GetRangeEnd()) | serializableFlag(r.GetSerializable())
 	case *pb.TxnRequest:
-		return e.membersOfTxn(r) | markIf((&translate.Plan{Req: r}).Serializable())
+		return e.membersOfTxn(r) | serializableFlag((&translate.Plan{Req: r}).Serializable())
 	case *pb.CompactionRequest, *pb.LeaseRevokeRequest:
 		return fair.AnyMembers
 	case *pb.LeaseTimeToLiveRequest:
@@ -45,7 +45,7 @@ func (p *Process) MembersOf(req proto.Message) fair.Members {
 	return 0
 }
 
-func markIf(serializable bool) fair.Members {
+func serializableFlag(serializable bool) fair.Members {
 	if serializable {
 		return fair.Serializable
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// NewMover returns a mover for one call, which runs in this process.
+// NewMover returns a reshard.Mover that runs in this process. Use it for one call only.
 func (p *Process) NewMover() *reshard.Mover {
 	return &reshard.Mover{
 		Host:         host{p},
@@ -49,7 +49,8 @@ func (h host) View(ctx context.Context) (v *reshard.View, err error) {
 	return v, err
 }
 
-// confirm fails unless e's version is in force at some time during the call.
+// confirm fails unless e's version of the topology is in force at some time during the
+// call. It reads the clock, because a Clock uses only the epochs of its own version.
 func (e *Engine) confirm(ctx context.Context) error {
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
@@ -129,18 +130,21 @@ func (p *Process) newRegistration() *registry.Registration {
 	}, registry.Space{Reserve: p.reservePercent(), AutoCompacts: p.cfg.AutoCompaction != settings.AutoCompaction{}})
 }
 
-// announce registers the engine's version in the background, once the watchers
-// have crossed over to it. It then reaches out to joining members, so that a
-// switch finds the process connected.
+// announce publishes the engine's version of the topology in the process's registration.
+// It does so in the background, once the process's watchers have caught up on the new
+// engine. It then connects to the members that a resharding is adding, so that the process
+// is ready when keys switch to them.
 //
-// A mover's next pause waits for the registration. So the process first serves for as
-// long as its requests were paused, up to handoverWait.
+// A resharding waits for this registration before it pauses requests again. So announce
+// first lets the process serve for as long as its requests were paused, up to
+// handoverWait.
 func (e *Engine) announce(paused time.Duration) {
 	if e.Process.registration == nil {
 		return
 	}
 	e.Stopper.Spawn(func() {
-		ctx, joining := e.Stopper.Context(), e.record.Joining()
+		ctx := e.Stopper.Context()
+		joining := e.record.Joining()
 		_ = syncutil.Pause(ctx, min(paused, handoverWait))
 		e.waitSynced(ctx)
 		if ctx.Err() != nil {

@@ -13,23 +13,27 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 )
 
-// This file keeps the requests of a process on the right servers, and reports
-// the wrong ones. The mechanism is wire.Servers.Only.
+// This file makes sure that a process sends requests only to servers of the recorded
+// clusters (see wire.Servers.Only), and explains the errors of requests that waited for a
+// cluster.
 
-// identify restricts the engine's connections to the recorded clusters.
-// The first engine learns them only by opening the topology.
+// identify restricts the engine's connections to servers of the clusters that the topology
+// records. It runs after topology.Open, because the first engine of a process does not
+// know those clusters earlier.
 func (e *Engine) identify(ctx context.Context, id topology.Info) error {
 	e.clusters[coordinatorName] = e.coordinator().Only(topology.CoordinatorOf(id.Record))
 	if e.Process.Now() == nil {
 		e.coordinator().CheckAhead()
 	}
-	return e.guard(ctx, id)
+	return e.attachGuards(ctx, id)
 }
 
-// explain replaces the error of a request that has waited in vain for a member
-// that is damaged, or whose address is wrong. After a deadline, it also names a cluster
-// that rejects the process's user or is unavailable, unless the error has a cause already.
-// Cancellation is the caller's own doing, and keeps its plain error.
+// explain replaces the error of a request whose context has ended with an error that says
+// what the request was waiting for. It first looks for a member that is damaged, or whose
+// address leads to the wrong etcd. If the request's deadline has passed, and the error
+// names no cause yet, explain then looks for a cluster that rejects the process's user or
+// is unavailable. It skips that second step for a canceled request, because the caller
+// itself ended the wait.
 func (e *Engine) explain(ctx context.Context, req proto.Message, err error) error {
 	if err == nil || ctx.Err() == nil || errors.Is(err, commit.ErrUnknown) {
 		return err
@@ -64,23 +68,23 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 	}
 	for _, i := range members {
 		if m := e.Members[i]; m.Unavailable() || e.clusters[m.Name].Disconnected() {
-			return wire.WithMember(m.Name, waitedInVainError{})
+			return wire.WithMember(m.Name, unavailableError{})
 		}
 	}
 	if coordinator && (e.Clock.NoLeader() || !e.Clock.Available() || e.coordinator().Disconnected()) {
-		return wire.WithMember(coordinatorName, waitedInVainError{})
+		return wire.WithMember(coordinatorName, unavailableError{})
 	}
 	return err
 }
 
-// waitedInVainError means that a request's deadline has passed while a cluster that it needs
+// unavailableError means that a request's deadline has passed while a cluster that it needs
 // was unavailable. Its code is Unavailable, because clientv3 replaces an error with the code
 // DeadlineExceeded by the context's.
-type waitedInVainError struct{}
+type unavailableError struct{}
 
-func (waitedInVainError) Error() string { return "unavailable: " + context.DeadlineExceeded.Error() }
+func (unavailableError) Error() string { return "unavailable: " + context.DeadlineExceeded.Error() }
 
 // GRPCStatus implements the interface that package status looks for.
-func (e waitedInVainError) GRPCStatus() *status.Status {
+func (e unavailableError) GRPCStatus() *status.Status {
 	return status.New(codes.Unavailable, e.Error())
 }

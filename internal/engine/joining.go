@@ -14,12 +14,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// reachJoining connects to the members that a move adds, and lists in the registry
-// the members that it has not reached yet. The move does not switch until that list
-// is empty, so the process reports each member that it cannot reach, in its log and
-// through Health.
+// reachJoining connects to the members that a resharding is adding, and lists the members
+// that it has not reached yet in the process's registration. The resharding does not
+// switch to the new layout until that list is empty. So the process reports each member
+// that it cannot reach, in its log and through Health.
 func (e *Engine) reachJoining(ctx context.Context, joining []string) {
-	logger, began := e.Process.logger, time.Now()
+	logger := e.Process.logger
+	began := time.Now()
 	logged := map[string]bool{}
 	for retry := (syncutil.Backoff{}); len(joining) > 0 && retry.Wait(ctx); {
 		var problems []error
@@ -30,7 +31,9 @@ func (e *Engine) reachJoining(ctx context.Context, joining []string) {
 			case err == nil && logged[name]:
 				logger.Info("reached the member that is joining", zap.String("member", name))
 			case err == nil:
-			// The first attempts usually come before the mover has made the member join.
+			// The first attempts usually fail because the resharding has not prepared the
+			// member yet. So report an error only after a timeout, or if the process has
+			// no client for it.
 			case errors.Is(err, topology.ErrMissingMember), time.Since(began) >= e.Process.timeout:
 				problem := e.unreachedError(name, err)
 				problems = append(problems, problem)
@@ -54,9 +57,10 @@ func (e *Engine) reach(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	// It has no identity until the mover has made it join.
+	// Skip the identity check, because the member has no identity until the resharding has
+	// written its records.
 	t, err := topology.Read(ctx, conn.Only(nil).Member(), e.record, 0)
-	if errors.Is(err, topology.ErrLostMember) || err == nil && t.Version() < e.record.Version() {
+	if errors.Is(err, topology.ErrLostMember) || (err == nil && t.Version() < e.record.Version()) {
 		return errors.New("the etcd there has no records of this move")
 	}
 	return err

@@ -23,9 +23,9 @@ const leaderPollInterval = time.Second
 // clientv3.WithRequireLeader for it. If a cluster that the request needs has no
 // leader, WithLeader returns ErrNoLeader without calling serve.
 //
-// If that happens later, it cancels serve. A read then fails with ErrNoLeader
-// too. Any other request may have been applied, and fails with ErrTimeout, as
-// in etcd: callers take ErrNoLeader to mean that nothing was done.
+// If a cluster loses its leader while serve runs, WithLeader cancels serve. A read then
+// fails with ErrNoLeader too. Any other request may have been applied, and fails with
+// ErrTimeout, as in etcd: callers take ErrNoLeader to mean that nothing was done.
 func (e *Engine) WithLeader(ctx context.Context, req proto.Message, serve func(context.Context) error) (err error) {
 	defer func() { err = e.explain(ctx, req, err) }()
 	if !wire.RequiresLeader(ctx) {
@@ -82,7 +82,7 @@ func (e *Engine) lostLeader(req proto.Message) (cluster string, lost bool) {
 	}
 	members, coordinator := e.needs(req)
 	if r, ok := req.(*pb.CompactionRequest); ok && !r.Physical && e.anyHasLeader() {
-		members = nil // It leaves out the members without a leader.
+		members = nil // Such a compaction skips the members that have no leader.
 	}
 	for _, i := range members {
 		if m := e.Members[i]; m.NoLeader() {

@@ -15,13 +15,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// checkMissing checks each member that was unavailable during Open as soon as
-// it responds. A mismatch stops the process. Another etcd at the member's address
-// is one only during Open, which may be waiting for that member.
-// It also starts the checks that last as long as the engine.
+// checkMissing starts a background check of each member that was unavailable when the
+// engine opened. The check runs as soon as the member responds, and stops the process if
+// the member does not match the topology. A different etcd at the member's address counts
+// as a mismatch only while Open is still running, because Open may be waiting for that
+// member. Later, the member just stays unavailable.
+//
+// checkMissing also starts two checks that run for as long as the engine does.
 func (e *Engine) checkMissing() {
 	e.Stopper.Spawn(e.recheckDamaged)
-	e.Stopper.Spawn(e.seekLater)
+	e.Stopper.Spawn(e.pollForLaterVersion)
 	for _, i := range e.id.Missing {
 		if e.guards[i].Damage() == nil {
 			e.Process.logger.Warn("a member is unavailable; requests that need it will wait",
@@ -43,14 +46,15 @@ const recheckDelay = time.Second
 func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
 	conn := e.clusters[name]
-	own, whichever := conn.PlainKV(), conn.Only(nil).PlainKV()
+	verified := conn.PlainKV()             // reaches only servers that have the member's identity
+	unverified := conn.Only(nil).PlainKV() // reaches whichever etcd is at the member's address
 	timeout := e.newTimeout()
 	var minWait time.Duration
 	for {
 		err := wire.WhileTransient.Do(ctx, func(ctx context.Context) error {
-			kv := own
+			kv := verified
 			if e.Process.Now() == nil && e.guards[i].Damage() == nil {
-				kv = whichever
+				kv = unverified
 			}
 			return e.ping(ctx, i, kv, timeout)
 		})
@@ -62,7 +66,8 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 			e.confirmForeignKey(ctx, id, i)
 			err = e.checkTxnOps(ctx, name)
 		}
-		switch later, superseded := errors.AsType[*topology.LaterVersionError](err); {
+		later, superseded := errors.AsType[*topology.LaterVersionError](err)
+		switch {
 		case ctx.Err() != nil:
 			return false
 		case superseded:
@@ -76,14 +81,15 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 		case err != nil:
 			e.Process.logger.Warn("could not check a member that was missing; trying again",
 				zap.String("member", name), zap.Error(err))
-		default: // It responds, but too slowly for the usual wait.
+		default: // The member responds, but so slowly that topology.Open counts it as missing.
 			minWait = wire.CommitTimeout
 		}
 		_ = syncutil.Pause(ctx, recheckDelay)
 	}
 }
 
-// ping sends member i a read, which shows whether its servers are refused.
+// ping sends a read to member i, and passes the outcome to the member's guard. If the
+// connection refuses the member's servers, the error says why.
 func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient, timeout *wire.RetryTimeout) error {
 	ctx, cancel := timeout.Limit(ctx)
 	defer cancel()

@@ -17,13 +17,16 @@ import (
 // pastCacheEntries is the size of the state cache for one past period.
 const pastCacheEntries = 1 << 10
 
-// pastViews holds an engine's views of past periods. They are created on demand.
+// pastViews holds an engine's views of past periods. A period is the range of revisions
+// for which one version of the topology was in force, and its view reads the members that
+// held the keys then. The views are created on demand.
 type pastViews struct {
 	mu        sync.Mutex
 	byVersion map[int64]*feed.View
 }
 
-// pastView implements feed.Config.Past.
+// pastView implements feed.Config.Past. It returns the view of the past period that
+// contains rev, or ErrCompacted if no readable period does.
 func (e *Engine) pastView(rev int64) (*feed.View, error) {
 	for _, period := range e.record.State().Past {
 		if rev < period.First || rev > period.Last || period.Last < e.Feeds.Compacted.Load() {
@@ -57,7 +60,8 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 			members = append(members, nil)
 			continue
 		}
-		// The engine has not looked for the replacement of a member that has left since.
+		// If the member was replaced and has left the topology since, findReplaced has not
+		// looked for its new etcd, so look for it here.
 		if e.record.State().Cuts[name].Run != "" && e.clusters[name] == nil {
 			if _, err := e.Process.dir.Find(ctx, e.record, name, e.Process.timeout); err != nil {
 				return nil, err
@@ -73,7 +77,8 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 	return e.feedCfg.PastView(period, feed.Layout{Members: members, Ring: ring, Cache: cache})
 }
 
-// ringsOf returns the rings of a period. other is nil unless keys are moving.
+// ringsOf returns the rings, which assign keys to members, of a period's two layouts.
+// other is nil unless a resharding is moving keys.
 func ringsOf(layout format.Layout, otherLayout *format.Layout) (ring, other *keyspace.Ring, err error) {
 	ring, err = topology.LayoutRing(layout)
 	if otherLayout != nil {

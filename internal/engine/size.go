@@ -8,8 +8,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 )
 
-// CheckSize returns a member's refusal if none of the members that req needs accepts a
-// request of size bytes. req may lack its values.
+// CheckSize checks whether a request of size bytes is too large for the members. It
+// returns a member's error if every member that req needs refuses that size. req only
+// determines the members, so its values may be missing.
 func (e *Engine) CheckSize(ctx context.Context, req proto.Message, size int) (err error) {
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
@@ -21,7 +22,8 @@ func (e *Engine) CheckSize(ctx context.Context, req proto.Message, size int) (er
 		}
 		name := e.Members[i].Name
 		err = wire.WithMember(name, e.clusters[name].CheckSize(ctx, size))
-		if refused[i] = wire.TooLarge(err); !refused[i] {
+		refused[i] = wire.TooLarge(err)
+		if !refused[i] {
 			break
 		}
 	}

@@ -10,11 +10,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// reservePercent returns the space reserve, which is 0 if it is turned off.
+// reservePercent returns Config.SpaceReserve, the percentage of each member's quota that
+// is kept free, or 0 if the reserve is turned off.
 func (p *Process) reservePercent() int { return max(p.cfg.SpaceReserve, 0) }
 
-// newReserve measures a member's space until stopper stops. It returns nil if the
-// reserve is turned off.
+// newReserve returns a Reserve that measures a member's free space until stopper stops. It
+// returns nil if the reserve is turned off.
 func (p *Process) newReserve(conn *directory.Conn, stopper *syncutil.Stopper) *member.Reserve {
 	if p.reservePercent() == 0 {
 		return nil
@@ -39,7 +40,8 @@ func (e *Engine) allFull() bool {
 	return true
 }
 
-// recordAbandoned stores stamps on the coordinator that a full member has refused.
+// recordAbandoned stores abandoned stamps on the coordinator, because a full member has
+// refused to store their marks.
 func (e *Engine) recordAbandoned(ctx context.Context, epoch int64, stamps []int64) error {
 	var fenced int64
 	if f := e.Feeds.Now(); f != nil {

@@ -15,13 +15,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// topologyWithTxnOps opens the topology, and lowers maxTxnOps to what all
-// available members allow. A member with a lower limit than the process assumes
-// would reject its part of a transaction after the decision.
+// topologyWithTxnOps opens the topology, and lowers maxTxnOps to the lowest --max-txn-ops
+// of the available members. Otherwise a member with a lower limit could reject its part of
+// a cross-member transaction that has already committed.
 func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) {
 	id, err := e.topology(ctx, 0)
 	if errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
-		// Only creation sends long transactions, and it can be resumed.
+		// topology.Open sends long transactions only when it creates the meta cluster, and
+		// it can resume that work with a lower limit.
 		if err := e.lowerTxnOps(ctx, nil); err != nil {
 			return id, err
 		}
@@ -82,8 +83,8 @@ func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	return nil
 }
 
-// checkTxnOps checks the limit of a member that was unavailable during Open,
-// when it is too late to adopt it.
+// checkTxnOps checks the --max-txn-ops of a member that was unavailable during Open. It
+// fails if that limit is below maxTxnOps, because a running engine cannot lower maxTxnOps.
 func (e *Engine) checkTxnOps(ctx context.Context, name string) error {
 	if limit, _ := e.clusters[name].TxnOps(ctx, e.Process.timeout, e.maxTxnOps); limit < e.maxTxnOps {
 		return tooFewTxnOps(name, limit, e.maxTxnOps)

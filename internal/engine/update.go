@@ -17,14 +17,17 @@ func (p *Process) UpdateMembers(ctx context.Context, members []Member) error {
 }
 
 func (p *Process) updateMembers(ctx context.Context, members []Member) error {
-	e, err := p.Now(), p.Err()
-	if err != nil {
+	e := p.Now()
+	if err := p.Err(); err != nil {
 		return err
 	}
-	// The commit needs every member, and this process may have lost one with its
-	// old address. So a process of its own commits, and this one follows it.
+	// Committing the new endpoints needs every member, but this process may be unable to
+	// reach a member at its old address. So open a temporary Process with the new clients,
+	// and let it commit. This process then follows the change like any other process.
 	cfg := p.cfg
-	cfg.Coordinator, cfg.Members, cfg.Register = e.CoordinatorClient(), e.MemberClients(), false
+	cfg.Coordinator = e.CoordinatorClient()
+	cfg.Members = e.MemberClients()
+	cfg.Register = false
 	cfg.Placement = topology.Spec{}
 	cfg.Metrics = nil
 	endpoints := map[string][]string{}

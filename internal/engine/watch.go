@@ -28,9 +28,9 @@ func (p *Process) Watch(stream pb.Watch_WatchServer) error {
 	return p.hub.Watch(stream)
 }
 
-// WatchUnavailable returns the error that ends a watch of the library's own
-// watcher for lack of a cluster, or nil. It implements AwayTimeout, and
-// clientv3.WithRequireLeader on the caller's context.
+// WatchUnavailable returns an error if a watch on keys should end because a cluster is
+// unavailable, and otherwise nil. The library's own watcher calls it to implement
+// AwayTimeout, and clientv3.WithRequireLeader on the caller's context.
 func (p *Process) WatchUnavailable(caller context.Context, keys keyspace.Range) error {
 	if p.stopper.Stopped() {
 		return nil // Watch reports why.
@@ -61,11 +61,13 @@ func (e *Engine) useFeed(f *feed.Feed) {
 	})
 }
 
-// handoverWait limits how long after an engine has opened it waits for watchers
-// to replay the revisions that fell between two engines.
+// handoverWait limits the wait for watchers after a change of the topology, counted from
+// when the new engine opened. The watchers must first replay the revisions that neither
+// the old engine's feed nor the new engine's feed has delivered.
 const handoverWait = 5 * time.Second
 
-// waitSynced waits until this process's watchers have crossed over to e.
+// waitSynced waits until this process's watchers have caught up with e's feed and need no
+// more history, or until handoverWait has passed.
 func (e *Engine) waitSynced(ctx context.Context) {
 	ctx, cancel := context.WithDeadline(ctx, e.opened.Add(handoverWait))
 	defer cancel()
@@ -74,9 +76,10 @@ func (e *Engine) waitSynced(ctx context.Context) {
 	}
 }
 
-// waitAllSynced is waitSynced for all processes. Each registers a version only
-// once its watchers have crossed. An earlier compaction would cancel watchers
-// that never lagged.
+// waitAllSynced is waitSynced for the watchers of all processes. It waits until every
+// process has registered e's version, which a process does only after its own waitSynced.
+// A compaction before that point would cancel watchers that are behind only because of the
+// change of topology.
 func (e *Engine) waitAllSynced(ctx context.Context) {
 	if !e.record.HasChanged() {
 		return
@@ -98,8 +101,10 @@ type watchLeaders struct{ p *Process }
 
 func (watchLeaders) Required(ctx context.Context) bool { return wire.RequiresLeader(ctx) }
 
-// Lost holds a watch to the clusters of a serializable read. Between two feeds
-// it needs every cluster, because opening the next may wait for any.
+// Lost reports whether a cluster that a watch on keys needs has no leader. A watch
+// normally needs the same clusters as a serializable read of its keys. While the process
+// has no feed, the watch needs every cluster, because opening the next feed may wait for
+// any of them.
 func (l watchLeaders) Lost(keys keyspace.Range) (lost bool) {
 	if e := l.p.Now(); e.Feeds.Now() == nil {
 		_, lost = e.lostLeader(&pb.WatchRequest{})
