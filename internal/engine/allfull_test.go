@@ -15,6 +15,8 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/engine"
+	"github.com/metaetcd/metaetcd/internal/etcd/request"
+	"github.com/metaetcd/metaetcd/internal/format"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/fakemeta"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
@@ -192,6 +194,32 @@ func TestFullMemberIsReadAfterAnotherIsDisarmed(t *testing.T) {
 		c.killWriter()
 		c.Members[2].SetFull(false)
 		c.requireValues(running, "v", "v", "v")
+	})
+}
+
+// The refused batch carried the mark of a skipped proof, and the writer exits before it
+// can send that mark to another member.
+func TestRefusedGuardedWriteLeavesNoGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFullCluster(t)
+		running := c.Open()
+		guardedPut := func(value string) error {
+			txn := kvtest.Txn(kvtest.Put(c.keys[0], value))
+			txn.Compare = append(txn.Compare, request.ModIs([]byte(c.keys[1]+"absent"), 0))
+			_, err := c.writer.Writes.Do(t.Context(), txn)
+			return err
+		}
+		require.NoError(t, guardedPut("v"))
+		synctest.Wait()
+		c.Members[0].SetFull(true)
+		manifests, _ := format.ManifestRange()
+		c.gate.Freeze(func(req proto.Message) bool {
+			return etcdfake.Writes(req) && mentions(req, string(manifests)) && !mentions(req, "refused")
+		})
+		require.ErrorIs(t, guardedPut("refused"), rpctypes.ErrGRPCNoSpace)
+		c.killWriter()
+		fakemeta.Put(t, running, c.keys[2], "later")
+		c.requireValues(running, "v", "v", "later")
 	})
 }
 

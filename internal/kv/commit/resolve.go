@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"errors"
+	"slices"
 	"fmt"
 	"time"
 
@@ -55,8 +56,9 @@ func (p *Pipeline) unknownOutcome(err error) error {
 // resolveNoSpace resolves operations after a "no space" error. The server has
 // already processed the request, so an operation committed only if the log
 // shows its mark by the member's current revision. resolve would not work here,
-// because the server has no space to write a fence.
-func (b *batch) resolveNoSpace(ops []builtOp, cause error) {
+// because the server has no space to write a fence. abandoned are the stamps
+// whose marks the request carried, such as the stamps of the operations' skipped proofs.
+func (b *batch) resolveNoSpace(ops []builtOp, abandoned []int64, cause error) {
 	if len(ops) == 0 {
 		_ = syncutil.Pause(b.q.p.ctx, resendAfter)
 		return
@@ -71,7 +73,8 @@ func (b *batch) resolveNoSpace(ops []builtOp, cause error) {
 			refused = append(refused, op.stamp)
 		}
 	}
-	b.q.p.recordAbandoned(b.epoch, refused) // before the callers learn of it, because they may exit
+	// The record comes before the callers learn of the refusal, because they may exit.
+	b.q.p.recordAbandoned(b.epoch, slices.Concat(abandoned, refused))
 	b.abandon(b.q.index+1, refused...)
 	b.deliver(ops, func(i int) Result { return results[i] })
 }
