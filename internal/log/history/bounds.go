@@ -20,6 +20,9 @@ type memberHistory struct {
 	watches   sharedWatches
 	index     atomic.Pointer[index]
 	extending chan struct{} // held while a caller extends the index
+	// busyKey is the last key that had too many changes for a walk, until a reader
+	// of that key starts.
+	busyKey atomic.Pointer[[]byte]
 
 	recentEvents recent[eventID, *mergedlog.Event]
 }
