@@ -81,6 +81,10 @@ func (l *laggards) skipped(n int) {
 		l.resume = earliest
 	}
 	l.resume = l.resume.Add(time.Duration(n) * skipPause)
+	// A progress request reads chunks without pausing, and later watchers must not pay for those.
+	if latest := time.Now().Add(maxSkipBurst); l.resume.After(latest) {
+		l.resume = latest
+	}
 }
 
 // pause returns how long the next chunk must wait, or 0.

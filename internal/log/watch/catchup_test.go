@@ -72,3 +72,13 @@ func TestFilteredEventsNeedNoReplay(t *testing.T) {
 	require.Equal(t, []string{"DELETE k"}, c.events(1))
 	require.Zero(t, f.src.count(func(f *fakeSource) int { return f.replays }))
 }
+
+func TestChunksWithoutPausesDoNotDelayLaterWatchers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		behind := laggards{watchers: []*watcher{{}}}
+		for range 100_000 {
+			behind.skipped(500)
+		}
+		require.Equal(t, maxSkipBurst, behind.pause())
+	})
+}
