@@ -13,15 +13,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// admission takes one call through a gate. It poses as the call's credentials,
-// because gRPC asks for those after it has picked a connection and before it
-// sends anything. A borrowed client offers no other hook at that point.
+// admission holds back one call until the gate has checked the call's connection. It is passed
+// to gRPC as the call's credentials, because gRPC asks for credentials after it has picked a
+// connection and before it sends anything. A client that the application has created offers no
+// other hook at that point.
 type admission struct {
 	gate *gate
 	via  *grpc.ClientConn // nil admits the call unchecked, as for a probe
 	only *link            // if set, an unchecked call is sent over no other connection
 
-	reached atomic.Bool // some attempt has got a connection that only allows
+	reached atomic.Bool // gRPC has picked an allowed connection (see the field only) for some attempt
 
 	// These describe the call's latest attempt.
 	link      atomic.Pointer[link]
@@ -34,7 +35,8 @@ type admission struct {
 var errNotSent = status.Error(codes.Internal,
 	"metaetcd: not sent, because the server has not passed the check of its identity")
 
-// errLinkInUse is the refusal of a connection that another attempt of a hedged request uses.
+// errLinkInUse rejects a connection because another attempt of the same hedged request is
+// using it.
 var errLinkInUse = status.Error(codes.Unavailable, "metaetcd: the server has the request already")
 
 // GetRequestMetadata implements credentials.PerRPCCredentials.
@@ -95,7 +97,7 @@ type route struct {
 
 type routeKey struct{}
 
-// record returns the context for that call.
+// record returns a context that makes the gate store the call's connection in r.
 func (r *route) record(ctx context.Context) context.Context {
 	return context.WithValue(ctx, routeKey{}, r)
 }
@@ -111,8 +113,9 @@ func (r *route) ping(ctx context.Context) *pb.RangeResponse {
 	return resp
 }
 
-// admit makes a call through a gate, and again while gRPC picks connections
-// that are refused or in use by another attempt, and may have others.
+// admit makes a call through the gate. If gRPC picks a connection that the gate refuses, or
+// that another attempt is using, nothing is sent. admit then repeats the call, provided that
+// the client has other endpoints to pick from.
 func (g *gate) admit(
 	via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error,
 ) (*admission, error) {
@@ -130,8 +133,9 @@ func (g *gate) admit(
 	}
 }
 
-// maxPicks limits the attempts of admit, which cost no round trip. If two of
-// three servers are wrong, it misses the third once in 400,000 calls.
+// maxPicks limits the attempts of admit. A refused attempt makes no round trip, so the limit
+// can be high. If two of three servers are wrong, admit fails to reach the third once in
+// 400,000 calls.
 const maxPicks = 32
 
 // unary makes a unary call through a gate.

@@ -17,7 +17,7 @@ import (
 // the code.
 func IsFull(err error) bool {
 	return slices.ContainsFunc([]error{rpctypes.ErrGRPCNoSpace, rpctypes.ErrGRPCCorrupt}, func(alarm error) bool {
-		return errors.Is(err, alarm) || err != nil && rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(alarm)
+		return errors.Is(err, alarm) || (err != nil && rpctypes.ErrorDesc(err) == rpctypes.ErrorDesc(alarm))
 	})
 }
 
@@ -29,9 +29,9 @@ func (s *Servers) Alarm(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResp
 	})
 }
 
-// ListAlarms returns the cluster's alarms, in the form that Status has them among
-// its errors. It is for users that may not call Status, which some versions of
-// etcd permit only to root. The list is empty if they may not ask for it either.
+// ListAlarms returns the cluster's alarms, formatted as in StatusResponse.Errors. It is for
+// users that may not call Status, which some versions of etcd permit only to root. The list is
+// empty if the user may not list alarms either.
 func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
 	resp, err := s.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
 	if withheld(err) {
@@ -44,8 +44,8 @@ func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
 	return alarms, err
 }
 
-// RestrictedAlarms returns what Status would have among its errors, for a user
-// that may not call it.
+// RestrictedAlarms stands in for StatusResponse.Errors if the user may not call Status. It
+// returns the cluster's alarms, or the text of the error that prevented listing them.
 func (s *Servers) RestrictedAlarms(ctx context.Context) []string {
 	alarms, err := s.ListAlarms(ctx)
 	if err != nil {

@@ -17,8 +17,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file asks each server of a cluster on its own, and so finds what the
-// client's round robin would hide.
+// This file sends a request to each server of a cluster separately. That reveals a single
+// failed or misconfigured server, which the client's round robin would hide.
 
 // How long AskAll waits for the other servers once one has responded.
 const (
@@ -33,8 +33,8 @@ type Reply[T any] struct {
 	Endpoint string // without any user and password
 	Value    T
 	Err      error
-	// Conn leads to that server alone until its Servers is closed. It is nil if
-	// the endpoint could not be dialed.
+	// Conn is a connection to this server only. It stays open until the Servers that was
+	// passed to AskAll is closed. It is nil if the endpoint could not be dialed.
 	Conn *grpc.ClientConn
 }
 
@@ -55,19 +55,23 @@ func AskAll[T any](
 ) []Reply[T] {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conns, began := s.dial(), time.Now()
+	conns := s.dial()
+	began := time.Now()
 	replies := make([]Reply[T], len(conns))
 	var late *syncutil.AwakeTimer
 	var first sync.Once
 	var asking sync.WaitGroup
 	for i, c := range conns {
 		r := &replies[i]
-		if r.Endpoint, r.Err = c.endpoint, c.err; c.err != nil {
+		r.Endpoint = c.endpoint
+		r.Err = c.err
+		if c.err != nil {
 			continue
 		}
 		r.Conn = c.conn
 		asking.Go(func() {
-			switch r.Value, r.Err = ask(ctx, c.conn); {
+			r.Value, r.Err = ask(ctx, c.conn)
+			switch {
 			case r.Err == nil:
 				first.Do(func() { late = syncutil.AfterAwake(max(patience, suspectFactor*time.Since(began)), cancel) })
 			case ctx.Err() != nil || status.Code(r.Err) == codes.DeadlineExceeded:
@@ -93,8 +97,8 @@ func Failures[T any](replies []Reply[T]) error {
 	return errors.Join(errs...)
 }
 
-// ServersOf returns a Servers for a caller that only reads and asks. Close
-// releases its connections.
+// ServersOf returns a Servers that starts no background work. It suits a caller that only
+// reads and calls AskAll. Close releases its connections.
 func ServersOf(cli *clientv3.Client) *Servers { return NewServers(nil, cli, func(*RefusedError) {}) }
 
 // direct is a connection to one server.
@@ -105,15 +109,15 @@ type direct struct {
 	dialed   time.Time
 }
 
-// stale reports whether a new connection might reach the server. A connection
-// that has failed repeats its error until gRPC's backoff ends, up to two minutes
-// after the server has come back.
+// stale reports whether the connection has failed and should be replaced. A failed connection
+// repeats its error until gRPC's backoff ends, up to two minutes after the server has come
+// back, whereas a new connection would reach the server at once.
 func (d direct) stale() bool {
 	return d.conn.GetState() == connectivity.TransientFailure && time.Since(d.dialed) >= reconnectInterval
 }
 
-// dial returns a connection for each endpoint. They have the client's settings,
-// and are kept.
+// dial returns a direct connection to each endpoint, dialed with the client's settings. It
+// caches the connections for later calls, and replaces any that are stale.
 func (c *cluster) dial() []direct {
 	if c.cli.ActiveConnection() == nil {
 		return nil

@@ -104,7 +104,8 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 		case all == nil:
 			all = got
 		default:
-			all.Kvs, all.More = append(all.Kvs, got.Kvs...), got.More
+			all.Kvs = append(all.Kvs, got.Kvs...)
+			all.More = got.More
 		}
 		if !all.More || int64(len(all.Kvs)) == in.Limit {
 			return all, nil

@@ -17,8 +17,9 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// NewClient creates an etcd client that suits metaetcd, unless cfg says otherwise: it has
-// fixed windows, notices a silent partition within 15 s, and shares its logins.
+// NewClient creates an etcd client with the defaults that metaetcd needs, which cfg may
+// override. The client has fixed flow-control windows, notices a silent partition within 15 s,
+// and lets concurrent calls share one login.
 //
 // loginTimeout is how long to wait for the cluster to check the password. If it does not
 // respond, or loginTimeout is 0, the client logs in when it is first used.
@@ -40,7 +41,8 @@ func NewClient(cfg clientv3.Config, loginTimeout time.Duration) (*clientv3.Clien
 	return cli, nil
 }
 
-// madeByNewClient marks the configuration of a client.
+// madeByNewClient is a dial option without effect. It lets newTwin recognize a client that
+// NewClient has created.
 type madeByNewClient struct{ grpc.EmptyDialOption }
 
 // FixedWindows returns the options that fix a client's flow-control windows at the
@@ -68,8 +70,8 @@ func (l *firstLogin) unary(
 	ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption,
 ) error {
 	if strings.HasPrefix(method, "/"+pb.Auth_ServiceDesc.ServiceName+"/") {
-		// These calls go through raft, and are not hedged. With this, a server that
-		// is cut off from its peers rejects them, and clientv3 asks the next.
+		// Auth calls go through Raft, and are not hedged. Requiring a leader makes a server
+		// that is cut off from its peers reject them, so that clientv3 asks the next server.
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	if l.opened.Load() {
@@ -93,19 +95,19 @@ func PreferPassword() grpc.DialOption {
 	return grpc.WithChainUnaryInterceptor(new(preferPassword).unary)
 }
 
-// preferPassword keeps a client with a password from acting as the common name
-// of its certificate. etcd takes a request without a token for that name's, and
-// so never asks for the login that was deferred, or that came before auth was
-// enabled.
+// preferPassword makes a client that has a password authenticate with it, and not as the
+// common name of its certificate. etcd attributes a request without a token to the common
+// name. A client that has deferred its login, or tried it before auth was enabled, would
+// therefore never be asked to log in.
 //
-// Each request therefore ends with an invalid token. etcd reads only the first,
-// which is clientv3's if it has one. Otherwise etcd rejects the request, and
-// clientv3 logs in and repeats it. Streams need nothing, because clientv3 logs
-// in before each.
+// To prevent that, preferPassword appends an invalid token to each request. etcd reads only
+// the first token, which is clientv3's if clientv3 has one. Otherwise etcd rejects the
+// request, and clientv3 logs in and repeats it. Streams need no such token, because clientv3
+// logs in before it opens each stream.
 type preferPassword struct {
 	rejected atomic.Bool // a server has rejected a token since the last login
-	// omit is set for etcd before 3.5.10, which checks tokens even while auth is
-	// disabled.
+	// omit turns the invalid token off. It is set for etcd before 3.5.10, which checks tokens
+	// even while auth is disabled.
 	omit atomic.Bool
 }
 
@@ -118,7 +120,8 @@ func (p *preferPassword) unary(
 		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "none")
 	}
 	err := invoker(ctx, method, req, reply, cc, opts...)
-	switch cause := rpctypes.Error(err); {
+	cause := rpctypes.Error(err)
+	switch {
 	case errors.Is(cause, rpctypes.ErrInvalidAuthToken):
 		p.rejected.Store(true)
 	case isLogin && errors.Is(cause, rpctypes.ErrAuthNotEnabled):

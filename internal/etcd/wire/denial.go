@@ -10,9 +10,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// denial is a cluster's rejection of the client's user. Background work, such as the
-// allocation of stamps, retries it, because an operator may restore the permission.
-// The requests that wait for that work would otherwise never learn of it.
+// denial records that a cluster has rejected the client's user. Background work, such as the
+// allocation of stamps, retries after such an error, because an operator may restore the
+// permission. Without this record, the requests that wait for that work would time out without
+// learning the cause.
 type denial struct {
 	err error
 	at  time.Time
@@ -26,7 +27,8 @@ func (g *gate) noteDenial(req any, err error) {
 	default:
 		return
 	}
-	code, known := status.Code(err), rpctypes.Error(err)
+	code := status.Code(err)
+	known := rpctypes.Error(err)
 	badLogin := errors.Is(known, rpctypes.ErrAuthFailed) || errors.Is(known, rpctypes.ErrUserEmpty)
 	if badLogin || code == codes.PermissionDenied || code == codes.Unauthenticated {
 		g.denied.Store(&denial{known, time.Now()})
@@ -36,8 +38,8 @@ func (g *gate) noteDenial(req any, err error) {
 // Denial returns an error if the cluster has rejected the client's user in the last
 // few seconds, and nil otherwise. It sends nothing. s must come from Only.
 //
-// The error has the code Unavailable, and has the rejection only in its text. It
-// explains a timeout, after which a write may still commit, so callers must not take
+// The error has the code Unavailable, and mentions the rejection only in its text. Its purpose
+// is to explain a timeout, after which a write may still commit. So callers must not mistake
 // it for a rejection of their own request.
 func (s *Servers) Denial() error {
 	d := s.gate.denied.Load()

@@ -72,8 +72,8 @@ func (e *Error) Unwrap() []error {
 // GRPCStatus implements the interface that package status looks for.
 func (e *Error) GRPCStatus() *status.Status { return status.Convert(e.Err) }
 
-// FinalError is an error of the process itself, with a code that gRPC clients
-// do not retry.
+// FinalError is an error that metaetcd itself raises, as opposed to one that a cluster
+// returns. It has a code that gRPC clients do not retry.
 type FinalError struct {
 	Err  error
 	Code codes.Code
@@ -99,7 +99,7 @@ func IsTransient(err error) bool {
 	if errors.As(err, &reply) {
 		switch reply.GRPCStatus().Message() { // etcd sends both with the code Unknown
 		case rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), "raft proposal dropped":
-			// the latter during a leadership transfer
+			// Raft drops proposals during a leadership transfer.
 			return true
 		}
 	} else if known, ok := errors.AsType[rpctypes.EtcdError](err); ok && known.Code() == codes.Unavailable {

@@ -20,8 +20,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// gate keeps calls from servers that lack an identity. It is safe for
-// concurrent use.
+// gate prevents calls from reaching a server that does not have the expected Identity. It is
+// safe for concurrent use.
 //
 // A network connection leads to one server for as long as it lasts. So the gate
 // checks each connection once, with a read over that connection, and calls wait
@@ -35,7 +35,7 @@ import (
 type gate struct {
 	cli       *clientv3.Client
 	id        Identity
-	onRefused func(*RefusedError)   // called when an endpoint becomes wrong
+	onRefused func(*RefusedError)   // called when an endpoint is found to lead to a wrong server
 	hangUp    func(endpoint string) // closes the owner's direct connections
 	links     *syncutil.LRU[linkID, *link]
 	latency   HedgeTimer             // of probes
@@ -119,15 +119,16 @@ type textAddr string
 func (textAddr) Network() string  { return "" }
 func (a textAddr) String() string { return string(a) }
 
-// forget has a connection that passed the check checked again.
+// forget clears a successful verdict, so that the connection is checked again before its next
+// call.
 func (l *link) forget() {
 	if v := l.verdict.Load(); v != nil && v.err == nil {
 		l.verdict.CompareAndSwap(v, nil)
 	}
 }
 
-// verdictOn returns the verdict on one of via's connections, and checks it if
-// there is none. It fails if the server cannot be asked.
+// verdictOn returns the verdict on l, which is one of via's connections. If there is no
+// verdict yet, it checks the connection first. It fails if the server cannot be asked.
 func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*verdict, error) {
 	if v := l.verdict.Load(); v != nil {
 		return v, nil
@@ -146,7 +147,9 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 			return g.check(ctx, via, l)
 		},
 	}.Do(ctx)
-	// A server that rejects the client's user gets no verdict, but may be wrong.
+	// A server that rejects the client's user cannot be checked, so it gets no verdict. It may
+	// be the wrong server, so the connection is replaced once the rejections have lasted for
+	// refusalTime.
 	switch {
 	case err == nil || ctx.Err() != nil || IsTransient(err):
 	case l.rejected.IsZero():
@@ -176,9 +179,9 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 	return nil, errUnchecked
 }
 
-// probe asks the server of a connection for its identity, and records the verdict.
-// If only is nil, gRPC picks the connection. A serializable probe refuses no
-// server, because the right one may lag.
+// probe asks the server of the connection only for its identity, and records the verdict. If
+// only is nil, gRPC picks the connection. A serializable probe can accept a server but never
+// refuses one, because the right server may lag and return stale keys.
 func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, only *link, serializable bool) error {
 	switch {
 	case serializable: // It needs no leader, even if the call that waits for it does.
@@ -217,8 +220,9 @@ func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, only *link, seri
 	return nil
 }
 
-// readerOn returns a ReadKey that uses only one of via's connections. A read-only
-// transaction would do instead, but some old servers panic if that is canceled.
+// readerOn returns a ReadKey that sends every read over l, so that all reads reach the same
+// server. A single read-only transaction would achieve that too, but some old servers panic if
+// such a transaction is canceled.
 func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKey {
 	return func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error) {
 		resp, _, err := g.readOn(ctx, via, l, &pb.RangeRequest{Key: key, Revision: rev, Serializable: serializable})
@@ -229,14 +233,16 @@ func (g *gate) readerOn(via *grpc.ClientConn, l *link, serializable bool) ReadKe
 	}
 }
 
-// readOn sends an unchecked read over one of via's connections, or over any if only
-// is nil, and returns that connection. A wrong pick by gRPC costs no round trip.
+// readOn sends a read that bypasses the identity check, and returns the connection that it
+// used. If only is not nil, readOn retries until gRPC picks that connection. A wrong pick
+// sends nothing, and so costs no round trip.
 func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req *pb.RangeRequest) (*pb.RangeResponse, *link, error) {
 	rejections := 0
 	for range maxPicks * len(g.cli.Endpoints()) {
 		a := &admission{gate: g, only: only}
 		resp, err := pb.NewKVClient(via).Range(ctx, req, append(callOptions(), grpc.PerRPCCredentials(a))...)
-		if picked := a.link.Load(); picked == nil || picked == only || only == nil {
+		picked := a.link.Load()
+		if picked == nil || picked == only || only == nil {
 			return resp, picked, err
 		}
 		if a.reached.Load() { // The server has rejected it, and clientv3 has retried elsewhere, perhaps after a login.
@@ -273,11 +279,12 @@ func (g *gate) accept(l *link, clusterID uint64) {
 	delete(g.refused, l.authority)
 }
 
-// refuse closes a connection to calls. Once it has been closed for refusalTime,
-// refuse has the client connect anew: the address may be right again, and gRPC
-// would keep the connection to the wrong server.
+// refuse records that no call may use a connection. If the connection has been refused for
+// refusalTime already, refuse makes the client reconnect. The address may lead to the right
+// server again, but gRPC would keep its connection to the wrong server.
 func (g *gate) refuse(l *link, err error) {
-	switch v := l.verdict.Load(); {
+	v := l.verdict.Load()
+	switch {
 	case v == nil || v.err == nil:
 		l.verdict.Store(&verdict{err: err, at: time.Now()})
 	case time.Since(v.at) >= refusalTime && l.verdict.CompareAndSwap(v, nil):
@@ -301,8 +308,9 @@ func (g *gate) replace(l *link) {
 	redial(g.cli, endpoint)
 }
 
-// confirm rejects a response with another cluster ID than its connection had
-// when it was checked. A write may have been applied.
+// confirm returns an error if a response's cluster ID differs from the ID that the connection
+// had when it was checked. The request has been sent by then, so a write may have been
+// applied.
 func (g *gate) confirm(l *link, clusterID uint64, resp any) error {
 	r, ok := resp.(interface{ GetHeader() *pb.ResponseHeader })
 	if !ok || l == nil || g.id == nil {

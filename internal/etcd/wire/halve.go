@@ -15,7 +15,7 @@ import (
 // returns ResourceExhausted, but splitting the request would not help then.
 func TooLarge(err error) bool {
 	return errors.Is(err, rpctypes.ErrGRPCRequestTooLarge) || errors.Is(err, rpctypes.ErrGRPCTooManyOps) ||
-		status.Code(err) == codes.ResourceExhausted && !IsFull(err) && !IsTransient(err)
+		(status.Code(err) == codes.ResourceExhausted && !IsFull(err) && !IsTransient(err))
 }
 
 // Halve passes items to send, in order and all at once if it can. Whenever a part is
@@ -24,7 +24,8 @@ func TooLarge(err error) bool {
 func Halve[T any](items []T, send func(part []T) error) error {
 	for limit := len(items); len(items) > 0; {
 		n := min(limit, len(items))
-		switch err := send(items[:n]); {
+		err := send(items[:n])
+		switch {
 		case n > 1 && TooLarge(err):
 			limit = n / 2
 		case err != nil:

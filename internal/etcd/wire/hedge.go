@@ -58,9 +58,10 @@ const maxAttempts = 8
 type HedgedRequest[T any] struct {
 	Timer *HedgeTimer
 	Send  func(ctx context.Context) (T, error)
-	// Permit, if not nil, runs before Send in each attempt, of which the first has the
-	// number 1. Its error ends the attempt. Otherwise, done is called after Send. Its time
-	// does not count as latency, so it may wait for evidence that the attempt is needed.
+	// Permit, if not nil, runs before Send in each attempt. Attempts are numbered from 1. If
+	// Permit returns an error, the attempt ends without being sent. Otherwise, done is called
+	// after Send. The time spent in Permit does not count as latency, so Permit may wait for
+	// evidence that the attempt is needed.
 	Permit func(ctx context.Context, attempt int) (done func(), err error)
 	// IsTransient reports whether an error may affect only one attempt, so that
 	// another in flight may still succeed.

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Identity tells the servers of one cluster from all others. An address does
-// not: it may lead to another etcd at any time. Implementations must be
+// Identity distinguishes the servers of one cluster from all other servers. An address cannot
+// do that, because it may lead to another etcd at any time. Implementations must be
 // comparable.
 type Identity interface {
 	// Probe returns a new request for the keys that identify a server.
@@ -27,13 +27,14 @@ type Identity interface {
 	Check(resp *pb.RangeResponse) *RefusedError
 }
 
-// Examiner is an Identity that one read cannot establish.
+// Examiner is an Identity whose check needs further reads after the probe.
 type Examiner interface {
 	Identity
 	// Prepare fetches what Examine needs from elsewhere, while the probe is in flight.
 	Prepare(ctx context.Context)
-	// Examine continues Check for a server that has passed it. It fails only with
-	// an error of read.
+	// Examine completes the check of a server that has passed Check. Like Check, it returns
+	// why the server must not be used, or nil. Its error result only passes on a failure of
+	// read.
 	Examine(ctx context.Context, read ReadKey) (*RefusedError, error)
 }
 
@@ -45,8 +46,8 @@ type ReadKey func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse
 // leads to a server that must not be used. Its gRPC code is Unavailable, so callers
 // treat the cluster as if it were down.
 type RefusedError struct {
-	Endpoint string // empty if all servers are refused alike
-	Finding  string // what is there, as in `is the member "ash"`
+	Endpoint string // empty if the refusal applies to all of the cluster's servers
+	Finding  string // what the check found at the endpoint, as in `is the member "ash"`
 	Cause    error  // for errors.Is and errors.As
 	// Final makes the code FailedPrecondition, because waiting cannot help.
 	Final bool
@@ -68,9 +69,10 @@ func (e *RefusedError) GRPCStatus() *status.Status {
 	return status.New(codes.Unavailable, e.Error())
 }
 
-// Only returns the same cluster, but its requests and streams reach only
-// servers with the identity. They fail with a *RefusedError if there is none.
-// Equal identities share what they know, and nil admits any server.
+// Only returns a Servers for the same cluster whose requests and streams reach only servers
+// with the given identity. They fail with a *RefusedError if no server has it. Calls with
+// equal identities return the same Servers, and so share the results of its checks. A nil
+// identity admits any server.
 func (s *Servers) Only(id Identity) *Servers {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,7 +82,8 @@ func (s *Servers) Only(id Identity) *Servers {
 	return s.only[id]
 }
 
-// KVOf is the function KV, for the servers with an identity; see Servers.Only.
+// KVOf is like KV, but sends requests only to servers with the given identity; see
+// Servers.Only.
 func KVOf(cli *clientv3.Client, id Identity) pb.KVClient {
 	known := &knownVersions{}
 	return newKV(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {}), known, askOnDemand(cli, known))
@@ -128,16 +131,16 @@ func (s *Servers) CheckAhead() {
 	})
 }
 
-// Forget has every admitted connection checked again before its next call. s must
-// come from Only.
+// Forget discards the results of successful checks, so that each connection is checked again
+// before its next call. s must come from Only.
 func (s *Servers) Forget() {
 	for _, l := range s.gate.links.Values() {
 		l.forget()
 	}
 }
 
-// Refusals returns the refusal of each endpoint that is wrong. It sends nothing.
-// s must come from Only.
+// Refusals returns an error for each endpoint that was recently found to lead to a wrong
+// server. It sends nothing. s must come from Only.
 func (s *Servers) Refusals() []*RefusedError {
 	g := s.gate
 	g.mu.Lock()
@@ -151,14 +154,13 @@ func (s *Servers) Refusals() []*RefusedError {
 	return all
 }
 
-// refusalMemory is how long an endpoint counts as wrong after the last refusal,
-// unless the right server responds there. The wrong one may have gone.
+// refusalMemory is how long Refusals reports an endpoint after its last refusal, unless the
+// right server responds there sooner. Refusals expire because the wrong server may have gone.
 const refusalMemory = 5 * time.Second
 
-// Identify returns the header of a response from each endpoint of cli. It fails
-// with a *RefusedError if a server lacks the identity. It does without servers
-// that are unavailable, as the cluster does, unless they are half or more. Errors
-// name the endpoints.
+// Identify returns the header of a response from each endpoint of cli. It fails with a
+// *RefusedError if a server lacks the identity. Like the cluster itself, it tolerates
+// unavailable servers as long as they are fewer than half. Errors name the endpoints.
 func Identify(ctx context.Context, cli *clientv3.Client, id Identity) ([]Reply[*pb.ResponseHeader], error) {
 	s := ServersOf(cli)
 	defer s.Close()

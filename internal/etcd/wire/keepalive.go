@@ -16,13 +16,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// keepAliveHedgeDelay is how long a keep-alive waits before each further server is
-// asked. It does not grow, because the lease's time runs out: a session of 5 s has
-// 2.8 s left, of which the election after a hung leader can take 2 s.
+// keepAliveHedgeDelay is how long a keep-alive waits before each further server is asked. The
+// delay does not grow, because the lease is about to expire. For example, a session with a TTL
+// of 5 s has 2.8 s left, and the election after a hung leader can take 2 s.
 const keepAliveHedgeDelay = 300 * time.Millisecond
 
-// LeaseKeepAlive returns a hedged stream. The caller must cancel ctx to end it, and
-// when it has waited too long for a response.
+// LeaseKeepAlive returns a hedged stream. The stream has no timeout of its own. The caller
+// must cancel ctx when it is done with the stream, or has waited too long for a response.
 func (l *lease) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
 	return newKeepAliveStream(ctx, keepAliveRoutes{lease: l, opts: slices.Clip(opts), offset: rand.IntN(1 << 16)}), nil
 }
@@ -32,9 +32,10 @@ type keepAliveServers interface {
 	count() int
 	// open opens a stream to one server. Consecutive attempts get different servers.
 	open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error)
-	// generation changes when a server that keeps a request waiting might serve a copy.
+	// generation returns a number that changes when it is worth resending a request to a
+	// server that has it already, for example after an election.
 	generation() uint64
-	// refresh looks for such a change in the background.
+	// refresh checks in the background whether the generation has changed.
 	refresh()
 }
 
@@ -54,10 +55,11 @@ func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.
 
 func (r keepAliveRoutes) refresh() { r.servers.refreshTerm(keepAliveHedgeDelay) }
 
-// open sends a copy over a direct connection, because the client's round robin might send
-// each copy to the hung server.
+// open implements keepAliveServers. Every attempt but the first uses a direct connection,
+// because the client's round robin might send all attempts to the hung server.
 func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseKeepAliveClient, error) {
-	s, isCopy := r.servers, attempt > 0
+	s := r.servers
+	isCopy := attempt > 0
 	if isCopy {
 		ctx = withRecentLogin(ctx)
 	}
@@ -77,10 +79,10 @@ func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseK
 	return newLease(conn{via, leave}).LeaseKeepAlive(ctx, r.opts...)
 }
 
-// keepAliveStream is a stream of keep-alives that leaves a hung server. While its
-// oldest request has no response, it sends a copy to one server after another. The
-// first to respond gets all further requests. Nothing is canceled before then, so a
-// cluster that is only slow responds as soon as it would without the copies.
+// keepAliveStream is a stream of keep-alives that switches to another server if its server
+// hangs. While its oldest request has no response, it sends a copy to one server after
+// another. The first server to respond gets all further requests. Nothing is canceled before
+// then, so a cluster that is only slow responds as soon as it would without the copies.
 //
 // Each server gets one copy of a request in each generation, however slow it is.
 //
@@ -95,7 +97,7 @@ type keepAliveStream struct {
 	pending    []*pb.LeaseKeepAliveRequest // without a response, oldest first
 	attempts   []*keepAliveAttempt         // the first gets every request, the others only pending[0]
 	generation uint64
-	copies     int // of pending[0] in that generation
+	copies     int // how many copies of pending[0] have been sent in this generation
 }
 
 // keepAliveAttempt is a stream to one server.
@@ -180,8 +182,9 @@ func (s *keepAliveStream) hedge() {
 	}
 }
 
-// accept reports whether Recv returns a result. A response ends all other attempts.
-// The failure of a copy does not fail the stream.
+// accept processes the result of an attempt, and reports whether Recv should return it. A
+// response cancels all other attempts. An error is returned only if it comes from the first
+// attempt, so the failure of a copy does not fail the stream.
 func (s *keepAliveStream) accept(r keepAliveResult) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -250,7 +253,8 @@ func (s *keepAliveStream) send(ctx context.Context, a *keepAliveAttempt, stream 
 	}
 }
 
-// The rest of grpc.ClientStream concerns a single call.
+// The remaining methods of grpc.ClientStream describe a single gRPC call. A keepAliveStream
+// may consist of several calls, so it supports only Context.
 
 func (s *keepAliveStream) Context() context.Context   { return s.ctx }
 func (*keepAliveStream) Header() (metadata.MD, error) { return nil, errors.ErrUnsupported }

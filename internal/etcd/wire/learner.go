@@ -11,10 +11,9 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// rejectedByServer reports whether a server rejected a call unread because of
-// its own role: it is a learner, or does not know the cluster's version yet.
-// Etcd sends both as FailedPrecondition, although another server would serve
-// the call.
+// rejectedByServer reports whether a server rejected a call without processing it, because the
+// server is a learner or does not know the cluster's version yet. etcd sends both errors as
+// FailedPrecondition, although another server would serve the call.
 func rejectedByServer(err error) bool {
 	if err == nil {
 		return false
@@ -26,8 +25,8 @@ func rejectedByServer(err error) bool {
 	return false
 }
 
-// asUnavailable gives such a rejection the code Unavailable, which callers
-// retry. It returns other errors unchanged.
+// asUnavailable gives an error that matches rejectedByServer the code Unavailable, which
+// callers retry. It returns other errors unchanged.
 func asUnavailable(err error) error {
 	if rejectedByServer(err) {
 		return status.Error(codes.Unavailable, status.Convert(err).Message())
@@ -50,12 +49,14 @@ func onAnyServer[T any](call func() (T, error)) (T, error) {
 	}
 }
 
-// skipRejecting is onAnyServer if cli has several endpoints. A learner as the
-// only endpoint is a configuration error, which the caller must see as final.
+// skipRejecting repeats a call until it reaches a server that is able to serve it. If cli has
+// only one endpoint, it makes the call once: a learner as the only endpoint is a configuration
+// error, which the caller must see as final.
 //
-// It also moves on from a server that is cut off from its peers, which would keep
-// a call until its own timeout. Asked for a leader, it rejects the call unread.
-// If no server has a leader, the call waits for the election.
+// It skips the same servers as onAnyServer, and also a server that is cut off from its peers.
+// Such a server would hold the call until its own timeout, so skipRejecting requires a leader,
+// which makes the server reject the call unprocessed. If no server has a leader, skipRejecting
+// drops that requirement, and the call waits for the election.
 func skipRejecting[T any](ctx context.Context, cli *clientv3.Client, call func(context.Context) (T, error)) (T, error) {
 	if len(cli.Endpoints()) < 2 {
 		return call(ctx)

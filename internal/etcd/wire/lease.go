@@ -53,7 +53,8 @@ func (l *lease) LeaseTimeToLive(
 		send := func(via pb.LeaseClient) (*pb.LeaseTimeToLiveResponse, error) {
 			return via.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
 		}
-		if sent.Swap(true) { // The server of the detour may hang too.
+		// Only the first attempt may use a direct connection, because its server may hang too.
+		if sent.Swap(true) {
 			return send(l.LeaseClient)
 		}
 		return overBestRoute(ctx, l.servers, l.LeaseClient, newLease, send)

@@ -12,10 +12,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
-// panicsOnCancel reports whether a server of this version can crash when a
-// read-only transaction is canceled, times out or loses its connection. etcd
-// fixed one such panic in 3.5.5 and a second one in 3.5.7. Servers that hide
-// their version are not affected: Status needed no permission back then.
+// panicsOnCancel reports whether a server of this version can crash when a read-only
+// transaction is canceled, times out or loses its connection. etcd fixed one such panic in
+// 3.5.5 and a second one in 3.5.7. A server that refuses to report its version is not
+// affected, because the affected releases allowed every user to call Status.
 func panicsOnCancel(version string) bool { return olderThan(version, "3.5.7") }
 
 // oldServerGuard sends no read-only transaction to a cluster in which a server might
@@ -28,8 +28,8 @@ type oldServerGuard struct {
 	ask   func(context.Context) (string, error) // used until a version is known, and to recheck
 }
 
-// recheckInterval is how often askOnDemand has the servers asked again while one
-// has not reported its version. It also limits how long that may take.
+// recheckInterval is how often oldServerGuard asks the servers for their versions again while
+// any of them has not reported its version. It is also the timeout of that request.
 const recheckInterval = time.Second
 
 // askOnDemand returns oldServerGuard.ask for a caller that has no Servers. A
@@ -60,8 +60,8 @@ func (g oldServerGuard) recheck(ctx context.Context) {
 	_, _ = g.ask(ctx) // after an error, the known versions stay
 }
 
-// leastVersion returns the least capable version among the servers, or nil if none has
-// told it. It fails only if ctx ends.
+// leastVersion returns the least capable version among the servers, or nil if no server has
+// reported its version. It fails only if ctx ends.
 func (g oldServerGuard) leastVersion(ctx context.Context) (*string, error) {
 	g.recheck(ctx)
 	version := g.known.least.Load()
@@ -77,7 +77,7 @@ func (g oldServerGuard) leastVersion(ctx context.Context) (*string, error) {
 	return version, nil
 }
 
-// neverWritten is a reserved key that no record has.
+// neverWritten is a key in metaetcd's reserved range that is never written.
 const neverWritten = "\x00\x00"
 
 // Txn implements pb.KVClient.

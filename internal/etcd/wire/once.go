@@ -95,16 +95,18 @@ func (g *onceCodec) finished(err error) {
 	case notApplied(err):
 		g.sent = false
 	default:
-		g.ended, g.err, g.attempt.responded = true, err, g.header != nil
+		g.ended = true
+		g.err = err
+		g.attempt.responded = g.header != nil
 		if err != nil {
 			g.cancel()
 		}
 	}
 }
 
-// callError replaces the call's error with the error of the attempt that was sent, if
-// any was sent. It also returns that attempt if the error is gRPC's or the server's
-// own.
+// callError replaces the call's error with the error of the attempt that was sent, if any was
+// sent. If it returns that attempt's error unchanged, it also returns the attempt, so that the
+// caller can examine whether the request was rejected for its size.
 func (g *onceCodec) callError(err error) (*attempt, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

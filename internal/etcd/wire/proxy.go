@@ -9,13 +9,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// ErrProxy reports that an endpoint leads to etcd's gRPC proxy. The proxy ignores the
-// progress requests of a watch, without which no revision can be closed.
+// ErrProxy reports that an endpoint leads to etcd's gRPC proxy. The proxy ignores the progress
+// requests of a watch. metaetcd needs them to learn that it has received all events up to a
+// revision.
 var ErrProxy = errors.New("an endpoint leads to `etcd grpc-proxy`, which does not pass on the progress " +
 	"of watches: use the endpoints of the etcd servers themselves")
 
-// fromProxy reports whether a response to a watcher with an ID of the client's
-// choice shows the proxy, which numbers the watchers itself, from 0.
+// fromProxy reports whether a watch response comes from etcd's gRPC proxy. The caller must
+// have chosen a positive ID for the watcher. The proxy ignores that ID, and numbers the
+// watchers from 0.
 func fromProxy(resp *pb.WatchResponse) bool {
 	return resp.Created && !resp.Canceled && resp.WatchId == 0
 }

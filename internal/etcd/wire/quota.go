@@ -21,8 +21,9 @@ func Quota(st *pb.StatusResponse) int64 {
 	return st.GetDbSizeQuota()
 }
 
-// ErrInReserve is etcd's ErrGRPCNoSpace from a member that has only its space reserve
-// left. Clients get the same status. The text of an [Error] adds what to do.
+// ErrInReserve is returned when a member has no free space left but its space reserve. Clients
+// see the same status as for etcd's ErrGRPCNoSpace. When an [Error] wraps it, the text also
+// tells the operator what to do.
 var ErrInReserve error = inReserveError{}
 
 type inReserveError struct{}

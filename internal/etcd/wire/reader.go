@@ -14,12 +14,13 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ForReading replaces the KV, Lease, Auth and Watcher of a client that is not in
-// use yet, with ones that get past a server that is a learner, hangs, or is cut
-// off from its peers. They send a call several times, so the caller must only read.
+// ForReading replaces the KV, Lease, Auth and Watcher of a client that is not in use yet. The
+// replacements try another server if a server is a learner, hangs, or is cut off from its
+// peers. They may send a call several times, so the caller must only read.
 func ForReading(cli *clientv3.Client) {
 	c := &readingConn{conn: connOf(cli, anyServer(cli)), cli: cli}
-	_, _ = cli.Lease.Close(), cli.Watcher.Close()
+	_ = cli.Lease.Close()
+	_ = cli.Watcher.Close()
 	cli.KV = clientv3.NewKVFromKVClient(pb.NewKVClient(c), cli)
 	cli.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(c), cli, 0)
 	cli.Auth = clientv3.NewAuthFromAuthClient(pb.NewAuthClient(c), cli)
@@ -61,8 +62,8 @@ func (c *readingConn) NewStream(
 	return resumingStream{stream}, nil
 }
 
-// resumingStream hides that its server has lost its leader. clientv3 would end the
-// watches for that error, and resumes them on the next server for any other.
+// resumingStream replaces etcd's "no leader" error by a plain Unavailable. clientv3 would end
+// its watches after "no leader", whereas after Unavailable it resumes them on the next server.
 type resumingStream struct{ grpc.ClientStream }
 
 func (s resumingStream) RecvMsg(m any) error {

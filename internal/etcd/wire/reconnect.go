@@ -50,7 +50,8 @@ func (s *Servers) Disconnected() bool {
 type throttle struct{ last atomic.Pointer[time.Time] }
 
 func (t *throttle) allow() bool {
-	now, last := time.Now(), t.last.Load()
+	now := time.Now()
+	last := t.last.Load()
 	return (last == nil || now.Sub(*last) >= reconnectInterval) && t.last.CompareAndSwap(last, &now)
 }
 

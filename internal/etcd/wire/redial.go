@@ -10,17 +10,17 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// endpointsMu serializes redial with itself, and with two calls that read what it
-// changes without a lock: clientv3's Dial and gRPC's ResetConnectBackoff. Several
-// processes may share a client.
+// endpointsMu serializes the calls of redial with each other, and with clientv3's Dial and
+// gRPC's ResetConnectBackoff. Those two methods take no lock when they read the state that
+// redial changes. The mutex is global because several metaetcd instances may share a client.
 var endpointsMu sync.Mutex
 
 // redial makes cli replace its connection to an endpoint, and so resolve the
 // name again. Calls in flight finish on the old one.
 //
-// gRPC has no method for that, but it drops the connection of an address that
-// leaves the list. The list must not become empty, so the endpoint gives way,
-// for a moment, to another spelling of itself. A Unix socket has none, and
+// gRPC has no method for that, but it drops the connection of an address that is removed from
+// the endpoint list. The list must not become empty, so redial briefly replaces the endpoint
+// with an equivalent address whose port has a leading zero. A Unix socket has no port, and so
 // keeps its connection.
 func redial(cli *clientv3.Client, endpoint string) {
 	endpointsMu.Lock()
@@ -54,8 +54,8 @@ func leaveServer(cli *clientv3.Client) {
 	}
 }
 
-// endpointAt returns the endpoint of cli that gRPC calls by an authority, or
-// else the authority.
+// endpointAt returns the endpoint of cli that has the given gRPC authority (host and port). If
+// there is no such endpoint, it returns the authority.
 func endpointAt(cli *clientv3.Client, authority string) string {
 	for _, e := range Endpoints(cli) {
 		if strings.TrimSuffix(hostOf(e), ":443") == authority {

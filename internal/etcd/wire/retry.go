@@ -8,13 +8,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// These are the retry policies for requests that are safe to repeat. They wait
-// until the context ends. Add WithAttemptTimeout where a server that hangs would
-// otherwise keep one attempt for that long. For less than CommitTimeout, use a RetryTimeout.
+// These are the retry policies for requests that are safe to repeat. They retry until the
+// context ends. Add WithAttemptTimeout where a hung server would otherwise block a single
+// attempt for all that time. If that timeout would be shorter than CommitTimeout, use a
+// RetryTimeout instead.
 var (
 	// WhileTransient waits out an outage, an overload or a leader election.
 	WhileTransient = syncutil.RetryPolicy{Retryable: IsTransient}
-	// UnlessRefused does too, but gives up on an address that leads to another etcd.
+	// UnlessRefused is like WhileTransient, but gives up on an address that leads to another
+	// etcd.
 	UnlessRefused = syncutil.RetryPolicy{Retryable: func(err error) bool { return IsTransient(err) && !IsRefused(err) }}
 )
 

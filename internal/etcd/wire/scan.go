@@ -20,7 +20,8 @@ const (
 	// from a cluster at once. At etcd's default limit they take 96 MiB. A server holds
 	// them twice while it encodes them, and its garbage collector doubles that.
 	MaxScanValues = 64
-	// maxLoadedValues is that limit for values which a server loads but does not send.
+	// maxLoadedValues is the same limit for values that a server loads but does not send, as
+	// in a KeysOnly read.
 	maxLoadedValues = 2 * MaxScanValues
 )
 
@@ -31,7 +32,8 @@ const (
 type Scan struct{ sawHungServer atomic.Pointer[time.Time] }
 
 const (
-	// A server counts as hung if a trivial read takes hungAfter, and then for hungFor.
+	// A scan considers a server hung if a trivial read takes longer than hungAfter. It
+	// remembers that finding for hungFor.
 	hungAfter = time.Second
 	hungFor   = time.Minute
 )

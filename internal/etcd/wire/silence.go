@@ -17,7 +17,8 @@ type Silence struct {
 	timer *syncutil.AwakeTimer // nil while the cluster responds
 }
 
-// Begin starts a silence, unless one has begun already.
+// Begin records that the cluster is not responding. It starts the timer, unless the timer has
+// been started since the last call of End.
 func (s *Silence) Begin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

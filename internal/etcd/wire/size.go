@@ -8,8 +8,9 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// CheckSize returns the cluster's refusal if it accepts no message of size bytes. It waits
-// while the cluster is unavailable. It allocates little, however large size is.
+// CheckSize returns the cluster's error if a message of size bytes exceeds the cluster's
+// limit. It waits while the cluster is unavailable. It allocates little, however large size
+// is.
 //
 // etcd does not report its limit. So CheckSize sends a message of that size which no server
 // can decode. gRPC refuses an oversized message as soon as it has read the length.
@@ -34,8 +35,8 @@ func (s *Servers) CheckSize(ctx context.Context, size int) error {
 	return nil
 }
 
-// zerosCodec encodes any request as size zero bytes, which share their memory. They are no
-// valid message, because protobuf has no field 0.
+// zerosCodec encodes any request as a message of size zero bytes, by repeating one small
+// buffer. No server can decode the message, because protobuf has no field 0.
 type zerosCodec struct {
 	probeCodec
 	size int

@@ -58,12 +58,12 @@ func report(ctx context.Context, c *grpc.ClientConn) (Report, error) {
 }
 
 const (
-	// recentFor is how long Recent repeats a survey's result.
+	// recentFor is how long Recent caches the result of a survey.
 	recentFor = time.Second
-	// recentTimeout limits its wait for a cluster of which no server responds.
+	// recentTimeout limits how long Recent waits if no server responds.
 	recentTimeout = time.Second
-	// handshakeInterval is how often it connects anew. A connection keeps the
-	// certificate that it began with, even after the server has renewed that.
+	// handshakeInterval is how often Recent opens new connections. A connection reports the
+	// certificate of its handshake, even after the server has renewed its certificate.
 	handshakeInterval = 10 * time.Minute
 )
 
@@ -76,9 +76,9 @@ type recentSurvey struct {
 	expires    map[string]time.Time // by endpoint, from the latest handshake
 }
 
-// Recent is Survey for metrics. It asks at most once a second, and takes at most
-// a second. Its replies have no Conn, and must not be changed. They keep Expires
-// for a server that has stopped responding, which its certificate may have caused.
+// Recent is a cached Survey for metrics. It asks at most once a second, and takes at most a
+// second. Its replies have no Conn, and must not be changed. A server that has stopped
+// responding keeps its last Expires, because an expired certificate may be the cause.
 func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
 	r := &s.recent
 	r.mu.Lock()
@@ -90,9 +90,11 @@ func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
 	defer cancel()
 	via := s
 	if r.expires == nil {
-		r.expires, r.handshakes = map[string]time.Time{}, time.Now()
+		r.expires = map[string]time.Time{}
+		r.handshakes = time.Now()
 	} else if len(r.expires) > 0 && time.Since(r.handshakes) >= handshakeInterval {
-		via, r.handshakes = ServersOf(s.cli), time.Now()
+		via = ServersOf(s.cli)
+		r.handshakes = time.Now()
 		defer via.Close()
 	}
 	r.replies = via.Survey(ctx, Briefly)
@@ -101,7 +103,8 @@ func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
 		if seen := reply.Value.Expires; !seen.IsZero() && (via != s || r.expires[reply.Endpoint].IsZero()) {
 			r.expires[reply.Endpoint] = seen
 		}
-		reply.Value.Expires, reply.Conn = r.expires[reply.Endpoint], nil
+		reply.Value.Expires = r.expires[reply.Endpoint]
+		reply.Conn = nil
 	}
 	r.at = time.Now()
 	return r.replies

@@ -26,9 +26,9 @@ type attempt struct {
 
 var numbers = regexp.MustCompile(`\d+`)
 
-// rejected reports whether a ResourceExhausted error proves that the request
-// was not applied. Etcd's own errors do. gRPC's may be about the request or
-// about its response. call repeats the call with an additional option.
+// rejected reports whether a ResourceExhausted error proves that the request was not applied.
+// etcd's own errors prove it. gRPC's size errors are ambiguous, because they may refer to the
+// request or to its response. call repeats the call with an additional option.
 func (a *attempt) rejected(err error, call func(grpc.CallOption) error) bool {
 	if errors.As(rpctypes.Error(err), new(rpctypes.EtcdError)) {
 		return true
@@ -36,8 +36,10 @@ func (a *attempt) rejected(err error, call func(grpc.CallOption) error) bool {
 	if !messageTooLarge(err) || !a.hasSizeIn(err) {
 		return false
 	}
-	// Headers may have come before a response of a similar size. But etcd's TLS
-	// port also sends them before it rejects a request, so a probe decides.
+	// The error's size matches the request. If the server sent no headers, it has rejected the
+	// request. If it did, it may have applied the request and sent a response of a similar
+	// size. But etcd's TLS port also sends headers before it rejects a request, so a probe of
+	// the same size decides.
 	return !a.responded || messageTooLarge(call(grpc.ForceCodecV2(probeCodec{a.request})))
 }
 

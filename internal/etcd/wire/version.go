@@ -30,14 +30,15 @@ func (s *Servers) Status(ctx context.Context) (*pb.StatusResponse, error) {
 }
 
 func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusResponse, error) {
-	maintenance, wake, latency := clientv3.RetryMaintenanceClient(cli,
-		cli.ActiveConnection()), reconnectOnFailure(cli), &HedgeTimer{}
+	maintenance := clientv3.RetryMaintenanceClient(cli, cli.ActiveConnection())
+	reconnect := reconnectOnFailure(cli)
+	latency := &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
 		if len(cli.Endpoints()) > 1 { // a server that is cut off from its peers has outdated alarms
 			ctx = clientv3.WithRequireLeader(ctx)
 		}
 		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
-			return unary(ctx, g, maintenance.Status, in, wake)
+			return unary(ctx, g, maintenance.Status, in, reconnect)
 		})
 	}
 }
@@ -51,7 +52,8 @@ func Version(cli *clientv3.Client) func(context.Context) (string, error) {
 	}
 }
 
-// withheld reports whether a server has responded, but refuses to tell this user.
+// withheld reports whether a server has responded, but has denied the call to this user or
+// does not implement it.
 func withheld(err error) bool {
 	code := status.Code(err)
 	return code == codes.PermissionDenied || code == codes.Unimplemented
@@ -113,7 +115,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 		}
 		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
 	}
-	s.cli.ActiveConnection().Connect() // for the requests that follow; Survey has its own
+	s.cli.ActiveConnection().Connect() // for later requests, since Survey uses its own connections
 	reported = map[string]string{}
 	for _, r := range s.Survey(ctx, Briefly) {
 		if r.Err != nil {
@@ -125,9 +127,9 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 	return reported, err
 }
 
-// connectionError returns why cli cannot connect, or nil. clientv3 retries a read
-// for seconds, and drops that cause if ctx ends meanwhile. gRPC tells it only to a
-// call, which fails without being sent.
+// connectionError returns why cli cannot connect, or nil. clientv3 retries a read for seconds,
+// and loses the cause if ctx ends meanwhile. gRPC reveals the cause only as the error of a
+// call, so connectionError makes a call, which fails without being sent.
 func connectionError(ctx context.Context, cli *clientv3.Client) error {
 	conn := cli.ActiveConnection()
 	if conn.GetState() != connectivity.TransientFailure {

@@ -83,9 +83,10 @@ func (w *watches) connect(ctx context.Context) pb.WatchClient {
 	return pb.NewWatchClient(via)
 }
 
-// hangsWhileOpening blocks until ctx ends (false), or until it finds a server that hangs
-// (true). To open a stream, the client may have to log in and to check a connection's
-// identity. A slow server takes long for that too, and another stream would repeat it.
+// hangsWhileOpening runs while a stream is being opened. It returns true once it finds a
+// server that hangs, and false when ctx ends. It pings the servers because a timeout would not
+// do: opening a stream may include a login and an identity check, which take long on a server
+// that is only slow, and a new stream would have to repeat them.
 func (w *watches) hangsWhileOpening(ctx context.Context) bool {
 	if w == nil {
 		return false

@@ -44,7 +44,9 @@ func newWatchdog(probe serverProbe, maxBusy time.Duration) *watchdog {
 func (d *watchdog) start(timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.timeout, d.busy, d.suspected = timeout, 0, false
+	d.timeout = timeout
+	d.busy = 0
+	d.suspected = false
 	d.waits++
 	d.timer.Reset(timeout / 2)
 }
@@ -53,7 +55,8 @@ func (d *watchdog) start(timeout time.Duration) {
 func (d *watchdog) stop(header *pb.ResponseHeader) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.timeout, d.header = 0, header
+	d.timeout = 0
+	d.header = header
 	d.waits++
 	d.timer.Stop()
 }
@@ -77,9 +80,12 @@ func (d *watchdog) expires(ctx context.Context) bool {
 			return false
 		}
 		d.mu.Lock()
-		wait, timeout, header := d.waits, d.timeout, d.header
+		wait := d.waits
+		timeout := d.timeout
+		header := d.header
 		if d.suspected {
-			timeout, d.suspected = min(timeout, suspectSilence), false
+			timeout = min(timeout, suspectSilence)
+			d.suspected = false
 		}
 		d.mu.Unlock()
 		if timeout == 0 {
@@ -97,7 +103,8 @@ func (d *watchdog) expires(ctx context.Context) bool {
 	}
 }
 
-// timedOut applies the result of a probe that began during the given wait.
+// timedOut reports whether the stream has timed out, given the result of a probe. wait is the
+// value of d.waits when the probe began.
 func (d *watchdog) timedOut(wait uint64, alive bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
