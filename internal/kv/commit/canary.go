@@ -8,10 +8,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// checkCanary checks whether a guard that was kept only for the canary rejected
-// an operation in r. It must run before the batch writes anything else. If the
-// member does not respond, it reports nothing: the guards have still protected
-// the data.
+// checkCanary reports a bug in the single-writer optimization, if r shows one. With
+// Config.Canary, a batch keeps the guards that it would otherwise omit as redundant, and none
+// of them should ever reject an operation. checkCanary must run before the batch writes
+// anything else. If the member does not respond, it reports nothing: the guards have still
+// protected the data.
 func (b *batch) checkCanary(r reply) {
 	var suspects []*pb.Compare
 	for i, out := range r.outs {

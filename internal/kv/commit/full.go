@@ -9,7 +9,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// recordTimeout limits how long a refused write waits for the coordinator.
+// recordTimeout limits the request of recordAbandoned to the coordinator. The caller of a
+// write that a full member has refused waits for that request.
 const recordTimeout = 500 * time.Millisecond
 
 // checkSpace fails if the queue's member is still full. A writer that keeps trying
@@ -21,9 +22,10 @@ func (q *writeQueue) checkSpace(ctx context.Context) error {
 	return q.member.StillFull(ctx)
 }
 
-// failHeldBack passes a batch's refusal on to the exclusive operations that were already waiting
-// when it was sent. They wait for an idle queue, but the queue of a full member keeps
-// retrying its marks.
+// failHeldBack fails the exclusive operations that were already pending when the batch was
+// sent, after a full member has refused the batch. They would otherwise wait indefinitely: an
+// exclusive operation needs an idle queue, and the queue of a full member keeps retrying the
+// marks of its abandoned stamps.
 func (b *batch) failHeldBack(refusal error) {
 	q := b.q
 	q.mu.Lock()
@@ -37,17 +39,18 @@ func (b *batch) failHeldBack(refusal error) {
 	}
 }
 
-// canMark reports whether the queue's member can be expected to take a mark.
+// canMark reports whether the queue is healthy and its member has space, so that it can
+// probably write the mark of an abandoned stamp.
 func (q *writeQueue) canMark() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.healthyLocked() && !q.full
 }
 
-// recordAbandoned stores abandoned stamps on the coordinator after a member has
-// refused them, because the other members may be full too. The queues still try to
-// mark them, since earlier releases know only marks. While none can, the same stamps
-// come here again and again, which also retries a failure.
+// recordAbandoned stores abandoned stamps on the coordinator after a full member has refused
+// their marks, because the other members may be full too. The queues still try to mark the
+// stamps on a member, since earlier releases read only those marks. Each refused attempt calls
+// recordAbandoned again, so it needs no retry loop of its own.
 func (p *Pipeline) recordAbandoned(epoch int64, stamps []int64) {
 	if p.cfg.RecordAbandoned == nil || p.stopped() {
 		return

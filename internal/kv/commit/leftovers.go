@@ -7,9 +7,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// markLeftovers marks the abandoned stamps that no queue has accepted, once all
-// queues have ended. A full member gives its stamps back late, and refuses the fence
-// that other processes would need in place of their marks.
+// markLeftovers marks the abandoned stamps that no queue has accepted. Close calls it once all
+// queues have ended. Such stamps remain if the queue of a full member gives them up after the
+// other queues have ended. Without the marks, other processes would have to fence off the
+// stamps, and a full member refuses a fence.
 func (p *Pipeline) markLeftovers() {
 	byEpoch := map[int64][]int64{}
 	for _, s := range p.takeUnmarked() {

@@ -23,15 +23,18 @@ type lookup struct {
 // startLookups starts reading the states that ops are missing, in as few
 // requests as the member allows.
 func (q *writeQueue) startLookups(ops []*Op) {
-	k, keys := &lookup{q: q}, 0
+	k := &lookup{q: q}
+	keys := 0
 	for _, op := range ops {
 		if len(op.Missing) == 0 || op.lookupStarted {
 			continue
 		}
 		op.lookupStarted = true
-		if keys += len(op.Missing); keys > q.p.cfg.MaxTxnOps && len(k.ops) > 0 {
+		keys += len(op.Missing)
+		if keys > q.p.cfg.MaxTxnOps && len(k.ops) > 0 {
 			k.start()
-			k, keys = &lookup{q: q}, len(op.Missing)
+			k = &lookup{q: q}
+			keys = len(op.Missing)
 		}
 		k.ops = append(k.ops, op)
 	}

@@ -2,19 +2,24 @@ package commit
 
 import "time"
 
-// The mark of a write that a fence has rejected makes every process extend the
-// member's grace period to twice the write's lateness, so that the next attempt gets
-// through. Meanwhile, readers of that member wait as long for stamps that are bound
-// for other members. Only the writer can tell that a write was late just once, and
-// that its next attempt needs no such help. It then marks the stamp as abandoned.
+// Readers wait for the outcome of a stamp for a grace period, and then raise a fence that
+// rejects the write. The writer records the rejection in a mark. Every process that sees the
+// mark extends the member's grace period to twice the write's lateness, so that the next
+// attempt gets through. The cost is that the member's readers then also wait that long for
+// stamps that are bound for other members.
+//
+// The extension is needless if the write was an outlier: it was late just once, and its next
+// attempt will be on time. Only the writer can tell that. It then marks the stamp as abandoned
+// instead of fenced, which leaves the grace period unchanged.
 
 const (
 	// An outlier takes outlierFactor times as long as the batch before it, and at
 	// least minOutlier. A shorter one extends the grace period too little to matter.
 	outlierFactor = 4
 	minOutlier    = 20 * time.Millisecond
-	// outlierGap and outlierFactor times its own duration lie between an outlier
-	// and the last rejection. So the retry of a write is never an outlier.
+	// A batch is an outlier only if no fence has rejected another batch for outlierGap plus
+	// outlierFactor times the batch's own duration. So the retry of a write is never an
+	// outlier.
 	outlierGap = time.Second
 )
 
@@ -38,8 +43,8 @@ func (o *outliers) observe(took time.Duration, fenced bool) (outlier bool) {
 	return outlier
 }
 
-// noteLateness records a response to a batch with operations, and reports whether it
-// rejects an outlier.
+// noteLateness records how long a batch with operations took. It reports whether a fence has
+// rejected the batch, and the batch is an outlier.
 func (q *writeQueue) noteLateness(r reply) (outlier bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -19,8 +19,8 @@ func TestPacerWaitsForQueueingNotForDistance(t *testing.T) {
 			return time.Until(p.due)
 		}
 		require.Zero(t, waitAfter(10, time.Millisecond))
-		require.InEpsilon(t, patience*time.Millisecond, waitAfter(100, 2*time.Millisecond), 0.01)
-		require.Equal(t, maxPatience, waitAfter(100, 30*time.Millisecond))
+		require.InEpsilon(t, waveWaitFactor*time.Millisecond, waitAfter(100, 2*time.Millisecond), 0.01)
+		require.Equal(t, maxWaveWait, waitAfter(100, 30*time.Millisecond))
 		require.LessOrEqual(t, waitAfter(2*paceWindow, 30*time.Millisecond), time.Duration(0))
 	})
 }

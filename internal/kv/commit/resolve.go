@@ -3,8 +3,8 @@ package commit
 import (
 	"context"
 	"errors"
-	"slices"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -157,7 +157,8 @@ func (b *batch) deliver(ops []builtOp, result func(i int) Result) {
 	q.mu.Unlock()
 	for i, o := range ops {
 		r := result(i)
-		r.Stamp, r.Epoch = o.stamp, b.epoch
+		r.Stamp = o.stamp
+		r.Epoch = b.epoch
 		o.finish(r)
 	}
 }
@@ -195,8 +196,8 @@ func (b *batch) resolve(ops []builtOp, cause error) {
 	for i := range ops {
 		out, err := b.awaitOutcome(ops[i].stamp, high)
 		if err == nil && out.Kind == mergedlog.Dead {
-			// Without a mark, every other member would need a fence too, which a
-			// full one refuses.
+			// Mark the stamp as abandoned. Without a mark, readers would have to fence it off
+			// on every other member too, and a full member refuses a fence.
 			b.abandon(b.q.index+1, ops[i].stamp)
 		}
 		r := b.resolvedResult(out, err)

@@ -110,7 +110,8 @@ func (s *singleWriterState) link() {
 		if i < 0 {
 			return
 		}
-		s.run.Last, s.streak = s.unlinked[i].rev, s.streak+1
+		s.run.Last = s.unlinked[i].rev
+		s.streak++
 		s.unlinked = slices.Delete(s.unlinked, i, i+1)
 	}
 }
@@ -129,4 +130,8 @@ func (s *singleWriterState) suspend() {
 }
 
 // reset discards the run, for example when the member's state is unknown.
-func (s *singleWriterState) reset() { s.run, s.unlinked, s.streak = translate.SingleWriter{}, nil, 0 }
+func (s *singleWriterState) reset() {
+	s.run = translate.SingleWriter{}
+	s.unlinked = nil
+	s.streak = 0
+}

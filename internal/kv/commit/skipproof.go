@@ -20,7 +20,8 @@ import (
 // begins at 23, and needs no proof. If it begins at 26, it needs none once the log shows what the
 // stamps 23 to 25 have written. A wave never waits for the log, but sends the proof instead.
 //
-// A proof also raises a slot clock to stop delayed lower stamps. Step 1 leaves none to stop.
+// A proof also raises a slot clock, so that no delayed write with a lower stamp can change the key.
+// A skipped proof need not do that, because step 1 shows that no such write is outstanding.
 // L counts only in its own epoch, because the next epoch may allocate the same numbers again.
 //
 // A proof gets its stamp before the pipeline knows where the wave begins. If the proof is skipped,

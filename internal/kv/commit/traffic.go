@@ -8,8 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// traffic tracks this process's unfinished writes for the fast get; see
-// Pipeline.Quiet.
+// traffic tracks this process's unfinished writes, so that a get of a key without any need not
+// wait for them; see Pipeline.Quiet.
 type traffic struct {
 	// keys counts operations by key hash. A collision only makes a read wait.
 	keys [1 << 14]atomic.Int32
@@ -47,7 +47,7 @@ func (p *Pipeline) Quiet(key []byte) (maxUnknown int64, quiet bool) {
 	return p.traffic.maxUnknown.Load(), quiet
 }
 
-// MaxCrossStamp returns the highest stamp of this process whose parts may be
-// applied after its outcome is known. When called after Quiet, it covers every
-// such stamp that Quiet did not count.
+// MaxCrossStamp returns the highest stamp that Take has allocated. Such a stamp belongs to a
+// cross-member transaction, whose writes may reach some members after its outcome is known.
+// When called after Quiet, MaxCrossStamp covers every such stamp that Quiet did not count.
 func (p *Pipeline) MaxCrossStamp() int64 { return p.traffic.maxCross.Load() }
