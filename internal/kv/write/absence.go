@@ -2,8 +2,8 @@ package write
 
 import "github.com/metaetcd/metaetcd/internal/syncutil"
 
-// minNewKeys and maxNewKeys bound how many unknown keys must turn out to be new
-// before the next ones are assumed to be absent.
+// After a wrong guess, between minNewKeys and maxNewKeys uncached keys must turn out to be
+// absent before absencePredictor guesses again.
 const minNewKeys, maxNewKeys = 64, 4096
 
 // absencePredictor predicts whether a key that this process has not cached is

@@ -45,7 +45,8 @@ func (r *contentionBackoff) recordCommit(slots []int, took time.Duration) {
 	defer r.mu.Unlock()
 	r.meanLatency += (took - r.meanLatency) / 8
 	for _, s := range slots {
-		if r.slots[s] /= 2; r.slots[s] == 0 {
+		r.slots[s] /= 2
+		if r.slots[s] == 0 {
 			delete(r.slots, s)
 		}
 	}

@@ -16,13 +16,14 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A range delete does not know its keys, so it leaves their lease entries behind. Only
-// the deleted values name the leases, and values may be large. So the process sweeps
-// instead: it lists all entries of the member, and drops those in the deleted ranges.
+// A member stores a lease entry for each key that is attached to a lease. A range delete does
+// not know which keys it deletes, so it leaves their entries behind. Only the deleted values
+// name the leases, and values may be too large to fetch. So the process sweeps instead: it
+// lists all entries of the member, and drops those whose keys are in the deleted ranges.
 //
-// A sweep only frees space. An entry goes at the latest with its lease, and no release
-// trusts an entry without reading its key. Lessor.Drop compares that the key is absent,
-// so a key that any process has attached again keeps its entry.
+// A sweep only frees space. A stale entry is removed at the latest when its lease ends, and no
+// version of metaetcd trusts an entry without reading its key. Lessor.Drop compares that the
+// key is absent, so a key that any process has attached again keeps its entry.
 
 const (
 	// entriesPerKey is how many entries a sweep may list for each deleted key. With
@@ -59,10 +60,11 @@ func (d *rangeDeletes) collect(req *pb.TxnRequest, resp *pb.TxnResponse) {
 type unswept struct {
 	mu      sync.Mutex
 	deletes rangeDeletes
-	entries int64 // of the member, when they were last counted
+	entries int64 // the number of lease entries on the member, when they were last counted
 }
 
-// add adds deletes, and reports whether a sweep is due by the last count of entries.
+// add records range deletes, and reports whether a sweep is due according to the last count of
+// entries.
 func (u *unswept) add(d rangeDeletes) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -93,9 +95,9 @@ func (u *unswept) dropped(n int) {
 
 func (u *unswept) dueLocked() bool { return u.deletes.keys*entriesPerKey >= u.entries }
 
-// sweepAfter starts the sweeps that are due after a transaction. It waits only briefly
-// until all parts are applied, or every range delete would leave a goroutine behind
-// while a member is unavailable.
+// sweepAfter starts the sweeps that are due after a transaction. A sweep must wait until the
+// transaction has been applied on all members. That wait has a timeout, because every range
+// delete would otherwise leave a goroutine behind while a member is unavailable.
 func (w *Writer) sweepAfter(req *pb.TxnRequest, resp *pb.TxnResponse) {
 	var d rangeDeletes
 	d.collect(req, resp)

@@ -94,8 +94,9 @@ func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int
 			last = resp.Header.Revision
 		}
 	}
-	// The reap's next step would fail on a member that still has the keys' entries, and the
-	// whole reap would be repeated.
+	// Wait until all members have applied the deletes. The next step of reaping the lease
+	// would fail on a member that still has the keys' entries, and the caller would have to
+	// start over.
 	w.cfg.Cross.AwaitApplied(ctx, last)
 	return last, nil
 }

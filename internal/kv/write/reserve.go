@@ -33,14 +33,14 @@ type spaceNeed struct {
 	member *member.Member
 	puts   []*pb.PutRequest // none if the member only stores a proof or a lock
 
-	level member.SpaceLevel // at which it was last checked
+	level member.SpaceLevel // the member's level when the need was last checked
 	size  int64
 }
 
 // checkSpace fails with etcd's ErrNoSpace if a member's reserve has no room for the
-// transaction. As on a full etcd, puts count on every branch. A transaction that is
-// refused here takes no place and no credit, so a runaway writer does not delay those
-// that clean up.
+// transaction. As on a full etcd, the puts of every branch count. A transaction that is
+// refused here takes no place in the write queue and no credit, so a runaway writer does not
+// delay the clients that clean up.
 func (t *transaction) checkSpace(ctx context.Context) error {
 	w := t.writer
 	for _, i := range t.whole.Members {
@@ -60,9 +60,10 @@ func (t *transaction) checkSpace(ctx context.Context) error {
 	return nil
 }
 
-// spaceNeedOn returns false if a member's reserve does not apply to a transaction that
-// involves it. It applies to a put on another member too, because that leaves a proof or
-// a lock on this one, unless the transaction deletes here.
+// spaceNeedOn returns what a transaction needs of the reserve of m, which is one of its
+// members. needed is true if the transaction puts a key on m. It is also true if the
+// transaction puts a key on another member, because that leaves a proof or a lock on m, unless
+// the transaction also deletes keys on m.
 func (w *Writer) spaceNeedOn(m *member.Member, txn *pb.TxnRequest) (need spaceNeed, needed bool) {
 	need.member = m
 	var putsElsewhere, deletesHere bool
@@ -81,8 +82,8 @@ func (w *Writer) spaceNeedOn(m *member.Member, txn *pb.TxnRequest) (need spaceNe
 	return need, len(need.puts) > 0 || (putsElsewhere && !deletesHere)
 }
 
-// charges has a function for each member whose credit a transaction has taken. They
-// end those charges.
+// charges holds one function for each member whose credit a transaction has taken. Each
+// function ends the charge on its member; see holdCharge.
 type charges []func()
 
 func (cs charges) end() {
@@ -91,12 +92,12 @@ func (cs charges) end() {
 	}
 }
 
-// takeCredit waits for the credit that one attempt needs. It must follow the attempt's
-// other waits, or a backlog there would hold all credit. The caller must end the charges
-// with the attempt.
+// takeCredit waits for the credit that one attempt needs. It must be called after the
+// attempt's other waits. Otherwise the transactions that are stuck in those waits would hold
+// all the credit. The caller must end the charges when the attempt ends.
 func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	var taken charges
-	for i := range t.space { // They are sorted, so no two transactions wait for each other's credit.
+	for i := range t.space { // The members are sorted, so no two transactions wait for each other's credit.
 		need := &t.space[i]
 		if err := t.charge(ctx, need); err != nil {
 			taken.end()
@@ -107,7 +108,8 @@ func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	return taken, nil
 }
 
-// charge takes credit for a need, which it checks again whenever the level has risen.
+// charge takes credit for a need. Whenever the member's space level has risen since the need
+// was checked, charge first checks that the puts are still allowed.
 func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
 	flow := t.flow(ctx)
 	for {
@@ -121,9 +123,9 @@ func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
 	}
 }
 
-// holdCharge returns the function that ends a charge. If the transaction needs other
-// members too, the charge also ends after a timeout. One of those may be unavailable,
-// which must not stop all puts on this one.
+// holdCharge returns the function that ends a charge on m. If the transaction involves other
+// members too, the charge also ends after a timeout, so that an outage of another member does
+// not stop all puts on m.
 func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) (end func()) {
 	endOnce := sync.OnceFunc(func() { m.Reserve.End(size) })
 	isOther := func(i int) bool { return i != m.Index }
@@ -142,7 +144,8 @@ func precedesCompaction(put *pb.PutRequest) bool {
 	return hasName && len(put.Value) <= smallValue && !put.IgnoreValue
 }
 
-// checkNeed checks a need at its member's current level, and sets its size.
+// checkNeed fails with ErrNoSpace if the member's current space level forbids the need's puts.
+// It updates the need's level and size.
 func (w *Writer) checkNeed(ctx context.Context, need *spaceNeed) error {
 	need.level, _ = need.member.Reserve.Level()
 	size, err := w.checkPuts(ctx, need.member, need.puts, need.level)

@@ -6,10 +6,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// retain makes sure that no compaction can take the transaction's response away once it has
-// committed; see read.Retention. known is what the next attempt's commit will provide. retain
-// must be called before that attempt takes a stamp. It does nothing for a transaction whose
-// commit provides the whole response.
+// retain prevents a compaction from removing the revisions that the transaction must read to
+// build its response after it has committed; see read.Retention. known says which results the
+// next attempt's commit will provide without such reads. retain must be called before that
+// attempt takes a stamp. It does nothing if the commit provides the whole response.
 func (t *transaction) retain(ctx context.Context, known translate.Known) error {
 	if t.retained.Lapsed() {
 		t.retainedSteps = 0

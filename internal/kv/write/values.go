@@ -98,12 +98,14 @@ func (v *sharedValues) applyWrite(step translate.Step, pinned translate.State, a
 	e.rev = at.Rev
 }
 
-// swapHasLost reports whether another process has written a swapped key since it was read. The
-// feed shows no values, so that must do as evidence, as it does for crosstxn's predictor. The
-// member would reject the pin anyway. This saves up to a third if three processes swap by value.
+// swapHasLost reports whether another process has written a key of the transaction's
+// compare-and-swap since the key was read. The feed shows no values, so any write counts as
+// evidence that the swap has lost, as in crosstxn.Predictor. The member would reject the pin
+// anyway. This saves up to a third if three processes swap by value.
 //
-// This process's own puts do not count. They could overtake every further read, whereas
-// the rejection returns a value from behind them in the queue.
+// This process's own puts do not count, because they could make every new read stale in turn.
+// It is better to send the transaction, whose rejection returns the value after the puts that
+// were queued before it.
 func (t *transaction) swapHasLost() bool {
 	changed := func(key []byte) bool {
 		read, _, found := t.lastRead(key)
