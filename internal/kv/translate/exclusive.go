@@ -72,8 +72,8 @@ func (p *Plan) BuildExclusive(
 // maxSlotSpans limits the compares of guardSlots.
 const maxSlotSpans = 3
 
-// slotSpans returns spans that contain the slots of the plan's keys and ranges, or
-// nil if that takes all slots or more than maxSlotSpans.
+// slotSpans returns spans that contain the slots of the plan's keys and ranges. It returns nil
+// if a span would cover all slots, or if more than maxSlotSpans spans are needed.
 func (p *Plan) slotSpans(r *keyspace.Ring) (spans []keyspace.SlotSpan) {
 	all := slices.Concat(p.Compared, p.Deleted)
 	for _, key := range p.Keys {
@@ -100,12 +100,15 @@ func (p *Plan) slotSpans(r *keyspace.Ring) (spans []keyspace.SlotSpan) {
 // milliseconds for all slots. So the compares name as few records as they can:
 //
 //   - Every request that locks a slot or deletes a key puts the manifest. If no slot was
-//     locked at the member revision freeAt, it is enough that the manifest is no newer.
-//   - Otherwise they name the plan's own slots. The holder of another slot's lock shares no key with
-//     the plan. To that holder, the commit is like an ordinary write and a fence for a gap.
+//     locked at the member revision freeAt, it is enough to compare that the manifest has
+//     not been put since.
+//   - Otherwise the compares name only the plan's own slots. A transaction that has locked
+//     another slot shares no key with the plan. For that transaction, the commit has the same
+//     effect as an ordinary write, together with a fence that a reader raises for a gap.
 func (p *Plan) guardSlots(cs []*pb.Compare, freeAt, readRev int64) []*pb.Compare {
 	compares := len(p.Compared) > 0
-	if coversDeletes := !compares || freeAt <= readRev; freeAt > 0 && coversDeletes {
+	coversDeletes := !compares || freeAt <= readRev
+	if freeAt > 0 && coversDeletes {
 		return append(cs, request.ModBelow([]byte(format.KeyManifest), nil, freeAt+1))
 	}
 	guard := func(key, end []byte) {
@@ -131,7 +134,8 @@ func (x *Exclusive) Decode(resp *pb.TxnResponse) (Outcome, error) {
 	out := Outcome{MemberRev: resp.Header.GetRevision()}
 	if resp.Succeeded {
 		rs, err := results(resp.Responses, make([]Result, x.numWrites))
-		out.Committed, out.Results = true, rs
+		out.Committed = true
+		out.Results = rs
 		return out, err
 	}
 	if err := wrongEpoch(resp); err != nil {
@@ -141,7 +145,8 @@ func (x *Exclusive) Decode(resp *pb.TxnResponse) (Outcome, error) {
 	if len(rs) != 2+len(x.keys) {
 		return Outcome{}, errShape
 	}
-	out.Keys, out.States = x.keys, make([]State, len(x.keys))
+	out.Keys = x.keys
+	out.States = make([]State, len(x.keys))
 	for i := range x.keys {
 		s, err := StateOf(rs[i+2].GetResponseRange())
 		if err != nil {

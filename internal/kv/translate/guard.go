@@ -27,8 +27,8 @@ type State struct {
 	Own bool
 }
 
-// AfterPut returns the state that a put at a stamp and a member revision leaves. s must
-// be absent or have its value.
+// AfterPut returns the key's state after a put that commits with the given stamp at member
+// revision rev. If the key exists, s must include its value.
 func (s State) AfterPut(put *pb.PutRequest, stamp, rev int64) State {
 	h, value := headerAndValue(put, s, stamp)
 	after := State{MemberMod: rev, MemberCreate: s.MemberCreate, VersionBase: h.VersionBase, HasValue: true}
@@ -83,7 +83,8 @@ func (r *Run) touched(buf []touch) []touch {
 			found = i >= 0
 		}
 		if !found {
-			i, ts = len(ts), append(ts, touch{key: key})
+			i = len(ts)
+			ts = append(ts, touch{key: key})
 			if places != nil {
 				places[string(key)] = i
 			}
@@ -124,16 +125,21 @@ func (p *Plan) Guard(
 		slot, checked [1]int
 	}{}
 	g := &x.Guarded
-	g.Stamp, g.Txn, g.keys, g.index = stamp, &x.txn, x.key[:0], index
+	g.Stamp = stamp
+	g.Txn = &x.txn
+	g.keys = x.key[:0]
+	g.index = index
 	be := format.Number(stamp)
 	touched := run.touched(make([]touch, 2))
 	if run.SingleWriter == nil { // a single writer usually needs no guards
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
 	var set orderedSet[int]
-	below, checked := orderedSet[int]{names: x.slot[:0]}, orderedSet[int]{names: x.checked[:0]}
+	below := orderedSet[int]{names: x.slot[:0]}
+	checked := orderedSet[int]{names: x.checked[:0]}
 	for _, t := range touched {
-		s, known := slotOf(t.key), state(t.key)
+		s := slotOf(t.key)
+		known := state(t.key)
 		below.add(s)
 		if !t.put { // a put leaves the stamp in the key's header
 			set.add(s)
@@ -158,7 +164,10 @@ func (p *Plan) Guard(
 			g.redundant = append(g.redundant, g.Txn.Compare[from:]...)
 		}
 	}
-	g.Slots, g.Below, g.checked, g.Names = set.names, below.names, checked.names, names(touched, slotOf)
+	g.Slots = set.names
+	g.Below = below.names
+	g.checked = checked.names
+	g.Names = names(touched, slotOf)
 	g.guardSlots(run.SingleWriter, be)
 	g.Txn.Compare = run.pinLeases(g.Txn.Compare)
 	g.Txn.Success = run.effects(state, stamp, len(set.names)+len(touched))
@@ -173,7 +182,8 @@ func (p *Plan) Guard(
 // guardSlots adds guards that the slots are unlocked and their clocks are below
 // the stamp. be is the encoded stamp.
 func (g *Guarded) guardSlots(writer *SingleWriter, be []byte) {
-	slots, canary := g.checked, writer != nil && writer.Canary
+	slots := g.checked
+	canary := writer != nil && writer.Canary
 	if canary {
 		slots = g.Below
 	}
@@ -272,7 +282,8 @@ func headerAndValue(put *pb.PutRequest, s State, stamp int64) (format.Header, []
 	h := format.Header{Stamp: stamp, Create: stamp, Lease: put.Lease}
 	value := put.Value
 	if s.KV != nil {
-		h.Create, h.VersionBase = s.KV.CreateRevision, s.VersionBase
+		h.Create = s.KV.CreateRevision
+		h.VersionBase = s.VersionBase
 		if put.IgnoreLease {
 			h.Lease = s.KV.Lease
 		}

@@ -42,10 +42,10 @@ func (r *Run) keep(lease int64) {
 	}
 }
 
-// pinLeases appends compares that hold while the run's leases have the known,
-// live records. A key that was put after its lease had died would escape
-// deletion. The value would not do, because a late write can repeat it after
-// the lease was reaped.
+// pinLeases appends compares that hold while the run's leases have the known, live records. A
+// key that was put after its lease had ended would escape deletion. The compares use the
+// records' mod revisions and not their values, because a late write can store the same value
+// again after the lease was reaped.
 func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	for _, id := range r.Leases() {
 		cs = append(cs, request.ModIs(format.LeaseKey(id), r.Records[id]))

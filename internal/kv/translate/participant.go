@@ -67,7 +67,8 @@ func (p *Plan) Participants(r *keyspace.Ring, maxTxnOps int) []Participant {
 		slices.Sort(s.Slots)
 		s.Slots = slices.Compact(s.Slots)
 		if len(s.Compared)+len(s.Deleted) > 0 || len(s.Slots)+decisionGuards > MaxCompares(maxTxnOps) {
-			s.Whole, s.Slots = true, nil
+			s.Whole = true
+			s.Slots = nil
 		}
 	}
 	return participants
@@ -103,10 +104,10 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 // Lock builds the request that locks the participant for h, provided that none
 // of it is locked, and reads the state needed to evaluate the transaction.
 //
-// A whole member is locked even if some of its slots are. No further slots can be locked
-// then, so the transaction cannot starve. But the holders of those slots may still write,
-// so the state counts only if the caller knows that there were none; see Locked.PrevManifest.
-// Otherwise the caller sends Read once they are gone.
+// A whole member is locked even if some of its slots are. No further slots can be locked then,
+// so the transaction cannot starve. But the holders of those slots may still write, so the
+// state that Lock reads is valid only if the caller knows that no slot was locked; see
+// Locked.PrevManifest. Otherwise the caller sends Read once the slots are released.
 func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	cs := append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
@@ -306,8 +307,10 @@ func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, er
 	return s.decode(epoch, resp, 0, 0)
 }
 
-// decode parses a response that holds the results of puts lock puts, then the
-// reads, then rest results that end with the manifest's. It can fail with *WrongEpochError.
+// decode parses the response to Lock or Read. The response holds, in order, the results of the
+// lock's puts, of the reads, and of the remaining operations, which end with the put of the
+// manifest. puts and rest are the lengths of the first and last of those groups. decode can
+// fail with *WrongEpochError.
 func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
 	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]Attachment{}}
 	if l.Rejected {
@@ -346,17 +349,20 @@ func (s *Participant) fill(l *Locked, rs []*pb.ResponseOp) error {
 		if err != nil {
 			return err
 		}
-		l.states, rs = append(l.states, state), rs[1:]
+		l.states = append(l.states, state)
+		rs = rs[1:]
 	}
 	for _, r := range s.Compared {
 		kvs := rs[0].GetResponseRange().GetKvs()
 		if err := l.convertRange(kvs, s.values(r)); err != nil {
 			return err
 		}
-		l.ranges, rs = append(l.ranges, kvs), rs[1:]
+		l.ranges = append(l.ranges, kvs)
+		rs = rs[1:]
 	}
 	for range s.Deleted {
-		l.deleted, rs = append(l.deleted, rs[0].GetResponseRange()), rs[1:]
+		l.deleted = append(l.deleted, rs[0].GetResponseRange())
+		rs = rs[1:]
 	}
 	for i, id := range s.Leases {
 		for _, kv := range rs[i].GetResponseRange().GetKvs() {

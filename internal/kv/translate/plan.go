@@ -46,7 +46,8 @@ func NewPlan(req *pb.TxnRequest, r *keyspace.Ring) *Plan {
 		members [2]int
 	}{}
 	p := &x.Plan
-	p.Req, p.Keys = req, x.keys[:0]
+	p.Req = req
+	p.Keys = x.keys[:0]
 	p.walk(req)
 	slices.SortFunc(p.Keys, bytes.Compare)
 	p.Keys = slices.CompactFunc(p.Keys, bytes.Equal)
@@ -80,8 +81,8 @@ func (p *Plan) Blind() bool { return p.blind }
 
 func (p *Plan) walk(req *pb.TxnRequest) {
 	for _, c := range req.Compare {
-		p.NeedValue = p.NeedValue || c.Target == pb.Compare_VALUE ||
-			c.Target == pb.Compare_VERSION && c.GetVersion() > 0
+		needsExactVersion := c.Target == pb.Compare_VERSION && c.GetVersion() > 0
+		p.NeedValue = p.NeedValue || c.Target == pb.Compare_VALUE || needsExactVersion
 		if len(c.RangeEnd) > 0 {
 			if k, e, empty := ClipReserved(c.Key, c.RangeEnd); !empty {
 				p.Compared = append(p.Compared, keyspace.RangeOf(k, e))
@@ -149,7 +150,7 @@ func (p *Plan) AlwaysWrites() bool {
 // alwaysPuts reports whether every branch that can run contains a put.
 func alwaysPuts(req *pb.TxnRequest) bool {
 	puts := func(op *pb.RequestOp) bool {
-		return op.GetRequestPut() != nil || op.GetRequestTxn() != nil && alwaysPuts(op.GetRequestTxn())
+		return op.GetRequestPut() != nil || (op.GetRequestTxn() != nil && alwaysPuts(op.GetRequestTxn()))
 	}
 	return slices.ContainsFunc(req.Success, puts) && (len(req.Compare) == 0 || slices.ContainsFunc(req.Failure, puts))
 }
@@ -173,8 +174,8 @@ func cannotFail(req *pb.TxnRequest, deletes *rangeUnion) bool {
 // putsAny reports whether some branch puts one of the keys.
 func putsAny(req *pb.TxnRequest, keys *rangeUnion) bool {
 	return slices.ContainsFunc(slices.Concat(req.Success, req.Failure), func(op *pb.RequestOp) bool {
-		return op.GetRequestPut() != nil && keys.has(op.GetRequestPut().Key) ||
-			op.GetRequestTxn() != nil && putsAny(op.GetRequestTxn(), keys)
+		return (op.GetRequestPut() != nil && keys.has(op.GetRequestPut().Key)) ||
+			(op.GetRequestTxn() != nil && putsAny(op.GetRequestTxn(), keys))
 	})
 }
 

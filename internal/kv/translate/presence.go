@@ -44,7 +44,8 @@ func (x *Cross) presence() *presence {
 func (p *presence) set(key []byte, present bool) (was bool) {
 	ks := p.known[p.x.participantOf(key)]
 	i, _ := slices.BinarySearchFunc(ks, key, func(k keyPresence, key []byte) int { return bytes.Compare(k.key, key) })
-	was, ks[i].now = ks[i].now, present
+	was = ks[i].now
+	ks[i].now = present
 	return was
 }
 

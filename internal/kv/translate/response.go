@@ -66,8 +66,10 @@ func (a *responseBuilder) op(op *pb.RequestOp) *pb.ResponseOp {
 			put    pb.PutResponse
 			header pb.ResponseHeader
 		}{}
-		x.header.Revision, x.put.Header = a.revision(), &x.header
-		x.reply.ResponsePut, x.op.Response = &x.put, &x.reply
+		x.header.Revision = a.revision()
+		x.put.Header = &x.header
+		x.reply.ResponsePut = &x.put
+		x.op.Response = &x.reply
 		if o.RequestPut.PrevKv && len(r.Prev) > 0 {
 			x.put.PrevKv = r.Prev[0]
 		}

@@ -58,7 +58,8 @@ func (r *rounds) remove(x Range) int {
 
 func (r *rounds) grow(round int) {
 	for len(r.deletes) <= round {
-		r.puts, r.deletes = append(r.puts, adt.NewIntervalTree()), append(r.deletes, rangeUnion{})
+		r.puts = append(r.puts, adt.NewIntervalTree())
+		r.deletes = append(r.deletes, rangeUnion{})
 	}
 }
 

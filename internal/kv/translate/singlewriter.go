@@ -81,8 +81,8 @@ func (s *SingleWriter) guard(cs []*pb.Compare) []*pb.Compare {
 	return append(cs, request.ModIs([]byte(format.KeyManifest), s.Last))
 }
 
-// Suspects returns the redundant guards that may have rejected the operation
-// and that Probe can still test.
+// Suspects returns the guards that may have rejected the operation although SingleWriter deems
+// them redundant. It leaves out the guards that Probe can no longer test.
 func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
 	if out.Committed || out.Fenced {
 		return nil

@@ -33,7 +33,8 @@ func (p *Plan) NewCross(r *keyspace.Ring, participants []Participant, locked []*
 	if !p.Exclusive() {
 		return x
 	}
-	x.ranges, x.deleted = map[string][]*mvccpb.KeyValue{}, make([]map[string]int, len(participants))
+	x.ranges = map[string][]*mvccpb.KeyValue{}
+	x.deleted = make([]map[string]int, len(participants))
 	for i, s := range participants {
 		seen := make(map[string]bool, len(s.Compared)) // a range may be compared several times
 		for j, c := range s.Compared {
@@ -107,8 +108,8 @@ type Attachment struct {
 	Mod          int64 // the record's mod revision
 }
 
-// Attachments returns the records under which the run attaches keys or keeps
-// their leases. live is false if one is missing or dead.
+// Attachments returns the record of each lease that the run attaches a key to, or keeps with
+// IgnoreLease, on that key's member. live is false if any record is missing or dead.
 func (x *Cross) Attachments(run *Run) (all []Attachment, live bool) {
 	for _, s := range run.Steps {
 		if s.Put == nil {
@@ -265,7 +266,8 @@ func finishParts(works []memberWork) []part {
 			w.parts = []part{{participant: w.participant}}
 		}
 		last := &w.parts[len(w.parts)-1]
-		last.last, last.ops = true, append(last.ops, w.entries...)
+		last.last = true
+		last.ops = append(last.ops, w.entries...)
 		parts = append(parts, w.parts...)
 	}
 	return parts
@@ -278,7 +280,8 @@ func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	works := make([]memberWork, len(x.participants))
 	one := !slices.ContainsFunc(runs, (*Run).NeedsRounds)
 	for i := range x.participants {
-		works[i].participant, works[i].rounds.one = &x.participants[i], one
+		works[i].participant = &x.participants[i]
+		works[i].rounds.one = one
 	}
 	var present *presence // nil if nothing is deleted
 	if slices.ContainsFunc(runs, (*Run).hasDelete) {
@@ -291,7 +294,8 @@ func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	return finishParts(works), results
 }
 
-// assign does the work of parts for one run.
+// assign adds the operations of one run to the work of their members, and returns the result
+// of each step. index is the run's position in the decision.
 func (x *Cross) assign(works []memberWork, present *presence, index int, run *Run, stamp int64) []Result {
 	of := func(key []byte) *memberWork { return &works[x.participantOf(key)] }
 	results := make([]Result, len(run.Steps))
@@ -390,7 +394,8 @@ func (p *part) apply(h format.Holder, at commitInfo, index int) *pb.TxnRequest {
 // decide builds the request for the first part, which also writes the decision
 // and so commits the others. It is rejected if the transaction was aborted.
 func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
-	fence, key := []byte(format.KeyFence), format.TxnKey(h.ID)
+	fence := []byte(format.KeyFence)
+	key := format.TxnKey(h.ID)
 	below := request.ValueBelow(fence, format.Pair(at.epoch, at.first))
 	held := p.participant.held(h)
 	if p.participant.Pinned {
@@ -402,7 +407,8 @@ func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format
 		d := format.Decision{Stamp: at.first, Parts: others}
 		ops = append(ops, request.Put(&pb.PutRequest{Key: key, Value: d.Value()}))
 	}
-	lost, fenced := format.MarksOf(format.MarkPinned, at.stamps()...), format.MarksOf(format.MarkFenced, at.stamps()...)
+	lost := format.MarksOf(format.MarkPinned, at.stamps()...)
+	fenced := format.MarksOf(format.MarkFenced, at.stamps()...)
 	return &pb.TxnRequest{
 		Compare: cs, Success: grouped(ops, p.participant.maxOps),
 		Failure: []*pb.RequestOp{ifEpoch(at.epoch, []*pb.RequestOp{

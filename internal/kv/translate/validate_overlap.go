@@ -39,7 +39,11 @@ func triviallyDisjoint(ops []*pb.RequestOp) bool {
 	}
 	for i, op := range ops {
 		put := op.GetRequestPut()
-		if i == few || put == nil || slices.ContainsFunc(ops[:i], func(o *pb.RequestOp) bool { return bytes.Equal(o.GetRequestPut().Key, put.Key) }) {
+		if i == few || put == nil {
+			return false
+		}
+		putsSameKey := func(o *pb.RequestOp) bool { return bytes.Equal(o.GetRequestPut().Key, put.Key) }
+		if slices.ContainsFunc(ops[:i], putsSameKey) {
 			return false
 		}
 	}
