@@ -28,7 +28,7 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	ctx, done := b.r.UntilFull(b.r.cfg.Stopper.Context(), x.plan)
 	b.awaitCommonLatch(ctx, x, txns)
 	err := x.commitBatch(ctx, txns, b.serial)
-	_ = done(nil) // Each transaction finds out alone whether it needs the full member.
+	_ = done(nil) // Each transaction checks for itself whether it needs the full member.
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()
@@ -44,15 +44,18 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 			t.runAlone <- func() {}
 		}
 	}
-	if b.serial { // The next batch could not start earlier, and so takes all who arrive meanwhile.
+	// A serial batcher cannot lock again before the gap has passed (turns.go). Waiting here lets
+	// the next batch include all transactions that arrive meanwhile.
+	if b.serial {
 		x.standingBack.Wait()
 	}
 }
 
-// awaitCommonLatch waits, without a limit, until a latch that each of the batch's transactions
-// needs has been free. Breaking the batch up would not shorten that wait. Each transaction would
-// then have to win the lock from other processes by itself, and later batches would time out
-// behind them; see TestWritersOfTwoZonesDoNotStarve.
+// awaitCommonLatch looks for a latch that every transaction of the batch needs. It waits,
+// without a time limit, until that latch is free, but does not keep it. Breaking the batch up
+// would not shorten that wait. Each transaction would then have to win the lock from other
+// processes by itself, and later batches would time out behind them; see
+// TestWritersOfTwoZonesDoNotStarve.
 func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns []*queuedTxn) {
 	for _, claim := range x.claims() {
 		lacksRange := func(t *queuedTxn) bool { return !t.plan.HasRangeOn(b.r.cfg.Ring, claim.Member) }
@@ -159,7 +162,7 @@ func (x *twoPhaseTxn) evaluateBatch(
 			t.run = run
 		default:
 			confirming.Go(func() {
-				live, _ := x.leasesLive(ctx, locked, run) // Its snapshot will find the error.
+				live, _ := x.leasesLive(ctx, locked, run) // After an error, the transaction runs alone and checks again.
 				t.wroteNothing = !live
 				if live {
 					t.run = run

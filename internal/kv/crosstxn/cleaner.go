@@ -76,7 +76,8 @@ func (s *decisionCleaner) take(primary int) []format.TxnID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ids := s.done[primary]
-	s.done[primary], s.running[primary] = nil, len(ids) > 0
+	s.done[primary] = nil
+	s.running[primary] = len(ids) > 0
 	return ids
 }
 
@@ -92,7 +93,8 @@ func (s *decisionCleaner) clean(primary int) {
 			return
 		}
 		for chunk := range slices.Chunk(ids, translate.MaxCompares(cfg.MaxTxnOps)) {
-			req, timeout := removeDecisions(chunk), s.runner.newTimeout(primary)
+			req := removeDecisions(chunk)
+			timeout := s.runner.newTimeout(primary)
 			for retry := (syncutil.Backoff{}); ; {
 				sendCtx, cancel := s.runner.sendContext(timeout)
 				_, err := cfg.Members[primary].Send(sendCtx, req)
@@ -108,9 +110,9 @@ func (s *decisionCleaner) clean(primary int) {
 // orphanAfter is how long a writer has to remove its own finished decisions.
 const orphanAfter = 5 * time.Second
 
-// sweepDecisions removes the finished decisions of dead writers, until ctx
-// ends. No lock points to those, so it reads the members: after the streams
-// have shown locks, and again until no decision is left.
+// sweepDecisions removes the finished decisions of dead writers, until ctx ends. No lock
+// points to a finished decision, so sweepDecisions must read the members to find it. It starts
+// a sweep after the streams have shown locks, and repeats the sweep until no decision is left.
 func (rs *resolver) sweepDecisions(ctx context.Context) {
 	for {
 		select {

@@ -28,9 +28,11 @@ import (
 // A resolver unlocks in the same way, after it has put an abort record on birch. If the decision
 // has committed by then, the resolver's stamp is above 7. Otherwise the decision never commits.
 //
-// A member that is locked as a whole has no clock for a resolver to set, and so keeps its part.
+// The exception is a member that is locked as a whole. It has no slot clock that a resolver
+// could set, so it gets a part even if the transaction only compares keys there.
 
-// severalMembers is the result of soleWritten for a plan that may write on more than one.
+// severalMembers is the result of soleWritten for a plan that may write on more than one
+// member.
 const severalMembers = -1
 
 // soleWritten returns the only member on which a plan may write.
@@ -41,7 +43,8 @@ func (r *Runner) soleWritten(plan *translate.Plan) int {
 	return severalMembers
 }
 
-// writeOnly arranges the participants for a result of soleWritten.
+// writeOnly makes the only written member the primary, and sets NoPart on the other
+// participants unless they are locked as a whole. member is a result of soleWritten.
 func (x *twoPhaseTxn) writeOnly(member int) {
 	if member == severalMembers {
 		return
@@ -59,10 +62,13 @@ type earlyRelease struct {
 }
 
 // releaseCompared starts to unlock the participants that have no part, and sets x.release if
-// there are any. The attempt must have its stamps, and may take no others. Locks that are not
-// released are left to the resolvers.
+// there are any. The attempt must already have its stamps, and must not take new ones
+// afterwards, because the compared keys may then change. Locks that are not released are left
+// to the resolvers.
 func (x *twoPhaseTxn) releaseCompared() {
-	r, latches, release := x.runner, x.latches, &earlyRelease{}
+	r := x.runner
+	latches := x.latches
+	release := &earlyRelease{}
 	x.release = nil
 	for i, s := range x.participants {
 		if !s.NoPart {
@@ -72,7 +78,8 @@ func (x *twoPhaseTxn) releaseCompared() {
 		x.release = release
 		release.requests.Go(func() {
 			defer x.releaseLatches(latches, s.Member)
-			m, held := r.cfg.Members[s.Member], heldState{slots: s.Slots, leases: s.Leases}
+			m := r.cfg.Members[s.Member]
+			held := heldState{slots: s.Slots, leases: s.Leases}
 			if !x.releaseOn(m, held) || time.Since(x.began) >= x.holder.TTL {
 				release.maybeAborted.Store(true)
 			}
@@ -80,10 +87,12 @@ func (x *twoPhaseTxn) releaseCompared() {
 	}
 }
 
-// releaseOn reports whether its first request has unlocked a member. It repeats a lost request
-// in the background, because the resolvers would need the primary; see TestALostReleaseIsRepeated.
+// releaseOn unlocks a member, and reports whether the first request succeeded. If that request
+// is lost, releaseOn repeats it in the background. It does not leave that to the resolvers,
+// which can do nothing while the primary is down; see TestALostReleaseIsRepeated.
 func (x *twoPhaseTxn) releaseOn(m *member.Member, held heldState) bool {
-	r, holder := x.runner, x.holder
+	r := x.runner
+	holder := x.holder
 	try := func() (unlocked, lost bool) {
 		ctx, cancel := r.sendContext(x.timeout)
 		defer cancel()

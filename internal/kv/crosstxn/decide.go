@@ -62,9 +62,10 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 	}
 }
 
-// cacheWrites tells the state cache of a decided run before anyone gets a response or a latch.
-// The feed shows a write only once its part is applied. Until then, the predictor would miss
-// that the waiting swaps have lost, and would then think that the caller's next swap has.
+// cacheWrites records the writes of a decided run in the state cache, before any caller gets a
+// response or a latch. The feed shows a write only once its part is applied, which is too late
+// for the Predictor. It would not notice that the waiting compare-and-swaps have lost, and
+// would later take the write as evidence that the caller's next compare-and-swap has lost.
 func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
 	cfg := &x.runner.cfg
 	for _, step := range run.Steps {
@@ -86,7 +87,8 @@ func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
 // send sends the decision and determines its outcome. Its stamps commit
 // together or not at all, so tracking the lowest is enough.
 func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
-	primary, s := x.primary(), stamps[0]
+	primary := x.primary()
+	s := stamps[0]
 	x.runner.cfg.InDoubt.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
 	defer x.runner.cfg.InDoubt.Untrack(primary, s.Epoch, s.Rev)
 	ctx, cancel := x.runner.sendContext(x.runner.newTimeout(primary)) // After that, the log has the outcome.
@@ -99,8 +101,9 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	if !commit.Definite(err) {
 		// Later transactions check the member before they lock.
 		x.runner.cfg.Members[primary].MarkSuspect()
-		// The outcome may take as long as an outage, which other transactions need not
-		// share; see TestADecisionInDoubtBlocksNoLatchOfAnotherMember.
+		// Learning the outcome may take as long as the outage. Release the latches, so that
+		// other transactions need not wait for it; see
+		// TestADecisionInDoubtBlocksNoLatchOfAnotherMember.
 		x.unlatch()
 	}
 	out, err := x.runner.cfg.Commit.Resolve(primary, s, err)
@@ -137,7 +140,8 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 		x.runner.cfg.OnDecided()
 	}
 	x.standBack()
-	holder, held := x.holder, x.latches
+	holder := x.holder
+	held := x.latches
 	x.latches = nil
 	release := func(member int) { x.releaseLatches(held, member) }
 	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {

@@ -15,19 +15,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Fate is what has become of a member's data in a freeze that gives up members.
+// Fate says what has become of a member's data, when a freeze proceeds without some lost
+// members.
 type Fate int
 
-// The fates.
+// These are the values of Fate.
 const (
 	Gone      Fate = iota // an empty or loaded etcd takes its place
 	TakenAsIs             // it has its data, but may have lost some
 	Survived
 )
 
-// Loss is what Drain has given up.
+// Loss counts what Drain has discarded because members were lost.
 type Loss struct {
-	Parts int // of decided transactions, for members whose data is gone
+	Parts int // parts of decided transactions that were bound for Gone members
 	Locks int // transactions that held locks, and whose decision may be lost
 }
 
@@ -37,8 +38,9 @@ type Loss struct {
 // stamp: an unlocked slot gets the result of start, the highest stamp on any
 // member. Without such transactions, it takes one round trip.
 //
-// If the freeze gives up members, fates is not nil, and has the members by number.
-// Drain then drops the parts for those that are Gone, which takes another round trip.
+// If the freeze proceeds without some lost members, fates holds the Fate of each member, by
+// member number. Otherwise it is nil. Drain drops the parts for the members that are Gone,
+// which takes another round trip.
 //
 // After Drain, no user key changes in this epoch. drained is false if a member has left
 // the epoch. Only the Stopper, Members, Ring, MaxTxnOps, Timeout and Logger of cfg are used.
@@ -57,7 +59,9 @@ func Drain(
 			decided[m.Index], err = m.ReadDecided(ctx)
 			return err
 		})
-		reading.Go(func() (err error) { // No lock is taken any more, so these include all that outlast the decisions.
+		// No lock can be taken in this epoch, so this read finds every lock that remains after
+		// the decisions are applied.
+		reading.Go(func() (err error) {
 			records[m.Index], err = m.ReadRecordsAndLocks(ctx)
 			return err
 		})

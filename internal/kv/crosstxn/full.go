@@ -13,17 +13,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A full member refuses every request with a put. So it cannot release a lock, apply a part, or
-// store an abort record, and whatever waits for one of those would wait until the member has
-// space. A full etcd answers a write at once, so such a write must fail with ErrNoSpace too.
+// A full member refuses every request with a put. So it cannot release a lock, apply a part,
+// or store an abort record. A write that waits for any of those steps would block until the
+// member has space. A full etcd rejects a write at once, so this file makes the waiting write
+// fail with ErrNoSpace too.
 
 // UntilFull returns the context for a transaction's wait for a lock, a latch, a turn or a
-// snapshot. The context ends if one of the transaction's members is full, or if a full member
-// strands a lock that the transaction needs. done then replaces the wait's error with that
-// member's. The caller must call done, and must pass it nil if the transaction may have committed.
+// snapshot. The context ends if one of the transaction's members is full, or if a lock that
+// the transaction needs cannot be released because its primary is full. done then replaces the
+// wait's error with the full member's error. The caller must call done, and must pass it nil
+// if the transaction may have committed.
 //
-// Healthy members get no request. A process learns that a member is full from its own
-// refused writes, and its resolver soon tries to release every lock that stays.
+// UntilFull sends no request to healthy members. A process learns that a member is full when
+// the member refuses one of its writes. That happens soon, because its resolver tries to
+// release every overdue lock.
 func (r *Runner) UntilFull(ctx context.Context, plan *translate.Plan) (_ context.Context, done func(error) error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	watch := func() {
@@ -79,9 +82,10 @@ func (r *Runner) fullPrimaries(plan *translate.Plan) (primaries []int) {
 	return primaries
 }
 
-// noteRefusedAbort records that a full member has kept the resolver from aborting a transaction
-// since began. A writer that is only slow still releases its locks on the healthy members, so
-// the writes there first wait for feed.MaxLockTTL.
+// noteRefusedAbort records that a full member has kept the resolver from aborting a
+// transaction since began. The writes that wait for the transaction's locks then fail. It
+// records nothing until feed.MaxLockTTL has passed, because a writer that is only slow still
+// releases its locks on the healthy members.
 func (r *Runner) noteRefusedAbort(h format.Holder, began time.Time) {
 	if primary, err := r.cfg.Ring.Member(h.Primary); err == nil && time.Since(began) > feed.MaxLockTTL {
 		r.unabortable.Store(h.ID, primary)

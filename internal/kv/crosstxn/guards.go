@@ -11,8 +11,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// All workers of a leader compare the leader's key. This file keeps them from taking
-// its lock one by one. It affects speed, never results.
+// Workers that act under a leader election compare the leader's key in every transaction. This
+// file keeps them from locking that key's slot one after another. It affects speed, never
+// results.
 
 // contendedGuard returns the batcher's key for a slot in which the plan only compares
 // a key, if other transactions of this process are using that slot. The shared batcher
@@ -27,14 +28,15 @@ func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey
 	return batchKey{}, false
 }
 
-// TakeTurn waits for this process's earlier transactions that lock the slots of
-// keys, and keeps later ones waiting until done is called. A write that compares the
-// keys without locks would otherwise lose to them until it takes locks too, and so
-// would the writes after it. Both waits are limited, because either side may need a
-// member that hangs.
+// TakeTurn is for a write that compares keys without locking them. It waits for this process's
+// earlier transactions that lock the slots of those keys, and keeps later transactions waiting
+// until done is called. The write would otherwise keep losing to them until it fell back to
+// locks, and so would the writes after it. Both waits have a time limit, because either side
+// may need a member that hangs.
 //
-// If eight workers lock a key and eight compare it without a lock, the latter commit 70%
-// more, and each write costs 0.4 Raft entries instead of 1.1. The former commit 40% less.
+// With eight workers that lock a key and eight that compare it without a lock, TakeTurn lets
+// the comparing workers commit 70% more and the locking workers 40% less. Each write then
+// costs 0.4 Raft entries instead of 1.1.
 func (r *Runner) TakeTurn(ctx context.Context, keys [][]byte) (done func()) {
 	slots := map[int][]int{}
 	for _, k := range keys {

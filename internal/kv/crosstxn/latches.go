@@ -13,8 +13,9 @@ import (
 // do not meet each other's locks on the members. It affects speed, never results.
 
 // claims returns the latches that the transaction needs. If it has a slow participant, it
-// claims nothing on the quick ones, because it may wait long for the slow one's latch.
-// Other transactions would starve; see TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne.
+// claims no slots on the quick participants. It may wait a long time for the slow
+// participant's latch, and holding the other latches meanwhile would starve other
+// transactions; see TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne.
 //
 // With latches, 16 writers of the same two keys cost 3 Raft entries a transaction instead
 // of 22, and the slowest takes 0.14 s instead of 0.35 s.
@@ -38,7 +39,8 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	if x.latches != nil {
 		return ctx.Err()
 	}
-	// Both waits may last for an outage, which the queued transactions need not share.
+	// Both waits may last as long as an outage. After a while, let the transactions that are
+	// queued in the batcher proceed without this one.
 	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
 	for {
 		for _, s := range x.participants {
@@ -51,8 +53,9 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
 			return err
 		}
-		// A participant has failed the previous holder. With eight queued transactions,
-		// others now wait 2.4 s instead of 10 s.
+		// A participant became unavailable while this transaction waited for the latches, so
+		// release them and wait for the participant instead. With eight queued transactions,
+		// this shortens the wait of other transactions from 10 s to 2.4 s.
 		x.unlatch()
 	}
 }

@@ -31,7 +31,8 @@ func (rs *resolver) awaitWriter(ctx context.Context, h format.Holder) {
 			r.emptyWrites[primary].await(ctx)
 		}
 	}
-	// Nothing can be resolved without the primary, but another member may hang.
+	// The wait for the primary has no limit, because nothing can be resolved without it. The
+	// wait for the other members has a limit, because one of them may hang.
 	ctx, cancel := context.WithTimeout(ctx, feed.MaxLockTTL)
 	defer cancel()
 	var parts sync.WaitGroup

@@ -2,13 +2,14 @@ package crosstxn
 
 import "slices"
 
-// This file chooses a transaction's primary, which is the first member by name unless one of these
-// applies. Locks stay for as long as their primary is unavailable, so the primary should be:
+// This file chooses a transaction's primary. By default that is the first member by name. But
+// a transaction's locks stay for as long as its primary is unavailable, so these choices take
+// precedence:
 //
 //   - The only member that the transaction writes; see compared.go.
 //   - For a batch with a common guard, the guard's member, which all its transactions need anyway.
 //     An outage of one written member would otherwise block the guard's key.
-//   - Not slow.
+//   - A quick member, if the default is slow.
 
 // decideOn makes a participant the primary.
 func (x *twoPhaseTxn) decideOn(member int) {

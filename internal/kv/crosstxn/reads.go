@@ -70,8 +70,8 @@ func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *transla
 		x.unlatch()
 		err = x.runner.cfg.Reads.CheckReads(ctx, f, run)
 		if err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			// Without locks, the transaction might no longer perform these
-			// reads.
+			// Start over, and do not report a compaction. The locks were released, so the next
+			// attempt may take a branch without these reads.
 			return errRetry
 		}
 	}

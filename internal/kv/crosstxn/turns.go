@@ -16,14 +16,16 @@ import (
 // leaves no trace. Instead, a process that has won a contended lock keeps its latches until the lock
 // has been free for a gap, which is long enough for a distant process to take it.
 //
-// For example, A and B are near, and C and D are distant. A wins, and stands back. So does B. C and D
-// then have only each other to race. After their turns, the gap passes, and the next round begins.
-// A round thus costs one gap. See TestConflictingWritersOfTwoZonesTakeTurns.
+// For example, A and B are near, and C and D are distant. A wins the lock, and then waits for
+// a gap before it competes again. So does B. C and D then have only each other to race. After
+// their turns, the gap passes, and the next round begins. A round thus costs one gap. See
+// TestConflictingWritersOfTwoZonesTakeTurns.
 
 const (
 	// minZoneDistance is the least difference between the times of two members that is not noise.
 	minZoneDistance = 20 * time.Millisecond
-	// maxStandBack ends a round for a process, because some process may never leave a gap.
+	// maxStandBack limits the wait for a gap, because another process may never leave the lock
+	// free for that long.
 	maxStandBack = time.Second
 	// contestLife is how long a lock counts as contended after another process was seen to hold it.
 	contestLife = 2 * maxStandBack
@@ -39,9 +41,10 @@ func (r *Runner) noteContest(member int, slots []int) {
 	r.contests[member].Store(&contest{slots: slots, seen: time.Now()})
 }
 
-// turnGap returns the gap that the transaction leaves, or 0 if its locks are not contended or its
-// members are equally near. The difference between the members' times estimates how much longer a
-// process in another zone needs to learn of a release and to lock. The gap is twice that difference.
+// turnGap returns how long the transaction's locks must stay free before this process takes
+// them again. It returns 0 if the locks are not contended, or the members are equally near.
+// The difference between the members' response times estimates how much longer a process in
+// another zone needs to learn of a release and to lock. The gap is twice that difference.
 // Transactions with a slow member take turns through waitdie.go instead.
 func (x *twoPhaseTxn) turnGap() time.Duration {
 	if !x.contended() {
@@ -70,7 +73,9 @@ func (x *twoPhaseTxn) contended() bool {
 	return false
 }
 
-// standBack takes over the latches of a decided transaction if it must leave a gap.
+// standBack gives other processes a turn at the locks of a decided transaction, if turnGap
+// calls for that. It keeps the transaction's latches in the background until awaitGap returns,
+// so that no transaction of this process takes the locks meanwhile.
 func (x *twoPhaseTxn) standBack() {
 	gap := x.turnGap()
 	if gap == 0 {
@@ -89,7 +94,8 @@ func (x *twoPhaseTxn) standBack() {
 	}
 }
 
-// awaitGap waits until no other process has taken the transaction's locks within a gap of their release.
+// awaitGap waits until the transaction's locks are released, and no other process holds them
+// one gap later. It gives up after maxStandBack.
 func (x *twoPhaseTxn) awaitGap(gap time.Duration) {
 	f := x.runner.cfg.Feeds.Now()
 	if f == nil {

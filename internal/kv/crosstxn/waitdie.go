@@ -15,10 +15,11 @@ import (
 // process finds the other zone's member slow, and locks it first. If both waited, they would give
 // up together, and collide again; see TestTransactionsOfDistantZonesTakeTurns.
 //
-// Wait-die decides between them: the younger releases its locks before it waits, and keeps its age
-// for the next attempt. The age is the time of the first attempt, with which a transaction's ID
-// begins, so skewed clocks only change who yields. If an older holder appears only during a
-// wait, the wait's time limit ends the deadlock.
+// The wait-die rule decides between them: the younger transaction releases its locks before it
+// waits, and keeps its age for the next attempt. The age comes from the time of the first
+// attempt, which is stored at the start of the transaction's ID. Skewed clocks only change
+// which transaction yields. If an older holder appears only during a wait, the wait's time
+// limit ends the deadlock.
 //
 // Without a slow member, a transaction holds nothing while it waits for a lock. Wait-die would not
 // help it to win that lock: it gives the older transaction no precedence when the lock is released.
