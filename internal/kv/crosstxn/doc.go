@@ -10,7 +10,7 @@
 // the transaction has committed, and lets any process apply the remaining parts. The
 // participant that stores the decision is the primary.
 //
-// docs/architecture/transactions.md has the protocol, with an example.
+// docs/architecture/protocol.md has the protocol, with a diagram.
 //
 // # Files
 //
