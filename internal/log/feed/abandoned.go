@@ -7,21 +7,22 @@ import (
 	"go.uber.org/zap"
 )
 
-// abandonedTimeout limits a read of the coordinator's abandoned stamps at first,
-// because the next attempt to raise the fence waits for it.
+// abandonedTimeout is the initial timeout for reading the abandoned stamps from the
+// coordinator. It is short because the next attempt to raise the fence waits for the read.
 const abandonedTimeout = time.Second
 
-// fenceElsewhere makes the fencer close rev on all members, after one has refused the
-// fence. Either another member records rev, which learnAbandoned needs, or the process
-// finds that all are full, and reads the clock from them.
+// fenceElsewhere makes the fencer close rev on all members, after a full member has refused
+// the fence. If another member has space, it stores rev as its fence, which learnAbandoned
+// requires. Otherwise the process finds that all members are full, and reads the clock from
+// the members instead of the coordinator.
 func (f *Feed) fenceElsewhere(epoch, rev int64) { f.Fencer.Await(epoch, rev, nil) }
 
-// learnAbandoned closes the stamps, from the given one on, that their writers have
-// recorded on the coordinator as abandoned. It returns them.
+// learnAbandoned reads from the coordinator which stamps >= from their writers have
+// abandoned. It closes those stamps in the log, and returns them.
 //
-// The coordinator may lose its data, and the next clock then begins at the members'
-// highest stamp or fence. So a stamp counts only if a member has recorded one at
-// least as high while it was in the stamp's epoch.
+// If the coordinator loses its data, the next clock begins at the members' highest stamp or
+// fence, and may allocate a higher stamp again. So an abandoned stamp counts only if a
+// member has stored a stamp or fence at least as high, during the stamp's epoch.
 func (f *Feed) learnAbandoned(ctx context.Context, from int64) []int64 {
 	ctx, cancel := f.abandonedReads.Limit(ctx)
 	defer cancel()

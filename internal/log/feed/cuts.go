@@ -9,13 +9,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Cuts lists the past periods in which some member cannot be read, because it has
-// been cut since. The zero value has none. It is safe for concurrent use.
+// Cuts lists the past periods in which some member cannot be read, because the member's
+// history has been cut since: the topology allows reads of that member only from a later
+// revision on. The zero value has no periods. It is safe for concurrent use.
 type Cuts []cutPeriod
 
+// cutPeriod is a past period, with the revisions [first, last], in which at least one member
+// cannot be read.
 type cutPeriod struct {
 	first, last int64
-	since       []int64                        // by member index; 0 for a member that can be read
+	since       []int64                        // revision of the cut, by member index; 0 for a member that can be read
 	ring        func() (*keyspace.Ring, error) // built on demand, since requests wait for a new engine
 }
 
@@ -37,8 +40,8 @@ func CutsOf(t format.TopologyRecord, ringOf func(format.Layout) (*keyspace.Ring,
 	return cuts
 }
 
-// latest returns the latest cut of any member that may have held some of the keys
-// at a revision in [from, to] and cannot be read there, or 0.
+// latest returns the revision of the latest cut that hides some of the keys at a revision in
+// [from, to], or 0 if there is none. A cut hides the keys that its member may have held.
 func (c Cuts) latest(keys keyspace.Range, from, to int64) (since int64) {
 	for _, p := range c {
 		if p.last < from || p.first > to {
@@ -61,8 +64,8 @@ func (f *Feed) IsCut(keys keyspace.Range, rev int64) bool {
 	return f.cfg.Cuts.latest(keys, rev, rev) > 0
 }
 
-// CutAbove returns the first revision above from at which a watch of a range can
-// begin if a cut keeps it from beginning at from, and otherwise 0.
+// CutAbove returns 0 if no cut prevents a watch of the range from starting at revision from.
+// Otherwise it returns the first later revision at which the watch can start.
 func (f *Feed) CutAbove(keys keyspace.Range, from int64) int64 {
 	return f.cfg.Cuts.latest(keys, from, math.MaxInt64)
 }

@@ -5,12 +5,15 @@
 // that fill it. If a feed cannot continue, package engine opens a new feed. [Current]
 // holds the feed in use, and the state that is kept from one feed to the next.
 //
-// A write reserves its revision, called a stamp, before it commits. A revision is
-// closed, and can be read, once the outcome of every stamp up to it is known. Suppose
-// the streams have delivered stamps 8 and 10, and the writer of 9 has crashed. Stamp
-// 9 is then a gap. After a grace period, the feed's fencer raises each member's fence
-// to 10, which makes the member reject every stamp up to 10. When the streams have
-// delivered those fences, 9 can no longer commit, and revision 10 is closed.
+// A write reserves its revision, called a stamp, before it commits. The member stores the
+// stamp's outcome, called its mark, in a record called the manifest. A revision is closed,
+// and can be read, once the outcome of every stamp up to it is known. W is the highest
+// revision that is closed on all members.
+//
+// Suppose the streams have delivered stamps 8 and 10, and the writer of 9 has crashed. Stamp
+// 9 is then a gap. After a grace period, the feed's fencer raises each member's fence to 10,
+// which makes the member reject every stamp up to 10. When the streams have delivered those
+// fences, 9 can no longer commit, and revision 10 is closed.
 //
 // The files divide the work:
 //

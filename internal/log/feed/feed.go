@@ -32,11 +32,11 @@ type Feed struct {
 
 	passed    syncutil.Watermark // synced watchers need no events up to here
 	forgotten syncutil.Watermark // the log has dropped compacted events up to here
-	floors    floors             // of the Retentions
+	floors    floors             // compacted revision at the start of each Retention
 
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
 	opened         []atomic.Bool      // by member, whether its stream is open
-	refusing       []syncutil.Outage  // by member; see noteFence
+	refusing       []syncutil.Outage  // by member, whether it refuses fences; see noteFence
 	service        []memberService    // by member; see unserved.go
 	abandonedReads wire.RetryTimeout  // see learnAbandoned
 
@@ -81,8 +81,8 @@ func (f *Feed) IsEndError(err error) bool {
 	return end != nil && errors.Is(err, end)
 }
 
-// OrEnd returns the feed's error if a read failed with err and the feed has
-// ended, because that may be the cause. Otherwise it returns err.
+// OrEnd replaces a non-nil err with the feed's error if the feed has ended, because the end
+// of the feed may have caused err. Otherwise it returns err.
 func (f *Feed) OrEnd(err error) error {
 	if end := f.Log.Err(); err != nil && end != nil {
 		return end
@@ -99,7 +99,8 @@ func (f *Feed) Go(fn func(ctx context.Context)) {
 // everything is the set of all keys.
 var everything = keyspace.SetOf(keyspace.From([]byte{0}))
 
-// Lo returns a member's last revision before any stamp above r.
+// Lo returns the member's last etcd revision before it committed any stamp above r. It
+// searches the member's history if the log does not know the answer.
 func (f *Feed) Lo(ctx context.Context, index int, r int64) (int64, error) {
 	if r >= 0 {
 		if lo, _, ok := f.Log.Lo(index, r); ok {

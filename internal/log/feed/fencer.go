@@ -15,13 +15,14 @@ const (
 	// unwantedDelay is added to the grace period for a gap that nothing in this
 	// process waits for. The fencer closes such a gap only to bound memory.
 	unwantedDelay = time.Second
-	// stalledAfter is the age of a gap at which W no longer stands for the present.
+	// stalledAfter is how long a gap may block W before Current.Present follows the highest
+	// stamp instead.
 	stalledAfter = time.Second
-	// maxRecheck limits the interval at which the fencer looks again at an
-	// overdue gap that it has left alone.
+	// maxRecheck is the longest interval between checks of an overdue gap for which the
+	// fencer has not raised a fence yet.
 	maxRecheck = 50 * time.Millisecond
-	// unevenFor is how long Uneven outlasts its cause, because the watch hub
-	// visits every watcher when the result changes.
+	// unevenFor is how long Uneven stays true after its cause has ended. It keeps the result
+	// from changing often, because the watch hub visits every watcher on each change.
 	unevenFor = time.Second
 )
 
@@ -42,33 +43,32 @@ type fencerHost interface {
 	// epoch returns the clock's epoch, and syncEpoch refreshes it.
 	epoch() int64
 	syncEpoch(ctx context.Context)
-	// lowestHeld returns the lowest stamp, from the given one on, that this
-	// process is about to commit on a member, or math.MaxInt64.
+	// lowestHeld returns the lowest stamp >= from that this process is about to commit on a
+	// member, or math.MaxInt64.
 	lowestHeld(member int, epoch, from int64) int64
 	// wanted reports whether a caller or watcher needs a member to close the
 	// missing stamp.
 	wanted(member int, missing int64) bool
 	// readFence reads a member's fence linearizably. raiseFence raises it to
-	// rev, unless it is higher or in another epoch.
+	// rev, unless the fence is already higher or the member is in another epoch.
 	readFence(ctx context.Context, member int) (member.Fence, error)
 	raiseFence(ctx context.Context, member int, epoch, rev int64) (member.Fence, error)
 	// becameUneven is called when Uneven becomes true.
 	becameUneven()
-	// stalled is called with the highest stamp, whenever that may have changed while
-	// a gap is older than stalledAfter.
+	// stalled receives the highest stamp on any member. It is called at each check for gaps
+	// while a gap is older than stalledAfter.
 	stalled(highest int64)
 }
 
-// gapFencer closes gaps, on each member separately. A missing stamp that was
-// bound for a member arrives within that member's grace period. After that, the
-// fencer raises that member's fence, which closes the stamp for its keys however
-// slow or unavailable the other members are. W moves once the stamp has a mark
-// or every member has such a fence.
+// gapFencer closes gaps, on each member separately. It gives a missing stamp a grace period
+// to arrive on a member. After that period, the fencer raises the member's fence, which
+// closes the stamp for the member's keys however slow or unavailable the other members are.
+// W advances once the stamp has a mark or every member has such a fence.
 //
 // The fence is ordered in the member's log, so a missing write either appears
 // before it or never commits. A fence is therefore always safe, and all that
 // the fencer decides is when. An early fence rejects a write that was only
-// slow, and each costs the member a raft proposal.
+// slow, and every fence costs the member a raft proposal.
 //
 // Its methods are safe for concurrent use. Run is called once.
 type gapFencer struct {
@@ -130,7 +130,8 @@ func (f *gapFencer) Await(epoch, rev int64, members []int) {
 // returns false if that epoch has ended.
 func (f *gapFencer) sightLocked(now time.Time, epoch, rev int64) bool {
 	if epoch > f.epoch {
-		f.epoch, f.sighted = epoch, nil
+		f.epoch = epoch
+		f.sighted = nil
 		clear(f.awaited)
 	}
 	if epoch == f.epoch {
@@ -139,10 +140,11 @@ func (f *gapFencer) sightLocked(now time.Time, epoch, rev int64) bool {
 	return epoch == f.epoch
 }
 
-// arrived adapts a member's grace period to marks that its stream has just
-// delivered, and returns the lateness of the oldest.
+// arrived adapts a member's grace period to the marks that its stream has just delivered. It
+// returns how long the oldest of their stamps had been known to be allocated.
 func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
-	epoch, highest := f.host.epoch(), f.log.Highest()
+	epoch := f.host.epoch()
+	highest := f.log.Highest()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := time.Now()
@@ -153,8 +155,8 @@ func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
 	return late
 }
 
-// MinGrace is the least time that a writer gets for a transaction. Most take
-// less.
+// MinGrace is the lower bound of Grace, the time that a writer is given to commit a
+// transaction. Most transactions take less.
 const MinGrace = 20 * time.Millisecond
 
 // Grace returns how long a live writer may take to commit on any member.
@@ -172,8 +174,8 @@ func (f *gapFencer) graceOf(member int) time.Duration {
 	return f.graces[member].period(time.Now(), f.least)
 }
 
-// Uneven reports whether W is overdue for a member whose own closed revision is
-// ahead of it, or was so recently.
+// Uneven reports whether some member has closed more revisions than W while the gap above W
+// is older than that member's grace period. It stays true for unevenFor afterwards.
 func (f *gapFencer) Uneven() bool { return f.uneven.Load() }
 
 // Run closes gaps until ctx is done.
@@ -201,7 +203,7 @@ func (f *gapFencer) Run(ctx context.Context) {
 type gap struct {
 	epoch      int64
 	age, grace time.Duration
-	overdue    int64 // highest stamp that has been known for the grace period
+	overdue    int64 // highest stamp that was allocated at least a grace period ago
 	awaited    bool  // a caller has waited for the stamp on that member
 }
 
@@ -212,16 +214,20 @@ func (f *gapFencer) gapAt(member int, stamp int64) (g gap, ok bool) {
 	defer f.mu.Unlock()
 	now := time.Now()
 	if g.age, ok = f.sighted.age(now, stamp); ok {
-		g.epoch, g.grace, g.awaited = f.epoch, f.graces[member].period(now, f.least), f.awaited[member] >= stamp
+		g.epoch = f.epoch
+		g.grace = f.graces[member].period(now, f.least)
+		g.awaited = f.awaited[member] >= stamp
 		g.overdue = f.sighted.knownBy(now.Add(-g.grace))
 	}
 	return g, ok
 }
 
 // check starts the raisers of members that have an overdue gap. It returns the
-// delay until the next check, or 0 if only an event calls for one.
+// delay until the next check, or 0 if no check is needed before the next Kick.
 func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait time.Duration) {
-	epoch, highest, closed := f.host.epoch(), f.log.Highest(), f.log.Closed()
+	epoch := f.host.epoch()
+	highest := f.log.Highest()
+	closed := f.log.Closed()
 	f.mu.Lock()
 	f.sightLocked(time.Now(), epoch, highest)
 	f.mu.Unlock()
@@ -241,15 +247,15 @@ func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait ti
 			continue
 		}
 		missing := f.log.MissingOn(i)
-		ahead = ahead || missing > closed+1 && f.log.Closed() == closed
+		ahead = ahead || (missing > closed+1 && f.log.Closed() == closed)
 		wait = soonest(wait, r.check(ctx, raising, missing))
 	}
 	wait = soonest(wait, f.noteStall(closed, highest))
 	return soonest(wait, f.noteUneven(ahead))
 }
 
-// noteStall tells the host if the gap above W is older than stalledAfter. Otherwise it
-// returns the time until then, or 0 if there is no gap.
+// noteStall calls host.stalled if the gap above W is older than stalledAfter. It returns the
+// time until the gap reaches that age, or 0 if it already has or there is no gap.
 func (f *gapFencer) noteStall(closed, highest int64) time.Duration {
 	f.mu.Lock()
 	age, isGap := f.sighted.age(time.Now(), closed+1)
@@ -264,7 +270,8 @@ func (f *gapFencer) noteStall(closed, highest int64) time.Duration {
 	return 0
 }
 
-// noteUneven updates Uneven, and returns the time until it may end, or 0.
+// noteUneven updates Uneven, given whether a member is ahead of W now. It returns how long
+// Uneven remains true, or 0.
 func (f *gapFencer) noteUneven(ahead bool) time.Duration {
 	if ahead {
 		f.unevenUntil = time.Now().Add(unevenFor)

@@ -7,38 +7,44 @@ import (
 )
 
 const (
-	// leastGrace is the grace period of a quick member.
+	// leastGrace is the lower bound of a member's grace period.
 	leastGrace = 3 * time.Millisecond
 	// maxGrace limits a member's grace period.
 	maxGrace = 2 * time.Second
-	// minHalfLife lets a quick member's peak last from one write to the next.
+	// minHalfLife is the shortest half-life of grace.peak. It lets the low peak of a fast
+	// member last from one write to the next.
 	minHalfLife = 100 * time.Millisecond
-	// peakMarks is about how many quicker marks a peak outlasts.
+	// peakMarks sets how quickly faster marks lower the peak. Each closes 1/peakMarks of the
+	// distance between the peak and its own lateness.
 	peakMarks = 16
-	// retryPeaks is how long a fenced writer's retry may take, as a multiple of the peak
-	// that it has caused. That is eight of its round trips: a put needs two or three, and a
-	// guarded write that takes its locks again needs six.
+	// retryPeaks is how long the peak is held for the retry of a writer that a fence has
+	// rejected, as a multiple of the peak. That is eight of the writer's round trips: a put
+	// needs two or three, and a guarded write that takes its locks again needs six.
 	retryPeaks = 4
-	// freeLateness is how high one mark can raise even the lowest peak.
+	// freeLateness is the value to which a single mark can always raise the peak, even if
+	// that more than doubles the peak.
 	freeLateness = 6 * time.Millisecond
 )
 
-// grace is one member's grace period: the time after which a stamp that was
-// bound for that member would have arrived. It is a quarter above the peak
-// lateness of the member's marks. The peak decays, and a high one more slowly,
-// so that it lasts through a few commits of a slow member. Quicker marks lower it
-// too, or a member that has recovered would long wait for its neighbours. But
-// the peak stays until a fenced writer has had time to retry, or near writers
-// would starve a distant one.
+// grace computes one member's grace period: the time within which a stamp that was sent to
+// the member should have arrived. A mark's lateness is the time from when the process knew
+// that its stamp was allocated until the stream delivered the mark. The grace period is 1.25
+// times the peak lateness.
+//
+// The peak decays over time. A high peak decays more slowly, so that it lasts through a few
+// commits of a slow member. Faster marks also lower the peak. Otherwise a member that has
+// recovered would keep waiting a long time for stamps that went to other members. After a
+// fence has rejected a writer, the peak is held until that writer has had time to retry.
+// Otherwise nearby writers would starve a distant writer.
 type grace struct {
 	peak time.Duration
 	at   time.Time // when peak begins to fall
 }
 
-// observe records marks that arrived late after their stamps were sighted. They
-// at most double the peak, because a single one may only show that this process
-// was paused. fenced is the lateness of a stamp that a fence has rejected, or 0.
-// It counts double and in full, so that the writer's next attempt gets through.
+// observe updates the peak with the lateness of newly delivered marks. late can at most
+// double the peak, because a single late mark may only show that this process was paused.
+// fenced is the lateness of a stamp that a fence has rejected, or 0. The peak rises to twice
+// fenced, without that limit, so that the writer's next attempt gets through.
 func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 	peak := g.decayed(now)
 	late = min(max(min(late, max(2*peak, freeLateness)), 2*fenced), maxGrace)
@@ -47,9 +53,10 @@ func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 		g.at = now
 	}
 	g.peak = max(late, peak)
-	// Only the writer that has set the peak needs it. No grace period would let one
-	// through that is later than maxGrace, but a rejected batch is marked by a second
-	// request, so its mark can be twice as late.
+	// Hold the peak for the rejected writer's retry, but only if that writer has set the
+	// peak, and a grace period can help it. None can help a writer that is later than
+	// maxGrace. The limit here is twice maxGrace, because a second request stores the mark
+	// of a rejected batch, so the mark can be twice as late as the write.
 	if 2*fenced >= g.peak && fenced <= 2*maxGrace {
 		g.at = now.Add(retryPeaks * g.peak)
 	}
@@ -75,8 +82,8 @@ type sighting struct {
 	rev int64
 }
 
-// add records that the stamps up to rev are allocated. It merges the sightings
-// that are older than every timeout.
+// add records that the stamps up to rev are allocated. Of the sightings that are
+// older than all of the fencer's delays, it keeps only the newest.
 func (ss *sightings) add(now time.Time, rev int64) {
 	s := *ss
 	if n := len(s); n > 0 && s[n-1].rev >= rev {

@@ -18,13 +18,14 @@ const (
 	minJitter        = time.Millisecond
 	maxJitter        = 250 * time.Millisecond
 	jitterRoundTrips = 8
-	// minMemberTimeout and maxMemberTimeout bound the time for one request,
-	// after which another server may do better. It grows when requests and
-	// commits are slow.
+	// minMemberTimeout and maxMemberTimeout bound the timeout of one request, after which
+	// another server of the member may respond sooner. The timeout grows between these
+	// bounds when requests and commits are slow.
 	minMemberTimeout = 250 * time.Millisecond
 	maxMemberTimeout = time.Second
 	// streamTimeout limits how long the stream may take to reach the revision
-	// in a response. It is longer, because this process may be slow.
+	// in a response. It is longer than a request's timeout, because this process
+	// may be slow to handle the stream.
 	streamTimeout = 2 * time.Second
 	// retryInterval is the least time between failed attempts, because a member
 	// that is out of space fails them at once.
@@ -38,8 +39,8 @@ const (
 //     this member.
 //   - It stays below the stamps that this process is sending to the member.
 //   - It first waits for a random time. The limit doubles each time that
-//     another process was first, and is reset when this one was. One process
-//     therefore keeps raising, and the others see its fence in time.
+//     another process raises the fence first, and is reset when this process does.
+//     One process therefore keeps raising, and the others see its fence in time.
 //   - It reads the fence linearizably and lets the stream catch up. A gap that
 //     disappears by then was only this process's own lag.
 type raiser struct {
@@ -52,8 +53,9 @@ type raiser struct {
 	roundTrip time.Duration // moving average over reads of the fence
 }
 
-// check starts an attempt if the member's lowest missing stamp calls for one. It
-// returns the delay until the next check, or 0 if only an event calls for one.
+// check starts an attempt to raise the fence if missing, the member's lowest missing stamp,
+// is overdue and has to be closed. It returns the delay until the next check, or 0 if no
+// check is needed before the next Kick.
 func (r *raiser) check(ctx context.Context, raising *sync.WaitGroup, missing int64) time.Duration {
 	f := r.f
 	g, ok := f.gapAt(r.member, missing)
@@ -63,7 +65,8 @@ func (r *raiser) check(ctx context.Context, raising *sync.WaitGroup, missing int
 	if g.age < g.grace {
 		return g.grace - g.age
 	}
-	needed := g.awaited || g.age >= g.grace+unwantedDelay && f.log.Blocked() || f.host.wanted(r.member, missing)
+	longOverdue := g.age >= g.grace+unwantedDelay
+	needed := g.awaited || (longOverdue && f.log.Blocked()) || f.host.wanted(r.member, missing)
 	target := int64(0)
 	if needed {
 		target = r.target(g, missing)
@@ -83,7 +86,8 @@ func (r *raiser) check(ctx context.Context, raising *sync.WaitGroup, missing int
 	return 0
 }
 
-// target returns the stamp that the fence may be raised to.
+// target returns the stamp that the fence may be raised to: the highest overdue stamp that
+// is below all stamps that this process is about to commit on the member.
 func (r *raiser) target(g gap, missing int64) int64 {
 	return min(g.overdue, r.f.host.lowestHeld(r.member, g.epoch, missing)-1)
 }
@@ -94,9 +98,11 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	if err := syncutil.Pause(ctx, r.jitter/2+rand.N(r.jitter/2)); err != nil || r.closed(target) {
 		return err
 	}
-	// The read only spares a fence. A member that is too slow for it gets one all the same,
-	// which takes effect even if its response comes too late.
-	tooSlow, longest := false, r.timeout() == maxMemberTimeout
+	// Read the fence first, which may show that no raise is needed. If the read exceeds even
+	// the longest timeout, raise the fence anyway, because a raise takes effect even if its
+	// response comes too late.
+	tooSlow := false
+	longest := r.timeout() == maxMemberTimeout
 	_, err := r.ask(ctx, epoch, func(ctx context.Context) (member.Fence, error) {
 		began := time.Now()
 		fence, err := f.host.readFence(ctx, r.member)
@@ -104,7 +110,7 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 		tooSlow = longest && errors.Is(ctx.Err(), context.DeadlineExceeded)
 		return fence, err
 	})
-	if err != nil && !tooSlow || r.closed(target) {
+	if (err != nil && !tooSlow) || r.closed(target) {
 		return err
 	}
 	// Include the stamps that have become overdue meanwhile.
@@ -125,7 +131,7 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 }
 
 // closed reports whether the stamps up to target have been closed on the member
-// since the attempt began.
+// since the attempt began. If a fence has closed them, it also calls yield.
 func (r *raiser) closed(target int64) bool {
 	if r.f.log.Position(r.member).Fence >= target {
 		r.yield()
@@ -133,12 +139,13 @@ func (r *raiser) closed(target int64) bool {
 	return r.f.log.MissingOn(r.member) > target
 }
 
-// yield records that another process has raised the fence first.
+// yield lengthens the random wait of later attempts, after another process has raised the
+// fence first.
 func (r *raiser) yield() {
 	r.jitter = min(2*r.jitter, jitterRoundTrips*max(r.roundTrip, minJitter), maxJitter)
 }
 
-// timeout limits the next request.
+// timeout returns the timeout for the next request to the member.
 func (r *raiser) timeout() time.Duration {
 	return min(max(minMemberTimeout, 4*r.roundTrip, 2*r.f.graceOf(r.member)), maxMemberTimeout)
 }
@@ -146,8 +153,8 @@ func (r *raiser) timeout() time.Duration {
 // errEpoch reports that a member is in another epoch.
 var errEpoch = errors.New("the member is in another epoch")
 
-// ask sends a request for the fence, and waits until the member's stream has
-// delivered everything that had committed by then.
+// ask calls send, which reads or raises the fence. It then waits until the member's stream
+// has delivered everything that had committed before the response.
 func (r *raiser) ask(ctx context.Context, epoch int64, send func(ctx context.Context) (member.Fence, error)) (member.Fence, error) {
 	sending, cancel := context.WithTimeout(ctx, r.timeout())
 	defer cancel()

@@ -18,7 +18,7 @@ import (
 
 // A full member refuses the fence with which a feed begins. The refusal proves
 // nothing, because a delayed write can commit once the alarm is disarmed. But a
-// fence is needed only for stamps whose fate is unknown. A stamp is settled on the
+// fence is needed only for stamps whose outcome is unknown. A stamp is settled on the
 // member if
 //
 //   - it is at or below the member's own fence,
@@ -26,18 +26,20 @@ import (
 //   - it has a mark on any member, or
 //   - its writer has abandoned it on the coordinator; see learnAbandoned.
 //
-// A settled stamp has committed by the time its evidence is read, or never will.
-// The exception is a part, which no fence stops either. So if all stamps up to a
-// reading of the clock are settled, the member is as good as fenced there, from any
-// of its revisions that is read afterwards.
+// A settled stamp has committed by the time its evidence is read, or never will. The
+// exception is a part of a cross-member transaction, which no fence stops either. So if all
+// stamps up to a reading of the clock are settled, the feed can treat the member as fenced
+// at that reading, once the stream has reached a member revision that was read after the
+// evidence.
 //
 // Each kind of evidence implies that a member has recorded the stamp or a higher
-// one. So a rebuilt clock does not allocate it again, and epochs do not matter.
+// one. So a rebuilt clock does not allocate the stamp again, and epochs do not matter.
 
 const (
-	// markHorizon is how many stamps beyond the first unsettled one a member's
-	// history is searched. It bounds the work for a stamp that has no mark. A
-	// writer that has seen a later mark records a higher closed revision.
+	// markHorizon is how far a member's history is searched for the first unsettled stamp:
+	// the search stops at a stamp that is this much higher. The limit bounds the work for a
+	// stamp that has no mark. If the mark does come later, a writer that has seen it records
+	// a higher closed revision, which settles the stamp too.
 	markHorizon = 1 << 14
 	// scanRevisions is how many member revisions one request reads; see
 	// history.Member.Manifests.
@@ -107,8 +109,8 @@ type scan struct {
 	highest int64 // highest stamp up to there
 }
 
-// reach reads the evidence that is new, and reports whether the stamps up to goal
-// are settled. A cluster that fails only contributes none.
+// reach reads the evidence that has appeared since its last call, and reports whether the
+// stamps up to goal are settled. It ignores a cluster that cannot be read.
 func (s *settlement) reach(ctx context.Context, goal int64) bool {
 	s.add(s.f.Log.MissingOn(s.full.Index) - 1)
 	records := make([]member.Records, len(s.scans))
@@ -125,8 +127,8 @@ func (s *settlement) reach(ctx context.Context, goal int64) bool {
 	return s.settled() >= goal
 }
 
-// eachMember calls read for each member that is open and undamaged, for as long as
-// that member is up.
+// eachMember calls read concurrently for each member that is open and undamaged. It cancels
+// a call if the member goes down.
 func (s *settlement) eachMember(ctx context.Context, read func(context.Context, *member.Member) error) {
 	cfg := s.f.cfg
 	err := syncutil.FanOutAll(len(cfg.Members), func(i int) error {
@@ -153,8 +155,8 @@ func (s *settlement) readRecords(ctx context.Context, m *member.Member) (member.
 	return r, nil
 }
 
-// readCoordinator reads the revision that the last compaction has recorded in place
-// of the marks that it discarded.
+// readCoordinator settles the stamps up to the closed revision that the last compaction has
+// stored on the coordinator. That revision replaces the marks that the compaction discarded.
 func (s *settlement) readCoordinator(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.f.cfg.Timeout)
 	defer cancel()
@@ -165,8 +167,8 @@ func (s *settlement) readCoordinator(ctx context.Context) {
 	s.add(closed)
 }
 
-// readMarks continues the scan of a member's manifests, up to the revision of its
-// records r.
+// readMarks continues to scan a member's manifests for marks, at most up to r.Rev, the
+// member revision at which its records were read.
 func (s *settlement) readMarks(ctx context.Context, m *member.Member, r member.Records, goal int64) (err error) {
 	at := &s.scans[m.Index]
 	if r.Clock <= s.settled() {
@@ -243,7 +245,8 @@ func (s *settlement) settled() int64 {
 const FullMessage = "a member has an alarm or is out of space, and refuses fences; " +
 	"if a write was lost, reads and watches of its keys wait until it accepts writes; " + runbook.Reclaim
 
-// noteFence logs the first of a series of fences that a full member refuses.
+// noteFence records the result of raising a member's fence. It logs a warning when a full
+// member begins to refuse fences, but not for each further refusal.
 func (f *Feed) noteFence(m *member.Member, err error) {
 	_ = f.noteError(m, err)
 	switch {
@@ -254,9 +257,9 @@ func (f *Feed) noteFence(m *member.Member, err error) {
 	}
 }
 
-// NameFull adds a member's name to the error of a context that has ended a wait
-// for rev to close on some members, if that member is full and was in the way. It
-// returns any other error unchanged.
+// NameFull explains why a wait for rev to close on some members has failed with err. If err
+// is a context's error, and one of the members is full and has not closed rev, NameFull
+// returns an error that names that member. Otherwise it returns err.
 func (f *Feed) NameFull(members []int, rev int64, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return err

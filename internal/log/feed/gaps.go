@@ -10,8 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// manyWaiting is the number of events behind a gap at which the fencer stops
-// checking them and assumes that a watcher wants one.
+// manyWaiting limits how many events behind a gap the fencer compares with the watchers. If
+// there are more, it assumes that a watcher waits for one of them.
 const manyWaiting = 1024
 
 // onMarks reports the marks of a member's stream to the fencer.
@@ -31,7 +31,7 @@ func (f *Feed) lowestHeld(member int, epoch, from int64) int64 {
 
 func (f *Feed) wanted(member int, missing int64) bool {
 	sure, evs := f.Log.Waiting(member, missing, manyWaiting)
-	return sure || len(evs) > 0 && f.cfg.Watchers.Wants(member, evs)
+	return sure || (len(evs) > 0 && f.cfg.Watchers.Wants(member, evs))
 }
 
 func (f *Feed) becameUneven() { f.cfg.Watchers.Wake() }

@@ -15,14 +15,15 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file finds the revision at which a revoked lease lost its last key, if
-// another process may have deleted that.
+// This file finds the revision at which a revoked lease lost its last key, for the case that
+// another process may have deleted the key. A grant is one lifetime of a lease ID, which can
+// be granted again after it has been revoked.
 
-// LastDetached returns the last closed revision, from a given one on, that deleted
-// or overwrote a key of a grant, or 0. If whole is false, it has searched only the
-// later revisions, because the first ones are compacted. No later grant of the ID may
-// have existed before from. If a compaction hides whose key the
-// last such revision took, LastDetached fails with etcd's ErrTimeout.
+// LastDetached returns the last closed revision >= from that deleted or overwrote a key of
+// the given grant, or 0. If whole is false, the first of those revisions are compacted, and
+// only the later ones were searched. The caller guarantees that no later grant of the same
+// ID existed before from. LastDetached fails with etcd's ErrTimeout if a compaction makes it
+// impossible to tell which grant the last detached key belonged to.
 //
 // In the present period it searches only the members in upTo, each up to the
 // revision given there. Earlier periods had other members, so it searches all.
@@ -34,7 +35,8 @@ func (f *Feed) LastDetached(
 	s := &detachSearch{revoke: r, grant: grant, from: from}
 	for from < f.cfg.Period.First {
 		err := f.At(ctx, from, func(ctx context.Context, past *View) error {
-			last, all := past.Log.Closed(), map[int]int64{}
+			last := past.Log.Closed()
+			all := map[int]int64{}
 			for i := range past.Members {
 				if !past.isCut(i) {
 					all[i] = last
@@ -66,12 +68,13 @@ type detachSearch struct {
 	grant     int64
 	from      int64
 	last      syncutil.Watermark // the highest revision that took a key of the grant
-	doubtful  syncutil.Watermark // the highest that may have
+	doubtful  syncutil.Watermark // the highest revision that took a key of an unknown grant
 	compacted atomic.Bool        // some revisions could not be searched
 }
 
 func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, upTo map[int]int64) error {
-	members, closed := slices.Collect(maps.Keys(upTo)), v.Log.Closed()
+	members := slices.Collect(maps.Keys(upTo))
+	closed := v.Log.Closed()
 	return syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) error {
 		q := detachQuery{revoke: s.revoke, from: from, to: min(upTo[members[i]], closed)}
 		if q.from > q.to {
@@ -88,10 +91,11 @@ func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, u
 	})
 }
 
-// keepLastOwn records the last of a member's detachments that is not of a later grant.
-// An event names only the lease's ID. But a member keeps a grant's record until it has
-// no key of it, and attaches no key of the next grant before. So the search ends where
-// that record was deleted.
+// keepLastOwn records the last of a member's detachments that belongs to s.grant, and not to
+// a later grant of the same ID. An event names only the lease's ID, so keepLastOwn reads the
+// member's lease record at the event's revision. That record identifies the grant, because a
+// member keeps it until the grant has no keys there, and attaches no key of the next grant
+// before then.
 func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found []detachment) error {
 	for _, d := range slices.Backward(found) {
 		if d.attached < s.from { // No later grant existed then.
@@ -138,7 +142,8 @@ type detachment struct {
 // detachments are in the order of their revisions.
 type detachments []detachment
 
-// collect appends an event if the query asks for it.
+// collect appends a detachment for e, if e took a key from the query's lease within the
+// query's revisions. It keeps one detachment for each revision.
 func (ds detachments) collect(q detachQuery, e *mergedlog.Event) detachments {
 	known := len(ds) > 0 && ds[len(ds)-1].rev >= e.Rev
 	if known || e.PrevKv.GetLease() != q.revoke.lease || !q.covers(e.Rev) {
@@ -147,8 +152,8 @@ func (ds detachments) collect(q detachQuery, e *mergedlog.Event) detachments {
 	return append(ds, detachment{rev: e.Rev, memberRev: e.MemberRev, attached: e.PrevKv.ModRevision})
 }
 
-// detached answers a query from the log if that lacks few values, and otherwise
-// from the member's history.
+// detached answers a query from the log, if the log has the revisions and at most maxUnread
+// of their events are unread. Otherwise it replays the member's history.
 func (v *View) detached(ctx context.Context, member int, q detachQuery) (answer detachAnswer, err error) {
 	evs, _, err := v.Log.Since(q.from, 0)
 	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Member != member || e.Rev > q.to })

@@ -24,8 +24,8 @@ import (
 // error it stops everything that it started. After ErrFatal the process must
 // stop; after mergedlog.ErrOverrun another attempt may succeed.
 //
-// Open does not wait for a member that is known to be damaged. If one turns out to
-// be, the caller must cancel ctx and call Open again.
+// Open does not wait for a member that is known to be damaged. If a member is found to be
+// damaged during the call, the caller must cancel ctx and call Open again.
 func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	f := &Feed{cfg: cfg, stopper: syncutil.NewStopper(context.Background()), opened: make([]atomic.Bool, len(cfg.Members))} //nolint:contextcheck // bound to the feed, not to the call
 	f.abandonedReads.First = abandonedTimeout
@@ -96,14 +96,14 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 		f.stopper.Spawn(func() { opened <- openResult{m, f.openMember(openCtx, m)} })
 	}
 	for missing := len(f.cfg.Members); missing > 0; missing-- {
-		patience := unavailableAfter
+		timeout := unavailableAfter
 		switch {
 		case missing == len(f.cfg.Members) && !slices.ContainsFunc(f.cfg.Guards, hasForeignWrites):
-			patience = syncutil.Forever
+			timeout = syncutil.Forever
 		case missing == f.knownUnavailable():
-			patience = 0
+			timeout = 0
 		}
-		late, stop := syncutil.Awake(patience)
+		late, stop := syncutil.Awake(timeout)
 		defer stop()
 		select {
 		case o := <-opened:
@@ -181,9 +181,9 @@ func (f *Feed) followMember(ctx context.Context, m *member.Member) error {
 	return nil
 }
 
-// verify looks for foreign writes before the position at which a member's stream
-// will begin. If it finds one, it waits until ctx ends: only a cut helps, and
-// another feed follows that.
+// verify looks for foreign writes, which bypassed metaetcd, before the position at which a
+// member's stream will begin. If it finds any, it blocks until ctx ends. The member is
+// unusable until its history is cut, and a cut opens a new feed.
 func (f *Feed) verify(ctx context.Context, m *member.Member, at mergedlog.MemberState) error {
 	guard := f.cfg.Guards[m.Index]
 	rest, err := guard.Verify(ctx, history.NewMember(m.KV, m.Watches(), nil), at.Rev)
@@ -200,7 +200,8 @@ func (f *Feed) verify(ctx context.Context, m *member.Member, at mergedlog.Member
 	return nil
 }
 
-// startAll starts the log. All members must be open.
+// startAll fences all members and starts the log, and retries if the clock's epoch changes
+// meanwhile. All members must be open.
 func (f *Feed) startAll(ctx context.Context, fence fenceFunc) error {
 	for {
 		if done, err := f.closeUpToClock(ctx, fence); err != nil || done {
@@ -209,8 +210,9 @@ func (f *Feed) startAll(ctx context.Context, fence fenceFunc) error {
 	}
 }
 
-// startDegraded begins with the open members. In the background it adds the
-// missing members, which report on opened, and those that are out of space.
+// startDegraded begins to serve the members that are open. In the background, it adds the
+// members that are out of space, and the missing members as their results arrive on opened.
+// Once all have been added, it starts the log.
 func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, missing int) error {
 	full, err := f.beginAvailable(ctx)
 	if err != nil {
@@ -278,8 +280,8 @@ func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err e
 	return full, nil
 }
 
-// addLateMember begins a member that was unavailable or out of space, retrying
-// until it succeeds.
+// addLateMember opens a member that was unavailable or out of space, if necessary, and calls
+// begin for it. It retries both steps until they succeed.
 func (f *Feed) addLateMember(ctx context.Context, o openResult) error {
 	open := func(ctx context.Context) error { return f.noteError(o.m, f.openMember(ctx, o.m)) }
 	begin := func(ctx context.Context) error { return f.noteError(o.m, f.begin(ctx, o.m, f.fenceOrSettle)) }
@@ -308,10 +310,10 @@ func (f *Feed) retryStep(ctx context.Context, step func(ctx context.Context) err
 	}
 }
 
-// begin closes, for one open member, everything that has committed there or
-// that callers may have seen. It must read the clock after the stream has
-// started, because a stream opened later could begin after stamps above the
-// reading.
+// begin fences one open member at the clock's revision, so that the member can be read
+// before the whole log has started. That closes everything that has committed there or that
+// callers may have seen. begin must read the clock after the stream has started, because a
+// stream opened later could begin after stamps above the reading.
 func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) error {
 	for {
 		now, epoch, err := f.cfg.Clock.Read(ctx)
@@ -326,8 +328,8 @@ func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) err
 			return err
 		}
 		if ok {
-			// Record it only now: if the clock was lost in the meantime, it may
-			// resume below now.
+			// Record the reading only after the fence has stored it. A clock that was
+			// lost before then may resume below the reading.
 			f.cfg.Feeds.RecordReturned(now)
 			return f.Log.Begin(m.Index, now)
 		}

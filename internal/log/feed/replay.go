@@ -20,8 +20,9 @@ const (
 	maxUnread = 128
 )
 
-// Replay serves events from the log where it can, and reads the rest from the
-// members.
+// Replay calls fn with the events of each revision in [from, to], for the given keys. It
+// serves events from the log where it can, and reads the rest from the members. Events from
+// the log may include other keys.
 func (f *Feed) Replay(ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error) error {
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)
 	defer cancel()
@@ -100,7 +101,9 @@ func (f *Feed) replayPast(
 			return 0, err
 		}
 	}
-	if from == f.cfg.Period.First { // It has no event, and may not be closed while a member is unavailable.
+	// Skip the period's first revision. It has no event, and may not be closed while a
+	// member is unavailable.
+	if from == f.cfg.Period.First {
 		from++
 	}
 	return from, nil

@@ -90,8 +90,8 @@ func (r *Retention) Release() {
 	})
 }
 
-// wantSoon is want for a caller that waits until the ranges are covered. It sends the
-// progress request along with the new watchers, which saves a round trip.
+// wantSoon is like want, for a caller that will wait until the ranges are covered. It sends
+// the progress request along with the new watchers, which saves a round trip.
 func (s *stream) wantSoon(ranges []keyspace.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,9 +103,10 @@ func (s *stream) wantSoon(ranges []keyspace.Range) {
 	s.perform(actions)
 }
 
-// pending returns nil if the stream covers some wanted ranges, and otherwise a channel that
-// is closed when that may have changed. It also returns nil if the server keeps rejecting
-// watchers, because waiting would not help.
+// pending returns nil if the stream covers all of the given ranges, which must be wanted.
+// Otherwise it returns a channel that is closed when the coverage may have changed. It also
+// returns nil if the server has rejected a watcher on this stream, because waiting would not
+// help.
 func (s *stream) pending(ranges []keyspace.Range) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +119,7 @@ func (s *stream) pending(ranges []keyspace.Range) <-chan struct{} {
 }
 
 // floors lists the compacted revision at the start of each Retention, oldest first. The log
-// keeps what a compaction at the first of them would keep.
+// ignores compactions above the first of these revisions.
 type floors struct {
 	mu   sync.Mutex
 	revs list.List // of int64

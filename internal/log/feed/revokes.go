@@ -12,10 +12,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file lets calls of Revoke share the replay of a member's history. The calls
-// that have waited for a member search it one after another when it returns. So a
-// replay collects the detachments of every call in progress, whether or not that
-// call has asked yet.
+// This file lets concurrent calls of Revoke share one replay of a member's history. When an
+// unavailable member returns, the calls that have waited for it search its history one after
+// another. To avoid a replay for each, a replay collects the detachments of every call in
+// progress, whether or not that call has asked for them yet.
 
 // Revokes holds a process's calls of Revoke that are in progress. The zero value is
 // ready to use. It is safe for concurrent use.
@@ -27,22 +27,22 @@ type Revokes struct {
 // Revoke is a call of Revoke that may have to search for its lease's last delete.
 type Revoke struct {
 	lease    int64
-	before   int64 // it searches only later revisions
+	before   int64 // the call searches only the revisions above this one
 	replayed map[*detachReplays]replayed
 }
 
 // replayed is what the replays of one member, in one view, have found for a Revoke.
 type replayed struct {
 	found     detachments
-	to        int64 // the last revision that they have covered
-	compacted int64 // they could not search the revisions below it
+	to        int64 // the last revision that the replays have covered
+	compacted int64 // the revisions below this one could not be searched
 }
 
-// Begin registers a call that will search no revision up to before. The caller must
-// call End.
+// Begin registers a call of Revoke that will search only the revisions above before. The
+// caller must call End.
 func (rs *Revokes) Begin(lease, before int64) *Revoke {
 	r := &Revoke{lease: lease, before: before, replayed: map[*detachReplays]replayed{}}
-	if lease == 0 { // No lease has that ID, and it would match every write without one.
+	if lease == 0 { // No lease has ID 0, which would match every write without a lease.
 		return r
 	}
 	rs.mu.Lock()
@@ -67,7 +67,8 @@ type detachReplays struct {
 	history *history.History
 	member  int
 	first   int64 // the period's first revision, which has no event
-	// upTo brings all calls up to a revision.
+	// upTo runs replays. A request names the revision up to which the replay must collect
+	// the detachments of all calls.
 	upTo *syncutil.Batcher[int64, struct{}]
 }
 
@@ -94,7 +95,8 @@ func (c *Config) newDetachReplays(h *history.History, member int, first int64) *
 
 // answer answers a query from the member's history.
 func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer, error) {
-	// Do would end the replay with ctx, and lose what it has found for the other calls.
+	// Batcher.Do would cancel the replay when ctx ends, which would lose what the replay has
+	// found for the other calls.
 	call := d.upTo.NewCall(ctx, q.to)
 	d.upTo.Start([]*syncutil.Call[int64, struct{}]{call})
 	if _, err := d.upTo.Wait(ctx, call); err != nil {
@@ -107,7 +109,8 @@ func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer
 	return detachAnswer{found: slices.DeleteFunc(slices.Clone(has.found), outside), compacted: q.from < has.compacted}, nil
 }
 
-// replay reads what the calls in progress lack up to a revision. It skips what is compacted.
+// replay collects the detachments up to revision to for all calls in progress. It skips
+// compacted revisions.
 func (d *detachReplays) replay(ctx context.Context, to int64) error {
 	lacking := d.lacking(to)
 	from := to + 1
@@ -138,7 +141,7 @@ func (d *detachReplays) replay(ctx context.Context, to int64) error {
 	}
 }
 
-// lacking returns a query for each call that has not been brought up to a revision.
+// lacking returns a query for each call whose replays have not yet reached revision to.
 func (d *detachReplays) lacking(to int64) (queries []detachQuery) {
 	d.revokes.mu.Lock()
 	defer d.revokes.mu.Unlock()
@@ -150,7 +153,8 @@ func (d *detachReplays) lacking(to int64) (queries []detachQuery) {
 	return queries
 }
 
-// record gives the calls the results of a replay that was complete from a revision on.
+// record stores a replay's results in the calls. from is the first revision that the replay
+// could read, which is above a query's start if revisions were compacted.
 func (d *detachReplays) record(queries []detachQuery, found map[*Revoke]detachments, from int64) {
 	d.revokes.mu.Lock()
 	defer d.revokes.mu.Unlock()

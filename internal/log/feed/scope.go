@@ -89,9 +89,9 @@ type streamScope struct {
 	start      int64 // revision after which the stream began
 	last       int64 // last revision from the leading watcher
 	released   int64 // last revision released
-	quiet      int64 // value of last when progress was ahead of it, or 0
+	quiet      int64 // value of last when a progress notification last exceeded it, or 0
 
-	ids int64
+	ids int64 // last watcher ID assigned
 	// lastAcked is the last watcher that the server created or rejected. The
 	// server responds in order.
 	lastAcked   int64
@@ -103,22 +103,23 @@ type streamScope struct {
 	synced      bool          // all range watchers are synced
 	queue       []revision
 	rangeEvents map[int64][]*mvccpb.Event // range events of unreleased revisions
-	names       names                     // of the first queued revision
+	names       names                     // writes of the first queued revision
 	coverage    coverage
 	actions     streamActions
 }
 
-// scopeWatcher is one watcher on the stream.
+// scopeWatcher is one watcher on the stream. It is synced once it has caught up, so that
+// the server sends it new events as they happen.
 type scopeWatcher struct {
 	watchSpec
-	everything bool
+	everything bool // it watches all keys
 	resumes    bool // must deliver everything after the stream's start
 	created    bool
-	since      int64 // delivers the revisions after this one
-	createdAt  int64 // member revision at creation, if it starts in the past
-	complete   int64 // has delivered everything up to this revision
-	from       int64 // a range watcher is synced from here on; 0 if unknown
-	ahead      []revision
+	since      int64      // delivers the revisions after this one
+	createdAt  int64      // member revision at creation, if it starts in the past
+	complete   int64      // has delivered everything up to this revision
+	from       int64      // a range watcher is synced from here on; 0 if unknown
+	ahead      []revision // what it has delivered before becoming the leading watcher
 }
 
 // revision is a member revision as the leading watcher delivered it.
@@ -138,9 +139,16 @@ func newScope() *streamScope {
 // progress notifications are not reliable, the stream watches everything.
 func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	s.unreliable = !reliable
-	s.begun, s.start, s.last, s.released, s.since, s.quiet = true, rev, rev, rev, rev, 0
-	s.byID, s.ids, s.lastAcked, s.next, s.queue, s.rangeEvents = map[int64]*scopeWatcher{}, 0, 0, nil, nil, map[int64][]*mvccpb.Event{}
-	s.names.rev, s.actions = 0, streamActions{}
+	s.begun = true
+	s.start, s.last, s.released, s.since = rev, rev, rev, rev
+	s.quiet = 0
+	s.byID = map[int64]*scopeWatcher{}
+	s.ids, s.lastAcked = 0, 0
+	s.next = nil
+	s.queue = nil
+	s.rangeEvents = map[int64][]*mvccpb.Event{}
+	s.names.rev = 0
+	s.actions = streamActions{}
 	for r := range s.followed() {
 		r.watch = nil
 	}
@@ -150,11 +158,13 @@ func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	}
 	s.leading = s.openLeading(s.sawSkip || s.prefersAll())
 	s.leading.resumes = true
-	s.sawSkip, s.ranged = false, !s.leading.everything
+	s.sawSkip = false
+	s.ranged = !s.leading.everything
 	if s.ranged {
 		for r := range s.followed() {
 			s.openRange(r)
-			r.watch.from, r.watch.resumes = rev+1, true
+			r.watch.from = rev + 1
+			r.watch.resumes = true
 		}
 	}
 	s.coverage.forget()
@@ -181,7 +191,8 @@ func (s *streamScope) open(spec watchSpec) *scopeWatcher {
 
 func (s *streamScope) requestWatcher(w *scopeWatcher, from int64) {
 	s.ids++
-	w.ID, w.From = s.ids, from
+	w.ID = s.ids
+	w.From = from
 	s.actions.Open = append(s.actions.Open, w.watchSpec)
 	s.byID[w.ID] = w
 }
@@ -196,7 +207,7 @@ func (s *streamScope) close(w *scopeWatcher) {
 // Actions returns the actions that have accumulated since the last call.
 func (s *streamScope) Actions() streamActions {
 	o := s.actions
-	s.actions = (streamActions{})
+	s.actions = streamActions{}
 	if !s.begun {
 		return o
 	}
@@ -217,7 +228,8 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 		return nil
 	}
 	w.created = true
-	w.since, w.complete = rev, max(w.complete, rev)
+	w.since = rev
+	w.complete = max(w.complete, rev)
 	if s.last > s.start || rev > s.last {
 		s.actions.RequestProgress = true // find out whether it is synced
 		return nil
@@ -256,7 +268,8 @@ func (s *streamScope) Rejected() ([]mergedlog.MemberRevision, error) {
 // reopened from the start if it missed anything. Opening it at a future
 // revision would stop the server from reporting progress.
 func (s *streamScope) resume(w *scopeWatcher, rev int64) {
-	if w.created = w.From > 0 || rev <= s.start; !w.created {
+	w.created = w.From > 0 || rev <= s.start
+	if !w.created {
 		s.close(w)
 		s.requestWatcher(w, s.start+1)
 	} else if w.From > 0 {
@@ -269,7 +282,8 @@ func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberRevision, error) {
 	w := s.byID[id]
 	for w != nil && len(evs) > 0 {
-		n, rev := 1, evs[0].Kv.ModRevision
+		rev := evs[0].Kv.ModRevision
+		n := 1
 		for n < len(evs) && evs[n].Kv.ModRevision == rev {
 			n++
 		}
@@ -282,6 +296,7 @@ func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberR
 	return s.release(), nil
 }
 
+// take stores one revision that a watcher has delivered.
 func (s *streamScope) take(w *scopeWatcher, r revision) error {
 	w.complete = max(w.complete, r.rev)
 	switch {
@@ -298,7 +313,8 @@ func (s *streamScope) take(w *scopeWatcher, r revision) error {
 	return nil
 }
 
-// lead queues the leading watcher's next revision.
+// lead queues the leading watcher's next revision. It fails if the watcher has skipped a
+// revision.
 func (s *streamScope) lead(r revision) error {
 	switch {
 	case r.rev <= s.last:
@@ -384,11 +400,16 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 // promoteNext makes next the leading watcher if it has caught up.
 func (s *streamScope) promoteNext() {
 	w := s.next
-	if w == nil || !w.created || s.last < w.since || w.complete < s.last || !w.everything && !s.allSynced(s.last+1) {
+	if w == nil || !w.created {
+		return
+	}
+	caughtUp := w.since <= s.last && s.last <= w.complete
+	if !caughtUp || (!w.everything && !s.allSynced(s.last+1)) {
 		return
 	}
 	s.close(s.leading)
-	s.leading, s.next, s.since = w, nil, s.last
+	s.leading, s.next = w, nil
+	s.since = s.last
 	for _, r := range w.ahead {
 		if r.rev == s.last+1 { // after a gap, lead reports the skip
 			s.last = r.rev
@@ -412,7 +433,8 @@ func (s *streamScope) allSynced(rev int64) bool {
 	return true
 }
 
-// release returns the queued revisions that are complete.
+// release dequeues and returns the revisions at the head of the queue that wait for no range
+// watcher.
 func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 	n := 0
 	for ; n < len(s.queue) && (s.queue[n].all || !s.waits(&s.queue[n])); n++ {
@@ -420,7 +442,8 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 		m := mergedlog.MemberRevision{Rev: r.rev, Events: r.events}
 		if !r.all {
 			covered := s.coverageAt(r.rev)
-			m.Scoped, m.Covered, m.CoveredDeletes = true, covered.writes, covered.deletes
+			m.Scoped = true
+			m.Covered, m.CoveredDeletes = covered.writes, covered.deletes
 			for _, ev := range s.rangeEvents[r.rev] {
 				if m.CoveredFor(ev.Type == mvccpb.Event_DELETE).Contains(ev.Kv.Key) {
 					m.Events = append(m.Events, ev)
@@ -432,7 +455,8 @@ func (s *streamScope) release() (out []mergedlog.MemberRevision) {
 		out = append(out, m)
 	}
 	clear(s.queue[:n])
-	if s.queue = s.queue[n:]; len(s.queue) == 0 {
+	s.queue = s.queue[n:]
+	if len(s.queue) == 0 {
 		s.queue = nil
 		if s.ranged && s.target().everything && s.leading.everything {
 			s.closeRanges()

@@ -12,33 +12,35 @@ const (
 	// maxPlannedRanges limits the ranges of a plan. The member visits each watcher for
 	// every progress request, and a resumed stream waits until all have caught up.
 	maxPlannedRanges = 1024
-	// plannedPerCredit spreads the cost of a plan. Each wanted range that is left, and each
-	// progress notification after that, pays for planning this many ranges.
+	// plannedPerCredit limits how often a plan is recomputed, which takes time in proportion
+	// to the wanted ranges. A new plan requires one credit for this many wanted ranges. Each
+	// range that is no longer wanted earns a credit, and so does each progress notification
+	// after that.
 	plannedPerCredit = 64
 )
 
 // rangePlan chooses the ranges that a stream follows so that they include all wanted ranges.
 // It does not open or close watchers.
 //
-// A plan is the union of the wanted ranges. If that has too many ranges, the plan joins the
-// closest, and the stream also receives the keys between them. A wanted range that the plan
-// does not include is followed by itself until the next plan. That plan is made when half as
-// many ranges have been added as a plan may have, or some time after a range has been left.
-// It retires the ranges that it does not use. Similar wishes give similar plans, so a
-// change opens few watchers.
+// A plan is the union of the wanted ranges. If the union has too many ranges, the plan joins
+// the closest ranges, and the stream also receives the keys between them. A wanted range
+// that the plan does not include gets its own watcher until the next plan. The next plan is
+// made when more than maxPlanned/2 ranges have been added, or some time after a range has
+// been left. It retires the ranges that it does not use. Similar sets of wanted ranges give
+// similar plans, so a change opens few watchers.
 type rangePlan struct {
 	deletesOnly bool
 	maxPlanned  int
 
 	wanted map[string]*wantedRange // by Range.String
-	credit int                     // 0 unless a range has been left since the last plan of the wanted ranges
+	credit int                     // see plannedPerCredit; 0 unless a range has been left since planWanted
 
 	planned []*followedRange // ascending and disjoint
 	added   int              // ranges followed in addition to planned
 
 	list    []*followedRange          // planned, added and retired ranges
 	byName  map[string]*followedRange // by Range.String
-	ranged  []*followedRange          // those with more than one key
+	ranged  []*followedRange          // the entries of list that are not single keys
 	keys    keyspace.Set              // union of list; see overlap
 	changed bool                      // keys is stale
 }
@@ -104,7 +106,8 @@ func (p *rangePlan) leave(keys keyspace.Range) {
 	}
 }
 
-// serving returns the followed range that will go on including a wanted range, or nil.
+// serving returns a followed range that includes the wanted range keys and is not retired,
+// or nil.
 func (p *rangePlan) serving(keys keyspace.Range) *followedRange {
 	n := sort.Search(len(p.planned), func(n int) bool { return bytes.Compare(p.planned[n].keys.Key, keys.Key) > 0 })
 	if n > 0 && p.planned[n-1].keys.Includes(keys) {
@@ -116,7 +119,8 @@ func (p *rangePlan) serving(keys keyspace.Range) *followedRange {
 	return nil
 }
 
-// keep follows a range, or revokes its retirement.
+// keep adds a range to the followed ranges. If the range is there but retired, keep clears
+// that flag.
 func (p *rangePlan) keep(keys keyspace.Range) *followedRange {
 	name := keys.String()
 	r := p.byName[name]
@@ -138,7 +142,8 @@ func (p *rangePlan) plan(ranges []keyspace.Range) {
 	for _, r := range p.list {
 		r.retired = true
 	}
-	p.planned, p.added = nil, 0
+	p.planned = nil
+	p.added = 0
 	for _, keys := range keyspace.SetOf(ranges...).Coarsen(p.maxPlanned).Ranges() {
 		p.planned = append(p.planned, p.keep(keys))
 	}
@@ -154,8 +159,8 @@ func (p *rangePlan) planWanted() {
 	p.credit = 0
 }
 
-// tick counts a progress notification, and calls planWanted if that is due. It lets the
-// previous plan take over first.
+// tick counts a progress notification, and calls planWanted once there is enough credit. It
+// does not replan while retired ranges of an earlier plan remain.
 func (p *rangePlan) tick() {
 	if p.credit == 0 {
 		return
@@ -193,7 +198,8 @@ func (p *rangePlan) overlap(keys keyspace.Range) bool {
 		for n, r := range p.list {
 			ranges[n] = r.keys
 		}
-		p.keys, p.changed = keyspace.SetOf(ranges...), false
+		p.keys = keyspace.SetOf(ranges...)
+		p.changed = false
 	}
 	return p.keys.Overlaps(keys)
 }

@@ -19,7 +19,8 @@ func (s *streamScope) waits(r *revision) bool {
 		if s.names.asked != r.rev && !s.names.puts {
 			// A range or a delete may match no keys, so only a progress
 			// notification shows that all events have arrived.
-			s.names.asked, s.actions.RequestProgress = r.rev, true
+			s.names.asked = r.rev
+			s.actions.RequestProgress = true
 		}
 		return true
 	}
@@ -63,7 +64,9 @@ func (n *names) of(r *revision) []namedWrite {
 	if n.rev == r.rev {
 		return n.writes
 	}
-	n.rev, n.writes, n.puts = r.rev, n.writes[:0], true
+	n.rev = r.rev
+	n.writes = n.writes[:0]
+	n.puts = true
 	n.decoder.Reset()
 	for _, ev := range r.events {
 		if kind := format.KindOf(ev.Kv.Key); kind == format.KindManifest || kind == format.KindNested {

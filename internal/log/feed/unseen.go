@@ -22,7 +22,8 @@ import (
 // and that no earlier stream delivered. Without those revisions, a missing mark
 // would prove nothing about writes that were in flight at the time.
 func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
-	past, inDoubt := m.History(), f.cfg.InDoubt
+	past := m.History()
+	inDoubt := f.cfg.InDoubt
 	for {
 		u, missing := inDoubt.Unseen(m.Index)
 		if !missing {
@@ -38,7 +39,7 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 			})
 		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // A watch reports the compacted revision.
 			err = past.Watch(ctx, after, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
-			if err == nil { // a lagging server
+			if err == nil { // The watch reached a server that has not applied the compaction yet.
 				err = syncutil.Pause(ctx, streamRetry)
 			}
 		}
@@ -54,14 +55,14 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 // observeState reports the member's state at rev to the in-doubt writes.
 func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
 	keys, marks, marksEnd := mergedlog.MarkRecords()
-	asks := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}
+	reads := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}
 	for _, key := range slices.Concat(keys, u.Keys) {
-		asks = append(asks, request.Range(&pb.RangeRequest{Key: key, Revision: rev}))
+		reads = append(reads, request.Range(&pb.RangeRequest{Key: key, Revision: rev}))
 	}
 	var kvs []*mvccpb.KeyValue
-	for some := range slices.Chunk(asks, f.cfg.MaxTxnOps) {
+	for batch := range slices.Chunk(reads, f.cfg.MaxTxnOps) {
 		resp, err := wire.RetryTransient(ctx, func(ctx context.Context) (*pb.TxnResponse, error) {
-			return m.Txn(ctx, &pb.TxnRequest{Success: some})
+			return m.Txn(ctx, &pb.TxnRequest{Success: batch})
 		})
 		if err != nil {
 			return err

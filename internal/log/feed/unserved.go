@@ -14,24 +14,26 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A member may answer every request, and still be of no use to this process: for
-// example, a proxy lets no watch through. So the feed checks what a read of the member
-// needs, whatever the cause may be. It asks the fencer to close the revision, as a read
-// would, and otherwise only reports.
+// A member may answer every request, and still be of no use to this process: for example, if
+// a proxy lets no watch through. So the feed periodically checks that each member could be
+// read at a recent revision, whatever may prevent it. If a check fails, the feed asks the
+// fencer to close that revision, as a read would. It repairs nothing else, and only reports
+// the failure.
 
 const (
 	serviceInterval = 2 * time.Second
-	// unservedChecks is how many checks in a row must fail. With the check that has
-	// chosen the revision, they take less than 30 s.
+	// unservedChecks is how many checks in a row must fail before a member is reported.
+	// Together with the last successful check, which chose the revision, they take less than
+	// 30 s.
 	unservedChecks = 12
 )
 
 // memberService is the state of the checks of one member.
 type memberService struct {
 	mu       sync.Mutex
-	rev      int64 // the present at the last check that has passed
-	failures int   // checks since then
-	lastErr  error // of the member's stream, opening or fences since then
+	rev      int64 // Current.Present at the last successful check
+	failures int   // failed checks since then
+	lastErr  error // last error since then from opening, following or fencing the member
 }
 
 // noteError keeps an error that may explain why a member is not served, and returns it.
@@ -94,8 +96,8 @@ func (f *Feed) obstacle(m *member.Member, rev int64) string {
 	return ""
 }
 
-// Unserved returns an error that names the member, if the feed has been unable to serve
-// it for unservedChecks and still is.
+// Unserved returns an error that names the member, if at least unservedChecks checks of the
+// member in a row have failed and it still cannot be served.
 func (f *Feed) Unserved(m *member.Member) error {
 	s := &f.service[m.Index]
 	s.mu.Lock()
@@ -104,7 +106,8 @@ func (f *Feed) Unserved(m *member.Member) error {
 	if s.failures < unservedChecks || reason == "" {
 		return nil
 	}
-	if s.lastErr != nil { // as text: a caller that ignores NOSPACE must not ignore this
+	if s.lastErr != nil {
+		// Do not wrap lastErr: a caller that ignores NOSPACE must not ignore this error.
 		reason += fmt.Sprintf(" (last error: %v)", s.lastErr)
 	}
 	err := fmt.Errorf("this process cannot serve it: %s", reason)

@@ -8,8 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Watchers is what a feed knows of the process's watchers. They call the methods
-// in this file, which watch.Members describes.
+// Watchers is the feed's interface to the process's watchers. In the other direction,
+// package watch calls the Feed methods in this file, which watch.Members describes.
 type Watchers interface {
 	// Wants reports whether a watcher that needs a member waits for any of the
 	// events.
@@ -44,8 +44,9 @@ func (f *Feed) Leave(in mergedlog.Interest) {
 // keys to be covered, because a member may be unavailable.
 const coverTimeout = time.Second
 
-// Covered returns a revision above which the log has the events of a followed
-// interest, or 0.
+// Covered waits until the streams deliver the events of an interest that was passed to
+// Follow. It returns a revision above which the log has all those events, or 0 if a stream
+// is disconnected or the wait times out.
 func (f *Feed) Covered(ctx context.Context, in mergedlog.Interest) (above int64) {
 	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()
@@ -60,16 +61,18 @@ func (f *Feed) Covered(ctx context.Context, in mergedlog.Interest) (above int64)
 	return above
 }
 
-// Uneven reports whether some members may have closed more than W. There is no W
-// while the feed is in degraded mode.
+// Uneven reports whether some members may have closed more revisions than W. That is always
+// so until all members have joined the feed, because there is no W before then.
 func (f *Feed) Uneven() bool { return f.Log.Closed() == 0 || f.Fencer.Uneven() }
 
-// Await makes the fencer close a revision, as far as it is known to exist.
+// Await makes the fencer close the revisions up to rev, but none above Current.Known,
+// because those may not be allocated yet.
 func (f *Feed) Await(rev int64) {
 	f.Fencer.Await(f.cfg.Clock.Epoch(), min(rev, f.cfg.Feeds.Known()), nil)
 }
 
-// Passed lets the log drop compacted events up to rev.
+// Passed records that the synced watchers need no events up to rev, so that the log can drop
+// those that are compacted.
 func (f *Feed) Passed(rev int64) {
 	f.passed.Raise(rev)
 	f.Forget()
