@@ -1,7 +1,7 @@
 package mergedlog
 
-// MarkAbandoned closes stamps whose marks no member had space for. The caller
-// guarantees that they never commit, in any epoch.
+// MarkAbandoned closes stamps that their writers gave up, but that have no mark because all
+// members were full. The caller guarantees that the stamps never commit, in any epoch.
 func (l *Log) MarkAbandoned(stamps []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -13,8 +13,8 @@ func (l *Log) MarkAbandoned(stamps []int64) {
 	l.advanceLocked()
 }
 
-// RecordedIn returns the highest stamp or fence of the members whose streams are in an
-// epoch. Every later epoch allocates only higher stamps.
+// RecordedIn returns the highest stamp or fence of the members whose streams are in the
+// given epoch. Every later epoch allocates only higher stamps.
 func (l *Log) RecordedIn(epoch int64) (highest int64) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -52,7 +52,7 @@ func (l *Log) integrateLocked(m *member) error {
 		}
 		return fmt.Errorf("%w: revision %d after %d", ErrOutOfOrder, p.rev, m.Rev)
 	}
-	if p.fenced && (p.epoch < m.Epoch || p.fence < m.Fence) { // Every write of metaetcd compares it.
+	if p.fenced && (p.epoch < m.Epoch || p.fence < m.Fence) { // metaetcd never lowers a fence.
 		return fmt.Errorf("%w: fence went from %d in epoch %d back to %d in epoch %d at revision %d",
 			ErrForeignWrite, m.Fence, m.Epoch, p.fence, p.epoch, p.rev)
 	}
@@ -96,7 +96,8 @@ func (l *Log) noteMarksLocked(m *member) error {
 			l.fenced.Add(1)
 			m.marks.LowestFenced = min(m.marks.LowestFenced, mk.stamp)
 		}
-		if mk.kind != format.MarkAbandoned && (mk.kind != format.MarkPart || p.parts[mk.stamp].Index == 0) {
+		laterPart := mk.kind == format.MarkPart && p.parts[mk.stamp].Index != 0
+		if mk.kind != format.MarkAbandoned && !laterPart {
 			m.marks.Lowest = min(m.marks.Lowest, mk.stamp)
 		}
 		if w := l.closed.Load(); l.started && mk.stamp <= w {
@@ -149,8 +150,9 @@ func (l *Log) findMinFenceLocked() {
 	}
 }
 
-// noteReachedLocked applies the raises and wakes the waiters that the stream
-// has reached.
+// noteReachedLocked runs when the member's stream may have advanced. It applies the fences
+// that FenceHolds reported for revisions up to the stream's position, and wakes the callers
+// that wait for those revisions.
 func (l *Log) noteReachedLocked(m *member) {
 	remaining := m.raises[:0]
 	for _, r := range m.raises {
@@ -186,15 +188,17 @@ func (l *Log) advanceAllLocked() {
 	if l.window.bytes > l.memory.max/backlogDivisor {
 		l.memory.backlogEnd = l.highest.Load()
 	}
-	w, forgotten := was, false
+	w := was
+	forgotten := false
 	partial := l.partials.lowest()
 	fenced := min(l.minFence, partial-1)
 	for {
-		stamp, gone := l.window.lowest(), l.window.evicted.lowest()
-		if next := min(stamp, gone); next >= partial || next > max(w, fenced)+1 {
+		stamp := l.window.lowest()
+		evicted := l.window.evicted.lowest()
+		if next := min(stamp, evicted); next >= partial || next > max(w, fenced)+1 {
 			break
 		}
-		if gone <= stamp {
+		if evicted <= stamp {
 			w = max(w, l.window.evicted[0].to)
 			l.window.evicted = l.window.evicted[1:]
 			l.memory.forget(w + 1)

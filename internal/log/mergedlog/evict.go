@@ -39,7 +39,7 @@ func (rs *runs) add(stamp int64) {
 // has reports whether the set contains stamp.
 func (rs runs) has(stamp int64) bool {
 	i, found := slices.BinarySearchFunc(rs, stamp, func(r run, stamp int64) int { return cmp.Compare(r.from, stamp) })
-	return found || i > 0 && rs[i-1].to >= stamp
+	return found || (i > 0 && rs[i-1].to >= stamp)
 }
 
 // endOf returns the end of the run that contains stamp, or 0.
@@ -78,8 +78,8 @@ func (rs runs) stamps() (n int) {
 	return n
 }
 
-// evictDivisor makes each eviction free an extra fraction of the limit, because
-// an eviction scans all waiting events.
+// evictDivisor makes an eviction go 1/evictDivisor below the memory limit. That keeps
+// evictions rare, because each scans all waiting events.
 const evictDivisor = 8
 
 // evict drops the events of the lowest stamps if the window exceeds maxBytes,

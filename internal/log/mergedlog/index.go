@@ -15,10 +15,10 @@ type index struct {
 	entries []indexEntry
 }
 
-// indexEntry records that the highest stamp grew to highest at member revision
-// rev, and the member's closed revision when rev arrived. All three fields
-// ascend between entries, the first two strictly. A merged entry has the
-// highest stamp of the later entry, and the other fields of the earlier one.
+// indexEntry records that the member's highest stamp grew to highest at member revision rev.
+// closed is the member's closed revision when rev arrived. All three fields ascend between
+// entries, the first two strictly. When thin merges two entries, the result has the later
+// entry's highest, and the earlier entry's rev and closed.
 type indexEntry struct{ rev, highest, closed int64 }
 
 func (x *index) add(rev, highest, closed int64) {
@@ -40,9 +40,9 @@ func (x *index) thin() {
 	x.entries = slices.Delete(x.entries, half/2, half)
 }
 
-// bounds returns lo, a member revision before any stamp above r, and hi, the
-// last that may hold a stamp <= r, for a stream at position. ok is false if r
-// precedes the index.
+// bounds returns lo, a member revision before any stamp above r, and hi, the last member
+// revision that may hold a stamp <= r. position is the member revision that the stream has
+// reached. ok is false if r precedes the index.
 func (x *index) bounds(r, position int64) (lo, hi int64, ok bool) {
 	if r < x.base {
 		return 0, 0, false

@@ -35,8 +35,9 @@ type Sent struct {
 	// leaves less evidence if the member is compacted.
 	Txn *pb.TxnRequest
 
-	// SharesClock means that the batch may set a slot clock to Stamp even if
-	// this write is rejected, so such a clock does not prove that it committed.
+	// SharesClock means that the batch may set a slot clock (the record of the latest stamp
+	// in a slot of keys) to Stamp even if this write is rejected. Such a slot clock then
+	// does not prove that the write committed.
 	SharesClock bool
 }
 
@@ -79,8 +80,8 @@ type writeID struct{ epoch, stamp int64 }
 type inDoubtWrite struct {
 	Outcome // Kind is 0 while the outcome is unknown
 	txn     *pb.TxnRequest
-	after   int64 // an unnoticed commit must be above this member revision
-	lost    bool  // compaction has removed the evidence
+	after   int64 // the write has no mark at or below this member revision
+	lost    bool  // compaction has removed the evidence of the outcome
 
 	sharesClock bool // see Sent
 }
@@ -137,8 +138,8 @@ func (d *InDoubtWrites) Outcome(ctx context.Context, member int, epoch, stamp in
 	return d.wait(ctx, member, writeID{epoch, stamp}, forever)
 }
 
-// Seen is like Outcome, but also returns once everything up to member revision
-// rev has been checked. Kind is 0 if the write has no outcome by then.
+// Seen is like Outcome, but also returns once all member revisions up to rev have been
+// searched for the write's mark. Kind is 0 if the write has no outcome by then.
 func (d *InDoubtWrites) Seen(ctx context.Context, member int, epoch, stamp, rev int64) (Outcome, error) {
 	return d.wait(ctx, member, writeID{epoch, stamp}, rev)
 }
@@ -178,8 +179,8 @@ func (d *InDoubtWrites) check(o *memberView, of writeID, rev int64) (Outcome, <-
 	return Outcome{}, o.changed.Receive(), nil
 }
 
-// covers reports whether every revision from before the write was sent up to
-// the stream's position has been checked.
+// covers reports whether every member revision at which q may have committed, up to the
+// stream's position, has been searched for its mark.
 func (o *memberView) covers(q *inDoubtWrite) bool { return !q.lost && q.after >= o.from }
 
 // dead reports whether a write that has no mark so far can never commit.
@@ -202,13 +203,16 @@ func (d *InDoubtWrites) open(member int, s MemberState) (log int) {
 		}
 		q.after = max(q.after, o.now.Rev)
 	}
-	o.generation, o.from, o.now = o.generation+1, s.Rev, s
+	o.generation++
+	o.from = s.Rev
+	o.now = s
 	d.Reached(member, s.Rev)
 	o.wake()
 	return o.generation
 }
 
-// advance records the new position of a member's stream.
+// advance records the new position of a member's stream. It ignores the call unless log is
+// the newest generation.
 func (d *InDoubtWrites) advance(member, log int, s MemberState) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 // perEvent is an event's memory overhead beyond its keys and values.
 const perEvent = 320
 
-// memory holds the most recent released events, in stamp order, up to max
-// bytes.
+// memory holds the most recent released events, in stamp order, up to max bytes. An event is
+// released, and visible to readers, once W has reached its stamp.
 //
 // A backlog that has waited above W is released at once and can be much larger
 // than max. It is retained until the watchers have received it, as long as all
@@ -86,16 +86,15 @@ func (m *memory) evict(waiting int64) bool {
 	return m.floor != was
 }
 
-// held reports whether a stamp was part of a backlog and a watcher still needs
-// it.
+// held reports whether a stamp was part of a backlog and a watcher still needs its events.
 func (m *memory) held(stamp int64) bool {
 	needed := m.needed.Load()
 	return needed > 0 && needed <= stamp && stamp <= m.backlogEnd
 }
 
-// Needs records that no reader of the log needs events below rev. The value
-// only increases, and the log retains no backlog before the first call. Needs
-// takes no lock unless a backlog is retained.
+// Needs records that no reader of the log needs events below rev. It ignores a lower rev
+// than before. The log retains no backlog before the first call. Needs takes no lock unless
+// a backlog is retained.
 func (l *Log) Needs(rev int64) {
 	needed := &l.memory.needed
 	for {
@@ -114,9 +113,9 @@ func (l *Log) Needs(rev int64) {
 	}
 }
 
-// ReplayTo returns how far a reader below Floor, whose position was passed to
-// Needs, should replay history. If the log retains the events from Floor on for
-// that reader, it returns Floor-1. Otherwise it returns W.
+// ReplayTo returns the revision up to which a reader that is below Floor should replay the
+// members' histories. The reader's position must have been passed to Needs. The result is
+// Floor-1 if the log retains the events from Floor on for that reader, and otherwise W.
 func (l *Log) ReplayTo() int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -165,7 +164,8 @@ func (l *Log) Since(from int64, maxEvents int) (evs []*Event, next int64, err er
 	if maxEvents <= 0 || maxEvents >= len(all) {
 		return slices.Clone(all), w + 1, nil
 	}
-	n, cut := maxEvents, all[maxEvents].Rev
+	n := maxEvents
+	cut := all[maxEvents].Rev
 	for n > 0 && all[n-1].Rev == cut {
 		n--
 	}
@@ -196,7 +196,8 @@ func (q *queue[T]) push(v T) {
 	if len(q.buf) == cap(q.buf) && q.head > len(q.buf)/2 {
 		n := copy(q.buf, q.all())
 		clear(q.buf[n:])
-		q.buf, q.head = q.buf[:n], 0
+		q.buf = q.buf[:n]
+		q.head = 0
 	}
 	q.buf = append(q.buf, v)
 }

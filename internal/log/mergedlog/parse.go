@@ -37,9 +37,9 @@ type parser struct {
 	epoch, fence int64
 
 	locks    []Lock // locks acquired or released
-	followed bool   // the revision has a watched record
-	// exclusive is the stamp of a transaction that may have set the fence to
-	// order itself, or 0.
+	followed bool   // the revision has one of the records that every stream watches
+	// exclusive is the stamp of a transaction that may have raised the fence to its own
+	// stamp (see member.ordered), or 0.
 	exclusive int64
 	part      *format.Mark           // first part of a cross-member transaction, or nil
 	parts     map[int64]*format.Part // all such parts, by stamp
@@ -138,7 +138,8 @@ func (p *parser) parseLock(slot int, ev *mvccpb.Event) error {
 
 // readManifests collects the marks and parts from the manifests.
 func (p *parser) readManifests() error {
-	entries, alone := p.manifest.Entries, false
+	entries := p.manifest.Entries
+	mustBeAlone := false
 	for i := range entries {
 		e := &entries[i]
 		p.marks = append(p.marks, mark{e.Stamp, e.Kind})
@@ -151,20 +152,23 @@ func (p *parser) readManifests() error {
 			if p.parts == nil {
 				p.parts = map[int64]*format.Part{}
 			}
-			p.parts[e.Stamp], p.exclusive = &e.Part, e.Stamp
+			p.parts[e.Stamp] = &e.Part
+			p.exclusive = e.Stamp
 		case format.MarkExclusive:
-			p.exclusive, alone = e.Stamp, true
+			p.exclusive = e.Stamp
+			mustBeAlone = true
 		}
 	}
-	if alone && len(entries) != 1 {
+	if mustBeAlone && len(entries) != 1 {
 		return fmt.Errorf("%w: revision %d has %d stamps besides the exclusive stamp %d",
 			ErrForeignWrite, p.rev, len(entries)-1, p.exclusive)
 	}
 	return nil
 }
 
-// parseEvents converts the user events. They are in the order of the manifests'
-// names, except that a name that changed nothing has no event.
+// parseEvents converts the user events. A manifest has one name, a key or range, for each
+// operation. The events are in the order of those names, except that an operation that
+// changed nothing has no event.
 func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 	if users > 0 {
 		p.evs = make([]Event, 0, users)
@@ -175,7 +179,8 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 			continue
 		}
 		stamp, order := int64(0), 0
-		switch e, n := at.find(p, ev); {
+		e, n := at.find(p, ev)
+		switch {
 		case n == nil && p.allowMissingEvents && ev.Type == mvccpb.Event_PUT: // The header has the stamp.
 		case n == nil:
 			return p.foreign(ev, fmt.Errorf("%w: no manifest names it, or not in this order", format.ErrMalformed))
@@ -200,7 +205,7 @@ type cursor struct {
 	entries []format.Mark
 	entry   int
 	name    int
-	put     bool // the current name has had its event
+	put     bool // the current name is a put whose event has been found
 	// missing is a put without an event. Some etcd versions drop the event at
 	// the compacted revision.
 	missing *format.Name
@@ -228,7 +233,7 @@ func (c *cursor) find(p *parser, ev *mvccpb.Event) (*format.Mark, *format.Name) 
 	return nil, nil
 }
 
-// finish visits the remaining names.
+// finish advances over the remaining names, which sets missing if one of them is a put.
 func (c *cursor) finish() {
 	for c.entry < len(c.entries) {
 		c.next()
@@ -239,7 +244,8 @@ func (c *cursor) next() {
 	if names := c.entries[c.entry].Names; c.name < len(names) && names[c.name].Touch == format.TouchPut && !c.put {
 		c.missing = &names[c.name]
 	}
-	if c.name++; c.name >= len(c.entries[c.entry].Names) {
+	c.name++
+	if c.name >= len(c.entries[c.entry].Names) {
 		c.entry, c.name = c.entry+1, 0
 	}
 	c.put = false
@@ -266,12 +272,14 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 		}
 	} else {
 		e.NativeCreate = ev.Kv.CreateRevision
-		created, version := ev.Kv.CreateRevision == ev.Kv.ModRevision, ev.Kv.Version
+		created := ev.Kv.CreateRevision == ev.Kv.ModRevision
+		version := ev.Kv.Version
 		if err := format.ToUser(ev.Kv); err != nil {
 			return p.foreign(ev, err)
 		}
 		e.VersionBase = ev.Kv.Version - version
-		if e.Rev = ev.Kv.ModRevision; stamp != 0 && stamp != e.Rev {
+		e.Rev = ev.Kv.ModRevision
+		if stamp != 0 && stamp != e.Rev {
 			return p.foreign(ev,
 				fmt.Errorf("%w: its header has stamp %d, its manifest %d", format.ErrMalformed, e.Rev, stamp))
 		}
@@ -318,7 +326,8 @@ func (p *parser) sort() {
 		return cmp.Or(cmp.Compare(a.stamp, b.stamp), cmp.Compare(a.kind, b.kind))
 	})
 	p.marks = slices.CompactFunc(p.marks, func(a, b mark) bool { return a.stamp == b.stamp })
-	if byStamp := func(a, b Event) int { return cmp.Compare(a.Rev, b.Rev) }; !slices.IsSortedFunc(p.evs, byStamp) {
+	byStamp := func(a, b Event) int { return cmp.Compare(a.Rev, b.Rev) }
+	if !slices.IsSortedFunc(p.evs, byStamp) {
 		slices.SortStableFunc(p.evs, byStamp)
 	}
 }

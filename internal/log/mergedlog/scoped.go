@@ -16,7 +16,8 @@ type Interest struct {
 	DeletesOnly bool
 }
 
-// CoveredFor returns the keys for which a scoped revision has all deletes, or else all puts.
+// CoveredFor returns the keys for which a scoped revision has all deletes if deletes is
+// true, and otherwise the keys for which it has all puts.
 func (r *MemberRevision) CoveredFor(deletes bool) keyspace.Set {
 	if deletes && !r.CoveredDeletes.Empty() {
 		return r.CoveredDeletes
@@ -92,7 +93,8 @@ func (p *parser) parseDelivered(e *format.Mark, n *format.Name, all []delivered)
 		if !keys.Contains(s.ev.Kv.Key) {
 			break
 		}
-		if s.named || (n.Touch == format.TouchDelete) != (s.ev.Type == mvccpb.Event_DELETE) || !n.Matches(s.ev.Kv.Key) {
+		sameType := (n.Touch == format.TouchDelete) == (s.ev.Type == mvccpb.Event_DELETE)
+		if s.named || !sameType || !n.Matches(s.ev.Kv.Key) {
 			continue
 		}
 		s.named = true
@@ -146,8 +148,11 @@ func (p *parser) unread(stamp int64, n *format.Name) {
 		p.evs = slices.Grow(p.evs, names)
 	}
 	u := &p.unreadBuf[0]
-	p.unreadBuf, p.sharesManifest = p.unreadBuf[1:], true
-	u.kv.Key, u.kv.ModRevision, u.name = n.Key, stamp, *n
+	p.unreadBuf = p.unreadBuf[1:]
+	p.sharesManifest = true
+	u.kv.Key = n.Key
+	u.kv.ModRevision = stamp
+	u.name = *n
 	e := Event{Rev: stamp, Kv: &u.kv, Member: p.member, MemberRev: p.rev, Order: n.Op, Unread: &u.name}
 	if n.Touch == format.TouchDelete {
 		e.Type = mvccpb.Event_DELETE

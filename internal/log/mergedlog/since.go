@@ -42,22 +42,24 @@ func (l *Log) SinceFor(
 	slices.SortStableFunc(evs, func(a, b *Event) int { return cmp.Compare(a.Rev, b.Rev) })
 	next = to + 1
 	if maxEvents > 0 && maxEvents < len(evs) {
-		n, cut := maxEvents, evs[maxEvents].Rev
+		n := maxEvents
+		cut := evs[maxEvents].Rev
 		for n > 0 && evs[n-1].Rev == cut {
 			n--
 		}
 		if n == 0 {
 			n = sort.Search(len(evs), func(i int) bool { return evs[i].Rev > cut })
 		}
-		evs, next = evs[:n], evs[n-1].Rev+1
+		evs = evs[:n]
+		next = evs[n-1].Rev + 1
 	}
 	return evs, next, EachStamp(evs, func([]*Event) error { return nil })
 }
 
-// Unchanged reports whether the log proves that no stamp in (from, to] has written
-// in a key range on some members. It cannot unless to is closed for the range and
-// the events above from are still in memory. An unread event counts for every key
-// that it may have written.
+// Unchanged reports whether the log proves that no stamp in (from, to] has written in a key
+// range on some members. It returns false unless to is closed for the range and the events
+// above from are still in memory. An unread event counts as a write of every key that it may
+// have written.
 func (l *Log) Unchanged(members []int, key, end []byte, from, to int64) bool {
 	return l.UnchangedWithin(members, key, end, from, to, math.MaxInt)
 }
@@ -65,7 +67,8 @@ func (l *Log) Unchanged(members []int, key, end []byte, from, to int64) bool {
 // UnchangedWithin is like Unchanged, but returns false if it would have to search more
 // than maxEvents events of a member.
 func (l *Log) UnchangedWithin(members []int, key, end []byte, from, to int64, maxEvents int) bool {
-	slot, keys := l.slotOf(key, end), keyspace.RangeOf(key, end)
+	slot := l.slotOf(key, end)
+	keys := keyspace.RangeOf(key, end)
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if to > l.closedForLocked(members, slot) {
@@ -100,7 +103,7 @@ func (t *tail) enough(lo, from, to int64, n int) int64 {
 	return to
 }
 
-// stamped returns the events in (lo, hi] with stamps in [from, to].
+// stamped returns the events at member revisions (lo, hi] with stamps in [from, to].
 func (t *tail) stamped(lo, hi, from, to int64) (evs []*Event) {
 	for _, e := range t.after(lo) {
 		if e.rev > hi {
@@ -122,5 +125,6 @@ func (t *tail) after(lo int64) []tailEvent {
 // lacksFrom reports whether an event after lo with a stamp in [from, to] may
 // have been evicted.
 func (t *tail) lacksFrom(lo, from, to int64) bool {
-	return lo < t.droppedRev || t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
+	inHole := t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
+	return lo < t.droppedRev || inHole
 }

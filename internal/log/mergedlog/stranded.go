@@ -2,13 +2,14 @@ package mergedlog
 
 import "slices"
 
-// A transaction whose primary is out of service cannot be finished or aborted. Its locks
-// are stranded, and hold back the closed revision of the other members for as long as the
-// outage lasts. A backup must go on, so it assumes that such a transaction has aborted.
+// A cross-member transaction is decided on one member, its primary. While the primary is out
+// of service, the transaction cannot be finished or aborted. Its locks are stranded, and
+// hold back the closed revision of the other members for as long as the outage lasts. A
+// backup must continue meanwhile, so it assumes that such a transaction has aborted.
 
 // assumption is what AssumeClosed has assumed of one member.
 type assumption struct {
-	closed int64 // the highest revision that it has reported as closed
+	closed int64 // the highest revision that AssumeClosed has reported as closed
 	broken int   // writes at or below closed that have arrived since
 }
 
@@ -43,8 +44,9 @@ func (l *Log) AssumeClosed(members, out []int, rev int64) bool {
 	return true
 }
 
-// BrokenAssumptions counts the writes that have committed on the members at a revision
-// that AssumeClosed had reported as closed: their primary has returned with a decision.
+// BrokenAssumptions counts the writes that have committed on the members at a revision that
+// AssumeClosed had reported as closed. That happens when a primary returns to service, and
+// had decided to commit its transaction.
 func (l *Log) BrokenAssumptions(members []int) (n int) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

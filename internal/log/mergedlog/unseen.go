@@ -18,9 +18,9 @@ type Unseen struct {
 	Keys [][]byte
 }
 
-// Unseen returns the member revisions that the caller must supply next: After
-// to ObserveState, and then each later one to ObserveRevision. ok is false if
-// nothing is missing.
+// Unseen returns the member revisions that the caller must supply next. The caller passes
+// the member's state at After to ObserveState, and then each later revision to
+// ObserveRevision. ok is false if nothing is missing.
 func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -46,6 +46,7 @@ func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 	return u, ok
 }
 
+// missing reports whether q's outcome depends on revisions that no stream has delivered.
 func (o *memberView) missing(q *inDoubtWrite) bool { return q.Kind == 0 && !q.lost && !o.covers(q) }
 
 // MarkRecords returns the single keys and the range of manifests that
@@ -55,12 +56,11 @@ func MarkRecords() (keys [][]byte, from, end []byte) {
 	return [][]byte{[]byte(format.KeyFence), []byte(format.KeyClock), []byte(format.KeyManifest)}, from, end
 }
 
-// ObserveState takes the values of Unseen.Keys and MarkRecords at member
-// revision rev, which is Unseen.After or, if that is compacted, a later one.
-// These values resolve most writes even after compaction: a stamp above the
-// member's clock has not arrived, and a committed put leaves its stamp or a
-// higher one in its value and slot clock. Writes that they leave undecided fail
-// with ErrForgotten.
+// ObserveState resolves in-doubt writes from the values of Unseen.Keys and MarkRecords at
+// member revision rev. rev is Unseen.After or, if that is compacted, a later revision. These
+// values resolve most writes even after compaction: a stamp above the member's clock has not
+// arrived, and a committed put leaves its stamp or a higher one in its value and slot clock.
+// Writes that remain undecided fail with ErrForgotten.
 func (d *InDoubtWrites) ObserveState(member int, rev int64, kvs []*mvccpb.KeyValue) {
 	e := evidenceOf(kvs)
 	e.slotOf = d.slotOf
@@ -79,8 +79,8 @@ func (d *InDoubtWrites) ObserveState(member int, rev int64, kvs []*mvccpb.KeyVal
 	o.wake()
 }
 
-// ObserveRevision takes the next member revision and reports whether more are
-// needed.
+// ObserveRevision searches the next unseen member revision for the marks of in-doubt writes.
+// It reports whether more revisions are needed.
 func (d *InDoubtWrites) ObserveRevision(member int, r MemberRevision) (more bool) {
 	kvs := make([]*mvccpb.KeyValue, 0, len(r.Events))
 	for _, ev := range r.Events {
@@ -140,7 +140,8 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 			}
 		case format.KindSlot:
 			if stamp, err := format.ParseNumber(kv.Value); err == nil {
-				e.stamps[string(kv.Key)], e.slotClocks[stamp] = stamp, kv.ModRevision
+				e.stamps[string(kv.Key)] = stamp
+				e.slotClocks[stamp] = kv.ModRevision
 			}
 		case format.KindTxn:
 			if dec, err := format.ParseDecision(kv.Value); err == nil && !dec.Aborted {
@@ -157,7 +158,7 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 			entries, _ := format.DecodeManifest(kv.Value)
 			for i := range entries {
 				e.mark(mark{entries[i].Stamp, entries[i].Kind}, kv.ModRevision)
-				e.clockIsExact = e.clockIsExact || kind == format.KindManifest && entries[i].Kind != format.MarkPart
+				e.clockIsExact = e.clockIsExact || (kind == format.KindManifest && entries[i].Kind != format.MarkPart)
 			}
 		}
 	}
@@ -179,13 +180,15 @@ func (e *evidence) markOf(q *inDoubtWrite, stamp int64) (foundMark, bool) {
 // from a value.
 func (e *evidence) mark(mk mark, rev int64) {
 	if old, ok := e.marks[mk.stamp]; ok {
-		mk.kind, rev = max(mk.kind, old.kind), min(rev, old.rev)
+		mk.kind = max(mk.kind, old.kind)
+		rev = min(rev, old.rev)
 	}
 	e.marks[mk.stamp] = foundMark{mk, rev}
 }
 
-// applyState draws all possible conclusions about earlier revisions from the
-// member's state at rev.
+// applyState decides from the member's state at rev whether the write arrived at or before
+// rev. If it did, applyState sets the outcome. If it did not, the search continues after
+// rev, unless the write's epoch has ended. If the state does not tell, applyState sets lost.
 func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
 	// Release 0.2 may have lowered the clock with a part in a later epoch.
@@ -215,9 +218,10 @@ func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 	}
 }
 
-// leftNothing reports whether a key that the write would have put proves that
-// it did not commit. Stamps ascend on each key and slot clock, and a delete
-// raises the key's slot clock or the fence.
+// leftNothing reports whether the write provably did not commit, because a key that it would
+// have put still has a lower stamp. Stamps ascend on each key and slot clock. For a key that
+// does not exist, the slot clock is checked instead, because a delete raises the key's slot
+// clock or the fence.
 func (q *inDoubtWrite) leftNothing(stamp int64, e evidence) (proven bool) {
 	eachPut(q.txn, func(key []byte) {
 		at, exists := e.stamps[string(key)]

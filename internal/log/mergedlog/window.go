@@ -50,7 +50,8 @@ func (w *window) pop() []Event {
 	h := w.heap
 	evs := h[0].evs
 	last := len(h) - 1
-	h[0], h[last] = h[last], pending{}
+	h[0] = h[last]
+	h[last] = pending{}
 	h = h[:last]
 	for i := 0; ; {
 		low := 2*i + 1
