@@ -18,13 +18,16 @@ const (
 	noLimit = math.MaxInt64 - 1
 	// noRevision is above every revision.
 	noRevision = math.MaxInt64
-	// maxSparseUnread is how many unread events a single key may have in a chunk
-	// for its replay to end with that chunk.
+	// maxSparseUnread is the most unread events (those without a value in the log) that a
+	// key may have in a chunk and still count as rarely written. See setAsideUnread.
 	maxSparseUnread = 16
-	// reportedPerTurn is how many watchers report may visit in an average turn.
+	// reportedPerTurn limits how many watchers stream.report visits, on average, in one turn
+	// of the sender.
 	reportedPerTurn = 32
-	// skipPause and maxSkipBurst pace a stream that catches up; see laggards.skipped.
-	// Skipping an event takes about a tenth of skipPause.
+	// skipPause is how long a stream that catches up pauses for each event that none of its
+	// watchers needs. Skipping an event takes about a tenth of that time. maxSkipBurst
+	// limits both a single pause, and how much of it an idle stream has already served. See
+	// laggards.skipped.
 	skipPause    = time.Microsecond
 	maxSkipBurst = 10 * time.Millisecond
 )
@@ -37,25 +40,29 @@ type laggards struct {
 	resume   time.Time // when the next chunk may be read
 
 	reported  int64 // the lowest needed revision that the hub was last told
-	processed int   // items of stream.queuedBehind processed since then
-	turns     int   // of the sender since report last visited the watchers
+	processed int   // items of stream.queuedBehind processed since that report
+	turns     int   // turns of the sender since report last visited the watchers
 }
 
-// add takes a watcher that has been sent everything below cursor.
+// add adds a watcher that has been sent everything below cursor, unless it is canceled.
 func (l *laggards) add(w *watcher, cursor int64) {
 	if w.canceled.Load() {
 		return
 	}
-	w.sender.behind, w.sender.cursor, w.sender.place = true, cursor, len(l.watchers)
+	w.sender.behind = true
+	w.sender.cursor = cursor
+	w.sender.place = len(l.watchers)
 	l.watchers = append(l.watchers, w)
 	l.index.add(w)
 }
 
-// remove swaps in the last watcher to take constant time, since very many may
-// be removed at once. So a loop that removes must run backward.
+// remove removes a watcher by moving the last watcher into its place. That takes constant
+// time, which matters because very many may be removed at once. A loop that removes watchers
+// must therefore run backward.
 func (l *laggards) remove(w *watcher) {
 	l.index.remove(w)
-	i, last := w.sender.place, len(l.watchers)-1
+	i := w.sender.place
+	last := len(l.watchers) - 1
 	l.watchers[i] = l.watchers[last]
 	l.watchers[i].sender.place = i
 	l.watchers[last] = nil
@@ -73,9 +80,10 @@ func (l *laggards) next(limit int64) *watcher {
 	return nil
 }
 
-// skipped records that a chunk had n events which no watcher needs. Watchers that arrive one
-// by one would each scan the log alone. So a stream that skips many events pauses, and the
-// watchers that arrive meanwhile share its next chunks, as in etcd.
+// skipped delays the next chunk in proportion to n, the number of events in the last chunk
+// that no watcher needed. Without the pause, watchers that arrive one by one would each scan
+// the log alone. With it, the watchers that arrive meanwhile share the next chunks, as in
+// etcd.
 func (l *laggards) skipped(n int) {
 	if earliest := time.Now().Add(-maxSkipBurst); l.resume.Before(earliest) {
 		l.resume = earliest
@@ -98,7 +106,7 @@ func (l *laggards) pause() time.Duration {
 // catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
 // that is behind, and delivers it to every watcher that can use it. The
 // watchers take turns, so that one far behind does not delay the others.
-// catchUp reports whether any watcher needed it.
+// worked is false if no watcher lacked a revision up to limit.
 func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	w := s.behind.next(limit)
 	if w == nil {
@@ -154,7 +162,8 @@ func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w 
 			if !which(w) {
 				continue
 			}
-			own, end := since(evs, w.sender.cursor), next
+			own := since(evs, w.sender.cursor)
+			end := next
 			if i := slices.IndexFunc(own, w.needsContents); i >= 0 {
 				end = own[i].Rev
 				s.setAsideUnread(w, own[i:], next)
@@ -173,11 +182,13 @@ func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w 
 	return nil
 }
 
-// setAsideUnread moves a watcher to s.replays. own has its events from the first
-// unread one to the end of a chunk, which is below next.
+// setAsideUnread moves a watcher that needs an unread event to s.replays. own holds the
+// watcher's events, from the first unread event to the end of the chunk. next is the
+// revision after the chunk.
 //
-// Single keys do not share a replay, so thousands of them would each scan the rest of the
-// log. A key with few events therefore returns after this chunk, and catches up with the others.
+// Different single keys do not share a replay, so thousands of them would each scan the rest
+// of the log. The replay of a key with few events therefore ends with this chunk, and its
+// watcher then catches up together with the others.
 func (s *stream) setAsideUnread(w *watcher, own []*mergedlog.Event, next int64) {
 	limit := int64(noLimit)
 	if len(own) <= maxSparseUnread {
@@ -196,8 +207,9 @@ func (s *stream) rejoin() {
 	}
 }
 
-// oneChunk cuts the events below next to about the size of one response. A client
-// that does not read keeps them in memory after the log has evicted them.
+// oneChunk truncates evs to about the size of one response, and returns the revision to
+// continue from. The limit is needed because a client that does not read keeps the chunk in
+// memory, even after the log has evicted its events.
 func (s *stream) oneChunk(evs []*mergedlog.Event, next int64) ([]*mergedlog.Event, int64) {
 	n := wholeRevisions(evs, s.hub.opts.MaxRequestBytes)
 	if n == len(evs) {
@@ -222,9 +234,10 @@ func (s *stream) deliver(r *replay, evs []*mergedlog.Event, next int64) error {
 	return nil
 }
 
-// report passes the lowest revision that the stream's watchers need to the hub,
-// so that the log retains it. Each watcher can cause a turn, so report skips turns
-// while very many are behind. The hub then keeps an earlier, lower revision.
+// report tells the hub the lowest revision that the stream's watchers need, so that the log
+// retains it. It visits all watchers that are behind, and each of them can cause a turn of
+// the sender. To avoid quadratic work, report skips turns while very many are behind. That
+// is safe, because the hub then keeps an earlier, lower revision.
 func (s *stream) report() {
 	l := &s.behind
 	l.turns++
@@ -238,7 +251,8 @@ func (s *stream) report() {
 	}
 	if l.processed > 0 || lowest != l.reported {
 		s.hub.reportBehind(s, lowest, l.processed)
-		l.processed, l.reported = 0, lowest
+		l.processed = 0
+		l.reported = lowest
 	}
 }
 
@@ -248,10 +262,10 @@ func (s *stream) isCut(w *watcher) bool {
 	return s.hub.source().CutAbove(w.keys(), w.sender.cursor) > 0
 }
 
-// cancelCompacted cancels a watcher that a compaction or a cut has overtaken. It
-// reports a revision that neither prevents the next watcher from starting at. As
-// in etcd, the id stays in use until the client cancels it, and the header has no
-// revision.
+// cancelCompacted cancels a watcher that needs events which a compaction or a cut has
+// removed. It reports a CompactRevision at which neither prevents a new watcher from
+// starting. As in etcd, the id stays in use until the client cancels it, and the header has
+// no revision.
 func (s *stream) cancelCompacted(w *watcher, compacted int64) error {
 	if !w.sender.created || w.sender.dead || w.canceled.Load() {
 		return nil

@@ -19,7 +19,8 @@ func sendFragments(r *pb.WatchResponse, maxBytes int, send func(*pb.WatchRespons
 	}
 	base := proto.Size(fragmentOf(r, nil))
 	for from := 0; from < len(r.Events); {
-		to, n := from, base
+		to := from
+		n := base
 		for ; to < len(r.Events); to++ {
 			n += protowire.SizeTag(eventsField) + protowire.SizeBytes(proto.Size(r.Events[to]))
 			if to > from && n >= maxBytes {

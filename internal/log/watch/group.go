@@ -6,10 +6,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// group holds the synced watchers that need the same subset of members. While
-// another member is slow or unavailable and holds up the closed revision, the
-// dispatcher advances the group to the closed revision of its own members. The
-// group ends when the members are even again and the hub's position reaches it.
+// group holds the synced watchers that need the same subset of members. While another member
+// is slow or unavailable and holds up the closed revision, the dispatcher advances the group
+// to the closed revision of its own members. The group ends when no member holds up the
+// closed revision any more, and the hub's position has reached the group's.
 type group struct {
 	members  memberSet
 	position int64 // like Hub.position, and at or above it
@@ -29,8 +29,9 @@ func groupKeyOf(members memberSet) string {
 	return string(name)
 }
 
-// route finds a watcher's members. Only the goroutine that creates the watcher
-// may call it, or later its sender, with Hub.mu held and while it is not synced.
+// route sets the members that may hold a watcher's keys. Only the goroutine that creates the
+// watcher may call it, or later the stream's sender. Hub.mu must be held, and the watcher
+// must not be synced.
 func (h *Hub) route(w *watcher) {
 	w.members = memberSet{h.source().Version, h.source().MembersOf(w.keys())}
 	w.groupKey = groupKeyOf(w.members)
@@ -38,16 +39,16 @@ func (h *Hub) route(w *watcher) {
 
 // indexOf and positionOf return the index and position of a group, or the hub's own
 // index and position if the group is nil.
-func (h *Hub) indexOf(l *group) *index {
-	if l != nil {
-		return l.synced
+func (h *Hub) indexOf(g *group) *index {
+	if g != nil {
+		return g.synced
 	}
 	return h.synced
 }
 
-func (h *Hub) positionOf(l *group) int64 {
-	if l != nil {
-		return l.position
+func (h *Hub) positionOf(g *group) int64 {
+	if g != nil {
+		return g.position
 	}
 	return h.position.Load()
 }
@@ -62,7 +63,7 @@ func (h *Hub) closedFor(w *watcher) int64 {
 }
 
 // formGroups moves the synced watchers that do not need all members into
-// groups, if the source is uneven.
+// groups, if some members hold up the closed revision (see Members.Uneven).
 func (h *Hub) formGroups() {
 	if !h.source().Uneven() {
 		return
@@ -86,33 +87,34 @@ func (h *Hub) formGroups() {
 	}
 }
 
-// mergeGroupsLocked ends the groups that the hub reaches when it advances to
-// rev, and returns their watchers to the hub's index. If keep is set, it ends
-// only the empty ones: the others would form again at once.
+// mergeGroupsLocked ends the groups whose position the hub reaches when it advances to rev,
+// and returns their watchers to the hub's index. If keep is set, it ends only empty groups,
+// because the others would form again at once.
 func (h *Hub) mergeGroupsLocked(rev int64, keep bool) {
-	for name, l := range h.groups {
-		if l.position > rev || keep && l.synced.len() > 0 {
+	for name, g := range h.groups {
+		if g.position > rev || (keep && g.synced.len() > 0) {
 			continue
 		}
-		ws := l.synced.all()
+		ws := g.synced.all()
 		for _, w := range ws {
 			h.dropLocked(w)
 		}
 		delete(h.groups, name)
 		for _, w := range ws {
-			h.syncLocked(w, max(w.next, l.position+1))
+			h.syncLocked(w, max(w.next, g.position+1))
 		}
 	}
 	h.hasGroups.Store(len(h.groups) > 0)
 }
 
-// carryGroupsLocked moves the groups along that the hub passes when it
-// dispatches evs and advances to rev.
+// carryGroupsLocked keeps the groups from falling behind the hub, which is about to dispatch
+// evs and advance to rev. Each group below rev receives the events that it lacks, and
+// advances to rev.
 func (h *Hub) carryGroupsLocked(evs []*mergedlog.Event, rev int64) {
-	for _, l := range h.groups {
-		if l.position < rev {
-			h.deliverLocked(l.synced, since(evs, l.position+1), rev)
-			l.position = rev
+	for _, g := range h.groups {
+		if g.position < rev {
+			h.deliverLocked(g.synced, since(evs, g.position+1), rev)
+			g.position = rev
 		}
 	}
 }
@@ -125,25 +127,25 @@ func (h *Hub) stepGroups() (more bool) {
 	}
 	h.mu.Lock()
 	groups := make([]*group, 0, len(h.groups))
-	for _, l := range h.groups {
-		groups = append(groups, l)
+	for _, g := range h.groups {
+		groups = append(groups, g)
 	}
 	h.mu.Unlock()
-	for _, l := range groups { // only the dispatcher advances groups
-		more = h.stepGroup(l) || more
+	for _, g := range groups { // only the dispatcher advances groups
+		more = h.stepGroup(g) || more
 	}
 	return more
 }
 
-func (h *Hub) stepGroup(l *group) (more bool) {
-	from := l.position + 1
-	evs, next, evicted := h.source().SinceOn(l.members, from, dispatchEvents)
+func (h *Hub) stepGroup(g *group) (more bool) {
+	from := g.position + 1
+	evs, next, evicted := h.source().SinceOn(g.members, from, dispatchEvents)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	switch {
 	case evicted:
-		next = h.source().ClosedOn(l.members) + 1
-		for _, w := range l.synced.all() {
+		next = h.source().ClosedOn(g.members) + 1
+		for _, w := range g.synced.all() {
 			if w.next < next {
 				h.fallBehindLocked(w, max(w.next, from))
 			}
@@ -151,14 +153,14 @@ func (h *Hub) stepGroup(l *group) (more bool) {
 	case next <= from:
 		return false
 	default:
-		h.deliverLocked(l.synced, evs, next-1)
+		h.deliverLocked(g.synced, evs, next-1)
 	}
-	l.position = next - 1
+	g.position = next - 1
 	for s := range h.waiting { // each stream checks its own progress
 		delete(h.waiting, s)
 		s.wakeSender()
 	}
-	return next <= h.source().ClosedOn(l.members)
+	return next <= h.source().ClosedOn(g.members)
 }
 
 // positions records the revisions up to which events are queued for a stream's
@@ -219,7 +221,8 @@ func (s *stream) lowest(r positions) int64 {
 	return low
 }
 
-// movedLocked reports whether a watcher may have advanced since r was taken.
+// movedLocked reports whether a group has formed since r was taken, or a watcher that was in
+// a group has changed its position or is no longer synced.
 func (h *Hub) movedLocked(r positions) bool {
 	if h.groupsCreated.Load() != r.groupsCreated {
 		return true

@@ -40,7 +40,7 @@ type Hub struct {
 	synced    *index
 	groupable int                   // watchers in synced that do not need all members
 	groups    map[string]*group     // watchers ahead of position, by groupKey
-	watchers  map[*watcher]struct{} // all of them; the source follows their keys
+	watchers  map[*watcher]struct{} // all watchers; the source follows their keys
 	waiting   map[*stream]int64     // streams to wake when position reaches a revision
 	behind    map[*stream]int64     // lowest revision that each stream's lagging watchers need
 }
@@ -71,8 +71,8 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	synced := h.synced.len()
-	for _, l := range h.groups {
-		synced += l.synced.len()
+	for _, g := range h.groups {
+		synced += g.synced.len()
 	}
 	return len(h.watchers), len(h.watchers) - synced, h.events.Load()
 }
@@ -82,9 +82,9 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 func (h *Hub) Wants(member int, evs []*mergedlog.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, l := range h.groups {
-		needs := l.members.version != h.source().Version || slices.Contains(l.members.indexes, member)
-		if needs && slices.ContainsFunc(evs, l.synced.wants) {
+	for _, g := range h.groups {
+		needs := g.members.version != h.source().Version || slices.Contains(g.members.indexes, member)
+		if needs && slices.ContainsFunc(evs, g.synced.wants) {
 			return true
 		}
 	}
@@ -94,8 +94,8 @@ func (h *Hub) Wants(member int, evs []*mergedlog.Event) bool {
 // header returns a response header for rev, and records rev as returned.
 func (h *Hub) header(rev int64) *pb.ResponseHeader { return h.source().HeaderAt(rev) }
 
-// Wake makes the dispatcher check its source again. Call it when the source
-// becomes uneven.
+// Wake makes the dispatcher check its source again. Call it when Members.Uneven
+// becomes true.
 func (h *Hub) Wake() { syncutil.Wake(h.wake) }
 
 // dispatch follows the sources until the hub stops.
@@ -172,9 +172,10 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	}
 }
 
-// overrun handles events that were evicted before the dispatcher read them. The
-// synced watchers that need them fall behind. So do the watchers from an earlier
-// version of the topology, which learn their new members when they rejoin.
+// overrun handles events that were evicted before the dispatcher read them. It marks the
+// synced watchers that need those events as behind. It does the same for watchers from an
+// earlier version of the topology, whose members are looked up again when they are next
+// synced.
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -188,14 +189,17 @@ func (h *Hub) overrun(from int64) {
 	h.advanceLocked(to)
 }
 
+// fallBehindLocked takes a synced watcher out of its index, and tells its sender to catch up
+// from cursor.
 func (h *Hub) fallBehindLocked(w *watcher, cursor int64) {
 	h.dropLocked(w)
 	h.trackBehindLocked(w.stream, cursor)
 	w.stream.enqueue(item{kind: itemBehind, w: w, rev: cursor})
 }
 
-// trackBehindLocked records that an item is about to be queued that puts a
-// watcher behind from cursor on.
+// trackBehindLocked makes the log retain the events from cursor on for a stream. Call it
+// before queuing an item that tells the sender that a watcher is behind, because the sender
+// cannot report the cursor until it has processed the item.
 func (h *Hub) trackBehindLocked(s *stream, cursor int64) {
 	s.queuedBehind.items++
 	s.queuedBehind.lowest = min(s.queuedBehind.lowest, cursor)
@@ -299,14 +303,16 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 		return false
 	}
 	h.route(w)
-	w.floor, w.compacted = start, h.source().CompactedRevision()
+	w.floor = start
+	w.compacted = h.source().CompactedRevision()
 	returned := max(h.source().Returned(), covered) // at least w.compacted
 	if start == 0 {
 		returned = max(returned, h.source().Present())
 	}
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
 	if start == 0 { // deliver everything above the header's revision
-		w.floor, start = returned, returned+1
+		w.floor = returned
+		start = returned + 1
 	}
 	synced := start > h.positionOf(h.groups[w.groupKey]) && start >= w.compacted
 	if !synced {
@@ -328,7 +334,8 @@ func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.group = h.groups[w.groupKey]
 	h.indexOf(w.group).add(w)
 	if w.group == nil && w.groupKey != "" {
-		if h.groupable++; h.source().Uneven() {
+		h.groupable++
+		if h.source().Uneven() {
 			syncutil.Wake(h.wake)
 		}
 	}
@@ -340,7 +347,8 @@ func (h *Hub) dropLocked(w *watcher) {
 	if w.group == nil && w.groupKey != "" {
 		h.groupable--
 	}
-	w.synced, w.group = false, nil
+	w.synced = false
+	w.group = nil
 }
 
 // join syncs the watchers in s.behind that have caught up with the dispatcher,

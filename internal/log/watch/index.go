@@ -41,7 +41,8 @@ func (x *index) len() int { return x.watches }
 // add inserts a watcher, which must not be in any index.
 func (x *index) add(w *watcher) {
 	g := x.bucket(w)
-	w.bucket, w.place = g, len(g.watchers)
+	w.bucket = g
+	w.place = len(g.watchers)
 	g.watchers = append(g.watchers, w)
 	x.watches++
 }

@@ -24,8 +24,9 @@ type Leaders interface {
 const (
 	// leaderPollInterval is the time between a stream's checks, as in etcd.
 	leaderPollInterval = time.Second
-	// minReconnectAge is how long a stream lasts before it makes its client
-	// reconnect, and the most time that the client gets to resume its watchers.
+	// minReconnectAge is the age that a stream must reach before it makes its client
+	// reconnect. It also limits how long the stream waits for a client to resume its
+	// watchers.
 	minReconnectAge = 30 * time.Second
 )
 
@@ -52,10 +53,10 @@ func (h *Hub) newLeaderCheck(ctx context.Context) *leaderCheck {
 // checkLeaders returns the error that ends the stream if a watcher needs a
 // member without a leader.
 //
-// If all of them do, that is ErrNoLeader, as in etcd. Otherwise the others must
-// go on, and etcd's protocol cannot fail one valid watcher. So those without a
-// leader wait, and the stream makes its client reconnect now and then, because
-// another server may reach the member.
+// If all watchers need such a member, the error is ErrNoLeader, as in etcd. Otherwise the
+// other watchers must continue, and etcd's protocol cannot fail a single valid watcher. So
+// the affected watchers wait. Once the stream is minReconnectAge old, it makes its client
+// reconnect, because another server may reach the member.
 func (s *stream) checkLeaders() error {
 	var lost, served bool
 	for _, w := range s.snapshot(nil) {
@@ -81,8 +82,9 @@ func (s *stream) checkLeaders() error {
 	return errReconnect
 }
 
-// announcePositions sends a progress notification to each synced watcher. A quiet
-// one would otherwise resume from its last event, which may have been compacted.
+// announcePositions sends a progress notification to each synced watcher, before the client
+// reconnects. A watcher without recent events would otherwise resume from its last event,
+// which may have been compacted.
 func (s *stream) announcePositions() error {
 	_, err := s.turn()
 	s.eachLive(func(w *watcher) {

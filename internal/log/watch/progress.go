@@ -9,34 +9,42 @@ import (
 // those that it has requested, and the periodic ones.
 type progress struct {
 	wanted   bool  // a request is pending
-	rev      int64 // lowest revision that satisfies it
-	nextRev  int64 // the same for later requests; 0 if there are none
+	rev      int64 // lowest revision that satisfies the pending request
+	nextRev  int64 // lowest revision that satisfies all later requests; 0 if there are none
 	requests int   // number of requests so far
 
 	tickDue bool  // the progress interval has passed
-	tickRev int64 // the returned revision at that time
+	tickRev int64 // source.Returned when the interval passed
 	ticks   int   // number of intervals so far
 }
 
-// request records a request that arrived when rev had been returned. It must
-// not delay earlier ones, because clients may request progress continually.
+// request records a progress request. rev is the highest revision that the process had
+// returned when the request arrived, and the response must reach it. A new request does not
+// raise the revision of a pending one, because a client that requests progress continually
+// might then never get a response.
 func (p *progress) request(rev int64) {
 	if p.wanted {
 		p.nextRev = max(p.nextRev, rev)
 	} else {
-		p.wanted, p.rev = true, rev
+		p.wanted = true
+		p.rev = rev
 	}
 	p.requests++
 }
 
-// notified records a response at rev. It may not satisfy the later requests.
+// notified records that a response at rev was sent. The later requests become pending,
+// unless rev satisfies them too.
 func (p *progress) notified(rev int64) {
-	p.wanted, p.rev, p.nextRev = p.nextRev > rev, p.nextRev, 0
+	p.wanted = p.nextRev > rev
+	p.rev = p.nextRev
+	p.nextRev = 0
 }
 
-// tick records that an interval has passed when rev had been returned.
+// tick records that the progress interval has passed. rev is the highest revision that the
+// process has returned, and the periodic notifications must reach it.
 func (p *progress) tick(rev int64) {
-	p.tickDue, p.tickRev = true, rev
+	p.tickDue = true
+	p.tickRev = rev
 	p.ticks++
 }
 
@@ -44,14 +52,16 @@ func (p *progress) tick(rev int64) {
 // sent, are far enough to satisfy the pending progress request. As in etcd, a
 // request on a stream without watchers is dropped.
 func (s *stream) progressDue(sent int64) bool {
-	want, live := s.progress.rev, false
+	want := s.progress.rev
+	live := false
 	s.eachLive(func(w *watcher) {
 		live = true
 		want = max(want, w.floor)
 	})
 	switch {
 	case !live:
-		s.progress.wanted, s.progress.nextRev = false, 0
+		s.progress.wanted = false
+		s.progress.nextRev = 0
 	case sent < want:
 		s.hub.await(s, want)
 	default:
@@ -60,10 +70,10 @@ func (s *stream) progressDue(sent int64) bool {
 	return false
 }
 
-// alignAndNotify brings the watchers that are behind up to sent, where the
-// synced ones are, and responds to the progress request at that revision. The
-// queue waits meanwhile. Draining it would advance the synced watchers, and on
-// a busy log all watchers might never be at one revision.
+// alignAndNotify catches the watchers that are behind up to sent, the revision that the
+// synced watchers have reached. It then responds to the progress request at that revision.
+// It leaves the queue alone meanwhile. Draining the queue would advance the synced watchers,
+// and on a busy log all watchers might never be at the same revision.
 func (s *stream) alignAndNotify(sent int64) error {
 	for worked := true; worked; {
 		var err error
@@ -72,7 +82,8 @@ func (s *stream) alignAndNotify(sent int64) error {
 		}
 	}
 	synced := min(sent, s.lowest(s.positions)) // includes the watchers that have just become synced
-	rev, returned := synced, s.progress.rev
+	rev := synced
+	returned := s.progress.rev
 	s.eachLive(func(w *watcher) {
 		returned = max(returned, w.floor, w.sender.returned)
 		if w.sender.behind {
@@ -85,11 +96,12 @@ func (s *stream) alignAndNotify(sent int64) error {
 		if s.progress.wanted {
 			s.hub.await(s, s.progress.rev)
 		}
-		// the next notification is no lower, even if watchers join
+		// Record rev for each watcher, so that the next notification is no lower, even if
+		// new watchers join.
 		s.eachLive(func(w *watcher) { w.sender.notified(rev) })
 		return s.sendProgress(clientv3.InvalidWatchID, rev)
 	case synced < returned:
-		// A watcher that has caught up is ahead of the dispatcher, or one is
+		// A watcher that has caught up is ahead of the dispatcher, or a watcher is
 		// waiting for an unavailable member.
 		s.hub.await(s, returned)
 	}
@@ -110,19 +122,21 @@ func (s *stream) handleTick(sent int64) error {
 	return s.notify()
 }
 
-// respondEach responds to a progress request for each watcher that has reached
-// its revision, individually, while other watchers wait for an unavailable
-// member.
+// respondEach answers a progress request with a separate notification for each watcher that
+// has reached the request's revision. The sender uses it while other watchers wait for an
+// unavailable member, which prevents a notification for the whole stream.
 func (s *stream) respondEach() (err error) {
 	s.eachLive(func(w *watcher) {
 		st := &w.sender
 		at := s.positions.of(w)
-		if err != nil || st.behind || st.lastRequest == s.progress.requests || at < max(s.progress.rev, w.floor, st.returned) {
+		answered := st.lastRequest == s.progress.requests
+		reached := at >= max(s.progress.rev, w.floor, st.returned)
+		if err != nil || st.behind || answered || !reached {
 			return
 		}
 		if at >= s.progress.nextRev {
 			st.lastRequest = s.progress.requests
-		} else if at == st.announced { // it has not advanced, and the latest request needs more
+		} else if at == st.announced { // Do not repeat the last notification.
 			return
 		}
 		st.notified(at)
@@ -136,7 +150,8 @@ func (s *stream) respondEach() (err error) {
 // watchers that are not synced.
 func (s *stream) notify() (err error) {
 	s.eachLive(func(w *watcher) {
-		st, sent := &w.sender, s.positions.of(w)
+		st := &w.sender
+		sent := s.positions.of(w)
 		if !w.notify || err != nil || sent < s.progress.tickRev || st.lastTick == s.progress.ticks {
 			return
 		}

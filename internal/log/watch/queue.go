@@ -19,14 +19,14 @@ const (
 	itemCreated                  // send resp; if rev > 0, w is behind from rev on
 	itemResponse                 // send resp, which concerns no watcher
 	itemCanceled                 // send resp and forget w
-	itemProgress                 // progress request; rev was the returned revision then
+	itemProgress                 // progress request; the response must reach rev
 )
 
 // item is one entry of a stream's queue.
 type item struct {
 	kind   itemKind
 	charge int64  // bytes charged to the queue
-	batch  *batch // set if the item is its queue's first of that batch
+	batch  *batch // set only on the first item of a batch in each queue
 	w      *watcher
 	events []*mergedlog.Event
 	resp   *pb.WatchResponse
@@ -43,14 +43,15 @@ type batch struct {
 	rev    int64
 	events []*mergedlog.Event
 	bytes  int64
-	queues atomic.Int64 // that hold it
+	queues atomic.Int64 // number of queues that hold the batch
 }
 
 const (
 	// itemOverhead is charged for each item in addition to its events.
 	itemOverhead = 96
-	// queueReserve is what a queue may hold although the queues together are
-	// full. It keeps stalled streams from putting all others behind.
+	// queueReserve is how many bytes a queue may hold even if the limit for all queues has
+	// been reached. Without it, stalled streams could make the watchers of all other streams
+	// fall behind.
 	queueReserve = 64 << 10
 	// maxReusedItems is the largest capacity of an item slice that is reused.
 	maxReusedItems = 4096
@@ -107,17 +108,20 @@ func newQueue(limit int, total *queueTotal) queue {
 	return queue{limit: int64(limit), total: total, wake: make(chan struct{}, 1)}
 }
 
-// offer queues events of a batch for a watcher, unless this queue is full or all
-// together are.
+// offer queues a watcher's events from a batch. It returns false if that would exceed this
+// queue's limit, or the limit for all queues.
 func (q *queue) offer(w *watcher, b *batch, own []*mergedlog.Event) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	it := item{kind: itemEvents, w: w, events: own, rev: b.rev, charge: itemOverhead}
 	if q.last != b {
-		it.batch, it.charge = b, it.charge+b.bytes
+		it.batch = b
+		it.charge += b.bytes
 	}
-	has := q.bytes.Load()
-	if has > 0 && has+it.charge > q.limit || has+it.charge > queueReserve && !q.total.fits(it.batch) {
+	queued := q.bytes.Load()
+	overLimit := queued > 0 && queued+it.charge > q.limit
+	overReserve := queued+it.charge > queueReserve
+	if overLimit || (overReserve && !q.total.fits(it.batch)) {
 		return false
 	}
 	q.last = b

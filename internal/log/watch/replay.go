@@ -21,17 +21,17 @@ const (
 	// replayStall is how long a replay counts against those limits without
 	// yielding a chunk. It may be waiting for a member that never returns.
 	replayStall = time.Second
-	// minReplayPatience is how long a replay waits for its client to take a chunk
-	// before it drops what it has read. The time doubles with each drop, so that a
-	// slow client makes progress.
-	minReplayPatience = time.Second
+	// minChunkTimeout is how long a replay first waits for the sender to take a chunk,
+	// before it drops the events that it has read. The timeout doubles with each drop, so
+	// that a slow client makes progress.
+	minChunkTimeout = time.Second
 	// replayDelay is how long a replay waits for more watchers that need
 	// similar history. They tend to arrive together, and separate replays would
 	// take longer.
 	replayDelay = 10 * time.Millisecond
-	// nearDivisor decides which watchers share a replay: those whose cursor is
-	// in its first 1/nearDivisor. They have to wait while the revisions before
-	// their cursor are read.
+	// nearDivisor decides which watchers share a replay: those whose cursor is in the first
+	// 1/nearDivisor of the replay's revisions. The limit exists because a watcher has to
+	// wait while the revisions before its cursor are read.
 	nearDivisor = 4
 	// The pause after a failed replay doubles from minReplayPause to
 	// maxReplayPause.
@@ -47,15 +47,15 @@ type replay struct {
 	singleKey bool             // it uses History.ReplayKey
 	from, to  int64
 	stop      context.CancelFunc
-	counted   bool // against maxReplays or maxKeyReplays
+	counted   bool // it counts against maxReplays or maxKeyReplays
 
 	watchers []*watcher
 	index    *index // of watchers
 	live     int    // watchers that are not canceled
 }
 
-// chunk is what a replay passes to the sender: events with revisions below
-// next, or the end of the replay, or that it has stalled.
+// chunk is a message from a replay to the sender. It holds events with revisions below next,
+// or reports that the replay has ended (done) or stalled.
 type chunk struct {
 	replay   *replay
 	events   []*mergedlog.Event
@@ -80,7 +80,7 @@ type replays struct {
 	due <-chan time.Time
 
 	running      map[*replay]struct{}
-	ranges, keys int // the counted ones among them
+	ranges, keys int // running replays that count against maxReplays and maxKeyReplays
 	chunks       chan chunk
 	reading      sync.WaitGroup
 }
@@ -137,7 +137,8 @@ func (rs *replays) plan() {
 func (rs *replays) startKeys() {
 	for len(rs.keyReplays) > 0 && rs.keys < maxKeyReplays {
 		r := rs.keyReplays[0]
-		rs.keyReplays[0], rs.keyReplays = nil, rs.keyReplays[1:]
+		rs.keyReplays[0] = nil
+		rs.keyReplays = rs.keyReplays[1:]
 		if r.live > 0 {
 			rs.keys++
 			rs.start(r)
@@ -159,7 +160,8 @@ func (rs *replays) startRanges() {
 
 func (rs *replays) start(r *replay) {
 	ctx, stop := context.WithCancel(rs.ctx)
-	r.stop, r.counted = stop, true
+	r.stop = stop
+	r.counted = true
 	rs.running[r] = struct{}{}
 	rs.reading.Go(func() {
 		defer stop()
@@ -167,7 +169,8 @@ func (rs *replays) start(r *replay) {
 	})
 }
 
-// release starts the replays that have waited for r to end or stall.
+// release stops counting r, which has ended or stalled, against the limit on concurrent
+// replays. It starts a waiting replay in its place.
 func (rs *replays) release(r *replay) {
 	if !r.counted {
 		return
@@ -202,8 +205,9 @@ func (rs *replays) needs() int64 {
 	return lowest
 }
 
-// replayTo returns the revision up to which a watcher is replayed. Events in
-// memory are left to the log, unless the watcher is waiting for unread ones.
+// replayTo returns the revision up to which a watcher is replayed. That is normally
+// Log.ReplayTo, after which the watcher reads the log. If the watcher's cursor is already
+// past it, as for unread events, the replay runs up to the watcher's closed revision.
 func (rs *replays) replayTo(w *watcher) int64 {
 	if to := rs.hub.source().ReplayTo(); to >= w.sender.cursor {
 		return to
@@ -214,8 +218,9 @@ func (rs *replays) replayTo(w *watcher) int64 {
 // nextRange creates a replay for the waiting watcher with the lowest cursor
 // and all others near it. It returns nil if none is waiting.
 //
-// They must need the same members. One would otherwise wait for another's unavailable
-// member, and revisions above Closed are closed only for one group.
+// The watchers of a replay must need the same members. Otherwise a watcher could wait for an
+// unavailable member that only another watcher needs. Also, a revision above Closed is
+// closed only for one group's members.
 func (rs *replays) nextRange() *replay {
 	var first *watcher
 	for _, w := range rs.rangeWaiters {
@@ -230,7 +235,9 @@ func (rs *replays) nextRange() *replay {
 	from := first.sender.cursor
 	r := &replay{from: from, to: rs.replayTo(first), index: newIndex()}
 	near := from + max((r.to-from)/nearDivisor, chunkEvents)
-	if present := rs.hub.source().First; from < present { // Only the past needs retired members.
+	// A replay of an earlier topology may wait for retired members, so it excludes the
+	// watchers that need only the present topology.
+	if present := rs.hub.source().First; from < present {
 		near = min(near, present-1)
 	}
 	left := rs.rangeWaiters[:0]
@@ -259,7 +266,8 @@ func (r *replay) add(w *watcher) {
 // leave records that a watcher was canceled, and stops the replay if it was the
 // last.
 func (r *replay) leave() {
-	if r.live--; r.live == 0 && r.stop != nil {
+	r.live--
+	if r.live == 0 && r.stop != nil {
 		r.stop()
 	}
 }
@@ -267,13 +275,15 @@ func (r *replay) leave() {
 // errClientStalled ends an attempt of a replay whose client takes no chunk.
 var errClientStalled = errors.New("the client does not read")
 
-// read reads history and passes it to the sender in chunks, at the sender's
-// pace. An attempt holds megabytes for each member, so read gives it up while the
-// client is stalled.
+// read reads history and passes it to the sender in chunks, at the sender's pace. A read of
+// history holds megabytes for each member. So if the client stalls, read abandons the
+// attempt, and starts again after the last chunk once the client reads.
 func (rs *replays) read(ctx context.Context, r *replay) {
 	var evs []*mergedlog.Event
-	bytes, patience := 0, minReplayPatience
-	from, taken := r.from, r.from // the revisions above evs, and above the last chunk
+	bytes := 0
+	chunkTimeout := minChunkTimeout
+	from := r.from  // next revision to read
+	taken := r.from // next revision after the last chunk that the sender took
 	stall := time.AfterFunc(replayStall, func() { _ = rs.sendChunk(chunk{replay: r, stalled: true}) })
 	defer stall.Stop()
 	flush := func() error {
@@ -288,7 +298,7 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 			taken = from
 			stall.Reset(replayStall)
 			return nil
-		case <-time.After(patience):
+		case <-time.After(chunkTimeout):
 			return errClientStalled
 		case <-rs.ctx.Done():
 			return rs.ctx.Err()
@@ -302,21 +312,26 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 	}
 	defer outage.End(r)
 	for pause := minReplayPause; ; {
-		src, fallback := rs.hub.source(), false
+		src := rs.hub.source()
+		fallback := false
 		err := r.run(ctx, src, from, &fallback, func(more []*mergedlog.Event) error {
 			if len(more) == 0 {
 				return nil
 			}
 			recovered()
-			evs, from = append(evs, more...), more[len(more)-1].Rev+1
-			if bytes += int(sizeAll(more)); len(evs) < chunkEvents && bytes < rs.hub.opts.MaxRequestBytes {
+			evs = append(evs, more...)
+			from = more[len(more)-1].Rev + 1
+			bytes += int(sizeAll(more))
+			if len(evs) < chunkEvents && bytes < rs.hub.opts.MaxRequestBytes {
 				return nil
 			}
 			return flush()
 		})
-		if err = cmp.Or(flush(), err); errors.Is(err, errClientStalled) {
-			from, patience = taken, 2*patience
-			if rs.sendChunk(chunk{replay: r, next: from}) == nil { // It is empty, and only waits for the client.
+		err = cmp.Or(flush(), err)
+		if errors.Is(err, errClientStalled) {
+			from = taken
+			chunkTimeout *= 2
+			if rs.sendChunk(chunk{replay: r, next: from}) == nil { // Block on an empty chunk until the client reads.
 				stall.Reset(replayStall)
 				continue
 			}
@@ -373,7 +388,8 @@ func (rs *replays) sendChunk(p chunk) error {
 // handleChunk processes a chunk of a replay in the sender.
 func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
-	// The present source knows every cut that the chunk's source knew.
+	// Cancel the watchers that need events from before a cut, which the chunk omits. The
+	// current source knows every cut that the chunk's source knew.
 	for _, w := range r.watchers {
 		if w.sender.replay == r && !w.canceled.Load() && s.isCut(w) {
 			w.sender.replay = nil

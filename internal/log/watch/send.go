@@ -88,8 +88,8 @@ func (h *Hub) stopError() error {
 // It reports whether any are still behind.
 func (s *stream) turn() (busy bool, err error) {
 	defer s.report()
-	// Read this before take, so that the events up to these positions are among
-	// the items.
+	// Read the positions before taking the items, so that all events up to these positions
+	// are among the items or already sent.
 	s.positions = s.hub.positions(s)
 	items := s.take()
 	for i := range items {
@@ -165,7 +165,9 @@ func (s *stream) sendEvents(w *watcher, evs []*mergedlog.Event, rev int64) error
 			upTo = rev
 		}
 		if own := w.events(evs[:n]); own != nil {
-			w.sender.notifyDue, w.sender.returned, w.sender.resumeAfter = false, upTo, own[len(own)-1].Kv.ModRevision
+			w.sender.notifyDue = false
+			w.sender.returned = upTo
+			w.sender.resumeAfter = own[len(own)-1].Kv.ModRevision
 			s.hub.events.Add(uint64(len(own)))
 			if err := s.respond(w, &pb.WatchResponse{Header: s.hub.header(upTo), WatchId: w.id, Events: own}); err != nil {
 				return err

@@ -13,8 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Source is one log, with what a hub needs around it. All methods are safe for
-// concurrent use. Only those that take a context may block.
+// Source is one merged log, together with the history, members and revisions that a hub
+// needs to serve watches from it. All methods are safe for concurrent use. Only those that
+// take a context may block.
 type Source struct {
 	Log
 	History
@@ -52,10 +53,11 @@ type History interface {
 	// key's changes. It returns false, without calling fn, if the key cannot be
 	// replayed this way.
 	ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error)
-	// CutAbove returns the revision at which a watch of the keys can begin if a
-	// member's cut keeps it from beginning at from, and otherwise 0. Replay leaves
-	// out that member's events, because other watchers may share it. So the hub
-	// must ask for each watcher before it moves its cursor.
+	// CutAbove returns 0 if no member's cut prevents a watch of the keys from starting at
+	// from. Otherwise it returns the first revision at which the watch can start. Replay
+	// does not fail at a cut, because other watchers may share the replay. It omits the
+	// member's events instead. So the hub must call CutAbove for each watcher before it
+	// moves the watcher's cursor.
 	CutAbove(keys keyspace.Range, from int64) int64
 }
 
@@ -101,8 +103,8 @@ type Revisions interface {
 // previous one does. The revisions between the two count as evicted, and the
 // watchers replay them.
 //
-// ctx ends before the source of a later version is attached. Attach then
-// ignores src, unless it is the first.
+// ctx must end before the source of a later topology version is attached. If ctx has ended,
+// Attach ignores src, unless src is the hub's first source.
 func (h *Hub) Attach(ctx context.Context, src Source) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -127,11 +129,12 @@ func (h *Hub) Attach(ctx context.Context, src Source) {
 	h.Wake()
 }
 
-// WaitSynced waits until no watcher needs history any more, as all do after
-// Attach, or until ctx ends.
+// WaitSynced waits until all watchers are synced, or until ctx ends. After Attach, the
+// watchers are behind until they have replayed the revisions between the two logs.
 func (h *Hub) WaitSynced(ctx context.Context) {
 	h.mu.Lock()
-	src, watchers := h.source(), slices.Collect(maps.Keys(h.watchers))
+	src := h.source()
+	watchers := slices.Collect(maps.Keys(h.watchers))
 	h.mu.Unlock()
 	if len(watchers) == 0 {
 		return
@@ -145,7 +148,8 @@ func (h *Hub) WaitSynced(ctx context.Context) {
 	src.Await(rev)
 	for retry := (syncutil.Backoff{}); ; {
 		dispatched := h.position.Load() >= rev
-		if _, lagging, _ := h.Stats(); dispatched && lagging == 0 || !retry.Wait(ctx) {
+		_, lagging, _ := h.Stats()
+		if (dispatched && lagging == 0) || !retry.Wait(ctx) {
 			return
 		}
 	}
@@ -153,9 +157,9 @@ func (h *Hub) WaitSynced(ctx context.Context) {
 
 func (h *Hub) source() *source { return h.attached.Load() }
 
-// source is an attached Source. Its methods extend the log back to the start of
-// time: the revisions up to before are closed and evicted. They ignore the end
-// of the log, because another one follows unless the hub stops.
+// source is an attached Source. Its methods treat the revisions up to before, which precede
+// the log, as closed and evicted. They ignore the error with which the log ends, because
+// another log follows unless the hub stops.
 type source struct {
 	Source
 	ctx      context.Context
@@ -189,8 +193,8 @@ func (s *source) Since(from int64, maxEvents int) (evs []*mergedlog.Event, next 
 	return evs, next, errors.Is(err, mergedlog.ErrEvicted)
 }
 
-// memberSet names the members that may hold a watcher's keys. In another version
-// of the topology, it stands for all members.
+// memberSet names the members that may hold a watcher's keys in one version of the topology.
+// A source of another version treats it as the set of all members.
 type memberSet struct {
 	version int64
 	indexes []int // nil for all members

@@ -26,8 +26,9 @@ type watcher struct {
 	// members and groupKey, which identifies them, are set by Hub.route.
 	members  memberSet
 	groupKey string
-	// floor is the revision at which the watcher was created. No lower progress
-	// is announced. It is set before Created is queued.
+	// floor is the watcher's start revision or, if it has none, the revision of its Created
+	// response. No progress notification for the watcher is below floor. It is set before
+	// Created is queued.
 	floor int64
 	// compacted is the compacted revision at creation, set together with floor.
 	// As in etcd, events up to it have no previous value.
@@ -109,7 +110,7 @@ func KeysOf(req *pb.WatchCreateRequest) keyspace.Range {
 
 // filtered reports whether the watcher's filters exclude an event.
 func (w *watcher) filtered(ev *mergedlog.Event) bool {
-	return w.noPut && ev.Type == mvccpb.Event_PUT || w.noDelete && ev.Type == mvccpb.Event_DELETE
+	return (w.noPut && ev.Type == mvccpb.Event_PUT) || (w.noDelete && ev.Type == mvccpb.Event_DELETE)
 }
 
 // needsContents reports whether an event of the watcher's keys is unread, and passes its filters.
@@ -168,7 +169,8 @@ func (w *watcher) events(evs []*mergedlog.Event) []*mvccpb.Event {
 
 func (c *cell) fill(ev *mergedlog.Event) *mvccpb.Event {
 	copyKV(&c.kv, ev.Kv)
-	c.ev.Type, c.ev.Kv = ev.Type, &c.kv
+	c.ev.Type = ev.Type
+	c.ev.Kv = &c.kv
 	return &c.ev
 }
 
