@@ -54,8 +54,8 @@ func (p *memberHistory) bracket(ctx context.Context, r int64) (lo, hi int64, err
 	return lo, hi, err
 }
 
-// recordHi records that no stamp <= r committed after rev, although the `clock`
-// record there does not show it.
+// recordHi caches the fact that no stamp <= r committed after member revision rev, although
+// the `clock` record there does not show it. Later calls of findHi use it.
 func (p *memberHistory) recordHi(ctx context.Context, rev, r int64) error {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
@@ -65,9 +65,9 @@ func (p *memberHistory) recordHi(ctx context.Context, rev, r int64) error {
 	return err
 }
 
-// findHi returns a revision in [from, to] after which no stamp <= r committed,
-// given that to is one. The result need not be the first, because the closed
-// revisions that writers record do not always ascend.
+// findHi returns a revision in [from, to] after which no stamp <= r committed. The caller
+// guarantees that to is such a revision. The result need not be the first such revision,
+// because the closed revisions that writers record do not always ascend.
 func (p *memberHistory) findHi(ctx context.Context, from, to, r int64) (int64, error) {
 	from, to = p.samples.hi(from, to, r)
 	for from < to {
@@ -197,9 +197,9 @@ func (p *memberHistory) cover(ctx context.Context, r int64) (*index, error) {
 	}
 }
 
-// extend makes the index cover r. It fails with a *MemberCompactedError if the
-// member is compacted meanwhile. It first waits for outstanding parts below the
-// log's start, which the index would otherwise never include.
+// extend makes the index cover r. It fails with a *MemberCompactedError if the member is
+// compacted meanwhile. It first waits for the outstanding parts of cross-member transactions
+// with stamps below the log's start, which the index would otherwise never include.
 func (p *memberHistory) extend(ctx context.Context, r int64) error {
 	if err := p.h.log.WaitClosedFor(ctx, []int{p.id}, anyKey, anyKey, p.h.log.Began(p.id)); err != nil {
 		return err
@@ -245,8 +245,8 @@ func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
 	})
 }
 
-// find returns lo(r) and the clock at that revision, for r below the index
-// later.
+// find returns lo(r) and the member's highest stamp at that revision. later is the current
+// index, which does not reach back to r.
 func (p *memberHistory) find(ctx context.Context, later *index, r int64) (lo, clock int64, err error) {
 	if lo, err = p.bisect(ctx, 1, later.after, r); err != nil {
 		return 0, 0, err
@@ -263,41 +263,47 @@ func (p *memberHistory) find(ctx context.Context, later *index, r int64) (lo, cl
 // arrived, or from if there is none. If that revision is compacted, it returns
 // the result of compactedAbove.
 func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, error) {
-	gone, last := false, to
+	compacted := false // whether from is compacted
+	last := to
 	from, to = p.samples.lo(from, to, r)
 	for from < to {
 		mid := to - (to-from)/2
 		clock, err := p.clockAt(ctx, mid)
 		switch {
 		case isCompacted(err):
-			from, gone = mid, true
+			from = mid
+			compacted = true
 		case err != nil:
 			return 0, err
 		case clock.Highest <= r:
-			from, gone = mid, false
+			from = mid
+			compacted = false
 		default:
 			to = mid - 1
 		}
 	}
 	for {
-		if gone {
+		if compacted {
 			var err error
 			if from, err = p.compactedAbove(ctx, from, r); err != nil {
 				return 0, err
 			}
 		}
 		lo, err := p.skipUnnamed(ctx, from, last, r)
-		if gone = isCompacted(err); !gone {
+		compacted = isCompacted(err)
+		if !compacted {
 			return lo, err
 		}
 	}
 }
 
-// compactedAbove returns the member's compacted revision, which is above rev. The
-// compacted revision can replace lo(r) if no stamp above r had arrived by then. It
-// may be ahead of the member's stream if only revisions without stamps lie between. A
-// watch reports the compacted revision, but would read the whole history if it
-// succeeded, so a watch is opened only at a revision known to be compacted.
+// compactedAbove returns the member's compacted revision, given that rev is below it. The
+// compacted revision can replace lo(r) if no stamp above r had arrived by then. Otherwise
+// compactedAbove fails. The result may be ahead of the member's stream, if the revisions in
+// between have no stamps.
+//
+// Only a watch reports the compacted revision. A watch that succeeded would read the whole
+// history, so compactedAbove opens one only at a revision known to be compacted.
 func (p *memberHistory) compactedAbove(ctx context.Context, rev, r int64) (int64, error) {
 	for at := rev + 1; ; {
 		if ok, err := p.rebase(ctx, at, r); ok || err != nil {
@@ -312,10 +318,10 @@ func (p *memberHistory) compactedAbove(ctx context.Context, rev, r int64) (int64
 	}
 }
 
-// rebase reports whether a reader of the events after stamp r can continue at
-// rev, the member's compacted revision. It can if all stamps up to rev are at
-// most r. Otherwise rebase fails, because the reader is overtaken. It returns
-// false without an error if the member was compacted again.
+// rebase reports whether a reader of the events after stamp r can continue at rev, the
+// member's compacted revision. It can if all stamps up to rev are at most r. Otherwise
+// rebase fails with a *CompactedError. It returns false without an error if the member was
+// compacted again.
 func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
 	clock, err := p.Clock(ctx, rev)
 	switch {
@@ -326,7 +332,8 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 	case clock.Highest <= r:
 		return p.inVersion(ctx, rev, r)
 	}
-	switch ok, err = p.raisedEarly(ctx, rev, clock.Highest, r); {
+	ok, err = p.raisedEarly(ctx, rev, clock.Highest, r)
+	switch {
 	case isCompacted(err):
 		return false, nil
 	case err == nil && !ok:
@@ -335,9 +342,10 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 	return ok, err
 }
 
-// inVersion is rebase for a revision without stamps above r. Keys come and go
-// without stamps in later versions of the topology, so the reader is overtaken
-// if rev belongs to one.
+// inVersion completes rebase for a revision without stamps above r. It fails with a
+// *CompactedError if rev belongs to a later version of the topology. Resharding copies and
+// deletes keys without new stamps, so the member's state at such a revision may differ from
+// its state at r.
 func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, error) {
 	if p.h.cfg.Version == 0 {
 		return true, nil

@@ -23,9 +23,9 @@ func (e *CompactedError) Error() string {
 	return fmt.Sprintf("metaetcd: history below revision %d is compacted", e.Rev)
 }
 
-// overtaken returns the error for a reader that needs events after stamp r that
-// are compacted. The user must have compacted at r+2 or later, even if this
-// process has not learned of it yet.
+// overtaken returns the error for a reader that needs the events after stamp r, some of
+// which are compacted. A compaction at R keeps the events with stamps >= R. So the user must
+// have compacted at r+2 or later, even if this process has not learned of it yet.
 func (h *History) overtaken(r int64) error {
 	return &CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
 }
@@ -41,9 +41,10 @@ func toEtcdError(err error) error {
 // earliestTimeout limits how long WithEarliest waits for a member.
 const earliestTimeout = 2 * time.Second
 
-// WithEarliest returns err, unless it is a *CompactedError that no known
-// compaction explains. A member may then have been compacted directly, so it
-// raises the error's revision to the first from which the keys can be replayed.
+// WithEarliest corrects the revision of a *CompactedError that no known compaction explains.
+// A member may then have been compacted directly, and not through metaetcd. So WithEarliest
+// asks the members for the first revision from which the keys can be replayed, and raises
+// the error's revision to it. It returns any other error unchanged.
 func (h *History) WithEarliest(ctx context.Context, keys keyspace.Set, err error) error {
 	c, ok := errors.AsType[*CompactedError](err)
 	if !ok || c.Rev <= h.cfg.Compacted() {
@@ -53,7 +54,8 @@ func (h *History) WithEarliest(ctx context.Context, keys keyspace.Set, err error
 	defer cancel()
 	var earliest syncutil.Watermark
 	ids := h.membersOf(keys)
-	// A member that does not respond is asked again if the client resumes too low.
+	// Ignore a member that does not respond. If the result is too low because of that, the
+	// client's next watch fails too, and the member is asked again.
 	_ = syncutil.FanOutAll(len(ids), func(i int) error {
 		rev, err := h.members[ids[i]].earliest(ctx)
 		earliest.Raise(rev)
@@ -62,9 +64,9 @@ func (h *History) WithEarliest(ctx context.Context, keys keyspace.Set, err error
 	return &CompactedError{Rev: max(c.Rev, earliest.Load())}
 }
 
-// earliest returns the first revision whose events the member still has. It is
-// above the stamps, and within the version of the topology, that the member had
-// when it was compacted.
+// earliest returns the first stamp from which the member still has all events. It is above
+// the highest stamp at the member's compacted revision, and not below the start of the
+// topology version that the member had then.
 func (p *memberHistory) earliest(ctx context.Context) (int64, error) {
 	at := int64(1)
 	clock, err := p.Clock(ctx, at)

@@ -62,7 +62,8 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 		if keys.Single() {
 			// The key's last change is within the snapshot, so the key can be
 			// read at that change's member revision.
-			s.Lo, s.Tail = s.Tail[len(s.Tail)-1].MemberRev, nil
+			s.Lo = s.Tail[len(s.Tail)-1].MemberRev
+			s.Tail = nil
 			continue
 		}
 		tail, err := h.Fill(ctx, s.Tail, keyspace.SetOf(keys))
@@ -140,7 +141,8 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 			return nil, fmt.Errorf("%w: the put of key %q at revision %d is gone",
 				mergedlog.ErrOverrun, e.Kv.Key, e.MemberRev)
 		}
-		full.Kv, full.NativeCreate = kv, kv.CreateRevision
+		full.Kv = kv
+		full.NativeCreate = kv.CreateRevision
 		if err := format.ToUser(kv); err != nil {
 			return nil, fmt.Errorf("%w: key %q at revision %d: %w",
 				mergedlog.ErrForeignWrite, e.Kv.Key, e.MemberRev, err)
@@ -163,8 +165,8 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 	return &full, err
 }
 
-// revision reads the events for keys that share the stamp and member revision
-// of the given events.
+// revision reads the contents of the given events, which share one stamp and member
+// revision. It returns only the events that concern keys.
 func (p *memberHistory) revision(
 	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
 ) (out []*mergedlog.Event, err error) {
@@ -186,10 +188,11 @@ func (p *memberHistory) revision(
 	return out, p.readError(of[0], err)
 }
 
-// written returns the member revision of the given events, with at least the
-// changes of keys that they name. It uses a watch only for a truncated name, which
-// can match very many keys, because a watch makes the member read everything since
-// then.
+// written reads the member revision of the given events. The result has at least the changes
+// of those keys that are in keys and that the events name. written normally compares the
+// named ranges before and after the revision, because a watch makes the member read
+// everything since then. It uses a watch only for a truncated name, which can match very
+// many keys.
 func (p *memberHistory) written(
 	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
 ) (r mergedlog.MemberRevision, err error) {
@@ -211,7 +214,8 @@ func (p *memberHistory) written(
 		return r, err
 	}
 	r = found[0]
-	r.Scoped, r.Covered = true, keyspace.SetOf(named...)
+	r.Scoped = true
+	r.Covered = keyspace.SetOf(named...)
 	for _, k := range r.Covered.Ranges() {
 		before, err := p.Range(ctx, rev-1, k)
 		if err != nil {
@@ -249,8 +253,8 @@ func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) 
 	return evs
 }
 
-// readError converts a compaction error from reading e into the error of an
-// overtaken reader.
+// readError returns a *CompactedError if err shows that the member has compacted the event
+// e. It returns any other error unchanged.
 func (p *memberHistory) readError(e *mergedlog.Event, err error) error {
 	if isCompacted(err) || errors.Is(err, mergedlog.ErrOverrun) {
 		return p.h.overtaken(e.Rev - 1)

@@ -10,9 +10,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// From returns m as if it were compacted at its revision start. The searches of
-// this package then never meet what a cut has left behind: foreign writes, or the
-// past of another etcd.
+// From returns m as if it were compacted at its revision start. It is for a member whose
+// history was cut by a repair or replacement. The searches of this package then never read
+// the revisions before the cut, which may hold foreign writes, or the past of another etcd.
 func From(m Member, start int64) Member {
 	if start == 0 {
 		return m

@@ -18,10 +18,10 @@ type index struct {
 	entries     []entry
 }
 
-// entry covers the revisions after the previous entry's to, up to its own. It
-// begins at a revision that raised the highest stamp, and contains several of
-// those only if it was merged. lowest ascends between entries, and highest
-// ascends strictly from the first entry above base.
+// entry summarizes consecutive member revisions: those above the previous entry's to, up to
+// its own to. An entry begins at a revision that raised the highest stamp. It contains
+// several such revisions only if thin has merged it. lowest ascends between entries, and
+// highest ascends strictly from the first entry above base.
 type entry struct {
 	to      int64
 	grown   int64 // last revision that raised the highest stamp
@@ -35,7 +35,8 @@ func (x *index) add(rev, highest int64, evs []mergedlog.Event) {
 	if len(evs) > 0 {
 		lowest = evs[0].Rev
 	}
-	before, n := x.base, len(x.entries)
+	before := x.base
+	n := len(x.entries)
 	if n > 0 {
 		before = x.entries[n-1].highest
 	}
@@ -63,7 +64,8 @@ func (x *index) thin() {
 	x.entries = x.entries[:n]
 }
 
-// seal finishes x and appends later, which must begin where x ends.
+// seal lowers each entry's lowest to cover all later entries, and then appends the index
+// later, which must begin where x ends.
 func (x *index) seal(later *index) {
 	lowest := int64(none)
 	if len(later.entries) > 0 {

@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// KeyState is the state of a key and its guards at one member revision.
+// KeyState is the state of a key at one member revision, with the records that guard writes
+// to it.
 type KeyState struct {
 	Kv     *mvccpb.KeyValue // as stored; nil if the key does not exist
 	Slot   int64            // slot clock
@@ -92,7 +93,8 @@ type search struct {
 }
 
 func (s *search) run(ctx context.Context) (int64, bool, error) {
-	// Most keys have changed at most once since r, and this loop finds them.
+	// Step back from to a few times before bisecting, because most keys have changed at most
+	// once since r.
 	for i, to := 0, int64(0); i < fewChanges && s.from < s.to && s.to != to; i++ {
 		to = s.to
 		if done, _, err := s.probe(ctx, to); err != nil || done {
@@ -136,7 +138,8 @@ func (s *search) around(ctx context.Context, mid int64) (done, known bool, err e
 func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err error) {
 	state, err := s.State(ctx, rev, s.key, s.slot)
 	if isCompacted(err) {
-		s.from, s.compacted = max(s.from, rev), true
+		s.from = max(s.from, rev)
+		s.compacted = true
 		return false, true, nil
 	}
 	if err != nil {
@@ -152,11 +155,15 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 			return false, true, nil
 		}
 	}
-	closed := !state.Locked && (state.Slot > s.r || state.Fence > s.r && !state.Occupied)
+	// These are the rules in the comment on atKey. closed means that nothing at or below
+	// r can still commit.
+	closed := !state.Locked && (state.Slot > s.r || (state.Fence > s.r && !state.Occupied))
+	nothingAbove := state.Clock <= s.r || state.Kv != nil || (!state.Locked && max(state.Slot, state.Fence) <= s.r)
 	switch {
-	case state.Clock <= s.r || state.Kv != nil || !state.Locked && max(state.Slot, state.Fence) <= s.r: // Nothing above r has committed.
-		s.from, s.compacted = rev, false
-		return rev == s.to || closed && state.Clock > s.r, true, nil
+	case nothingAbove: // Nothing above r has committed.
+		s.from = rev
+		s.compacted = false
+		return rev == s.to || (closed && state.Clock > s.r), true, nil
 	case closed && rev < s.to:
 		s.to = rev
 		return false, true, nil

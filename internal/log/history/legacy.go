@@ -22,9 +22,9 @@ import (
 // without naming it. The record stays too high until the part or a higher stamp
 // arrives. See memberHistory.skipUnnamed and memberHistory.raisedEarly.
 
-// legacyBound is how many member revisions are searched for the end of either
-// state. Only late parts and revisions without a stamp prolong the first, and
-// the second ends with the next higher stamp.
+// legacyBound is how many member revisions are searched for the end of a span in which the
+// record is too low or too high. The spans are short: only late parts and revisions without
+// a stamp keep the record too low, and it is too high only until the next higher stamp.
 const legacyBound = 1024
 
 // Highest returns the highest stamp that had arrived at a member by member
@@ -78,18 +78,19 @@ func (c *corrected) State(ctx context.Context, rev int64, key []byte, slot int) 
 	return s, err
 }
 
-// floor returns the highest stamp of older epochs that the record, which has
-// the given epoch at rev, may fail to cover there.
+// floor returns a lower bound for the highest stamp at rev, where the `clock` record has the
+// given epoch. The bound is the highest stamp of older epochs, which the record may be
+// below. floor may return 0 if the record needs no correction.
 func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) {
-	// No stamp is older than the first epoch, and that release cannot write in
-	// those that follow a change of the topology.
+	// No stamp is older than the first epoch, and release 0.2 cannot write in the epochs
+	// that follow a change of the topology.
 	if epoch <= 1 || epoch > format.ReshardedEpochs {
 		return 0, nil
 	}
 	c.mu.Lock()
 	s, known := c.starts[epoch]
 	c.mu.Unlock()
-	for !known || !s.ended && s.next <= rev {
+	for !known || (!s.ended && s.next <= rev) {
 		var err error
 		if known {
 			err = c.readMore(ctx, &s, rev)
@@ -98,7 +99,8 @@ func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) 
 		}
 		// If compaction overtakes the scan, restart it on the remaining
 		// revisions.
-		if known = err == nil; !known && !isCompacted(err) {
+		known = err == nil
+		if !known && !isCompacted(err) {
 			return 0, err
 		}
 		if !known {
@@ -154,7 +156,8 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 	if err != nil {
 		return err
 	}
-	s.next, s.ended = to+1, to-s.first >= legacyBound
+	s.next = to + 1
+	s.ended = to-s.first >= legacyBound
 	s.parts = slices.Clip(s.parts) // concurrent callers share the array
 	for _, r := range revs {
 		entries, err := MarksOf(r)
@@ -174,10 +177,11 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 	return nil
 }
 
-// skipUnnamed returns the last revision in [from, to] before a manifest names a
-// stamp above r, given that none has by from. The result is from unless the
-// record is too high after it. A process that has followed the manifests
-// compacts at the later revision, so every reader must compute the same one.
+// skipUnnamed returns the last revision in [from, to] before a manifest names a stamp above
+// r. No manifest up to from may name such a stamp. The result is from, unless the `clock`
+// record is too high after from. A process whose stream has delivered the manifests finds
+// the later revision, and compacts the member there, so every reader must compute that same
+// revision.
 func (p *memberHistory) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
 	if from >= to || p.samples.namesAbove(from+1, r) {
 		return from, nil
@@ -194,10 +198,10 @@ func (p *memberHistory) skipUnnamed(ctx context.Context, from, to, r int64) (int
 	return rev - 1, nil
 }
 
-// raisedEarly reports whether the record at rev, where the member is compacted,
-// is above r only because it is too high. The manifests before rev are gone, so
-// it takes two other facts: the stamp in the record belongs to a part that
-// arrived after rev, and the user has compacted nothing above r.
+// raisedEarly reports whether stamp, the value of the `clock` record at the member's
+// compacted revision rev, is above r only because the record is too high. The manifests
+// before rev are gone, so raisedEarly checks two other facts: the stamp belongs to a part
+// that arrived after rev, and the user has compacted nothing above r.
 func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, error) {
 	if p.h.cfg.ReadCompacted == nil || r < p.h.cfg.Compacted()-1 {
 		return false, nil

@@ -117,7 +117,8 @@ func (c *client) WatchRange(
 			fnErr = err
 			return errDone
 		})
-		switch compacted, ok := errors.AsType[*wire.CompactedError](err); {
+		compacted, ok := errors.AsType[*wire.CompactedError](err)
+		switch {
 		case errors.Is(err, errDone):
 			return fnErr
 		case ok:
@@ -223,7 +224,7 @@ func (c *client) State(ctx context.Context, rev int64, key []byte, slot int) (s 
 			return s, err
 		}
 		s.Occupied = whole && h.Occupies()
-		s.Locked = s.Locked || whole && !s.Occupied
+		s.Locked = s.Locked || (whole && !s.Occupied)
 	}
 	return s, nil
 }

@@ -51,8 +51,8 @@ func (r *recent[K, V]) get(ctx context.Context, key K, read func() (V, error)) (
 	}
 }
 
-// enter returns the read of a key, and whether the caller must make it. It returns
-// nil if there is no room for another.
+// enter returns the shared read for a key, and whether the caller is the first and must
+// perform it. It returns nil if maxRecent other reads are already kept.
 func (r *recent[K, V]) enter(key K) (_ *recentRead[V], first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -66,7 +66,8 @@ func (r *recent[K, V]) enter(key K) (_ *recentRead[V], first bool) {
 	return r.reads[key], true
 }
 
-// finish wakes those who wait for a read. It forgets a failed one at once.
+// finish wakes the callers that wait for a read. It keeps a successful read for recentFor,
+// and forgets a failed read at once.
 func (r *recent[K, V]) finish(key K, x *recentRead[V]) {
 	defer close(x.done)
 	forget := func() {

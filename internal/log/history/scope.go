@@ -37,11 +37,13 @@ func scopeOf(keys keyspace.Set) keyspace.Range {
 // errNeedsAllEvents means that a revision cannot be parsed from its manifests.
 var errNeedsAllEvents = errors.New("the revision needs a watch of all keys")
 
-// watchScope is like Member.Watch, but its revisions may be scoped. It also fails with
-// errOutOfReach, unless the scope is empty.
+// watchScope is like Member.Watch, but its revisions may lack some user events (see
+// mergedlog.MemberRevision.Scoped). Unless the scope is empty, it can also fail with
+// errOutOfReach.
 //
-// It continues with a watch of all keys at a revision that has no watched record, so
-// that the parser reports a foreign write, and at a revision that writes a key twice.
+// It switches to a watch of all keys in two cases: at a revision that has none of the
+// watched records, so that the parser reports the foreign write, and at a revision that
+// writes a key twice (see writesTwice).
 func (p *memberHistory) watchScope(
 	ctx context.Context, scope keyspace.Range, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
 ) error {
@@ -138,14 +140,14 @@ func writesTwice(mark format.Mark) bool {
 	return slices.ContainsFunc(mark.Names, func(n format.Name) bool { return n.Touch == format.TouchPut && deleted.Overlaps(n.Keys()) })
 }
 
-// valueWatch receives the events of a scope. It has its own stream, so that it is not
-// read while it is ahead of the manifests.
+// valueWatch receives the events of a scope. It has its own stream, so that the process can
+// stop reading it while it is ahead of the watch of the manifests.
 type valueWatch struct {
 	scope keyspace.Set
 	stop  context.CancelFunc
 	revs  chan mergedlog.MemberRevision // closed once err is set
 	err   error
-	last  mergedlog.MemberRevision // the last from revs
+	last  mergedlog.MemberRevision // the last revision received from revs
 }
 
 // watchValues starts a valueWatch, which the caller must close.
@@ -161,7 +163,7 @@ func (p *memberHistory) watchValues(ctx context.Context, scope keyspace.Range, f
 			w.revs <- r
 			return true, ctx.Err()
 		})
-		if isCompacted(w.err) { // The manifests may be past the compacted revision.
+		if isCompacted(w.err) { // The watch of the manifests may be past the compacted revision.
 			w.err = errOutOfReach
 		}
 	}()
@@ -174,9 +176,10 @@ func (w *valueWatch) close() {
 	}
 }
 
-// addTo waits until the watch has reached a revision, and adds the scope's events to
-// it. A delete may have matched no key, so a progress notification ends the wait too.
-// But old servers send those early, so only an event proves that r has all events.
+// addTo waits until the watch has reached r's revision, and adds the scope's events to r. A
+// delete may have matched no key, so a progress notification ends the wait too. But old
+// servers send those early, so addTo marks the scope as covered only if an event has ended
+// the wait.
 func (w *valueWatch) addTo(r *mergedlog.MemberRevision) error {
 	for w.last.Rev < r.Rev {
 		next, open := <-w.revs

@@ -22,11 +22,13 @@ import (
 const (
 	// nearRevisions is how far ahead of a watch a reader may be to join it.
 	nearRevisions = 1000
-	// maxScopes is how many watches may pass a revision before the next gets all
-	// values. Each receives the manifests, so a watch for each of very many ranges
-	// would cost more than one shared watch.
+	// maxScopes is how many watches with different scopes may read the same revision. A
+	// further watch receives all values, so that every later reader can share it. Each watch
+	// receives all manifests, so a watch for each of very many ranges would cost more than
+	// one shared watch.
 	maxScopes = 8
-	// stepsPerPage divides a page into the steps by which a watch advances.
+	// stepsPerPage sets the size of the steps by which a watch advances, as a fraction of
+	// pageBytes.
 	stepsPerPage = 8
 	// maxIdle is how long in all a watch may wait for its readers before it is
 	// closed. Meanwhile the member goes on collecting responses for it, one every
@@ -51,9 +53,9 @@ type sharedWatches struct {
 	all []*sharedWatch
 }
 
-// sharedWatch is one watch of a member's history, with a window of the revisions
-// that it has received last. It advances a step whenever its foremost reader asks,
-// so no reader waits for another's consumer. A reader that falls out of the window
+// sharedWatch is one watch of a member's history, with a window of the revisions that it has
+// received last. It advances by a step whenever the reader that is furthest ahead asks for
+// more, so no reader waits for a slower reader. A reader that falls out of the window
 // continues on another watch.
 type sharedWatch struct {
 	scope keyspace.Range
@@ -63,14 +65,14 @@ type sharedWatch struct {
 	idle  time.Duration // spent waiting for goals; only run uses it
 
 	readers int   // guarded by sharedWatches.mu
-	target  int64 // the highest of its readers; guarded by sharedWatches.mu
+	target  int64 // the highest target of its readers; guarded by sharedWatches.mu
 
 	mu         sync.Mutex
 	window     []parsedRevision // all revisions in [from, next)
 	from, next int64
 	bytes      int64 // of window
 	running    *step // nil if none runs
-	err        error // why it cannot deliver next
+	err        error // why the watch cannot deliver revision next
 }
 
 // step is one advance of a watch.
@@ -79,8 +81,8 @@ type step struct {
 	waiting sync.WaitGroup // the readers that have yet to notice its end
 }
 
-// join returns a watch for a reader of the revisions in [from, target], who must
-// leave it. The watch's scope includes the given one.
+// join returns a watch for a reader of the revisions in [from, target]. The watch's scope
+// includes the given scope. The caller must call leave.
 func (p *memberHistory) join(ctx context.Context, scope keyspace.Range, from, target int64) *sharedWatch {
 	p.watches.mu.Lock()
 	defer p.watches.mu.Unlock()
@@ -183,8 +185,9 @@ func (w *sharedWatch) awaitGoal(ctx context.Context) (int64, error) {
 }
 
 // endStep publishes a step's revisions, and wakes the readers. An error ends the watch.
-// It returns when all of them have woken. Among thousands, the first would otherwise
-// push those that only lack a processor out of the window.
+// endStep returns only when all waiting readers have woken. Otherwise, with thousands of
+// readers, the first to wake would advance the window past those that are still waiting for
+// a CPU.
 func (w *sharedWatch) endStep(revs []parsedRevision, maxBytes int64, err error) {
 	if s := w.publish(revs, maxBytes, err); s != nil {
 		close(s.ended)
@@ -214,8 +217,8 @@ func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) 
 	return ended
 }
 
-// passes reports whether the watch has a revision, or will soon come to it anyway.
-// The caller holds sharedWatches.mu.
+// passes reports whether the watch has a revision in its window, or will soon reach it for
+// its current readers. The caller holds sharedWatches.mu.
 func (w *sharedWatch) passes(rev int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
