@@ -26,6 +26,39 @@
 //   - scan.go limits the page size of bulk reads.
 //   - retry.go has the policies by which callers retry requests.
 //
+// # Hedges and retries
+//
+// To hedge a late request is to send a copy, in case the first server hangs. But the
+// cluster may only be slow, or the request large, so a process limits its copies and
+// retries:
+//
+//   - A read, a request to the clock, or the check of a connection's identity is hedged
+//     after twice the usual latency, which counts as between 50 ms and 2 s. Each server
+//     gets one attempt. After that, one more is sent every 2 s, with at most eight in
+//     flight.
+//   - A list is hedged at most once, with at most four such hedges in flight. The pages
+//     of a scan are not hedged. Both limits are lifted if a probe shows that a server
+//     hangs.
+//   - A read that any member can serve, such as that of the users, is hedged once to
+//     each other member. All calls share those attempts.
+//   - Any other write is sent again only if it was rejected, or is known not to have
+//     committed. If it is late, two trivial reads probe its server.
+//   - A keep-alive is hedged every 300 ms, once for each server and Raft leader. Its
+//     stream is replaced after 5 s.
+//   - A login is hedged once after 2 s, or once for each server if a probe shows that a
+//     server hangs.
+//   - A request that has failed or timed out is retried with backoff, a pause that
+//     doubles from 5 ms to 320 ms.
+//   - A transaction that waits for an unavailable member polls it after MemberTimeout.
+//     A poll lasts up to 7 s.
+//   - A silent watch stream is replaced after 2 s, unless its server serves a read.
+//     That timeout doubles each time. A broken stream is reopened after 100 ms for a
+//     member, after 1 s for the leases, and otherwise with backoff.
+//   - A connection is dialed again when a request fails, at most once a second.
+//
+// Once a write or a watch has found a hung server, transactions and new watches use a
+// direct connection to another server for 10 s.
+//
 // # Invariants
 //
 //   - A transaction that writes reaches the cluster at most once per call. If the
