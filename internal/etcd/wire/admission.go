@@ -52,9 +52,13 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 	if err != nil || a.via == nil {
 		return nil, err
 	}
-	if c := claimOf(ctx); c != nil && a.via == g.cli.ActiveConnection() && !c.accepts(l, len(g.cli.Endpoints())) {
-		a.refusal.Store(&errLinkInUse)
-		return nil, errNotSent
+	if c := claimOf(ctx); c != nil {
+		// The first attempt also claims its server if it takes a direct connection, so that the copies avoid it.
+		takesPart := !c.isCopy || a.via == g.cli.ActiveConnection()
+		if takesPart && !c.accepts(l, len(g.cli.Endpoints())) {
+			a.refusal.Store(&errLinkInUse)
+			return nil, errNotSent
+		}
 	}
 	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g { // An Examiner may ask another cluster.
 		r.admission.Store(a)

@@ -40,15 +40,16 @@ func claimOf(ctx context.Context) *claim {
 }
 
 // accepts reports whether the attempt takes the connection that gRPC has picked. It
-// declines the connection of another attempt, unless two turns of the round robin have
-// offered no other.
+// declines a connection to the server of another attempt, unless two turns of the round robin
+// have offered no other.
 func (c *claim) accepts(l *link, servers int) bool {
 	s := c.spread
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.servers = servers
 	c.releaseLocked()
-	if slices.Contains(s.inUse, l) && len(s.inUse) < servers && c.declined < 2*servers {
+	serverInUse := slices.ContainsFunc(s.inUse, func(other *link) bool { return other.authority == l.authority })
+	if serverInUse && len(s.inUse) < servers && c.declined < 2*servers {
 		c.declined++
 		return false
 	}
