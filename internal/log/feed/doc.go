@@ -33,9 +33,10 @@
 // A stream receives the watched records of every member revision, but the values of
 // only those ranges that the process's own clients watch. Any other write is known from
 // its manifest, and enters the log as an unread event, without a value. A reader that
-// needs the value fetches it, so the watched ranges affect speed, never results. The
-// stream watches all keys if the clients watch very many ranges, or if the etcd server
-// is so old that its progress notifications are unreliable.
+// needs the value fetches it, so the watched ranges affect speed, never results. If the
+// clients watch very many ranges, the stream joins the closest ones. For a watch that
+// filters puts, it receives only the deletes. The stream watches all keys only if a client
+// does, or if the etcd server is so old that its progress notifications are unreliable.
 //
 // If a stream skips a revision, a new stream asks for it again. If that stream skips it
 // too, the process opens a new feed.

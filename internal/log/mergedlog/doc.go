@@ -38,7 +38,7 @@
 // W is the highest revision up to which every stamp is closed. It never decreases. If
 // a new event arrives with a stamp at or below W, then a stamp was allocated wrongly
 // or a member failed to reject it, and the log fails with [ErrClockBroken]. The log
-// has no timeouts: [Log.Gap] reports the stamp that keeps W from advancing, and the
+// has no timeouts: [Log.MissingOn] reports the stamp that keeps W from advancing, and the
 // caller closes that stamp by raising the fences.
 //
 // A key range depends only on the members that hold it, so the log also keeps a

@@ -167,7 +167,6 @@ func (s *stream) sendEvents(w *watcher, evs []*mergedlog.Event, rev int64) error
 		if own := w.events(evs[:n]); own != nil {
 			w.sender.notifyDue = false
 			w.sender.returned = upTo
-			w.sender.resumeAfter = own[len(own)-1].Kv.ModRevision
 			s.hub.events.Add(uint64(len(own)))
 			if err := s.respond(w, &pb.WatchResponse{Header: s.hub.header(upTo), WatchId: w.id, Events: own}); err != nil {
 				return err

@@ -56,9 +56,7 @@ type senderState struct {
 	cursor   int64 // while behind
 	place    int   // while behind: its index in laggards.watchers
 	returned int64 // highest header revision sent with events or progress
-	// resumeAfter is the revision of the last event or progress notification,
-	// or 0. clientv3 resumes above it.
-	resumeAfter int64
+
 	announced   int64   // revision of the last progress notification
 	lastRequest int     // last progress request that got an individual response
 	lastTick    int     // last progress interval that was handled
@@ -68,7 +66,7 @@ type senderState struct {
 }
 
 // notified records a progress notification at rev.
-func (st *senderState) notified(rev int64) { st.returned, st.resumeAfter, st.announced = rev, rev, rev }
+func (st *senderState) notified(rev int64) { st.returned, st.announced = rev, rev }
 
 func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 	w := &watcher{
