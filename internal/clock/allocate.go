@@ -100,7 +100,7 @@ type allocResult struct {
 	// found is set to the coordinator's records if nothing was allocated
 	// because the clock was lost or has changed owner.
 	found   *records
-	highest int64 // highest stamp seen before the request was sent
+	highest int64 // highest is the highest stamp that this process had seen before it sent the request.
 }
 
 // wentBack reports whether the clock, before k was added, was below a stamp
@@ -120,8 +120,8 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 		IsTransient: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) },
 		Go:          func(f func()) { c.stopper.Spawn(f) },
 		Send: func(ctx context.Context) (allocResult, error) {
-			// Read this before sending: other processes commit higher stamps
-			// while the request is in flight.
+			// Read the highest known stamp before sending, because other processes commit higher
+			// stamps while the request is in flight.
 			highest := max(c.cfg.Highest(), c.reached(in))
 			start := time.Now()
 			clock, found, err := c.sendAllocation(ctx, in, k)

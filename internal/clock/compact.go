@@ -20,7 +20,9 @@ func (c *Clock) maybeCompact(rev int64) {
 		ctx, cancel := context.WithTimeout(c.stopper.Context(), rpcTimeout)
 		defer cancel()
 		_, err := c.cfg.Coordinator.Compact(ctx, &pb.CompactionRequest{Revision: rev})
-		if err != nil && !c.stopper.Stopped() && !errors.Is(err, rpctypes.ErrGRPCCompacted) { // another process was faster
+		// Ignore ErrCompacted, which only means that another process has compacted the coordinator
+		// first.
+		if err != nil && !c.stopper.Stopped() && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			c.log.Warn("failed to compact the coordinator", zap.Int64("revision", rev), zap.Error(err))
 		}
 	})
@@ -30,7 +32,9 @@ func (c *Clock) compactionDue(rev int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.compacted == 0 || rev < c.compacted: // first response, or a wiped coordinator
+	case c.compacted == 0 || rev < c.compacted:
+		// This is the coordinator's first response, or the coordinator was wiped. Start counting
+		// revisions from here.
 		c.compacted = rev
 		return false
 	case rev < c.compacted+c.cfg.CompactEvery:

@@ -28,8 +28,8 @@ var ErrSuperseded = errors.New("metaetcd: the topology has changed")
 // freeze, or has already ended the epoch that the freezer was about to end.
 var ErrOvertaken = errors.New("metaetcd: another process has started a new epoch")
 
-// Layout ties a Clock to one version of the topology. The zero Layout is the
-// first version, without checks.
+// Layout ties a Clock to one version of the topology. The zero Layout means the first version. It
+// has no Prepare function, so a rebuild does not check the members for a later version.
 type Layout struct {
 	// Version is the version of the topology. Both 0 and 1 mean the first version. The
 	// Clock never adopts an epoch that belongs to another version.
@@ -50,9 +50,10 @@ type Layout struct {
 }
 
 const (
-	// FreezeTimeout is how long other processes wait for a freezer.
+	// FreezeTimeout is how long other processes wait for a freezer (the process that runs a
+	// freeze).
 	FreezeTimeout = 2 * time.Second
-	// freezePollInterval is how often they check whether the freezer has finished.
+	// freezePollInterval is how often a waiting process checks whether the freezer has finished.
 	freezePollInterval = 5 * time.Millisecond
 )
 
@@ -60,14 +61,15 @@ const (
 // on each. The first call of Highest may search the member's history, and later calls
 // reuse the result. So this keeps the search out of the freeze, during which writes wait.
 func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
-	_, _ = c.readStart(ctx, c.Epoch()) // The freeze reports any failure.
+	_, _ = c.readStart(ctx, c.Epoch()) // Ignore an error here, because the freeze itself reports any failure.
 	return slices.Clone(c.cfg.Members)
 }
 
 // endClock returns operations that delete the clock of an epoch, and record that the
 // coordinator has lost nothing else.
 func endClock(epoch int64) []*pb.RequestOp {
-	// etcd rejects a transaction that puts a key within a range that it deletes.
+	// Delete the records on each side of keyRevoked separately, because etcd rejects a transaction
+	// that puts a key within a range that it deletes.
 	return []*pb.RequestOp{
 		deleteRecords(clockPrefix, keyRevoked), request.Set(keyRevoked, encodeClaim(epoch)), deleteRecords(keyRevoked+"\x00", clockEnd),
 	}

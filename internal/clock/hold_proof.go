@@ -52,7 +52,9 @@ func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 // memberReading is the part of a Reading that StartReadOf adds.
 type memberReading struct {
 	members []int
-	uses    int64 // hold.uses before the shared read began, if the clock was not held
+	// uses is the value of hold.uses just before the read began. It is set only if this process did
+	// not hold the clock then.
+	uses int64
 
 	// The remaining fields are set if this process held the clock when the read began.
 	now, epoch int64
@@ -70,7 +72,9 @@ func (r Reading) waitScoped(ctx context.Context) (now, epoch int64, err error) {
 			if err := c.await(ctx, r.b, span{}); err != nil {
 				return 0, 0, err
 			}
-			if uses, _, _ := c.hold.used(); uses == r.scoped.uses { // No hold has begun meanwhile.
+			// The result is valid if this process has not served any call from a hold of its own
+			// since the read began.
+			if uses, _, _ := c.hold.used(); uses == r.scoped.uses {
 				return r.b.clock, r.b.epoch, nil
 			}
 			continue

@@ -14,8 +14,10 @@ type Inspection struct {
 	EtcdID  uint64 // etcd's own cluster id
 	Cluster uint64 // the meta cluster that owns the clock, or 0
 	Epoch   int64  // 0 if the clock is missing or damaged
-	Now     int64  // the clock's value; if held, its value when acquired
-	Held    bool   // a process holds the clock
+	// Now is the clock's value. While a process holds the clock, it is the value at the start of
+	// that hold.
+	Now  int64
+	Held bool // a process holds the clock
 }
 
 // Inspect reads the state of a coordinator. It returns a

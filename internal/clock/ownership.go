@@ -22,8 +22,8 @@ const (
 	// member was unavailable, no process could revoke its hold.
 	checkInterval = 250 * time.Millisecond
 	checkTimeout  = 500 * time.Millisecond
-	// spaceCheckInterval is how often the holder checks that the members have
-	// space, which a revocation also needs.
+	// spaceCheckInterval is how often the holder checks that the members have space. Without space,
+	// no process could revoke the hold.
 	spaceCheckInterval = 5 * time.Second
 	// idleTimeout is how long the holder keeps a clock that it does not use.
 	idleTimeout = 10 * time.Second
@@ -49,8 +49,8 @@ type singleWriterDetector struct {
 // streak is a run of allocations, or of reads, during which no other process
 // took stamps.
 type streak struct {
-	clock int64 // value after the last request
-	n     int   // number of requests
+	clock int64 // clock is the clock's value after the last request.
+	n     int   // n is the number of requests in the streak.
 	since time.Time
 }
 
@@ -217,7 +217,7 @@ func (c *Clock) runHold(acquired *records) {
 	c.log.Info(HeldMessage, zap.Int64("epoch", acquired.epoch.Epoch))
 	why := c.watchHold(acquired)
 	var err error
-	if !errors.Is(why, errStartOver) { // otherwise the epoch has ended
+	if !errors.Is(why, errStartOver) { // Release the clock, unless the hold's epoch has already ended.
 		err = c.release(acquired)
 	}
 	c.hold.end(acquired.epoch.Epoch)
@@ -286,7 +286,9 @@ func (c *Clock) watchRequests(ctx context.Context, nonce string, wanted chan<- s
 			s.Open(&pb.WatchCreateRequest{Key: []byte(keyWanted)})
 		}, func(a wire.WatchResponse) error {
 			switch {
-			case a.Created: // a request may predate the watch
+			case a.Created:
+				// Another process may have requested the clock before this watch began, so read the
+				// records once.
 				if found, err := c.readRecords(ctx); err != nil || found.wanted != nonce {
 					return err
 				}
@@ -329,7 +331,9 @@ func (c *Clock) check(ctx context.Context, nonce string, epoch int64, space bool
 		}
 	}
 	if space {
-		if err := c.checkWritable(ctx); wire.IsFull(err) { // availability was checked above
+		// Only a lack of space ends the hold here, because readStart has just checked that the
+		// members respond.
+		if err := c.checkWritable(ctx); wire.IsFull(err) {
 			return err
 		}
 	}
@@ -359,13 +363,18 @@ func (c *Clock) release(acquired *records) error {
 	}
 	counted, stopped := c.hold.stop()
 	if !stopped {
-		return nil // the epoch has ended
+		return nil // The epoch has ended, so there is no hold to release.
 	}
 	next := ownershipRecord{Nonce: rand.Text(), Ahead: acquired.ownership.Ahead + counted}
 	return unlessPermanent.Do(ctx, func(ctx context.Context) error {
-		// Retrying after a lost response is safe: other processes replace the
-		// record only by ending the epoch.
-		in := c.epoch.Load() // Load this first: a late response says nothing about a later epoch.
+		// It is safe to repeat changeOwner after a lost response, because it replaces the ownership
+		// record only if that record still describes this hold. Otherwise either an earlier attempt
+		// has released the clock, or another process has ended the epoch. In both cases, follow
+		// adopts the records that the coordinator returns.
+		//
+		// Load the current view before sending, so that a late response cannot replace the view of
+		// a later epoch.
+		in := c.epoch.Load()
 		found, err := c.changeOwner(ctx, acquired.state(), next)
 		if err != nil {
 			return err
@@ -380,8 +389,8 @@ type acquirePolicy struct {
 	// before it acquires the clock. The wait doubles, up to maxCooldown, after
 	// each short hold.
 	minCooldown, maxCooldown time.Duration
-	// minStreak is how many allocations or reads it must have made in that
-	// time. A process that rarely uses the clock gains nothing by holding it.
+	// minStreak is how many allocations or reads the process must have made during the cooldown. A
+	// process that rarely uses the clock gains nothing by holding it.
 	minStreak int
 }
 
@@ -390,7 +399,7 @@ type Tuning struct {
 	// AcquireEagerly acquires the clock at every opportunity, so that short tests
 	// also run under holds.
 	AcquireEagerly bool
-	// BesideOthers ignores Config.Alone.
+	// BesideOthers lets a process hold the clock even if Config.Alone reports other processes.
 	BesideOthers bool
 	// LeaveHolds disables EndOtherHold while it returns true. It may be nil.
 	LeaveHolds func() bool

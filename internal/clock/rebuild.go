@@ -67,7 +67,8 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	}
 	lost := !found.intact(claim)
 	var unwitnessed []string
-	if lost && claim > 1 && c.cfg.Check != nil { // Before the first clock, there is nothing to check.
+	// Check the members for a rollback, unless this is the first clock of the meta cluster.
+	if lost && claim > 1 && c.cfg.Check != nil {
 		if unwitnessed, err = c.cfg.Check(ctx); err != nil {
 			return err
 		}
@@ -157,8 +158,9 @@ func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 		return 0, errors.Join(errStartOver, err)
 	}
 	if found.claim < highest {
-		// Claims grow with each incarnation, and no member is above the latest.
-		// So this is an old incarnation, restored from a snapshot.
+		// Each incarnation claims a higher epoch than the last, and no member is above the newest
+		// claim. So this lower claim belongs to an old incarnation, which was restored from a
+		// snapshot.
 		err := c.destroy(ctx, valueIs(keyIncarnation, incarnation), "the coordinator went back to an older epoch"+restoredHint,
 			zap.Int64("epoch", found.claim), zap.Int64("at_least", highest))
 		return 0, errors.Join(errStartOver, err)

@@ -29,10 +29,10 @@ import (
 const (
 	// intentMark separates the intent from the epoch in keyRevoked.
 	intentMark = "\n"
-	// renewInterval is how often KeepAlive changes the note, which makes the other
-	// processes wait for another FreezeTimeout.
+	// renewInterval is how often KeepAlive rewrites the freeze note (keyFrozen). Each change makes
+	// the other processes wait for another FreezeTimeout.
 	renewInterval = FreezeTimeout / 4
-	// noteTimeout limits a request that renews or removes the note.
+	// noteTimeout limits a request that renews or removes the freeze note.
 	noteTimeout = time.Second
 
 	// DistrustWait is how long a freezer must wait, after it has raised the members, until
@@ -48,10 +48,14 @@ type Standing struct {
 	Cluster uint64 // the meta cluster that it serves, or 0
 	Version int64  // the version of the clock's topology, or 0 if there is no clock
 	Epoch   int64  // the clock's epoch, or 0 if there is no clock
-	Now     int64  // the clock's value; if held, its value when acquired
-	Frozen  bool   // a freezer asks the others to wait
-	Layout  []byte // see ReadLayout
-	Intent  []byte // the intent of a suspension, until the next clock is created
+	// Now is the clock's value. While a process holds the clock, it is the value at the start of
+	// that hold.
+	Now    int64
+	Frozen bool   // Frozen is true while a freeze note asks the other processes to wait.
+	Layout []byte // Layout is the encoded topology that the coordinator stores; see ReadLayout.
+	// Intent describes how to finish a suspension's work (see the top of this file). It is stored
+	// until the next clock is created.
+	Intent []byte
 
 	found *records
 }
@@ -140,9 +144,11 @@ type Suspension struct {
 	// Intact is the epoch of the freeze if the coordinator has lost nothing. If it is 0,
 	// the next rebuild calls Config.Restore.
 	Intact int64
-	Intent []byte // may be nil
+	Intent []byte // Intent describes how another process can finish the freezer's work. It may be nil.
 
-	note     string // the random prefix of the note's value; empty if s has left no note
+	// note is the random prefix of the value that this Suspension has stored at keyFrozen. It is
+	// empty if there is no such value.
+	note     string
 	stop     context.CancelFunc
 	renewing sync.WaitGroup
 }
@@ -156,7 +162,8 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 	// record also tells starting processes which meta cluster the coordinator serves.
 	incarnation := incarnationRecord{Nonce: rand.Text(), Cluster: s.ClusterID}.encode()
 	req := &pb.TxnRequest{Success: []*pb.RequestOp{
-		// etcd rejects a transaction that puts a key within a range that it deletes.
+		// Delete only the records between the keys that this transaction puts, because etcd rejects
+		// a put within a deleted range.
 		deleteRecords(clockPrefix, keyRevoked),
 		s.recordEnd(from),
 		deleteRecords(keyRevoked+"\x00", keyIncarnation),
@@ -188,7 +195,9 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
 	ended := max(s.Intact-1, 0)
 	if from != nil && s.Intact == format.FreezeEpoch(from.Epoch) {
-		ended = from.Epoch // The epoch has ended even if the freezer dies before it raises a member.
+		// Record the clock's own epoch, which has ended even if the freezer dies before it raises a
+		// member's epoch.
+		ended = from.Epoch
 	}
 	switch {
 	case len(s.Intent) > 0:

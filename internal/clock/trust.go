@@ -26,10 +26,11 @@ const trustPeriod = 3 * monitorInterval
 // trust records until when this process may rely on its coordinator's clock, and lets
 // callers of Confirm wait for the next check.
 type trust struct {
-	until   atomic.Pointer[time.Time] // nil before Open
+	until   atomic.Pointer[time.Time] // until is when the trust in the coordinator expires. It is nil before Open.
 	highest syncutil.Watermark        // the highest epoch that a member has shown
-	wanted  chan struct{}             // signaled by callers that wait
-	checked *notify.Notifier          // fires after each check
+	// Callers of Confirm signal this channel to request a check of the members' epoch at once.
+	wanted  chan struct{}
+	checked *notify.Notifier // fires after each check
 }
 
 func newTrust() *trust { return &trust{wanted: make(chan struct{}, 1), checked: notify.NewNotifier()} }
