@@ -19,7 +19,9 @@ import (
 // serving further requests could do harm. It stops the write queues and the lessor
 // explicitly. All other components stop with the Stopper. Close must still be called.
 func (e *Engine) fail(err error) {
-	if e.superseded() { // The engine's topology is outdated, so its errors prove no violation.
+	// Ignore the error of a superseded engine. Its topology is outdated, so the error does not
+	// prove a violation of the protocol.
+	if e.superseded() {
 		return
 	}
 	e.Process.stop(err)
@@ -99,7 +101,9 @@ func (e *Engine) shutDown() {
 		e.Clock.Close()
 	}
 	if e.commit != nil {
-		e.commit.CloseQueues() // Not Close yet: tasks that resolve in-doubt writes still need the pipeline.
+		// Close only the queues for now, because the tasks that resolve in-doubt writes still need
+		// the rest of the pipeline.
+		e.commit.CloseQueues()
 		if e.superseded() {
 			defer e.limitWaits()()
 		}
@@ -108,7 +112,8 @@ func (e *Engine) shutDown() {
 		var renewing sync.WaitGroup
 		defer renewing.Wait()
 		renewing.Go(func() {
-			_, _ = e.Process.Current(context.Background()) // also returns if the process stops
+			// Wait until the next engine has opened or the process has stopped.
+			_, _ = e.Process.Current(context.Background())
 			e.Leases.Close()
 		})
 	} else if e.Leases != nil {

@@ -36,7 +36,9 @@ func (e *Engine) attachGuards(ctx context.Context, id topology.Info) error {
 		if err := wire.WhileTransient.WithAttemptTimeout(e.Process.timeout).Do(ctx, monitor.Load); err != nil {
 			return err
 		}
-		for _, name := range id.Names { // not earlier: the checks must know all witnesses
+		// Begin to check the servers only now, because the checks need the witnesses that Load has
+		// just read.
+		for _, name := range id.Names {
 			e.clusters[name].CheckAhead()
 		}
 	}
@@ -45,7 +47,9 @@ func (e *Engine) attachGuards(ctx context.Context, id topology.Info) error {
 		e.confirmForeignKey(ctx, id, i)
 	}
 	for _, i := range id.Lost {
-		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout()) // The error tells the guard how the member is damaged.
+		// ping passes its error to the member's guard, which learns from it how the member is
+		// damaged.
+		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout())
 	}
 	return nil
 }
@@ -76,8 +80,8 @@ func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int)
 	if headerErr == nil && (ring.MemberOf(key) == i || member.NewStrays(ring, other, i).Is(key)) {
 		return
 	}
-	// Report the key only if the member has no later version of the topology, in which the
-	// key could be a stray.
+	// Report the key only if the member has no later version of the topology. In a later version,
+	// the key could be a legitimate copy that resharding has made.
 	if t, err := topology.Read(ctx, m, id.Record, 0); err == nil && t.Version() <= id.Record.Version() {
 		e.guards[i].ForeignKey(key)
 	}
@@ -228,5 +232,5 @@ func (e *Engine) flushWitnesses() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), member.CloseTimeout)
 	defer cancel()
-	_ = e.Process.monitor.Flush(ctx) // After a failure, the stored witnesses are up to a second older.
+	_ = e.Process.monitor.Flush(ctx) // Ignore a failure, which only leaves the stored witnesses up to a second older.
 }

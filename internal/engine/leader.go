@@ -82,7 +82,9 @@ func (e *Engine) lostLeader(req proto.Message) (cluster string, lost bool) {
 	}
 	members, coordinator := e.needs(req)
 	if r, ok := req.(*pb.CompactionRequest); ok && !r.Physical && e.anyHasLeader() {
-		members = nil // Such a compaction skips the members that have no leader.
+		// A compaction that is not physical skips the members without a leader, so it needs no
+		// particular member.
+		members = nil
 	}
 	for _, i := range members {
 		if m := e.Members[i]; m.NoLeader() {
@@ -112,7 +114,7 @@ func (e *Engine) needs(req proto.Message) (members []int, coordinator bool) {
 		return all, !held
 	case *pb.LeaseGrantRequest:
 		if e.anyHasLeader() {
-			return nil, true // any member will do
+			return nil, true // A grant needs the coordinator and any one member that has a leader.
 		}
 	case *pb.LeaseTimeToLiveRequest:
 		if !r.Keys {

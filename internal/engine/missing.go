@@ -93,7 +93,8 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient, timeout *wire.RetryTimeout) error {
 	ctx, cancel := timeout.Limit(ctx)
 	defer cancel()
-	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}}) // any key will do
+	// The key does not matter, because only the error is used.
+	_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}})
 	e.guards[i].Observe(err)
 	return err
 }

@@ -21,8 +21,8 @@ import (
 func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) {
 	id, err := e.topology(ctx, 0)
 	if errors.Is(err, rpctypes.ErrGRPCTooManyOps) {
-		// topology.Open sends long transactions only when it creates the meta cluster, and
-		// it can resume that work with a lower limit.
+		// Lower the limit and call topology.Open again. It sends long transactions only when it
+		// creates the meta cluster, and it can resume that work with a lower limit.
 		if err := e.lowerTxnOps(ctx, nil); err != nil {
 			return id, err
 		}

@@ -33,7 +33,7 @@ func (p *Process) Watch(stream pb.Watch_WatchServer) error {
 // AwayTimeout, and clientv3.WithRequireLeader on the caller's context.
 func (p *Process) WatchUnavailable(caller context.Context, keys keyspace.Range) error {
 	if p.stopper.Stopped() {
-		return nil // Watch reports why.
+		return nil // The process has stopped, and Process.Watch itself reports the cause.
 	}
 	e := p.Now()
 	for i, m := range e.Members {
