@@ -18,8 +18,12 @@ type Cuts []cutPeriod
 // cannot be read.
 type cutPeriod struct {
 	first, last int64
-	since       []int64                        // revision of the cut, by member index; 0 for a member that can be read
-	ring        func() (*keyspace.Ring, error) // built on demand, since requests wait for a new engine
+	// since holds, by member index, the revision at which the member's history was cut, or 0 if the
+	// member can be read.
+	since []int64
+	// ring returns the period's ring. It builds the ring on first use, because requests wait while
+	// a new engine opens.
+	ring func() (*keyspace.Ring, error)
 }
 
 // CutsOf returns the cuts of a topology, given the function that builds rings.
@@ -48,7 +52,7 @@ func (c Cuts) latest(keys keyspace.Range, from, to int64) (since int64) {
 			continue
 		}
 		ring, err := p.ring()
-		if err != nil { // Without its ring, no key of the period can be read.
+		if err != nil { // Without the ring, the keys' members are unknown, so assume the latest cut of the period.
 			since = max(since, slices.Max(p.since))
 			continue
 		}

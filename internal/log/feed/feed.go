@@ -30,18 +30,18 @@ type Feed struct {
 	view    *View
 	streams []*stream // by member
 
-	passed    syncutil.Watermark // synced watchers need no events up to here
-	forgotten syncutil.Watermark // the log has dropped compacted events up to here
-	floors    floors             // compacted revision at the start of each Retention
+	passed    syncutil.Watermark // passed is the revision up to which the synced watchers need no more events.
+	forgotten syncutil.Watermark // forgotten is the last compacted revision that Forget has passed to the log.
+	floors    floors             // floors holds the compacted revision at the start of each Retention that is in use.
 
 	slowestRequest syncutil.Watermark // slowest request in Open, in nanoseconds
-	opened         []atomic.Bool      // by member, whether its stream is open
-	refusing       []syncutil.Outage  // by member, whether it refuses fences; see noteFence
-	service        []memberService    // by member; see unserved.go
-	abandonedReads wire.RetryTimeout  // see learnAbandoned
+	opened         []atomic.Bool      // opened records, by member, whether the member's stream has been opened.
+	refusing       []syncutil.Outage  // refusing records, by member, whether the member refuses fences; see noteFence.
+	service        []memberService    // service holds, by member, the results of the periodic checks in unserved.go.
+	abandonedReads wire.RetryTimeout  // abandonedReads is the timeout for learnAbandoned's reads of the coordinator.
 
-	stopper *syncutil.Stopper // stops with the feed's cause
-	once    sync.Once         // guards end
+	stopper *syncutil.Stopper // stopper stops when the feed ends, with the feed's error as its cause.
+	once    sync.Once         // once makes only the first call of Feed.end take effect.
 }
 
 // end stops the feed. Its readers get err.
@@ -127,7 +127,7 @@ func (f *Feed) Forget() {
 
 // Grace returns the current grace period for slow writers.
 func (f *Feed) Grace() time.Duration {
-	if f.Fencer == nil { // The feed has only a log.
+	if f.Fencer == nil { // Tests create feeds that have no fencer.
 		return MinGrace
 	}
 	return f.Fencer.Grace()
@@ -136,6 +136,6 @@ func (f *Feed) Grace() time.Duration {
 // learnCompacted reads the compacted revision, so that it can be reported to
 // the watchers that compaction cancels.
 func (f *Feed) learnCompacted() {
-	// After an error, the watchers get the revision that is already known.
+	// Ignore an error. The watchers then get the compacted revision that is already known.
 	_ = member.ReadCompacted(f.stopper.Context(), f.cfg.Members, func(rev int64) { f.cfg.Feeds.Compacted.Raise(rev) })
 }

@@ -79,7 +79,7 @@ type gapFencer struct {
 
 	raisers     []*raiser // by member
 	uneven      atomic.Bool
-	unevenUntil time.Time // only Run uses it
+	unevenUntil time.Time // unevenUntil is when Uneven becomes false again. Only Run's goroutine uses it.
 
 	mu sync.Mutex
 	// epoch is the epoch to which the stamps in sighted and awaited belong. A rebuilt
@@ -243,7 +243,7 @@ func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait ti
 			wait = soonest(wait, g.grace-g.age)
 			continue
 		}
-		if f.log.Began(i) == 0 { // Open fences the member when it joins.
+		if f.log.Began(i) == 0 { // Skip a member that has not joined the feed yet. Open raises its fence when it joins.
 			continue
 		}
 		missing := f.log.MissingOn(i)

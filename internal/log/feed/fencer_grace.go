@@ -11,17 +11,17 @@ const (
 	leastGrace = 3 * time.Millisecond
 	// maxGrace limits a member's grace period.
 	maxGrace = 2 * time.Second
-	// minHalfLife is the shortest half-life of grace.peak. It lets the low peak of a fast
-	// member last from one write to the next.
+	// minHalfLife is the shortest half-life of grace.peak, the highest recent delay of a member's
+	// writes. It lets the low peak of a fast member last from one write to the next.
 	minHalfLife = 100 * time.Millisecond
-	// peakMarks sets how quickly faster marks lower the peak. Each closes 1/peakMarks of the
-	// distance between the peak and its own lateness.
+	// peakMarks sets how quickly faster writes lower grace.peak. Each write's mark closes
+	// 1/peakMarks of the distance between the peak and its own delay.
 	peakMarks = 16
 	// retryPeaks is how long the peak is held for the retry of a writer that a fence has
 	// rejected, as a multiple of the peak. That is eight of the writer's round trips: a put
 	// needs two or three, and a guarded write that takes its locks again needs six.
 	retryPeaks = 4
-	// freeLateness is the value to which a single mark can always raise the peak, even if
+	// freeLateness is the value to which a single late write can always raise grace.peak, even if
 	// that more than doubles the peak.
 	freeLateness = 6 * time.Millisecond
 )
@@ -38,7 +38,7 @@ const (
 // Otherwise nearby writers would starve a distant writer.
 type grace struct {
 	peak time.Duration
-	at   time.Time // when peak begins to fall
+	at   time.Time // at is when the peak begins to decay.
 }
 
 // observe updates the peak with the lateness of newly delivered marks. late can at most

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// minJitter limits the random wait of the process that raised the last fence.
-	// maxJitter and jitterRoundTrips limit the wait of the other processes.
+	// A process waits for a random time before it raises a fence. minJitter limits that wait for
+	// the process that raised the last fence. maxJitter and jitterRoundTrips limit it for the other
+	// processes.
 	minJitter        = time.Millisecond
 	maxJitter        = 250 * time.Millisecond
 	jitterRoundTrips = 8
@@ -46,11 +47,11 @@ const (
 type raiser struct {
 	f      *gapFencer
 	member int
-	busy   atomic.Bool // an attempt is running
+	busy   atomic.Bool // busy is true while an attempt to raise the fence is running.
 
 	// Only the running attempt uses these fields.
-	jitter    time.Duration // limit of the next random wait
-	roundTrip time.Duration // moving average over reads of the fence
+	jitter    time.Duration // jitter limits the random wait before the next attempt.
+	roundTrip time.Duration // roundTrip is a moving average of the time that a read of the fence takes.
 }
 
 // check starts an attempt to raise the fence if missing, the member's lowest missing stamp,
@@ -113,7 +114,7 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	if (err != nil && !tooSlow) || r.closed(target) {
 		return err
 	}
-	// Include the stamps that have become overdue meanwhile.
+	// Raise the target to include the stamps that have become overdue since the attempt began.
 	missing := f.log.MissingOn(r.member)
 	if g, ok := f.gapAt(r.member, missing); ok && g.epoch == epoch {
 		target = max(target, r.target(g, missing))

@@ -105,8 +105,8 @@ type settlement struct {
 
 // scan is how far one member's manifests have been read.
 type scan struct {
-	rev     int64 // member revision; 0 before the first request
-	highest int64 // highest stamp up to there
+	rev     int64 // rev is the last member revision that has been read, or 0 before the first request.
+	highest int64 // highest is the highest stamp in the manifests that have been read.
 }
 
 // reach reads the evidence that has appeared since its last call, and reports whether the

@@ -55,7 +55,8 @@ func (f *Feed) LastDetached(
 			return 0, false, f.OrEnd(err)
 		}
 	}
-	err = s.searchMembers(ctx, f.view, max(from, f.cfg.Period.First+1), upTo) // The first revision has no event.
+	// Search the present period, except for its first revision, which has no event.
+	err = s.searchMembers(ctx, f.view, max(from, f.cfg.Period.First+1), upTo)
 	if err == nil && s.doubtful.Load() > s.last.Load() {
 		return 0, false, rpctypes.ErrGRPCTimeout
 	}
@@ -67,8 +68,8 @@ type detachSearch struct {
 	revoke    *Revoke
 	grant     int64
 	from      int64
-	last      syncutil.Watermark // the highest revision that took a key of the grant
-	doubtful  syncutil.Watermark // the highest revision that took a key of an unknown grant
+	last      syncutil.Watermark // last is the highest revision that deleted or overwrote a key of the grant.
+	doubtful  syncutil.Watermark // doubtful is like last, for the keys whose grant a compaction has made unknown.
 	compacted atomic.Bool        // some revisions could not be searched
 }
 
@@ -98,7 +99,9 @@ func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, u
 // before then.
 func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found []detachment) error {
 	for _, d := range slices.Backward(found) {
-		if d.attached < s.from { // No later grant existed then.
+		// The key was attached before any later grant of the ID existed, so it belonged to this
+		// grant.
+		if d.attached < s.from {
 			s.last.Raise(d.rev)
 			return nil
 		}
@@ -136,7 +139,7 @@ type detachAnswer struct {
 // detachment is a write that took one or more keys from a lease.
 type detachment struct {
 	rev, memberRev int64
-	attached       int64 // the revision that put one of those keys
+	attached       int64 // attached is the revision that had put one of the keys that the write detached.
 }
 
 // detachments are in the order of their revisions.
@@ -161,7 +164,8 @@ func (v *View) detached(ctx context.Context, member int, q detachQuery) (answer 
 		return v.detachReplays[member].answer(ctx, q)
 	}
 	evs, err = v.history.Fill(ctx, evs, everything)
-	if errors.As(err, new(*history.CompactedError)) { // A replay searches what is left.
+	// Some of the events are compacted, so replay the part of the member's history that remains.
+	if errors.As(err, new(*history.CompactedError)) {
 		return v.detachReplays[member].answer(ctx, q)
 	}
 	for _, e := range evs {

@@ -22,8 +22,8 @@ const (
 	// MinLockTTL is how long other processes initially leave a transaction's
 	// locks alone. Most transactions finish sooner.
 	MinLockTTL = 100 * time.Millisecond
-	// MaxLockTTL limits the TTL that a transaction requests, unless it keeps
-	// losing its locks.
+	// MaxLockTTL limits the TTL that a transaction requests for its locks, unless the transaction
+	// keeps losing them.
 	MaxLockTTL = 2 * time.Second
 )
 

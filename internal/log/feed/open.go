@@ -58,7 +58,8 @@ func Open(ctx context.Context, cfg *Config) (*Feed, error) {
 	}
 	if err := f.start(ctx); err != nil {
 		f.Close()
-		if end := f.Err(); errors.Is(end, errLog) { // The feed had already ended on its own.
+		// If the feed had ended before Close, return the error that ended it.
+		if end := f.Err(); errors.Is(end, errLog) {
 			err = end
 		}
 		return nil, err
@@ -115,7 +116,7 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 		case <-ctx.Done():
 			cancelOpen()
 			for ; missing > 0; missing-- {
-				if o := <-opened; o.err != nil { // This error names the member.
+				if o := <-opened; o.err != nil { // Prefer a member's error to ctx.Err(), because it names the member.
 					return o.err
 				}
 			}
@@ -144,7 +145,7 @@ func (f *Feed) knownUnavailable() (n int) {
 // openMember reads a member's records and starts its stream there. It may be
 // called again after an error.
 func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
-	if f.Log.Position(m.Index).Rev == 0 { // the stream has not started
+	if f.Log.Position(m.Index).Rev == 0 { // Start the member's stream, unless an earlier call has started it.
 		if err := f.followMember(ctx, m); err != nil {
 			return err
 		}
@@ -328,8 +329,8 @@ func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) err
 			return err
 		}
 		if ok {
-			// Record the reading only after the fence has stored it. A clock that was
-			// lost before then may resume below the reading.
+			// Record the clock's value as returned only now that a fence has stored it. If the
+			// clock were lost before then, the rebuilt clock could resume below that value.
 			f.cfg.Feeds.RecordReturned(now)
 			return f.Log.Begin(m.Index, now)
 		}

@@ -15,8 +15,8 @@ import (
 const (
 	// replayBatch is the number of log events that Replay handles at a time.
 	replayBatch = 512
-	// maxUnread limits the unread events of a batch that are read one by one.
-	// Above it, replaying the members' histories is faster.
+	// maxUnread limits how many unread events (those without a value in the log) of a batch are
+	// fetched one by one. Above the limit, replaying the members' histories is faster.
 	maxUnread = 128
 )
 
@@ -67,11 +67,14 @@ func countUnread(evs []*mergedlog.Event, keys keyspace.Set) (n int) {
 func (f *Feed) ReplayKey(
 	ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error,
 ) (bool, error) {
-	if from <= f.cfg.Period.First { // The key may have moved.
+	// Before this period, the key may have been on another member, so the caller must use Replay.
+	if from <= f.cfg.Period.First {
 		return false, nil
 	}
 	keys := keyspace.SetOf(keyspace.Range{Key: key})
-	if from >= f.Log.Floor() { // The log knows the events, though they may be unread.
+	// The log still has these revisions, so use Replay, which fetches any values that the log
+	// lacks.
+	if from >= f.Log.Floor() {
 		return true, f.Replay(ctx, keys, from, to, fn)
 	}
 	ctx, cancel := f.cfg.Stopper.WithContext(ctx)

@@ -22,8 +22,9 @@ const (
 // Retention keeps the changes of some ranges in the log, with their values and previous
 // values, even after a compaction. It does not lift the log's limit on memory.
 type Retention struct {
-	f        *Feed
-	followed [][]keyspace.Range // by member
+	f *Feed
+	// followed holds, by member, the ranges that the member's stream watches for this Retention.
+	followed [][]keyspace.Range
 	floor    *list.Element
 }
 
@@ -122,7 +123,7 @@ func (s *stream) pending(ranges []keyspace.Range) <-chan struct{} {
 // ignores compactions above the first of these revisions.
 type floors struct {
 	mu   sync.Mutex
-	revs list.List // of int64
+	revs list.List // The list's values have the type int64.
 }
 
 func (fs *floors) add(compacted *Compacted) *list.Element {

@@ -20,7 +20,7 @@ import (
 // Revokes holds a process's calls of Revoke that are in progress. The zero value is
 // ready to use. It is safe for concurrent use.
 type Revokes struct {
-	mu    sync.Mutex // also guards each call's replayed
+	mu    sync.Mutex // mu guards rs.calls, and the field Revoke.replayed of each call.
 	calls map[*Revoke]struct{}
 }
 
@@ -42,7 +42,7 @@ type replayed struct {
 // caller must call End.
 func (rs *Revokes) Begin(lease, before int64) *Revoke {
 	r := &Revoke{lease: lease, before: before, replayed: map[*detachReplays]replayed{}}
-	if lease == 0 { // No lease has ID 0, which would match every write without a lease.
+	if lease == 0 { // Do not register the ID 0. No lease has it, and it would match every write without a lease.
 		return r
 	}
 	rs.mu.Lock()
@@ -67,14 +67,15 @@ type detachReplays struct {
 	history *history.History
 	member  int
 	first   int64 // the period's first revision, which has no event
-	// upTo runs replays. A request names the revision up to which the replay must collect
-	// the detachments of all calls.
+	// upTo runs the replays, and lets concurrent callers share one. Each request is the revision up
+	// to which the replay must read.
 	upTo *syncutil.Batcher[int64, struct{}]
 }
 
 const (
 	maxDetachQueries = 1 << 12
-	// detachReplayTimeout ends a shared replay, whose callers may all have left.
+	// detachReplayTimeout limits a shared replay, which keeps running even if all its callers have
+	// left.
 	detachReplayTimeout = 10 * time.Minute
 )
 
@@ -95,8 +96,8 @@ func (c *Config) newDetachReplays(h *history.History, member int, first int64) *
 
 // answer answers a query from the member's history.
 func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer, error) {
-	// Batcher.Do would cancel the replay when ctx ends, which would lose what the replay has
-	// found for the other calls.
+	// Use Start and Wait instead of Batcher.Do. Do would cancel the replay when ctx ends, and so
+	// lose what the replay has found for the other calls.
 	call := d.upTo.NewCall(ctx, q.to)
 	d.upTo.Start([]*syncutil.Call[int64, struct{}]{call})
 	if _, err := d.upTo.Wait(ctx, call); err != nil {

@@ -18,8 +18,8 @@ var (
 	// errRevisionMissing reports that a new stream of all keys has skipped the same
 	// revision again, as some etcd versions do with the compacted revision.
 	errRevisionMissing = fmt.Errorf("%w: %w: a watch of the member omits a revision", errLog, mergedlog.ErrOverrun)
-	// errWatcherLost reports that the leading watcher has ended, so the stream
-	// cannot continue.
+	// errWatcherLost reports that the leading watcher, which delivers every revision, has ended.
+	// The stream cannot continue without it.
 	errWatcherLost = errors.New("metaetcd: a member's stream has lost its leading watcher")
 )
 
@@ -29,15 +29,15 @@ type watchSpec struct {
 	Keys        keyspace.Range
 	PrevKV      bool
 	DeletesOnly bool
-	From        int64 // member revision; 0 means from now
+	From        int64 // From is the member revision at which to start, or 0 to start now.
 }
 
 // streamActions lists what the caller must do on the stream.
 type streamActions struct {
 	Open            []watchSpec
 	Close           []int64
-	RequestProgress bool // request progress now
-	Waits           bool // request progress shortly, if Waits is still set then
+	RequestProgress bool // RequestProgress tells the caller to request a progress notification now.
+	Waits           bool // Waits tells the caller to request progress shortly, if Waits is still set then.
 }
 
 // streamScope decides what a process watches on one member, and assembles
@@ -80,53 +80,63 @@ type streamActions struct {
 //   - A revision waits for a range only if that range's watcher is known to be
 //     synced.
 type streamScope struct {
-	writes, deletes *rangePlan // for all events, and for deletes only
+	// writes plans the ranges whose puts and deletes are wanted. deletes plans those of which only
+	// the deletes are wanted.
+	writes, deletes *rangePlan
 
 	begun      bool
-	unreliable bool  // the server may report progress too early
-	sawSkip    bool  // a revision was skipped, so watch everything
+	unreliable bool  // unreliable is set if the server may send progress notifications too early.
+	sawSkip    bool  // sawSkip is set after a skipped revision, so that the next stream watches all keys.
 	lost       int64 // the last revision that a watcher of all keys has skipped
-	start      int64 // revision after which the stream began
-	last       int64 // last revision from the leading watcher
-	released   int64 // last revision released
-	quiet      int64 // value of last when a progress notification last exceeded it, or 0
+	start      int64 // start is the revision after which the stream began.
+	last       int64 // last is the last revision that the leading watcher has delivered.
+	released   int64 // released is the last revision that was passed on to the log.
+	// quiet is the value that s.last had when a progress notification was last ahead of it, or 0.
+	// If that happens twice at one value, the stream has skipped a revision.
+	quiet int64
 
 	ids int64 // last watcher ID assigned
 	// lastAcked is the last watcher that the server created or rejected. The
 	// server responds in order.
-	lastAcked   int64
-	byID        map[int64]*scopeWatcher
-	leading     *scopeWatcher
-	next        *scopeWatcher // replaces leading once it has caught up; may be nil
-	since       int64         // last revision from the previous leading watcher
-	ranged      bool          // the ranges have their own watchers
-	synced      bool          // all range watchers are synced
-	queue       []revision
-	rangeEvents map[int64][]*mvccpb.Event // range events of unreleased revisions
-	names       names                     // writes of the first queued revision
-	coverage    coverage
-	actions     streamActions
+	lastAcked int64
+	byID      map[int64]*scopeWatcher
+	leading   *scopeWatcher
+	next      *scopeWatcher // next replaces the leading watcher once it has caught up. It may be nil.
+	since     int64         // since is the last revision that the previous leading watcher delivered.
+	ranged    bool          // ranged is true while the wanted ranges have watchers of their own.
+	synced    bool          // synced is true once all range watchers have caught up.
+	queue     []revision
+	// rangeEvents holds the range watchers' events, by revision, until the revision is released.
+	rangeEvents map[int64][]*mvccpb.Event
+	// names caches the writes that the manifests of the first queued revision list. The method
+	// waits uses them to decide whether more events of that revision may arrive.
+	names    names
+	coverage coverage
+	actions  streamActions
 }
 
 // scopeWatcher is one watcher on the stream. It is synced once it has caught up, so that
 // the server sends it new events as they happen.
 type scopeWatcher struct {
 	watchSpec
-	everything bool // it watches all keys
-	resumes    bool // must deliver everything after the stream's start
+	everything bool // everything is set if the watcher watches all keys.
+	resumes    bool // resumes is set if the watcher must deliver all revisions after the stream's start.
 	created    bool
-	since      int64      // delivers the revisions after this one
-	createdAt  int64      // member revision at creation, if it starts in the past
-	complete   int64      // has delivered everything up to this revision
-	from       int64      // a range watcher is synced from here on; 0 if unknown
-	ahead      []revision // what it has delivered before becoming the leading watcher
+	since      int64 // The watcher delivers the revisions after w.since.
+	// createdAt is the member's revision when the server created a watcher that starts in the past.
+	createdAt int64
+	complete  int64 // The watcher has delivered all its events up to the revision w.complete.
+	from      int64 // from is the revision from which a range watcher is known to be synced, or 0.
+	// ahead holds the revisions that the watcher has delivered before it becomes the leading
+	// watcher.
+	ahead []revision
 }
 
 // revision is a member revision as the leading watcher delivered it.
 type revision struct {
 	rev    int64
 	events []*mvccpb.Event
-	all    bool // it has the events of all keys
+	all    bool // all is set if the revision has the events of all keys.
 }
 
 // newScope returns a scope with no watched ranges.
@@ -231,10 +241,10 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	w.since = rev
 	w.complete = max(w.complete, rev)
 	if s.last > s.start || rev > s.last {
-		s.actions.RequestProgress = true // find out whether it is synced
+		s.actions.RequestProgress = true // A progress notification will show whether the new watcher has caught up.
 		return nil
 	}
-	if w != s.next { // Nothing has been written that it could lag behind.
+	if w != s.next { // Nothing has been written since the stream began, so a new range watcher is synced at once.
 		s.markSynced(w)
 	}
 	s.promoteNext()
@@ -350,8 +360,8 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 			continue
 		}
 		if w.complete < rev && rev <= w.createdAt {
-			// The notification may predate the watcher, which then still has
-			// earlier events to deliver.
+			// The server may have sent this notification before it created the watcher, whose
+			// earlier events are then still to come. So rely on the watcher only after rev.
 			w.from = rev + 1
 			s.coverage.forget()
 		}
@@ -362,7 +372,9 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	}
 	if rev > s.last && s.leading.created && !s.leading.everything {
 		if s.quiet == s.last && s.last > 0 {
-			s.sawSkip = true // the latest revisions have no watched record
+			// The member has later revisions, but they changed no record that the leading watcher
+			// watches.
+			s.sawSkip = true
 			return nil, errRevisionSkipped
 		}
 		s.quiet = s.last
@@ -411,7 +423,9 @@ func (s *streamScope) promoteNext() {
 	s.leading, s.next = w, nil
 	s.since = s.last
 	for _, r := range w.ahead {
-		if r.rev == s.last+1 { // after a gap, lead reports the skip
+		// Queue only consecutive revisions. If one is missing, streamScope.lead reports the skip at
+		// the next event.
+		if r.rev == s.last+1 {
 			s.last = r.rev
 			s.queue = append(s.queue, r)
 		}

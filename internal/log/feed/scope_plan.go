@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxPlannedRanges limits the ranges of a plan. The member visits each watcher for
-	// every progress request, and a resumed stream waits until all have caught up.
+	// maxPlannedRanges limits how many ranges a rangePlan watches. The member visits each watcher
+	// for every progress request, and a resumed stream waits until all watchers have caught up.
 	maxPlannedRanges = 1024
 	// plannedPerCredit limits how often a plan is recomputed, which takes time in proportion
 	// to the wanted ranges. A new plan requires one credit for this many wanted ranges. Each
@@ -33,16 +33,18 @@ type rangePlan struct {
 	maxPlanned  int
 
 	wanted map[string]*wantedRange // by Range.String
-	credit int                     // see plannedPerCredit; 0 unless a range has been left since planWanted
+	// credit delays the next plan; see plannedPerCredit. It is 0 unless a range has stopped being
+	// wanted since the last call of planWanted.
+	credit int
 
-	planned []*followedRange // ascending and disjoint
-	added   int              // ranges followed in addition to planned
+	planned []*followedRange // planned holds the ranges of the current plan, which are ascending and disjoint.
+	added   int              // added counts the ranges that have been followed since the plan was made.
 
-	list    []*followedRange          // planned, added and retired ranges
+	list    []*followedRange          // list holds all followed ranges: the planned, the added and the retired ones.
 	byName  map[string]*followedRange // by Range.String
-	ranged  []*followedRange          // the entries of list that are not single keys
-	keys    keyspace.Set              // union of list; see overlap
-	changed bool                      // keys is stale
+	ranged  []*followedRange          // ranged holds the entries of p.list that are not single keys.
+	keys    keyspace.Set              // keys is the union of the ranges in p.list. The method overlap rebuilds it.
+	changed bool                      // changed is set when p.keys must be rebuilt.
 }
 
 type wantedRange struct {
@@ -54,8 +56,10 @@ type wantedRange struct {
 type followedRange struct {
 	keys        keyspace.Range
 	deletesOnly bool
-	retired     bool          // it remains only until the plan's ranges are covered
-	watch       *scopeWatcher // may be nil
+	// retired is set if the current plan does not use this range. It is then kept only until the
+	// plan's ranges are covered.
+	retired bool
+	watch   *scopeWatcher // watch is the range's watcher, or nil if none is open.
 }
 
 func newRangePlan(deletesOnly bool) *rangePlan {
@@ -82,7 +86,9 @@ func (p *rangePlan) want(keys keyspace.Range) (replanned bool) {
 	if p.added <= p.maxPlanned/2 {
 		return false
 	}
-	var ranges []keyspace.Range // The followed ranges are few, however many are wanted.
+	// Make the new plan from the followed ranges instead of the wanted ranges, because their number
+	// is limited.
+	var ranges []keyspace.Range
 	for _, r := range p.list {
 		if !r.retired {
 			ranges = append(ranges, r.keys)

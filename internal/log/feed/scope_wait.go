@@ -17,8 +17,8 @@ func (s *streamScope) waits(r *revision) bool {
 			continue
 		}
 		if s.names.asked != r.rev && !s.names.puts {
-			// A range or a delete may match no keys, so only a progress
-			// notification shows that all events have arrived.
+			// Request a progress notification. A delete or a write of a range may match no keys, so
+			// only a notification shows that all its events have arrived.
 			s.names.asked = r.rev
 			s.actions.RequestProgress = true
 		}
@@ -56,8 +56,8 @@ type names struct {
 	rev     int64
 	decoder format.ManifestDecoder
 	writes  []namedWrite
-	puts    bool  // all writes are puts of single keys
-	asked   int64 // last revision that triggered a progress request
+	puts    bool  // puts is true if all the writes are puts of single keys.
+	asked   int64 // asked is the last revision for which a progress notification was requested.
 }
 
 func (n *names) of(r *revision) []namedWrite {
@@ -70,7 +70,7 @@ func (n *names) of(r *revision) []namedWrite {
 	n.decoder.Reset()
 	for _, ev := range r.events {
 		if kind := format.KindOf(ev.Kv.Key); kind == format.KindManifest || kind == format.KindNested {
-			_ = n.decoder.Decode(ev.Kv.Value) // the log reports any error
+			_ = n.decoder.Decode(ev.Kv.Value) // Ignore a malformed manifest here, because the log reports it.
 		}
 	}
 	for i := range n.decoder.Entries {

@@ -29,17 +29,21 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 		if !missing {
 			return nil
 		}
-		// After is 0 if the process had never heard from the member, and etcd would
-		// take that for its current revision. An empty etcd is at revision 1.
+		// u.After is 0 if the process had never heard from the member, but etcd reads revision 0 as
+		// its current revision. So use 1, the revision of an empty etcd.
 		after := max(u.After, 1)
 		err := f.observeState(ctx, m, u, after)
 		if err == nil {
 			err = past.Watch(ctx, after+1, false, func(r mergedlog.MemberRevision) (bool, error) {
 				return inDoubt.ObserveRevision(m.Index, r), nil
 			})
-		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) { // A watch reports the compacted revision.
+		} else if errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			// Open a watch, because only a watch's error says at which revision the member is
+			// compacted.
 			err = past.Watch(ctx, after, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
-			if err == nil { // The watch reached a server that has not applied the compaction yet.
+			// The watch reached a server that has not applied the compaction yet, so pause and try
+			// again.
+			if err == nil {
 				err = syncutil.Pause(ctx, streamRetry)
 			}
 		}

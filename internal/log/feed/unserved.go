@@ -31,9 +31,11 @@ const (
 // memberService is the state of the checks of one member.
 type memberService struct {
 	mu       sync.Mutex
-	rev      int64 // Current.Present at the last successful check
-	failures int   // failed checks since then
-	lastErr  error // last error since then from opening, following or fencing the member
+	rev      int64 // rev is the value of Current.Present at the last successful check.
+	failures int   // failures counts the failed checks since the last successful check.
+	// lastErr is the last error from opening, watching or fencing the member. A successful check
+	// clears it.
+	lastErr error
 }
 
 // noteError keeps an error that may explain why a member is not served, and returns it.
@@ -70,7 +72,8 @@ func (f *Feed) checkMember(m *member.Member) {
 		s.lastErr = nil
 		return
 	}
-	// The fencer may have left the revision open because no read has asked for it.
+	// Ask the fencer to close the revision. It may have left the revision open because no read has
+	// asked for it.
 	f.Fencer.Await(f.cfg.Clock.Epoch(), s.rev, []int{m.Index})
 	s.failures++
 	if s.failures == unservedChecks {
@@ -81,7 +84,9 @@ func (f *Feed) checkMember(m *member.Member) {
 
 // obstacle returns why the member's unlocked keys cannot be read at rev, or "".
 func (f *Feed) obstacle(m *member.Member, rev int64) string {
-	switch { // in the order in which a member joins the feed
+	// The cases follow the steps by which a member joins the feed, so the result names the first
+	// step that is missing.
+	switch {
 	case f.Log.Position(m.Index).Rev == 0:
 		return "its records and leases have not been read"
 	case !m.Up():

@@ -11,7 +11,7 @@ import (
 // Watchers is the feed's interface to the process's watchers. In the other direction,
 // package watch calls the Feed methods in this file, which watch.Members describes.
 type Watchers interface {
-	// Wants reports whether a watcher that needs a member waits for any of the
+	// Wants reports whether a watcher that depends on the given member is waiting for any of the
 	// events.
 	Wants(member int, evs []*mergedlog.Event) bool
 	// Wake reports that Feed.Uneven has become true.
