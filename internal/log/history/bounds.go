@@ -19,9 +19,9 @@ type memberHistory struct {
 	samples   samples
 	watches   sharedWatches
 	index     atomic.Pointer[index]
-	extending chan struct{} // held while a caller extends the index
-	// busyKey is the last key that had too many changes for a walk, until a reader
-	// of that key starts.
+	extending chan struct{} // extending is a semaphore, which a caller holds while it extends the index.
+	// busyKey is the last key that had too many changes for ReplayKey to read one by one. The next
+	// reader of that key clears it.
 	busyKey atomic.Pointer[[]byte]
 
 	recentEvents recent[eventID, *mergedlog.Event]
@@ -159,7 +159,8 @@ func (p *memberHistory) loOf(ctx context.Context, x *index, r int64) (int64, err
 	if grew {
 		return p.bisect(ctx, from, to, r)
 	}
-	// All stamps after the index are above the log's start.
+	// The index has no stamp above r, and all stamps after the index are above the log's start. So
+	// use the base of the log's start, or the end of the index if that is later.
 	lo, _, err := p.logBounds(p.h.log.Began(p.id))
 	return max(lo, x.upTo), err
 }
@@ -254,16 +255,17 @@ func (p *memberHistory) find(ctx context.Context, later *index, r int64) (lo, cl
 	at, err := p.clockAt(ctx, lo)
 	if isCompacted(err) {
 		lo, err = p.compactedAbove(ctx, lo, r)
-		at.Highest = r // an upper bound
+		at.Highest = r // The exact stamp is unknown, so use r, which is an upper bound.
 	}
-	return lo, min(at.Highest, r), err // the record may be too high
+	// Limit the stamp to r, because the `clock` record may be too high (see legacy.go).
+	return lo, min(at.Highest, r), err
 }
 
 // bisect returns the last revision in [from, to] by which no stamp above r had
 // arrived, or from if there is none. If that revision is compacted, it returns
 // the result of compactedAbove.
 func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, error) {
-	compacted := false // whether from is compacted
+	compacted := false // compacted is true while the revision in the variable from is known to be compacted.
 	last := to
 	from, to = p.samples.lo(from, to, r)
 	for from < to {
@@ -357,7 +359,8 @@ func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, erro
 	case err != nil || kv == nil:
 		return err == nil, err
 	}
-	// A record that does not parse is from before an upgrade of the format.
+	// Accept a topology record that does not parse, because it was written before an upgrade of the
+	// format.
 	if t, err := format.ParseTopology(kv.Value); err == nil && t.Version() > p.h.cfg.Version {
 		return false, p.h.overtaken(r)
 	}

@@ -71,7 +71,8 @@ func (p *memberHistory) earliest(ctx context.Context) (int64, error) {
 	at := int64(1)
 	clock, err := p.Clock(ctx, at)
 	for isCompacted(err) {
-		// Only a watch reports the compacted revision.
+		// Open a watch, because only a watch's error says at which revision the member is
+		// compacted.
 		err = p.Watch(ctx, at, false, func(mergedlog.MemberRevision) (bool, error) { return false, nil })
 		if c, ok := errors.AsType[*MemberCompactedError](err); ok {
 			at = c.Rev
@@ -84,6 +85,7 @@ func (p *memberHistory) earliest(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	kv, err := p.Point(ctx, at, []byte(format.KeyTopology))
-	t, _ := format.ParseTopology(kv.GetValue()) // Without a record, the version is the first.
+	// Ignore a parse error, because a member without a topology record is in the first version.
+	t, _ := format.ParseTopology(kv.GetValue())
 	return max(clock.Highest+1, t.State().First), err
 }

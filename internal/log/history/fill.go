@@ -51,7 +51,9 @@ func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspac
 func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot, keys keyspace.Range) error {
 	for i := range snaps {
 		s := &snaps[i]
-		if keys.Single() { // A truncated name can be the prefix of many keys.
+		// A manifest may truncate a long key to a prefix that many keys share. Drop the unread
+		// events that cannot be for this key.
+		if keys.Single() {
 			s.Tail = slices.DeleteFunc(s.Tail, func(e *mergedlog.Event) bool {
 				return e.Unread != nil && !e.Unread.Matches(keys.Key)
 			})
@@ -109,7 +111,8 @@ func (gr *group) fill(ctx context.Context, p *memberHistory, keys keyspace.Set, 
 		}
 		gr.events[i] = nil
 		if seen[string(e.Kv.Key)] {
-			// Two operations name the key, and the first one changed it.
+			// Two operations of one transaction name this key, and only the first has changed it.
+			// So read the key only once.
 			continue
 		}
 		seen[string(e.Kv.Key)] = true

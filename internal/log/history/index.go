@@ -14,7 +14,7 @@ const none = math.MaxInt64
 // entries cover that interval without gaps. It is immutable once built.
 type index struct {
 	after, upTo int64
-	base        int64 // highest stamp up to revision after
+	base        int64 // base is the highest stamp up to the member revision x.after.
 	entries     []entry
 }
 
@@ -24,9 +24,11 @@ type index struct {
 // highest ascends strictly from the first entry above base.
 type entry struct {
 	to      int64
-	grown   int64 // last revision that raised the highest stamp
+	grown   int64 // grown is the entry's last revision that raised the highest stamp.
 	highest int64 // highest stamp in this and all earlier entries
-	lowest  int64 // lowest event stamp in this entry and, once sealed, all later ones
+	// lowest is the lowest stamp of an event in this entry. After index.seal, it also covers all
+	// later entries.
+	lowest int64
 }
 
 // add appends a revision.

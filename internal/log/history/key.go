@@ -13,8 +13,8 @@ import (
 // KeyState is the state of a key at one member revision, with the records that guard writes
 // to it.
 type KeyState struct {
-	Kv     *mvccpb.KeyValue // as stored; nil if the key does not exist
-	Slot   int64            // slot clock
+	Kv     *mvccpb.KeyValue // Kv is the key as the member stores it, or nil if the key does not exist.
+	Slot   int64            // Slot is the slot clock: the record of the latest stamp in the key's slot.
 	Fence  int64
 	Clock  int64
 	Locked bool // a transaction has locked the slot or the member
@@ -66,7 +66,9 @@ func (p *memberHistory) atKey(ctx context.Context, r int64, key []byte) (rev int
 		return 0, false, err
 	}
 	s := search{memberHistory: p, r: r, key: key, slot: p.h.cfg.SlotOf(key), from: 1}
-	if p.h.cfg.Start != nil { // The key may have lived elsewhere before.
+	// Search no earlier than the start of this version of the topology, because the key may have
+	// been on another member before then.
+	if p.h.cfg.Start != nil {
 		s.from = max(s.from, p.h.cfg.Start[p.id])
 	}
 	if r >= p.h.log.Began(p.id) {
@@ -89,12 +91,12 @@ type search struct {
 	slot int
 
 	from, to  int64
-	compacted bool // from is compacted, so its state is unknown
+	compacted bool // compacted is set if the revision s.from is compacted, so that its state is unknown.
 }
 
 func (s *search) run(ctx context.Context) (int64, bool, error) {
-	// Step back from to a few times before bisecting, because most keys have changed at most
-	// once since r.
+	// Step back from s.to a few times before bisecting, because most keys have changed at most once
+	// since s.r.
 	for i, to := 0, int64(0); i < fewChanges && s.from < s.to && s.to != to; i++ {
 		to = s.to
 		if done, _, err := s.probe(ctx, to); err != nil || done {
@@ -155,12 +157,12 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 			return false, true, nil
 		}
 	}
-	// These are the rules in the comment on atKey. closed means that nothing at or below
-	// r can still commit.
+	// The next two conditions apply the rules in the comment on atKey. closed means that no write
+	// of the key at or below s.r can still commit.
 	closed := !state.Locked && (state.Slot > s.r || (state.Fence > s.r && !state.Occupied))
 	nothingAbove := state.Clock <= s.r || state.Kv != nil || (!state.Locked && max(state.Slot, state.Fence) <= s.r)
 	switch {
-	case nothingAbove: // Nothing above r has committed.
+	case nothingAbove: // No write of the key above s.r has committed by rev.
 		s.from = rev
 		s.compacted = false
 		return rev == s.to || (closed && state.Clock > s.r), true, nil
@@ -178,8 +180,8 @@ func (s *search) steps(ctx context.Context) (int64, bool, error) {
 		if s.to-s.from != 1 {
 			return 0, false, nil
 		}
-		// The member is compacted at to, which works as a base if no stamp
-		// above r had arrived by then.
+		// The member is compacted at s.to. That revision can still serve as the base if no stamp
+		// above s.r had arrived by then.
 		ok, err := s.rebase(ctx, s.to, s.r)
 		return s.to, ok, err
 	}
@@ -213,7 +215,7 @@ func (p *memberHistory) changeAt(
 	}
 	parsed := mergedlog.MemberRevision{Rev: rev}
 	for _, ev := range changed.Events {
-		// copied because the parser modifies it
+		// Copy the key-value, because the parser modifies it.
 		parsed.Events = append(parsed.Events, &mvccpb.Event{Type: ev.Type, Kv: copyOf(ev.Kv)})
 	}
 	evs, _, err := mergedlog.NewKeyParser(p.id).Parse(&parsed)

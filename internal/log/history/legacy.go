@@ -47,10 +47,14 @@ func correct(m Member) *corrected { return &corrected{Member: m, starts: map[int
 
 // epochStart describes the first revisions at which `clock` has some epoch.
 type epochStart struct {
-	first, next int64   // the revisions in [first, next) were read
-	ended       bool    // the record is correct from next on
-	before      int64   // the highest stamp before first; 0 if it does not matter
-	parts       []named // the late parts, by revision
+	first, next int64 // the revisions in [first, next) were read
+	ended       bool  // ended is set once the `clock` record is known to be correct from the revision s.next on.
+	// before is the highest stamp before the revision s.first, or 0 if the record needs no
+	// correction.
+	before int64
+	// parts lists, in the order of revisions, the parts of transactions that arrived after their
+	// own epoch had ended.
+	parts []named
 }
 
 // named is the highest stamp that the manifests of a revision name.
@@ -82,8 +86,8 @@ func (c *corrected) State(ctx context.Context, rev int64, key []byte, slot int) 
 // given epoch. The bound is the highest stamp of older epochs, which the record may be
 // below. floor may return 0 if the record needs no correction.
 func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) {
-	// No stamp is older than the first epoch, and release 0.2 cannot write in the epochs
-	// that follow a change of the topology.
+	// These epochs need no correction. No stamp is older than the first epoch, and release 0.2
+	// cannot write in the epochs that follow a change of the topology.
 	if epoch <= 1 || epoch > format.ReshardedEpochs {
 		return 0, nil
 	}
@@ -158,15 +162,16 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 	}
 	s.next = to + 1
 	s.ended = to-s.first >= legacyBound
-	s.parts = slices.Clip(s.parts) // concurrent callers share the array
+	// Clip the slice, so that an append cannot overwrite the array that concurrent callers share.
+	s.parts = slices.Clip(s.parts)
 	for _, r := range revs {
 		entries, err := MarksOf(r)
 		if err != nil {
 			return err
 		}
 		for i := range entries {
-			// Except for secondary parts, a member accepts only stamps of its
-			// current epoch, which are above all older ones.
+			// Any mark other than a transaction's later part ends the correction. A member accepts
+			// such a mark only with a stamp of its current epoch, which is above all older stamps.
 			if e := &entries[i]; e.Kind != format.MarkPart || e.Part.Index == 0 {
 				s.ended = true
 				return nil
@@ -207,7 +212,7 @@ func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (b
 		return false, nil
 	}
 	_, to, err := p.logBounds(max(stamp, p.h.log.Began(p.id)))
-	if err != nil { // the stamp is not closed yet
+	if err != nil { // The stamp is not closed yet, so search up to the member's closed revision instead.
 		_, to, err = p.logBounds(p.h.log.MissingOn(p.id) - 1)
 	}
 	if err == nil {

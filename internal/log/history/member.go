@@ -58,7 +58,7 @@ type Member interface {
 // MemberCompactedError reports that the member revisions below Rev are
 // compacted.
 type MemberCompactedError struct {
-	Rev int64 // 0 if unknown
+	Rev int64 // Rev is the member's compacted revision, or 0 if it is unknown.
 }
 
 func (e *MemberCompactedError) Error() string {
@@ -104,7 +104,7 @@ func (c *client) WatchRange(
 	ctx context.Context, keys keyspace.Range, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (bool, error),
 ) error {
 	for retry := (syncutil.Backoff{}); ; {
-		var fnErr error // fn's error
+		var fnErr error
 		err := wire.WatchRange(ctx, c.watch, keys, from, prevKV, func(a wire.WatchResponse) error {
 			retry.Reset()
 			if n := len(a.Events); n > 0 {

@@ -45,7 +45,9 @@ func (r *recent[K, V]) get(ctx context.Context, key K, read func() (V, error)) (
 		if err := syncutil.Await(ctx, x.done); err != nil {
 			return value, err
 		}
-		if x.err == nil { // An error may only mean that the other caller's context has ended.
+		// Share only a successful read, and otherwise try again. An error may only mean that the
+		// other caller's context has ended.
+		if x.err == nil {
 			return x.value, nil
 		}
 	}

@@ -21,7 +21,7 @@ type samples struct {
 type sample struct {
 	rev   int64
 	clock format.ClockRecord
-	named int64 // a stamp that the revision's manifests name; 0 if unknown
+	named int64 // named is a stamp that the revision's manifests list, or 0 if none is known.
 }
 
 func (s *samples) add(rev int64, clock format.ClockRecord) {

@@ -52,7 +52,7 @@ func (p *memberHistory) watchScope(
 	}
 	values := p.watchValues(ctx, scope, from, prevKV)
 	err := p.WatchRange(ctx, format.FollowedRange(), from, false, func(r mergedlog.MemberRevision) (bool, error) {
-		if r.Rev < from { // a progress notification
+		if r.Rev < from { // Ignore a progress notification for a revision that has already been handled.
 			return true, nil
 		}
 		marks, err := marksAmong(r.Events)
@@ -145,7 +145,7 @@ func writesTwice(mark format.Mark) bool {
 type valueWatch struct {
 	scope keyspace.Set
 	stop  context.CancelFunc
-	revs  chan mergedlog.MemberRevision // closed once err is set
+	revs  chan mergedlog.MemberRevision // revs is closed when the watch has ended and w.err is set.
 	err   error
 	last  mergedlog.MemberRevision // the last revision received from revs
 }
@@ -163,7 +163,9 @@ func (p *memberHistory) watchValues(ctx context.Context, scope keyspace.Range, f
 			w.revs <- r
 			return true, ctx.Err()
 		})
-		if isCompacted(w.err) { // The watch of the manifests may be past the compacted revision.
+		// Make the reader try another watch instead of failing, because the watch of the manifests
+		// may already be past the compacted revision.
+		if isCompacted(w.err) {
 			w.err = errOutOfReach
 		}
 	}()

@@ -20,15 +20,15 @@ import (
 // readers.
 
 const (
-	// nearRevisions is how far ahead of a watch a reader may be to join it.
+	// nearRevisions is how many revisions a reader may be ahead of a running watch and still join
+	// it.
 	nearRevisions = 1000
 	// maxScopes is how many watches with different scopes may read the same revision. A
 	// further watch receives all values, so that every later reader can share it. Each watch
 	// receives all manifests, so a watch for each of very many ranges would cost more than
 	// one shared watch.
 	maxScopes = 8
-	// stepsPerPage sets the size of the steps by which a watch advances, as a fraction of
-	// pageBytes.
+	// A shared watch advances in steps of about pageBytes/stepsPerPage bytes.
 	stepsPerPage = 8
 	// maxIdle is how long in all a watch may wait for its readers before it is
 	// closed. Meanwhile the member goes on collecting responses for it, one every
@@ -61,24 +61,24 @@ type sharedWatch struct {
 	scope keyspace.Range
 	stop  context.CancelFunc
 	done  chan struct{} // closed when the member's watch has ended
-	goals chan int64    // starts a step, which ends at that revision or earlier
-	idle  time.Duration // spent waiting for goals; only run uses it
+	goals chan int64    // Sending a revision on goals makes the watch advance by one step, at most to that revision.
+	idle  time.Duration // idle is the total time that the watch has waited for its readers. Only run uses it.
 
 	readers int   // guarded by sharedWatches.mu
-	target  int64 // the highest target of its readers; guarded by sharedWatches.mu
+	target  int64 // target is the highest revision that any reader must reach. sharedWatches.mu guards it.
 
 	mu         sync.Mutex
 	window     []parsedRevision // all revisions in [from, next)
 	from, next int64
-	bytes      int64 // of window
-	running    *step // nil if none runs
-	err        error // why the watch cannot deliver revision next
+	bytes      int64 // bytes is the size of w.window.
+	running    *step // running is the step in progress, or nil.
+	err        error // err says why the watch cannot deliver the revision w.next.
 }
 
 // step is one advance of a watch.
 type step struct {
 	ended   chan struct{}
-	waiting sync.WaitGroup // the readers that have yet to notice its end
+	waiting sync.WaitGroup // waiting counts the readers that have not yet noticed the end of the step.
 }
 
 // join returns a watch for a reader of the revisions in [from, target]. The watch's scope
@@ -210,7 +210,7 @@ func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) 
 		w.from = kept[0].rev + 1
 		kept = kept[1:]
 	}
-	w.window = slices.Concat(kept, revs) // Readers may still use the old slice.
+	w.window = slices.Concat(kept, revs) // Build a new slice, because readers may still use the old one.
 	w.err = err
 	ended := w.running
 	w.running = nil
@@ -252,7 +252,9 @@ func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, runnin
 	case from < w.next:
 		i, _ := slices.BinarySearchFunc(w.window, from, func(r parsedRevision, rev int64) int { return cmp.Compare(r.rev, rev) })
 		return w.window[i:], nil, nil
-	case w.err != nil && from > w.next: // The failure may concern only earlier revisions.
+	case w.err != nil && from > w.next:
+		// The watch has failed before it reached the reader's revision, so another watch may still
+		// deliver that revision.
 		return nil, nil, errOutOfReach
 	case w.err != nil:
 		return nil, nil, w.err
