@@ -52,7 +52,8 @@ func (l *Log) integrateLocked(m *member) error {
 		}
 		return fmt.Errorf("%w: revision %d after %d", ErrOutOfOrder, p.rev, m.Rev)
 	}
-	if p.fenced && (p.epoch < m.Epoch || p.fence < m.Fence) { // metaetcd never lowers a fence.
+	// metaetcd never lowers a fence, so another program must have written this one.
+	if p.fenced && (p.epoch < m.Epoch || p.fence < m.Fence) {
 		return fmt.Errorf("%w: fence went from %d in epoch %d back to %d in epoch %d at revision %d",
 			ErrForeignWrite, m.Fence, m.Epoch, p.fence, p.epoch, p.rev)
 	}
@@ -62,8 +63,8 @@ func (l *Log) integrateLocked(m *member) error {
 		m.index.add(p.rev, p.highest, m.closing.all)
 	}
 	l.noteLocksLocked(m, p.locks)
-	// Marks come before the fence, because they belong to the epoch in which
-	// the revision began.
+	// Apply the marks before the fence, because they belong to the epoch in which the revision
+	// began.
 	if err := l.noteMarksLocked(m); err != nil {
 		return err
 	}
@@ -105,7 +106,7 @@ func (l *Log) noteMarksLocked(m *member) error {
 				return fmt.Errorf("%w: stamp %d of key %q committed at revision %d, closed up to %d",
 					ErrClockBroken, mk.stamp, own[0].Kv.Key, p.rev, w)
 			}
-			continue // a late rejection
+			continue // The stamp is already closed, and this late mark has no events, so ignore it.
 		}
 		if n > 0 && mk.stamp <= m.closing.all {
 			return fmt.Errorf("%w: stamp %d of key %q committed at revision %d, the member was closed up to %d",
@@ -118,7 +119,7 @@ func (l *Log) noteMarksLocked(m *member) error {
 		if mk.kind == format.MarkPart {
 			own = l.partials.add(mk.stamp, *p.parts[mk.stamp], own)
 			if own == nil {
-				continue // parts are still missing
+				continue // Other parts of this cross-member transaction have not arrived yet.
 			}
 		}
 		l.window.push(mk.stamp, own)

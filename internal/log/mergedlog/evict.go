@@ -26,8 +26,8 @@ func (rs *runs) add(stamp int64) {
 		*rs = slices.Insert(all, i, run{stamp, stamp})
 		return
 	}
-	// This is the first run that touches the stamp. The next one may touch it
-	// too.
+	// all[i] is the first run that contains the stamp or is adjacent to it. Extend that run, and
+	// merge it with the next run if they now touch.
 	r := &all[i]
 	r.from, r.to = min(r.from, stamp), max(r.to, stamp)
 	if i+1 < len(all) && all[i+1].from <= r.to+1 {

@@ -16,16 +16,18 @@ type OutcomeKind uint8
 
 // The kinds of outcomes.
 const (
-	Committed OutcomeKind = iota + 1 // took effect exactly once
-	Rejected                         // reached the member and changed nothing
-	Dead                             // took no effect and never will
+	Committed OutcomeKind = iota + 1 // The write took effect exactly once.
+	Rejected                         // The write reached the member and changed nothing.
+	Dead                             // The write had no effect, and never will.
 )
 
 // Outcome is the outcome of a write that was sent.
 type Outcome struct {
 	Kind   OutcomeKind
-	Reason format.MarkKind // kind of the mark; 0 if Dead
-	Rev    int64           // member revision of the mark; if Dead, the stream's position
+	Reason format.MarkKind // Reason is the kind of the write's mark, or 0 if Kind is Dead.
+	// Rev is the member revision of the write's mark. If Kind is Dead, it is a member revision by
+	// which the write could no longer commit.
+	Rev int64
 }
 
 // Sent describes a write that is about to be sent to a member.
@@ -55,7 +57,7 @@ type InDoubtWrites struct {
 	slotOf  func(key []byte) int
 	members []*memberView
 
-	mu sync.Mutex // guards the members' fields, except known
+	mu sync.Mutex // mu guards the fields of each memberView, except memberView.known.
 }
 
 // memberView is what the process has seen of one member.
@@ -65,8 +67,8 @@ type memberView struct {
 	known atomic.Int64
 
 	generation int         // generation of the newest log; older logs are ignored
-	now        MemberState // position of that log's stream
-	from       int64       // that stream has delivered (from, now.Rev]
+	now        MemberState // now is the position of the newest log's stream.
+	from       int64       // The newest log's stream has delivered the member revisions (from, now.Rev].
 	sent       map[writeID]*inDoubtWrite
 	changed    *notify.Notifier // fires when any field changes
 }
@@ -83,7 +85,7 @@ type inDoubtWrite struct {
 	after   int64 // the write has no mark at or below this member revision
 	lost    bool  // compaction has removed the evidence of the outcome
 
-	sharesClock bool // see Sent
+	sharesClock bool // sharesClock is a copy of Sent.SharesClock.
 }
 
 // NewInDoubtWrites returns an empty set. Its arguments are as in Config.

@@ -23,14 +23,14 @@ type memory struct {
 	max, hardMax int64
 	bytes        int64
 	events       queue[*Event]
-	floor        int64 // every released event with a stamp >= floor is here
+	floor        int64 // The queue has every released event with a stamp >= floor.
 
-	backlogEnd int64        // stamps up to here were part of a backlog
+	backlogEnd int64        // backlogEnd is the highest stamp that has been part of a backlog.
 	needed     atomic.Int64 // lowest stamp that a watcher needs; 0 if none
-	over       atomic.Bool  // whether bytes exceeds max
+	over       atomic.Bool  // over is true while m.bytes exceeds m.max.
 
-	// oversized is the stamp of the last revision that was larger than max.
-	// oversizedBytes is its size, or 0 once it is evicted.
+	// oversized is the stamp of the last revision whose events were larger than m.max.
+	// oversizedBytes is their size, or 0 once they are evicted.
 	oversized, oversizedBytes int64
 }
 

@@ -19,18 +19,19 @@ type mark struct {
 // parser converts one member revision at a time into marks and events. The next
 // parse overwrites everything but the events.
 type parser struct {
-	member             int
-	onRecord           func(member int, rev int64, kv *mvccpb.KeyValue)
-	allowNoPrevKV      bool // previous values may be missing
-	allowMissingEvents bool // events and the manifests of puts may be missing
+	member        int
+	onRecord      func(member int, rev int64, kv *mvccpb.KeyValue)
+	allowNoPrevKV bool // allowNoPrevKV makes the parser accept events without their previous values.
+	// allowMissingEvents makes the parser accept a revision that lacks some events, or the
+	// manifests of its puts.
+	allowMissingEvents bool
 
 	rev      int64
 	empty    bool
 	manifest format.ManifestDecoder // all manifests of the revision
-	highest  int64                  // highest stamp
-	marks    []mark                 // ascending, each stamp once
-	// evs is sorted by stamp, then in the member's order. Each stamp is in
-	// marks.
+	highest  int64                  // highest is the highest stamp in the revision's manifests.
+	marks    []mark                 // marks is sorted by stamp, and has each stamp once.
+	// evs is sorted by stamp, and then in the member's order. Each event's stamp is in p.marks.
 	evs []Event
 
 	fenced       bool // the revision set the fence record
@@ -41,15 +42,19 @@ type parser struct {
 	// exclusive is the stamp of a transaction that may have raised the fence to its own
 	// stamp (see member.ordered), or 0.
 	exclusive int64
-	part      *format.Mark           // first part of a cross-member transaction, or nil
-	parts     map[int64]*format.Part // all such parts, by stamp
-	created   map[string]struct{}    // keys that evs[:indexed] created; built lazily
-	indexed   int
-	// steps counts the names and events visited. A test checks that it is
-	// linear.
-	steps          int
-	unreadBuf      []unreadKey // preallocated for unread events
-	sharesManifest bool        // unread events refer to the manifest's memory
+	// part is the revision's first mark of a part of a cross-member transaction, or nil.
+	part  *format.Mark
+	parts map[int64]*format.Part // parts holds all the revision's parts of cross-member transactions, by stamp.
+	// created holds the keys that p.evs[:p.indexed] have created. createdHere builds it on demand.
+	created map[string]struct{}
+	indexed int
+	// steps counts the manifest entries and events that the parser has visited. A test checks that
+	// the count grows linearly.
+	steps     int
+	unreadBuf []unreadKey // preallocated for unread events
+	// sharesManifest is set if unread events point into the decoder's memory, which must then not
+	// be reused.
+	sharesManifest bool
 }
 
 // parse parses one revision. It reads the manifests first, because they assign
@@ -181,10 +186,13 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 		stamp, order := int64(0), 0
 		e, n := at.find(p, ev)
 		switch {
-		case n == nil && p.allowMissingEvents && ev.Type == mvccpb.Event_PUT: // The header has the stamp.
+		case n == nil && p.allowMissingEvents && ev.Type == mvccpb.Event_PUT:
+			// No manifest names this put, so parseEvent takes the stamp from the value's header.
 		case n == nil:
 			return p.foreign(ev, fmt.Errorf("%w: no manifest names it, or not in this order", format.ErrMalformed))
-		case p.allowMissingEvents: // A key's events are ordered by member revision alone.
+		case p.allowMissingEvents:
+			// Leave the operation's index at 0, because the member revision alone orders the events
+			// of a single key.
 			stamp = e.Stamp
 		default:
 			stamp, order = e.Stamp, n.Op
@@ -205,7 +213,7 @@ type cursor struct {
 	entries []format.Mark
 	entry   int
 	name    int
-	put     bool // the current name is a put whose event has been found
+	put     bool // put is set if the current name is a put, and its event has been found.
 	// missing is a put without an event. Some etcd versions drop the event at
 	// the compacted revision.
 	missing *format.Name

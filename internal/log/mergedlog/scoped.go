@@ -41,7 +41,7 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, r *MemberRevision) 
 				return err
 			}
 			p.parseUndelivered(e.Stamp, n, events, r.CoveredFor(n.Touch == format.TouchDelete))
-			if len(n.End) > 0 { // The events of one operation are sorted by key.
+			if len(n.End) > 0 { // Sort the events of a range delete by key, as etcd does.
 				slices.SortFunc(p.evs[first:], func(a, b Event) int { return slices.Compare(a.Kv.Key, b.Kv.Key) })
 			}
 		}
@@ -57,7 +57,7 @@ func (p *parser) parseScoped(evs []*mvccpb.Event, users int, r *MemberRevision) 
 // delivered is a user event that the stream delivered.
 type delivered struct {
 	ev    *mvccpb.Event
-	named bool // whether a manifest names it
+	named bool // named is set once the event has been matched to an operation in a manifest.
 }
 
 // deliveredOf returns the user events sorted by key. It removes duplicates,
@@ -123,7 +123,7 @@ func (p *parser) parseUndelivered(stamp int64, n *format.Name, all []delivered, 
 		}
 	}
 	if !n.Cut && covered.Contains(n.Key) && n.Touch == format.TouchDelete {
-		return // there was nothing to delete
+		return // The stream delivers all deletes of this key and has delivered none, so the key did not exist.
 	}
 	p.unread(stamp, n)
 	if n.Cut && !covered.Empty() {

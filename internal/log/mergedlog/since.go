@@ -22,7 +22,7 @@ func (l *Log) SinceFor(
 	if from > to {
 		return nil, from, l.err
 	}
-	upTo := to // bounds the stamps of the first maxEvents events
+	upTo := to // The loop lowers upTo to a stamp that the first maxEvents events do not exceed.
 	for _, id := range members {
 		m := l.members[id]
 		lo, _, ok := m.index.bounds(from-1, m.Rev)

@@ -10,7 +10,7 @@ import "slices"
 // assumption is what AssumeClosed has assumed of one member.
 type assumption struct {
 	closed int64 // the highest revision that AssumeClosed has reported as closed
-	broken int   // writes at or below closed that have arrived since
+	broken int   // broken counts the writes at or below a.closed that have arrived despite the assumption.
 }
 
 // note counts a committed write if it breaks the assumption.

@@ -13,7 +13,7 @@ import (
 // that may hold the marks of in-doubt writes.
 type Unseen struct {
 	After, UpTo int64
-	// Keys are the keys whose values give evidence of those writes. See
+	// Keys lists the keys whose values can show whether the in-doubt writes committed. See
 	// ObserveState.
 	Keys [][]byte
 }
@@ -115,8 +115,8 @@ type evidence struct {
 	epoch, fence int64 // from the fence record
 	clock        int64
 	clockEpoch   int64
-	// clockIsExact means that a manifest names a stamp that is not a part, so
-	// the clock has not gone back.
+	// clockIsExact is set if a manifest has a mark that is not a part of a cross-member
+	// transaction. That shows that the `clock` record has not gone back.
 	clockIsExact bool
 	marks        map[int64]foundMark
 	// slotClocks maps a stamp to the member revision that set a slot clock to
@@ -130,8 +130,7 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 	e := evidence{marks: map[int64]foundMark{}, slotClocks: map[int64]int64{}, stamps: map[string]int64{}}
 	for _, kv := range kvs {
 		kind := format.KindOf(kv.Key)
-		// Malformed values are ignored here. They fail the log that receives
-		// them.
+		// Ignore malformed values here. A log that receives them reports the error.
 		switch kind {
 		case format.KindUser:
 			if h, _, err := format.ParseHeader(kv.Value); err == nil {
@@ -191,7 +190,8 @@ func (e *evidence) mark(mk mark, rev int64) {
 // rev, unless the write's epoch has ended. If the state does not tell, applyState sets lost.
 func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 	mk, marked := e.markOf(q, of.stamp)
-	// Release 0.2 may have lowered the clock with a part in a later epoch.
+	// A `clock` record below the stamp shows that the write has not arrived. The exception is a
+	// record of a later epoch, which release 0.2 may have lowered with a late part.
 	notArrived := e.clock < of.stamp && (e.clockEpoch <= of.epoch || e.clockIsExact)
 	switch {
 	case q.after == rev, notArrived, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):
@@ -199,7 +199,9 @@ func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 		if e.epoch > of.epoch {
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}
 		}
-	case e.epoch <= of.epoch && marked: // No earlier epoch can have committed the same stamp.
+	case e.epoch <= of.epoch && marked:
+		// The mark belongs to this write, because no earlier epoch can have committed the same
+		// stamp.
 		q.resolve(mk.mark, mk.rev)
 	default:
 		q.lost = true
@@ -210,7 +212,8 @@ func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 	fresh := rev > q.after
 	q.after = max(q.after, rev)
-	// Marks belong to the epoch in which the revision began.
+	// Look for the mark before checking the epoch, because a mark belongs to the epoch in which its
+	// revision began.
 	if mk, ok := e.markOf(q, of.stamp); ok && fresh {
 		q.resolve(mk.mark, rev)
 	} else if e.epoch > of.epoch {

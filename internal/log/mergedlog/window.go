@@ -12,9 +12,9 @@ type pending struct {
 type window struct {
 	heap    []pending
 	events  int   // number of events in heap
-	bytes   int64 // their size
+	bytes   int64 // bytes is the size of the events in the heap.
 	evicted runs  // stamps above W whose events were evicted
-	seen    runs  // all marked stamps above W
+	seen    runs  // seen holds every stamp above W whose mark has arrived.
 }
 
 func (w *window) push(stamp int64, evs []Event) {
