@@ -14,15 +14,15 @@ const (
 	// chunkEvents is how many events the sender reads before it checks the
 	// queue again.
 	chunkEvents = 512
-	// noLimit lets catchUp read up to the closed revision.
+	// noLimit is the limit that lets catchUp read all the way to the closed revision.
 	noLimit = math.MaxInt64 - 1
 	// noRevision is above every revision.
 	noRevision = math.MaxInt64
 	// maxSparseUnread is the most unread events (those without a value in the log) that a
 	// key may have in a chunk and still count as rarely written. See setAsideUnread.
 	maxSparseUnread = 16
-	// reportedPerTurn limits how many watchers stream.report visits, on average, in one turn
-	// of the sender.
+	// reportedPerTurn limits how many watchers stream.report visits, on average, in one iteration
+	// of the sender's loop.
 	reportedPerTurn = 32
 	// skipPause is how long a stream that catches up pauses for each event that none of its
 	// watchers needs. Skipping an event takes about a tenth of that time. maxSkipBurst
@@ -35,13 +35,15 @@ const (
 // laggards holds the watchers of a stream that catch up from the log.
 type laggards struct {
 	watchers []*watcher
-	index    *index    // of watchers
+	index    *index    // index finds the entries of l.watchers by key.
 	turn     int       // round-robin position in watchers
 	resume   time.Time // when the next chunk may be read
 
-	reported  int64 // the lowest needed revision that the hub was last told
-	processed int   // items of stream.queuedBehind processed since that report
-	turns     int   // turns of the sender since report last visited the watchers
+	reported int64 // reported is the lowest needed revision that the stream last reported to the hub.
+	// processed counts the items of stream.queuedBehind that the sender has processed since its
+	// last report to the hub.
+	processed int
+	turns     int // turns counts the calls of stream.report since it last visited the watchers.
 }
 
 // add adds a watcher that has been sent everything below cursor, unless it is canceled.
@@ -89,7 +91,8 @@ func (l *laggards) skipped(n int) {
 		l.resume = earliest
 	}
 	l.resume = l.resume.Add(time.Duration(n) * skipPause)
-	// A progress request reads chunks without pausing, and later watchers must not pay for those.
+	// Limit the accumulated pause. A progress request reads chunks without pausing, and later
+	// watchers must not wait for the pauses that it has skipped.
 	if latest := time.Now().Add(maxSkipBurst); l.resume.After(latest) {
 		l.resume = latest
 	}
@@ -197,7 +200,9 @@ func (s *stream) setAsideUnread(w *watcher, own []*mergedlog.Event, next int64) 
 	s.behind.remove(w)
 	w.sender.cursor = own[0].Rev
 	s.replays.add(w, limit)
-	s.replays.planNow() // the replay is short, and later watchers would need other revisions
+	// Start the replay without the usual delay, because it is short, and later watchers would need
+	// other revisions.
+	s.replays.planNow()
 }
 
 // rejoin syncs the watchers that have caught up with the dispatcher.

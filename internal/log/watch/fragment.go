@@ -27,8 +27,8 @@ func sendFragments(r *pb.WatchResponse, maxBytes int, send func(*pb.WatchRespons
 				break
 			}
 		}
-		// Cap the slice, because the receiver appends later fragments to the
-		// first.
+		// Limit the slice's capacity, because the client appends the events of later fragments to
+		// the first fragment's.
 		f := fragmentOf(r, r.Events[from:to:to])
 		f.Fragment = to < len(r.Events)
 		if err := send(f); err != nil {

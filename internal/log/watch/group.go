@@ -11,8 +11,10 @@ import (
 // to the closed revision of its own members. The group ends when no member holds up the
 // closed revision any more, and the hub's position has reached the group's.
 type group struct {
-	members  memberSet
-	position int64 // like Hub.position, and at or above it
+	members memberSet
+	// position is the revision up to which events are queued for the group's watchers. It is never
+	// below Hub.position.
+	position int64
 	synced   *index
 }
 
@@ -131,7 +133,9 @@ func (h *Hub) stepGroups() (more bool) {
 		groups = append(groups, g)
 	}
 	h.mu.Unlock()
-	for _, g := range groups { // only the dispatcher advances groups
+	// The groups can be advanced without holding h.mu throughout, because only the dispatcher
+	// advances them.
+	for _, g := range groups {
 		more = h.stepGroup(g) || more
 	}
 	return more
@@ -156,7 +160,9 @@ func (h *Hub) stepGroup(g *group) (more bool) {
 		h.deliverLocked(g.synced, evs, next-1)
 	}
 	g.position = next - 1
-	for s := range h.waiting { // each stream checks its own progress
+	// Wake all waiting streams. Each checks for itself whether its watchers have advanced far
+	// enough.
+	for s := range h.waiting {
 		delete(h.waiting, s)
 		s.wakeSender()
 	}
@@ -166,7 +172,7 @@ func (h *Hub) stepGroup(g *group) (more bool) {
 // positions records the revisions up to which events are queued for a stream's
 // synced watchers.
 type positions struct {
-	groupsCreated int64              // Hub.groupsCreated at the time
+	groupsCreated int64              // groupsCreated is the value of Hub.groupsCreated when the positions were read.
 	position      int64              // the hub's position
 	grouped       map[*watcher]int64 // positions of grouped watchers; nil if there were no groups
 }
@@ -187,7 +193,9 @@ func (r positions) joined(w *watcher) {
 
 // positions returns the current positions of a stream's synced watchers.
 func (h *Hub) positions(s *stream) positions {
-	groups := h.groupsCreated.Load() // Load this first, so that movedLocked notices any later group.
+	// Load the counter before the positions, so that movedLocked notices any group that forms
+	// later.
+	groups := h.groupsCreated.Load()
 	if !h.hasGroups.Load() {
 		return positions{groupsCreated: groups, position: h.position.Load()}
 	}

@@ -30,18 +30,19 @@ type Hub struct {
 	wake    chan struct{} // wakes the dispatcher although the log has not moved
 
 	attached      atomic.Pointer[source]
-	position      atomic.Int64 // events up to it are queued for the synced watchers
-	hasGroups     atomic.Bool  // groups is not empty
+	position      atomic.Int64 // position is the revision up to which events are queued for the synced watchers.
+	hasGroups     atomic.Bool  // hasGroups is true while h.groups is not empty.
 	groupsCreated atomic.Int64
 	events        atomic.Uint64
-	outage        syncutil.Outages[*replay] // failures to read history
+	// outage tracks the replays that fail to read history, so that an outage is logged only once.
+	outage syncutil.Outages[*replay]
 
 	mu        sync.Mutex
 	synced    *index
-	groupable int                   // watchers in synced that do not need all members
-	groups    map[string]*group     // watchers ahead of position, by groupKey
-	watchers  map[*watcher]struct{} // all watchers; the source follows their keys
-	waiting   map[*stream]int64     // streams to wake when position reaches a revision
+	groupable int                   // groupable counts the watchers in h.synced that do not need all members.
+	groups    map[string]*group     // groups holds, by groupKey, the watchers that may advance beyond h.position.
+	watchers  map[*watcher]struct{} // watchers holds all watchers. The source receives the events of their keys.
+	waiting   map[*stream]int64     // waiting maps each stream to the revision that h.position must reach to wake it.
 	behind    map[*stream]int64     // lowest revision that each stream's lagging watchers need
 }
 
@@ -224,7 +225,7 @@ func (h *Hub) reportBehind(s *stream, lowest int64, items int) {
 		h.behind[s] = lowest
 	}
 	h.mu.Unlock()
-	h.Wake() // The dispatcher calls reportNeeds once for many streams.
+	h.Wake() // Let the dispatcher call reportNeeds, so that one call serves many streams.
 }
 
 // reportNeeds passes the lowest revision that any watcher needs to the source.
@@ -305,12 +306,12 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	h.route(w)
 	w.floor = start
 	w.compacted = h.source().CompactedRevision()
-	returned := max(h.source().Returned(), covered) // at least w.compacted
+	returned := max(h.source().Returned(), covered) // This revision is never below w.compacted.
 	if start == 0 {
 		returned = max(returned, h.source().Present())
 	}
 	created := item{kind: itemCreated, w: w, resp: &pb.WatchResponse{Header: h.header(returned), WatchId: w.id, Created: true}}
-	if start == 0 { // deliver everything above the header's revision
+	if start == 0 { // A watch without a start revision delivers everything above the revision in its Created response.
 		w.floor = returned
 		start = returned + 1
 	}

@@ -18,7 +18,7 @@ const maxScanRanges = 16
 // safe for concurrent use.
 type index struct {
 	points  map[string]*bucket
-	tree    adt.IntervalTree // of the buckets in ranges
+	tree    adt.IntervalTree // tree finds the buckets of x.ranges by key.
 	ranges  []*bucket
 	matched []*bucket // result of the current call of match
 	watches int
@@ -26,10 +26,10 @@ type index struct {
 
 // bucket holds the watchers of one range.
 type bucket struct {
-	key, end []byte // in etcd's convention
-	place    int    // index in index.ranges; -1 for a single key
+	key, end []byte // key and end are the range, like Key and RangeEnd in etcd's requests.
+	place    int    // place is the bucket's position in index.ranges, or -1 for a single key.
 	watchers []*watcher
-	events   []*mergedlog.Event // events that match found for it
+	events   []*mergedlog.Event // events holds the events that index.match has found for this bucket.
 }
 
 func newIndex() *index {

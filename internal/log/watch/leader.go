@@ -22,7 +22,7 @@ type Leaders interface {
 }
 
 const (
-	// leaderPollInterval is the time between a stream's checks, as in etcd.
+	// leaderPollInterval is how often a stream checks that its members have leaders, as in etcd.
 	leaderPollInterval = time.Second
 	// minReconnectAge is the age that a stream must reach before it makes its client
 	// reconnect. It also limits how long the stream waits for a client to resume its

@@ -8,13 +8,15 @@ import (
 // progress holds the progress notifications that a stream owes its client:
 // those that it has requested, and the periodic ones.
 type progress struct {
-	wanted   bool  // a request is pending
-	rev      int64 // lowest revision that satisfies the pending request
-	nextRev  int64 // lowest revision that satisfies all later requests; 0 if there are none
-	requests int   // number of requests so far
+	wanted bool  // wanted is true while a progress request awaits its response.
+	rev    int64 // lowest revision that satisfies the pending request
+	// nextRev is the lowest revision that satisfies the requests that arrived after the pending
+	// request, or 0 if there are none.
+	nextRev  int64
+	requests int // number of requests so far
 
 	tickDue bool  // the progress interval has passed
-	tickRev int64 // source.Returned when the interval passed
+	tickRev int64 // tickRev is the value of source.Returned when the progress interval last passed.
 	ticks   int   // number of intervals so far
 }
 
@@ -81,7 +83,8 @@ func (s *stream) alignAndNotify(sent int64) error {
 			return err
 		}
 	}
-	synced := min(sent, s.lowest(s.positions)) // includes the watchers that have just become synced
+	// Read the lowest position again, to include the watchers that catchUp has just synced.
+	synced := min(sent, s.lowest(s.positions))
 	rev := synced
 	returned := s.progress.rev
 	s.eachLive(func(w *watcher) {
@@ -101,11 +104,11 @@ func (s *stream) alignAndNotify(sent int64) error {
 		s.eachLive(func(w *watcher) { w.sender.notified(rev) })
 		return s.sendProgress(clientv3.InvalidWatchID, rev)
 	case synced < returned:
-		// A watcher that has caught up is ahead of the dispatcher, or a watcher is
-		// waiting for an unavailable member.
+		// Wait for the dispatcher to advance. Either a watcher that has caught up is ahead of the
+		// dispatcher, or a watcher is waiting for an unavailable member.
 		s.hub.await(s, returned)
 	}
-	return nil // a replay is running, and its chunks will wake the sender
+	return nil // The response is not due yet. If a replay is running, its chunks will wake the sender.
 }
 
 // handleTick sends the periodic progress notifications once the watchers have

@@ -14,12 +14,12 @@ import (
 type itemKind uint8
 
 const (
-	itemEvents   itemKind = iota // send events to w; afterwards it has everything up to rev
-	itemBehind                   // w is behind from rev on
-	itemCreated                  // send resp; if rev > 0, w is behind from rev on
-	itemResponse                 // send resp, which concerns no watcher
-	itemCanceled                 // send resp and forget w
-	itemProgress                 // progress request; the response must reach rev
+	itemEvents   itemKind = iota // Send item.events to the watcher item.w, which then has everything up to item.rev.
+	itemBehind                   // Catch up the watcher item.w from item.rev.
+	itemCreated                  // Send item.resp. If item.rev > 0, catch up the watcher item.w from there.
+	itemResponse                 // Send item.resp, which concerns no watcher.
+	itemCanceled                 // Send item.resp, and forget the watcher item.w.
+	itemProgress                 // Answer a progress request, at item.rev or above.
 )
 
 // item is one entry of a stream's queue.
@@ -93,15 +93,17 @@ func (t *queueTotal) refund(b *batch) {
 // number of producers and one consumer.
 type queue struct {
 	limit int64
-	bytes atomic.Int64 // charged for unsent events; may exceed limit by one batch
+	bytes atomic.Int64 // bytes is the size charged for unsent events. It may exceed q.limit by one batch.
 	total *queueTotal
 	wake  chan struct{}
 
 	mu    sync.Mutex
 	items []item
-	last  *batch // last batch queued, whose events are charged only once
+	// last is the batch that was queued last. Further items of that batch are not charged for its
+	// events again.
+	last *batch
 
-	taken []item // owned by the consumer
+	taken []item // taken holds the items that take has last returned. Only the consumer uses it.
 }
 
 func newQueue(limit int, total *queueTotal) queue {

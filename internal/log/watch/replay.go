@@ -18,8 +18,8 @@ const (
 	// maxReplays and maxKeyReplays limit a stream's concurrent replays of
 	// ranges and of single keys.
 	maxReplays, maxKeyReplays = 4, 64
-	// replayStall is how long a replay counts against those limits without
-	// yielding a chunk. It may be waiting for a member that never returns.
+	// replayStall is how long a replay that yields no chunk counts against maxReplays or
+	// maxKeyReplays. Such a replay may be waiting for a member that never returns.
 	replayStall = time.Second
 	// minChunkTimeout is how long a replay first waits for the sender to take a chunk,
 	// before it drops the events that it has read. The timeout doubles with each drop, so
@@ -44,25 +44,27 @@ const (
 // except those that replays.read uses.
 type replay struct {
 	keys      []keyspace.Range // the watchers' ranges
-	singleKey bool             // it uses History.ReplayKey
+	singleKey bool             // singleKey is set if the replay uses History.ReplayKey.
 	from, to  int64
 	stop      context.CancelFunc
-	counted   bool // it counts against maxReplays or maxKeyReplays
+	counted   bool // counted is true while the replay counts against maxReplays or maxKeyReplays.
 
 	watchers []*watcher
-	index    *index // of watchers
-	live     int    // watchers that are not canceled
+	index    *index // index finds the entries of r.watchers by key.
+	live     int    // live counts the watchers that are not canceled.
 }
 
 // chunk is a message from a replay to the sender. It holds events with revisions below next,
 // or reports that the replay has ended (done) or stalled.
 type chunk struct {
-	replay   *replay
-	events   []*mergedlog.Event
-	next     int64
-	stalled  bool
-	done     bool
-	fallback bool // with done: the key must be replayed as a range
+	replay  *replay
+	events  []*mergedlog.Event
+	next    int64
+	stalled bool
+	done    bool
+	// fallback is set, together with done, if ReplayKey could not serve the key. The key must then
+	// be replayed as a range.
+	fallback bool
 	err      *history.CompactedError
 }
 
@@ -70,7 +72,7 @@ type chunk struct {
 // replays, and runs a limited number of those.
 type replays struct {
 	hub *Hub
-	ctx context.Context // the stream's
+	ctx context.Context // ctx is the stream's context.
 
 	rangeWaiters []*watcher // watchers that wait for a range replay
 	keyWaiters   []*watcher // watchers that wait for a single-key replay
@@ -80,7 +82,7 @@ type replays struct {
 	due <-chan time.Time
 
 	running      map[*replay]struct{}
-	ranges, keys int // running replays that count against maxReplays and maxKeyReplays
+	ranges, keys int // ranges and keys count the running replays that maxReplays and maxKeyReplays limit.
 	chunks       chan chunk
 	reading      sync.WaitGroup
 }
@@ -283,7 +285,7 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 	bytes := 0
 	chunkTimeout := minChunkTimeout
 	from := r.from  // next revision to read
-	taken := r.from // next revision after the last chunk that the sender took
+	taken := r.from // taken is the revision that follows the last chunk that the sender has taken.
 	stall := time.AfterFunc(replayStall, func() { _ = rs.sendChunk(chunk{replay: r, stalled: true}) })
 	defer stall.Stop()
 	flush := func() error {
@@ -292,7 +294,9 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 		}
 		p := chunk{replay: r, events: evs, next: from}
 		evs, bytes = nil, 0
-		stall.Stop() // A slow client is no reason to start more replays.
+		// Stop the stall timer while waiting for the sender, because a slow client is no reason to
+		// start more replays.
+		stall.Stop()
 		select {
 		case rs.chunks <- p:
 			taken = from
@@ -388,8 +392,9 @@ func (rs *replays) sendChunk(p chunk) error {
 // handleChunk processes a chunk of a replay in the sender.
 func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
-	// Cancel the watchers that need events from before a cut, which the chunk omits. The
-	// current source knows every cut that the chunk's source knew.
+	// Cancel the watchers that need events from before a cut (the start of a repaired or replaced
+	// member's history), because the chunk omits those events. The current source knows every cut
+	// that the chunk's source knew.
 	for _, w := range r.watchers {
 		if w.sender.replay == r && !w.canceled.Load() && s.isCut(w) {
 			w.sender.replay = nil
@@ -412,7 +417,7 @@ func (s *stream) handleChunk(p chunk) error {
 		switch {
 		case w.canceled.Load(), w.sender.dead:
 			continue
-		case p.fallback: // replay it with the ranges instead
+		case p.fallback: // ReplayKey could not serve the watcher's key, so queue the watcher for a range replay.
 			s.replays.rangeWaiters = append(s.replays.rangeWaiters, w)
 			s.replays.planSoon()
 			continue

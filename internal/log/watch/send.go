@@ -102,8 +102,9 @@ func (s *stream) turn() (busy bool, err error) {
 	if aligning {
 		err = s.alignAndNotify(sent)
 	}
-	// Watchers in groups do not wait for the others to align, which may take as
-	// long as a member is unavailable.
+	// While a progress request aligns the watchers at one revision, do not catch up beyond it. The
+	// exception is while groups exist, because aligning may then take as long as a member is
+	// unavailable.
 	mayCatchUp := !aligning || (s.progress.wanted && s.positions.grouped != nil)
 	if err == nil && mayCatchUp && s.behind.pause() == 0 {
 		_, err = s.catchUp(noLimit)
@@ -137,8 +138,8 @@ func (s *stream) process(it *item) (err error) {
 		}
 		s.behind.processed++
 		if it.rev < w.compacted {
-			// Check this even if the log has not reached it.rev, or the watcher
-			// could become synced and never be canceled.
+			// The start revision is compacted, so cancel the watcher now, even if the log has not
+			// reached it.rev. Otherwise the watcher could become synced and never be canceled.
 			return s.cancelCompacted(w, w.compacted)
 		}
 		s.behind.add(w, it.rev)

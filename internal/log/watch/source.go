@@ -66,16 +66,16 @@ type Members interface {
 	// MembersOf returns the members that may hold keys of a range, or nil for
 	// all members.
 	MembersOf(keys keyspace.Range) []int
-	// Follow adds a reference to a watcher's interest, and Leave removes one. The
-	// log should hold the followed events in full, not as unread events.
+	// Follow makes the log receive the events that a watcher needs, with their values, until a
+	// matching call of Leave. Calls for the same interest are counted.
 	Follow(in mergedlog.Interest)
 	Leave(in mergedlog.Interest)
 	// Covered waits briefly until the log receives all events of a followed
 	// interest, and returns a revision above which it has them. It returns 0 if
 	// that does not happen in time.
 	Covered(ctx context.Context, in mergedlog.Interest) int64
-	// Uneven reports whether some members hold up the closed revision, so that
-	// the others may be ahead of it.
+	// Uneven reports whether some members hold up the closed revision, so that the other members
+	// may have closed later revisions.
 	Uneven() bool
 	// Await signals that a stream is waiting for a revision to close.
 	Await(rev int64)
@@ -119,7 +119,8 @@ func (h *Hub) Attach(ctx context.Context, src Source) {
 	if ctx.Err() != nil {
 		return
 	}
-	// The previous log may still advance, but not into the new version.
+	// It is safe to read the previous log's closed revision only once. That log may still advance,
+	// but not into the new version.
 	next.before = max(next.before, previous.Closed())
 	for w := range h.watchers {
 		next.Follow(w.interest())
@@ -140,7 +141,9 @@ func (h *Hub) WaitSynced(ctx context.Context) {
 		return
 	}
 	rev := src.Closed()
-	for _, w := range watchers { // Until a range is covered, its events are unread.
+	// Wait until the log receives the values of each watcher's range, because a watcher must replay
+	// any event that lacks its value.
+	for _, w := range watchers {
 		if !w.canceled.Load() {
 			rev = max(rev, src.Covered(ctx, w.interest()))
 		}
@@ -197,7 +200,7 @@ func (s *source) Since(from int64, maxEvents int) (evs []*mergedlog.Event, next 
 // A source of another version treats it as the set of all members.
 type memberSet struct {
 	version int64
-	indexes []int // nil for all members
+	indexes []int // indexes lists the members by index. It is nil for all members.
 }
 
 // anyKey, as both key and end, is the range of all keys.

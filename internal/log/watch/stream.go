@@ -31,20 +31,23 @@ type stream struct {
 	queue
 	hub           *Hub
 	grpc          pb.Watch_WatchServer
-	ctx           context.Context // the handler's
+	ctx           context.Context // ctx ends when the handler, Hub.Watch, returns or its client goes away.
 	responseSlots chan struct{}   // semaphore for pending responses
 	leader        *leaderCheck    // nil unless the stream requires a leader
 
-	// Guarded by Hub.mu.
-	ended        bool // no more watchers can be registered
+	// Hub.mu guards the next two fields.
+	ended        bool // ended is set once no more watchers can be registered.
 	queuedBehind behindItems
 
 	watchersMu sync.Mutex
-	watchers   map[int64]*watcher // by id; only the receiver modifies it
-	nextID     int64              // owned by the receiver
+	watchers   map[int64]*watcher // watchers is keyed by watch ID. Only the receiving goroutine modifies it.
+	nextID     int64              // Only the receiving goroutine uses nextID.
 
 	// The sender owns the remaining fields.
-	positions positions // of the synced watchers at the start of this turn
+
+	// positions holds the positions of the synced watchers at the start of the current call of
+	// turn.
+	positions positions
 	progress  progress
 	behind    laggards
 	replays   replays
@@ -84,8 +87,8 @@ func (h *Hub) Watch(g pb.Watch_WatchServer) error {
 
 	broken := make(chan error, 1)
 	go func() {
-		// The handler does not wait for this goroutine, because Recv may return
-		// only after the handler has.
+		// The handler does not wait for this goroutine, because Recv may block until the handler
+		// has returned.
 		if err := s.receive(); err != nil {
 			broken <- err
 		}

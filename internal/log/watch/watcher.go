@@ -17,13 +17,14 @@ type watcher struct {
 	// These fields come from the request and never change.
 	stream   *stream
 	id       int64
-	key, end []byte // in etcd's convention
+	key, end []byte // key and end are the range, like Key and RangeEnd in etcd's requests.
 	prevKV   bool
 	fragment bool
-	notify   bool // progress_notify
+	notify   bool // notify is the request's progress_notify flag.
 	noPut    bool
 	noDelete bool
-	// members and groupKey, which identifies them, are set by Hub.route.
+	// Hub.route sets members to the members that may hold the watcher's keys, and groupKey to a
+	// string that identifies that set.
 	members  memberSet
 	groupKey string
 	// floor is the watcher's start revision or, if it has none, the revision of its Created
@@ -34,35 +35,38 @@ type watcher struct {
 	// As in etcd, events up to it have no previous value.
 	compacted int64
 
-	canceled atomic.Bool // canceled by the client; nothing more is sent
+	canceled atomic.Bool // canceled is set once the client has canceled the watcher, which then gets no more events.
 
-	// The watcher's place in its current index, guarded like that index.
+	// bucket and place locate the watcher in its current index. Whatever guards that index also
+	// guards them.
 	bucket *bucket
 	place  int
 
-	// Guarded by Hub.mu.
-	synced bool   // in the index of the hub or of a group
-	group  *group // while synced: its group, or nil for the hub's index
-	next   int64  // while synced: the first revision to deliver
+	// Hub.mu guards the next three fields.
+	synced bool   // synced is true while the watcher is in the index of the hub or of a group.
+	group  *group // group is the group of a synced watcher, or nil if it is in the hub's index.
+	next   int64  // next is the first revision to deliver to a synced watcher.
 
 	sender senderState
 }
 
 // senderState is the part of a watcher that only the stream's sender accesses.
 type senderState struct {
-	created  bool  // Created was sent
-	dead     bool  // canceled by the server; the client may still cancel it
-	behind   bool  // not synced; everything below cursor was sent
-	cursor   int64 // while behind
-	place    int   // while behind: its index in laggards.watchers
+	created  bool  // created is set once the Created response has been sent.
+	dead     bool  // dead is set if the server has canceled the watcher. The client may still cancel it too.
+	behind   bool  // behind is true while the watcher is not synced, and catches up from its cursor.
+	cursor   int64 // cursor is the next revision that a watcher needs while it is behind.
+	place    int   // place is the watcher's index in laggards.watchers while it is behind.
 	returned int64 // highest header revision sent with events or progress
 
-	announced   int64   // revision of the last progress notification
-	lastRequest int     // last progress request that got an individual response
-	lastTick    int     // last progress interval that was handled
-	notifyDue   bool    // no events since the last tick
+	announced int64 // revision of the last progress notification
+	// lastRequest is the number of the last progress request that was answered for this watcher
+	// alone.
+	lastRequest int
+	lastTick    int     // lastTick is the number of the last progress interval that was handled for this watcher.
+	notifyDue   bool    // notifyDue is true if the watcher has had no events since the last progress interval.
 	replay      *replay // the replay in progress, if any
-	replayLimit int64   // while it waits for a single-key replay: the last revision to replay
+	replayLimit int64   // replayLimit is the last revision to replay, for a watcher that waits for a single-key replay.
 }
 
 // notified records a progress notification at rev.
