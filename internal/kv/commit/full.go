@@ -34,7 +34,7 @@ func (b *batch) failHeldBack(refusal error) {
 		if i := slices.Index(q.pending, op); i >= 0 {
 			q.pending = slices.Delete(q.pending, i, i+1)
 			op.finish(Result{Err: refusal})
-			q.wake() // Other operations may be waiting behind it.
+			q.wake() // Other operations may have been waiting behind the failed operation.
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 type lookup struct {
 	q         *writeQueue
 	ops       []*Op
-	parkTimer *time.Timer // guarded by mu
+	parkTimer *time.Timer // parkTimer parks the operations if the read is slow. mu guards it.
 
 	mu   sync.Mutex
 	done bool

@@ -25,9 +25,9 @@ const (
 
 // outliers recognizes the batches of one queue that were exceptionally late.
 type outliers struct {
-	answered bool          // the member has responded to a batch
-	last     time.Duration // how long that took
-	fenced   time.Time     // when a fence last rejected one
+	answered bool          // answered is set once the member has responded to a batch.
+	last     time.Duration // last is how long the most recent batch took.
+	fenced   time.Time     // fenced is when a fence last rejected a batch.
 }
 
 // observe records the time from the allocation of a batch's stamps to its response.

@@ -47,7 +47,8 @@ func (p *Pipeline) Resolve(member int, s Stamp, err error) (mergedlog.Outcome, e
 // ErrUnknown.
 func (p *Pipeline) unknownOutcome(err error) error {
 	if why := p.closeReason(); why != nil && p.ctx.Err() != nil {
-		// Do not wrap why: ErrClosed would imply that nothing was committed.
+		// Include only the text of the close reason. Wrapping ErrClosed would tell the caller that
+		// nothing was committed.
 		return fmt.Errorf("%w: %s", ErrUnknown, why.Error())
 	}
 	return fmt.Errorf("%w: %w", ErrUnknown, err)
@@ -73,7 +74,8 @@ func (b *batch) resolveNoSpace(ops []builtOp, abandoned []int64, cause error) {
 			refused = append(refused, op.stamp)
 		}
 	}
-	// The record comes before the callers learn of the refusal, because they may exit.
+	// Record the abandoned stamps on the coordinator before the callers learn of the refusal,
+	// because the callers may then exit.
 	b.q.p.recordAbandoned(b.epoch, slices.Concat(abandoned, refused))
 	b.abandon(b.q.index+1, refused...)
 	b.deliver(ops, func(i int) Result { return results[i] })

@@ -27,12 +27,13 @@ const (
 // Twice as many operations then fit into a batch. Without this, a lone process with
 // 512 writers needs 1.6 to 2 times the processor time per put.
 type singleWriterState struct {
-	run       translate.SingleWriter // the current run; Last is 0 if there is none
-	unlinked  []manifestWrite        // commits whose predecessor has not been seen yet
-	maxOwnRev int64                  // highest revision known to be this queue's write
-	streak    int                    // consecutive commits that found no other writer
-	threshold int                    // singleWriterAfter, except in tests
-	cooldown  *syncutil.Cooldown     // active while batches skip the check
+	// run is the current unbroken series of this queue's commits. run.Last is 0 if there is no such series.
+	run       translate.SingleWriter
+	unlinked  []manifestWrite    // unlinked holds the commits whose preceding manifest write has not been seen yet.
+	maxOwnRev int64              // maxOwnRev is the highest member revision that this queue is known to have written.
+	streak    int                // streak counts the consecutive commits that found no other writer.
+	threshold int                // threshold equals singleWriterAfter, except in tests.
+	cooldown  *syncutil.Cooldown // cooldown is active while batches skip the check for other writers.
 }
 
 // manifestWrite is a commit at member revision rev, with the revision of the
@@ -42,8 +43,10 @@ type manifestWrite struct{ prevRev, rev int64 }
 // writerCheck says how a batch checks for other writers. The zero value does
 // not check.
 type writerCheck struct {
-	require *translate.SingleWriter // if set, another writer makes the batch fail
-	detect  bool                    // the batch only reads the manifest's revision
+	require *translate.SingleWriter // If require is set, a write by another process makes the batch fail.
+	// If detect is set, the batch only reads the manifest's revision, and does not fail because of
+	// other writers.
+	detect bool
 }
 
 func newSingleWriterState(after, minCooldown int) singleWriterState {
@@ -91,7 +94,7 @@ func (s *singleWriterState) committed(check writerCheck, rev, prevRev int64, las
 		// here.
 	case s.run.Last == 0:
 		s.run = translate.SingleWriter{Since: rev, Last: rev}
-	case rev > s.run.Since: // Commits from before the run are irrelevant.
+	case rev > s.run.Since: // Only commits that follow the start of the run can extend or break it.
 		s.unlinked = append(s.unlinked, manifestWrite{prevRev, rev})
 		s.link()
 		if last && len(s.unlinked) > 0 {

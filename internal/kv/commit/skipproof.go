@@ -74,7 +74,9 @@ func (p *Pipeline) stillHolds(pr proof, before int64) bool {
 	if held.at.Rev != before && !p.cfg.Unchanged(pr.premise.Member, pr.premise.Key, held.at.Rev, before) {
 		return false
 	}
-	return !p.cfg.NeedsProof(*pr.premise) // This comes last, so that it knows all that the log has shown.
+	// Call NeedsProof last, so that its answer reflects everything that the log has shown to the
+	// checks above.
+	return !p.cfg.NeedsProof(*pr.premise)
 }
 
 // remember records that a premise holds at a stamp: at once if its proof is skipped, and otherwise

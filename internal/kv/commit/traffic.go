@@ -16,8 +16,8 @@ type traffic struct {
 	// any counts writes that may change any key: exclusive operations, and
 	// stamps from Pipeline.Take.
 	any        atomic.Int64
-	maxCross   syncutil.Watermark // see Pipeline.MaxCrossStamp
-	maxUnknown syncutil.Watermark // highest stamp that ended with ErrUnknown
+	maxCross   syncutil.Watermark // maxCross holds the value that Pipeline.MaxCrossStamp returns.
+	maxUnknown syncutil.Watermark // maxUnknown is the highest stamp whose write ended with ErrUnknown.
 }
 
 // keyHash stands in for a key where a collision only causes a needless wait.
