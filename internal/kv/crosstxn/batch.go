@@ -28,7 +28,9 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	ctx, done := b.r.UntilFull(b.r.cfg.Stopper.Context(), x.plan)
 	b.awaitCommonLatch(ctx, x, txns)
 	err := x.commitBatch(ctx, txns, b.serial)
-	_ = done(nil) // Each transaction checks for itself whether it needs the full member.
+	// Ignore the error of a full member here. Each transaction checks for itself whether it needs
+	// that member.
+	_ = done(nil)
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()
@@ -37,8 +39,8 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	}
 	for _, t := range txns {
 		switch {
-		case t.run != nil && err == nil: // It gets its response from respondToBatch.
-		case t.run != nil && unknown: // It may have committed.
+		case t.run != nil && err == nil: // The transaction gets its response from respondToBatch.
+		case t.run != nil && unknown: // The transaction may have committed, so it must not run again.
 			t.result <- txnResult{err: err}
 		default:
 			t.runAlone <- func() {}
@@ -149,7 +151,8 @@ func (x *twoPhaseTxn) attemptBatch(ctx context.Context, txns []*queuedTxn, wait 
 func (x *twoPhaseTxn) evaluateBatch(
 	ctx context.Context, locked *translate.Cross, txns []*queuedTxn,
 ) (writers []*queuedTxn, runs []*translate.Run) {
-	ctx, cancel := x.timeout.Limit(ctx) // No caller's deadline would end the wait.
+	// Limit the wait here, because a batch does not run under any caller's deadline.
+	ctx, cancel := x.timeout.Limit(ctx)
 	defer cancel()
 	var confirming sync.WaitGroup
 	for _, t := range txns {
@@ -162,7 +165,8 @@ func (x *twoPhaseTxn) evaluateBatch(
 			t.run = run
 		default:
 			confirming.Go(func() {
-				live, _ := x.leasesLive(ctx, locked, run) // After an error, the transaction runs alone and checks again.
+				// Ignore an error, because the transaction then runs alone and checks its leases again.
+				live, _ := x.leasesLive(ctx, locked, run)
 				t.wroteNothing = !live
 				if live {
 					t.run = run

@@ -21,7 +21,7 @@ import (
 type values map[string]value
 
 type value struct {
-	rev   int64 // member revision of the put
+	rev   int64 // rev is the member revision at which the value was put.
 	bytes []byte
 }
 

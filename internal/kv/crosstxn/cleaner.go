@@ -34,8 +34,8 @@ type decisionCleaner struct {
 	undecided *syncutil.LRU[format.TxnID, int]
 
 	mu      sync.Mutex
-	done    map[int][]format.TxnID // by primary
-	running map[int]bool           // whether clean is running, by primary
+	done    map[int][]format.TxnID // done holds, by primary, the IDs of the records that are ready to be removed.
+	running map[int]bool           // running says, by primary, whether the clean method is running.
 }
 
 func newDecisionCleaner(r *Runner) *decisionCleaner {

@@ -58,7 +58,7 @@ func (x *twoPhaseTxn) writeOnly(member int) {
 // earlyRelease is the unlocking of an attempt's participants that have no part.
 type earlyRelease struct {
 	requests     sync.WaitGroup
-	maybeAborted atomic.Bool // a resolver may write an abort record
+	maybeAborted atomic.Bool // maybeAborted is set if a resolver may write an abort record for the attempt.
 }
 
 // releaseCompared starts to unlock the participants that have no part, and sets x.release if

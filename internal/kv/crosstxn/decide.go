@@ -22,7 +22,8 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			return nil, err
 		}
 		if stamps[0].Epoch != x.epoch {
-			// An abort record protects only against decisions of its own epoch.
+			// The epoch has changed since the attempt began, so start again. An abort record
+			// protects only against decisions of its own epoch.
 			x.runner.cfg.Commit.Abandon(stamps...)
 			return nil, errRetry
 		}
@@ -35,7 +36,9 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 		err = x.send(d, stamps)
 		if err != nil && x.release != nil {
 			x.awaitRelease(!errors.Is(err, commit.ErrUnknown))
-			x.unlatch() // The next attempt needs all latches again, in their order.
+			// Release the remaining latches, because the next attempt must acquire all of them
+			// again in order.
+			x.unlatch()
 		}
 		switch {
 		case err == nil:
@@ -50,12 +53,16 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			}
 		case errors.Is(err, translate.ErrLost):
 			x.locksLost()
-			x.runner.cleaner.add(x.primary(), x.holder.ID) // The abort record is no longer needed.
+			// The transaction has lost its locks and will not be decided, so its abort record can
+			// be removed.
+			x.runner.cleaner.add(x.primary(), x.holder.ID)
 			return nil, errRetry
 		default:
 			return nil, err
 		}
-		if x.release != nil { // The compared keys may change below the next stamp.
+		// The compared keys were unlocked early, and may change before a new stamp is allocated.
+		// So start a new attempt instead of only taking a new stamp.
+		if x.release != nil {
 			x.conflicted = true
 			return nil, errRetry
 		}
@@ -75,7 +82,7 @@ func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
 		}
 		member := cfg.Ring.MemberOf(key)
 		i := slices.IndexFunc(x.participants, func(p translate.Participant) bool { return p.Member == member })
-		earliest := x.locked[i].MemberRev + 1 // The write follows the lock.
+		earliest := x.locked[i].MemberRev + 1 // The write takes effect at a later member revision than the lock.
 		if step.Put != nil {
 			cfg.Cache.Overwrite(key, stamp, earliest)
 		} else {
@@ -91,7 +98,8 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	s := stamps[0]
 	x.runner.cfg.InDoubt.Track(primary, s.Epoch, mergedlog.Sent{Stamp: s.Rev, Txn: d.Txn})
 	defer x.runner.cfg.InDoubt.Untrack(primary, s.Epoch, s.Rev)
-	ctx, cancel := x.runner.sendContext(x.runner.newTimeout(primary)) // After that, the log has the outcome.
+	// If the request times out, Resolve reads its outcome from the log.
+	ctx, cancel := x.runner.sendContext(x.runner.newTimeout(primary))
 	resp, err := x.runner.cfg.Members[primary].Send(x.callers.In(ctx), d.Txn)
 	cancel()
 	if err == nil {
@@ -99,7 +107,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		return d.Decode(resp)
 	}
 	if !commit.Definite(err) {
-		// Later transactions check the member before they lock.
+		// Mark the primary as suspect, so that later transactions check it before they lock.
 		x.runner.cfg.Members[primary].MarkSuspect()
 		// Learning the outcome may take as long as the outage. Release the latches, so that
 		// other transactions need not wait for it; see
@@ -116,7 +124,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Abandon(stamps...)
 		return err
 	}
-	if out.Kind == mergedlog.Dead { // It has no mark.
+	if out.Kind == mergedlog.Dead { // A dead stamp has no mark on the member, so abandon it to have it marked.
 		x.runner.cfg.Commit.Abandon(s)
 	} else {
 		x.runner.cfg.Commit.Release(s)
@@ -125,7 +133,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Release(stamps[1:]...)
 		return nil
 	}
-	// The fence that closed the lowest stamp may be below the others.
+	// Abandon the other stamps too, because the fence that closed the lowest stamp may be below them.
 	x.runner.cfg.Commit.Abandon(stamps[1:]...)
 	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
 		return translate.ErrStale
@@ -145,7 +153,8 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	x.latches = nil
 	release := func(member int) { x.releaseLatches(held, member) }
 	if !slices.ContainsFunc(d.Parts, func(p format.DecidedPart) bool { return p.Member == holder.Primary }) {
-		release(x.primary()) // Its only part committed with the decision.
+		// The primary's only part has committed with the decision, so its latches can be released now.
+		release(x.primary())
 	}
 	endApplying := x.runner.beginApplying(d)
 	apply := func() {

@@ -21,15 +21,15 @@ type Fate int
 
 // These are the values of Fate.
 const (
-	Gone      Fate = iota // an empty or loaded etcd takes its place
-	TakenAsIs             // it has its data, but may have lost some
+	Gone      Fate = iota // Gone means that an empty etcd, or one that was loaded with data, takes the member's place.
+	TakenAsIs             // TakenAsIs means that the member keeps its data, but may have lost some of it.
 	Survived
 )
 
 // Loss counts what Drain has discarded because members were lost.
 type Loss struct {
-	Parts int // parts of decided transactions that were bound for Gone members
-	Locks int // transactions that held locks, and whose decision may be lost
+	Parts int // Parts counts the parts of decided transactions that were meant for Gone members.
+	Locks int // Locks counts the transactions that held locks, and whose decisions may be lost.
 }
 
 // Drain finishes the transactions of all processes while every member is in the
@@ -52,7 +52,9 @@ func Drain(
 	decided := make([]map[format.TxnID]format.Decision, len(cfg.Members))
 	err = r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
 		var reading errgroup.Group
-		if fates != nil { // The epoch must be read last, or the parts of a later decision could be dropped.
+		// Read the decisions first, and then the records, which contain the epoch. Otherwise Drain
+		// could drop the parts of a decision from a later epoch.
+		if fates != nil {
 			reading.SetLimit(1)
 		}
 		reading.Go(func() (err error) {
@@ -129,7 +131,8 @@ func dropParts(decided []map[format.TxnID]format.Decision, records []member.Reco
 func (r *Runner) unlockAll(
 	ctx context.Context, m *member.Member, records member.Records, epoch int64, start func() (int64, error),
 ) (bool, error) {
-	if len(records.Held) == 0 { // holds exist only together with locks
+	// Lease holds exist only together with locks, so a member without locks needs no cleanup.
+	if len(records.Held) == 0 {
 		return true, nil
 	}
 	base, err := start()

@@ -41,7 +41,8 @@ func (r *Runner) UntilFull(ctx context.Context, plan *translate.Plan) (_ context
 			}
 		}
 	}
-	timer := time.AfterFunc(feed.MinLockTTL, func() { r.cfg.Stopper.Spawn(watch) }) // Most waits end sooner.
+	// Start to watch for full members only after a delay, because most waits end sooner.
+	timer := time.AfterFunc(feed.MinLockTTL, func() { r.cfg.Stopper.Spawn(watch) })
 	return ctx, func(err error) error {
 		timer.Stop()
 		cancel(nil)

@@ -39,8 +39,8 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	if x.latches != nil {
 		return ctx.Err()
 	}
-	// Both waits may last as long as an outage. After a while, let the transactions that are
-	// queued in the batcher proceed without this one.
+	// The wait for the members and the wait for the latches may each last as long as an outage.
+	// After a while, let the transactions that are queued in the batcher proceed without this one.
 	defer time.AfterFunc(feed.MaxLockTTL, x.unblockBatcher).Stop()
 	for {
 		for _, s := range x.participants {
@@ -48,7 +48,9 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 				return err
 			}
 		}
-		wereAvailable := x.runner.allAvailable(x.plan.Members) // A member without a stream may still respond.
+		// Note whether the members count as available before the wait for the latches. A member
+		// whose stream is down does not, although it may still respond.
+		wereAvailable := x.runner.allAvailable(x.plan.Members)
 		x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
 		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
 			return err

@@ -33,7 +33,7 @@ const (
 
 // contest is the last lock on a member for which this process has competed.
 type contest struct {
-	slots []int // empty for the whole member
+	slots []int // slots lists the locked slots. It is empty if the lock covers the whole member.
 	seen  time.Time
 }
 
@@ -90,7 +90,7 @@ func (x *twoPhaseTxn) standBack() {
 		x.awaitGap(gap)
 	}
 	if !x.runner.cfg.Stopper.Spawn(wait) {
-		wait() // It returns at once.
+		wait() // The process has stopped, so the wait returns at once and only releases the latches.
 	}
 }
 

@@ -63,7 +63,9 @@ func (x *twoPhaseTxn) mayBlock(f *feed.Feed, other format.TxnID) bool {
 			continue
 		}
 		slots := f.Log.SlotsLockedBy(x.participants[i].Member, other)
-		if len(slots) == 0 || slices.Contains(slots, mergedlog.WholeMember) { // The latter is a reservation.
+		// The other transaction may need this member if it has no locks there yet, or if it has
+		// reserved the whole member and so waits for the slots.
+		if len(slots) == 0 || slices.Contains(slots, mergedlog.WholeMember) {
 			return true
 		}
 	}
