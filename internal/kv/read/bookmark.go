@@ -23,7 +23,7 @@ type page struct {
 	view       *feed.View
 	at         int64
 	key, end   string
-	members    int // the remainder may span fewer members than the list
+	members    int // members is how many members the whole list spans. The remainder may span fewer.
 	baseDetail detail
 }
 
@@ -42,7 +42,7 @@ type bookmark struct {
 // concurrent use.
 type bookmarks struct {
 	mu  sync.Mutex
-	all []bookmark // oldest first
+	all []bookmark // The oldest bookmark comes first.
 }
 
 // save keeps b for bookmarkTTL. If necessary it evicts the oldest bookmark,

@@ -32,7 +32,7 @@ func (r *Reader) fastGet(
 	m := r.cfg.Members[r.cfg.Ring.MemberOf(req.Key)]
 	g, err := m.Inspect(ctx, req.Key, r.slotToRead(req.Key, closed))
 	if err != nil || g.Epoch != n.Epoch {
-		return nil, errUseGeneralRoute // which waits for the member
+		return nil, errUseGeneralRoute // Unlike this route, the general route waits for the member.
 	}
 	// The member is still in the same epoch, so the hold was not revoked. Every
 	// write acknowledged before the call is therefore at or below n.Now.
@@ -71,8 +71,9 @@ func responseFromRead(g *member.Inspection, req *pb.RangeRequest, rev int64) *pb
 // revision that no member has stored: other processes could then read at a lower revision,
 // and the next epoch would allocate the same stamp again.
 func (r *Reader) waitStampSeen(ctx context.Context, f *feed.Feed, n clock.Count) bool {
-	if f.Log.Highest() < n.Now { // avoid the timer if possible
-		waiting, cancel := context.WithTimeout(ctx, syncutil.MinStraggle) // The stamp may be bound for a slow member.
+	if f.Log.Highest() < n.Now { // Create a timer only if a wait is necessary.
+		// Limit the wait, because the write with that stamp may be on its way to a slow member.
+		waiting, cancel := context.WithTimeout(ctx, syncutil.MinStraggle)
 		defer cancel()
 		if f.Log.WaitHighest(waiting, n.Now) != nil {
 			return false

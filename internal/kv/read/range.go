@@ -17,8 +17,10 @@ import (
 
 // readPoint is the state at which a range is read.
 type readPoint struct {
-	at  int64              // a revision that is closed for the range
-	own []*mergedlog.Event // earlier writes of the transaction at revision at+1
+	at int64 // The range is read at this revision, which is closed for it.
+	// own holds the earlier writes of the reading transaction, which commits at revision at+1. The
+	// read must see them too.
+	own []*mergedlog.Event
 }
 
 // rangeAt reads the snapshot at a readPoint. It ignores the request's own
@@ -63,7 +65,9 @@ func (r *Reader) pairsIn(
 	}
 	getsOneKey := len(end) == 0 && !req.CountOnly
 	if getsOneKey && (resultDetail == detailValues || !v.Cache.Has(key)) {
-		baseDetail, resultDetail = detailValues, detailValues // cheaper than a second request
+		// Fetch the single key's value in the first request. That is cheaper than reading only the
+		// key, and then sending a second request for its value or header.
+		baseDetail, resultDetail = detailValues, detailValues
 	}
 	members := v.Ring.MembersOf(key, end)
 	for try := 1; ; try++ {

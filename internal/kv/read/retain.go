@@ -42,8 +42,8 @@ type Retention struct {
 	kept *feed.Retention
 
 	mu sync.Mutex
-	// early has the responses of reads that were served before the commit: at the
-	// revision that they name, or else at earlyAt.
+	// The early map holds the responses of reads that were served before the commit. Each was
+	// served at the revision that it names, or at earlyAt if it names none.
 	early   map[*pb.RangeRequest]*pb.RangeResponse
 	earlyAt int64
 }
@@ -170,8 +170,9 @@ func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlo
 	if !wantsOldestOrNewest(req) || window(req) > 0 || slices.ContainsFunc(own, replaces) {
 		return nil
 	}
-	// In the request's sort order, the first key of the whole range is either the key in
-	// before or a key that the transaction has created.
+	// The request asks for the oldest or newest key, and the transaction has only created keys. So
+	// the answer is either the key in before.Kvs or one of the created keys, and the rest of the
+	// range need not be read.
 	resp, err := selectPairs(req, []snapshotPart{{Kvs: before.Kvs, Count: before.Count, Tail: own}})
 	if err != nil {
 		return nil

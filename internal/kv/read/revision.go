@@ -107,14 +107,17 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, targ
 		err := r.await(waiting, f, set, target, epoch)
 		cancel()
 		if err == nil {
-			at := max(set.closed(f), target) // an empty read set is closed at any revision
+			// For an empty read set, set.closed may be below target, although such a set is
+			// closed at any revision.
+			at := max(set.closed(f), target)
 			r.cfg.Feeds.RecordReturned(at)
 			return at, nil
 		}
 		if !timedOut(ctx, err) {
 			return 0, err
 		}
-		if r.cfg.Stopper.Stopped() { // see waitKnown
+		// Give up once the engine has stopped, because target may then never close; see waitKnown.
+		if r.cfg.Stopper.Stopped() {
 			return 0, r.cfg.Stopper.Cause()
 		}
 		// The wait has timed out, so read the clock again, in case target can never close.
@@ -203,7 +206,9 @@ func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, set readSet, r
 		return rpctypes.ErrGRPCCompacted
 	}
 	if rev <= set.closed(f) {
-		r.cfg.Feeds.RecordReturned(rev) // rev may be closed for this range only
+		// Record rev as returned, because it may be closed only for this read set, and not yet for
+		// all keys.
+		r.cfg.Feeds.RecordReturned(rev)
 		return nil
 	}
 	w, err := r.linearize(ctx, f, set)

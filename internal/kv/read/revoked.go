@@ -13,8 +13,10 @@ import (
 type leaseSearch struct {
 	reader *Reader
 	call   *feed.Revoke
-	before int64 // the search covers only higher revisions
-	known  int64 // Feeds.Known when the search began; it covers the deletes of earlier engines
+	before int64 // The search covers only the revisions above this one.
+	// known is the value of Feeds.Known when the search began. It is at or above the revisions at
+	// which earlier engines deleted keys.
+	known int64
 }
 
 // BeginLeaseSearch prepares to search the revisions above before for the end of a
@@ -41,7 +43,7 @@ func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (i
 		before = max(before, s.known)
 	}
 	rev := revoked.Rev
-	whole := true // no compaction has hidden a part of the searched revisions
+	whole := true // whole stays true unless a compaction has hidden some of the searched revisions.
 	// search raises rev to the last revision at which the lease lost a key on one of the
 	// members in upTo.
 	search := func(upTo map[int]int64) error {

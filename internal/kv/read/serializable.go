@@ -71,7 +71,7 @@ func (r *Reader) waitCommittedClosed(ctx context.Context, f *feed.Feed, set read
 	}
 	ctx, cancel := context.WithTimeout(ctx, presentWait)
 	defer cancel()
-	_ = r.waitKnown(ctx, f, set, min(present, committed)) // A serializable read is allowed to be stale.
+	_ = r.waitKnown(ctx, f, set, min(present, committed)) // Ignore a timeout, because a serializable read may be stale.
 }
 
 // raiseToPresent returns the highest revision up to Feeds.Present that is closed for the

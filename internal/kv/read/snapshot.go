@@ -61,11 +61,13 @@ const fewKeys = 4
 
 // snapshotPart is one member's base and tail.
 type snapshotPart struct {
-	Kvs   []*mvccpb.KeyValue // the base, in key order and in the user's view
-	Count int64              // the member's count of keys in the range
-	More  bool               // the member cut the base at the limit
-	From  []byte             // set if the base was only counted: the first key that the member could hold
-	Tail  []*mergedlog.Event // events in the range, in member order; read-only
+	Kvs   []*mvccpb.KeyValue // Kvs is the base, in key order and in the user's view.
+	Count int64              // Count is the member's count of the keys in the range.
+	More  bool               // More is set if the member cut the base at the request's limit.
+	// From is set if the base was only counted, not read. It is the first key of the range that
+	// the member could hold.
+	From []byte
+	Tail []*mergedlog.Event // Tail holds the events in the range, in member order. It must not be modified.
 }
 
 // planMembers returns the request for the base of one member, given the number
@@ -163,7 +165,7 @@ func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse,
 		kvs = kvs[:req.Limit:req.Limit]
 		resp.More = true
 	}
-	if len(kvs) > 0 { // an empty list is nil, as it is when decoded from the wire
+	if len(kvs) > 0 { // Leave an empty list nil, as it is in a response that was decoded from the wire.
 		resp.Kvs = kvs
 	}
 	return resp, nil

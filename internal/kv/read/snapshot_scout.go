@@ -37,8 +37,8 @@ const (
 // started.
 type scout struct {
 	at   *request.Cursor
-	done bool     // the scout has reached the end of the range
-	keys [][]byte // the keys that the scout has read and the list has not, in order
+	done bool     // done is set once the scout has reached the end of the range.
+	keys [][]byte // keys holds, in order, the keys that the scout has read and the list has not yet reached.
 }
 
 // keyReader sends a request without values to a member's base.

@@ -11,12 +11,15 @@ import (
 
 // change is the net effect of a tail on one key.
 type change struct {
-	first, last *mergedlog.Event // the key's first and last event, in member order
+	first, last *mergedlog.Event // These are the key's first and last events, in member order.
 }
 
-func (c change) key() []byte   { return c.last.Kv.Key }
-func (c change) existed() bool { return c.first.PrevKv != nil } // in the base
-func (c change) exists() bool  { return c.last.Type == mvccpb.Event_PUT }
+func (c change) key() []byte { return c.last.Kv.Key }
+
+// existed reports whether the key exists in the base.
+func (c change) existed() bool { return c.first.PrevKv != nil }
+
+func (c change) exists() bool { return c.last.Type == mvccpb.Event_PUT }
 
 // fold reduces a tail to one change per key, in key order.
 func fold(tail []*mergedlog.Event) []change {

@@ -32,7 +32,9 @@ type Subset struct {
 	reader  *Reader
 	feed    *feed.Feed
 	members []int
-	broken  int // the log's BrokenAssumptions before the first result
+	// broken is the log's count of BrokenAssumptions when the Subset was created. If the count
+	// rises, the Subset fails.
+	broken int
 }
 
 // Members returns the members of the reader's topology. The caller must not change the slice.
