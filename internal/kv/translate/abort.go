@@ -13,7 +13,7 @@ type Hold struct {
 	Holder format.Holder
 	Whole  bool
 	Slots  []int
-	Leases []int64 // leases that it keeps alive
+	Leases []int64 // Leases lists the leases that the transaction keeps alive on the member.
 }
 
 // AbortRequest builds the request that writes a transaction's abort record on

@@ -38,7 +38,7 @@ func (p *Plan) BuildExclusive(
 		request.ValueBelow([]byte(format.KeyClock), format.Pair(epoch, stamp)))
 	cs = p.guardSlots(cs, run.SlotsFreeAt, readRev)
 	if len(p.Compared) > 0 {
-		// A range delete updates the fence or the member's lock.
+		// Detect range deletes since readRev: each of them updates the fence or the member's lock.
 		for _, k := range []string{format.KeyFence, format.KeyLock} {
 			cs = append(cs, request.ModBelow([]byte(k), nil, readRev+1))
 		}
@@ -113,7 +113,7 @@ func (p *Plan) guardSlots(cs []*pb.Compare, freeAt, readRev int64) []*pb.Compare
 	}
 	guard := func(key, end []byte) {
 		cs = append(cs, slotsFree(key, end))
-		if compares { // A delete updates a slot clock.
+		if compares { // Detect deletes since readRev: each of them updates a slot clock.
 			cs = append(cs, request.ModBelow(key, end, readRev+1))
 		}
 	}

@@ -15,13 +15,14 @@ import (
 
 // State is the known state of one key on its member.
 type State struct {
-	KV *mvccpb.KeyValue // in the user's view; nil if the key is absent
+	KV *mvccpb.KeyValue // KV is the key's pair in the user's view, or nil if the key is absent.
 	// MemberMod is the member's ModRevision of an existing key. If it is 0, a
 	// blind put may commit on top of other writers' puts.
 	MemberMod    int64
-	MemberCreate int64 // the member's CreateRevision of an existing key
-	VersionBase  int64 // user's version minus the member's; puts preserve it
-	HasValue     bool  // KV.Value is set; a cached header has no value
+	MemberCreate int64 // MemberCreate is the member's CreateRevision of an existing key.
+	// VersionBase is the version that the user sees minus the member's version. Puts do not change it.
+	VersionBase int64
+	HasValue    bool // HasValue says whether KV.Value is set. A state from the cache has no value.
 	// Own is set if this process put the key and received the member's
 	// response, and the stream has shown no later change.
 	Own bool
@@ -50,16 +51,16 @@ var ErrStale = errors.New("state is newer than the stamp")
 // guards hold.
 type Guarded struct {
 	Stamp     int64
-	Fenced    bool           // the caller has seen a fence that will reject it
-	Txn       *pb.TxnRequest // the guards and the effects; see nested
-	redundant []*pb.Compare  // guards kept only for SingleWriter.Canary
+	Fenced    bool           // Fenced is set if the caller has seen a fence that will reject the operation.
+	Txn       *pb.TxnRequest // Txn holds the operation's guards and writes. The nested method adds the manifests.
+	redundant []*pb.Compare  // redundant holds the guards that would be omitted if SingleWriter.Canary were not set.
 	Names     []format.Name
-	Slots     []int    // slots whose clocks it sets; see SharedClocks
-	Below     []int    // slots whose clocks must be below Stamp; includes Slots
-	checked   []int    // the slots of Below that need a guard
-	keys      [][]byte // pinned keys, in the order in which a rejection reads them
-	numWrites int      // number of the user's writes, which come first in Success
-	index     int      // position in the batch
+	Slots     []int    // Slots lists the slots whose clocks the operation sets; see SharedClocks.
+	Below     []int    // Below lists the slots whose clocks must be below Stamp. It includes Slots.
+	checked   []int    // checked lists the slots in Below that need a guard.
+	keys      [][]byte // keys lists the pinned keys, in the order in which a rejection reads them.
+	numWrites int      // numWrites counts the user's writes, which come first in Txn.Success.
+	index     int      // index is the operation's position in the batch.
 }
 
 // touch records what a run does to one key.
@@ -72,7 +73,9 @@ type touch struct {
 // uses buf if that is large enough.
 func (r *Run) touched(buf []touch) []touch {
 	ts := slices.Grow(buf[:0], len(r.Steps)+len(r.Compared))
-	var places map[string]int // nil if there are few keys
+	// places maps each key to its index in ts. It stays nil if there are so few keys that a linear
+	// search is enough.
+	var places map[string]int
 	if cap(ts) > maxLinearScan {
 		places = make(map[string]int, cap(ts))
 	}
@@ -118,7 +121,9 @@ func (p *Plan) Guard(
 	if run.NeedsRounds() {
 		return nil, ErrRounds
 	}
-	x := &struct { // one allocation covers most operations
+	// Allocate the operation together with its request and small arrays for its slices, so that
+	// most operations need only one allocation.
+	x := &struct {
 		Guarded
 		txn           pb.TxnRequest
 		key           [1][]byte
@@ -131,7 +136,7 @@ func (p *Plan) Guard(
 	g.index = index
 	be := format.Number(stamp)
 	touched := run.touched(make([]touch, 2))
-	if run.SingleWriter == nil { // a single writer usually needs no guards
+	if run.SingleWriter == nil { // Reserve room for the guards, except for a single writer, which usually needs none.
 		g.Txn.Compare = make([]*pb.Compare, 0, 3*len(touched))
 	}
 	var set orderedSet[int]
@@ -141,7 +146,7 @@ func (p *Plan) Guard(
 		s := slotOf(t.key)
 		known := state(t.key)
 		below.add(s)
-		if !t.put { // a put leaves the stamp in the key's header
+		if !t.put { // Set the slot's clock unless the key is put. A put records the stamp in the key's own header.
 			set.add(s)
 		}
 		g.keys = append(g.keys, t.key)

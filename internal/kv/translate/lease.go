@@ -90,12 +90,13 @@ func (r *Run) leased(touched []touch, state func([]byte) State) bool {
 // write to a key decides.
 func (r *Run) leasesAfter(touched []touch, state func([]byte) State) []int64 {
 	leases := make([]int64, len(touched))
-	places := make(map[string]int, len(touched)) // indexes of the undecided keys
+	// places holds the index of each key whose final lease is not yet known.
+	places := make(map[string]int, len(touched))
 	for i, t := range touched {
 		leases[i] = state(t.key).KV.GetLease()
 		places[string(t.key)] = i
 	}
-	var later rangeUnion // keys that later steps delete
+	var later rangeUnion // The later set holds the keys that are deleted after the current step.
 	for _, s := range slices.Backward(r.Steps) {
 		switch {
 		case s.Delete != nil:

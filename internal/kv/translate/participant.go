@@ -15,18 +15,23 @@ import (
 // slots of its keys. It locks the whole member instead if it involves ranges,
 // or more slots than one request can guard.
 type Participant struct {
-	Member          int
-	Whole           bool
-	Slots           []int // nil if Whole
-	Keys            [][]byte
-	Compared        []Range
-	Deleted         []Range
-	Leases          []int64          // leases that any branch attaches keys to
-	Pinned          bool             // not locked; the decision pins its keys instead
-	NoPart          bool             // only compared; the writer releases its slots with Hold.Release instead of a part
-	Chunked         bool             // too large for one response; read with ReadsAt after locking
-	readDeletedKeys bool             // read the keys of deleted ranges, not just their count
-	values          func(Range) bool // whether to read a compared range's values
+	Member   int
+	Whole    bool
+	Slots    []int // Slots lists the slots to lock. It is nil if Whole is set.
+	Keys     [][]byte
+	Compared []Range
+	Deleted  []Range
+	Leases   []int64 // Leases lists the leases to which any branch attaches keys.
+	Pinned   bool    // Pinned is set if the participant is not locked. The decision pins its keys instead.
+	// NoPart is set if the participant's keys are only compared. The writer then releases its
+	// slots with Hold.Release, and not with a part.
+	NoPart bool
+	// Chunked is set if the participant's state may be too large for one response. The state is
+	// then read with ReadsAt after locking.
+	Chunked bool
+	// If readDeletedKeys is set, the keys in deleted ranges are read, not only counted.
+	readDeletedKeys bool
+	values          func(Range) bool // values reports whether a compared range must be read with its values.
 	maxOps          int
 }
 
@@ -121,7 +126,8 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	for _, id := range s.Leases {
 		then = append(then, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
 	}
-	manifest := PutManifest() // see SingleWriter and Locked.PrevManifest
+	// Every lock request puts the manifest. SingleWriter and Locked.PrevManifest rely on that.
+	manifest := PutManifest()
 	manifest.GetRequestPut().PrevKv = s.Whole
 	then = append(then, manifest)
 	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: readFenceAndLock()}
@@ -157,7 +163,7 @@ func (s *Participant) lockFor(h format.Holder) []*pb.RequestOp {
 	if s.Whole {
 		return []*pb.RequestOp{request.Put(&pb.PutRequest{Key: []byte(format.KeyLock), Value: v})}
 	}
-	ops := make([]*pb.RequestOp, 0, len(s.Slots)+2) // spare capacity for part.trailer
+	ops := make([]*pb.RequestOp, 0, len(s.Slots)+2) // Leave room for the two operations that part.trailer appends.
 	for _, slot := range s.Slots {
 		ops = append(ops, request.Put(&pb.PutRequest{Key: format.SlotKey(slot), Value: v}))
 	}
@@ -171,7 +177,8 @@ func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.Request
 	if s.Whole {
 		fence := format.Pair(epoch, stamp)
 		ops = append(ops, freeMember(), request.Txn(&pb.TxnRequest{
-			// In a later epoch, nothing below the stamp can commit anyway.
+			// Raise the fence only within the same epoch. In a later epoch, nothing below the
+			// stamp can commit anyway.
 			Compare: []*pb.Compare{
 				request.ValueAbove([]byte(format.KeyFence), format.EpochPrefix(epoch)),
 				request.ValueBelow([]byte(format.KeyFence), fence),
@@ -271,16 +278,16 @@ func readFenceAndLock() []*pb.RequestOp {
 // that was read under the locks.
 type Locked struct {
 	Rejected  bool
-	Holder    format.Holder // if Rejected and Held, the owner of the member's lock
-	Held      bool          // the whole member is locked
+	Holder    format.Holder // Holder owns the member's lock, if Rejected and Held are set.
+	Held      bool          // Held is set if a transaction has locked the whole member.
 	MemberRev int64
 	// PrevManifest is the last member revision that put the manifest before a whole member was
 	// locked, or 0. Every request that locks a slot puts the manifest, so a slot that was locked
 	// at MemberRev has been locked since PrevManifest at least.
 	PrevManifest int64
 
-	clocks  [][]byte // the clocks of Slots before locking
-	states  []State  // the states of Keys
+	clocks  [][]byte // clocks holds the clock of each slot in Participant.Slots before it was locked.
+	states  []State  // states holds the state of each key in Participant.Keys.
 	ranges  [][]*mvccpb.KeyValue
 	deleted []*pb.RangeResponse
 
@@ -289,7 +296,7 @@ type Locked struct {
 	// them to the user's view.
 	KeysOnly []*mvccpb.KeyValue
 
-	liveLeases map[int64]Attachment // records that are not dead
+	liveLeases map[int64]Attachment // liveLeases holds, by lease ID, the lease records that are not dead.
 }
 
 // DecodeLock parses the response to Lock.

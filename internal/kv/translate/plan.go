@@ -17,30 +17,35 @@ type Range = keyspace.Range
 type Plan struct {
 	Req *pb.TxnRequest
 
-	Keys     [][]byte // single keys compared, put or deleted; sorted and distinct
-	Compared []Range  // ranges that are compared
-	Deleted  []Range  // ranges that are deleted
-	Members  []int    // the members of all of the above, sorted
-	Writes   bool     // some branch has a put or a delete
+	Keys     [][]byte // Keys lists the single keys that are compared, put or deleted. They are sorted and distinct.
+	Compared []Range  // Compared lists the ranges that are compared.
+	Deleted  []Range  // Deleted lists the ranges that are deleted.
+	Members  []int    // Members lists, in order, the members of all these keys and ranges.
+	Writes   bool     // Writes is set if any branch has a put or a delete.
 	// NeedValue is set if cached headers are not enough to evaluate the
 	// transaction: it compares a value, uses IgnoreValue, or needs an exact
 	// version (see blind).
 	NeedValue bool
-	Leases    []int64 // distinct leases that any branch attaches keys to
+	Leases    []int64 // Leases lists the distinct leases to which any branch attaches keys.
 
 	// blind is set for a single unconditional put. It may commit on top of puts
 	// that this process has not seen (see State.MemberMod), after which the
 	// process knows only a lower bound of the key's version.
 	blind bool
 
-	absent map[string]struct{} // see RequiresAbsent; nil if there are few compares
+	// absent indexes the keys for which RequiresAbsent is true. It is nil if there are so few
+	// compares that a linear search is enough.
+	absent map[string]struct{}
 
-	slots []keyspace.SlotSpan // of an exclusive transaction on one member; see slotSpans
+	// slots holds the slots that an exclusive transaction on one member touches; see slotSpans. If it is nil, the guards cover all slots.
+	slots []keyspace.SlotSpan
 }
 
 // NewPlan analyzes a transaction that ValidateTxn has accepted.
 func NewPlan(req *pb.TxnRequest, r *keyspace.Ring) *Plan {
-	x := &struct { // one allocation covers most transactions
+	// Allocate the plan together with small arrays for its slices, so that most plans need only
+	// one allocation.
+	x := &struct {
 		Plan
 		keys    [2][]byte
 		members [2]int
@@ -220,7 +225,7 @@ func (p *Plan) Serializable() bool {
 func (p *Plan) Size() int {
 	n := 0
 	for _, k := range p.Keys {
-		n += 3 * len(k) // the put, the compare and the read on rejection
+		n += 3 * len(k) // A key appears three times: in the put, the compare and the read after a rejection.
 	}
 	return n + valueBytes(p.Req)
 }

@@ -11,12 +11,14 @@ import (
 // the keys that were read from its deleted ranges.
 type presence struct {
 	x     *Cross
-	known [][]keyPresence // by participant, in key order
+	known [][]keyPresence // known holds each participant's keys, in key order.
 }
 
 type keyPresence struct {
-	key         []byte
-	before, now bool // before is set only for keys that the transaction names
+	key []byte
+	// These say whether the key existed before the transaction, and whether it exists after the
+	// steps so far. The before field is set only for keys that the transaction names.
+	before, now bool
 }
 
 func (x *Cross) presence() *presence {
@@ -32,7 +34,8 @@ func (x *Cross) presence() *presence {
 				ks = append(ks, keyPresence{key: kv.Key, now: true})
 			}
 		}
-		// The sort is stable, so of two duplicates the named key is kept.
+		// If a key was both named by the transaction and read from a deleted range, the stable
+		// sort puts the named entry first, so CompactFunc keeps that entry.
 		slices.SortStableFunc(ks, func(a, b keyPresence) int { return bytes.Compare(a.key, b.key) })
 		p.known[i] = slices.CompactFunc(ks, func(a, b keyPresence) bool { return bytes.Equal(a.key, b.key) })
 	}

@@ -48,7 +48,7 @@ func (s Step) Keys() Range {
 // Replayed returns the positions of the steps to replay, in order: the steps whose results
 // are lacking, and the earlier writes on which those results depend.
 func (k Known) Replayed(steps []Step) (positions []int) {
-	observed := adt.NewIntervalTree() // the keys of later replayed steps
+	observed := adt.NewIntervalTree() // observed holds the keys of the later steps that are replayed.
 	for i, s := range slices.Backward(steps) {
 		keys, empty := interval(s.Keys())
 		if !k.Lacks(s) && (empty || !observed.Intersects(keys)) {

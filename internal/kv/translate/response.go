@@ -19,7 +19,7 @@ func (p *Plan) Response(run *Run, rev int64, changed bool, rs []Result) *pb.TxnR
 type responseBuilder struct {
 	path    []bool
 	results []Result
-	before  int64 // revision in inner headers until the first change
+	before  int64 // The inner headers carry this revision until the transaction's first change.
 	rev     int64
 	written bool
 }
@@ -60,7 +60,7 @@ func (a *responseBuilder) op(op *pb.RequestOp) *pb.ResponseOp {
 	case *pb.RequestOp_RequestPut:
 		r := a.next()
 		a.written = true
-		x := &struct { // one allocation instead of four
+		x := &struct { // Allocate the four parts of the response together.
 			op     pb.ResponseOp
 			reply  pb.ResponseOp_ResponsePut
 			put    pb.PutResponse

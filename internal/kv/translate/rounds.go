@@ -18,10 +18,11 @@ var ErrRounds = errors.New("the transaction puts a key and deletes it")
 // a revision, and a stricter etcd would reject the request. The writes to each
 // key keep their order. A run puts each key at most once.
 type rounds struct {
-	one     bool               // no key is both put and deleted
-	puts    []adt.IntervalTree // keys, by round
-	deletes []rangeUnion       // by round
-	last    int                // round of the latest delete; never decreases
+	// The one field is set if no key is both put and deleted, so that a single round is enough.
+	one     bool
+	puts    []adt.IntervalTree // puts holds the keys that each round puts.
+	deletes []rangeUnion       // deletes holds the keys that each round deletes.
+	last    int                // last is the round of the latest delete. It never decreases.
 }
 
 // put returns the round for a put: the first one after all deletes of its key.

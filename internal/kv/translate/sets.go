@@ -16,7 +16,7 @@ const maxLinearScan = 16
 // orderedSet is a set that keeps its elements in insertion order.
 type orderedSet[K comparable] struct {
 	names []K
-	index map[K]int // nil while the set is small
+	index map[K]int // index maps each element to its position in names. It is nil while the set is small.
 }
 
 // add inserts name unless it is present. It returns the element's index and

@@ -15,7 +15,7 @@ import (
 // the guards of all keys that this process changed last.
 type SingleWriter struct {
 	Since int64 // Since is the member revision from which only this process has put the manifest.
-	Last  int64 // member revision of the latest such put
+	Last  int64 // Last is the member revision of this process's latest put of the manifest.
 	// CheckedSlots lists the slots that need no guard. If it is nil, only the
 	// slots of keys that pass canSkipGuard go unguarded.
 	CheckedSlots *CheckedSlots
@@ -49,8 +49,8 @@ func (s *SingleWriter) canSkipSlotGuard(slot int, stamp int64) bool {
 // zero value is ready to use. It is safe for concurrent use.
 type CheckedSlots struct {
 	mu   sync.Mutex
-	revs map[int]int64 // member revision, by slot
-	high int64         // upper bound of the recorded stamps and the slot clocks they set
+	revs map[int]int64 // revs holds, by slot, the member revision at which the slot's guard last held.
+	high int64         // high is an upper bound of the recorded stamps, and of the slot clocks that they set.
 }
 
 // Record adds the decoded outcomes of a batch that was not rejected as a whole.
@@ -89,8 +89,8 @@ func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
 	}
 	for _, guard := range g.redundant {
 		if out.WithBatch || format.KindOf(guard.Key) == format.KindUser {
-			// Other operations of a nested batch may have set the slot clocks
-			// since.
+			// In a nested batch, only the guards of user keys are suspects. Other operations of
+			// the batch may have set the slot clocks after this operation was rejected.
 			guards = append(guards, guard)
 		}
 	}

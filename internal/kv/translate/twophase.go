@@ -23,8 +23,9 @@ type Cross struct {
 	participants []Participant
 	locked       []*Locked
 
-	ranges  map[string][]*mvccpb.KeyValue // compared ranges, by Range.String
-	deleted []map[string]int              // by participant: Range.String to index in Deleted
+	ranges map[string][]*mvccpb.KeyValue // ranges holds the pairs of each compared range, keyed by Range.String.
+	// deleted maps, for each participant, the String of a range to its index in Participant.Deleted.
+	deleted []map[string]int
 }
 
 // NewCross combines the state that was read under the participants' locks.
@@ -36,7 +37,8 @@ func (p *Plan) NewCross(r *keyspace.Ring, participants []Participant, locked []*
 	x.ranges = map[string][]*mvccpb.KeyValue{}
 	x.deleted = make([]map[string]int, len(participants))
 	for i, s := range participants {
-		seen := make(map[string]bool, len(s.Compared)) // a range may be compared several times
+		// A range may be compared several times, but its pairs must be added only once.
+		seen := make(map[string]bool, len(s.Compared))
 		for j, c := range s.Compared {
 			if name := c.String(); !seen[name] {
 				seen[name] = true
@@ -105,7 +107,7 @@ func (x *Cross) UnheldLeases(run *Run) []int64 {
 type Attachment struct {
 	Member       int
 	Lease, Grant int64
-	Mod          int64 // the record's mod revision
+	Mod          int64 // Mod is the mod revision of the lease's record.
 }
 
 // Attachments returns the record of each lease that the run attaches a key to, or keeps with
@@ -146,7 +148,7 @@ type Decided struct {
 	Stamp   int64
 	Txn     *pb.TxnRequest
 	Parts   []format.DecidedPart
-	Results [][]Result // the results of each run's writes, without previous pairs
+	Results [][]Result // Results holds the results of each run's writes, without the previous pairs.
 }
 
 // Decide builds the requests that commit runs at consecutive stamps from first
@@ -191,7 +193,7 @@ type memberWork struct {
 	participant *Participant
 	rounds      rounds
 	parts       []part
-	entries     []*pb.RequestOp // updates of lease entries
+	entries     []*pb.RequestOp // entries holds the operations that update lease entries.
 }
 
 // part is what a transaction does in one member revision. A member's last part
@@ -201,12 +203,12 @@ type part struct {
 	round       int
 	last        bool
 	ops         []*pb.RequestOp
-	names       [][]format.Name // by run, in the order of the operations
+	names       [][]format.Name // names holds, for each run, the manifest's names for its operations, in order.
 }
 
 // commitInfo holds what is common to all parts of one decision.
 type commitInfo struct {
-	first, last   int64 // the stamps of the first and last run
+	first, last   int64 // These are the stamps of the first and the last run.
 	epoch, closed int64
 	partCounts    []format.PartCount
 	slotOf        func(key []byte) int
@@ -283,7 +285,7 @@ func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 		works[i].participant = &x.participants[i]
 		works[i].rounds.one = one
 	}
-	var present *presence // nil if nothing is deleted
+	var present *presence // The runs need to track which keys exist only if they delete something.
 	if slices.ContainsFunc(runs, (*Run).hasDelete) {
 		present = x.presence()
 	}
@@ -305,7 +307,7 @@ func (x *Cross) assign(works []memberWork, present *presence, index int, run *Ru
 		case s.Put != nil:
 			state := x.State(s.Put.Key)
 			if present != nil && !present.set(s.Put.Key, true) {
-				state = State{} // the key does not exist, so the put creates it
+				state = State{} // The key does not exist at this step, so the put creates it.
 			}
 			put := storedPut(s.Put, state, stamp)
 			put.PrevKv = false
