@@ -18,8 +18,8 @@ import (
 // overwrite other writes. It is safe for concurrent use.
 type contentionBackoff struct {
 	mu          sync.Mutex
-	slots       map[int]int   // longest wait per slot, in units of meanLatency
-	meanLatency time.Duration // moving average over attempts
+	slots       map[int]int   // slots holds the longest wait for each slot, as a multiple of meanLatency.
+	meanLatency time.Duration // meanLatency is a moving average of the attempts' durations.
 }
 
 const (

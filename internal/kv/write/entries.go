@@ -37,7 +37,7 @@ const (
 // rangeDeletes sums up some range deletes.
 type rangeDeletes struct {
 	ranges []keyspace.Range
-	keys   int64 // how many they have deleted
+	keys   int64 // keys counts the keys that the range deletes have removed.
 }
 
 // collect adds the range deletes of a transaction that have deleted keys.
@@ -60,7 +60,7 @@ func (d *rangeDeletes) collect(req *pb.TxnRequest, resp *pb.TxnResponse) {
 type unswept struct {
 	mu      sync.Mutex
 	deletes rangeDeletes
-	entries int64 // the number of lease entries on the member, when they were last counted
+	entries int64 // entries is how many lease entries the member had when they were last counted.
 }
 
 // add records range deletes, and reports whether a sweep is due according to the last count of

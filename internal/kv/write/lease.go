@@ -75,13 +75,14 @@ const (
 // transaction, or 0 if that one deleted nothing.
 func (w *Writer) DeleteAttached(ctx context.Context, keys []lease.Attached) (int64, error) {
 	var last int64
-	keys = slices.SortedFunc(slices.Values(keys), func(a, b lease.Attached) int { return bytes.Compare(a.Key, b.Key) }) // as in etcd
+	// Delete the keys in key order, as etcd does.
+	keys = slices.SortedFunc(slices.Values(keys), func(a, b lease.Attached) int { return bytes.Compare(a.Key, b.Key) })
 	maxKeys := min(maxReapKeys, translate.Capacity(w.cfg.MaxTxnOps)/3)
 	for len(keys) > 0 {
 		req := &pb.TxnRequest{}
 		for size := 0; len(keys) > 0 && len(req.Success) < maxKeys && size < maxReapBytes; keys = keys[1:] {
 			req.Success = append(req.Success, deleteIfAt(keys[0].Key, keys[0].Rev))
-			size += 2 * len(keys[0].Key) // the key and its lease entry
+			size += 2 * len(keys[0].Key) // The key appears twice: in its own delete, and in its lease entry.
 		}
 		resp, err := w.Do(ctx, req)
 		if err != nil {

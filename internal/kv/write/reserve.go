@@ -31,9 +31,11 @@ const (
 // spaceNeed is what a transaction needs of one member's reserve.
 type spaceNeed struct {
 	member *member.Member
-	puts   []*pb.PutRequest // none if the member only stores a proof or a lock
+	// puts holds the transaction's puts on the member. It is empty if the member only stores a
+	// proof or a lock.
+	puts []*pb.PutRequest
 
-	level member.SpaceLevel // the member's level when the need was last checked
+	level member.SpaceLevel // level is the member's space level when the need was last checked.
 	size  int64
 }
 
@@ -97,7 +99,8 @@ func (cs charges) end() {
 // all the credit. The caller must end the charges when the attempt ends.
 func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	var taken charges
-	for i := range t.space { // The members are sorted, so no two transactions wait for each other's credit.
+	// t.space is sorted by member, so all transactions take credit in the same order and cannot deadlock.
+	for i := range t.space {
 		need := &t.space[i]
 		if err := t.charge(ctx, need); err != nil {
 			taken.end()
@@ -140,7 +143,8 @@ func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) 
 }
 
 func precedesCompaction(put *pb.PutRequest) bool {
-	hasName := bytes.HasSuffix(put.Key, []byte(keyspace.APIServerCompactionKey)) // A proxy may have given it a prefix.
+	// Match only the suffix, because a proxy may have added a prefix to the key.
+	hasName := bytes.HasSuffix(put.Key, []byte(keyspace.APIServerCompactionKey))
 	return hasName && len(put.Value) <= smallValue && !put.IgnoreValue
 }
 
@@ -169,7 +173,7 @@ func (w *Writer) checkPuts(
 	}
 	for i, put := range puts {
 		length := len(put.Value)
-		if put.IgnoreValue { // The member stores another copy.
+		if put.IgnoreValue { // A put with IgnoreValue makes the member store another copy of the old value.
 			length = len(old[i].GetValue())
 		}
 		if !allowedAt(level, old[i], length) {
@@ -189,7 +193,8 @@ func allowedAt(level member.SpaceLevel, old *mvccpb.KeyValue, length int) bool {
 	case member.SpaceForUpdates:
 		return old != nil && length <= len(old.Value)+maxGrowth
 	case member.SpaceForSmallUpdates:
-		return old != nil && (length <= smallValue || length < len(old.Value)) // Removing a finalizer shortens it.
+		// Also allow any update that shortens the value, such as the removal of a finalizer.
+		return old != nil && (length <= smallValue || length < len(old.Value))
 	}
 	return false
 }

@@ -24,8 +24,8 @@ type sharedValues struct {
 
 type sharedValue struct {
 	users int
-	state translate.State // with its value and its exact version
-	rev   int64           // a member revision at which the key had that state, or 0 if unknown
+	state translate.State // state includes the key's value and its exact version.
+	rev   int64           // rev is a member revision at which the key had that state, or 0 if none is known.
 }
 
 // hold gives keys their entries until release is called for them.
