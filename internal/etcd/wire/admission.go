@@ -19,10 +19,15 @@ import (
 // other hook at that point.
 type admission struct {
 	gate *gate
-	via  *grpc.ClientConn // nil admits the call unchecked, as for a probe
-	only *link            // if set, an unchecked call is sent over no other connection
+	// via is the client connection over which the gate sends its checks. If it is nil, the call is
+	// admitted unchecked, as a probe is.
+	via  *grpc.ClientConn
+	only *link // If a.only is set, an unchecked call may be sent over that connection and no other.
 
-	reached atomic.Bool // gRPC has picked an allowed connection (see the field only) for some attempt
+	// reached is set once any attempt of the call has passed the check against a.only, even if a
+	// later attempt gets another connection. readOn uses it to tell a server's rejection from a
+	// request that was never sent to that server.
+	reached atomic.Bool
 
 	// These describe the call's latest attempt.
 	link      atomic.Pointer[link]
@@ -53,14 +58,17 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 		return nil, err
 	}
 	if c := claimOf(ctx); c != nil {
-		// The first attempt also claims its server if it takes a direct connection, so that the copies avoid it.
+		// In a hedged request, the first attempt claims its server even if it uses a direct
+		// connection, so that the later attempts avoid that server.
 		takesPart := !c.isCopy || a.via == g.cli.ActiveConnection()
 		if takesPart && !c.accepts(l, len(g.cli.Endpoints())) {
 			a.refusal.Store(&errLinkInUse)
 			return nil, errNotSent
 		}
 	}
-	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g { // An Examiner may ask another cluster.
+	// Record the admission only in a route of this gate, because an Examiner may use the same
+	// context to ask another cluster.
+	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g {
 		r.admission.Store(a)
 	}
 	if g.id == nil {
@@ -76,13 +84,16 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 		g.refuse(l, err)
 	case ctx.Err() != nil:
 		return nil, status.FromContextError(ctx.Err()).Err()
-	case isNoLeader(err) && len(g.cli.Endpoints()) > 1: // another server may have one
-	case IsTransient(err): // the call would have failed in the same way
+	case isNoLeader(err) && len(g.cli.Endpoints()) > 1:
+		// This server has no leader. Decline only this attempt, because another server may have a leader.
+	case IsTransient(err): // Return the check's error, because the call would have failed in the same way.
 		return nil, err
-	case len(g.cli.Endpoints()) > 1: // use the other servers for a while
+	case len(g.cli.Endpoints()) > 1: // The server could not be checked, so use the other servers for a while.
 		g.refuse(l, err)
 	}
-	refusal := err // only this path allocates
+	// Store the address of a copy. Storing &err would move err to the heap on every path, not only
+	// on this one.
+	refusal := err
 	if errors.Is(err, errUnchecked) {
 		refusal = status.Error(codes.Unavailable, err.Error())
 	}
@@ -211,7 +222,8 @@ func (s gatedStream) RecvMsg(m any) error {
 	if err == nil {
 		return a.confirm(m)
 	}
-	if refusal := a.refusal.Load(); refusal != nil { // gRPC has moved the unused stream to another connection
+	// gRPC has moved the unused stream to another connection, which the gate has refused.
+	if refusal := a.refusal.Load(); refusal != nil {
 		return *refusal
 	}
 	if l := a.link.Load(); l != nil && status.Code(err) != codes.Canceled {
@@ -228,7 +240,7 @@ func (g *gate) kv(cli *clientv3.Client) pb.KVClient {
 type gatedKV struct {
 	pb.KVClient
 	gate     *gate
-	retrying pb.KVClient // differs only in Range
+	retrying pb.KVClient // The Range method uses this client instead of the embedded KVClient.
 }
 
 // Range returns "no leader" at once. clientv3 would repeat the read a hundred

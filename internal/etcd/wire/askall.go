@@ -30,7 +30,7 @@ const (
 
 // Reply is the response of one server, or the reason why there is none.
 type Reply[T any] struct {
-	Endpoint string // without any user and password
+	Endpoint string // Endpoint is the server's address, without any user and password.
 	Value    T
 	Err      error
 	// Conn is a connection to this server only. It stays open until the Servers that was
@@ -103,9 +103,9 @@ func ServersOf(cli *clientv3.Client) *Servers { return NewServers(nil, cli, func
 
 // direct is a connection to one server.
 type direct struct {
-	endpoint string // without any user and password
+	endpoint string // endpoint is the server's address, without any user and password.
 	conn     *grpc.ClientConn
-	err      error // of dialing
+	err      error // err is the error from dialing the endpoint, if any.
 	dialed   time.Time
 }
 

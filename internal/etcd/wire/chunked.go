@@ -63,7 +63,8 @@ func (k *kv) rangeInChunks(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	var kvs []*mvccpb.KeyValue
 	for some := range slices.Chunk(values.Success, maxChunkKeys) {
 		got, err := k.Txn(ctx, &pb.TxnRequest{Success: some})
-		if errors.Is(err, rpctypes.ErrGRPCFutureRev) { // the server lags
+		// This server has not reached the revision yet, so repeat the reads linearizably.
+		if errors.Is(err, rpctypes.ErrGRPCFutureRev) {
 			got, err = k.Txn(ctx, &pb.TxnRequest{Success: linearizable(some)})
 		}
 		if err != nil {
@@ -96,7 +97,8 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 		case messageTooLarge(err) && page.Limit > 1:
 			page.Limit /= 2
 			continue
-		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable: // the server lags
+		case errors.Is(err, rpctypes.ErrGRPCFutureRev) && page.Serializable:
+			// This server has not reached the revision yet, so repeat the read linearizably.
 			page.Serializable = false
 			continue
 		case err != nil:

@@ -62,7 +62,7 @@ func FixedWindows() []grpc.DialOption {
 // response. firstLogin then reports that authentication is disabled, so clientv3
 // authenticates later, when a server requires it.
 type firstLogin struct {
-	timeout time.Duration // limits the first attempt; 0 skips it
+	timeout time.Duration // timeout limits the first login attempt. If it is 0, that attempt is skipped.
 	opened  atomic.Bool
 }
 
@@ -105,7 +105,7 @@ func PreferPassword() grpc.DialOption {
 // request, and clientv3 logs in and repeats it. Streams need no such token, because clientv3
 // logs in before it opens each stream.
 type preferPassword struct {
-	rejected atomic.Bool // a server has rejected a token since the last login
+	rejected atomic.Bool // rejected is set if a server has rejected a token since the last login.
 	// omit turns the invalid token off. It is set for etcd before 3.5.10, which checks tokens
 	// even while auth is disabled.
 	omit atomic.Bool

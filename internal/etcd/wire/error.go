@@ -14,8 +14,8 @@ import (
 // errors.Is matches the wrapped etcd error in both its gRPC and its clientv3 form. An
 // Error has the same gRPC status as the error that it wraps.
 type Error struct {
-	Member string // the member's name, or empty for the coordinator
-	Err    error  // as the request returned it
+	Member string // Member is the member's name, or empty for the coordinator.
+	Err    error  // Err is the error as the request returned it.
 }
 
 // WithMember adds the name of a cluster to err. An empty name means the
@@ -97,13 +97,14 @@ func IsTransient(err error) bool {
 	}
 	var reply interface{ GRPCStatus() *status.Status }
 	if errors.As(err, &reply) {
-		switch reply.GRPCStatus().Message() { // etcd sends both with the code Unknown
+		// Match these errors by their messages, because etcd sends both with the code Unknown.
+		switch reply.GRPCStatus().Message() {
 		case rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), "raft proposal dropped":
 			// Raft drops proposals during a leadership transfer.
 			return true
 		}
 	} else if known, ok := errors.AsType[rpctypes.EtcdError](err); ok && known.Code() == codes.Unavailable {
-		return true // clientv3 returns the failure of a login in its own form
+		return true // clientv3 reports a failed login as an EtcdError, which has no gRPC status.
 	}
 	return errors.Is(err, context.DeadlineExceeded)
 }

@@ -35,14 +35,16 @@ import (
 type gate struct {
 	cli       *clientv3.Client
 	id        Identity
-	onRefused func(*RefusedError)   // called when an endpoint is found to lead to a wrong server
-	hangUp    func(endpoint string) // closes the owner's direct connections
-	links     *syncutil.LRU[linkID, *link]
-	latency   HedgeTimer             // of probes
-	denied    atomic.Pointer[denial] // the latest
+	onRefused func(*RefusedError) // onRefused is called when an endpoint is found to lead to a wrong server.
+	// hangUp closes the direct connections to an endpoint that the gate's Servers holds.
+	hangUp  func(endpoint string)
+	links   *syncutil.LRU[linkID, *link]
+	latency HedgeTimer             // latency tracks how long probes take.
+	denied  atomic.Pointer[denial] // denied is the latest rejection of the client's credentials or permissions.
 
-	mu      sync.Mutex
-	refused map[string]refusal // by authority, until the right server responds
+	mu sync.Mutex
+	// refused holds the refusal of each authority (host and port), until the right server responds there.
+	refused map[string]refusal
 }
 
 type refusal struct {
@@ -70,21 +72,22 @@ func newGate(cli *clientv3.Client, id Identity, onRefused func(*RefusedError), h
 // linkID identifies a network connection. The addresses of package net are
 // pointers, so they differ even if a later connection has the same ports.
 type linkID struct {
-	authority     string // the endpoint's host and port
+	authority     string // authority is the endpoint's host and port.
 	local, remote net.Addr
 }
 
 // link is a network connection.
 type link struct {
 	authority string
-	verdict   atomic.Pointer[verdict] // nil while unchecked
-	checking  chan struct{}           // a semaphore for the caller that checks it
-	rejected  time.Time               // since when its server rejects probes; guarded by checking
+	verdict   atomic.Pointer[verdict] // verdict is nil until the connection has been checked.
+	checking  chan struct{}           // checking is a semaphore that a caller holds while it checks the connection.
+	// rejected is when the server began to reject probes, or zero. The checking semaphore guards it.
+	rejected time.Time
 }
 
 // verdict is the result of checking a connection.
 type verdict struct {
-	err       error // nil if it leads to the right server
+	err       error // err is nil if the connection leads to the right server.
 	clusterID uint64
 	at        time.Time
 }
@@ -139,7 +142,7 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	// A probe may have to log in first, for which gRPC may pick a hung server.
+	// Hedge the probe, because it may have to log in first, and gRPC may send the login to a hung server.
 	v, err := HedgedRequest[*verdict]{
 		Timer:       &g.latency,
 		IsTransient: IsTransient,
@@ -184,9 +187,10 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 // refuses one, because the right server may lag and return stale keys.
 func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, only *link, serializable bool) error {
 	switch {
-	case serializable: // It needs no leader, even if the call that waits for it does.
+	case serializable: // A serializable probe needs no leader, even if the call that waits for the probe does.
 		ctx = withoutRequireLeader(ctx)
-	case len(g.cli.Endpoints()) > 1: // A server that is cut off would keep the probe waiting.
+	case len(g.cli.Endpoints()) > 1:
+		// Require a leader, because a server that is cut off from its peers would keep the probe waiting.
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	var preparing sync.WaitGroup
@@ -245,7 +249,9 @@ func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req
 		if picked == nil || picked == only || only == nil {
 			return resp, picked, err
 		}
-		if a.reached.Load() { // The server has rejected it, and clientv3 has retried elsewhere, perhaps after a login.
+		// The wanted server has rejected the read, and clientv3 has retried it on another
+		// connection, perhaps after a login.
+		if a.reached.Load() {
 			rejections++
 		}
 		if rejections == maxServerTries {
@@ -259,9 +265,10 @@ func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req
 func (g *gate) readyLinks(ctx context.Context, via *grpc.ClientConn) map[*link]struct{} {
 	ready := map[*link]struct{}{}
 	servers := len(g.cli.Endpoints())
-	const turns = 4 // of the round robin, in which other calls take picks too
+	const turns = 4 // Allow several turns of gRPC's round robin, because other calls advance it too.
 	for pick := 0; pick < turns*servers && len(ready) < servers; pick++ {
-		a := &admission{gate: g, only: &link{}} // matches no connection
+		// This link matches no connection, so gRPC picks a connection but sends nothing.
+		a := &admission{gate: g, only: &link{}}
 		_, _ = pb.NewKVClient(via).Range(ctx, g.id.Probe(), grpc.PerRPCCredentials(a))
 		l := a.link.Load()
 		if l == nil {

@@ -11,10 +11,11 @@ import (
 // HedgeTimer tracks the latency of one kind of request, to decide when to
 // hedge. The zero value is ready to use. It is safe for concurrent use.
 type HedgeTimer struct {
-	mu        sync.Mutex
-	mean, dev time.Duration // smoothed as in TCP's retransmission timer (RFC 6298)
+	mu sync.Mutex
+	// The latency's mean and deviation are smoothed as in TCP's retransmission timer (RFC 6298).
+	mean, dev time.Duration
 
-	scanCopies atomic.Int32 // hedged attempts of scans that are under way; see mayHedge
+	scanCopies atomic.Int32 // scanCopies counts the hedged attempts of scans that are in flight; see mayHedge.
 }
 
 const (
@@ -70,7 +71,7 @@ type HedgedRequest[T any] struct {
 	// OnLate receives their responses. If Late is nil, they are canceled.
 	Late   *LateResponses
 	OnLate func(reply T)
-	Go     func(f func()) // runs an attempt; nil starts a goroutine
+	Go     func(f func()) // Go runs an attempt. If it is nil, each attempt starts a goroutine.
 }
 
 // Do sends the request, and adds a concurrent attempt each time the delay
@@ -123,14 +124,14 @@ type attemptResult[T any] struct {
 // call is a HedgedRequest in progress.
 type call[T any] struct {
 	HedgedRequest[T]
-	results   chan attemptResult[T] // buffered for all attempts in flight
+	results   chan attemptResult[T] // results has buffer space for all attempts in flight.
 	inFlight  int
 	attempts  []runningAttempt
 	lastStart time.Time
 	spread    spread
 
 	mu       sync.Mutex
-	finished bool // Do has returned
+	finished bool // finished is set once Do has returned.
 }
 
 func (c *call[T]) start(ctx context.Context) {
@@ -206,7 +207,7 @@ func (a runningAttempt) ended() bool { return a.ctx.Err() != nil }
 // to use. It is safe for concurrent use.
 type LateResponses struct {
 	mu       sync.Mutex
-	attempts []runningAttempt // oldest first
+	attempts []runningAttempt // The oldest attempt comes first.
 }
 
 func (s *LateResponses) add(attempts []runningAttempt) {

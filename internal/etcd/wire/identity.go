@@ -46,9 +46,9 @@ type ReadKey func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse
 // leads to a server that must not be used. Its gRPC code is Unavailable, so callers
 // treat the cluster as if it were down.
 type RefusedError struct {
-	Endpoint string // empty if the refusal applies to all of the cluster's servers
-	Finding  string // what the check found at the endpoint, as in `is the member "ash"`
-	Cause    error  // for errors.Is and errors.As
+	Endpoint string // Endpoint is empty if the refusal applies to all of the cluster's servers.
+	Finding  string // Finding says what the check found at the endpoint, as in `is the member "ash"`.
+	Cause    error  // Cause is the error that errors.Is and errors.As match.
 	// Final makes the code FailedPrecondition, because waiting cannot help.
 	Final bool
 }

@@ -43,7 +43,7 @@ type keepAliveServers interface {
 type keepAliveRoutes struct {
 	*lease
 	opts   []grpc.CallOption
-	offset int // spreads the streams over the servers
+	offset int // offset varies the server that a stream tries first, to spread the streams over the servers.
 }
 
 func (r keepAliveRoutes) count() int { return len(r.servers.cli.Endpoints()) }
@@ -91,20 +91,22 @@ type keepAliveStream struct {
 	ctx     context.Context
 	servers keepAliveServers
 	results chan keepAliveResult
-	overdue *time.Timer // runs while a request is pending
+	overdue *time.Timer // The overdue timer runs while a request is pending.
 
-	mu         sync.Mutex
-	pending    []*pb.LeaseKeepAliveRequest // without a response, oldest first
-	attempts   []*keepAliveAttempt         // the first gets every request, the others only pending[0]
+	mu      sync.Mutex
+	pending []*pb.LeaseKeepAliveRequest // pending holds the requests that have no response yet, oldest first.
+	// attempts holds the open streams. The first gets every request, and the others get only pending[0].
+	attempts   []*keepAliveAttempt
 	generation uint64
-	copies     int // how many copies of pending[0] have been sent in this generation
+	copies     int // copies counts the copies of pending[0] that were sent in this generation.
 }
 
 // keepAliveAttempt is a stream to one server.
 type keepAliveAttempt struct {
 	cancel context.CancelFunc
-	unsent []*pb.LeaseKeepAliveRequest // guarded by keepAliveStream.mu
-	queued chan struct{}               // signaled when unsent grows
+	// unsent holds the requests that are still to be sent. keepAliveStream.mu guards it.
+	unsent []*pb.LeaseKeepAliveRequest
+	queued chan struct{} // queued is signaled when a request is added to the unsent list.
 }
 
 func (a *keepAliveAttempt) enqueue(reqs ...*pb.LeaseKeepAliveRequest) {
@@ -141,7 +143,7 @@ func (s *keepAliveStream) awaitNextLocked() {
 	s.generation = s.servers.generation()
 	s.copies = 0
 	if s.servers.count() == 1 {
-		s.copies = 1 // The only server has the request itself.
+		s.copies = 1 // The only server already has the original request, so it needs no copy in this generation.
 	}
 	s.overdue.Reset(keepAliveHedgeDelay)
 }
@@ -247,7 +249,7 @@ func (s *keepAliveStream) send(ctx context.Context, a *keepAliveAttempt, stream 
 		s.mu.Unlock()
 		for _, req := range reqs {
 			if stream.Send(req) != nil {
-				return // Recv returns the cause.
+				return // The stream has failed, and Recv will return the cause.
 			}
 		}
 	}

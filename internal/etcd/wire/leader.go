@@ -29,7 +29,7 @@ func SendsRequireLeader(ctx context.Context) bool {
 
 // withoutRequireLeader undoes clientv3.WithRequireLeader.
 func withoutRequireLeader(ctx context.Context) context.Context {
-	md, _ := metadata.FromOutgoingContext(ctx) // a copy
+	md, _ := metadata.FromOutgoingContext(ctx) // FromOutgoingContext returns a copy, which is safe to modify.
 	md.Delete(rpctypes.MetadataRequireLeaderKey)
 	return metadata.NewOutgoingContext(ctx, md)
 }

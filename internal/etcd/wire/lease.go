@@ -19,8 +19,10 @@ func (s *Servers) Lease() pb.LeaseClient {
 type lease struct {
 	pb.LeaseClient
 	servers *Servers
-	latency HedgeTimer // for LeaseTimeToLive
-	leaving throttle   // see keepAliveRoutes.open
+	latency HedgeTimer // latency tracks how long LeaseTimeToLive takes.
+	// leaving limits how often a keep-alive stream without a leader calls leaveOnlyServer; see
+	// keepAliveRoutes.open.
+	leaving throttle
 }
 
 func newLease(c grpc.ClientConnInterface) pb.LeaseClient { return pb.NewLeaseClient(c) }

@@ -25,7 +25,8 @@ func panicsOnCancel(version string) bool { return olderThan(version, "3.5.7") }
 type oldServerGuard struct {
 	pb.KVClient
 	known *knownVersions
-	ask   func(context.Context) (string, error) // used until a version is known, and to recheck
+	// ask fetches the servers' versions. It is called until a version is known, and again by recheck.
+	ask func(context.Context) (string, error)
 }
 
 // recheckInterval is how often oldServerGuard asks the servers for their versions again while
@@ -57,7 +58,7 @@ func (g oldServerGuard) recheck(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recheckInterval)
 	defer cancel()
-	_, _ = g.ask(ctx) // after an error, the known versions stay
+	_, _ = g.ask(ctx) // Ignore an error, which leaves the known versions unchanged.
 }
 
 // leastVersion returns the least capable version among the servers, or nil if no server has

@@ -54,15 +54,15 @@ var errRepeated = errors.New("metaetcd: the request was sent already")
 // onceCodec is the codec for one call. gRPC encodes the request for each
 // attempt, just before sending it, so the codec can block retries.
 type onceCodec struct {
-	cancel context.CancelFunc // prevents further attempts
+	cancel context.CancelFunc // cancel ends the call's context, to prevent further attempts.
 
 	mu    sync.Mutex
-	sent  bool // a request was sent and may have been applied
-	ended bool // that attempt has ended
+	sent  bool // sent is set once a request was sent, and so may have been applied.
+	ended bool // ended is set once the attempt that was sent has ended.
 	err   error
 
-	header  metadata.MD // set by gRPC just before each call of finished
-	attempt attempt     // the attempt that was sent
+	header  metadata.MD // gRPC sets header just before each call of the finished method.
+	attempt attempt     // attempt describes the request that was sent.
 }
 
 // Marshal implements encoding.CodecV2.
@@ -118,7 +118,9 @@ func (g *onceCodec) callError(err error) (*attempt, error) {
 	case g.err != nil:
 		return &g.attempt, g.err
 	case status.Code(err) == codes.Canceled, status.Code(err) == codes.DeadlineExceeded:
-		return nil, err // Like Unknown, these leave the write in doubt, but callers try again after them.
+		// Keep these codes. Like Unknown, they leave the write's outcome in doubt, but unlike
+		// Unknown, they let callers try again.
+		return nil, err
 	}
 	return nil, status.Errorf(codes.Unknown, "the request was sent, and its response was lost: %v", err)
 }

@@ -32,7 +32,7 @@ func CheckDirect(ctx context.Context, cli *clientv3.Client) error {
 	}
 	create := &pb.WatchCreateRequest{Key: []byte(neverWritten), WatchId: 1}
 	err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}})
-	if err != nil && !errors.Is(err, io.EOF) { // after EOF, Recv returns the cause
+	if err != nil && !errors.Is(err, io.EOF) { // If Send returns io.EOF, the Recv below returns the actual error.
 		return err
 	}
 	resp, err := stream.Recv()

@@ -40,7 +40,7 @@ func (c *readingConn) Invoke(ctx context.Context, method string, args, reply any
 	out := reply.(proto.Message)
 	kind := out.ProtoReflect().Type()
 	send := func(ctx context.Context, in proto.Message) (proto.Message, error) {
-		resp := kind.New().Interface() // attempts run at once
+		resp := kind.New().Interface() // Each attempt needs its own response, because attempts run concurrently.
 		return resp, c.conn.Invoke(clientv3.WithRequireLeader(ctx), method, in, resp, slices.Clone(opts)...)
 	}
 	resp, err := syncutil.Retry(ctx, throughAnElection(), func(ctx context.Context) (proto.Message, error) {

@@ -38,7 +38,8 @@ func redial(cli *clientv3.Client, endpoint string) {
 		return
 	}
 	cli.SetEndpoints(respelled...)
-	if slices.Equal(cli.Endpoints(), respelled) { // unless the application has set others
+	// Restore the original endpoints, unless the application has set others in the meantime.
+	if slices.Equal(cli.Endpoints(), respelled) {
 		cli.SetEndpoints(endpoints...)
 	}
 }
@@ -75,7 +76,7 @@ func hostOf(endpoint string) string {
 
 // Endpoints returns a client's endpoints, without any user and password.
 func Endpoints(cli *clientv3.Client) []string {
-	endpoints := cli.Endpoints() // a copy
+	endpoints := cli.Endpoints() // Endpoints returns a copy, which is safe to modify.
 	for i, e := range endpoints {
 		endpoints[i] = withoutUser(e)
 	}

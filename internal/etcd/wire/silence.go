@@ -14,7 +14,7 @@ type Silence struct {
 	noLeader atomic.Bool
 
 	mu    sync.Mutex
-	timer *syncutil.AwakeTimer // nil while the cluster responds
+	timer *syncutil.AwakeTimer // timer is nil while the cluster responds.
 }
 
 // Begin records that the cluster is not responding. It starts the timer, unless the timer has

@@ -31,7 +31,9 @@ func (s *Servers) CheckSize(ctx context.Context, size int) error {
 	if TooLarge(err) || (err != nil && ctx.Err() != nil) {
 		return err
 	}
-	s.acceptedBytes.Raise(int64(size)) // The request itself will meet any other error again.
+	// Treat any other error as acceptance of the size. The real request will run into that error
+	// too, and report it.
+	s.acceptedBytes.Raise(int64(size))
 	return nil
 }
 

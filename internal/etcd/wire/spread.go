@@ -11,8 +11,8 @@ import (
 // to the server that hangs. It is safe for concurrent use.
 type spread struct {
 	mu      sync.Mutex
-	inUse   []*link // one for each attempt that has a connection
-	servers int     // 0 until an attempt has passed a gate
+	inUse   []*link // inUse holds the connection of each attempt that has one.
+	servers int     // servers counts the cluster's endpoints. It is 0 until an attempt has passed a gate.
 }
 
 // everywhere reports whether the request has as many attempts under way as there are servers.
@@ -25,9 +25,9 @@ func (s *spread) everywhere() bool {
 // claim is the connection that one attempt uses.
 type claim struct {
 	spread *spread
-	isCopy bool // the attempt is not the first
-	// spread.mu guards these.
-	link     *link // nil until gRPC has picked one
+	isCopy bool // isCopy is set for every attempt but the first.
+	// spread.mu guards the fields below.
+	link     *link // link is nil until gRPC has picked a connection.
 	declined int
 }
 

@@ -41,7 +41,9 @@ func report(ctx context.Context, c *grpc.ClientConn) (Report, error) {
 	maintenance := pb.NewMaintenanceClient(c)
 	resp, err := maintenance.Status(ctx, &pb.StatusRequest{}, grpc.Peer(&server))
 	r := Report{Status: resp, HasLeader: !slices.Contains(resp.GetErrors(), rpctypes.ErrNoLeader.Error())}
-	if withheld(err) { // etcd checks for a leader before it checks the user
+	// This user may not call Status. Ask again and require a leader: etcd checks for a leader
+	// before it checks the user, so the error shows whether the server has one.
+	if withheld(err) {
 		_, err = maintenance.Status(clientv3.WithRequireLeader(ctx), &pb.StatusRequest{})
 		r.HasLeader = !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader)
 		if withheld(err) || !r.HasLeader {
@@ -72,8 +74,8 @@ type recentSurvey struct {
 	mu         sync.Mutex
 	replies    []Reply[Report]
 	at         time.Time
-	handshakes time.Time            // when it last connected anew
-	expires    map[string]time.Time // by endpoint, from the latest handshake
+	handshakes time.Time            // handshakes is when Recent last opened new connections.
+	expires    map[string]time.Time // expires holds, by endpoint, when the certificate of the latest handshake expires.
 }
 
 // Recent is a cached Survey for metrics. It asks at most once a second, and takes at most a

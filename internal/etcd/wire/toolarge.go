@@ -20,8 +20,8 @@ const httpTooLarge = "413 (Request Entity Too Large)"
 
 // attempt is a write that was handed to gRPC.
 type attempt struct {
-	request   []byte // encoded, before compression
-	responded bool   // the server sent headers
+	request   []byte // request is the encoded request, before compression.
+	responded bool   // responded is set if the server sent headers.
 }
 
 var numbers = regexp.MustCompile(`\d+`)
@@ -49,7 +49,7 @@ type probeCodec struct{ request []byte }
 
 // Marshal implements encoding.CodecV2.
 func (c probeCodec) Marshal(any) (mem.BufferSlice, error) {
-	const invalidTag = 0 // protobuf has no field 0
+	const invalidTag = 0 // Protobuf has no field 0, so no server can decode a message that starts with this tag.
 	return mem.BufferSlice{mem.SliceBuffer{invalidTag}, mem.SliceBuffer(c.request[min(1, len(c.request)):])}, nil
 }
 
@@ -73,7 +73,9 @@ func (a *attempt) hasSizeIn(err error) bool {
 	if len(found) > 1 {
 		size, _ = strconv.Atoi(found[len(found)-2])
 	}
-	if size == limit+1 && len(a.request) > limit { // decompression stops at the limit, so the size is unknown
+	// The server stops decompressing at the limit, so it reports limit+1 instead of the request's
+	// real size.
+	if size == limit+1 && len(a.request) > limit {
 		return true
 	}
 	// Any other size refers to a response that a proxy could not pass on.

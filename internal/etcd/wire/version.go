@@ -34,7 +34,8 @@ func statusOf(cli *clientv3.Client, g *gate) func(context.Context) (*pb.StatusRe
 	reconnect := reconnectOnFailure(cli)
 	latency := &HedgeTimer{}
 	return func(ctx context.Context) (*pb.StatusResponse, error) {
-		if len(cli.Endpoints()) > 1 { // a server that is cut off from its peers has outdated alarms
+		// Require a leader, because a server that is cut off from its peers reports outdated alarms.
+		if len(cli.Endpoints()) > 1 {
 			ctx = clientv3.WithRequireLeader(ctx)
 		}
 		return read(ctx, cli, latency, &pb.StatusRequest{}, func(ctx context.Context, in *pb.StatusRequest) (*pb.StatusResponse, error) {
@@ -115,7 +116,8 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 		}
 		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
 	}
-	s.cli.ActiveConnection().Connect() // for later requests, since Survey uses its own connections
+	// Start to connect the client for later requests, because Survey uses its own connections.
+	s.cli.ActiveConnection().Connect()
 	reported = map[string]string{}
 	for _, r := range s.Survey(ctx, Briefly) {
 		if r.Err != nil {
@@ -147,7 +149,8 @@ func connectionError(ctx context.Context, cli *clientv3.Client) error {
 type knownVersions struct {
 	mu         sync.Mutex
 	byEndpoint map[string]string
-	least      atomic.Pointer[string] // nil until a server has reported
+	// least is the least capable version reported, or nil until there is one.
+	least atomic.Pointer[string]
 	// recheckAt is when oldServerGuard asks again, or nil. Only askOnDemand
 	// sets it; the owner of a Servers repeats Version itself.
 	recheckAt atomic.Pointer[time.Time]

@@ -65,7 +65,7 @@ func (s *Servers) Watches() pb.WatchClient {
 type watches struct {
 	conn    conn
 	servers *Servers
-	silent  atomic.Int32 // consecutive streams that timed out
+	silent  atomic.Int32 // silent counts the consecutive streams that timed out.
 }
 
 // Watch implements pb.WatchClient. It avoids a hung server.

@@ -22,15 +22,19 @@ type serverProbe func(ctx context.Context, server uint64, timeout time.Duration)
 // again if the server responds. The second half counts only while this process gets
 // to run; see syncutil.AwakeTimer. It is safe for concurrent use.
 type watchdog struct {
-	probe   serverProbe   // nil: the server cannot be probed
-	maxBusy time.Duration // limits the silence, even if the server responds
+	probe serverProbe // probe is nil if the server cannot be probed.
+	// maxBusy is how long the watch stream may stay silent while its server still answers the
+	// probes. After that, the stream times out anyway.
+	maxBusy time.Duration
 
-	mu        sync.Mutex
-	timer     *time.Timer
-	timeout   time.Duration // 0 while the stream is not waiting for a response
-	busy      time.Duration // how much of the wait has passed between probes
-	waits     uint64        // counts starts and stops
-	suspected bool          // suspectSilence replaces timeout for the next probe
+	mu    sync.Mutex
+	timer *time.Timer
+	// timeout is the time limit of the current wait. It is 0 while the stream is not waiting for a
+	// response.
+	timeout   time.Duration
+	busy      time.Duration // busy is how long the current wait has lasted, not counting the probes themselves.
+	waits     uint64        // waits counts the starts and stops, so that a probe can tell whether its wait is over.
+	suspected bool          // If suspected is set, the next probe uses suspectSilence instead of the timeout field.
 	header    *pb.ResponseHeader
 }
 
@@ -108,7 +112,7 @@ func (d *watchdog) expires(ctx context.Context) bool {
 func (d *watchdog) timedOut(wait uint64, alive bool) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.waits != wait { // a response has arrived meanwhile
+	if d.waits != wait { // A response has arrived during the probe.
 		return false
 	}
 	d.timer.Reset(d.timeout / 2)
