@@ -106,7 +106,15 @@ func TestAFullMemberAcceptsDeletesAndEndsLeases(t *testing.T) {
 	require.Empty(t, lock.Kvs)
 
 	require.ErrorContains(t, refusal, "lower space-reserve")
-	require.Equal(t, rpctypes.ErrNoSpace, errorOf(client.NewEtcdClient().Put(ctx, "/new", "v")), "code for etcd compares with ==")
+
+	// etcd reuses pages, so the member may have some space again.
+	etcdClient := client.NewEtcdClient()
+	for key := 0; ; key++ {
+		if _, err = etcdClient.Put(ctx, fmt.Sprint("/more/", key), strings.Repeat("v", 200e3)); err != nil {
+			break
+		}
+	}
+	require.Equal(t, rpctypes.ErrNoSpace, err, "code for etcd compares with ==")
 }
 
 // A member that was filled without a reserve is within the default one after an upgrade.
