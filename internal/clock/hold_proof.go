@@ -49,7 +49,9 @@ func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 	return Reading{c: c, scoped: scoped}
 }
 
-// memberReading is the part of a Reading that StartReadOf adds.
+// memberReading holds the state of a clock read for a caller that reads only some members. If
+// this process holds the clock, Wait uses that state to require that one of those members has
+// proved the hold.
 type memberReading struct {
 	members []int
 	// uses is the value of hold.uses just before the read began. It is set only if this process did

@@ -267,7 +267,9 @@ func (g *gate) readyLinks(ctx context.Context, via *grpc.ClientConn) map[*link]s
 	servers := len(g.cli.Endpoints())
 	const turns = 4 // Allow several turns of gRPC's round robin, because other calls advance it too.
 	for pick := 0; pick < turns*servers && len(ready) < servers; pick++ {
-		// This link matches no connection, so gRPC picks a connection but sends nothing.
+		// Find out which connection gRPC picks, without sending the request. The admission
+		// records the picked connection, and then refuses the call, because it allows only a
+		// dummy connection.
 		a := &admission{gate: g, only: &link{}}
 		_, _ = pb.NewKVClient(via).Range(ctx, g.id.Probe(), grpc.PerRPCCredentials(a))
 		l := a.link.Load()

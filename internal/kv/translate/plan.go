@@ -37,7 +37,8 @@ type Plan struct {
 	// compares that a linear search is enough.
 	absent map[string]struct{}
 
-	// slots holds the slots that an exclusive transaction on one member touches; see slotSpans. If it is nil, the guards cover all slots.
+	// slots holds the slots that an exclusive transaction on one member touches; see slotSpans.
+	// If it is nil, the guards cover all slots.
 	slots []keyspace.SlotSpan
 }
 

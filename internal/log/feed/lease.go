@@ -19,14 +19,16 @@ import (
 // another process may have deleted the key. A grant is one lifetime of a lease ID, which can
 // be granted again after it has been revoked.
 
-// LastDetached returns the last closed revision >= from that deleted or overwrote a key of
-// the given grant, or 0. If whole is false, the first of those revisions are compacted, and
-// only the later ones were searched. The caller guarantees that no later grant of the same
-// ID existed before from. LastDetached fails with etcd's ErrTimeout if a compaction makes it
-// impossible to tell which grant the last detached key belonged to.
+// LastDetached returns the last closed revision, at or above from, that deleted or overwrote a
+// key attached to the given grant of r's lease. It returns 0 if it finds none. The result whole
+// is false if a compaction has removed the start of that history, so that only the rest was
+// searched. The caller guarantees that no later grant of the same ID existed before from.
+// LastDetached fails with etcd's ErrTimeout if a compaction makes it impossible to tell which
+// grant the last detached key belonged to.
 //
-// In the present period it searches only the members in upTo, each up to the
-// revision given there. Earlier periods had other members, so it searches all.
+// In the revisions of the current topology, it searches only the members in upTo, each up to the
+// revision given there. Earlier topologies had other members, so in their revisions it searches
+// all members.
 func (f *Feed) LastDetached(
 	ctx context.Context, r *Revoke, grant, from int64, upTo map[int]int64,
 ) (rev int64, whole bool, err error) {

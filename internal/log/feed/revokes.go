@@ -110,8 +110,9 @@ func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer
 	return detachAnswer{found: slices.DeleteFunc(slices.Clone(has.found), outside), compacted: q.from < has.compacted}, nil
 }
 
-// replay collects the detachments up to revision to for all calls in progress. It skips
-// compacted revisions.
+// replay reads the member's history up to revision to. For each call of Revoke in progress, it
+// records the detachments: the writes that deleted or overwrote a key of that call's lease. It
+// skips compacted revisions.
 func (d *detachReplays) replay(ctx context.Context, to int64) error {
 	lacking := d.lacking(to)
 	from := to + 1

@@ -173,8 +173,11 @@ func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err er
 	return false, false, nil
 }
 
-// steps scans the remaining revisions backward. The key has its state at r from
-// its last change at or below r until its next change.
+// steps finishes the search when bisection can narrow it no further. It reads the member
+// revisions from s.to down to s.from one by one, until it finds the key's last change with a
+// stamp at or below s.r. It returns the last revision, up to s.to, at which the key still has
+// its state as of s.r. It returns false if more than maxSteps revisions remain, or if a
+// compaction prevents the search.
 func (s *search) steps(ctx context.Context) (int64, bool, error) {
 	if s.compacted {
 		if s.to-s.from != 1 {

@@ -79,8 +79,9 @@ func (d *InDoubtWrites) ObserveState(member int, rev int64, kvs []*mvccpb.KeyVal
 	o.wake()
 }
 
-// ObserveRevision searches the next unseen member revision for the marks of in-doubt writes.
-// It reports whether more revisions are needed.
+// ObserveRevision searches r for the marks of in-doubt writes. The caller passes it, in order,
+// the member revisions that no stream has delivered (see Unseen). It reports whether a write's
+// outcome still depends on more of those revisions.
 func (d *InDoubtWrites) ObserveRevision(member int, r MemberRevision) (more bool) {
 	kvs := make([]*mvccpb.KeyValue, 0, len(r.Events))
 	for _, ev := range r.Events {
