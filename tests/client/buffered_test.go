@@ -1,9 +1,11 @@
 package client
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -68,8 +70,10 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 
 	cluster.Members[1].Cut() // The writer connects directly and is not affected.
 	var inFlight sync.WaitGroup
+	heldUp, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
 	inFlight.Go(func() {
-		_, err := cli.Put(within(t, waitTimeout), dead, "held up")
+		_, err := cli.Put(heldUp, dead, "held up")
 		require.NoError(t, err)
 	})
 	written := 0
@@ -89,6 +93,7 @@ func readAgain(t *testing.T, writes int) map[string]int64 {
 	require.Eventually(t, func() bool { return metric("metaetcd_pending_stamps") > int64(written-early) }, waitTimeout, tick)
 	received.reset()
 	cluster.Members[1].Heal()
+	defer time.AfterFunc(waitTimeout, giveUp).Stop() // The outage itself lasts as long as the writes take.
 	inFlight.Wait()
 
 	var want []int64
