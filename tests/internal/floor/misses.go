@@ -14,6 +14,7 @@ const (
 	throughRaft = "an import writes each key through Raft and reads it back, and etcdutl only copies a file"
 	readsTwice  = "each member lists the lease's entries, and then their keys, because a range delete leaves entries behind"
 	everyMember = "a revoke commits twice on every member, and deletes the keys with a two-phase commit"
+	countsKeys  = "etcd counts all keys for the final check, and again when the meta cluster is first opened"
 	twoCores    = "three nodes and two API servers share two cores, and nearly miss the goal without a noisy client"
 	listsFill   = "the noisy tenant's lists fill the two cores, and fair shares divide queues, not CPU time"
 	reapsFill   = "the reaps fill the two cores for seconds, and fewer reaps at once would not keep up on distant or slow members"
@@ -38,9 +39,15 @@ var knownMisses = map[string]miss{
 	"idle: CPU × etcd's":                                     {8, withinNoise},
 
 	// requests
-	"TimeToLive with 3 keys: CPU × etcd's":    {32, readsTwice},
-	"TimeToLive with 1000 keys: CPU × etcd's": {22, readsTwice},
-	"Revoke with 3 keys: CPU × etcd's":        {34, everyMember},
+	"TimeToLive with 3 keys: CPU × etcd's":                       {20, readsTwice},
+	"TimeToLive with 1000 keys: CPU × etcd's":                    {17, withinNoise},
+	"Revoke with 3 keys: CPU × etcd's":                           {28, everyMember},
+	"delete a prefix of 3 keys: CPU × etcd's":                    {19, withinNoise},
+	"watch a key from 600 revisions ago, distant: time × etcd's": {7.5, withinNoise},
+
+	// migrate
+	"cutover with 200 MB and 10000 leases, s":  {3.7, withinNoise},
+	"cutover with 2000 MB and 10000 leases, s": {4.8, countsKeys},
 
 	// resume
 	"outage, 100 watchers, s": {2.8, ownCopies},
