@@ -205,6 +205,34 @@ func (m *model) checkState() {
 	}
 	require.Equal(m.t, lockStrings(m.locksSeen()), lockStrings(m.log.Locks()))
 	require.Equal(m.t, len(m.locksSeen()), m.log.Locked())
+	for i := range m.w.Members {
+		m.checkSlotsFree(i)
+	}
+}
+
+// checkSlotsFree checks that SlotsFree returns the longest span of delivered revisions that
+// ends at the stream's position, and in which the member had no locked slot.
+func (m *model) checkSlotsFree(member int) {
+	freeAt := func(rev int64) bool {
+		for slot := range m.w.Members[member].At(rev).Locks {
+			if slot != WholeMember {
+				return false
+			}
+		}
+		return true
+	}
+	position := m.at[member].Rev
+	from, to, free := m.log.SlotsFree(member)
+	require.Equal(m.t, position, to)
+	require.Equal(m.t, freeAt(position), free)
+	if !free {
+		return
+	}
+	first := position
+	for first > m.opened[member] && freeAt(first-1) {
+		first--
+	}
+	require.Equal(m.t, first, from)
 }
 
 func modelString(e logmodel.Event) string {
