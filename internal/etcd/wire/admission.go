@@ -21,22 +21,26 @@ type admission struct {
 	gate *gate
 	// via is the client connection over which the gate sends its checks. If it is nil, the call is
 	// admitted unchecked, as a probe is.
-	via  *grpc.ClientConn
-	only *link // If a.only is set, an unchecked call may be sent over that connection and no other.
+	via *grpc.ClientConn
+	// only, if set, is the one connection that the call may use. If gRPC picks another connection,
+	// the attempt fails without being sent.
+	only *link
 
 	// reached is set once any attempt of the call has passed the check against a.only, even if a
 	// later attempt gets another connection. readOn uses it to tell a server's rejection from a
 	// request that was never sent to that server.
 	reached atomic.Bool
 
-	// These describe the call's latest attempt.
+	// These fields describe the call's latest attempt: the connection that gRPC picked, the cluster
+	// ID that the gate saw on it, and why the attempt was not sent, if it was refused.
 	link      atomic.Pointer[link]
 	clusterID atomic.Uint64
 	refusal   atomic.Pointer[error]
 }
 
-// errNotSent ends an attempt on a refused connection. gRPC would rewrite most
-// codes of the actual refusal, and clientv3 would pause and retry Unavailable.
+// errNotSent is returned to gRPC to end an attempt on a connection that the gate has refused. The
+// actual reason is kept in admission.refusal, because gRPC would rewrite most status codes, and
+// clientv3 would pause and retry after Unavailable.
 var errNotSent = status.Error(codes.Internal,
 	"metaetcd: not sent, because the server has not passed the check of its identity")
 
@@ -44,7 +48,9 @@ var errNotSent = status.Error(codes.Internal,
 // using it.
 var errLinkInUse = status.Error(codes.Unavailable, "metaetcd: the server has the request already")
 
-// GetRequestMetadata implements credentials.PerRPCCredentials.
+// GetRequestMetadata implements credentials.PerRPCCredentials. It adds no metadata. It waits until
+// the gate has checked the connection that gRPC has picked, and returns an error if the call must
+// not be sent over that connection.
 func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[string]string, error) {
 	g := a.gate
 	l, err := g.linkOf(ctx, uri)
@@ -58,16 +64,16 @@ func (a *admission) GetRequestMetadata(ctx context.Context, uri ...string) (map[
 		return nil, err
 	}
 	if c := claimOf(ctx); c != nil {
-		// In a hedged request, the first attempt claims its server even if it uses a direct
-		// connection, so that the later attempts avoid that server.
+		// Keep the attempts of a hedged request on different servers. The first attempt records its
+		// server even if it uses a direct connection, so that the later attempts avoid that server.
 		takesPart := !c.isCopy || a.via == g.cli.ActiveConnection()
 		if takesPart && !c.accepts(l, len(g.cli.Endpoints())) {
 			a.refusal.Store(&errLinkInUse)
 			return nil, errNotSent
 		}
 	}
-	// Record the admission only in a route of this gate, because an Examiner may use the same
-	// context to ask another cluster.
+	// If the caller has asked which connection the call uses (see route), record it. Ignore a route
+	// of another gate, because an Examiner may use the same context to ask another cluster.
 	if r, ok := ctx.Value(routeKey{}).(*route); ok && r.gate == g {
 		r.admission.Store(a)
 	}
@@ -117,8 +123,8 @@ func (r *route) record(ctx context.Context) context.Context {
 	return context.WithValue(ctx, routeKey{}, r)
 }
 
-// ping sends a linearizable read over the call's connection. It returns nil if the read
-// fails, or no connection is recorded.
+// ping sends a linearizable read over the connection that r has recorded. It returns nil if the
+// read fails, or if no connection is recorded.
 func (r *route) ping(ctx context.Context) *pb.RangeResponse {
 	a := r.admission.Load()
 	if a == nil {
@@ -128,9 +134,10 @@ func (r *route) ping(ctx context.Context) *pb.RangeResponse {
 	return resp
 }
 
-// admit makes a call through the gate. If gRPC picks a connection that the gate refuses, or
-// that another attempt is using, nothing is sent. admit then repeats the call, provided that
-// the client has other endpoints to pick from.
+// admit runs call with an additional option that makes it wait for the gate's check of its
+// connection. If gRPC picks a connection that the gate refuses, or that another attempt of the same
+// request is using, nothing is sent. admit then repeats the call, provided that the client has
+// other endpoints to pick from. The returned admission tells which connection was picked last.
 func (g *gate) admit(
 	via *grpc.ClientConn, opts []grpc.CallOption, call func(opts ...grpc.CallOption) error,
 ) (*admission, error) {
@@ -148,12 +155,13 @@ func (g *gate) admit(
 	}
 }
 
-// maxPicks limits the attempts of admit. A refused attempt makes no round trip, so the limit
-// can be high. If two of three servers are wrong, admit fails to reach the third once in
-// 400,000 calls.
+// maxPicks limits how often admit lets gRPC pick a connection for one call. A refused pick makes no
+// round trip, so the limit can be high. If the gate refuses two of three servers, admit fails to
+// reach the third once in 400,000 calls.
 const maxPicks = 32
 
-// unary makes a unary call through a gate.
+// unary calls a gRPC method over a connection that g has accepted, and checks that the response
+// comes from the same cluster.
 func unary[Req, Resp any](
 	ctx context.Context, g *gate, method func(context.Context, Req, ...grpc.CallOption) (*Resp, error),
 	in Req, opts ...grpc.CallOption,
@@ -176,7 +184,7 @@ func (a *admission) confirm(resp any) error {
 	return a.gate.confirm(a.link.Load(), a.clusterID.Load(), resp)
 }
 
-// around returns a connection whose calls pass the gate.
+// wrap returns a wrapper of via that sends calls only to servers that the gate has accepted.
 func (g *gate) around(via *grpc.ClientConn) grpc.ClientConnInterface {
 	return gatedConn{g, via}
 }
@@ -222,7 +230,8 @@ func (s gatedStream) RecvMsg(m any) error {
 	if err == nil {
 		return a.confirm(m)
 	}
-	// gRPC has moved the unused stream to another connection, which the gate has refused.
+	// If gRPC has retried the stream on another connection, and the gate has refused that
+	// connection, return the gate's reason instead of errNotSent.
 	if refusal := a.refusal.Load(); refusal != nil {
 		return *refusal
 	}
@@ -232,7 +241,7 @@ func (s gatedStream) RecvMsg(m any) error {
 	return err
 }
 
-// kv returns clientv3's KV service, which retries reads, behind the gate.
+// kv returns a KV service whose calls pass through the gate. It retries reads as clientv3 does.
 func (g *gate) kv(cli *clientv3.Client) pb.KVClient {
 	return gatedKV{pb.NewKVClient(g.around(cli.ActiveConnection())), g, clientv3.RetryKVClient(cli)}
 }
@@ -243,8 +252,9 @@ type gatedKV struct {
 	retrying pb.KVClient // The Range method uses this client instead of the embedded KVClient.
 }
 
-// Range returns "no leader" at once. clientv3 would repeat the read a hundred
-// times, whereas skipRejecting lets it wait for the election.
+// Range reads with clientv3's retries, except that a read that requires a leader returns etcd's "no
+// leader" error at once. clientv3 would repeat such a read a hundred times, whereas the caller,
+// skipRejecting, can drop the requirement and wait for the election.
 func (k gatedKV) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	if SendsRequireLeader(ctx) {
 		resp, err := k.KVClient.Range(ctx, in, opts...)

@@ -44,8 +44,8 @@ func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
 	return alarms, err
 }
 
-// RestrictedAlarms stands in for StatusResponse.Errors if the user may not call Status. It
-// returns the cluster's alarms, or the text of the error that prevented listing them.
+// RestrictedAlarms returns what StatusResponse.Errors would contain, for a user that may not call
+// Status: the cluster's alarms, or the text of the error that prevented listing them.
 func (s *Servers) RestrictedAlarms(ctx context.Context) []string {
 	alarms, err := s.ListAlarms(ctx)
 	if err != nil {

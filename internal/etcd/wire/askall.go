@@ -20,11 +20,12 @@ import (
 // This file sends a request to each server of a cluster separately. That reveals a single
 // failed or misconfigured server, which the client's round robin would hide.
 
-// How long AskAll waits for the other servers once one has responded.
+// These are values for AskAll's patience: how long it waits for the other servers once one has
+// responded.
 const (
-	// Briefly suits a caller that asks again soon.
+	// ShortWait is for a caller that asks again soon, and so can afford to miss a slow server.
 	Briefly = minSuspectDelay
-	// Patiently suits a caller that acts on the result.
+	// LongWait is for a caller that acts on the result.
 	Patiently = time.Second
 )
 
@@ -43,8 +44,8 @@ var errNoReply = status.Error(codes.DeadlineExceeded, "the server does not respo
 
 var errClosed = status.Error(codes.Canceled, "the connections are closed")
 
-// AskAll calls ask for each endpoint at once, over connections that s keeps, and
-// returns the replies in the order of the endpoints. It checks no identity.
+// AskAll calls ask for all endpoints concurrently, each over a direct connection that s keeps open,
+// and returns the replies in the order of the endpoints. It does not check the servers' Identity.
 //
 // A single server cannot block the call. The request to a server that is down fails
 // at once. If a server hangs, AskAll stops waiting for it once patience has passed
@@ -110,8 +111,8 @@ type direct struct {
 }
 
 // stale reports whether the connection has failed and should be replaced. A failed connection
-// repeats its error until gRPC's backoff ends, up to two minutes after the server has come
-// back, whereas a new connection would reach the server at once.
+// repeats its error until gRPC's backoff ends, up to two minutes after the server has come back,
+// whereas a new connection would reach the server at once.
 func (d direct) stale() bool {
 	return d.conn.GetState() == connectivity.TransientFailure && time.Since(d.dialed) >= reconnectInterval
 }
@@ -172,7 +173,7 @@ func (c *cluster) hangUpLocked(endpoint string) {
 	_ = d.conn.Close()
 }
 
-// Close closes the connections that s has dialed. Nothing may be sent
+// Close closes the connections that s has dialed. The caller must send no request through s
 // afterwards.
 func (s *Servers) Close() {
 	if s.release != nil {

@@ -24,6 +24,8 @@ import (
 // starts over because of a compaction.
 const maxChunkedAttempts = 3
 
+// retryIfCompacted calls read, and calls it again if a compaction removes the revision that it was
+// reading. It does not retry if fixedRev is set, which means that the request names its revision.
 func retryIfCompacted[T any](fixedRev bool, read func() (T, error)) (T, error) {
 	for try := 1; ; try++ {
 		v, err := read()
@@ -81,7 +83,7 @@ func (k *kv) rangeInChunks(ctx context.Context, in *pb.RangeRequest) (*pb.RangeR
 	return resp, nil
 }
 
-// maxPageKeys is the size of the first page of rangeInPages.
+// maxPageKeys is the number of keys that rangeInPages requests in its first page.
 const maxPageKeys = 1 << 15
 
 // rangeInPages reads a range in ascending key order, page by page at one
@@ -119,11 +121,11 @@ func (k *kv) rangeInPages(ctx context.Context, in *pb.RangeRequest) (all *pb.Ran
 	}
 }
 
-// maxChunkKeys limits the values read in one request.
+// maxChunkKeys is the most values that rangeInChunks reads in one request.
 const maxChunkKeys = 16
 
-// txnInChunks is Txn for a read-only transaction whose response is too large.
-// It reads each half separately, the second at the revision of the first.
+// txnInChunks is Txn for a read-only transaction whose response is too large. It splits the
+// operations into two transactions, and reads the second at the revision of the first.
 func (k *kv) txnInChunks(ctx context.Context, in *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if len(in.Success) == 1 {
 		r, err := k.Range(ctx, in.Success[0].GetRequestRange())

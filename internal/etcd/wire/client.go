@@ -21,8 +21,8 @@ import (
 // override. The client has fixed flow-control windows, notices a silent partition within 15 s,
 // and lets concurrent calls share one login.
 //
-// loginTimeout is how long to wait for the cluster to check the password. If it does not
-// respond, or loginTimeout is 0, the client logs in when it is first used.
+// loginTimeout is how long NewClient waits for the cluster to check the password. If the cluster
+// does not respond in time, or loginTimeout is 0, the client logs in when it is first used.
 func NewClient(cfg clientv3.Config, loginTimeout time.Duration) (*clientv3.Client, error) {
 	first := &firstLogin{timeout: loginTimeout}
 	defer first.opened.Store(true)
@@ -48,22 +48,23 @@ type madeByNewClient struct{ grpc.EmptyDialOption }
 // FixedWindows returns the options that fix a client's flow-control windows at the
 // largest size that gRPC would grow them to.
 //
-// By default, gRPC grows a window only when it measures the connection's highest
-// bandwidth so far. Once a busy CPU has lengthened the round trips, that may never
-// happen again. The member's stream then falls behind, and lists and watches with it,
-// while writes go on, because their responses are small.
+// By default, gRPC grows a window only when it measures the connection's highest bandwidth so far.
+// Once a busy CPU has lengthened the round trips, that may never happen again. The small window
+// then throttles the watch stream from the member, which delays lists and watches. Writes continue
+// at full speed, because their responses are small.
 func FixedWindows() []grpc.DialOption {
 	const window = 16 << 20
 	return []grpc.DialOption{grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window)}
 }
 
-// firstLogin lets a client with a password be created while its cluster is
-// unavailable. clientv3 authenticates at once and fails if there is no
-// response. firstLogin then reports that authentication is disabled, so clientv3
-// authenticates later, when a server requires it.
+// firstLogin is an interceptor that lets a client with a password be created while its cluster is
+// unavailable. clientv3.New logs in at once, and fails if there is no response. In that case
+// firstLogin pretends that authentication is disabled, so clientv3 logs in later, when a server
+// requires it.
 type firstLogin struct {
 	timeout time.Duration // timeout limits the first login attempt. If it is 0, that attempt is skipped.
-	opened  atomic.Bool
+	// opened is set once NewClient has returned.
+	opened atomic.Bool
 }
 
 func (l *firstLogin) unary(
@@ -89,8 +90,8 @@ func (l *firstLogin) unary(
 	return err
 }
 
-// PreferPassword returns the option for a client that may have both a password and a
-// certificate. It must follow the client's other interceptors.
+// PreferPassword returns a dial option that makes a client with both a password and a certificate
+// authenticate with the password. The option must follow the client's other interceptors.
 func PreferPassword() grpc.DialOption {
 	return grpc.WithChainUnaryInterceptor(new(preferPassword).unary)
 }

@@ -19,8 +19,9 @@ type denial struct {
 	at  time.Time
 }
 
-// noteDenial records the error of a read or a transaction, if it is a denial. Other
-// requests do not count: a user who is not root is routinely denied Status and Compact.
+// noteDenial records the error of a read or a transaction, if it says that the client's login or
+// permissions were rejected. Other requests do not count: a user who is not root is routinely
+// denied Status and Compact.
 func (g *gate) noteDenial(req any, err error) {
 	switch req.(type) {
 	case *pb.RangeRequest, *pb.TxnRequest:

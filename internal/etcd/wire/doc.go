@@ -9,10 +9,23 @@
 // whose response was lost, and etcd would then apply the put twice. [Once] prevents
 // the second send.
 //
+// The comments in this package use these terms:
+//
+//   - A server hangs if it keeps its connection open, but does not respond.
+//   - The round robin is the client's usual connection, on which gRPC picks the next server for
+//     each call. A direct connection leads to one endpoint only.
+//   - A link is one network connection to a server, which gRPC picks for a call.
+//   - A gate checks that a link leads to the expected cluster before any call uses the link. The
+//     result of that check is the link's verdict.
+//   - A detour is a direct connection to a responsive server, which is used while another server
+//     hangs. The shortcut is the direct connection to the Raft leader.
+//   - An attempt is one transmission of a request. To hedge a late request is to start a further
+//     attempt, a copy, while the first is still running.
+//
 // The files divide the work:
 //
-//   - client.go creates etcd clients, and twin.go gives the application's clients the
-//     same settings.
+//   - client.go creates etcd clients, and twin.go recreates the application's clients with the same
+//     settings.
 //   - once.go sends a write at most once.
 //   - hedge.go sends a slow read again while the first attempt is still running, and
 //     spread.go sends each attempt to another server.
@@ -28,9 +41,8 @@
 //
 // # Hedges and retries
 //
-// To hedge a late request is to send a copy, in case the first server hangs. But the
-// cluster may only be slow, or the request large, so a process limits its copies and
-// retries:
+// A copy of a late request helps if the first server hangs. But the cluster may only be slow, or
+// the request large, so a process limits its copies and retries:
 //
 //   - A read, a request to the clock, or the check of a connection's identity is hedged
 //     after twice the usual latency, which counts as between 50 ms and 2 s. Each server
@@ -39,10 +51,10 @@
 //   - A list is hedged at most once, with at most four such hedges in flight. The pages
 //     of a scan are not hedged. Both limits are lifted if a probe shows that a server
 //     hangs.
-//   - A read that any member can serve, such as that of the users, is hedged once to
+//   - A read that any member can serve, such as a read of the users and roles, is hedged once to
 //     each other member. All calls share those attempts.
-//   - Any other write is sent again only if it was rejected, or is known not to have
-//     committed. If it is late, two trivial reads probe its server.
+//   - A write, other than a request to the clock, is sent again only if it was rejected, or is
+//     known not to have committed. If it is late, two trivial reads probe its server.
 //   - A keep-alive is hedged every 300 ms, once for each server and Raft leader. Its
 //     stream is replaced after 5 s.
 //   - A login is hedged once after 2 s, or once for each server if a probe shows that a

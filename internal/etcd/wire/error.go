@@ -18,9 +18,9 @@ type Error struct {
 	Err    error  // Err is the error as the request returned it.
 }
 
-// WithMember adds the name of a cluster to err. An empty name means the
-// coordinator. It returns nil, and errors that already have a name, unchanged.
-// An error without a gRPC status gets the name only in its text.
+// WithMember adds the name of a cluster to err. An empty name means the coordinator. If err is nil
+// or already names a cluster, it is returned unchanged. An error with a gRPC status becomes an
+// *Error, and any other error gets the name only in its text.
 func WithMember(member string, err error) error {
 	if err == nil || errors.As(err, new(*Error)) {
 		return err
@@ -60,8 +60,8 @@ func (e *Error) Error() string {
 	return text
 }
 
-// Unwrap returns the request's error and, if it is one of etcd's, its clientv3
-// form.
+// Unwrap returns the request's error. For an error that etcd defines, it also returns the
+// rpctypes.EtcdError that clientv3 would report.
 func (e *Error) Unwrap() []error {
 	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(e.Err)); ok {
 		return []error{e.Err, known}

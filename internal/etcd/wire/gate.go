@@ -23,15 +23,14 @@ import (
 // gate prevents calls from reaching a server that does not have the expected Identity. It is
 // safe for concurrent use.
 //
-// A network connection leads to one server for as long as it lasts. So the gate
-// checks each connection once, with a read over that connection, and calls wait
-// for the result before they are sent (admission.go). Unlike a compare in each
-// transaction, that also covers compactions, leases and streams, and adds
-// nothing to a request.
+// A network connection leads to one server for as long as it lasts. So the gate checks each
+// connection once, with a read over that connection, and calls wait for the result before they are
+// sent (admission.go). Unlike a compare in each transaction, this check also covers compactions,
+// leases and streams, and adds nothing to a request.
 //
-// A proxy that speaks gRPC can change its server within a connection. The gate
-// therefore checks a connection again when a stream on it breaks or a response
-// has another cluster ID, and in Servers.Recheck.
+// A gRPC proxy can switch to another server without closing the connection. The gate therefore
+// checks a connection again when a stream on it breaks, when a response has another cluster ID, and
+// when Servers.Recheck is called.
 type gate struct {
 	cli       *clientv3.Client
 	id        Identity
@@ -43,7 +42,8 @@ type gate struct {
 	denied  atomic.Pointer[denial] // denied is the latest rejection of the client's credentials or permissions.
 
 	mu sync.Mutex
-	// refused holds the refusal of each authority (host and port), until the right server responds there.
+	// refused holds, by authority (host and port), why the gate last refused the server there. An
+	// entry is removed when a server at that authority passes the check.
 	refused map[string]refusal
 }
 
@@ -53,10 +53,10 @@ type refusal struct {
 }
 
 const (
-	// maxLinks limits the connections that a gate remembers. gRPC does not say
-	// when one closes. A forgotten one is checked again.
+	// maxLinks limits the connections that a gate remembers, because gRPC does not report when a
+	// connection closes. If a forgotten connection is used again, the gate checks it again.
 	maxLinks = 64
-	// refusalTime is how long a connection is refused before it is replaced.
+	// refusalTime is how long the gate refuses a connection before it makes the client reconnect.
 	refusalTime = time.Second
 )
 
@@ -69,19 +69,20 @@ func newGate(cli *clientv3.Client, id Identity, onRefused func(*RefusedError), h
 	return &gate{cli: cli, id: id, onRefused: onRefused, hangUp: hangUp, links: links, refused: map[string]refusal{}}
 }
 
-// linkID identifies a network connection. The addresses of package net are
-// pointers, so they differ even if a later connection has the same ports.
+// linkID identifies a network connection. Package net's addresses are pointers and are compared as
+// such, so a later connection gets another linkID even if it has the same ports.
 type linkID struct {
 	authority     string // authority is the endpoint's host and port.
 	local, remote net.Addr
 }
 
-// link is a network connection.
+// link is the gate's record of one network connection to a server.
 type link struct {
 	authority string
 	verdict   atomic.Pointer[verdict] // verdict is nil until the connection has been checked.
 	checking  chan struct{}           // checking is a semaphore that a caller holds while it checks the connection.
-	// rejected is when the server began to reject probes, or zero. The checking semaphore guards it.
+	// rejected is when the server began to reject the identity check's reads, for example because
+	// of the client's credentials, or zero. The checking semaphore guards it.
 	rejected time.Time
 }
 
@@ -92,8 +93,8 @@ type verdict struct {
 	at        time.Time
 }
 
-// linkOf returns the connection that gRPC has picked for a call. It takes the
-// arguments of credentials.PerRPCCredentials.
+// linkOf returns the connection that gRPC has picked for a call. ctx and uri are the arguments that
+// gRPC passes to GetRequestMetadata.
 func (g *gate) linkOf(ctx context.Context, uri []string) (*link, error) {
 	p, ok := peer.FromContext(ctx)
 	if !ok || len(uri) == 0 {
@@ -108,8 +109,8 @@ func (g *gate) linkOf(ctx context.Context, uri []string) (*link, error) {
 	return g.links.GetOrAdd(id, &link{authority: authority, checking: make(chan struct{}, 1)}), nil
 }
 
-// asKey returns an address that can be part of a map's key. The application's
-// dialer chooses the type.
+// asKey returns a in a form that can be part of a map's key. If the application's dialer uses an
+// address type that is not comparable, asKey returns the address's text instead.
 func asKey(a net.Addr) net.Addr {
 	if a == nil || reflect.ValueOf(a).Comparable() {
 		return a
@@ -168,8 +169,9 @@ func (g *gate) verdictOn(ctx context.Context, via *grpc.ClientConn, l *link) (*v
 // have closed, or its server may not accept the client's token.
 var errUnchecked = errors.New("metaetcd: a server could not be identified")
 
-// check probes a connection until it has a verdict. The first probe is
-// serializable, because the right server may have no leader.
+// check probes a connection until the connection has a verdict, and fails with errUnchecked after
+// maxServerTries probes. The first probe is serializable, so that the right server passes even
+// while it has no leader.
 func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdict, error) {
 	for try := range maxServerTries {
 		if v := l.verdict.Load(); v != nil {
@@ -182,9 +184,9 @@ func (g *gate) check(ctx context.Context, via *grpc.ClientConn, l *link) (*verdi
 	return nil, errUnchecked
 }
 
-// probe asks the server of the connection only for its identity, and records the verdict. If
-// only is nil, gRPC picks the connection. A serializable probe can accept a server but never
-// refuses one, because the right server may lag and return stale keys.
+// probe reads a server's identity, and records the verdict on its connection. The parameter only
+// names the connection to use. If it is nil, gRPC picks one. A serializable probe can accept a
+// server but never refuses one, because the right server may lag and return stale keys.
 func (g *gate) probe(ctx context.Context, via *grpc.ClientConn, only *link, serializable bool) error {
 	switch {
 	case serializable: // A serializable probe needs no leader, even if the call that waits for the probe does.
@@ -249,8 +251,9 @@ func (g *gate) readOn(ctx context.Context, via *grpc.ClientConn, only *link, req
 		if picked == nil || picked == only || only == nil {
 			return resp, picked, err
 		}
-		// The wanted server has rejected the read, and clientv3 has retried it on another
-		// connection, perhaps after a login.
+		// The call ended on another connection. If an earlier attempt reached the wanted server,
+		// that server has rejected the read, and clientv3 has retried it elsewhere, perhaps after a
+		// login.
 		if a.reached.Load() {
 			rejections++
 		}
@@ -289,8 +292,8 @@ func (g *gate) accept(l *link, clusterID uint64) {
 }
 
 // refuse records that no call may use a connection. If the connection has been refused for
-// refusalTime already, refuse makes the client reconnect. The address may lead to the right
-// server again, but gRPC would keep its connection to the wrong server.
+// refusalTime already, refuse makes the client reconnect, because the address may lead to the right
+// server by then, and gRPC would never leave the wrong server by itself.
 func (g *gate) refuse(l *link, err error) {
 	v := l.verdict.Load()
 	switch {
@@ -310,7 +313,7 @@ func (g *gate) refuse(l *link, err error) {
 	}
 }
 
-// replace has the client connect anew to the endpoint of a connection.
+// replace makes the client reconnect to l's endpoint, and closes the direct connection to it.
 func (g *gate) replace(l *link) {
 	endpoint := endpointAt(g.cli, l.authority)
 	g.hangUp(endpoint)

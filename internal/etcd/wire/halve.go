@@ -18,9 +18,9 @@ func TooLarge(err error) bool {
 		(status.Code(err) == codes.ResourceExhausted && !IsFull(err) && !IsTransient(err))
 }
 
-// Halve passes items to send, in order and all at once if it can. Whenever a part is
-// TooLarge, it goes on with parts of half the length. It stops and returns the error
-// if send fails for another reason, or if a single item is too large.
+// Halve passes items to send in order, at first all in one call. Whenever send fails with an error
+// that matches TooLarge, Halve continues with parts of half the length. It stops and returns the
+// error if send fails for another reason, or if a single item is too large.
 func Halve[T any](items []T, send func(part []T) error) error {
 	for limit := len(items); len(items) > 0; {
 		n := min(limit, len(items))

@@ -15,7 +15,8 @@ type HedgeTimer struct {
 	// The latency's mean and deviation are smoothed as in TCP's retransmission timer (RFC 6298).
 	mean, dev time.Duration
 
-	scanCopies atomic.Int32 // scanCopies counts the hedged attempts of scans that are in flight; see mayHedge.
+	// scanCopies counts the copies of range reads that are in flight; see mayHedge.
+	scanCopies atomic.Int32
 }
 
 const (
@@ -67,17 +68,17 @@ type HedgedRequest[T any] struct {
 	// IsTransient reports whether an error may affect only one attempt, so that
 	// another in flight may still succeed.
 	IsTransient func(err error) bool
-	// Late keeps the remaining attempts running once the call has returned, and
-	// OnLate receives their responses. If Late is nil, they are canceled.
+	// Late, if set, keeps the attempts that are still in flight running after Do has returned, and
+	// OnLate receives their responses. If Late is nil, Do cancels those attempts.
 	Late   *LateResponses
 	OnLate func(reply T)
 	Go     func(f func()) // Go runs an attempt. If it is nil, each attempt starts a goroutine.
 }
 
-// Do sends the request, and adds a concurrent attempt each time the delay
-// passes. The delay grows by half each time. If Send calls a service of this
-// package, each attempt goes to another server. Once all servers have one, a
-// further attempt helps only after an election, so it waits for maxHedgeDelay.
+// Do sends the request, and adds a concurrent attempt each time a delay passes without a response.
+// The delay starts at Timer.Delay, and grows by half each time. If Send calls a service of this
+// package, each attempt goes to another server. Once every server has an attempt, a further attempt
+// helps only after an election, so Do waits at least maxHedgeDelay before it sends one.
 //
 // Do returns the first response or the first permanent error. It returns a
 // transient error only if no other attempt is in flight. When ctx ends, all
@@ -94,7 +95,7 @@ func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
 		case a := <-c.results:
 			c.inFlight--
 			if a.err == nil {
-				// Late responses do not count, so one slow server does not
+				// Record only the latency of the winning attempt, so that one slow server does not
 				// raise the delay.
 				r.Timer.Observe(a.took)
 			}
@@ -174,7 +175,8 @@ func (c *call[T]) try(ctx context.Context, attempt int) attemptResult[T] {
 	return attemptResult[T]{v, err, time.Since(began)}
 }
 
-// finish hands the attempts in flight to Late, or cancels them.
+// finish runs when Do returns. It passes the unused responses to OnLate. It hands the attempts that
+// are still in flight to Late, or cancels them if Late is nil.
 func (c *call[T]) finish() {
 	c.mu.Lock()
 	c.finished = true
@@ -193,7 +195,7 @@ func (c *call[T]) finish() {
 	}
 }
 
-// runningAttempt is the context of an attempt, which ends with the attempt.
+// runningAttempt holds the context of an attempt, which is canceled when the attempt ends.
 type runningAttempt struct {
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -201,10 +203,10 @@ type runningAttempt struct {
 
 func (a runningAttempt) ended() bool { return a.ctx.Err() != nil }
 
-// LateResponses holds attempts that are still in flight after their calls have
-// returned. If there are too many, it cancels the newest: an attempt must last
-// long enough for Servers to find that its server hangs. The zero value is ready
-// to use. It is safe for concurrent use.
+// LateResponses holds attempts that are still in flight after their calls have returned. If there
+// are more than maxAttempts, it cancels the newest, because an attempt must run for some time
+// before Servers can tell that its server hangs. The zero value is ready to use. It is safe for
+// concurrent use.
 type LateResponses struct {
 	mu       sync.Mutex
 	attempts []runningAttempt // The oldest attempt comes first.

@@ -22,24 +22,24 @@ import (
 type Identity interface {
 	// Probe returns a new request for the keys that identify a server.
 	Probe() *pb.RangeRequest
-	// Check returns why the server of a response must not be used, or nil. It
-	// leaves Endpoint empty.
+	// Check inspects a server's response to the Probe request. It returns why that server must not
+	// be used, or nil. The caller fills in the error's Endpoint.
 	Check(resp *pb.RangeResponse) *RefusedError
 }
 
 // Examiner is an Identity whose check needs further reads after the probe.
 type Examiner interface {
 	Identity
-	// Prepare fetches what Examine needs from elsewhere, while the probe is in flight.
+	// Prepare fetches the data that Examine needs from sources other than the examined server. It
+	// runs while the probe is in flight.
 	Prepare(ctx context.Context)
-	// Examine completes the check of a server that has passed Check. Like Check, it returns
-	// why the server must not be used, or nil. Its error result only passes on a failure of
-	// read.
+	// Examine completes the check of a server that has passed Check. Like Check, it returns why the
+	// server must not be used, or nil. The second result is set only if a call of read has failed.
 	Examine(ctx context.Context, read ReadKey) (*RefusedError, error)
 }
 
-// ReadKey reads a key from the server that is being examined, as of a revision or, if
-// that is 0, now. It is safe for concurrent use.
+// ReadKey reads a key from the server that is being examined, at revision rev, or at the latest
+// revision if rev is 0. It is safe for concurrent use.
 type ReadKey func(ctx context.Context, key []byte, rev int64) (*pb.RangeResponse, error)
 
 // RefusedError reports that a request was not sent, because its cluster's address
@@ -49,7 +49,7 @@ type RefusedError struct {
 	Endpoint string // Endpoint is empty if the refusal applies to all of the cluster's servers.
 	Finding  string // Finding says what the check found at the endpoint, as in `is the member "ash"`.
 	Cause    error  // Cause is the error that errors.Is and errors.As match.
-	// Final makes the code FailedPrecondition, because waiting cannot help.
+	// Final is set if waiting cannot help. The gRPC code is then FailedPrecondition.
 	Final bool
 }
 
@@ -89,7 +89,8 @@ func KVOf(cli *clientv3.Client, id Identity) pb.KVClient {
 	return newKV(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {}), known, askOnDemand(cli, known))
 }
 
-// LeaseOf returns the Lease service of cli's servers with an identity.
+// LeaseOf returns the Lease service of cli's cluster. It sends requests only to servers with the
+// given identity; see Servers.Only.
 func LeaseOf(cli *clientv3.Client, id Identity) pb.LeaseClient {
 	return anyServerLease{newLease(connOf(cli, newGate(cli, id, func(*RefusedError) {}, func(string) {}))), cli}
 }
@@ -109,10 +110,10 @@ func (s *Servers) Recheck(ctx context.Context) {
 	asking.Wait()
 }
 
-// CheckAhead begins to check all established connections at once. Otherwise each of
-// a series of requests would wait for the check of the next server. It only saves
-// time: no request uses a connection before its verdict. s must come from NewServers
-// and Only.
+// CheckAhead starts to check the identity on all established connections, concurrently and in the
+// background. Otherwise the first request to each server would wait for that server's check.
+// CheckAhead only saves time, because no request uses an unchecked connection anyway. s must come
+// from calling Only on the result of NewServers.
 //
 //nolint:contextcheck,nolintlint // the checks outlive the call; this hides them from its callers' checks
 func (s *Servers) CheckAhead() {
@@ -158,8 +159,8 @@ func (s *Servers) Refusals() []*RefusedError {
 // right server responds there sooner. Refusals expire because the wrong server may have gone.
 const refusalMemory = 5 * time.Second
 
-// Identify returns the header of a response from each endpoint of cli. It fails with a
-// *RefusedError if a server lacks the identity. Like the cluster itself, it tolerates
+// Identify sends id's probe to each endpoint of cli, and returns the headers of the responses. It
+// fails with a *RefusedError if a server lacks the identity. Like the cluster itself, it tolerates
 // unavailable servers as long as they are fewer than half. Errors name the endpoints.
 func Identify(ctx context.Context, cli *clientv3.Client, id Identity) ([]Reply[*pb.ResponseHeader], error) {
 	s := ServersOf(cli)

@@ -16,18 +16,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// keepAliveHedgeDelay is how long a keep-alive waits before each further server is asked. The
-// delay does not grow, because the lease is about to expire. For example, a session with a TTL
-// of 5 s has 2.8 s left, and the election after a hung leader can take 2 s.
+// keepAliveHedgeDelay is how long a keep-alive waits for a response before a copy goes to the next
+// server. The delay does not grow, because the lease is about to expire. For example, a session
+// with a TTL of 5 s has 2.8 s left when it sends a keep-alive, and the election after a hung leader
+// can take 2 s.
 const keepAliveHedgeDelay = 300 * time.Millisecond
 
-// LeaseKeepAlive returns a hedged stream. The stream has no timeout of its own. The caller
-// must cancel ctx when it is done with the stream, or has waited too long for a response.
+// LeaseKeepAlive returns a stream that sends copies of a late keep-alive to other servers. The
+// stream has no timeout of its own. The caller must cancel ctx when it is done with the stream, or
+// has waited too long for a response.
 func (l *lease) LeaseKeepAlive(ctx context.Context, opts ...grpc.CallOption) (pb.Lease_LeaseKeepAliveClient, error) {
 	return newKeepAliveStream(ctx, keepAliveRoutes{lease: l, opts: slices.Clip(opts), offset: rand.IntN(1 << 16)}), nil
 }
 
-// keepAliveServers is a cluster, as a keepAliveStream sees it.
+// keepAliveServers gives a keepAliveStream access to the individual servers of a cluster.
 type keepAliveServers interface {
 	count() int
 	// open opens a stream to one server. Consecutive attempts get different servers.
@@ -48,9 +50,9 @@ type keepAliveRoutes struct {
 
 func (r keepAliveRoutes) count() int { return len(r.servers.cli.Endpoints()) }
 
-// generation changes with the leader, because a follower keeps waiting for the leader
-// that it has forwarded a keep-alive to. It also changes when a single endpoint is
-// dialed again, which may lead to another server.
+// generation implements keepAliveServers. Its result changes with the Raft term, because a follower
+// that has forwarded a keep-alive keeps waiting for the old leader. The result also changes when
+// the client's only endpoint is dialed again, which may lead to another server.
 func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.servers.left.Load() }
 
 func (r keepAliveRoutes) refresh() { r.servers.refreshTerm(keepAliveHedgeDelay) }
@@ -84,7 +86,8 @@ func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseK
 // another. The first server to respond gets all further requests. Nothing is canceled before
 // then, so a cluster that is only slow responds as soon as it would without the copies.
 //
-// Each server gets one copy of a request in each generation, however slow it is.
+// However slow a server is, it gets only one copy of a request, until the result of
+// keepAliveServers.generation changes, as it does after an election.
 //
 // Send never blocks, and may be called concurrently with Recv.
 type keepAliveStream struct {
@@ -138,7 +141,8 @@ func (s *keepAliveStream) Send(req *pb.LeaseKeepAliveRequest) error {
 	return nil
 }
 
-// awaitNextLocked begins the wait for a request that has become the oldest.
+// awaitNextLocked restarts the hedge timer and the count of copies, when a request becomes the
+// oldest one without a response.
 func (s *keepAliveStream) awaitNextLocked() {
 	s.generation = s.servers.generation()
 	s.copies = 0
@@ -163,7 +167,8 @@ func (s *keepAliveStream) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	}
 }
 
-// hedge sends a copy of the oldest request to the next server, unless all have one.
+// hedge sends a copy of the oldest pending request to the next server. Once every server has a
+// copy, it checks for an election, after which further copies are allowed.
 func (s *keepAliveStream) hedge() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -209,8 +214,8 @@ func (s *keepAliveStream) accept(r keepAliveResult) bool {
 	return true
 }
 
-// startLocked adds an attempt. It opens the stream in the background, because a hung
-// server can block that too.
+// startLocked adds an attempt. It opens the attempt's stream in the background, because a hung
+// server can block the opening.
 func (s *keepAliveStream) startLocked(ctx context.Context) *keepAliveAttempt {
 	ctx, cancel := context.WithCancel(ctx)
 	a := &keepAliveAttempt{cancel: cancel, queued: make(chan struct{}, 1)}

@@ -21,7 +21,8 @@ func RequiresLeader(ctx context.Context) bool {
 	return len(values) > 0 && values[0] == rpctypes.MetadataHasLeader
 }
 
-// SendsRequireLeader reports whether a call with ctx asks its server for a leader.
+// SendsRequireLeader reports whether outgoing calls with ctx require a leader, as they do after
+// clientv3.WithRequireLeader.
 func SendsRequireLeader(ctx context.Context) bool {
 	md, _ := metadata.FromOutgoingContext(ctx)
 	return len(md.Get(rpctypes.MetadataRequireLeaderKey)) > 0
@@ -34,8 +35,9 @@ func withoutRequireLeader(ctx context.Context) context.Context {
 	return metadata.NewOutgoingContext(ctx, md)
 }
 
-// isNoLeader reports whether a server has rejected a call because it knows no
-// leader. The error has clientv3's form if the login before the call was rejected.
+// isNoLeader reports whether a server has rejected a call because it has no leader. It matches both
+// the gRPC error and clientv3's version of it, which a call returns if the login before it was
+// rejected.
 func isNoLeader(err error) bool {
 	return errors.Is(err, rpctypes.ErrGRPCNoLeader) || errors.Is(err, rpctypes.ErrNoLeader)
 }

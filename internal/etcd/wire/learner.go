@@ -38,8 +38,9 @@ func asUnavailable(err error) error {
 // cluster, because concurrent calls also advance the client's round robin.
 const maxServerTries = 16
 
-// onAnyServer repeats a call at once while servers reject it because of their
-// role. If no other server is reached, the cluster is Unavailable.
+// onAnyServer repeats a call, without a pause, while its error matches rejectedByServer, so that
+// the round robin moves on to another server. After maxServerTries rejections, it fails with
+// Unavailable.
 func onAnyServer[T any](call func() (T, error)) (T, error) {
 	for try := 1; ; try++ {
 		v, err := call()
@@ -69,7 +70,8 @@ func skipRejecting[T any](ctx context.Context, cli *clientv3.Client, call func(c
 	return onAnyServer(func() (T, error) { return call(ctx) })
 }
 
-// anyServerLease sends grants through skipRejecting.
+// anyServerLease is a Lease service that repeats a grant on another server if the first is a
+// learner or has no leader; see skipRejecting.
 type anyServerLease struct {
 	pb.LeaseClient
 	cli *clientv3.Client
@@ -81,8 +83,8 @@ func (l anyServerLease) LeaseGrant(ctx context.Context, in *pb.LeaseGrantRequest
 	})
 }
 
-// anyServerStream is a stream that fails with Unavailable if its server rejects
-// it because of its role, so that the caller opens another one.
+// anyServerStream is a stream that fails with Unavailable if its server cannot serve it, for
+// example because the server is a learner. The caller then opens another stream.
 type anyServerStream struct{ grpc.ClientStream }
 
 func (s anyServerStream) RecvMsg(m any) error { return asUnavailable(s.ClientStream.RecvMsg(m)) }

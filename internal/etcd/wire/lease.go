@@ -20,8 +20,8 @@ type lease struct {
 	pb.LeaseClient
 	servers *Servers
 	latency HedgeTimer // latency tracks how long LeaseTimeToLive takes.
-	// leaving limits how often a keep-alive stream without a leader calls leaveOnlyServer; see
-	// keepAliveRoutes.open.
+	// leaving limits how often keep-alive streams make the client reconnect because their server
+	// has no leader; see keepAliveRoutes.open.
 	leaving throttle
 }
 
@@ -55,7 +55,8 @@ func (l *lease) LeaseTimeToLive(
 		send := func(via pb.LeaseClient) (*pb.LeaseTimeToLiveResponse, error) {
 			return via.LeaseTimeToLive(ctx, in, slices.Clip(opts)...)
 		}
-		// Only the first attempt may use a direct connection, because its server may hang too.
+		// Only the first attempt may use a direct connection. That connection's server may hang, so
+		// the copies use the round robin.
 		if sent.Swap(true) {
 			return send(l.LeaseClient)
 		}

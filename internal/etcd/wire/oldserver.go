@@ -18,10 +18,10 @@ import (
 // affected, because the affected releases allowed every user to call Status.
 func panicsOnCancel(version string) bool { return olderThan(version, "3.5.7") }
 
-// oldServerGuard sends no read-only transaction to a cluster in which a server might
-// panic on it. It adds a delete that matches no key. etcd then applies the
-// transaction through raft, where the caller cannot cancel it. Each read then costs a
-// raft proposal, but creates no revision.
+// oldServerGuard is a KV service that protects old etcd servers from reads that would harm them. If
+// a server of the cluster might panic on a canceled read-only transaction, it adds a delete that
+// matches no key to each such transaction. etcd then applies the transaction through Raft, where
+// the caller cannot cancel it. Each such read costs a Raft proposal, but creates no revision.
 type oldServerGuard struct {
 	pb.KVClient
 	known *knownVersions
@@ -33,9 +33,9 @@ type oldServerGuard struct {
 // any of them has not reported its version. It is also the timeout of that request.
 const recheckInterval = time.Second
 
-// askOnDemand returns oldServerGuard.ask for a caller that has no Servers. A
-// server that is down or late may be an old one, so it schedules another check
-// until all have reported.
+// askOnDemand returns a function that asks cli's servers for their versions, for use as
+// oldServerGuard.ask by a caller that has no Servers. A server that is down or late may be an old
+// one, so the function schedules another check until all servers have reported.
 func askOnDemand(cli *clientv3.Client, known *knownVersions) func(context.Context) (string, error) {
 	return func(ctx context.Context) (string, error) {
 		s := ServersOf(cli)
@@ -49,8 +49,9 @@ func askOnDemand(cli *clientv3.Client, known *knownVersions) func(context.Contex
 	}
 }
 
-// recheck asks for the versions again if that is due. It ignores the end of
-// ctx, because a hedged read would otherwise cancel every slow check.
+// recheck asks the servers for their versions again, if the time that askOnDemand has scheduled has
+// come. It ignores the cancellation of ctx, because a hedged read cancels its slower attempts, and
+// would otherwise cancel every slow check.
 func (g oldServerGuard) recheck(ctx context.Context) {
 	at := g.known.recheckAt.Load()
 	if at == nil || g.known.least.Load() == nil || time.Now().Before(*at) || !g.known.recheckAt.CompareAndSwap(at, nil) {
@@ -61,8 +62,8 @@ func (g oldServerGuard) recheck(ctx context.Context) {
 	_, _ = g.ask(ctx) // Ignore an error, which leaves the known versions unchanged.
 }
 
-// leastVersion returns the least capable version among the servers, or nil if no server has
-// reported its version. It fails only if ctx ends.
+// leastVersion returns the least capable version among the servers (see compareCapability), or nil
+// if no server has reported its version. It fails only if ctx ends.
 func (g oldServerGuard) leastVersion(ctx context.Context) (*string, error) {
 	g.recheck(ctx)
 	version := g.known.least.Load()
@@ -93,7 +94,8 @@ func (g oldServerGuard) Txn(ctx context.Context, in *pb.TxnRequest, opts ...grpc
 	if version != nil && !panicsOnCancel(*version) {
 		return g.KVClient.Txn(ctx, in, opts...)
 	}
-	// The shorter branch gets the delete, so that --max-txn-ops is not exceeded.
+	// Turn the read into a Raft proposal by adding a delete that matches no key. Add it to the
+	// shorter branch, so that --max-txn-ops is not exceeded.
 	proposal := &pb.TxnRequest{Compare: in.Compare, Success: in.Success, Failure: in.Failure}
 	branch := &proposal.Failure
 	if len(in.Success) < len(in.Failure) {

@@ -48,7 +48,8 @@ func Once[T any](ctx context.Context, call func(ctx context.Context, opts ...grp
 	return resp, err
 }
 
-// errRepeated blocks a second attempt.
+// errRepeated is the error with which onceCodec refuses to encode a request that has already been
+// sent.
 var errRepeated = errors.New("metaetcd: the request was sent already")
 
 // onceCodec is the codec for one call. gRPC encodes the request for each
@@ -61,8 +62,10 @@ type onceCodec struct {
 	ended bool // ended is set once the attempt that was sent has ended.
 	err   error
 
-	header  metadata.MD // gRPC sets header just before each call of the finished method.
-	attempt attempt     // attempt describes the request that was sent.
+	// header holds the response headers of the latest attempt, or nil if none arrived. gRPC sets it
+	// just before it calls the finished method.
+	header  metadata.MD
+	attempt attempt // attempt describes the request that was sent.
 }
 
 // Marshal implements encoding.CodecV2.

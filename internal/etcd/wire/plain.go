@@ -2,7 +2,8 @@ package wire
 
 import "google.golang.org/grpc/status"
 
-// Plain returns the error of a request without gRPC's preamble.
+// Plain removes the prefix "rpc error: code = ... desc = " from the text of a gRPC error, and keeps
+// its status. It returns other errors unchanged.
 func Plain(err error) error {
 	if st, ok := status.FromError(err); ok && err != nil {
 		return plainError{st}

@@ -22,7 +22,8 @@ func fromProxy(resp *pb.WatchResponse) bool {
 	return resp.Created && !resp.Canceled && resp.WatchId == 0
 }
 
-// CheckDirect returns ErrProxy if a stream of cli reaches the proxy.
+// CheckDirect opens a watch stream, and returns ErrProxy if the stream reaches etcd's gRPC proxy
+// instead of an etcd server.
 func CheckDirect(ctx context.Context, cli *clientv3.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -45,6 +46,7 @@ func CheckDirect(ctx context.Context, cli *clientv3.Client) error {
 // CheckDirect is the function CheckDirect for the client of s.
 func (s *Servers) CheckDirect(ctx context.Context) error { return CheckDirect(ctx, s.cli) }
 
-// Proxied reports whether the latest stream that chose IDs for its watchers has
-// reached the proxy.
+// Proxied reports whether the latest watch stream to the cluster has reached etcd's gRPC proxy.
+// Only streams whose caller chooses the watchers' IDs count, because only they can detect the
+// proxy; see fromProxy.
 func (s *Servers) Proxied() bool { return s.proxied.Load() }

@@ -27,8 +27,9 @@ func ForReading(cli *clientv3.Client) {
 	cli.Watcher = clientv3.NewWatchFromWatchClient(pb.NewWatchClient(c), cli)
 }
 
-// readingConn asks for a leader in every call. Without that, a server that is cut
-// off would list its stale leases, and keep a watch open without any events.
+// readingConn is the connection behind the services of ForReading. It hedges and retries unary
+// calls, and requires a leader in every call. Without that requirement, a server that is cut off
+// from its peers would list its stale leases, and keep a watch open without any events.
 type readingConn struct {
 	conn
 	cli     *clientv3.Client

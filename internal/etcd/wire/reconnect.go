@@ -41,12 +41,13 @@ func reconnectOnFailure(cli *clientv3.Client) grpc.CallOption {
 	})
 }
 
-// Disconnected reports whether the client has failed to connect to any server.
+// Disconnected reports whether the client has no working connection, because its attempts to
+// connect to the servers have failed.
 func (s *Servers) Disconnected() bool {
 	return s.cli.ActiveConnection().GetState() == connectivity.TransientFailure
 }
 
-// throttle allows something once in each reconnectInterval.
+// throttle limits an action to once in each reconnectInterval.
 type throttle struct{ last atomic.Pointer[time.Time] }
 
 func (t *throttle) allow() bool {
@@ -55,13 +56,13 @@ func (t *throttle) allow() bool {
 	return (last == nil || now.Sub(*last) >= reconnectInterval) && t.last.CompareAndSwap(last, &now)
 }
 
-// conn is a client's connection, with reconnectOnFailure on every call.
+// conn wraps a client's connection, and adds the option from reconnectOnFailure to every call.
 type conn struct {
 	grpc.ClientConnInterface
 	reconnect grpc.CallOption
 }
 
-// connOf returns cli's connection behind a gate.
+// connOf returns a wrapper of cli's connection that sends calls only to servers that g accepts.
 func connOf(cli *clientv3.Client, g *gate) conn {
 	return conn{g.around(cli.ActiveConnection()), reconnectOnFailure(cli)}
 }

@@ -15,8 +15,8 @@ import (
 // redial changes. The mutex is global because several metaetcd instances may share a client.
 var endpointsMu sync.Mutex
 
-// redial makes cli replace its connection to an endpoint, and so resolve the
-// name again. Calls in flight finish on the old one.
+// redial makes cli replace its connection to an endpoint, which also resolves the endpoint's host
+// name again. Calls in flight finish on the old connection.
 //
 // gRPC has no method for that, but it drops the connection of an address that is removed from
 // the endpoint list. The list must not become empty, so redial briefly replaces the endpoint

@@ -15,13 +15,14 @@ import (
 var (
 	// WhileTransient waits out an outage, an overload or a leader election.
 	WhileTransient = syncutil.RetryPolicy{Retryable: IsTransient}
-	// UnlessRefused is like WhileTransient, but gives up on an address that leads to another
-	// etcd.
+	// UnlessRefused is like WhileTransient, but does not retry a *RefusedError, which means that
+	// the cluster's address leads to a server that must not be used.
 	UnlessRefused = syncutil.RetryPolicy{Retryable: func(err error) bool { return IsTransient(err) && !IsRefused(err) }}
 )
 
-// throughAnElection returns the policy for one read. It gives up NoLeaderAfter
-// after the first failure, so that the user learns of a lost quorum.
+// electionRetryPolicy returns a policy, for use by one read only, that retries for long enough to
+// outlast a leader election. It gives up once NoLeaderAfter has passed since the first failure, so
+// that the user learns of a lost quorum.
 func throughAnElection() syncutil.RetryPolicy {
 	firstFailure := sync.OnceValue(time.Now)
 	return syncutil.RetryPolicy{Retryable: func(err error) bool {

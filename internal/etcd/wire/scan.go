@@ -16,16 +16,17 @@ import (
 )
 
 const (
-	// MaxScanValues is the most values of unknown size that a bulk reader may request
-	// from a cluster at once. At etcd's default limit they take 96 MiB. A server holds
-	// them twice while it encodes them, and its garbage collector doubles that.
+	// MaxScanValues is the most values of unknown size that a bulk reader may request from a
+	// cluster at once. At etcd's default limit of 1.5 MiB each, they take 96 MiB. A server keeps
+	// two copies in memory while it encodes them, and its garbage collector doubles that.
 	MaxScanValues = 64
 	// maxLoadedValues is the same limit for values that a server loads but does not send, as
 	// in a KeysOnly read.
 	maxLoadedValues = 2 * MaxScanValues
 )
 
-// Scan marks the requests of one scan; see package scan. The zero value is ready to use.
+// Scan holds the state that the requests of one scan share. A scan reads a large range page by
+// page; see package scan. The zero value is ready to use.
 //
 // A page is usually late because it is large, and a copy would load another server. So
 // pages are hedged only after someHang has found a hung server.
@@ -43,7 +44,8 @@ func (s *Scan) suspectsServer() bool {
 	return at != nil && time.Since(*at) < hungFor
 }
 
-// findsHungServer calls someHang, and remembers a server that it has found.
+// findsHungServer reports whether one server hangs while another serves reads (see someHang). If
+// so, it records the time, so that later pages may be hedged without another check.
 func (s *Scan) findsHungServer(ctx context.Context, cli *clientv3.Client, late proto.Message) bool {
 	began := time.Now()
 	if !someHang(ctx, cli, late, hungAfter) {
@@ -60,23 +62,25 @@ type scanPage struct {
 	maxBytes int
 }
 
-// Page returns the context for reading a page. A response above maxBytes is dropped, and
-// the read fails with ResourceExhausted. A page may have fewer keys than its limit,
-// although More is set.
+// Page returns a context that marks a read as a page of this scan. If the response exceeds
+// maxBytes, it is dropped, and the read fails with ResourceExhausted. A page may contain fewer keys
+// than the request's Limit even though More is set.
 func (s *Scan) Page(ctx context.Context, maxBytes int) context.Context {
 	return context.WithValue(ctx, scanPageKey{}, &scanPage{s, maxBytes})
 }
 
-// Unlimited returns the context for reading single keys in bulk. It only affects hedging.
+// Unlimited is like Page, but sets no limit on the size of a response. It is for reading single
+// keys in bulk: such reads are then hedged as sparingly as pages.
 func (s *Scan) Unlimited(ctx context.Context) context.Context { return s.Page(ctx, math.MaxInt32) }
 
-// scanPageOf returns nil unless ctx comes from Scan.Page.
+// scanPageOf returns the scan and the size limit that Scan.Page has stored in ctx, or nil.
 func scanPageOf(ctx context.Context) *scanPage {
 	page, _ := ctx.Value(scanPageKey{}).(*scanPage)
 	return page
 }
 
-// withPageLimit adds the limit of a scan's page to opts. The last option wins in gRPC.
+// withPageLimit appends the response size limit from Scan.Page, if ctx has one, to opts. That
+// overrides any earlier limit, because gRPC applies the last option.
 func withPageLimit(ctx context.Context, opts []grpc.CallOption) []grpc.CallOption {
 	if page := scanPageOf(ctx); page != nil {
 		return append(slices.Clip(opts), grpc.MaxCallRecvMsgSize(page.maxBytes))
@@ -84,8 +88,9 @@ func withPageLimit(ctx context.Context, opts []grpc.CallOption) []grpc.CallOptio
 	return opts
 }
 
-// Range implements pb.KVClient. It shortens a scan's page of user keys if a server might
-// load their values: only etcd 3.7 and later serve KeysOnly from the index.
+// Range implements pb.KVClient. It lowers the Limit of a scan's page of user keys to
+// maxLoadedValues, unless all servers are known to run etcd 3.7 or later. Older servers load the
+// values into memory even for a KeysOnly read.
 func (g oldServerGuard) Range(ctx context.Context, in *pb.RangeRequest, opts ...grpc.CallOption) (*pb.RangeResponse, error) {
 	if in.Limit <= maxLoadedValues || scanPageOf(ctx) == nil || string(in.Key) < format.FirstUserKey {
 		return g.KVClient.Range(ctx, in, opts...)

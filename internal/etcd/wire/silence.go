@@ -7,8 +7,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Silence tells when a cluster has been unavailable for NoLeaderAfter, not counting
-// the time in which this process did not run. The zero value is ready to use. It is
+// OutageTimer reports when a cluster has been unavailable for NoLeaderAfter. It does not count the
+// time in which this process was stopped or starved of CPU. The zero value is ready to use. It is
 // safe for concurrent use.
 type Silence struct {
 	noLeader atomic.Bool
@@ -47,5 +47,5 @@ func (s *Silence) End() {
 	s.noLeader.Store(false)
 }
 
-// NoLeader reports whether the silence has lasted for NoLeaderAfter.
+// NoLeader reports whether the cluster has not responded for NoLeaderAfter.
 func (s *Silence) NoLeader() bool { return s.noLeader.Load() }

@@ -37,8 +37,8 @@ func (s *Servers) CheckSize(ctx context.Context, size int) error {
 	return nil
 }
 
-// zerosCodec encodes any request as a message of size zero bytes, by repeating one small
-// buffer. No server can decode the message, because protobuf has no field 0.
+// zerosCodec encodes any request as a run of zero bytes whose length is size, by repeating one
+// small buffer. No server can decode the message, because protobuf has no field 0.
 type zerosCodec struct {
 	probeCodec
 	size int

@@ -6,23 +6,24 @@ import (
 	"sync"
 )
 
-// spread keeps the attempts of one hedged request on different connections. Other
-// calls advance the client's round robin too, so it could otherwise send every attempt
-// to the server that hangs. It is safe for concurrent use.
+// spread keeps the attempts of one hedged request on different servers. The client's round robin
+// does not ensure that: other calls advance it too, so it could send every attempt to the server
+// that hangs. A spread is safe for concurrent use.
 type spread struct {
 	mu      sync.Mutex
 	inUse   []*link // inUse holds the connection of each attempt that has one.
 	servers int     // servers counts the cluster's endpoints. It is 0 until an attempt has passed a gate.
 }
 
-// everywhere reports whether the request has as many attempts under way as there are servers.
+// coversAllServers reports whether the request has as many attempts in flight as there are servers.
 func (s *spread) everywhere() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.servers > 0 && len(s.inUse) >= s.servers
 }
 
-// claim is the connection that one attempt uses.
+// claim records which connection one attempt of a hedged request uses, so that the request's other
+// attempts can avoid that server.
 type claim struct {
 	spread *spread
 	isCopy bool // isCopy is set for every attempt but the first.
@@ -39,9 +40,9 @@ func claimOf(ctx context.Context) *claim {
 	return c
 }
 
-// accepts reports whether the attempt takes the connection that gRPC has picked. It
-// declines a connection to the server of another attempt, unless two turns of the round robin
-// have offered no other.
+// accepts reports whether the attempt may use l, the connection that gRPC has picked, and records l
+// if so. servers is the number of endpoints. accepts declines a server that another attempt is
+// using, unless all servers are in use, or two turns of the round robin have offered no other.
 func (c *claim) accepts(l *link, servers int) bool {
 	s := c.spread
 	s.mu.Lock()

@@ -19,16 +19,18 @@ import (
 
 // Report is what a server says about itself. It is zero if there is no response.
 type Report struct {
-	// Status is nil if the server permits that only to root.
+	// Status is nil if the client's user may not call Status, which some versions of etcd permit
+	// only to root.
 	Status *pb.StatusResponse
 	// HasLeader is false for a server that is cut off from most of its peers.
 	HasLeader bool
-	// Expires is when the certificate of the connection expires. It is zero
-	// without TLS.
+	// Expires is when the certificate chain that the server presented on this connection expires.
+	// It is zero without TLS.
 	Expires time.Time
 }
 
-// Votes reports whether the server counts towards its cluster's quorum now.
+// Votes reports whether the server currently counts towards its cluster's quorum: it has a leader,
+// and is not a learner.
 func (r Report) Votes() bool { return r.HasLeader && !r.Status.GetIsLearner() }
 
 // Survey asks all servers for their status; see AskAll.
@@ -64,8 +66,8 @@ const (
 	recentFor = time.Second
 	// recentTimeout limits how long Recent waits if no server responds.
 	recentTimeout = time.Second
-	// handshakeInterval is how often Recent opens new connections. A connection reports the
-	// certificate of its handshake, even after the server has renewed its certificate.
+	// handshakeInterval is how often Recent opens new connections, to notice renewed certificates.
+	// An existing connection keeps reporting the certificate from its own TLS handshake.
 	handshakeInterval = 10 * time.Minute
 )
 
@@ -78,9 +80,9 @@ type recentSurvey struct {
 	expires    map[string]time.Time // expires holds, by endpoint, when the certificate of the latest handshake expires.
 }
 
-// Recent is a cached Survey for metrics. It asks at most once a second, and takes at most a
-// second. Its replies have no Conn, and must not be changed. A server that has stopped
-// responding keeps its last Expires, because an expired certificate may be the cause.
+// Recent is a cached Survey for metrics. It asks the servers at most once a second, and waits at
+// most a second. Its replies have no Conn, and must not be changed. The reply of a server that has
+// stopped responding keeps the last known Expires, because an expired certificate may be the cause.
 func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
 	r := &s.recent
 	r.mu.Lock()

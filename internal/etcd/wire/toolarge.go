@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// httpTooLarge is how gRPC quotes the status with which an HTTP proxy rejects a
-// request for its size. gRPC gives that error the code Unknown.
+// httpTooLarge is the text in gRPC's error when an HTTP proxy rejects a request for its size. gRPC
+// gives that error the code Unknown.
 const httpTooLarge = "413 (Request Entity Too Large)"
 
 // attempt is a write that was handed to gRPC.
@@ -28,7 +28,8 @@ var numbers = regexp.MustCompile(`\d+`)
 
 // rejected reports whether a ResourceExhausted error proves that the request was not applied.
 // etcd's own errors prove it. gRPC's size errors are ambiguous, because they may refer to the
-// request or to its response. call repeats the call with an additional option.
+// request or to its response. To tell which, rejected may use call, which repeats the call with an
+// additional option, to send a harmless message of the same size.
 func (a *attempt) rejected(err error, call func(grpc.CallOption) error) bool {
 	if errors.As(rpctypes.Error(err), new(rpctypes.EtcdError)) {
 		return true
@@ -43,8 +44,8 @@ func (a *attempt) rejected(err error, call func(grpc.CallOption) error) bool {
 	return !a.responded || messageTooLarge(call(grpc.ForceCodecV2(probeCodec{a.request})))
 }
 
-// probeCodec sends a copy of a request that no server can decode. It has the
-// request's size, but neither an effect nor a response.
+// probeCodec encodes a corrupted copy of a request, which no server can decode. The copy has the
+// request's size, so it tests the server's size limit, but it can have no effect.
 type probeCodec struct{ request []byte }
 
 // Marshal implements encoding.CodecV2.
@@ -59,10 +60,10 @@ func (probeCodec) Unmarshal(mem.BufferSlice, any) error { return nil }
 // Name returns an empty string, which keeps the default content type.
 func (probeCodec) Name() string { return "" }
 
-// hasSizeIn reports whether a size error fits the request. gRPC uses the same
-// words for a request and for a response, and they vary with its version and
-// with compression. So the decision rests on the error's numbers: an optional
-// size, then the limit.
+// hasSizeIn reports whether the size that gRPC names in err matches the request, so that the error
+// may refer to the request rather than to its response. gRPC uses the same words for both, and they
+// vary with its version and with compression. So hasSizeIn looks only at the last numbers in the
+// message: an optional size, then the limit.
 func (a *attempt) hasSizeIn(err error) bool {
 	found := numbers.FindAllString(status.Convert(err).Message(), -1)
 	if len(found) == 0 {
@@ -78,12 +79,13 @@ func (a *attempt) hasSizeIn(err error) bool {
 	if size == limit+1 && len(a.request) > limit {
 		return true
 	}
-	// Any other size refers to a response that a proxy could not pass on.
+	// Otherwise the size must equal the request's, plain or compressed. Any other size refers to a
+	// response that a proxy could not pass on.
 	return size == len(a.request) || size == gzipSize(a.request)
 }
 
-// gzipSize returns the size of a message after gRPC's gzip, the only compressor
-// that etcd accepts, or -1 if the process does not have it.
+// gzipSize returns the size of a message after compression with gzip, the only compressor that etcd
+// accepts. It returns -1 if that compressor is not registered with gRPC, or fails.
 func gzipSize(raw []byte) int {
 	gzip := encoding.GetCompressor("gzip")
 	if gzip == nil {
@@ -100,8 +102,9 @@ func gzipSize(raw []byte) int {
 	return packed.Len()
 }
 
-// DiscardedSize returns the size of a response that gRPC has discarded because
-// it exceeds the call's limit. Only the wording of the error has it.
+// DiscardedSize returns the size of a response that gRPC has discarded because it exceeds the
+// call's limit. It parses the text of err, the only place where gRPC reports that size. ok is false
+// for any other error.
 func DiscardedSize(err error) (size int64, ok bool) {
 	if !messageTooLarge(err) {
 		return 0, false

@@ -53,17 +53,17 @@ func Version(cli *clientv3.Client) func(context.Context) (string, error) {
 	}
 }
 
-// withheld reports whether a server has responded, but has denied the call to this user or
-// does not implement it.
+// deniedOrUnimplemented reports whether a server has responded, but has denied the call to this
+// user or does not implement it.
 func withheld(err error) bool {
 	code := status.Code(err)
 	return code == codes.PermissionDenied || code == codes.Unimplemented
 }
 
-// Version asks every server for its version, and returns the least capable version
-// that any of them has reported, because a request may go to any server. The version
-// is empty for a server that may not be asked. Once one server has responded, Version
-// waits only briefly for the others.
+// Version asks every server for its version. A request may go to any server, so Version returns the
+// least capable version that any server has reported (see compareCapability). A server that does
+// not let this user call Status counts as having the empty version. Once one server has responded,
+// Version waits only briefly for the others.
 func (s *Servers) Version(ctx context.Context) (string, error) {
 	return s.version(ctx, &s.versions)
 }
@@ -151,13 +151,13 @@ type knownVersions struct {
 	byEndpoint map[string]string
 	// least is the least capable version reported, or nil until there is one.
 	least atomic.Pointer[string]
-	// recheckAt is when oldServerGuard asks again, or nil. Only askOnDemand
-	// sets it; the owner of a Servers repeats Version itself.
+	// recheckAt is when oldServerGuard should ask for the versions again, or nil. Only askOnDemand
+	// sets it. A caller that has a Servers calls Servers.Version again itself.
 	recheckAt atomic.Pointer[time.Time]
 }
 
-// compareCapability orders outdated versions first, oldest first, then those
-// that are unknown, then all others.
+// compareCapability orders etcd versions from the least to the most capable: first the Outdated
+// versions, then unknown versions, then all others. Within a group, older versions come first.
 func compareCapability(a, b string) int {
 	rank := func(version string) int {
 		switch {

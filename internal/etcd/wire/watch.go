@@ -42,14 +42,13 @@ const (
 	// progressInterval is how often a stream requests progress as a sign of
 	// life.
 	progressInterval = 500 * time.Millisecond
-	// silenceTimeout is how long a server may send nothing, and openTimeout how
-	// long its first response may take. Both double with each consecutive
-	// timeout of a client, up to 64 times their value, because the server may
-	// only be slow.
+	// silenceTimeout is how long a stream's server may send nothing, and openTimeout is how long
+	// its first response may take. Because the server may only be slow, both double with each
+	// consecutive stream that times out, up to 64 times their value.
 	silenceTimeout, openTimeout = 2 * time.Second, time.Second
 	maxDoublings                = 6
-	// maxBusy limits the silence of a stream whose server responds to probes.
-	// It doubles like silenceTimeout.
+	// maxBusy is how long a stream may stay silent while its server still serves reads. It doubles
+	// like silenceTimeout.
 	maxBusy = time.Minute
 	// suspectSilence replaces silenceTimeout after a server of the cluster was
 	// found to hang.
@@ -73,7 +72,8 @@ func (w *watches) Watch(ctx context.Context, opts ...grpc.CallOption) (pb.Watch_
 	return w.connect(ctx).Watch(ctx, opts...)
 }
 
-// connect returns the client for the next stream.
+// connect returns the Watch client for the next stream, which uses the detour around a hung server
+// if there is one. It first waits briefly for a running search for that detour.
 func (w *watches) connect(ctx context.Context) pb.WatchClient {
 	w.servers.awaitSearch(ctx, openTimeout)
 	var via grpc.ClientConnInterface = w.conn
@@ -116,15 +116,16 @@ func (w *watches) subscribe() (suspected <-chan struct{}, leave func()) {
 	return w.servers.subscribe()
 }
 
-// recordProxy records whether a stream has reached the proxy.
+// recordProxy records whether a stream has reached etcd's gRPC proxy; see Servers.Proxied.
 func (w *watches) recordProxy(reached bool) {
 	if w != nil {
 		w.servers.proxied.Store(reached)
 	}
 }
 
-// recordResult records whether a stream's server responded. If it did not, it
-// starts a search for another.
+// recordResult records whether a stream's server has responded. A response resets the timeouts.
+// Otherwise recordResult doubles them, and starts a search for another server or, with only one
+// endpoint, reconnects.
 func (w *watches) recordResult(responded bool) {
 	switch {
 	case w == nil:

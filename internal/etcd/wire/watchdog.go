@@ -11,16 +11,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// serverProbe reports whether the server with an ID responds to a read within
-// the timeout. If not, it returns when the timeout has passed or ctx has ended.
+// serverProbe reports whether the server with the given etcd member ID serves a read within the
+// timeout. It returns false only after the timeout has passed or ctx has ended.
 type serverProbe func(ctx context.Context, server uint64, timeout time.Duration) bool
 
-// watchdog tells a hung server from a busy one. Etcd sends nothing on a watch
-// stream, not even progress, while it prepares a large response, and a new
-// stream would only make it start that work again. So the watchdog probes the
-// stream's server when half of the timeout has passed, and starts the timeout
-// again if the server responds. The second half counts only while this process gets
-// to run; see syncutil.AwakeTimer. It is safe for concurrent use.
+// watchdog times out a watch stream whose server hangs, but tolerates a server that is only busy.
+// etcd sends nothing on a watch stream, not even progress, while it prepares a large response, and
+// a new stream would only make it start that work again. So the watchdog probes the stream's server
+// when half of the timeout has passed, and restarts the timeout if the server responds. The second
+// half of the timeout excludes the time in which this process was stopped or starved of CPU; see
+// syncutil.AwakeTimer. A watchdog is safe for concurrent use.
 type watchdog struct {
 	probe serverProbe // probe is nil if the server cannot be probed.
 	// maxBusy is how long the watch stream may stay silent while its server still answers the
@@ -31,10 +31,15 @@ type watchdog struct {
 	timer *time.Timer
 	// timeout is the time limit of the current wait. It is 0 while the stream is not waiting for a
 	// response.
-	timeout   time.Duration
-	busy      time.Duration // busy is how long the current wait has lasted, not counting the probes themselves.
-	waits     uint64        // waits counts the starts and stops, so that a probe can tell whether its wait is over.
-	suspected bool          // If suspected is set, the next probe uses suspectSilence instead of the timeout field.
+	timeout time.Duration
+	// busy is how long the current wait has lasted, not counting the time spent in probes.
+	busy time.Duration
+	// waits counts the calls of start and stop. If it changes during a probe, a response has
+	// arrived, and the probe's result is ignored.
+	waits uint64
+	// suspected is set if some server of the cluster hangs. The next probe then uses suspectSilence
+	// instead of the timeout field, if that is shorter.
+	suspected bool
 	header    *pb.ResponseHeader
 }
 
@@ -44,7 +49,7 @@ func newWatchdog(probe serverProbe, maxBusy time.Duration) *watchdog {
 	return d
 }
 
-// start is called before the stream waits for a response.
+// start starts the timeout. The stream calls it before it waits for a response.
 func (d *watchdog) start(timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -55,7 +60,8 @@ func (d *watchdog) start(timeout time.Duration) {
 	d.timer.Reset(timeout / 2)
 }
 
-// stop is called after the wait, with the header that identifies the server.
+// stop stops the timeout when the stream's wait has ended. header is from the response, and tells
+// later probes which server to expect.
 func (d *watchdog) stop(header *pb.ResponseHeader) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -75,7 +81,8 @@ func (d *watchdog) suspect() {
 	}
 }
 
-// expires blocks until a wait times out (true) or ctx ends (false).
+// expires runs the watchdog. It returns true when the stream's wait for a response has timed out,
+// and false when ctx ends.
 func (d *watchdog) expires(ctx context.Context) bool {
 	for {
 		select {
@@ -123,10 +130,10 @@ func (d *watchdog) timedOut(wait uint64, alive bool) bool {
 // probeRounds is how many reads a probe spreads over its timeout.
 const probeRounds = 8
 
-// responds implements serverProbe for the stream that r has recorded. Only the stream's own
-// connection counts, because several endpoints may lead to one server, as through two proxies
-// of which one hangs. A proxy may also pick a server for each read, so responds repeats the
-// read until the right server has answered.
+// responds implements serverProbe, with reads over the stream's own connection, which r has
+// recorded. Another connection would prove nothing, because two proxies may lead to one server, and
+// only one of the proxies may hang. A proxy may also pick another server for each read, so responds
+// repeats the read until the stream's server has answered.
 func (r *route) responds(ctx context.Context, server uint64, timeout time.Duration) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
