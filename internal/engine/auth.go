@@ -37,8 +37,8 @@ func (e *Engine) authView() authstore.View {
 	}
 }
 
-// unprotected reports whether authentication is certain to be off for as long as this
-// engine runs, so that requests need no check of permissions. That is the case in the
-// first version of the topology, because enabling authentication first commits a later
-// version. The exception is a meta cluster that was imported with authentication on.
+// authStaysOff reports whether authentication is certain to be off for as long as this engine runs,
+// so that requests need no check of permissions. That is the case in the first version of the
+// topology, because enabling authentication first commits a later version. The exception is a meta
+// cluster that was imported with authentication on.
 func (e *Engine) unprotected() bool { return !e.record.HasChanged() && !e.record.NeedsAuth }

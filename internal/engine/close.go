@@ -15,9 +15,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fail stops the process because the meta cluster's state violates the protocol, so that
-// serving further requests could do harm. It stops the write queues and the lessor
-// explicitly. All other components stop with the Stopper. Close must still be called.
+// fail stops the process because the meta cluster's state violates the protocol, so that serving
+// further requests could do harm. The write queues and the lessor do not stop with the engine's
+// Stopper as the other components do, so fail stops them explicitly. Process.Close must still be
+// called.
 func (e *Engine) fail(err error) {
 	// Ignore the error of a superseded engine. Its topology is outdated, so the error does not
 	// prove a violation of the protocol.
@@ -35,9 +36,9 @@ func (p *Process) stop(err error) {
 	p.stopper.Stop(fmt.Errorf("metaetcd: client stopped: %w", err))
 }
 
-// failure returns the error that the process failed with, after which nothing
-// may be sent to members. It returns nil for a closed process, which finishes
-// the work that it began.
+// failure returns the error with which the process has failed, after which nothing may be sent to
+// members. It returns nil while the process runs, and also after Close, because a closed process
+// finishes the work that it began.
 func (e *Engine) failure() error {
 	if !e.Process.stopper.Stopped() {
 		return nil
@@ -70,23 +71,22 @@ func (p *Process) Close() {
 //
 //  1. The Stopper stops. Waiting requests fail with its cause, and no new work
 //     starts.
-//  2. The write queues accept no more operations. Queued ones fail, and their
-//     stamps are marked.
-//  3. The lessor stops. It uses the read and write paths like any caller.
-//  4. Background tasks finish: cross-member transactions release their locks or
-//     apply their parts, and decisions are removed. This may need stamps and
-//     the write queues.
+//  2. The write queues accept no more operations. Queued operations fail, and their stamps are
+//     recorded as abandoned.
+//  3. The lessor stops. It must stop before the read and write paths, which it uses.
+//  4. Background tasks finish: cross-member transactions release their locks or apply their writes,
+//     and their decision records are removed. This may need stamps and the write queues.
 //  5. The write queues stop once every batch in flight has an outcome, from the
 //     member's response or from the feed.
-//  6. The feed stops, with its resolvers and streams. If the process is closing,
-//     the streams first deliver its last writes, so that flushWitnesses covers them.
-//  7. The clock stops. Until now, any step might have needed the epoch.
+//  6. The feed stops, with its watch streams and the tasks that resolve unfinished transactions. If
+//     the process is closing, the streams first deliver the process's last writes, so that the
+//     witnesses that flushWitnesses stores include them.
+//  7. The clock stops last, because any earlier step may need its epoch.
 //
-// A superseded engine (one that has stopped because the topology has changed) has no
-// further use for stamps, so its clock stops first. It waits up to supersededWait for its
-// writes in flight, because callers must not notice the change. For the same reason, its
-// lessor keeps renewing leases until the next engine has opened, which may have to wait
-// for a member.
+// A superseded engine (one that has stopped because the topology has changed) has no further use
+// for stamps, so its clock stops first. Callers must not notice the change of topology, so the
+// engine waits up to supersededWait for its writes in flight. For the same reason, its lessor keeps
+// renewing leases until the next engine has opened, which can take long if a member is unavailable.
 //
 //nolint:contextcheck,nolintlint // no caller's context may cut it short; this hides it from their checks
 func (e *Engine) shutDown() {
@@ -101,8 +101,8 @@ func (e *Engine) shutDown() {
 		e.Clock.Close()
 	}
 	if e.commit != nil {
-		// Close only the queues for now, because the tasks that resolve in-doubt writes still need
-		// the rest of the pipeline.
+		// Close only the queues at this point, because the tasks that find out the outcomes of
+		// in-doubt writes still need the rest of the commit pipeline.
 		e.commit.CloseQueues()
 		if e.superseded() {
 			defer e.limitWaits()()
@@ -137,8 +137,8 @@ func (e *Engine) shutDown() {
 	}
 }
 
-// supersededWait limits how long a superseded engine waits for the outcome of a
-// write. Its member may have left and been switched off.
+// supersededWait limits how long a superseded engine waits for the outcome of a write. The outcome
+// may never arrive, because the write's member may have left the topology and been switched off.
 const supersededWait = time.Minute
 
 // limitWaits starts a goroutine that fails a superseded engine's writes in flight after

@@ -20,9 +20,11 @@ type Config struct {
 	Coordinator *clientv3.Client
 	Members     []Member
 
-	// Dial returns a client for a member that Members lacks. It may be nil.
+	// Dial creates a client for a member of the topology that is not listed in Members. It may be
+	// nil.
 	Dial func(ctx context.Context, name string, endpoints []string) (*clientv3.Client, error)
-	// Register lists the process on the coordinator; see package registry.
+	// Register makes the process keep a record of itself on the coordinator, so that other
+	// processes know of it; see package registry.
 	Register bool
 
 	Logger  *zap.Logger
@@ -34,7 +36,8 @@ type Config struct {
 // Member is a member's name and client.
 type Member = directory.Member
 
-// Clusters returns the part of cfg that a directory takes.
+// Clusters returns the settings with which package directory connects to the coordinator and the
+// members.
 func (cfg Config) Clusters() directory.Config {
 	return directory.Config{Coordinator: cfg.Coordinator, Members: cfg.Members, Dial: cfg.Dial, Logger: cfg.Logger}
 }

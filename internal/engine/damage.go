@@ -47,18 +47,18 @@ func (e *Engine) attachGuards(ctx context.Context, id topology.Info) error {
 		e.confirmForeignKey(ctx, id, i)
 	}
 	for _, i := range id.Lost {
-		// ping passes its error to the member's guard, which learns from it how the member is
-		// damaged.
+		// topology.Open has found this member's records absent or malformed. Ping the member, so
+		// that its guard learns from the error how the member is damaged.
 		_ = e.ping(ctx, i, e.clusters[id.Names[i]].PlainKV(), e.newTimeout())
 	}
 	return nil
 }
 
-// confirmForeignKey checks a foreign key (one that metaetcd did not write) that
-// topology.Open has found on member i, and reports it to the member's guard. It reads the
-// key again first, because the server that showed it may have been lagging or a copy. The
-// key may since have been repaired, or may be a stray of a resharding. If the member does
-// not respond, Health's scan finds the key later.
+// confirmForeignKey checks a foreign key (one that metaetcd did not write) that topology.Open has
+// found on member i, and reports it to the member's guard. It reads the key again first, because
+// the server that returned the key may have been lagging, or may have been a copy of the member. It
+// reports nothing if the key has since been repaired, or is a copy that a resharding has made. If
+// the member does not respond, the scan in Health finds the key later.
 func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int) {
 	key := id.Foreign[i]
 	name := id.Names[i]
@@ -87,9 +87,10 @@ func (e *Engine) confirmForeignKey(ctx context.Context, id topology.Info, i int)
 	}
 }
 
-// recheckDamaged pings the members that have lasting damage, such as foreign writes, until
-// the engine stops. It thereby notices when such a member is restored or wiped. Nothing
-// else would, because the process sends the member no requests and has no stream to it.
+// recheckDamaged periodically pings the members whose damage does not end by itself, such as writes
+// that bypassed metaetcd, until the engine stops. The pings reveal when such a member has been
+// restored or wiped. The process would not notice that otherwise, because it sends the member no
+// requests and has no watch stream to it.
 func (e *Engine) recheckDamaged() {
 	ctx := e.Stopper.Context()
 	for syncutil.Pause(ctx, recheckDelay) == nil {
@@ -101,7 +102,9 @@ func (e *Engine) recheckDamaged() {
 	}
 }
 
-// witnessJoining implements reshard.View.Witness.
+// witnessJoining implements reshard.View.Witness. It records on the coordinator that the keys
+// copied to a joining member are final from that member's revision rev on. Processes later search
+// for damage from that revision.
 func (e *Engine) witnessJoining(ctx context.Context, name string, rev int64) error {
 	policy := wire.WhileTransient.WithAttemptTimeout(e.Process.timeout)
 	return policy.Do(ctx, func(ctx context.Context) error {
@@ -126,8 +129,8 @@ func (e *Engine) Damage() error {
 	return errors.Join(errs...)
 }
 
-// UntilHarmed returns a child of ctx that also ends when any member is found to have new
-// damage, with a *damage.Error as its cause. The caller must call done; see
+// UntilNewDamage returns a child of ctx that also ends when any member is found to have new damage,
+// with a *damage.Error as its cause. The caller must call done with the error of its work; see
 // syncutil.Until.
 func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(error) error) {
 	var harmed []context.Context
@@ -137,10 +140,10 @@ func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(
 	return syncutil.Until(ctx, harmed...)
 }
 
-// restartOnDamage runs a step of opening the engine. It cancels and restarts the step
-// whenever a member turns out to be damaged, because the step may be waiting for that
-// member. In a starting process, it fails if no member has usable records, because the
-// clock must read at least one member.
+// restartOnDamage runs a step of opening the engine. It cancels and restarts the step whenever a
+// member turns out to be damaged, because the step may be waiting for that member. In a starting
+// process, it fails if metaetcd's own records are unusable on every member, because the clock must
+// read them from at least one.
 func (e *Engine) restartOnDamage(ctx context.Context, step func(context.Context) error) error {
 	for {
 		within, done := e.UntilHarmed(ctx)
@@ -158,7 +161,8 @@ func (e *Engine) restartOnDamage(ctx context.Context, step func(context.Context)
 	}
 }
 
-// openFeed is feed.Open, without the members that are damaged.
+// openFeed opens a feed, which leaves out the damaged members. It starts over if another member
+// turns out to be damaged meanwhile.
 func (e *Engine) openFeed(ctx context.Context) (f *feed.Feed, err error) {
 	err = e.restartOnDamage(ctx, func(ctx context.Context) (err error) {
 		f, err = feed.Open(ctx, &e.feedCfg)
@@ -171,10 +175,10 @@ func (e *Engine) openFeed(ctx context.Context) (f *feed.Feed, err error) {
 // still damaged.
 const damagePollInterval = 100 * time.Millisecond
 
-// awaitUndamaged makes a range, put or transaction wait while a member that it needs is
-// damaged. A write that had already been sent to such a member could only end in
-// ErrUnknown. A write that waits here has had no effect, so it can be routed again once
-// the member has been repaired or replaced.
+// awaitUndamaged makes a range, put or transaction wait while a member that it needs is damaged. A
+// write that was sent to such a member could only end with an unknown outcome (commit.ErrUnknown).
+// A write that waits here has had no effect, so it can be repeated safely once the member has been
+// repaired or replaced.
 func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err error) {
 	if !e.anyDamaged() {
 		return nil
@@ -199,8 +203,8 @@ func (e *Engine) awaitUndamaged(ctx context.Context, req proto.Message) (err err
 	return nil
 }
 
-// closing reports whether the engine has stopped because its process was closed
-// after it had opened.
+// closing reports whether the process has been closed, and e is its newest engine. It returns false
+// for an engine that never finished opening.
 func (e *Engine) closing() bool {
 	return e.guards != nil && e == e.Process.Now() && errors.Is(e.Process.stopper.Cause(), syncutil.ErrClosed)
 }

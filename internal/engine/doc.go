@@ -11,8 +11,22 @@
 // birch while a put of /a is waiting, the put fails on the old engine without effect,
 // and the Process repeats it on the new engine.
 //
-// An engine's main components come from these packages. In the top row, calls go from
-// left to right:
+// The comments in this package also use these terms:
+//
+//   - An engine is superseded once it has stopped because the topology has changed.
+//   - The feed is the process's set of watch streams on all members, with the merged log of their
+//     events. The clock is the coordinator's revision counter, and a stamp is a revision that the
+//     clock has allocated to a write.
+//   - A member is damaged if it no longer holds what metaetcd wrote, for example after a restore or
+//     a write that bypassed metaetcd. Its guard (a damage.Guard) detects that, with the help of
+//     witnesses: stored records of the latest state that processes have seen of each member.
+//   - A layout assigns keys to members, and a ring (a keyspace.Ring) looks keys up in a layout.
+//     While a resharding moves keys, a member may hold strays: copies of keys that another member
+//     currently serves.
+//   - A process's registration is its record on the coordinator; see package registry.
+//
+// An engine's main components come from these packages. In the top row, calls go from left to
+// right:
 //
 //	write ── crosstxn ── read ── feed ── member
 //	  └──────── commit, clock, lease ───────┘
@@ -42,9 +56,8 @@
 //     member compacts revisions that the feed has not received, a new feed replaces
 //     it, and requests wait meanwhile. Any other failure of the feed means that the
 //     members violate the protocol, and stops the process.
-//   - Each epoch (generation) of the revision counter belongs to one version of the
-//     topology. An engine allocates revisions, and declares them complete, only in
-//     the epochs of its own version.
+//   - Each epoch (generation) of the revision counter belongs to one version of the topology. An
+//     engine allocates revisions, and closes them, only in the epochs of its own version.
 //   - A request is repeated on a new engine only if it has had no effect, or can
 //     continue where it stopped.
 //   - A process stops once, with one cause. A closed process finishes the work

@@ -8,10 +8,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// Meter implements fair.Process.
+// Meter implements fair.Process. It returns the meter for the named limit; see fair.Monitor.Meter.
 func (p *Process) Meter(limit string) *fair.Meter { return p.limits.Meter(limit) }
 
-// AnyDown implements fair.Process.
+// AnyDown implements fair.Process. It reports whether one of the members is known to be
+// unavailable, or the coordinator has no leader and requests for those members need it.
 func (p *Process) AnyDown(members fair.Members) bool {
 	e := p.Now()
 	for i, m := range e.Members {
@@ -23,7 +24,7 @@ func (p *Process) AnyDown(members fair.Members) bool {
 	return members&fair.Serializable == 0 && !held && e.Clock.NoLeader()
 }
 
-// MembersOf implements fair.Process.
+// MembersOf implements fair.Process. It returns the members that req may have to wait for.
 func (p *Process) MembersOf(req proto.Message) fair.Members {
 	e := p.Now()
 	switch r := req.(type) {

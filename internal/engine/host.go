@@ -19,7 +19,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// NewMover returns a reshard.Mover that runs in this process. Use it for one call only.
+// NewMover returns a reshard.Mover, which changes the topology through this process's connections.
+// Each Mover may be used for only one method call.
 func (p *Process) NewMover() *reshard.Mover {
 	return &reshard.Mover{
 		Host:         host{p},
@@ -49,8 +50,9 @@ func (h host) View(ctx context.Context) (v *reshard.View, err error) {
 	return v, err
 }
 
-// confirm fails unless e's version of the topology is in force at some time during the
-// call. It reads the clock, because a Clock uses only the epochs of its own version.
+// confirm returns an error unless e's version of the topology is in force at some time during the
+// call. It finds out by reading the clock: each epoch of the clock belongs to one version, and the
+// read fails if the current epoch belongs to a later version than e's.
 func (e *Engine) confirm(ctx context.Context) error {
 	ctx, cancel := e.Stopper.WithContext(ctx)
 	defer cancel()
@@ -130,14 +132,14 @@ func (p *Process) newRegistration() *registry.Registration {
 	}, registry.Space{Reserve: p.reservePercent(), AutoCompacts: p.cfg.AutoCompaction != settings.AutoCompaction{}})
 }
 
-// announce publishes the engine's version of the topology in the process's registration.
-// It does so in the background, once the process's watchers have caught up on the new
-// engine. It then connects to the members that a resharding is adding, so that the process
-// is ready when keys switch to them.
+// announce publishes the engine's version of the topology in the process's registration. It does so
+// in the background, once the process's watchers have caught up on the new engine. It then connects
+// to the members that a resharding is adding, so that the process is ready when keys switch to
+// them.
 //
-// A resharding waits for this registration before it pauses requests again. So announce
-// first lets the process serve for as long as its requests were paused, up to
-// handoverWait.
+// paused is how long the last change of the topology has paused requests. announce delays the
+// registration by that time, up to handoverWait. A resharding waits for the registration before it
+// pauses requests again, so the process gets time to serve between two pauses.
 func (e *Engine) announce(paused time.Duration) {
 	if e.Process.registration == nil {
 		return

@@ -13,9 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/commit"
 )
 
-// This file makes sure that a process sends requests only to servers of the recorded
-// clusters (see wire.Servers.Only), and explains the errors of requests that waited for a
-// cluster.
+// This file makes sure that a process sends requests only to servers of the clusters that the
+// topology names (see wire.Servers.Only). It also adds a cause to the errors of requests that
+// waited for a cluster.
 
 // identify restricts the engine's connections to servers of the clusters that the topology
 // records. It runs after topology.Open, because the first engine of a process does not
@@ -77,9 +77,9 @@ func (e *Engine) explain(ctx context.Context, req proto.Message, err error) erro
 	return err
 }
 
-// unavailableError means that a request's deadline has passed while a cluster that it needs
-// was unavailable. Its code is Unavailable, because clientv3 replaces an error with the code
-// DeadlineExceeded by the context's.
+// unavailableError means that a request's deadline has passed while a cluster that it needs was
+// unavailable. Its gRPC code is Unavailable. With the code DeadlineExceeded, clientv3 would return
+// the context's error instead, and the cause would be lost.
 type unavailableError struct{}
 
 func (unavailableError) Error() string { return "unavailable: " + context.DeadlineExceeded.Error() }

@@ -14,10 +14,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// reachJoining connects to the members that a resharding is adding, and lists the members
-// that it has not reached yet in the process's registration. The resharding does not
-// switch to the new layout until that list is empty. So the process reports each member
-// that it cannot reach, in its log and through Health.
+// reachJoining connects to the members that a resharding is adding, and keeps a list of the members
+// that it has not reached yet in the process's registration. The resharding does not switch to the
+// new layout until that list is empty. To show why it waits, the process reports each member that
+// it cannot reach, in its log and through Health.
 func (e *Engine) reachJoining(ctx context.Context, joining []string) {
 	logger := e.Process.logger
 	began := time.Now()
@@ -66,8 +66,9 @@ func (e *Engine) reach(ctx context.Context, name string) error {
 	return err
 }
 
-// unreachedError explains an error of reach, and names the remedy. It does not
-// wrap a *topology.Error, which would hide the other problems that Health finds.
+// unreachedError adds the member's name and the remedy to an error from reach. It keeps only the
+// text of a *topology.Error, because wrapping that error would hide the other problems that Health
+// finds.
 func (e *Engine) unreachedError(name string, err error) error {
 	cause := errors.New(err.Error())
 	remedy := "make sure that its etcd runs, and that this process has a route and credentials for it"

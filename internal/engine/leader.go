@@ -16,7 +16,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// leaderPollInterval is the time between the checks of a waiting request.
+// leaderPollInterval is how often a waiting request that requires a leader checks whether its
+// clusters still have one.
 const leaderPollInterval = time.Second
 
 // WithLeader serves a validated request, and implements
@@ -51,8 +52,8 @@ func (e *Engine) StreamWithLeader(ctx context.Context, req proto.Message, serve 
 	return e.untilLeaderLost(ctx, req, rpctypes.ErrGRPCNoLeader, serve)
 }
 
-// untilLeaderLost runs serve, and cancels it once a cluster that req needs has
-// no leader. If serve then fails, the error is reason, with the cluster's name.
+// untilLeaderLost runs serve, and cancels it once a cluster that req needs has no leader. If serve
+// then fails, untilLeaderLost returns the error reason instead, with that cluster's name added.
 func (e *Engine) untilLeaderLost(
 	ctx context.Context, req proto.Message, reason error, serve func(context.Context) error,
 ) error {
@@ -98,7 +99,9 @@ func (e *Engine) anyHasLeader() bool {
 	return slices.ContainsFunc(e.Members, func(m *member.Member) bool { return !m.NoLeader() })
 }
 
-// needs returns the clusters that a request waits for.
+// needs returns the indexes of the members that a request may wait for, and whether it may wait for
+// the coordinator. Key-value requests need no coordinator while this process holds the clock, which
+// means that it allocates revisions by itself.
 func (e *Engine) needs(req proto.Message) (members []int, coordinator bool) {
 	_, held := e.Clock.Counted()
 	all := e.Reads.MembersOf([]byte{0}, []byte{0})

@@ -21,7 +21,8 @@ import (
 // as a mismatch only while Open is still running, because Open may be waiting for that
 // member. Later, the member just stays unavailable.
 //
-// checkMissing also starts two checks that run for as long as the engine does.
+// checkMissing also starts recheckDamaged and pollForLaterVersion, which run for as long as the
+// engine does.
 func (e *Engine) checkMissing() {
 	e.Stopper.Spawn(e.recheckDamaged)
 	e.Stopper.Spawn(e.pollForLaterVersion)
@@ -41,8 +42,10 @@ func (e *Engine) checkMissing() {
 // recheckDelay is the pause after a check that could not be completed.
 const recheckDelay = time.Second
 
-// check waits until member i responds and checks it, whatever the state of the
-// other members. It returns false if the process has stopped.
+// check waits until member i, which was unavailable when the engine opened, responds. It then
+// checks the member's topology record and --max-txn-ops, whatever the state of the other members.
+// It returns true if the member has passed. It returns false if the engine has stopped, which check
+// itself causes if it finds a mismatch or a later topology.
 func (e *Engine) check(ctx context.Context, i int) bool {
 	name := e.id.Names[i]
 	conn := e.clusters[name]
@@ -88,8 +91,8 @@ func (e *Engine) check(ctx context.Context, i int) bool {
 	}
 }
 
-// ping sends a read to member i, and passes the outcome to the member's guard. If the
-// connection refuses the member's servers, the error says why.
+// ping sends a read to member i through kv, and passes the outcome to the member's guard. If the
+// member's servers fail the check of their identity or of their data, the error says why.
 func (e *Engine) ping(ctx context.Context, i int, kv pb.KVClient, timeout *wire.RetryTimeout) error {
 	ctx, cancel := timeout.Limit(ctx)
 	defer cancel()

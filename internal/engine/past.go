@@ -14,7 +14,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// pastCacheEntries is the size of the state cache for one past period.
+// pastCacheEntries is the number of entries in the cache of key states for one past period; see
+// pastViews.
 const pastCacheEntries = 1 << 10
 
 // pastViews holds an engine's views of past periods. A period is the range of revisions
@@ -77,8 +78,9 @@ func (e *Engine) newPastView(period format.PastPeriod) (*feed.View, error) {
 	return e.feedCfg.PastView(period, feed.Layout{Members: members, Ring: ring, Cache: cache})
 }
 
-// ringsOf returns the rings, which assign keys to members, of a period's two layouts.
-// other is nil unless a resharding is moving keys.
+// ringsOf returns the rings, which look up a key's member, for layout and otherLayout. While a
+// resharding moves keys, otherLayout is the layout at the other end of the move. At other times it
+// is nil, and so is the result other.
 func ringsOf(layout format.Layout, otherLayout *format.Layout) (ring, other *keyspace.Ring, err error) {
 	ring, err = topology.LayoutRing(layout)
 	if otherLayout != nil {

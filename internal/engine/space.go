@@ -30,7 +30,8 @@ func (p *Process) newReserve(conn *directory.Conn, stopper *syncutil.Stopper) *m
 	})
 }
 
-// allFull reports whether every member has just refused a write.
+// allFull reports whether every member has recently refused a write because of an alarm or its
+// quota.
 func (e *Engine) allFull() bool {
 	for _, m := range e.Members {
 		if !m.RefusesWrites() {
@@ -40,8 +41,8 @@ func (e *Engine) allFull() bool {
 	return true
 }
 
-// recordAbandoned stores abandoned stamps on the coordinator, because a full member has
-// refused to store their marks.
+// recordAbandoned records on the coordinator that the writes with these stamps will never commit.
+// Such a record normally goes into a member's manifest, but a full member has refused to store it.
 func (e *Engine) recordAbandoned(ctx context.Context, epoch int64, stamps []int64) error {
 	var fenced int64
 	if f := e.Feeds.Now(); f != nil {

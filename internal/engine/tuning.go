@@ -6,8 +6,8 @@ import "github.com/metaetcd/metaetcd/internal/clock"
 // process acts, never what is safe. The zero value is the product's behavior.
 type Tuning struct {
 	Clock clock.Tuning
-	// FenceEagerly removes the lower limit of the time that a slow write is given to commit, so
-	// that fences race with writes.
+	// FenceEagerly removes the lower limit of the grace period, the time that a slow write is given
+	// to commit before its member is fenced. Fences then often race with writes.
 	FenceEagerly bool
 }
 

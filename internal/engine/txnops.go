@@ -44,8 +44,9 @@ func (e *Engine) topologyWithTxnOps(ctx context.Context) (topology.Info, error) 
 	return id, probes.Wait()
 }
 
-// findCoordinatorOps sets coordinatorOps. If the coordinator does not respond, it assumes
-// the lowest limit that is allowed.
+// findCoordinatorOps finds out the coordinator's --max-txn-ops, and stores it in e.coordinatorOps.
+// It fails if that limit is below lease.MinCoordinatorOps, and assumes that minimum if the
+// coordinator does not respond.
 func (e *Engine) findCoordinatorOps(ctx context.Context) error {
 	limit, known := e.coordinator().TxnOps(ctx, e.Process.timeout, lease.MaxCoordinatorOps)
 	if !known {
@@ -59,7 +60,8 @@ func (e *Engine) findCoordinatorOps(ctx context.Context) error {
 	return nil
 }
 
-// lowerTxnOps lowers maxTxnOps to the limit of each member that is not in skip.
+// lowerTxnOps lowers e.maxTxnOps to the lowest --max-txn-ops among the members that are not named
+// in skip. It fails if that limit is below topology.MinTxnOps.
 func (e *Engine) lowerTxnOps(ctx context.Context, skip []string) error {
 	members := e.topologyMembers()
 	limits := slices.Repeat([]int{e.maxTxnOps}, len(members))

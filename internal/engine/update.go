@@ -9,8 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// UpdateMembers records the endpoints of the members' clients, once each
-// endpoint has shown that it leads to its member.
+// UpdateMembers stores the endpoints of the given members' clients in the topology, so that all
+// processes can find the members there. It first checks that each endpoint leads to its member.
 func (p *Process) UpdateMembers(ctx context.Context, members []Member) error {
 	ctx, done := syncutil.Until(ctx, p.stopper.Context())
 	return done(p.updateMembers(ctx, members))

@@ -28,9 +28,10 @@ func (p *Process) Watch(stream pb.Watch_WatchServer) error {
 	return p.hub.Watch(stream)
 }
 
-// WatchUnavailable returns an error if a watch on keys should end because a cluster is
-// unavailable, and otherwise nil. The library's own watcher calls it to implement
-// AwayTimeout, and clientv3.WithRequireLeader on the caller's context.
+// WatchUnavailable returns an error if a watch on keys should end because a cluster is unavailable,
+// and otherwise nil. The library's own watcher calls it. A watch ends if one of its members has
+// been unavailable for AwayTimeout, or if a cluster that it needs has no leader and the context
+// caller comes from clientv3.WithRequireLeader.
 func (p *Process) WatchUnavailable(caller context.Context, keys keyspace.Range) error {
 	if p.stopper.Stopped() {
 		return nil // The process has stopped, and Process.Watch itself reports the cause.
