@@ -10,15 +10,16 @@ import (
 )
 
 const (
-	// maxBookmarks limits the number of paginated lists that are remembered.
-	// Each retains about two chunks.
+	// maxBookmarks limits the number of paginated lists whose position is remembered. Each bookmark
+	// keeps about two chunks of pairs in memory.
 	maxBookmarks = 8
 	// bookmarkTTL is how long a bookmark waits for the next page request.
 	bookmarkTTL = 5 * time.Second
 )
 
-// page identifies the remainder of a list after a page. A closed revision never
-// changes, so any caller can continue the list.
+// bookmarkKey identifies the remainder of a list after a page: the range from key to end, at the
+// closed revision at. The contents of a closed revision never change, so any caller that asks for
+// the same remainder may use the bookmark.
 type page struct {
 	view       *feed.View
 	at         int64
@@ -36,10 +37,10 @@ type bookmark struct {
 	expiry *time.Timer
 }
 
-// bookmarks let a page continue where the previous one ended. Without a
-// bookmark, a page rereads the keys that were read ahead, and every member
-// counts the rest of the range again. The zero value is empty. It is safe for
-// concurrent use.
+// bookmarks remembers recent paginated lists, so that the request for a page can continue where
+// the previous page ended. Without a bookmark, the request would read again the keys that were
+// read ahead, and every member would count the rest of the range again. The zero value is empty.
+// It is safe for concurrent use.
 type bookmarks struct {
 	mu  sync.Mutex
 	all []bookmark // The oldest bookmark comes first.

@@ -31,6 +31,23 @@
 // serializable read does not close on those members within 2 s, the read uses their
 // closed revision, but never less than the process has returned.
 //
+// # Terms
+//
+//   - A pair is a key with its value and revisions, an mvccpb.KeyValue. A member stores the
+//     revisions that users see in a header at the start of the value. A pair is in the user's
+//     view once its fields have been set from that header, and the header has been removed.
+//   - A member revision is a member's own etcd revision, which users never see.
+//   - The log is the merged log: the recent events of all members, which the process receives
+//     on one watch stream per member. The feed is one unbroken run of those streams together
+//     with the log. It ends, and is reopened, if a compaction overtakes a stream.
+//   - A read set lists the key ranges that a response depends on. A revision is closed for a
+//     read set once no write at or below it can still commit in those ranges.
+//   - A revision is recorded as returned before a caller gets it, so that no later response of
+//     this process has a lower revision.
+//   - A process holds the clock while it is the only process and allocates stamps in memory.
+//     Another process can revoke the hold by rebuilding the clock, which begins a new epoch.
+//   - The state cache remembers the header and the member revisions of recently used keys.
+//
 // # Speculation
 //
 // A linearizable get of one key is speculative, to save a round trip. The process reads

@@ -11,20 +11,22 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// fastGet serves a linearizable get while this process holds the clock and has writes to
-// other keys in flight. It does not wait for those writes. It reads at n.Now, the last
-// stamp allocated before the call, after checking that no write with such a stamp can
-// still change the key. closed is the key's closed revision. fastGet returns
-// errUseGeneralRoute if it does not apply.
+// fastGet serves a linearizable get while this process holds the clock and has writes to other
+// keys in flight. It does not wait for those writes. It reads at n.Now, the last stamp allocated
+// before the call, after checking that no write with a stamp up to n.Now can still change the
+// key. closed is the revision that is closed for the key. fastGet returns errUseGeneralRoute if
+// the check fails, or the member fails or is in another epoch.
 //
 // Without this route, a get waits for every write in flight. With it, the "get
 // and update" rows of tests/bench are 20 to 30% faster.
 func (r *Reader) fastGet(
 	ctx context.Context, f *feed.Feed, set readSet, req *pb.RangeRequest, n clock.Count, closed int64,
 ) (*pb.RangeResponse, error) {
-	// The caller has read the clock already, so any write that is queued after this check
-	// gets a stamp above n.Now. Quiet says nothing about stamps up to maxUnknown, or about
-	// other processes' stamps, which go up to n.Since. So those must be closed.
+	// Check that no write with a stamp up to n.Now can still change the key. Quiet reports that
+	// this process has no such write. A write that is queued after this check gets a stamp above
+	// n.Now, because the caller has read the clock already. Quiet says nothing about stamps up to
+	// maxUnknown, or about other processes' stamps, which go up to n.Since. So those stamps must be
+	// closed.
 	maxUnknown, quiet := r.cfg.Commit.Quiet(req.Key)
 	if !quiet || closed < max(n.Since, maxUnknown) {
 		return nil, errUseGeneralRoute
@@ -34,8 +36,8 @@ func (r *Reader) fastGet(
 	if err != nil || g.Epoch != n.Epoch {
 		return nil, errUseGeneralRoute // Unlike this route, the general route waits for the member.
 	}
-	// The member is still in the same epoch, so the hold was not revoked. Every
-	// write acknowledged before the call is therefore at or below n.Now.
+	// The member is still in the same epoch, so no other process has taken the clock from this one.
+	// Every write acknowledged before the call is therefore at or below n.Now.
 	if resp := responseFromRead(g, req, n.Now); resp != nil && r.waitStampSeen(ctx, f, n) {
 		r.cfg.Feeds.RecordReturned(n.Now)
 		return r.withHeader(resp, n.Now), nil

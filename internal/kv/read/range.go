@@ -15,7 +15,7 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// readPoint is the state at which a range is read.
+// readPoint says which state a read sees: a snapshot, plus any writes of the reading transaction.
 type readPoint struct {
 	at int64 // The range is read at this revision, which is closed for it.
 	// own holds the earlier writes of the reading transaction, which commits at revision at+1. The
@@ -36,8 +36,9 @@ func (r *Reader) rangeAt(
 	return resp, err
 }
 
-// pairsAt is rangeAt with explicit levels of detail. The pairs have at least
-// resultDetail, and KeysOnly is not applied.
+// pairsAt is like rangeAt, but the caller chooses how much of each pair is read. The members'
+// bases are read at baseDetail, and the returned pairs have at least resultDetail. pairsAt does
+// not remove the values for a KeysOnly request.
 func (r *Reader) pairsAt(
 	ctx context.Context, f *feed.Feed, req *pb.RangeRequest, when readPoint, baseDetail, resultDetail detail,
 ) (resp *pb.RangeResponse, err error) {
@@ -106,13 +107,12 @@ func withMembersIn(own []*mergedlog.Event, ring *keyspace.Ring) []*mergedlog.Eve
 // processes again and again.
 const maxCompactedAttempts = 3
 
-// retryAfterCompaction reports whether to retry a read that failed with err. It
-// does so if a member returned ErrCompacted although the meta cluster has not
-// compacted the revision. This happens when another process compacts up to a
-// member revision that carries no stamp, such as a lease or fence update,
-// before this process has seen it. The function waits for the log to catch up
-// before it returns true. Otherwise it returns err, or the error that prevented
-// the check.
+// retryAfterCompaction reports whether to retry a read at the revision at, whose attempt number
+// try has returned err. It returns true if a member returned ErrCompacted although the meta
+// cluster has not compacted that revision. This happens when another process compacts up to a
+// member revision that carries no stamp, such as a lease or fence update, before this process has
+// seen that member revision. Before it returns true, the function waits for the log to catch up
+// with the members. Otherwise it returns err, or the error that prevented the check.
 func (r *Reader) retryAfterCompaction(
 	ctx context.Context, v *feed.View, members []int, at int64, try int, err error,
 ) (again bool, _ error) {
@@ -121,8 +121,9 @@ func (r *Reader) retryAfterCompaction(
 	}
 	ctx, cancel := r.cfg.Stopper.WithContext(ctx)
 	defer cancel()
-	// Read the compacted revision only from the home member. If its record is stale, the
-	// read only makes some futile attempts, which is better than waiting for all members.
+	// Read the meta cluster's compacted revision from only one member, Config.Home. If that
+	// member's record is stale, the read only makes some futile attempts, which is better than
+	// waiting for all members.
 	home := []*member.Member{r.cfg.Home}
 	if err := member.ReadCompacted(ctx, home, func(rev int64) { r.cfg.Feeds.Compacted.Raise(rev) }); err != nil {
 		return false, err

@@ -48,8 +48,9 @@ type Retention struct {
 	earlyAt int64
 }
 
-// Retain prepares to replay some steps of a transaction that has no stamp yet. The caller
-// passes the Retention to Replay with Retention.In, and must release it.
+// Retain makes sure that Replay will be able to compute the results of the steps even if a
+// compaction follows the commit. It must be called before the transaction takes its stamp. The
+// caller passes the Retention to Replay with Retention.In, and must release it.
 func (r *Reader) Retain(ctx context.Context, steps []translate.Step) (t *Retention, err error) {
 	var ranges []keyspace.Range
 	for _, s := range steps {
@@ -71,13 +72,14 @@ func (r *Reader) Retain(ctx context.Context, steps []translate.Step) (t *Retenti
 	return t, nil
 }
 
-// readEarly serves some of a transaction's reads before the commit, and stores the
-// responses in t. It always serves the reads that name a revision. If the transaction has
-// to wait for the streams, readEarly also serves the small reads meanwhile. Unless their
-// keys change, Replay then need not read them, which makes up for the wait.
+// readEarly serves some of a transaction's reads before the commit, and stores the responses in
+// t. It always serves the reads that name a revision. If the transaction has to wait until the
+// members' watch streams deliver its ranges, readEarly also serves the small reads (see isSmall)
+// meanwhile. Unless their keys change, Replay then need not repeat those reads, which makes up
+// for the wait.
 //
-// readEarly ignores errors, because the transaction may not take the read's branch, and
-// checks the revisions of its reads before it commits.
+// readEarly ignores errors. The transaction may not take the branch that contains the failed
+// read, and CheckReads validates the revisions of its reads before it commits.
 func (r *Reader) readEarly(ctx context.Context, t *Retention, steps []translate.Step) {
 	var named, small []*pb.RangeRequest
 	var smallKeys []keyspace.Range
@@ -121,11 +123,11 @@ func (r *Reader) readAtOrNamed(ctx context.Context, f *feed.Feed, req *pb.RangeR
 	return r.rangeAt(ctx, f, req, readPoint{at: at})
 }
 
-// Lapsed reports whether the Retention no longer keeps anything, because its feed has
-// ended.
+// Lapsed reports whether the Retention has stopped keeping events, because the feed on which it
+// was made has ended. The transaction then needs a new Retention.
 func (t *Retention) Lapsed() bool { return t != nil && t.feed.Ended() }
 
-// Release ends the Retention.
+// Release lets the log forget the events that the Retention has kept.
 func (t *Retention) Release() {
 	if t != nil {
 		t.kept.Release()
@@ -142,8 +144,9 @@ func (t *Retention) In(ctx context.Context) context.Context {
 	return context.WithValue(ctx, retentionKey{}, t)
 }
 
-// takeEarly removes and returns the early response to a read of the transaction that ctx
-// belongs to, with the revision at which it was read. The response is nil if there is none.
+// takeEarly returns the response to req that readEarly has stored in the Retention in ctx, and
+// removes it from there. resp is nil if there is no such response. at is the revision at which it
+// was read, unless req names its own revision.
 func takeEarly(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeResponse, at int64) {
 	t, ok := ctx.Value(retentionKey{}).(*Retention)
 	if !ok {
@@ -156,10 +159,10 @@ func takeEarly(ctx context.Context, req *pb.RangeRequest) (resp *pb.RangeRespons
 	return resp, t.earlyAt
 }
 
-// withCreated updates before, the response to a small read, with the transaction's own
-// writes. It returns before if none of the writes is in the range. Otherwise it handles
-// only a read of the oldest or newest key of a range in which the writes have only created
-// keys, as when a client joins the queue of a lock. In all other cases it returns nil.
+// withCreated applies own, the transaction's earlier writes, to before, a response to req that
+// was read before the commit. It returns before if none of the writes is in the range. Otherwise
+// it handles only a read of the oldest or newest key of a range in which the writes have only
+// created keys, as when a client joins the queue of a lock. In all other cases it returns nil.
 func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlog.Event) *pb.RangeResponse {
 	keys := keyspace.RangeOf(req.Key, req.RangeEnd)
 	own = slices.DeleteFunc(slices.Clone(own), func(e *mergedlog.Event) bool { return !keys.Contains(e.Kv.Key) })
@@ -181,13 +184,15 @@ func withCreated(req *pb.RangeRequest, before *pb.RangeResponse, own []*mergedlo
 	return resp
 }
 
-// maxUnretainedAttempts is how often a read is attempted before it retains its ranges.
+// maxUnretainedAttempts is how many attempts a read makes before it protects its ranges from
+// compaction with a Retention.
 const maxUnretainedAttempts = 2
 
-// serveRetaining is Serve for a read that chooses its own revision. If compactions come
-// more often than a round trip to a member takes, every attempt could find its revision
-// compacted. So after maxUnretainedAttempts, serveRetaining retains the read set, as a
-// transaction does, before the read chooses its revision.
+// serveRetaining is like Serve, for a read that chooses its own revision. If compactions are less
+// than a round trip to a member apart, every attempt could find its revision compacted. So after
+// maxUnretainedAttempts, serveRetaining makes the log keep the events of the read set, as Retain
+// does for a transaction, before the read chooses its revision. The read can then reconstruct a
+// compacted base.
 func (r *Reader) serveRetaining(ctx context.Context, set func() readSet, read func(*feed.Feed) error) error {
 	var t *Retention
 	defer func() { t.Release() }()

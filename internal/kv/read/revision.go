@@ -50,12 +50,12 @@ func (r *Reader) Serve(ctx context.Context, read func(f *feed.Feed) error) error
 	}
 }
 
-// catchUp reads the compacted revision from the members, after a compaction by another
-// process. The next read then uses at least that revision, and waits until it is closed
-// for the range. catchUp returns as soon as one member shows a revision above known,
-// because the read may not need the other members. If no member does, as when all were too
-// full to record the compaction, catchUp pauses, so that the caller does not retry in a
-// tight loop.
+// catchUp reads the compacted revision from the members, after a compaction by another process.
+// The next read then uses at least that revision, and waits until it is closed for the range.
+// known is the compacted revision that this process knew before the failed read. catchUp returns
+// as soon as one member shows a higher revision, because the read may not need the other members.
+// If no member does, as when all were too full to record the compaction, catchUp pauses, so that
+// the caller does not retry in a tight loop.
 func (r *Reader) catchUp(ctx context.Context, known int64) error {
 	compacted := &r.cfg.Feeds.Compacted
 	asking, cancel := context.WithCancel(ctx)
@@ -80,14 +80,14 @@ func (r *Reader) startClock(ctx context.Context, set readSet) clock.Reading {
 	return r.cfg.Clock.StartReadOf(ctx, set.members())
 }
 
-// linearize returns a revision that covers every write acknowledged before the
-// call, once it is closed for the set.
+// linearize reads the clock, and waits until its value is closed for the read set. It returns the
+// revision to read at, which covers every write acknowledged before the call.
 func (r *Reader) linearize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
 	return r.linearizeFrom(ctx, f, set, r.startClock(ctx, set))
 }
 
-// linearizeFrom is like linearize, but covers the writes acknowledged before
-// reading was started.
+// linearizeFrom is like linearize, but uses reading, a read of the clock that the caller has
+// already started. The result covers the writes acknowledged before that start.
 func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, set readSet, reading clock.Reading) (int64, error) {
 	target, epoch, err := reading.Wait(ctx)
 	if err != nil {
@@ -96,8 +96,10 @@ func (r *Reader) linearizeFrom(ctx context.Context, f *feed.Feed, set readSet, r
 	return r.waitClosed(ctx, f, set, target, epoch)
 }
 
-// waitClosed waits until target, a reading of the clock in epoch, is closed for
-// the set. It returns the revision to read at, and records it as returned.
+// waitClosed waits until target, a value that the clock had in the given epoch, is closed for the
+// read set. If the clock moves to another epoch or below target meanwhile, it waits for the
+// clock's new value instead. It returns the revision to read at, and records that revision as
+// returned.
 func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, target, epoch int64) (int64, error) {
 	if err := r.confirm(ctx, set); err != nil {
 		return 0, err
@@ -120,14 +122,14 @@ func (r *Reader) waitClosed(ctx context.Context, f *feed.Feed, set readSet, targ
 		if r.cfg.Stopper.Stopped() {
 			return 0, r.cfg.Stopper.Cause()
 		}
-		// The wait has timed out, so read the clock again, in case target can never close.
-		// A rebuilt clock may never reach a value from the previous epoch, and full
-		// members cannot close a revision above the stamps and fences that they have
-		// stored.
+		// The wait has timed out, so read the clock again, in case target can never close. A rebuilt
+		// clock may never reach a value from the previous epoch. Members that have exceeded their
+		// space quota refuse all writes, so they cannot close a revision above the stamps and fences
+		// that they have already stored.
 		within := minClockRecheck
 		if r.cfg.Clock.Epoch() != epoch || r.cfg.Clock.ReadsMembers() {
-			// A new reading is probably required, so allow for a slow
-			// coordinator.
+			// The clock's value has probably changed in one of those ways, so allow a slow coordinator
+			// more time to respond.
 			within = wait
 		}
 		again, cancel := context.WithTimeout(ctx, within)
@@ -199,8 +201,8 @@ func (r *Reader) startHeaderRevision(
 	}
 }
 
-// checkRevision fails if rev is compacted or in the future. Otherwise it
-// returns once rev is closed for the set.
+// checkRevision fails with etcd's error if rev is compacted or in the future. Otherwise it
+// returns once rev is closed for the read set.
 func (r *Reader) checkRevision(ctx context.Context, f *feed.Feed, set readSet, rev int64) error {
 	if rev < 0 || rev < r.cfg.Feeds.Compacted.Load() {
 		return rpctypes.ErrGRPCCompacted
@@ -242,11 +244,11 @@ func (r *Reader) RevisionFor(ctx context.Context, f *feed.Feed, rev int64) (int6
 // headerTimeout limits how long a response waits for its header.
 const headerTimeout = time.Second
 
-// StartHeader starts to determine a header that covers every write acknowledged
-// before the call, by any process. The caller does its work meanwhile and then calls
-// header, which never fails. After headerTimeout it falls back to a header that
-// covers the revisions this process has returned. The timeout expires, for example,
-// when the clock's holder has died and a member is unavailable too.
+// StartHeader starts to determine a response header whose revision covers every write that any
+// process acknowledged before the call. The caller does its work meanwhile, and then calls the
+// returned function, which never fails. After headerTimeout, that function falls back to a header
+// that covers only the revisions that this process has returned. The timeout expires, for
+// example, when the process that held the clock has died and a member is unavailable too.
 func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Context) *pb.ResponseHeader) {
 	reading := r.cfg.Clock.StartRead(ctx)
 	return func(ctx context.Context) *pb.ResponseHeader {

@@ -9,18 +9,20 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/feed"
 )
 
-// leaseSearch implements lease.Search.
+// leaseSearch implements lease.Search. It searches the members' events for the revision at which
+// a revoked lease lost its last key, which is the revision that Revoke must return.
 type leaseSearch struct {
 	reader *Reader
 	call   *feed.Revoke
 	before int64 // The search covers only the revisions above this one.
-	// known is the value of Feeds.Known when the search began. It is at or above the revisions at
-	// which earlier engines deleted keys.
+	// known is the highest revision that this process's callers may have seen when the search
+	// began. If the process deleted keys of the lease before a change of the topology replaced its
+	// engine, it did so at or below this revision.
 	known int64
 }
 
-// BeginLeaseSearch prepares to search the revisions above before for the end of a
-// lease. The caller must close the search.
+// BeginLeaseSearch prepares to find the revision at which the lease id loses its last key. The
+// search covers only the revisions above before. The caller must close the search.
 func (r *Reader) BeginLeaseSearch(id, before int64) lease.Search {
 	return &leaseSearch{reader: r, call: r.cfg.Feeds.Revokes.Begin(id, before), before: before, known: r.cfg.Feeds.Known()}
 }
@@ -44,8 +46,8 @@ func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (i
 	}
 	rev := revoked.Rev
 	whole := true // whole stays true unless a compaction has hidden some of the searched revisions.
-	// search raises rev to the last revision at which the lease lost a key on one of the
-	// members in upTo.
+	// search raises rev to the last revision at which the lease lost a key on one of the members in
+	// upTo. upTo maps a member's index to the highest revision to search there.
 	search := func(upTo map[int]int64) error {
 		return r.Serve(ctx, func(f *feed.Feed) error {
 			if _, err := r.linearize(ctx, f, r.allKeys()); err != nil {
@@ -73,7 +75,9 @@ func (s *leaseSearch) LeaseEnd(ctx context.Context, revoked lease.Revocation) (i
 		return 0, rpctypes.ErrGRPCTimeout
 	case rev == 0:
 		return max(before, keyless), nil
-	case rev < keyless: // On a member in KeylessSince, a writer may have detached a key after rev.
+	// The members in KeylessSince had no key of the lease when it was revoked, but a writer may
+	// have detached a key there after rev.
+	case rev < keyless:
 		err := search(revoked.KeylessSince)
 		return rev, err
 	}

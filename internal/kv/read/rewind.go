@@ -25,9 +25,9 @@ import (
 // events in (lo, c]. A key without such an event is unchanged since lo. For any other key,
 // the first event's previous pair is the key's state at lo.
 //
-// Rewinding never returns a wrong result. It fails if the log has dropped one of those
-// events, or has not received its values. retain.go rules that out for the reads that must
-// not fail.
+// Rewinding never returns a wrong result. It fails if the log has dropped one of those events, or
+// has not received the event's values. A read that must not fail prevents both with a Retention
+// (retain.go).
 
 // baseSource reads a member's keys at the member revision that a request names.
 type baseSource interface {
@@ -36,8 +36,9 @@ type baseSource interface {
 	ReadPoint(ctx context.Context, req *pb.RangeRequest) (*pb.RangeResponse, error)
 }
 
-// rewinder is the baseSource for compacted revisions. It fails with etcd's ErrCompacted if
-// the log lacks an event. Requests must not sort or filter.
+// rewinder is the baseSource for member revisions that have been compacted. It reads the member's
+// current state, and undoes the events that followed the requested revision. It fails with etcd's
+// ErrCompacted if the log lacks one of those events. Requests must not sort or filter.
 type rewinder struct {
 	member *member.Member
 	log    *mergedlog.Log
@@ -75,8 +76,9 @@ func (w rewinder) RangesAt(ctx context.Context, reqs []*pb.RangeRequest) ([]*pb.
 	}
 }
 
-// read asks for margin keys beyond each request's limit, and rewinds the responses. complete
-// is false if that was too few.
+// read sends the requests at the member's current revision, each with its limit raised by margin,
+// and rewinds the responses to the requested revisions. complete is false if a rewound response
+// has too few keys, so that the caller must retry with a larger margin.
 func (w rewinder) read(
 	ctx context.Context, reqs []*pb.RangeRequest, margin int64,
 ) (resps []*pb.RangeResponse, complete bool, err error) {
@@ -112,8 +114,8 @@ func (w rewinder) read(
 	return resps, true, nil
 }
 
-// changes returns, for each request, how its keys have changed from its revision up to a
-// later member revision.
+// changes returns, for each request, the net change of each key in its range between the
+// request's member revision and the member revision upTo.
 func (w rewinder) changes(reqs []*pb.RangeRequest, upTo int64) ([][]change, error) {
 	all := make([][]change, len(reqs))
 	for i, req := range reqs {
@@ -157,7 +159,8 @@ func undo(req *pb.RangeRequest, later *pb.RangeResponse, changes []change) *pb.R
 // not keep them. It matches no entry of the state cache.
 const unknownMemberRev = math.MaxInt64
 
-// asStored reverses format.ToUser, on a copy of the pair.
+// asStored returns a copy of a pair in the form in which a member stores it, with the header in
+// front of the value. It reverses format.ToUser. If keyOnly is set, the copy has no value.
 func asStored(kv *mvccpb.KeyValue, keyOnly bool) *mvccpb.KeyValue {
 	stored := &mvccpb.KeyValue{
 		Key:            bytes.Clone(kv.Key),

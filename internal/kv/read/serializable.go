@@ -38,13 +38,13 @@ func constant(rev int64) headerRevision {
 	return func(context.Context) (int64, error) { return rev, nil }
 }
 
-// serialize returns a revision that covers every revision returned before the
-// call and is closed for the set.
+// chooseSerializable returns the revision for a serializable read. That revision is closed for
+// the read set, and is at or above every revision that this process returned before the call.
 func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
-	// Present normally equals Known. While the closed revision is stalled, as by a member
-	// that is down, Present follows the highest stamp on any member instead, so that reads
-	// of healthy members do not stay stale. Read Present before Known, so that it exceeds
-	// at only during such a stall.
+	// Known is the highest revision that callers may have seen, and Present normally equals it.
+	// While the closed revision is stalled, as by a member that is down, Present follows the
+	// highest stamp on any member instead, so that reads of healthy members do not stay stale. Read
+	// Present before Known, so that present exceeds at only during such a stall.
 	present := r.cfg.Feeds.Present()
 	at := max(r.cfg.Feeds.Known(), 1) // Known is 0 until a member has joined the first feed.
 	if present > at {
@@ -61,8 +61,8 @@ func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int6
 // fence of a distant member.
 const presentWait = 2 * time.Second
 
-// waitCommittedClosed waits until the highest stamp that the set's members have committed
-// is closed for the set, or until the revision present is, if that is lower. It gives up
+// waitCommittedClosed waits until a revision is closed for the read set: either the highest stamp
+// that the set's members have committed, or the revision present, whichever is lower. It gives up
 // after presentWait.
 func (r *Reader) waitCommittedClosed(ctx context.Context, f *feed.Feed, set readSet, present int64) {
 	var committed int64
@@ -74,8 +74,10 @@ func (r *Reader) waitCommittedClosed(ctx context.Context, f *feed.Feed, set read
 	_ = r.waitKnown(ctx, f, set, min(present, committed)) // Ignore a timeout, because a serializable read may be stale.
 }
 
-// raiseToPresent returns the highest revision up to Feeds.Present that is closed for the
-// set, but at least known. If Present is above known, it records the result as returned.
+// raiseToPresent lets a serializable read advance while the process's closed revision is stalled.
+// It returns the highest revision that is closed for the read set and is not above Feeds.Present,
+// the newest revision that the process can tell without the coordinator. The result is at least
+// known. If Present is above known, it records the result as returned.
 func (r *Reader) raiseToPresent(f *feed.Feed, set readSet, known int64) int64 {
 	present := r.cfg.Feeds.Present()
 	if present <= known {

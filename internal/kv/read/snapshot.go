@@ -12,11 +12,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// A member does not commit in stamp order, so no member revision may hold
-// exactly the stamps up to a revision R. A member's snapshot at R therefore has
-// a base and a tail. The base is read at lo, the last member revision before
-// any stamp above R. The tail is the events after lo with stamps up to R, in
-// member order.
+// A member does not commit in stamp order, so possibly none of its revisions holds exactly the
+// stamps up to a revision R. A member's snapshot at R therefore has a base and a tail. The base
+// is read at lo, the last member revision before any stamp above R. The tail is the events after
+// lo with stamps up to R, in the order in which the member committed them.
 //
 // Applying the tail to the base gives the member's keys at R. The stamps of one
 // key commit in order, so the tail holds each key's whole history between lo
@@ -59,7 +58,8 @@ import (
 // second round trip.
 const fewKeys = 4
 
-// snapshotPart is one member's base and tail.
+// snapshotPart is one member's contribution to a range read: the keys read from its base, and the
+// tail to apply to them.
 type snapshotPart struct {
 	Kvs   []*mvccpb.KeyValue // Kvs is the base, in key order and in the user's view.
 	Count int64              // Count is the member's count of the keys in the range.
@@ -67,14 +67,15 @@ type snapshotPart struct {
 	// From is set if the base was only counted, not read. It is the first key of the range that
 	// the member could hold.
 	From []byte
-	Tail []*mergedlog.Event // Tail holds the events in the range, in member order. It must not be modified.
+	// Tail holds the tail's events in the range, in the order in which the member committed them.
+	// It must not be modified.
+	Tail []*mergedlog.Event
 }
 
-// planMembers returns the request for the base of one member, given the number
-// of members. The caller clips the range to user keys, and sets Revision,
-// Serializable and, where details allows it, KeysOnly. Sorting and filters are
-// left out, because the member would apply them to member revisions and stored
-// values.
+// planMembers returns the first request for the base of one member, given that member's tail and
+// the number of members in the read. The caller clips the range to user keys, and sets Revision,
+// Serializable and, if the values are not needed, KeysOnly. Sorting and filters are left out,
+// because the member would apply them to member revisions and to values with headers.
 func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb.RangeRequest {
 	memberReq := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, CountOnly: req.CountOnly}
 	if w := window(req); w > 0 && !req.CountOnly {
@@ -83,10 +84,10 @@ func planMembers(req *pb.RangeRequest, tail []*mergedlog.Event, members int) *pb
 	return memberReq
 }
 
-// initialLimit returns how many of the first w keys to request from each member: the
-// mean, plus two standard deviations, plus a few. A member that holds more is asked a
-// second time. The second request is needed by chance about once in fifty reads, or
-// when the sharding policy keeps adjacent keys together.
+// initialLimit returns how many keys to request from each member in order to find the first w
+// keys of the merged range: the mean share of a member, plus two standard deviations, plus a few.
+// A member that holds more of those keys is asked a second time. The second request is needed by
+// chance about once in fifty reads, or when the sharding policy keeps adjacent keys together.
 func initialLimit(w int64, members int) int64 {
 	const few = 2
 	if members < 2 {
@@ -96,10 +97,10 @@ func initialLimit(w int64, members int) int64 {
 	return min(w, mean+2*int64(math.Sqrt(float64(mean)))+few)
 }
 
-// restOfRange returns, for each part, the request for the base keys that must
-// still be read before merging, or nil if there are none. The result is nil if
-// no part needs any. The caller appends the returned pairs to the part's Kvs
-// and ignores their Count, after which nothing is missing.
+// restOfRange returns, for each part, the request for the base keys that must still be read
+// before the parts can be merged. The element is nil for a part that has enough keys, and the
+// whole result is nil if all parts do. The caller appends the pairs of each response to the
+// part's Kvs, and ignores the response's Count. The parts then contain every key that req needs.
 //
 // The only possible error is errOverlap.
 func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest, error) {
@@ -139,11 +140,11 @@ func restOfRange(req *pb.RangeRequest, parts []snapshotPart) ([]*pb.RangeRequest
 	return rest, nil
 }
 
-// selectPairs serves req from the parts of all its members, after restOfRange.
-// It fills in Kvs, More and Count as etcd would on the merged keyspace, but not
-// the header. Pairs with equal sort values, whose order etcd leaves open, come
-// in key order. The bases need only the level that details requires. It returns
-// the pairs unchanged, including unread ones, and does not apply KeysOnly.
+// selectPairs merges the members' parts into the response to req. The parts must include the keys
+// that restOfRange has asked for. It fills in Kvs, More and Count as etcd would on the merged
+// keyspace, but not the header. Pairs with equal sort values, whose order etcd leaves open, come
+// in key order. The bases need only the baseDetail that the function details returns. selectPairs
+// neither fetches missing values nor applies KeysOnly.
 //
 // selectPairs takes ownership of the bases and may reorder their slices. Pairs
 // from a tail are copies.
@@ -171,12 +172,11 @@ func selectPairs(req *pb.RangeRequest, parts []snapshotPart) (*pb.RangeResponse,
 	return resp, nil
 }
 
-// overlayTail lets a transaction read its own earlier writes. tail is a
-// member's tail at the revision before the transaction. The result replaces it,
-// and adds the writes that belong to that member and to the etcd range of key
-// and end. The writes are events in the user's view, in operation order, whose
-// PrevKv is nil if and only if the key did not exist. The array behind tail is
-// not modified.
+// overlayTail lets a transaction read its own earlier writes. tail is a member's tail at the
+// revision before the transaction. overlayTail returns tail followed by the writes that belong to
+// that member and lie in the etcd range from key to end. The writes are events in the user's
+// view, in operation order, whose PrevKv is nil if and only if the key did not exist. The array
+// behind tail is not modified.
 //
 // As in etcd, only reads that name no revision see the transaction's own
 // writes.

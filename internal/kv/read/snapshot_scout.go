@@ -33,8 +33,8 @@ const (
 	maxScoutKeys = 1 << 15
 )
 
-// scout reads each key of one member's base at most once. The zero value has not
-// started.
+// scout reads the keys of one member's base, without values, ahead of the list that needs them.
+// It reads each key at most once. The zero value has not started.
 type scout struct {
 	at   *request.Cursor
 	done bool     // done is set once the scout has reached the end of the range.
@@ -64,8 +64,8 @@ func (p *pager) Narrow(i int, req *pb.RangeRequest, readKeys keyReader) error {
 	}
 }
 
-// endOf returns the first key beyond req's limit, or nil if the scout has not come
-// to it. It forgets the keys before req's range.
+// endOf returns the key that follows the first req.Limit keys of req's range, or nil if the scout
+// has not read that far. It forgets the keys before req's range.
 func (s *scout) endOf(req *pb.RangeRequest) []byte {
 	passed, _ := slices.BinarySearchFunc(s.keys, req.Key, bytes.Compare)
 	s.keys = s.keys[passed:]

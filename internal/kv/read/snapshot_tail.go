@@ -11,7 +11,7 @@ import (
 
 // change is the net effect of a tail on one key.
 type change struct {
-	first, last *mergedlog.Event // These are the key's first and last events, in member order.
+	first, last *mergedlog.Event // These are the key's first and last events, in commit order.
 }
 
 func (c change) key() []byte { return c.last.Kv.Key }
@@ -30,7 +30,7 @@ func fold(tail []*mergedlog.Event) []change {
 	for i, e := range tail {
 		changes[i] = change{first: e, last: e}
 	}
-	// The sort is stable, so the events of one key stay in member order.
+	// The sort is stable, so the events of one key stay in commit order.
 	slices.SortStableFunc(changes, func(a, b change) int { return bytes.Compare(a.key(), b.key()) })
 	n := 0
 	for _, c := range changes[1:] {

@@ -17,15 +17,16 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// ReadState reads the state needed to evaluate an exclusive transaction, which is a
-// transaction that compares or deletes a range on its member. It reads linearizably, and
-// at one member revision.
+// ReadState reads from m the keys and ranges that are needed to evaluate plan. The plan must be
+// exclusive, which means that it compares or deletes a range on its member. ReadState reads
+// linearizably, and at one member revision.
 func (r *Reader) ReadState(ctx context.Context, m *member.Member, plan *translate.Plan) (*member.Reading, error) {
 	for {
 		rd, err := r.readState(ctx, m, plan)
 		if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			// The user named no revision, so retry after a compaction between
-			// the requests.
+			// Return every result but ErrCompacted. That error means that m was compacted between the
+			// read of the keys and the read of their headers. The user named no revision, so the loop
+			// reads again.
 			return rd, err
 		}
 	}
@@ -82,11 +83,10 @@ func (r *Reader) readState(ctx context.Context, m *member.Member, plan *translat
 	return rd, nil
 }
 
-// FillHeaders converts pairs that m returned without values, at member revision
-// rev, to the user's view. It fails with etcd's ErrCompacted if m has since
-// been compacted above rev, and the caller must then read them again.
-// contiguous means that the pairs are all the keys between the first and the
-// last.
+// FillHeaders converts pairs that m returned without values, at member revision rev, to the
+// user's view. It takes their headers from the state cache, or reads them from m. It fails with
+// etcd's ErrCompacted if m has since been compacted above rev, and the caller must then read the
+// pairs again. contiguous means that the pairs are all the keys between the first and the last.
 func (r *Reader) FillHeaders(
 	ctx context.Context, m *member.Member, kvs []*mvccpb.KeyValue, rev int64, contiguous bool,
 ) error {

@@ -13,8 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// ErrAssumptionBroken means that a Subset assumed that a transaction had aborted, and has
-// returned a revision beyond it, but the transaction turned out to have committed.
+// ErrAssumptionBroken means that a cross-member transaction has committed although a Subset
+// assumed that it had aborted. The Subset may then have returned results that lack the
+// transaction's writes.
 var ErrAssumptionBroken = errors.New("a transaction of an unavailable member has committed after all")
 
 // Subset reads the keys of some members, for a backup while the others are out of service.
@@ -32,17 +33,17 @@ type Subset struct {
 	reader  *Reader
 	feed    *feed.Feed
 	members []int
-	// broken is the log's count of BrokenAssumptions when the Subset was created. If the count
-	// rises, the Subset fails.
+	// broken is how many writes had committed, contrary to an assumed abort, when the Subset was
+	// created. If the log's count of such writes rises, the Subset fails.
 	broken int
 }
 
 // Members returns the members of the reader's topology. The caller must not change the slice.
 func (r *Reader) Members() []*member.Member { return r.cfg.Members }
 
-// OutOfService returns the names of the members that are down or damaged, or are full and
-// therefore refuse the fence that their closed revision needs in order to advance. all is
-// true if every member is out of service.
+// OutOfService returns the names of the members that are down, damaged or stuck. A member is
+// stuck if a revision cannot close until its fence is raised, but it refuses that write because
+// it has exceeded its space quota. all is true if every member is out of service.
 func (r *Reader) OutOfService() (names []string, all bool) {
 	for _, i := range r.outOfService(r.cfg.Feeds.Now()) {
 		names = append(names, r.cfg.Members[i].Name)
@@ -83,7 +84,9 @@ func (s *Subset) MemberOf(key []byte) string {
 	return cfg.Members[cfg.Ring.MemberOf(key)].Name
 }
 
-// Revision returns a revision that covers the writes which the members have acknowledged.
+// Revision returns a revision that covers every write that the Subset's members have
+// acknowledged. It waits until that revision is closed on those members, assuming that
+// transactions which only a member out of service can decide have aborted.
 func (s *Subset) Revision(ctx context.Context) (int64, error) {
 	cfg := &s.reader.cfg
 	log := s.feed.Log
@@ -95,8 +98,8 @@ func (s *Subset) Revision(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	s.feed.Fencer.Await(epoch, rev, s.members)
-	// Poll, because no event signals that a lock has come to depend on a member that is
-	// out of service.
+	// Poll, because nothing signals when a member goes out of service while it alone knows the
+	// outcome of a transaction that holds locks on the Subset's members.
 	for retry := (syncutil.Backoff{}); ; {
 		closed := log.AssumeClosed(s.members, s.reader.outOfService(s.feed), rev)
 		switch {
@@ -114,8 +117,9 @@ func (s *Subset) Revision(ctx context.Context) (int64, error) {
 	}
 }
 
-// Scan passes the members' keys to visit, in no order. It moves on to the current revision
-// whenever a compaction overtakes it, so each key is as it was at some time during the scan.
+// Scan passes the keys of the Subset's members to visit, in no particular order. If its revision
+// is compacted, it continues at the current revision, so each key is as it was at some time
+// during the scan.
 func (s *Subset) Scan(ctx context.Context, visit Visitor) error {
 	all := &fullScan{visit: visit}
 	for retry := (syncutil.Backoff{}); ; {
@@ -135,9 +139,10 @@ func (s *Subset) Scan(ctx context.Context, visit Visitor) error {
 	}
 }
 
-// Changes passes the members' events between two results of Revision to visit, one
-// revision at a time. It reads the members' histories, because a watch would wait for the
-// locks of transactions that only a member that is out of service can decide.
+// Changes passes the members' events in the revisions (after, to] to visit, one revision at a
+// time. Both bounds must be results of Revision. Changes reads the members' histories, because a
+// watch would wait for the locks of transactions that only a member that is out of service can
+// decide.
 func (s *Subset) Changes(ctx context.Context, after, to int64, visit func([]*mergedlog.Event) error) error {
 	return s.at(ctx, to, func(ctx context.Context, v *feed.View) error {
 		return v.History().ReplayMembers(ctx, s.members, after+1, to, visit)
