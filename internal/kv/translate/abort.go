@@ -7,8 +7,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Hold describes a transaction's locks on one member, as the resolver finds
-// them.
+// HeldLocks describes the locks that a cross-member transaction has on one member, either on the
+// whole member or on some slots. It contains what any process needs to release them.
 type Hold struct {
 	Holder format.Holder
 	Whole  bool
@@ -16,11 +16,11 @@ type Hold struct {
 	Leases []int64 // Leases lists the leases that the transaction keeps alive on the member.
 }
 
-// AbortRequest builds the request that writes a transaction's abort record on
-// its primary, so that it can never be decided. Any process may send it. If the
-// transaction is already decided, DecodeAbort returns the decision. The request
-// requires the primary to be in epoch, so any process that might still send the
-// decision is in that epoch or an older one.
+// AbortRequest builds the request that writes a transaction's abort record on its primary, so
+// that the transaction can never commit. Any process may send it. If the decision to commit is
+// already stored, DecodeAbort returns that decision. The request requires the primary to be in
+// the given epoch, so any process that might still send the decision is in that epoch or an older
+// one.
 func AbortRequest(id format.TxnID, epoch int64) *pb.TxnRequest {
 	key := format.TxnKey(id)
 	return &pb.TxnRequest{
@@ -55,10 +55,10 @@ func DecodeAbort(resp *pb.TxnResponse) (*format.Decision, error) {
 	return &d, nil
 }
 
-// Release builds the request that removes the locks and lease holds of an
-// aborted transaction, or of a participant with NoPart, and sets the slots' clocks
-// to stamp. closed is a revision that the sender knows to be closed. The hold
-// must have at most MaxCompares slots.
+// Release builds the request that removes the locks and lease holds of an aborted transaction, or
+// of a participant that writes nothing (Participant.NoPart). A slot's lock has replaced its
+// clock, so the request sets the slots' clocks to stamp. closed is a revision that the sender
+// knows to be closed. There must be at most MaxCompares slots.
 func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
 	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), request.InEpoch(epoch)...)
 	ops := releaseLeases(hold.Holder, hold.Leases)

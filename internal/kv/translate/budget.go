@@ -8,24 +8,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 )
 
-// memberGuards counts the compares of the epoch, the fence and the lock. A
-// decision needs one more, which checks that the transaction was not aborted.
+// memberGuards counts the compares of the epoch, the fence and the member's lock. decisionGuards
+// adds the compare with which the request that decides a cross-member transaction checks that the
+// transaction was not aborted.
 const (
 	memberGuards   = 3
 	decisionGuards = memberGuards + 1
 )
 
-// MaxCompares limits the compares in a participant's request, which leaves part
-// of max-txn-ops for nested operations.
+// MaxCompares returns how many compares a request to a participant of a cross-member transaction
+// may have. The limit leaves the rest of max-txn-ops for nested operations.
 func MaxCompares(maxTxnOps int) int { return max(maxTxnOps/3, 2) }
 
-// innermostCost is the highest cost of one operation of a participant: a
-// transaction with two compares.
+// innermostCost is the most that a single operation in a participant's request uses of
+// max-txn-ops. The costliest operation is a nested transaction with two compares.
 const innermostCost = 2
 
-// groupSize returns how many of n operations to put in each list so that the
-// nested request stays within max-txn-ops. If no size is small enough, the
-// member will reject the request.
+// groupSize returns how many of n operations the function grouped puts in each nested
+// transaction, so that the request stays within max-txn-ops. If no size is small enough, it
+// returns 2, and the member will reject the request.
 func groupSize(n, maxTxnOps int) int {
 	for levels := 1; ; levels++ {
 		size := 2
@@ -38,17 +39,17 @@ func groupSize(n, maxTxnOps int) int {
 	}
 }
 
-// canNest reports whether lists of the given size can be nested to the given
-// depth. etcd subtracts the longest list of each level from max-txn-ops. At the
-// top level that may be the compares, and a failure branch that compares again
-// (see decide) needs the same budget below it.
+// canNest reports whether a request stays within max-txn-ops if it has the given number of levels
+// of nested transactions, each with size operations. etcd subtracts the longest list of each
+// level from max-txn-ops. At the top level, the longest list may be the compares. A failure
+// branch that compares again (see decide) needs the budget for as many compares below that level.
 func canNest(size, levels, maxTxnOps int) bool {
 	compares := MaxCompares(maxTxnOps)
 	return max(size, compares)+max(size*(levels-1)+innermostCost, compares) <= maxTxnOps
 }
 
-// Capacity returns how many operations always fit into a participant's request.
-// It stops counting once the number is ample.
+// Capacity returns how many operations always fit into a participant's request when they are
+// nested. It stops trying deeper nesting once the result has reached 65,536.
 func Capacity(maxTxnOps int) int {
 	const enough = 1 << 16
 	limit := 0
@@ -70,7 +71,8 @@ func power(n, exponent int) int {
 	return p
 }
 
-// grouped keeps a list of operations within max-txn-ops by nesting.
+// grouped wraps ops in unconditional nested transactions, as deeply as needed to stay within
+// max-txn-ops. The operations keep their order.
 func grouped(ops []*pb.RequestOp, maxTxnOps int) []*pb.RequestOp {
 	size := groupSize(len(ops), maxTxnOps)
 	for len(ops) > size {

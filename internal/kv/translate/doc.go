@@ -30,6 +30,28 @@
 // Plan.Guard (exclusive.go). A transaction that spans members uses two-phase commit
 // (participant.go, twophase.go, abort.go).
 //
+// A pair is an mvccpb.KeyValue. It is in the user's view once its revisions and lease have been
+// set from the header, and the header has been removed. A member revision is a member's own etcd
+// revision. Besides the users' keys, each member stores these records, which the requests compare
+// and update:
+//
+//   - The fence is the member's epoch and a stamp, at or below which no write may commit. The
+//     epoch rises when the shared counter is rebuilt, and the member then rejects older epochs.
+//   - The clock record holds the highest stamp that has reached the member, and a revision that
+//     its writer knew to be closed, which means that all stamps up to it have a final outcome.
+//   - The manifest has one entry, a mark, for each stamp of the latest request. The mark says
+//     whether the stamp committed, and has a name for each key or range that it touched.
+//   - A slot is a hash bucket of keys. Its slot clock is the highest stamp that has deleted or
+//     compared one of its keys.
+//   - A lock reserves a slot or the whole member for a cross-member transaction. A slot's lock
+//     replaces the slot clock with an infinite value.
+//   - A lease's record says whether the lease is alive. A lease entry lists one key under a
+//     lease. A lease hold keeps a lease from ending while a cross-member transaction has locks.
+//
+// In a two-phase commit, each member involved is a participant. The first participant, the
+// primary, stores the decision: the record whose write commits the transaction. A part is what
+// the transaction writes on one member in one member revision.
+//
 // The requests maintain these invariants (see docs/architecture/protocol.md):
 //
 //   - A stamp T commits on a key only if T is above every stamp that wrote, deleted

@@ -10,10 +10,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Exclusive is a transaction that needs the whole member at its stamp. It
-// commits only if no higher stamp has reached the member and none of its slots is
-// locked. It raises the fence so that no lower stamp commits after it. It is alone
-// in its member revision.
+// Exclusive is the member request for a transaction that compares or deletes a range. A range
+// cannot be pinned key by key, so the transaction is ordered against all other stamps on the
+// member. It commits only if no higher stamp has reached the member and none of its slots is
+// locked. It raises the fence so that no lower stamp commits after it. It is never batched with
+// other operations.
 type Exclusive struct {
 	Epoch, Stamp int64
 	Txn          *pb.TxnRequest
@@ -21,11 +22,12 @@ type Exclusive struct {
 	numWrites    int
 }
 
-// BuildExclusive builds the exclusive member transaction for run. readRev is
-// the member revision at which the compared ranges were read. The guards reject
-// the transaction if a key in those ranges was put since, or any key in
-// their slots was deleted. closed is a revision that the sender knows to be closed.
-// After ErrRounds the caller must lock the member.
+// BuildExclusive builds the request that commits run at stamp, for a plan that compares or
+// deletes a range on one member. state returns the state of each key on which the run was
+// evaluated. readRev is the member revision at which the compared ranges were read. The guards
+// reject the transaction if a key in those ranges was put since, or any key in their slots was
+// deleted. closed is a revision that the sender knows to be closed. After ErrRounds the caller
+// must use two-phase commit, with a lock on the member.
 func (p *Plan) BuildExclusive(
 	run *Run, state func(key []byte) State, readRev, stamp, epoch, closed int64, slotOf func([]byte) int,
 ) (*Exclusive, error) {
@@ -69,11 +71,12 @@ func (p *Plan) BuildExclusive(
 	return x, nil
 }
 
-// maxSlotSpans limits the compares of guardSlots.
+// maxSlotSpans limits how many spans of consecutive slots guardSlots compares separately.
 const maxSlotSpans = 3
 
-// slotSpans returns spans that contain the slots of the plan's keys and ranges. It returns nil
-// if a span would cover all slots, or if more than maxSlotSpans spans are needed.
+// slotSpans returns spans of consecutive slots that together contain the slots of the plan's keys
+// and ranges. It returns nil if a span would cover all slots, or if more than maxSlotSpans spans
+// are needed.
 func (p *Plan) slotSpans(r *keyspace.Ring) (spans []keyspace.SlotSpan) {
 	all := slices.Concat(p.Compared, p.Deleted)
 	for _, key := range p.Keys {
@@ -96,15 +99,15 @@ func (p *Plan) slotSpans(r *keyspace.Ring) (spans []keyspace.SlotSpan) {
 // guardSlots appends compares which hold only if none of the plan's slots is locked. If the plan
 // compares a range, they also require that no key in those slots has been deleted since readRev.
 //
-// etcd loads every record in a compared range while it applies no other write, which takes
-// milliseconds for all slots. So the compares name as few records as they can:
+// etcd loads every record in a compared range, and applies no other write meanwhile. For the
+// records of all slots, that takes milliseconds. So the compares name as few records as they can:
 //
 //   - Every request that locks a slot or deletes a key puts the manifest. If no slot was
 //     locked at the member revision freeAt, it is enough to compare that the manifest has
 //     not been put since.
 //   - Otherwise the compares name only the plan's own slots. A transaction that has locked
 //     another slot shares no key with the plan. For that transaction, the commit has the same
-//     effect as an ordinary write, together with a fence that a reader raises for a gap.
+//     effect as an ordinary write followed by a raise of the fence, which any process may do.
 func (p *Plan) guardSlots(cs []*pb.Compare, freeAt, readRev int64) []*pb.Compare {
 	compares := len(p.Compared) > 0
 	coversDeletes := !compares || freeAt <= readRev

@@ -16,15 +16,16 @@ import (
 // State is the known state of one key on its member.
 type State struct {
 	KV *mvccpb.KeyValue // KV is the key's pair in the user's view, or nil if the key is absent.
-	// MemberMod is the member's ModRevision of an existing key. If it is 0, a
-	// blind put may commit on top of other writers' puts.
+	// MemberMod is the member's ModRevision of an existing key. If it is 0, a single unconditional
+	// put is not pinned to a ModRevision, and so may overwrite other writers' puts that have lower
+	// stamps.
 	MemberMod    int64
 	MemberCreate int64 // MemberCreate is the member's CreateRevision of an existing key.
 	// VersionBase is the version that the user sees minus the member's version. Puts do not change it.
 	VersionBase int64
 	HasValue    bool // HasValue says whether KV.Value is set. A state from the cache has no value.
-	// Own is set if this process put the key and received the member's
-	// response, and the stream has shown no later change.
+	// Own is set if this process put the key and received the member's response, and the member's
+	// watch stream has shown no later change of the key.
 	Own bool
 }
 
@@ -43,21 +44,27 @@ func (s State) AfterPut(put *pb.PutRequest, stamp, rev int64) State {
 	return after
 }
 
-// ErrStale reports that a state is newer than the stamp. The stamp cannot
-// commit, and the caller must take a new one.
+// ErrStale reports that a stamp is too old to commit, because a key or the member's fence has
+// already reached it. The caller must take a new stamp.
 var ErrStale = errors.New("state is newer than the stamp")
 
 // Guarded is one operation of a batch: writes that commit at Stamp if their
 // guards hold.
 type Guarded struct {
-	Stamp     int64
-	Fenced    bool           // Fenced is set if the caller has seen a fence that will reject the operation.
-	Txn       *pb.TxnRequest // Txn holds the operation's guards and writes. The nested method adds the manifests.
-	redundant []*pb.Compare  // redundant holds the guards that would be omitted if SingleWriter.Canary were not set.
+	Stamp  int64
+	Fenced bool           // Fenced is set if the caller has seen a fence that will reject the operation.
+	Txn    *pb.TxnRequest // Txn holds the operation's guards and writes. The nested method adds the manifests.
+	// redundant holds the guards that a single writer does not need, and that are sent only because
+	// SingleWriter.Canary is set.
+	redundant []*pb.Compare
 	Names     []format.Name
-	Slots     []int    // Slots lists the slots whose clocks the operation sets; see SharedClocks.
-	Below     []int    // Below lists the slots whose clocks must be below Stamp. It includes Slots.
-	checked   []int    // checked lists the slots in Below that need a guard.
+	// Slots lists the slots whose clocks the operation sets to Stamp, because it deletes or
+	// compares a key there; see SharedClocks.
+	Slots []int
+	Below []int // Below lists the slots whose clocks must be below Stamp. It includes Slots.
+	// checked lists the slots in Below that need a guard. A single writer already knows that the
+	// other slots' guards would hold.
+	checked   []int
 	keys      [][]byte // keys lists the pinned keys, in the order in which a rejection reads them.
 	numWrites int      // numWrites counts the user's writes, which come first in Txn.Success.
 	index     int      // index is the operation's position in the batch.
@@ -113,8 +120,8 @@ func (r *Run) touched(buf []touch) []touch {
 // was evaluated, and Guard pins it. index is the operation's position in its
 // batch.
 //
-// After ErrStale the caller must take a newer stamp. After ErrRounds it must
-// lock the keys.
+// After ErrStale the caller must take a newer stamp. After ErrRounds it must use two-phase
+// commit, which locks the keys.
 func (p *Plan) Guard(
 	run *Run, state func(key []byte) State, stamp int64, index int, slotOf func([]byte) int,
 ) (*Guarded, error) {
@@ -225,8 +232,10 @@ func (g *Guarded) rejectedMark(kind format.MarkKind) format.Mark {
 	return format.Mark{Stamp: g.Stamp, Kind: kind}
 }
 
-// pin appends compares that hold only while the key is in state s and its stamp
-// is below the operation's.
+// pin appends compares that hold only while the key is in state s. For a single unconditional put
+// without a known MemberMod, they only require that the key has not been recreated, and that its
+// stamp is below the given stamp. be is that stamp, encoded as in a value's header. pin fails
+// with ErrStale if s is not older than the stamp.
 func (p *Plan) pin(cs []*pb.Compare, key []byte, s State, stamp int64, be []byte) ([]*pb.Compare, error) {
 	switch {
 	case s.KV == nil:
@@ -239,8 +248,8 @@ func (p *Plan) pin(cs []*pb.Compare, key []byte, s State, stamp int64, be []byte
 	return append(cs, request.ModIs(key, s.MemberMod)), nil
 }
 
-// effects returns one member operation for each write of the run, in order. The
-// slice has spare capacity for more operations.
+// effects returns one member operation for each write of the run, in order. The parameter more is
+// the spare capacity that the slice needs for the operations that the caller will append.
 func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.RequestOp {
 	ops := make([]*pb.RequestOp, 0, len(r.Steps)+more)
 	for _, s := range r.Steps {
@@ -254,9 +263,9 @@ func (r *Run) effects(state func([]byte) State, stamp int64, more int) []*pb.Req
 	return ops
 }
 
-// memberDelete removes the reserved keys from the range of a user's delete. If
-// no keys remain, it deletes an empty range, so that responses still line up
-// with steps.
+// memberDelete returns a user's delete with the reserved keys removed from its range. If no keys
+// remain, it returns the delete of an empty range, so that the member still sends one response
+// for each write.
 func memberDelete(d *pb.DeleteRangeRequest) *pb.DeleteRangeRequest {
 	if len(d.RangeEnd) == 0 {
 		return d
@@ -282,7 +291,8 @@ func storedPut(put *pb.PutRequest, s State, stamp int64) *pb.PutRequest {
 	return &pb.PutRequest{Key: put.Key, Value: h.Value(value), PrevKv: put.PrevKv}
 }
 
-// headerAndValue returns what a put at stamp gives a key that is in state s.
+// headerAndValue returns the header and the user's value that a put at stamp stores for a key
+// that is in state s.
 func headerAndValue(put *pb.PutRequest, s State, stamp int64) (format.Header, []byte) {
 	h := format.Header{Stamp: stamp, Create: stamp, Lease: put.Lease}
 	value := put.Value

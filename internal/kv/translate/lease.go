@@ -42,10 +42,11 @@ func (r *Run) keep(lease int64) {
 	}
 }
 
-// pinLeases appends compares that hold while the run's leases have the known, live records. A
-// key that was put after its lease had ended would escape deletion. The compares use the
-// records' mod revisions and not their values, because a late write can store the same value
-// again after the lease was reaped.
+// pinLeases appends compares that hold only while the record of each of the run's leases is
+// unchanged since the caller saw it alive (Run.Records). Without them, a key could be put after
+// its lease had ended, and would never be deleted. The compares use the records' mod revisions
+// and not their values, because a delayed write can store the same value again after the ended
+// lease was cleaned up.
 func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	for _, id := range r.Leases() {
 		cs = append(cs, request.ModIs(format.LeaseKey(id), r.Records[id]))
@@ -53,11 +54,11 @@ func (r *Run) pinLeases(cs []*pb.Compare) []*pb.Compare {
 	return cs
 }
 
-// attach appends the operations that keep the lease entries in step with the run's
-// puts and deletes. If a key's state is not known exactly, its entry may already
-// exist, or a stale entry may remain under its old lease. Both cases are harmless:
-// entries only list the keys to check, and the value's header decides whether a key
-// is attached.
+// attach appends the puts and deletes that update the lease entries, the records that list each
+// key under its lease, to match the run's writes. If a key's state is not known exactly, its
+// entry may already exist, or a stale entry may remain under its old lease. Both cases are
+// harmless: entries only list the keys to check, and the value's header decides whether a key is
+// attached.
 func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) State) []*pb.RequestOp {
 	if !r.leased(touched, state) {
 		return ops
@@ -79,7 +80,7 @@ func (r *Run) attach(ops []*pb.RequestOp, touched []touch, state func([]byte) St
 	return ops
 }
 
-// leased reports whether the run involves any lease.
+// leased reports whether a put of the run names a lease, or a touched key already has a lease.
 func (r *Run) leased(touched []touch, state func([]byte) State) bool {
 	return slices.ContainsFunc(r.Steps, func(s Step) bool { return s.Put != nil && s.Put.Lease != 0 }) ||
 		slices.ContainsFunc(touched, func(t touch) bool { return state(t.key).KV.GetLease() != 0 })

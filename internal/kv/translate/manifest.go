@@ -7,20 +7,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// PutManifest returns the put of a member transaction's manifest. An empty
-// manifest only shows that metaetcd wrote the revision. A transaction needs one
-// if it writes no other record that all processes watch.
+// PutManifest returns the put of the member's manifest, which records the outcomes of the stamps
+// in entries. A manifest without entries only shows that metaetcd wrote the member revision. A
+// member transaction must put a manifest unless it writes another record that all processes
+// watch.
 func PutManifest(entries ...format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(format.KeyManifest), Value: format.EncodeManifest(entries...)})
 }
 
-// putNestedManifest is PutManifest for the i-th operation of a nested batch.
+// putNestedManifest returns the put that records e, the outcome of the i-th operation of a nested
+// batch. Each operation has a manifest key of its own, because etcd rejects a transaction that
+// puts one key twice.
 func putNestedManifest(i int, e format.Mark) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: format.NestedKey(i), Value: format.EncodeManifest(e)})
 }
 
-// raiseClock raises the member's clock record to stamp. closed is a revision
-// that the sender knows to be closed.
+// raiseClock returns the operation that raises the member's clock record, which holds the highest
+// stamp that has reached the member, to stamp. It never lowers the record. The record also stores
+// closed, a revision that the sender knows to be closed.
 func raiseClock(epoch, stamp, closed int64) *pb.RequestOp {
 	v := format.ClockRecord{Epoch: epoch, Highest: stamp, Closed: closed}.Value()
 	return request.Txn(&pb.TxnRequest{
@@ -33,7 +37,8 @@ func putClock(v []byte) *pb.RequestOp {
 	return request.Put(&pb.PutRequest{Key: []byte(format.KeyClock), Value: v})
 }
 
-// names returns the manifest's names for the touched keys.
+// names returns the list with which a manifest's mark identifies the touched keys, and says
+// whether each was put, deleted or compared.
 func names(touched []touch, slotOf func(key []byte) int) []format.Name {
 	ns := make([]format.Name, len(touched))
 	for i, t := range touched {
@@ -52,8 +57,8 @@ func (t touch) touch() format.Touch {
 	return format.TouchCompare
 }
 
-// names returns the manifest's names for the keys and ranges that the run
-// touches: the writes in step order, then the compares.
+// names returns the list with which a manifest's mark identifies the keys and ranges that the run
+// touches: the writes in step order, then the compared keys, then the compared ranges.
 func (r *Run) names(compared []Range, slotOf func(key []byte) int) []format.Name {
 	ns := make([]format.Name, 0, len(r.Steps)+len(r.Compared)+len(compared))
 	for _, s := range r.Steps {

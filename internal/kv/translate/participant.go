@@ -22,9 +22,11 @@ type Participant struct {
 	Compared []Range
 	Deleted  []Range
 	Leases   []int64 // Leases lists the leases to which any branch attaches keys.
-	Pinned   bool    // Pinned is set if the participant is not locked. The decision pins its keys instead.
-	// NoPart is set if the participant's keys are only compared. The writer then releases its
-	// slots with Hold.Release, and not with a part.
+	// Pinned is set if the participant, which must be the primary, takes no locks. The request that
+	// writes the decision instead compares that its keys are unchanged.
+	Pinned bool
+	// NoPart is set if the participant's keys are only compared, so that it has no writes to apply.
+	// The transaction then releases its slots with HeldLocks.Release.
 	NoPart bool
 	// Chunked is set if the participant's state may be too large for one response. The state is
 	// then read with ReadsAt after locking.
@@ -91,7 +93,7 @@ func anyOverlap(ranges []Range) bool {
 	return false
 }
 
-// held returns compares that hold while h owns the participant's locks.
+// held returns compares that are true only while the transaction h owns the participant's locks.
 func (s *Participant) held(h format.Holder) []*pb.Compare { return heldBy(h, s.Whole, s.Slots) }
 
 func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
@@ -106,13 +108,14 @@ func heldBy(h format.Holder, whole bool, slots []int) []*pb.Compare {
 	return cs
 }
 
-// Lock builds the request that locks the participant for h, provided that none
-// of it is locked, and reads the state needed to evaluate the transaction.
+// Lock builds the request that locks the participant for the transaction h, and reads the state
+// needed to evaluate that transaction. The member rejects it if the whole member or one of the
+// participant's Slots is already locked.
 //
-// A whole member is locked even if some of its slots are. No further slots can be locked then,
-// so the transaction cannot starve. But the holders of those slots may still write, so the
-// state that Lock reads is valid only if the caller knows that no slot was locked; see
-// Locked.PrevManifest. Otherwise the caller sends Read once the slots are released.
+// A whole member is locked even if some of its slots are. No further slots can be locked then, so
+// the transaction cannot starve. But the holders of those slots may still write, so the state
+// that Lock reads is valid only if the caller knows that no slot was locked; see
+// LockResult.PrevManifest. Otherwise the caller sends Read once the slots are released.
 func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	cs := append(request.InEpoch(epoch), request.ValueIs([]byte(format.KeyLock), nil))
 	then := s.lockFor(h)
@@ -126,7 +129,8 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	for _, id := range s.Leases {
 		then = append(then, request.Put(&pb.PutRequest{Key: format.HeldKey(id, h.ID[:])}))
 	}
-	// Every lock request puts the manifest. SingleWriter and Locked.PrevManifest rely on that.
+	// Put the manifest, so that other processes can detect any new lock from the manifest's mod
+	// revision. SingleWriter and LockResult.PrevManifest rely on that.
 	manifest := PutManifest()
 	manifest.GetRequestPut().PrevKv = s.Whole
 	then = append(then, manifest)
@@ -141,7 +145,8 @@ func (s *Participant) Pinnable() bool {
 		len(s.Keys)+len(s.Slots)+decisionGuards < 2*MaxCompares(s.maxOps)
 }
 
-// Pin returns the Locked of a Pinned participant, given the states of its keys.
+// Pin returns the LockResult for a Pinned participant, which sends no lock request. states holds
+// the known state of each of its Keys.
 func (s *Participant) Pin(states []State) *Locked { return &Locked{states: states} }
 
 // pins returns compares that hold while the keys are unchanged, the member is
@@ -170,8 +175,9 @@ func (s *Participant) lockFor(h format.Holder) []*pb.RequestOp {
 	return ops
 }
 
-// release returns the operations that release the participant's locks and lease
-// holds when the transaction commits.
+// release returns the operations that release the participant's locks and lease holds when the
+// transaction commits at stamp. To keep lower stamps from committing afterwards, they set the
+// slots' clocks to stamp or, for a whole member, raise the fence to stamp.
 func (s *Participant) release(h format.Holder, stamp, epoch int64) []*pb.RequestOp {
 	ops := releaseLeases(h, s.Leases)
 	if s.Whole {
@@ -265,8 +271,8 @@ func (s *Participant) reads() []*pb.RequestOp {
 	return ops
 }
 
-// readFenceAndLock reads the two records that can reject a request apart from
-// its own guards.
+// readFenceAndLock returns the reads of the member's fence and lock. A request has them in its
+// failure branch, so that the sender can tell whether one of those records rejected it.
 func readFenceAndLock() []*pb.RequestOp {
 	return []*pb.RequestOp{
 		request.Range(&pb.RangeRequest{Key: []byte(format.KeyFence)}),
@@ -274,16 +280,16 @@ func readFenceAndLock() []*pb.RequestOp {
 	}
 }
 
-// Locked is the result of an attempt to lock a participant, including the state
-// that was read under the locks.
+// LockResult is the result of an attempt to lock a participant, including the state that was read
+// under the locks.
 type Locked struct {
 	Rejected  bool
 	Holder    format.Holder // Holder owns the member's lock, if Rejected and Held are set.
 	Held      bool          // Held is set if a transaction has locked the whole member.
 	MemberRev int64
 	// PrevManifest is the last member revision that put the manifest before a whole member was
-	// locked, or 0. Every request that locks a slot puts the manifest, so a slot that was locked
-	// at MemberRev has been locked since PrevManifest at least.
+	// locked, or 0. Every request that locks a slot puts the manifest. So if no slot was locked at
+	// PrevManifest, no slot is locked at MemberRev either.
 	PrevManifest int64
 
 	clocks  [][]byte // clocks holds the clock of each slot in Participant.Slots before it was locked.

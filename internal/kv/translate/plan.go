@@ -22,9 +22,9 @@ type Plan struct {
 	Deleted  []Range  // Deleted lists the ranges that are deleted.
 	Members  []int    // Members lists, in order, the members of all these keys and ranges.
 	Writes   bool     // Writes is set if any branch has a put or a delete.
-	// NeedValue is set if cached headers are not enough to evaluate the
-	// transaction: it compares a value, uses IgnoreValue, or needs an exact
-	// version (see blind).
+	// NeedValue is set if the keys' cached headers are not enough to evaluate the transaction: it
+	// compares a value, uses IgnoreValue, or needs a key's exact version. A cached version may be
+	// too low after an unconditional put (see the field blind).
 	NeedValue bool
 	Leases    []int64 // Leases lists the distinct leases to which any branch attaches keys.
 
@@ -78,8 +78,8 @@ func isPlainPut(put *pb.PutRequest) bool {
 	return put != nil && !put.IgnoreValue && !put.IgnoreLease
 }
 
-// Exclusive reports whether the transaction compares or deletes a range, and so
-// needs the whole member at its stamp.
+// Exclusive reports whether the transaction compares or deletes a range. Such a transaction
+// cannot be guarded key by key, and must be ordered against all other stamps on its members.
 func (p *Plan) Exclusive() bool { return len(p.Compared) > 0 || len(p.Deleted) > 0 }
 
 // Blind reports whether the transaction is one unconditional put.
@@ -146,8 +146,9 @@ func (p *Plan) members(ms []int, r *keyspace.Ring) []int {
 	return ms
 }
 
-// AlwaysWrites reports whether the transaction puts a key in every state, and
-// does so in one round. Any other transaction may turn out to need no stamp.
+// AlwaysWrites reports whether the transaction is certain to put a key whatever the state of the
+// keys, and never both puts and deletes one key. Any other transaction may turn out to need no
+// stamp.
 func (p *Plan) AlwaysWrites() bool {
 	var deletes rangeUnion
 	return alwaysPuts(p.Req) && cannotFail(p.Req, &deletes) && !putsAny(p.Req, &deletes)
@@ -161,8 +162,9 @@ func alwaysPuts(req *pb.TxnRequest) bool {
 	return slices.ContainsFunc(req.Success, puts) && (len(req.Compare) == 0 || slices.ContainsFunc(req.Failure, puts))
 }
 
-// cannotFail reports whether no operation can fail because of the state. It
-// adds the deleted ranges to deletes.
+// cannotFail reports whether no operation of any branch can fail because of the store's state. A
+// put with IgnoreValue or IgnoreLease can fail, and so can a read that names a revision.
+// cannotFail adds the deleted keys and ranges to deletes.
 func cannotFail(req *pb.TxnRequest, deletes *rangeUnion) bool {
 	for _, op := range slices.Concat(req.Success, req.Failure) {
 		switch {
@@ -235,9 +237,9 @@ func (p *Plan) Size() int {
 // a request.
 const longKeyBytes = 64 << 10
 
-// LongKeys reports whether the keys may make the request too large. A guarded
-// request holds each key at least twice, but a request under locks holds it
-// only once.
+// LongKeys reports whether the keys are long enough to make a member's request too large.
+// Two-phase commit may then still succeed, because a guarded request contains each key at least
+// twice, but a request under locks contains it only once.
 func (p *Plan) LongKeys() bool {
 	n := 0
 	for _, k := range p.Keys {

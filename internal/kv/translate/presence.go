@@ -52,10 +52,10 @@ func (p *presence) set(key []byte, present bool) (was bool) {
 	return was
 }
 
-// remove deletes the keys in one of a participant's deleted ranges and returns
-// their number. If the range's keys were not read, it overlaps no other
-// deleted range. The number is then the member's count, adjusted for the keys
-// that the transaction wrote individually.
+// remove records that the keys in a deleted range no longer exist, and returns how many existed.
+// participant is an index into Cross.participants, and place is an index into that participant's
+// Deleted. If the range's keys were only counted, it overlaps no other deleted range. The result
+// is then the member's count, adjusted for the keys that the transaction wrote individually.
 func (p *presence) remove(participant, place int) (n int) {
 	s := &p.x.participants[participant]
 	if !s.readDeletedKeys {

@@ -9,8 +9,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Known says which results of a transaction's writes its commit has provided. The other
-// results, and those of reads, must be computed after the commit: their steps are replayed.
+// Known says which results of a transaction's writes the commit has provided. The other results,
+// and the results of reads, must be computed after the commit. Package read does that by
+// replaying those steps on the snapshot just below the transaction's stamp.
 type Known int
 
 const (
@@ -63,8 +64,8 @@ func (k Known) Replayed(steps []Step) (positions []int) {
 	return positions
 }
 
-// MayReplay returns the steps that may have to be replayed if the transaction writes,
-// whichever branches it takes. For most transactions it returns nil, without allocating.
+// MayReplay returns the steps, from all branches that write, that may have to be replayed after a
+// commit that provides the results k. For most transactions it returns nil, without allocating.
 func (p *Plan) MayReplay(k Known) (replayed []Step) {
 	for _, branch := range [][]*pb.RequestOp{p.Req.Success, p.Req.Failure} {
 		var writes, lacks bool

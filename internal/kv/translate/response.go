@@ -4,9 +4,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// Response builds the user's response from the results of the run's steps, in
-// order. rev is the transaction's revision or, if changed is false, the
-// revision at which it read. The caller fills in the outer header.
+// Response builds the user's response from rs, the results of the run's steps in order. changed
+// says whether the transaction wrote anything. If it did, rev is the revision at which it
+// committed. Otherwise rev is the revision at which it read. The caller fills in the outer
+// header.
 func (p *Plan) Response(run *Run, rev int64, changed bool, rs []Result) *pb.TxnResponse {
 	before := rev
 	if changed {

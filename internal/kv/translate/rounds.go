@@ -13,10 +13,10 @@ import (
 // several member revisions, and therefore locks.
 var ErrRounds = errors.New("the transaction puts a key and deletes it")
 
-// rounds spreads the writes of a run over member revisions so that no revision
-// both deletes and puts a key. etcd can lose the key if it is compacted at such
-// a revision, and a stricter etcd would reject the request. The writes to each
-// key keep their order. A run puts each key at most once.
+// rounds assigns each write of a run on one member to a round. Each round is a separate request,
+// and so has its own member revision. No round both deletes and puts a key: etcd can lose the key
+// if it is compacted at such a revision, and a stricter etcd would reject the request. The writes
+// to each key keep their order. A run puts each key at most once.
 type rounds struct {
 	// The one field is set if no key is both put and deleted, so that a single round is enough.
 	one     bool
@@ -64,8 +64,8 @@ func (r *rounds) grow(round int) {
 	}
 }
 
-// NeedsRounds reports whether the run needs more than one member revision. If
-// so, Guard and BuildExclusive fail with ErrRounds.
+// NeedsRounds reports whether the run both puts and deletes some key, and so needs more than one
+// member revision. If so, Guard and BuildExclusive fail with ErrRounds.
 func (r *Run) NeedsRounds() bool {
 	puts, deletes := 0, 0
 	for _, s := range r.Steps {

@@ -9,31 +9,32 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// SingleWriter records that, as far as this process knows, no other process
-// writes to a member. Every request that changes a key or locks a slot also
-// puts the member's manifest. One compare of the manifest therefore replaces
-// the guards of all keys that this process changed last.
+// SingleWriter records that, as far as this process knows, no other process writes to a member.
+// Every request that changes a key or locks a slot also puts the member's manifest. So one
+// compare, which requires that the manifest's last put came from this process, replaces the
+// guards of all keys that this process changed last.
 type SingleWriter struct {
 	Since int64 // Since is the member revision from which only this process has put the manifest.
 	Last  int64 // Last is the member revision of this process's latest put of the manifest.
 	// CheckedSlots lists the slots that need no guard. If it is nil, only the
 	// slots of keys that pass canSkipGuard go unguarded.
 	CheckedSlots *CheckedSlots
-	// Canary keeps the guards that could be skipped. None of them may fail
-	// unless another process has written.
+	// Canary makes a batch send the guards that it could skip, to check that they are redundant. If
+	// one of them fails although no other process has written, that is a bug.
 	Canary bool
 }
 
-// canSkipGuard reports whether this process last wrote the key during its
-// current run as single writer. If so, st is current for as long as the
-// manifest compare holds.
+// canSkipGuard reports whether st, a key's state, comes from a put that this process made at or
+// after s.Since. If so, the key needs no pin, because st is current for as long as no other
+// process has put the manifest.
 func (s *SingleWriter) canSkipGuard(st State) bool {
 	return s != nil && st.Own && st.MemberMod >= s.Since
 }
 
-// canSkipSlotGuard reports whether a slot's guard is certain to hold for stamp
-// unless another process has written. The write queue must account for clocks
-// that this process is about to set.
+// canSkipSlotGuard reports whether the guard that a slot's clock is below stamp is certain to
+// hold unless another process has written. It considers only batches that have been recorded, so
+// the write queue in package commit must account for the slot clocks that this process is about
+// to set.
 func (s *SingleWriter) canSkipSlotGuard(slot int, stamp int64) bool {
 	if s == nil || s.CheckedSlots == nil {
 		return false
@@ -81,8 +82,9 @@ func (s *SingleWriter) guard(cs []*pb.Compare) []*pb.Compare {
 	return append(cs, request.ModIs([]byte(format.KeyManifest), s.Last))
 }
 
-// Suspects returns the guards that may have rejected the operation although SingleWriter deems
-// them redundant. It leaves out the guards that Probe can no longer test.
+// Suspects returns the guards that were sent only because SingleWriter.Canary is set, and that
+// may have caused the rejection in out. The caller tests them with Probe. Suspects leaves out
+// guards whose result may have changed since the rejection.
 func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
 	if out.Committed || out.Fenced {
 		return nil
@@ -97,7 +99,8 @@ func (g *Guarded) Suspects(out Outcome) (guards []*pb.Compare) {
 	return guards
 }
 
-// Probe builds a read-only request that tests guards.
+// Probe builds a read-only request that checks that no other process has written to the member,
+// and then tests whether the guards hold. Pass the response to ProbeFailed.
 func (s *SingleWriter) Probe(guards []*pb.Compare) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: s.guard(nil), Success: []*pb.RequestOp{request.Txn(&pb.TxnRequest{Compare: guards})}}
 }

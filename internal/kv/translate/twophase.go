@@ -93,8 +93,9 @@ func (x *Cross) Writes(run *Run) bool {
 	return run.WritesGiven(empty, x)
 }
 
-// UnheldLeases returns the leases that the run's puts keep (IgnoreLease) but
-// the participants do not hold, because they were unknown at locking time.
+// UnheldLeases returns the leases that the run's puts keep with IgnoreLease, but for which the
+// participants have no lease hold to keep them from ending. Such leases were unknown when the
+// locks were taken.
 func (x *Cross) UnheldLeases(run *Run) []int64 {
 	held := make(map[int64]bool, len(x.participants[0].Leases))
 	for _, id := range x.participants[0].Leases {
@@ -103,7 +104,8 @@ func (x *Cross) UnheldLeases(run *Run) []int64 {
 	return slices.DeleteFunc(slices.Clone(run.Kept), func(id int64) bool { return held[id] })
 }
 
-// Attachment is a lease's record on a member where a run attaches keys to it.
+// Attachment identifies the record of a lease on a member where a run attaches keys to that
+// lease. Grant tells this lease apart from other leases that had the same ID.
 type Attachment struct {
 	Member       int
 	Lease, Grant int64
@@ -151,11 +153,10 @@ type Decided struct {
 	Results [][]Result // Results holds the results of each run's writes, without the previous pairs.
 }
 
-// Decide builds the requests that commit runs at consecutive stamps from first
-// on. No run may write a key that another touches. closed is a revision that the
-// sender knows to be closed. Decide fails with etcd's ErrTooManyOps if any part
-// exceeds max-txn-ops, because a member must not reject a part after the
-// decision.
+// Decide builds the requests that commit runs at consecutive stamps from first on. h identifies
+// the transaction that holds the locks. No run may write a key that another touches. closed is a
+// revision that the sender knows to be closed. Decide fails with etcd's ErrTooManyOps if any part
+// exceeds max-txn-ops, because a member must not reject a part after the decision.
 func (x *Cross) Decide(runs []*Run, h format.Holder, first, epoch, closed int64) (*Decided, error) {
 	parts, results := x.parts(runs, first)
 	at := commitInfo{
@@ -193,7 +194,7 @@ type memberWork struct {
 	participant *Participant
 	rounds      rounds
 	parts       []part
-	entries     []*pb.RequestOp // entries holds the operations that update lease entries.
+	entries     []*pb.RequestOp // entries holds the operations that update the records which list each key under its lease.
 }
 
 // part is what a transaction does in one member revision. A member's last part
@@ -203,7 +204,9 @@ type part struct {
 	round       int
 	last        bool
 	ops         []*pb.RequestOp
-	names       [][]format.Name // names holds, for each run, the manifest's names for its operations, in order.
+	// names holds, for each run, the keys and ranges of its operations in this part, in order, as
+	// the manifest lists them.
+	names [][]format.Name
 }
 
 // commitInfo holds what is common to all parts of one decision.
@@ -221,7 +224,8 @@ func (l *commitInfo) stamps() (all []int64) {
 	return all
 }
 
-// add counts the next part, which goes to the member with that number.
+// add counts one more part for a member. member is the member's stored number (Ring.Number), not
+// its index. All parts of one member must be added consecutively.
 func (l *commitInfo) add(member int) {
 	if n := len(l.partCounts); n > 0 && l.partCounts[n-1].Member == member {
 		l.partCounts[n-1].Parts++
@@ -233,8 +237,9 @@ func (l *commitInfo) add(member int) {
 // stepRef identifies a step of one of the runs.
 type stepRef struct{ run, step int }
 
-// add appends an operation to the part of the given round. n is the manifest's
-// name for the events that it produces.
+// add appends op, which comes from the step at, to the member's part for the given round. n is
+// the key or range that the manifest lists for op, by which readers of the manifest recognize the
+// operation's events.
 func (w *memberWork) add(round int, at stepRef, n format.Name, op *pb.RequestOp) {
 	for len(w.parts) <= round {
 		w.parts = append(w.parts, part{participant: w.participant, round: len(w.parts)})
@@ -248,7 +253,7 @@ func (w *memberWork) add(round int, at stepRef, n format.Name, op *pb.RequestOp)
 	p.names[at.run] = append(p.names[at.run], n)
 }
 
-// remove adds a delete, unless it would produce no events.
+// remove adds the delete of x, unless events, the number of keys that it would delete, is 0.
 func (w *memberWork) remove(x Range, at stepRef, events int) {
 	if events > 0 {
 		w.add(w.rounds.remove(x), at, rangeName(format.TouchDelete, x),
@@ -256,8 +261,9 @@ func (w *memberWork) remove(x Range, at stepRef, events int) {
 	}
 }
 
-// finishParts returns the parts of all members, in the order in which each
-// member must apply its own.
+// finishParts returns the parts of all members, in the order in which each member must apply its
+// own. It adds the updates of lease entries to each member's last part. A member without writes
+// gets one part that only releases its locks, unless it has NoPart set.
 func finishParts(works []memberWork) []part {
 	parts := make([]part, 0, len(works))
 	for _, w := range works {
@@ -275,9 +281,9 @@ func finishParts(works []memberWork) []part {
 	return parts
 }
 
-// parts assigns every operation of the runs to its members and counts the
-// events that it produces there. The counts are exact because all keys are
-// locked.
+// parts distributes the writes of the runs, whose stamps begin at first, over the members' parts.
+// It also returns the result of each step of each run, which has the number of keys that a delete
+// removes. Those numbers are exact because all keys are locked.
 func (x *Cross) parts(runs []*Run, first int64) ([]part, [][]Result) {
 	works := make([]memberWork, len(x.participants))
 	one := !slices.ContainsFunc(runs, (*Run).NeedsRounds)
@@ -337,7 +343,8 @@ func (x *Cross) assign(works []memberWork, present *presence, index int, run *Ru
 	return results
 }
 
-// attach adds the operations that keep the lease entries in step with a run.
+// attach adds to works the operations that update the lease entries to match a run's puts and
+// deletes; see Run.attach.
 func (x *Cross) attach(works []memberWork, run *Run) {
 	all := run.touched(make([]touch, 4))
 	if !run.leased(all, x.State) {
@@ -347,8 +354,8 @@ func (x *Cross) attach(works []memberWork, run *Run) {
 	state := func(key []byte) State {
 		s := x.State(key)
 		if rounds {
-			// The key may be absent between two parts, and its entry may be
-			// dropped meanwhile, so put the entry again.
+			// The key may be absent between two parts, and its lease entry may be dropped meanwhile.
+			// Clearing MemberMod makes Run.attach put the entry again.
 			s.MemberMod = 0
 		}
 		return s
@@ -363,10 +370,11 @@ func (x *Cross) attach(works []memberWork, run *Run) {
 	}
 }
 
-// trailer returns the operations that end a part: the update of the locks, the
-// manifest that identifies the part, and the clock. A member's last part
-// releases the locks in a way that keeps lower stamps from committing on the
-// locked keys. Earlier parts pass the locks to the next round.
+// trailer returns the operations that end a part. They update the locks, put a manifest that
+// identifies the part by its index among all parts of the decision, and raise the clock record. A
+// member's last part releases the locks in a way that keeps lower stamps from committing on the
+// locked keys. An earlier part advances the round that is stored in the locks, which only the
+// next part compares.
 func (p *part) trailer(h format.Holder, at commitInfo, index int) []*pb.RequestOp {
 	var ops []*pb.RequestOp
 	if p.last {
@@ -393,8 +401,10 @@ func (p *part) apply(h format.Holder, at commitInfo, index int) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: p.participant.held(h.At(p.round)), Success: grouped(ops, p.participant.maxOps)}
 }
 
-// decide builds the request for the first part, which also writes the decision
-// and so commits the others. It is rejected if the transaction was aborted.
+// decide builds the request for the primary's first part. The request also stores the decision,
+// which contains the other parts, and so commits the whole transaction. The primary rejects it if
+// the transaction was aborted, its locks or pins no longer hold, or the epoch or the fence has
+// passed its stamps. l is the result of locking the primary.
 func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
 	fence := []byte(format.KeyFence)
 	key := format.TxnKey(h.ID)
@@ -424,13 +434,14 @@ func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format
 	}
 }
 
-// ErrLost reports that another process presumed this one dead and aborted the
-// transaction, or that the keys of an unlocked primary have changed.
+// ErrLocksLost reports that another process presumed this process dead and aborted the
+// transaction. It also reports that the keys of a Pinned primary, which takes no locks, have
+// changed.
 var ErrLost = errors.New("locks were lost")
 
-// Decode parses the primary's response to Txn. It returns ErrStale if the fence
-// rejected the stamp, in which case the caller may try a new one. It can also
-// fail with ErrLost or *WrongEpochError.
+// Decode parses the primary's response to Txn. It returns ErrStale if the fence rejected the
+// stamp, in which case the caller may try a new one. It can also fail with ErrLocksLost or
+// *WrongEpochError.
 func (d *Decided) Decode(resp *pb.TxnResponse) error {
 	if resp.Succeeded {
 		return nil

@@ -12,7 +12,7 @@ import (
 // transaction.
 const MaxTxnOps = 128
 
-// etcd returns these errors for streams that it cannot serve. rpctypes does not
+// etcd returns these errors for RangeStream requests that it cannot serve. rpctypes does not
 // export them.
 var (
 	errStreamOrder   = status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")

@@ -94,8 +94,9 @@ func (c *changes) del(d *pb.DeleteRangeRequest) {
 	c.dels.Insert(interval, struct{}{})
 }
 
-// put adds a put of key. exclusive holds the puts of the other branch, which
-// cannot run together with it.
+// put records a put of key, and fails with etcd's ErrDuplicateKey if the key is already put or
+// deleted. An earlier put does not count if it is in exclusive, the puts of the other branch of
+// the same nested transaction, because only one branch runs.
 func (c *changes) put(key string, exclusive map[string]struct{}) error {
 	if _, twice := c.puts[key]; twice {
 		if _, safe := exclusive[key]; !safe {

@@ -16,8 +16,8 @@ var ErrReservedKey error = ClientError{
 	codes.InvalidArgument, "metaetcd: key is reserved: names that begin with byte 0x00 are metaetcd's own",
 }
 
-// ClientError is a rejection that etcd does not have. Like rpctypes.EtcdError,
-// it is a comparable value with a gRPC status.
+// ClientError is an error for a request that metaetcd rejects although etcd would accept it. Like
+// rpctypes.EtcdError, it is a comparable value with a gRPC status.
 type ClientError struct {
 	code codes.Code
 	desc string
@@ -40,7 +40,8 @@ func reserved(key, end []byte) error {
 	return nil
 }
 
-// checkReserved applies reserved to every key of a valid transaction.
+// checkReserved returns ErrReservedKey if a compare or an operation of a valid transaction names
+// a single reserved key.
 func checkReserved(r *pb.TxnRequest) error {
 	for _, c := range r.GetCompare() {
 		if err := reserved(c.Key, c.RangeEnd); err != nil {

@@ -6,8 +6,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// zeroKey is reserved, but etcd's clients use it for a key that does not exist.
-// An unlocked concurrency.Mutex compares it, and programs get it to learn the revision.
+// zeroKey is a reserved key, but etcd's clients use it when they need a key that does not exist.
+// An unlocked concurrency.Mutex compares it, and programs read it to learn the current revision.
 const zeroKey = "\x00"
 
 // ZeroKeyAsRange makes the key "\x00" absent for the compares, gets and deletes of a
