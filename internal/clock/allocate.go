@@ -61,9 +61,9 @@ func (c *Clock) allocate(ctx context.Context, k int64) (clock, epoch int64, err 
 	}
 }
 
-// allocateShared allocates k stamps on the coordinator, for a clock that no process holds.
-// If done is false and err is nil, the process has updated its view of the clock, and the
-// caller must retry.
+// allocateShared adds k to a clock that no process holds, and returns the clock's new value. in is
+// this process's view of the clock. If done is false and err is nil, that view was outdated or the
+// clock was rebuilt, and the caller must retry.
 func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (clock int64, done bool, err error) {
 	a, err := c.allocateHedged(ctx, in, k)
 	switch {
@@ -81,8 +81,8 @@ func (c *Clock) allocateShared(ctx context.Context, in *epochState, k int64) (cl
 	return a.clock, true, nil
 }
 
-// reached returns the highest value of the clock that this process has seen in the given
-// epoch, on the coordinator or during its own holds.
+// reached returns the highest value of the clock that this process has seen in the epoch of in,
+// either on the coordinator or while it held the clock itself.
 func (c *Clock) reached(in *epochState) int64 {
 	return max(in.reached.Load(), c.hold.lastCounted(in.rec.Epoch))
 }
@@ -103,8 +103,8 @@ type allocResult struct {
 	highest int64 // highest is the highest stamp that this process had seen before it sent the request.
 }
 
-// wentBack reports whether the clock, before k was added, was below a stamp
-// that had already been seen.
+// wentBack reports whether the clock, before k was added, was below a stamp that this process had
+// already seen. Such a clock was probably restored from a snapshot.
 func (a allocResult) wentBack(k int64) bool { return a.clock-k < a.highest }
 
 // allocateHedged sends an allocation, and sends it again if the response is late, because
@@ -120,8 +120,9 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 		IsTransient: func(err error) bool { return !permanent(err) && !errors.Is(err, errDamaged) },
 		Go:          func(f func()) { c.stopper.Spawn(f) },
 		Send: func(ctx context.Context) (allocResult, error) {
-			// Read the highest known stamp before sending, because other processes commit higher
-			// stamps while the request is in flight.
+			// Read the highest known stamp before sending. While the request is in flight, other
+			// processes commit higher stamps, which would make a sound clock seem to have gone
+			// back.
 			highest := max(c.cfg.Highest(), c.reached(in))
 			start := time.Now()
 			clock, found, err := c.sendAllocation(ctx, in, k)
@@ -143,9 +144,9 @@ func (c *Clock) allocateHedged(ctx context.Context, in *epochState, k int64) (al
 	return req.Do(ctx)
 }
 
-// sendAllocation adds k to a shared clock in the given epoch. If the clock was
-// lost or has changed owner, it adds nothing and returns the coordinator's
-// records in found.
+// sendAllocation adds k to the coordinator's clock, and returns the clock's new value. If the
+// clock was lost or has changed owner since the view in was read, it adds nothing and returns the
+// coordinator's records in found.
 func (c *Clock) sendAllocation(ctx context.Context, in *epochState, k int64) (clock int64, found *records, err error) {
 	ops := appendDigitPuts(make([]*pb.RequestOp, 0, digits+1), k)
 	resp, err := c.exchange(ctx, &pb.TxnRequest{

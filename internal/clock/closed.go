@@ -11,22 +11,24 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// keyClosed is the coordinator's key for a revision that some process has closed. Its
-// value is the nonce of the coordinator's incarnation, followed by the revision. The key
-// is outside clockPrefix, because earlier releases would mistake it for a digit of the
-// clock there.
+// keyClosed is the coordinator's key that stores a closed revision: a revision up to which some
+// process knows the outcome of every stamp. Its value is the nonce of the coordinator's
+// incarnation, followed by the revision. The key is outside clockPrefix, because earlier releases
+// would mistake it for a digit of the clock there.
 const keyClosed = Prefix + "closed"
 
-// closedValue returns the value of keyClosed. The values of one incarnation sort by
-// revision.
+// closedValue returns the value that stores rev at keyClosed. The values of one incarnation sort
+// by revision.
 func (in *epochState) closedValue(rev int64) []byte {
 	return append([]byte(in.rec.Nonce), format.Number(rev)...)
 }
 
-// RecordClosed stores on the coordinator a revision that this process has closed on all
-// members. A process that starts while a member is full cannot fence that member, and uses
-// the stored revision (RecordedClosed) in place of the marks that a compaction has
-// discarded. RecordClosed never lowers the stored revision.
+// RecordClosed stores on the coordinator that this process knows the outcome of every stamp up to
+// rev, on all members. It never lowers the stored revision.
+//
+// A process that starts while a member is full cannot close stamps by raising that member's fence,
+// and a compaction may have discarded their marks. Such a process relies on the stored revision
+// instead (RecordedClosed).
 func (c *Clock) RecordClosed(ctx context.Context, rev int64) error {
 	in := c.epoch.Load()
 	key := []byte(keyClosed)

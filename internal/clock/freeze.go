@@ -14,11 +14,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A freeze stops all writes so that the topology can change; see admin/freeze. The process
-// that runs it, the freezer, deletes the clock (suspend.go) and raises the members to an
-// epoch that never gets a clock. This file has what the other processes do meanwhile. Any
-// of them can end the freeze by rebuilding the clock in the next epoch, after which the
-// freezer's requests fail their guards.
+// A freeze stops all writes so that the topology can change; see admin/freeze. The process that
+// runs it, the freezer, deletes the clock (suspend.go) and raises the members to an epoch that
+// never gets a clock. This file contains what the other processes do meanwhile. Any of them can
+// end the freeze by rebuilding the clock in the next epoch, after which the freezer's requests
+// fail their guards.
 
 // ErrSuperseded means that the topology has changed since a component was created.
 // The request that fails with it has had no effect, and can be routed again.
@@ -37,15 +37,15 @@ type Layout struct {
 	// Record is the encoded topology. Unless it is nil, the Clock stores it on the
 	// coordinator whenever it creates a clock; see ReadLayout.
 	Record []byte
-	// Prepare is called during a rebuild, and when a member shows a later epoch. It must
-	// fail with ErrSuperseded if a member has a later version of the topology. Otherwise
-	// it must make sure that every member has this version.
+	// Prepare is called during a rebuild, and when a member is found in a later epoch than this
+	// process. It must fail with ErrSuperseded if a member stores a later version of the topology
+	// than Version. Otherwise it must make sure that every member stores Version.
 	Prepare func(ctx context.Context) error
 	// OnSuperseded is called before a call fails with ErrSuperseded.
 	OnSuperseded func()
-	// Finish completes the work of a freezer that has died. A rebuild calls it if the
-	// freeze has expired and has left an intent (see Suspension). It returns true once the
-	// intent is gone. Finish may be nil.
+	// Finish completes the work of a freezer that has died. A rebuild calls it if the freeze has
+	// expired and has left an intent, the freezer's description of that work (see Suspension).
+	// Finish returns true once the intent is gone. It may be nil.
 	Finish func(ctx context.Context) bool
 }
 
@@ -65,8 +65,8 @@ func (c *Clock) PrepareFreeze(ctx context.Context) []Member {
 	return slices.Clone(c.cfg.Members)
 }
 
-// endClock returns operations that delete the clock of an epoch, and record that the
-// coordinator has lost nothing else.
+// endClock returns operations that delete the clock's records and store the ended epoch at
+// keyRevoked. That record tells the next rebuild that the coordinator has lost no other data.
 func endClock(epoch int64) []*pb.RequestOp {
 	// Delete the records on each side of keyRevoked separately, because etcd rejects a transaction
 	// that puts a key within a range that it deletes.
@@ -126,7 +126,8 @@ func awaitThaw(ctx context.Context, send sender, log *zap.Logger) error {
 	}
 }
 
-// prepareLayout calls Layout.Prepare.
+// prepareLayout calls Layout.Prepare, if it is set. If the topology has changed, it also calls
+// Layout.OnSuperseded.
 func (c *Clock) prepareLayout(ctx context.Context) error {
 	if c.cfg.Layout.Prepare == nil {
 		return nil

@@ -26,9 +26,9 @@ import (
 // fullReadTimeout limits a read of the clock from full members.
 const fullReadTimeout = time.Second
 
-// ReadsMembers reports whether a read of the clock now returns the highest stamp or
-// fence of the members, because all of them are full. Such a reading can be lower
-// than an earlier reading.
+// ReadsMembers reports whether all members are full, so that Read returns their highest stamp or
+// fence instead of the coordinator's clock. That value can be lower than the result of an earlier
+// Read.
 func (c *Clock) ReadsMembers() bool { return c.cfg.AllFull != nil && c.cfg.AllFull() }
 
 // readFull returns the highest stamp or fence of the members as the clock's value. ok is
@@ -41,16 +41,17 @@ func (c *Clock) readFull(ctx context.Context, in *epochState) (clock int64, ok b
 	return clock, err == nil
 }
 
-// Each record in [abandonedPrefix, abandonedEnd) lists abandoned stamps, encoded as a
-// manifest. Its key consists of the incarnation's nonce, the epoch, the record's highest
-// stamp and a random suffix. Like keyClosed, these records are outside clockPrefix.
+// The coordinator's keys in [abandonedPrefix, abandonedEnd) list abandoned stamps, which will
+// never commit. Each value is encoded like a member's manifest. Its key consists of the
+// incarnation's nonce, the epoch, the value's highest stamp and a random suffix. Like keyClosed,
+// these keys are outside clockPrefix.
 const (
 	abandonedPrefix = Prefix + "abandoned/"
 	abandonedEnd    = Prefix + "abandoned0"
 )
 
-// abandonedKey returns the prefix of the keys of this epoch's records whose highest stamp
-// is the given stamp. The epoch's records that sort below it contain only lower stamps.
+// abandonedKey returns the key, without its random suffix, for a list of abandoned stamps that
+// ends at stamp in the epoch of in. The epoch's lists at lower keys contain only lower stamps.
 func (in *epochState) abandonedKey(stamp int64) string {
 	return abandonedPrefix + in.rec.Nonce + string(format.Number(in.rec.Epoch)) + string(format.Number(stamp))
 }

@@ -27,9 +27,10 @@ import (
 // If the range includes birch, the old etcd may still give the proof. But a read that
 // takes keys from the old etcd could not be current anyway.
 
-// StartReadOf is StartRead for a caller that will read only from the members with the
-// given indexes. With nil, the caller may read from any member. If this process holds
-// the clock, ctx also limits the request that proves the hold.
+// StartReadOf is like StartRead, for a caller that will read keys only from the members with the
+// given indexes. With nil, the caller may read from any member. If this process holds the clock,
+// StartReadOf asks one of those members whether the hold's epoch has ended, and ctx also limits
+// that request.
 func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 	if len(members) == 0 || len(members) == len(c.cfg.Members) {
 		return c.StartRead(ctx)
@@ -49,24 +50,26 @@ func (c *Clock) StartReadOf(ctx context.Context, members []int) Reading {
 	return Reading{c: c, scoped: scoped}
 }
 
-// memberReading holds the state of a clock read for a caller that reads only some members. If
-// this process holds the clock, Wait uses that state to require that one of those members has
-// proved the hold.
+// memberReading holds the state of a clock read for a caller that reads only some members. If this
+// process holds the clock, Wait uses that state to require that one of those members is still in
+// the hold's epoch.
 type memberReading struct {
 	members []int
-	// uses is the value of hold.uses just before the read began. It is set only if this process did
-	// not hold the clock then.
+	// uses is how many calls this process had served from its holds (hold.uses) just before the
+	// read began. It is set only if this process did not hold the clock then.
 	uses int64
 
-	// The remaining fields are set if this process held the clock when the read began.
+	// The remaining fields are set if this process held the clock when the read began. now and
+	// epoch are the in-memory clock at that time, proved receives the result of proveOn, and
+	// released is closed when the hold ends.
 	now, epoch int64
 	proved     chan error
 	released   <-chan struct{}
 }
 
-// waitScoped is Wait for a Reading from StartReadOf. It returns a value of the clock only
-// if the value came from the coordinator, or if one of the Reading's members has
-// proved the hold. Otherwise it reads the clock again.
+// waitScoped implements Wait for a Reading from StartReadOf. If the clock's value came from this
+// process's hold, waitScoped returns it only once one of the Reading's members has confirmed the
+// hold's epoch. Otherwise it reads the clock again.
 func (r Reading) waitScoped(ctx context.Context) (now, epoch int64, err error) {
 	c := r.c
 	for retry := (syncutil.Backoff{}); ; r = c.StartReadOf(ctx, r.scoped.members) {
@@ -74,8 +77,9 @@ func (r Reading) waitScoped(ctx context.Context) (now, epoch int64, err error) {
 			if err := c.await(ctx, r.b, span{}); err != nil {
 				return 0, 0, err
 			}
-			// The result is valid if this process has not served any call from a hold of its own
-			// since the read began.
+			// Accept the result only if this process has served no call from a hold since the read
+			// began. Otherwise the result may have come from that hold, and have been confirmed by
+			// a member that the caller does not read.
 			if uses, _, _ := c.hold.used(); uses == r.scoped.uses {
 				return r.b.clock, r.b.epoch, nil
 			}
@@ -99,8 +103,9 @@ func (r Reading) waitScoped(ctx context.Context) (now, epoch int64, err error) {
 	}
 }
 
-// proveOn checks that this process's hold has not ended, like prove, but asks only the
-// given members. It fails with errStartOver if the epoch has ended.
+// proveOn checks that epoch, in which this process holds the clock, has not ended. Unlike prove,
+// it asks only the given members. If the epoch has ended, proveOn ends the hold and fails with
+// errStartOver.
 func (c *Clock) proveOn(ctx context.Context, members []int, epoch int64) error {
 	ctx, cancel := c.stopper.WithContext(ctx)
 	defer cancel()

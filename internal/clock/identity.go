@@ -61,9 +61,9 @@ func (id Identity) Check(resp *pb.RangeResponse) *wire.RefusedError {
 	return nil
 }
 
-// coordinatorError names the coordinator in the error of a request. If no
-// endpoint leads to the coordinator, the result has no gRPC code that a client
-// would retry.
+// coordinatorError wraps the error of a request so that it names the coordinator. If the server at
+// the endpoint has failed the Identity check, the result has no gRPC code that a client would
+// retry.
 func coordinatorError(err error) error {
 	if refused, ok := errors.AsType[*wire.RefusedError](err); ok {
 		return fmt.Errorf("%w, at %s", refused.Cause, refused.Endpoint)

@@ -20,10 +20,9 @@ type Inspection struct {
 	Held bool // a process holds the clock
 }
 
-// Inspect reads the state of a coordinator. It returns a
-// *ForeignCoordinatorError if the coordinator holds keys that are not
-// metaetcd's, or the clock of a meta cluster other than the given one. A
-// cluster of 0 accepts any.
+// Inspect reads the state of a coordinator. It returns a *ForeignCoordinatorError if the
+// coordinator holds keys that are not metaetcd's, or the clock of a meta cluster whose ID is not
+// cluster. If cluster is 0, Inspect accepts the clock of any meta cluster.
 func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Inspection, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -56,7 +55,8 @@ func Inspect(ctx context.Context, coordinator pb.KVClient, cluster uint64) (Insp
 // process has begun to create one.
 func Absent() *pb.Compare { return request.Absent([]byte(clockPrefix), []byte(clockEnd)) }
 
-// readBelow and readAbove each read one key outside metaetcd's prefix.
+// readBelow and readAbove read at most one key below and above metaetcd's prefix. Any key that
+// they find belongs to another program.
 var (
 	readBelow = request.Range(&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte(Prefix), KeysOnly: true, Limit: 1})
 	readAbove = request.Range(&pb.RangeRequest{Key: []byte(prefixEnd), RangeEnd: []byte{0}, KeysOnly: true, Limit: 1})

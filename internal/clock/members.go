@@ -122,7 +122,8 @@ func (c *Clock) raiseFences(ctx context.Context, epoch, f int64) error {
 	})
 }
 
-// raise replaces every member's fence record with the result of next.
+// raise replaces every member's fence record with the result of calling next on that record. If
+// another process changes the record in between, raise calls next again.
 func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) error {
 	return c.eachMember(ctx, func(ctx context.Context, _ int, m Member) error {
 		now, err := readFence(ctx, m)
@@ -139,9 +140,9 @@ func (c *Clock) raise(ctx context.Context, next func(fence) (fence, error)) erro
 	})
 }
 
-// readStart returns the highest stamp or fence on any member, which is where a rebuilt
-// clock starts. It fails with errStartOver unless all members are in the given epoch. That
-// ensures that only stamps from this epoch's clock can still commit above the result.
+// readStart returns the highest stamp or fence on any member, which is where a rebuilt clock
+// starts. It fails with errStartOver unless all members are in the given epoch. The members then
+// reject the stamps of older epochs, so none of those can still commit above the result.
 func (c *Clock) readStart(ctx context.Context, epoch int64) (int64, error) {
 	highest := make([]int64, len(c.cfg.Members))
 	err := c.eachMember(ctx, func(ctx context.Context, i int, m Member) error {

@@ -22,19 +22,19 @@ const (
 	// member was unavailable, no process could revoke its hold.
 	checkInterval = 250 * time.Millisecond
 	checkTimeout  = 500 * time.Millisecond
-	// spaceCheckInterval is how often the holder checks that the members have space. Without space,
-	// no process could revoke the hold.
+	// spaceCheckInterval is how often the holder checks that the members have space. Revoking a
+	// hold writes to every member, so a full member would prevent it.
 	spaceCheckInterval = 5 * time.Second
 	// idleTimeout is how long the holder keeps a clock that it does not use.
 	idleTimeout = 10 * time.Second
-	// releaseTimeout limits how long Close tries to release the clock. If it
-	// expires, the next writer must start a new epoch.
+	// releaseTimeout limits how long Close tries to release the clock. If it expires, the next
+	// writer must revoke the hold, which starts a new epoch.
 	releaseTimeout = 500 * time.Millisecond
 )
 
-// singleWriterDetector decides when to try to acquire the clock: once no other process has
-// taken stamps for long enough. It notices writers that Config.Alone misses. It also saves
-// calls of Config.Alone, which sends a request, while several processes are writing. It is
+// singleWriterDetector decides when to try to acquire the clock: once no other process has taken
+// stamps for a period called the cooldown. It notices writers that Config.Alone misses. It also
+// saves calls of Config.Alone, which sends a request, while several processes are writing. It is
 // safe for concurrent use.
 type singleWriterDetector struct {
 	acquirePolicy
@@ -86,9 +86,10 @@ func (s *singleWriterDetector) reset() {
 	s.reads.restart()
 }
 
-// adjustCooldown records that a hold has ended after the given time, which is 0 for a
-// failed acquisition. A long hold resets the cooldown. A short hold doubles it, so that
-// two writers take the clock from each other less and less often.
+// adjustCooldown adjusts how long this process waits before it tries to acquire the clock again.
+// held is how long the last hold lasted, or 0 after a failed acquisition. A long hold resets the
+// cooldown. A short hold doubles it, so that two writers take the clock from each other less and
+// less often.
 func (s *singleWriterDetector) adjustCooldown(held time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -135,9 +136,9 @@ func (c *Clock) alone(ctx context.Context) (bool, error) {
 	return c.cfg.Alone(ctx)
 }
 
-// acquire tries to acquire the clock, if this process is alone and all members
-// respond and have space. The hold starts only once the coordinator's records
-// name it; see startHold.
+// acquire tries to name this process as the holder in the coordinator's ownership record, if this
+// process is alone and all members respond and have space. The hold starts only once this process
+// has read its own nonce in that record; see startHold.
 func (c *Clock) acquire() error {
 	in := c.epoch.Load()
 	if in.ownership.Held {
@@ -166,10 +167,10 @@ func (c *Clock) acquire() error {
 	defer cancel()
 	shared := ownershipRecord{Nonce: rand.Text(), Ahead: in.ownership.Ahead}
 	for retry := (syncutil.Backoff{}); wire.IsTransient(err) && retry.Wait(ctx); {
-		// The acquisition may have been applied, or may still be applied, and then no
-		// process would release the clock. So try to replace the same record with a shared
-		// one. If the acquisition came first, the response shows it. Otherwise the
-		// acquisition can no longer succeed.
+		// The response was lost, so the acquisition may have been applied, or may still be
+		// applied, and then no process would release the clock. So try to replace the previous
+		// ownership record with a record that has no holder. If the acquisition came first, the
+		// response shows it. Otherwise the acquisition can no longer succeed.
 		found, err = c.changeOwner(ctx, in, shared)
 	}
 	if err != nil && !wire.IsTransient(err) && !permanent(err) {
@@ -210,8 +211,8 @@ var (
 // HeldMessage is logged when a hold begins.
 const HeldMessage = "this process holds the clock"
 
-// runHold holds the clock until there is a reason to release it, and then
-// releases it.
+// runHold supervises a hold until there is a reason to end it, and then releases the clock.
+// acquired holds the coordinator's records from the start of the hold.
 func (c *Clock) runHold(acquired *records) {
 	begin := time.Now()
 	c.log.Info(HeldMessage, zap.Int64("epoch", acquired.epoch.Epoch))
@@ -399,7 +400,7 @@ type Tuning struct {
 	// AcquireEagerly acquires the clock at every opportunity, so that short tests
 	// also run under holds.
 	AcquireEagerly bool
-	// BesideOthers lets a process hold the clock even if Config.Alone reports other processes.
+	// IgnoreOthers lets a process hold the clock even if Config.Alone reports other processes.
 	BesideOthers bool
 	// LeaveHolds disables EndOtherHold while it returns true. It may be nil.
 	LeaveHolds func() bool

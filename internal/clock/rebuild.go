@@ -19,7 +19,7 @@ import (
 // rebuild at once, and the coordinator may be wiped again at any time. A new meta
 // cluster starts the same way: its members are at epoch 0 and put the clock at 1.
 //
-//  1. Name the incarnation with a random nonce, create-only.
+//  1. Store a random nonce that names the incarnation, unless one exists (create-only).
 //  2. Read the epochs of all members and claim the next one, create-only and
 //     guarded by the nonce. No two incarnations get a clock in the same epoch:
 //     if an earlier claim led to a clock, steps 3 and 5 ensure that the members
@@ -27,9 +27,9 @@ import (
 //  3. If the coordinator has lost its data, call Config.Check. Then raise every
 //     member to the claimed epoch. From now on, no write of an older epoch commits.
 //  4. Read the members' highest stamps and fences. Their maximum is the start;
-//     no higher revision was ever returned. If a member may have gone back
-//     unnoticed, add format.CutGap, so that no revision of its lost data is used
-//     again. If the coordinator has lost its data, call Config.Restore.
+//     no higher revision was ever returned. If Config.Check could not rule out that
+//     a member was rolled back, add format.CutGap, so that no revision of its lost data
+//     is used again. If the coordinator has lost its data, call Config.Restore.
 //  5. Create the clock at the start, guarded by the nonce and the claim.
 //
 // A process that fails a step starts over. The caller must hold c.recovery.
@@ -53,11 +53,11 @@ func (c *Clock) rebuild(ctx context.Context) error {
 	return c.rebuildIn(ctx, found)
 }
 
-// rebuildIn is rebuild from step 2 on, in the incarnation that was found.
+// rebuildIn runs the steps 2 to 5 of rebuild. found holds the coordinator's records after step 1.
 func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	incarnation := found.incarnationRaw
-	// A process with an outdated layout does not know all members, so it must
-	// not claim an epoch.
+	// Check that this process has the current topology. With an outdated topology it may not know
+	// all members, and must not claim an epoch.
 	if err := c.prepareLayout(ctx); err != nil {
 		return err
 	}
@@ -93,9 +93,9 @@ func (c *Clock) rebuildIn(ctx context.Context, found *records) error {
 	// revive it. If the coordinator loses its data from here on, create fails its compare
 	// of the incarnation, and the rebuild restarts.
 	if lost && c.cfg.Restore != nil {
-		// Once another process has created the clock, the data is complete, and a lease
-		// that is missing has ended since. The second compare keeps a late process from
-		// restoring such a lease.
+		// The second compare stops Restore once another process has created the clock. The
+		// coordinator's data is complete by then, so a missing lease has ended, and a late process
+		// must not bring it back.
 		if err := c.cfg.Restore(ctx, []*pb.Compare{valueIs(keyIncarnation, incarnation), absent(keyEpoch)}); err != nil {
 			return err
 		}
@@ -130,8 +130,9 @@ func (c *Clock) nameIncarnation(ctx context.Context) (*records, error) {
 	return found, err
 }
 
-// claim returns the epoch that the next clock will have. If no process has claimed an
-// epoch in this incarnation yet, claim claims the next epoch above the members'.
+// claim returns the epoch that the next clock will have, which processes agree on by storing it at
+// keyClaim. If no process has done so in this incarnation yet, claim stores the next epoch above
+// the members' epochs.
 func (c *Clock) claim(ctx context.Context, incarnation []byte) (int64, error) {
 	// Read the members' epochs only after the incarnation is named. If they were read
 	// earlier, another incarnation could come and go in between, and this process would

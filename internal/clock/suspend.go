@@ -35,13 +35,14 @@ const (
 	// noteTimeout limits a request that renews or removes the freeze note.
 	noteTimeout = time.Second
 
-	// DistrustWait is how long a freezer must wait, after it has raised the members, until
-	// no process trusts the old coordinator any more (trust.go). It allows for machines
-	// whose timers run at rates that differ by a tenth.
+	// DistrustWait is how long a freezer that replaces an unreachable coordinator must wait after
+	// it has raised the members' epoch. By then, no process serves reads from the old
+	// coordinator's clock (trust.go). The wait allows for machines whose timers run at rates that
+	// differ by a tenth.
 	DistrustWait = trustPeriod * 11 / 10
 )
 
-// Standing is the state of a coordinator as a freezer reads it. The coordinator may have
+// CoordinatorState is the state of a coordinator as a freezer reads it. The coordinator may have
 // no clock.
 type Standing struct {
 	EtcdID  uint64 // etcd's own cluster id
@@ -53,14 +54,14 @@ type Standing struct {
 	Now    int64
 	Frozen bool   // Frozen is true while a freeze note asks the other processes to wait.
 	Layout []byte // Layout is the encoded topology that the coordinator stores; see ReadLayout.
-	// Intent describes how to finish a suspension's work (see the top of this file). It is stored
-	// until the next clock is created.
+	// Intent is the Suspension.Intent of the last freezer, from which any process can finish that
+	// freezer's work. It is stored until the next clock is created.
 	Intent []byte
 
 	found *records
 }
 
-// ReadStanding reads the state of a coordinator.
+// ReadCoordinatorState reads the state of a coordinator in one transaction.
 func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
@@ -85,11 +86,12 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 	return s, nil
 }
 
-// FreezeEpoch returns the epoch to which a new freeze must raise the members. members is
-// the highest epoch of any member. If the coordinator has a clock that is not behind the
-// members, the result is the freeze epoch that follows the clock's epoch. Otherwise
-// FreezeEpoch skips a freeze epoch, because another freezer may have deleted the clock and
-// be using that epoch.
+// FreezeEpoch returns the epoch to which a new freeze must raise the members. Freezes have epochs
+// of their own, which never get a clock. members is the highest epoch of any member.
+//
+// If the coordinator has a clock that is not behind the members, the result is the freeze epoch
+// that follows the clock's epoch. Otherwise FreezeEpoch skips a freeze epoch, because another
+// freezer may have deleted the clock and be using that epoch.
 func (s Standing) FreezeEpoch(members int64) int64 {
 	if s.Epoch > 0 && s.Epoch >= members {
 		return format.FreezeEpoch(s.Epoch)
@@ -98,12 +100,13 @@ func (s Standing) FreezeEpoch(members int64) int64 {
 	return format.FreezeEpoch(format.NextEpoch(max(members, s.found.claim, ended+1)))
 }
 
-// Shown is the highest epoch, and the highest stamp or fence, that members have shown.
+// MemberProgress is the highest epoch, and the highest stamp or fence, that a caller has read from
+// the members.
 type Shown struct{ Epoch, Stamp int64 }
 
-// KeepsUpWith reports whether the coordinator's records are at least as recent as what the
-// members have shown, so that there is no sign of lost data. s must have been read after
-// the members. The coordinator's value of a held clock does not advance, so for a held
+// KeepsUpWith reports whether the coordinator's records are at least as recent as the members'
+// epoch and stamps, so that there is no sign that the coordinator has lost data. s must have been
+// read after the members. The coordinator's value of a held clock does not advance, so for a held
 // clock KeepsUpWith compares only the epochs, as the revocation of a hold does.
 func (s Standing) KeepsUpWith(members Shown) bool {
 	r := s.found
@@ -115,10 +118,10 @@ func (s Standing) KeepsUpWith(members Shown) bool {
 	return err == nil && ended > 0 && members.Epoch <= max(format.FreezeEpoch(ended), r.claim)
 }
 
-// CheckVacant checks that an etcd can become the coordinator of a meta cluster. It returns
-// a *ForeignCoordinatorError if the etcd has any key other than those that a suspension of
-// that meta cluster leaves. The record that carries an intent (keyRevoked) is allowed only
-// if intended is set.
+// CheckVacant checks that an etcd can become the coordinator of the meta cluster with the ID
+// cluster. It returns a *ForeignCoordinatorError if the etcd has any key other than those that a
+// Suspension of that meta cluster leaves. The key that stores Suspension.Intent (keyRevoked) is
+// allowed only if intended is set.
 func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended bool) error {
 	if _, err := Inspect(ctx, etcd, cluster); err != nil {
 		return err
@@ -141,8 +144,9 @@ func CheckVacant(ctx context.Context, etcd pb.KVClient, cluster uint64, intended
 type Suspension struct {
 	Coordinator pb.KVClient
 	ClusterID   uint64 // the meta cluster's id
-	// Intact is the epoch of the freeze if the coordinator has lost nothing. If it is 0,
-	// the next rebuild calls Config.Restore.
+	// IntactEpoch tells the next rebuild that the coordinator has lost no data. A freezer that
+	// knows this sets it to the epoch of its freeze. If it is 0, the next rebuild calls
+	// Config.Restore.
 	Intact int64
 	Intent []byte // Intent describes how another process can finish the freezer's work. It may be nil.
 
@@ -153,9 +157,9 @@ type Suspension struct {
 	renewing sync.WaitGroup
 }
 
-// Begin begins the suspension. Unless from is nil, it fails with ErrOvertaken if the
-// coordinator is frozen, or has changed since from was read. The caller must call Thaw
-// afterwards, also after an error.
+// Begin deletes the clock and stores the note that asks other processes to wait. Unless from is
+// nil, it fails with ErrOvertaken if the coordinator is frozen, or has changed since from was
+// read. The caller must call Thaw afterwards, also after an error.
 func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 	s.note = rand.Text()
 	// Writing a new incarnation record makes every rebuild in progress fail its guard. The
@@ -191,7 +195,9 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 	return err
 }
 
-// recordEnd returns the operation that writes keyRevoked; see records.intact.
+// recordEnd returns the operation that stores the ended epoch and the intent at keyRevoked, or
+// deletes that key if there is neither. The next rebuild learns from the key whether the
+// coordinator has lost data; see records.intact.
 func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
 	ended := max(s.Intact-1, 0)
 	if from != nil && s.Intact == format.FreezeEpoch(from.Epoch) {
@@ -256,9 +262,9 @@ func (s *Suspension) Thaw(ctx context.Context) {
 }
 
 // Resume makes one attempt to create the clock, or adopts the clock if it exists. Unlike a
-// rebuild, it does not wait for the freeze note to be removed. A freezer calls Resume for
-// the version of the topology that it has committed, because other processes may be unable
-// to reach all members of that version.
+// rebuild, it does not wait for the freeze note to be removed. A freezer calls Resume on a Clock
+// for the topology that it has just committed, because other processes may be unable to reach all
+// members of that topology, and so could not create the clock.
 func (c *Clock) Resume(ctx context.Context) error {
 	err := c.transition(ctx, c.epoch.Load(), func() error {
 		found, err := c.nameIncarnation(ctx)

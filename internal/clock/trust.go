@@ -19,8 +19,9 @@ import (
 // replaces an unreachable coordinator waits longer than that (DistrustWait) before it lets
 // the new coordinator have a clock.
 
-// trustPeriod is how long a process trusts its coordinator after a member has shown no
-// later epoch. It counts from when the request to the member was sent.
+// trustPeriod is how long a process may rely on its coordinator's clock after it has found a
+// member in an epoch that is not later than its own. The period starts when the request to the
+// member is sent.
 const trustPeriod = 3 * monitorInterval
 
 // trust records until when this process may rely on its coordinator's clock, and lets
@@ -35,7 +36,7 @@ type trust struct {
 
 func newTrust() *trust { return &trust{wanted: make(chan struct{}, 1), checked: notify.NewNotifier()} }
 
-// covers reports whether the coordinator was trusted at a time.
+// covers reports whether the trust in the coordinator lasts beyond the given time.
 func (t *trust) covers(at time.Time) bool {
 	until := t.until.Load()
 	return until != nil && at.Before(*until)
@@ -51,9 +52,9 @@ func (c *Clock) observeEpoch(epoch int64, sent time.Time) {
 	}
 }
 
-// Confirm returns nil if no other coordinator had a clock when it was called.
-// A read must call it before it relies on a reading of the clock. It waits only
-// if no member has responded for some seconds.
+// Confirm returns nil once it knows that, when the call began, no replacement of this process's
+// coordinator had a clock. A read must call it before it relies on a value of the clock. It waits
+// only if no member has confirmed this process's epoch within trustPeriod.
 func (c *Clock) Confirm(ctx context.Context) error {
 	began := time.Now()
 	if c.trust.covers(began) {
@@ -80,7 +81,8 @@ func (c *Clock) Confirm(ctx context.Context) error {
 	}
 }
 
-// renewTrust checks the members' epoch until the clock is closed.
+// renewTrust reads a member's epoch every monitorInterval, and whenever Confirm asks, to extend
+// the trust in the coordinator. It runs until the clock is closed.
 func (c *Clock) renewTrust() {
 	ctx := c.stopper.Context()
 	tick := time.NewTicker(monitorInterval)
