@@ -8,11 +8,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// checkCanary reports a bug in the single-writer optimization, if r shows one. With
-// Config.Canary, a batch keeps the guards that it would otherwise omit as redundant, and none
-// of them should ever reject an operation. checkCanary must run before the batch writes
-// anything else. If the member does not respond, it reports nothing: the guards have still
-// protected the data.
+// checkCanary looks in r for a bug in the single-writer optimization. With Config.Canary, a batch
+// keeps the guards that it would otherwise omit as redundant, and none of them should ever reject
+// an operation. checkCanary tests those guards again on the member, so it must run before the
+// batch writes anything else. If the member does not respond, it reports nothing: the guards have
+// still protected the data.
 func (b *batch) checkCanary(r reply) {
 	var suspects []*pb.Compare
 	for i, out := range r.outs {
@@ -25,8 +25,8 @@ func (b *batch) checkCanary(r reply) {
 	}
 }
 
-// probe reports to the canary each guard that fails although no other process
-// has written. It bisects the guards, so it needs only one request if all hold.
+// probe tests guards on the member, and calls Config.Canary for each guard that fails although no
+// other process has written. It bisects the guards, so it needs only one request if all hold.
 func (b *batch) probe(ctx context.Context, guards []*pb.Compare) {
 	if translate.Fits(1, len(guards), b.q.p.cfg.MaxTxnOps) || len(guards) == 1 {
 		if resp, err := b.txn(ctx, b.check.require.Probe(guards)); err != nil || !translate.ProbeFailed(resp) {

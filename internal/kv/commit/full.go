@@ -13,8 +13,9 @@ import (
 // write that a full member has refused waits for that request.
 const recordTimeout = 500 * time.Millisecond
 
-// checkSpace fails if the queue's member is still full. A writer that keeps trying
-// therefore takes no stamps, which would be lost if its process died.
+// checkSpace returns a "no space" error if the queue's member has refused a write and is still
+// full. Callers check this before they take stamps, so that a writer that keeps retrying takes
+// none. Readers would wait for such stamps if the writer's process died.
 func (q *writeQueue) checkSpace(ctx context.Context) error {
 	if q.member.StillFull == nil {
 		return nil
@@ -22,10 +23,10 @@ func (q *writeQueue) checkSpace(ctx context.Context) error {
 	return q.member.StillFull(ctx)
 }
 
-// failHeldBack fails the exclusive operations that were already pending when the batch was
-// sent, after a full member has refused the batch. They would otherwise wait indefinitely: an
-// exclusive operation needs an idle queue, and the queue of a full member keeps retrying the
-// marks of its abandoned stamps.
+// failHeldBack is called after a full member has refused the batch. It fails, with the same error,
+// the exclusive operations that have been pending since before the batch was sent. They would
+// otherwise wait indefinitely: an exclusive operation needs an idle queue, and the queue of a full
+// member keeps retrying the marks of its abandoned stamps.
 func (b *batch) failHeldBack(refusal error) {
 	q := b.q
 	q.mu.Lock()
@@ -72,7 +73,8 @@ func (p *Pipeline) recordAbandoned(epoch int64, stamps []int64) {
 	}
 }
 
-// unrecorded returns the stamps that are neither on the coordinator nor closed.
+// unrecorded returns the given stamps, without those that this process has already stored on the
+// coordinator and those at or below the closed revision.
 func (p *Pipeline) unrecorded(epoch int64, stamps []int64) []int64 {
 	closed := p.cfg.Closed()
 	p.mu.Lock()

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// lookup is one read of the key states that some operations are missing. It
-// runs concurrently with the allocation of their stamps. If it is slow, it
-// parks the operations, because their stamps would block every reader of the
-// meta cluster.
+// lookup is one read, from the member, of the key states that some operations need before they can
+// be built (Op.Missing). It runs concurrently with the allocation of their stamps. If it is slow,
+// it parks the operations: they give up their stamps until the read ends, because those stamps
+// would block every reader of the meta cluster.
 type lookup struct {
 	q         *writeQueue
 	ops       []*Op
@@ -50,8 +50,8 @@ func (k *lookup) start() {
 	k.q.p.wg.Go(k.run)
 }
 
-// run reads the states and makes the operations ready, even if the read fails.
-// Their guards then reject any wrong assumption.
+// run reads the states, and then lets the operations be built, even if the read has failed. An
+// operation then assumes a state for each key, and its guards reject a wrong assumption.
 func (k *lookup) run() {
 	p := k.q.p
 	var keys [][]byte
@@ -78,8 +78,8 @@ func (k *lookup) run() {
 	k.q.unpark(k.ops)
 }
 
-// park parks the operations of a slow lookup. It rearms the timer to catch
-// those that are not in the queue right now.
+// park makes the operations of a slow lookup give up their stamps until the lookup ends. It rearms
+// the timer, because writeQueue.park misses operations whose stamps are being allocated.
 func (k *lookup) park() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

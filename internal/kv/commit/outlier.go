@@ -13,8 +13,9 @@ import "time"
 // instead of fenced, which leaves the grace period unchanged.
 
 const (
-	// An outlier takes outlierFactor times as long as the batch before it, and at
-	// least minOutlier. A shorter one extends the grace period too little to matter.
+	// A batch counts as an outlier only if it takes more than outlierFactor times as long as the
+	// batch before it, and more than minOutlier. A shorter delay extends the grace period too
+	// little to matter.
 	outlierFactor = 4
 	minOutlier    = 20 * time.Millisecond
 	// A batch is an outlier only if no fence has rejected another batch for outlierGap plus

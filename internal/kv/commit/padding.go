@@ -2,8 +2,9 @@ package commit
 
 import "context"
 
-// entryBytes limits the mean size of the Raft entries that batches cause, and so a
-// member's Raft log to 320 MiB from etcd 3.6 on; see request.Pad.
+// entryBytes limits the mean size of the Raft entries that batches cause. etcd keeps a fixed
+// number of entries in memory, so this limits a member's Raft log to 320 MiB from etcd 3.6 on; see
+// request.Pad.
 const entryBytes = 64 << 10
 
 // pad sends empty writes in the background while a large batch is sent, to lower the

@@ -16,11 +16,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// Resolve determines the outcome of a stamp whose request to a member failed
-// with err. Unless err is definite, it consults the member's log, so the
-// InDoubtTracker must be tracking the stamp. It returns err itself if nothing
-// was committed, and the caller must then abandon the stamp. It returns
-// ErrUnknown if the outcome can no longer be determined.
+// Resolve determines the outcome of a stamp whose request to a member failed with err. Unless err
+// proves a rejection (see Definite), it looks for the outcome in the log, so the InDoubtTracker
+// must be tracking the stamp. It returns err itself if nothing was committed, and the caller must
+// then abandon the stamp. It returns ErrUnknown if the outcome can no longer be determined.
 func (p *Pipeline) Resolve(member int, s Stamp, err error) (mergedlog.Outcome, error) {
 	if Definite(err) {
 		return mergedlog.Outcome{}, err
@@ -33,8 +32,8 @@ func (p *Pipeline) Resolve(member int, s Stamp, err error) (mergedlog.Outcome, e
 	out, findErr := find()
 	switch {
 	case findErr != nil:
-		// If several stamps commit together, s is the lowest, and a fence at s
-		// stops them all.
+		// Record for Quiet that the outcome of s is unknown. If several stamps commit together, s
+		// is the lowest, and a fence at s stops them all.
 		p.traffic.maxUnknown.Raise(s.Rev)
 		return out, p.unknownOutcome(findErr)
 	case out.Kind == 0:
@@ -54,11 +53,11 @@ func (p *Pipeline) unknownOutcome(err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, err)
 }
 
-// resolveNoSpace resolves operations after a "no space" error. The server has
-// already processed the request, so an operation committed only if the log
-// shows its mark by the member's current revision. resolve would not work here,
-// because the server has no space to write a fence. abandoned are the stamps
-// whose marks the request carried, such as the stamps of the operations' skipped proofs.
+// resolveNoSpace finds and delivers the outcomes of operations after the "no space" error cause,
+// despite which etcd may have applied the request. The server has already processed the request,
+// so an operation committed only if the log shows its mark by the member's current revision.
+// resolve would not work here, because the server has no space to write a fence. abandoned holds
+// the abandoned stamps whose marks the request carried.
 func (b *batch) resolveNoSpace(ops []builtOp, abandoned []int64, cause error) {
 	if len(ops) == 0 {
 		_ = syncutil.Pause(b.q.p.ctx, resendAfter)
@@ -81,8 +80,9 @@ func (b *batch) resolveNoSpace(ops []builtOp, abandoned []int64, cause error) {
 	b.deliver(ops, func(i int) Result { return results[i] })
 }
 
-// currentOutcome retries readOutcome until it succeeds or cannot succeed. Kind
-// is 0 if the stamp has left no trace.
+// currentOutcome returns what the log shows for a stamp as of the member's current revision. It
+// retries readOutcome until that succeeds or cannot succeed. The result's Kind is 0 if the stamp
+// has left no trace.
 func (b *batch) currentOutcome(stamp int64) (mergedlog.Outcome, error) {
 	timeout := &wire.RetryTimeout{First: b.q.p.cfg.Timeout}
 	for {
@@ -135,8 +135,9 @@ func stampsOf(ops []builtOp) []int64 {
 // member is in another epoch.
 func wrongEpochResult(int) Result { return Result{Outcome: translate.Outcome{Fenced: true}} }
 
-// deliver reports the outcomes to ops, releases their stamps and keys, and
-// finishes them.
+// deliver finishes ops, where result(i) is the result of ops[i]. It calls their OnOutcome before
+// it releases their stamps and keys, so that the next operations on those keys are built on the
+// new states.
 func (b *batch) deliver(ops []builtOp, result func(i int) Result) {
 	q := b.q
 	stamps := stampsOf(ops)
@@ -174,8 +175,8 @@ func (b *batch) resolvedResult(out mergedlog.Outcome, err error) Result {
 	applied := out.Kind == mergedlog.Committed
 	return Result{Resolved: true, Outcome: translate.Outcome{
 		Committed: applied, MemberRev: out.Rev,
-		// Without a mark, the operation may have failed a guard rather than the
-		// fence, so the states it was built on may be stale.
+		// Report a fence only if the stamp's mark says so. Without a mark, the operation may have
+		// failed a guard instead, so the caller must not trust the states it was built on.
 		Fenced: !applied && out.Reason == format.MarkFenced,
 	}}
 }
@@ -207,8 +208,9 @@ func (b *batch) resolve(ops []builtOp, cause error) {
 	}
 }
 
-// awaitOutcome waits until the log shows the outcome of a stamp. After each
-// grace period without one, it raises the fence to high.
+// awaitOutcome waits until the log shows the outcome of a stamp. After each grace period without
+// an outcome, it raises the member's fence to high, the highest stamp of the request, so that the
+// request can no longer commit.
 func (b *batch) awaitOutcome(stamp, high int64) (mergedlog.Outcome, error) {
 	p := b.q.p
 	for {

@@ -11,25 +11,27 @@ const (
 	// singleWriterAfter is how many consecutive commits must find no other
 	// writer before the queue sends single-writer batches.
 	singleWriterAfter = 8
-	// These bound how many batches skip the check after another writer was
-	// seen. A new queue starts with the minimum cooldown.
+	// These constants bound how many batches skip the check for other writers, after the queue has
+	// seen another writer. A new queue starts by skipping the minimum number.
 	minSingleWriterCooldown = 16
 	maxSingleWriterCooldown = 1024
 )
 
-// singleWriterState tracks whether this process is the only writer on a member.
-// Each batch reads the revision at which the member's manifest was last
-// written. If that is always a commit of this queue, no other process has
-// written in between. After enough such commits, a batch that is alone in
-// flight omits the guards on state that the process knows, and instead requires
-// that the run is unbroken.
+// singleWriterState tracks whether this process is the only writer on a member. Each batch reads
+// the revision at which the member's manifest was last written. If that is always a commit of this
+// queue, no other process has written in between. Such a series of commits is a run. Once the run
+// is long enough, a batch that is alone in flight omits the guards on state that the process
+// knows. It requires instead that the manifest is unchanged since the queue's last commit.
 //
 // Twice as many operations then fit into a batch. Without this, a lone process with
 // 512 writers needs 1.6 to 2 times the processor time per put.
 type singleWriterState struct {
 	// run is the current unbroken series of this queue's commits. run.Last is 0 if there is no such series.
-	run       translate.SingleWriter
-	unlinked  []manifestWrite    // unlinked holds the commits whose preceding manifest write has not been seen yet.
+	run translate.SingleWriter
+	// unlinked holds this queue's commits that do not directly follow run.Last. The commit in
+	// between is either another batch of this queue, whose response has not arrived yet, or
+	// another process's.
+	unlinked  []manifestWrite
 	maxOwnRev int64              // maxOwnRev is the highest member revision that this queue is known to have written.
 	streak    int                // streak counts the consecutive commits that found no other writer.
 	threshold int                // threshold equals singleWriterAfter, except in tests.
@@ -63,8 +65,8 @@ func (s *singleWriterState) enabled() bool { return !s.cooldown.Active() }
 // is alone in flight.
 func (s *singleWriterState) established() bool { return s.streak >= s.threshold }
 
-// nextCheck returns the check for the next batch. alone says whether it is
-// eligible to be a single-writer batch.
+// nextCheck returns how the next batch checks for other writers. alone says that the batch is the
+// only one in flight and is not forced to be nested, so that it may omit guards.
 func (s *singleWriterState) nextCheck(alone bool) writerCheck {
 	switch {
 	case s.cooldown.Skip():
@@ -90,8 +92,8 @@ func (s *singleWriterState) committed(check writerCheck, rev, prevRev int64, las
 	case prevRev == 0:
 		s.reset()
 	case s.run.Last == 0 && behind:
-		// A later commit of this queue is already known, so no run can start
-		// here.
+		// Start no run here, because a later commit of this queue is already known, and the run
+		// would lack it.
 	case s.run.Last == 0:
 		s.run = translate.SingleWriter{Since: rev, Last: rev}
 	case rev > s.run.Since: // Only commits that follow the start of the run can extend or break it.
@@ -119,14 +121,15 @@ func (s *singleWriterState) link() {
 	}
 }
 
-// otherWriterSeen ends the run and starts a cooldown.
+// otherWriterSeen ends the run of this queue's commits, because another process has written to the
+// member. The next batches skip the check for other writers.
 func (s *singleWriterState) otherWriterSeen() {
 	s.reset()
 	s.cooldown.Fail()
 }
 
-// suspend ends the run because more bytes are queued than fit into a batch. Two
-// concurrent batches with all their guards are then faster.
+// suspend turns off single-writer batches for a while, because more bytes are queued than fit into
+// a batch. Two concurrent batches with all their guards are then faster.
 func (s *singleWriterState) suspend() {
 	s.reset()
 	s.cooldown.Suspend()

@@ -6,9 +6,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// A leader compares the same key in every write, and that key rarely changes. So the pipeline
-// remembers the last stamp L at which each premise has held, and skips the proof if it can show
-// that the premise still holds. That saves a round trip, and a commit on the key's member.
+// A client that has won an election compares its leader key in every write, and that key rarely
+// changes. So the pipeline remembers the last stamp L at which each premise has held, and skips
+// the proof if it can show that the premise still holds. That saves a round trip, and a commit
+// on the key's member.
 //
 //  1. The premise holds just below the wave if no stamp between L and the wave has written the
 //     key. Either there is no such stamp, or the log has closed them all and shows no such write.
@@ -27,20 +28,23 @@ import (
 // A proof gets its stamp before the pipeline knows where the wave begins. If the proof is skipped,
 // the batch of the guarded write marks that stamp as abandoned.
 
-// MaxRememberedKeyLen limits the key of a remembered premise. A longer key needs a proof in every wave.
+// MaxRememberedKeyLen is the length of the longest key for which the pipeline remembers that a
+// premise has held. A premise with a longer key needs a proof in every wave.
 const MaxRememberedKeyLen = 1024
 
 // maxRemembered limits the number of remembered premises, whose keys thus take at most 1 MiB.
 const maxRemembered = 1024
 
-// heldPremise says that a key had a member revision at a stamp. The revision is 0 if the key was absent.
+// heldPremise records that, at the stamp at, a key's mod revision on its member was memberMod.
+// That revision is 0 if the key was absent.
 type heldPremise struct {
 	memberMod int64
 	at        Stamp
 }
 
-// skipProofs removes the proofs that a stamped wave does not need from its operations, and returns
-// the other proofs. written has the keys that the wave may write, and last is its last stamp.
+// skipProofs finds the proofs of a stamped wave whose premises are known to hold, and removes them
+// from the operations that wait for them. It returns the other proofs, which must be sent. written
+// holds the keys that the wave may write, and last is the wave's last stamp.
 func (p *Pipeline) skipProofs(proofs []proof, wave [][]*Op, written map[keyHash]bool, last Stamp) (needed []proof) {
 	if len(proofs) == 0 {
 		return nil
@@ -74,8 +78,8 @@ func (p *Pipeline) stillHolds(pr proof, before int64) bool {
 	if held.at.Rev != before && !p.cfg.Unchanged(pr.premise.Member, pr.premise.Key, held.at.Rev, before) {
 		return false
 	}
-	// Call NeedsProof last, so that its answer reflects everything that the log has shown to the
-	// checks above.
+	// Call NeedsProof last. The log may advance during the checks above, and the answer must be
+	// based on at least the events that those checks have seen.
 	return !p.cfg.NeedsProof(*pr.premise)
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// traffic tracks this process's unfinished writes, so that a get of a key without any need not
-// wait for them; see Pipeline.Quiet.
+// traffic tracks this process's unfinished writes. A read of a key need not wait for them if none
+// of them can change that key; see Pipeline.Quiet.
 type traffic struct {
 	// keys counts operations by key hash. A collision only makes a read wait.
 	keys [1 << 14]atomic.Int32
@@ -27,8 +27,8 @@ func hashOf(key []byte) keyHash { return keyHash(xxhash.Sum64(key)) }
 
 func (t *traffic) of(key keyHash) *atomic.Int32 { return &t.keys[key%keyHash(len(t.keys))] }
 
-// add counts an operation: with n = 1 before it gets a stamp, and with n = -1
-// when it finishes.
+// add adds n to the count of unfinished writes for each of op's keys. n is 1 before op gets a
+// stamp, and -1 when op finishes.
 func (t *traffic) add(op *Op, n int32) {
 	for _, k := range op.hashes {
 		t.of(k).Add(n)
@@ -38,10 +38,10 @@ func (t *traffic) add(op *Op, n int32) {
 	}
 }
 
-// Quiet reports whether this process has no unfinished write that may change
-// key, apart from writes that get their stamps after the call. Stamps up to
-// maxUnknown are an exception: their outcomes are known only once the log has
-// closed them.
+// Quiet reports whether this process has no unfinished write that may change key, apart from
+// writes that get their stamps after the call. It also returns maxUnknown, the highest stamp whose
+// write has ended with ErrUnknown. Such writes count as finished but may still commit, so their
+// outcomes are known only once the log has closed maxUnknown.
 func (p *Pipeline) Quiet(key []byte) (maxUnknown int64, quiet bool) {
 	quiet = p.traffic.of(hashOf(key)).Load() == 0 && p.traffic.any.Load() == 0
 	return p.traffic.maxUnknown.Load(), quiet
