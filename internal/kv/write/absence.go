@@ -2,8 +2,8 @@ package write
 
 import "github.com/metaetcd/metaetcd/internal/syncutil"
 
-// After a wrong guess, between minNewKeys and maxNewKeys uncached keys must turn out to be
-// absent before absencePredictor guesses again.
+// After absencePredictor has wrongly guessed that a key is absent, between minNewKeys and
+// maxNewKeys uncached keys must turn out to be absent before it guesses again.
 const minNewKeys, maxNewKeys = 64, 4096
 
 // absencePredictor predicts whether a key that this process has not cached is

@@ -23,8 +23,8 @@ type contentionBackoff struct {
 }
 
 const (
-	// maxBackoffFactor limits the wait under heavy contention, and maxBackoff
-	// limits it when commits are slow.
+	// maxBackoffFactor limits the wait to a multiple of an attempt's mean duration. maxBackoff is
+	// an absolute limit, which applies when commits are slow.
 	maxBackoffFactor = 16
 	maxBackoff       = 100 * time.Millisecond
 )

@@ -22,19 +22,19 @@ import (
 // lists all entries of the member, and drops those whose keys are in the deleted ranges.
 //
 // A sweep only frees space. A stale entry is removed at the latest when its lease ends, and no
-// version of metaetcd trusts an entry without reading its key. Lessor.Drop compares that the
-// key is absent, so a key that any process has attached again keeps its entry.
+// version of metaetcd trusts an entry without reading its key. Lessor.Drop removes an entry
+// only if its key is absent, so a key that any process has attached again keeps its entry.
 
 const (
-	// entriesPerKey is how many entries a sweep may list for each deleted key. With
-	// 32,000 entries on a member, a sweep waits until 1,000 keys have been deleted. So
-	// the cost follows the deletes, and a process leaves 1 entry in 32 stale at most.
+	// entriesPerKey is how many lease entries a sweep may list for each deleted key. With 32,000
+	// entries on a member, a sweep waits until 1,000 keys have been deleted. So the cost of sweeps
+	// is proportional to the deletes, and a process leaves at most 1 entry in 32 stale.
 	entriesPerKey = 32
 	// sweepPage limits the entries in one response.
 	sweepPage = 5000
 )
 
-// rangeDeletes sums up some range deletes.
+// rangeDeletes holds the ranges that some deletes have covered, and how many keys they removed.
 type rangeDeletes struct {
 	ranges []keyspace.Range
 	keys   int64 // keys counts the keys that the range deletes have removed.
@@ -56,7 +56,7 @@ func (d *rangeDeletes) collect(req *pb.TxnRequest, resp *pb.TxnResponse) {
 	}
 }
 
-// unswept holds the range deletes since the last sweep of a member.
+// unswept holds the range deletes on one member whose lease entries have not been removed yet.
 type unswept struct {
 	mu      sync.Mutex
 	deletes rangeDeletes
@@ -73,8 +73,8 @@ func (u *unswept) add(d rangeDeletes) bool {
 	return u.dueLocked()
 }
 
-// take records a new count of entries. If a sweep is due, it removes and returns the
-// deleted ranges.
+// take records how many lease entries the member has. If enough keys have been deleted to justify
+// a sweep of that many entries, it removes and returns the deleted ranges.
 func (u *unswept) take(entries int64) (deleted keyspace.Set) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -95,9 +95,10 @@ func (u *unswept) dropped(n int) {
 
 func (u *unswept) dueLocked() bool { return u.deletes.keys*entriesPerKey >= u.entries }
 
-// sweepAfter starts the sweeps that are due after a transaction. A sweep must wait until the
-// transaction has been applied on all members. That wait has a timeout, because every range
-// delete would otherwise leave a goroutine behind while a member is unavailable.
+// sweepAfter records the range deletes of a committed transaction. On each member where enough
+// keys have been deleted, it removes their lease entries in the background (a sweep). A sweep must
+// wait until the transaction has been applied on all members. That wait has a timeout, because
+// every range delete would otherwise leave a goroutine behind while a member is unavailable.
 func (w *Writer) sweepAfter(req *pb.TxnRequest, resp *pb.TxnResponse) {
 	var d rangeDeletes
 	d.collect(req, resp)
@@ -126,7 +127,8 @@ func (w *Writer) sweepAfter(req *pb.TxnRequest, resp *pb.TxnResponse) {
 	})
 }
 
-// sweep counts a member's entries, and sweeps them if that is still due.
+// sweep counts a member's lease entries. If enough keys have been deleted for that count, it lists
+// the entries, and removes those whose keys were in the deleted ranges.
 func (w *Writer) sweep(ctx context.Context, m *member.Member) error {
 	read := func(req *pb.RangeRequest) (*pb.RangeResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, w.cfg.Timeout)

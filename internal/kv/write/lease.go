@@ -12,8 +12,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/lease"
 )
 
-// setLeaseRecords adds to run the records of its leases on the member, as this
-// process knows them. It returns false if a lease is dead or unknown.
+// setLeaseRecords stores in run.Records, for each lease that run uses, the cached mod revision of
+// the lease's record on the member. The write commits only if those records are unchanged.
+// setLeaseRecords returns false if a lease has ended or is unknown.
 func (t *transaction) setLeaseRecords(run *translate.Run) bool {
 	for _, id := range run.Leases() {
 		mod, ok := t.liveLease(id)
@@ -45,9 +46,9 @@ func (t *transaction) leasesLive() bool {
 	return true
 }
 
-// readLeases reads the lease records that are unknown or may be stale, and
-// confirms the live ones. It covers the leases that the transaction names, and
-// those that its keys kept in the last attempt.
+// readLeases loads into the cache the member's records of the leases that the transaction needs,
+// unless they are cached and the last attempt was not stale. It covers the leases that the
+// transaction names, and those that its puts with IgnoreLease kept in the last evaluation.
 func (t *transaction) readLeases(ctx context.Context) error {
 	ids := t.plan.Leases
 	if t.run != nil {
@@ -62,10 +63,10 @@ func (t *transaction) readLeases(ctx context.Context) error {
 }
 
 const (
-	// maxReapKeys and maxReapBytes limit how many keys of a lease are deleted
-	// at one revision, and their size in the request that decides it. A larger
-	// lease is reaped in several steps. A low --max-txn-ops limits the keys
-	// further: each needs two operations, plus a few for the request.
+	// maxReapKeys and maxReapBytes limit the number and the total size of the keys of an ended
+	// lease that one transaction deletes. The keys of a larger lease are deleted in several
+	// transactions. A low --max-txn-ops limits the keys further: each needs two operations, plus a
+	// few for the request.
 	maxReapKeys  = 4096
 	maxReapBytes = 512 << 10
 )

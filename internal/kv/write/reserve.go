@@ -24,25 +24,28 @@ const (
 	maxGrowth = 1 << 10
 	// smallValue is the longest value of a small update.
 	smallValue = 64
-	// putOverhead estimates what a put takes besides its value and two copies of its key.
+	// putOverhead estimates the bytes that a put occupies on a member, besides its value and two
+	// copies of its key.
 	putOverhead = 256
 )
 
-// spaceNeed is what a transaction needs of one member's reserve.
+// spaceNeed describes the space that a transaction will occupy on one member. size is the estimate
+// in bytes.
 type spaceNeed struct {
 	member *member.Member
-	// puts holds the transaction's puts on the member. It is empty if the member only stores a
-	// proof or a lock.
+	// puts holds the transaction's puts on the member. It is empty if the transaction only
+	// compares keys there, which still writes a little bookkeeping: a lock, or a proof (see
+	// package commit).
 	puts []*pb.PutRequest
 
 	level member.SpaceLevel // level is the member's space level when the need was last checked.
 	size  int64
 }
 
-// checkSpace fails with etcd's ErrNoSpace if a member's reserve has no room for the
-// transaction. As on a full etcd, the puts of every branch count. A transaction that is
-// refused here takes no place in the write queue and no credit, so a runaway writer does not
-// delay the clients that clean up.
+// checkSpace fails with etcd's ErrNoSpace if a member is too close to its quota for the
+// transaction's puts. Otherwise it sets t.space. As on a full etcd, the puts of every branch
+// count. A transaction that is refused here takes no place in the write queue and no credit, so a
+// runaway writer does not delay the clients that clean up.
 func (t *transaction) checkSpace(ctx context.Context) error {
 	w := t.writer
 	for _, i := range t.whole.Members {
@@ -84,8 +87,9 @@ func (w *Writer) spaceNeedOn(m *member.Member, txn *pb.TxnRequest) (need spaceNe
 	return need, len(need.puts) > 0 || (putsElsewhere && !deletesHere)
 }
 
-// charges holds one function for each member whose credit a transaction has taken. Each
-// function ends the charge on its member; see holdCharge.
+// charges holds one function for each member from which a transaction has taken credit, the bytes
+// that this process may put before it checks the member's size again. Each function tells its
+// member's Reserve that the attempt has ended; see holdCharge.
 type charges []func()
 
 func (cs charges) end() {
@@ -94,9 +98,12 @@ func (cs charges) end() {
 	}
 }
 
-// takeCredit waits for the credit that one attempt needs. It must be called after the
-// attempt's other waits. Otherwise the transactions that are stuck in those waits would hold
-// all the credit. The caller must end the charges when the attempt ends.
+// takeCredit waits until each member in t.space has enough credit for one attempt, and takes it.
+// Credit is the bytes that this process may put before it checks the member's size again. The
+// caller must end the returned charges when the attempt ends.
+//
+// takeCredit must be called after the attempt's other waits. Otherwise the transactions that are
+// stuck in those waits would hold all the credit.
 func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	var taken charges
 	// t.space is sorted by member, so all transactions take credit in the same order and cannot deadlock.
@@ -111,8 +118,9 @@ func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	return taken, nil
 }
 
-// charge takes credit for a need. Whenever the member's space level has risen since the need
-// was checked, charge first checks that the puts are still allowed.
+// charge takes need.size bytes of credit from need's member, waiting if necessary. Whenever the
+// member has reached a stricter space level since need was checked, charge first checks that the
+// puts are still allowed.
 func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
 	flow := t.flow(ctx)
 	for {
@@ -126,9 +134,9 @@ func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
 	}
 }
 
-// holdCharge returns the function that ends a charge on m. If the transaction involves other
-// members too, the charge also ends after a timeout, so that an outage of another member does
-// not stop all puts on m.
+// holdCharge returns the function that tells m's Reserve that a write, which took size bytes of
+// credit, has ended. If the transaction involves other members too, that also happens after a
+// timeout, so that an outage of another member does not stop all puts on m.
 func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) (end func()) {
 	endOnce := sync.OnceFunc(func() { m.Reserve.End(size) })
 	isOther := func(i int) bool { return i != m.Index }
@@ -142,14 +150,16 @@ func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) 
 	}
 }
 
+// precedesCompaction reports whether put is the small put that kube-apiserver makes before each
+// compaction. The reserve never refuses it.
 func precedesCompaction(put *pb.PutRequest) bool {
 	// Match only the suffix, because a proxy may have added a prefix to the key.
 	hasName := bytes.HasSuffix(put.Key, []byte(keyspace.APIServerCompactionKey))
 	return hasName && len(put.Value) <= smallValue && !put.IgnoreValue
 }
 
-// checkNeed fails with ErrNoSpace if the member's current space level forbids the need's puts.
-// It updates the need's level and size.
+// checkNeed fails with ErrNoSpace if the member is too close to its quota for need.puts. It
+// updates need.level and need.size.
 func (w *Writer) checkNeed(ctx context.Context, need *spaceNeed) error {
 	need.level, _ = need.member.Reserve.Level()
 	size, err := w.checkPuts(ctx, need.member, need.puts, need.level)
@@ -157,8 +167,9 @@ func (w *Writer) checkNeed(ctx context.Context, need *spaceNeed) error {
 	return err
 }
 
-// checkPuts returns the space that puts take, or ErrNoSpace if the level refuses one.
-// It reads their keys only if the result depends on them.
+// checkPuts returns the bytes that puts will occupy on m, or ErrNoSpace if level, which says how
+// close m is to its quota, forbids one of them. It reads the keys' current values only if the
+// result depends on them.
 func (w *Writer) checkPuts(
 	ctx context.Context, m *member.Member, puts []*pb.PutRequest, level member.SpaceLevel,
 ) (size int64, err error) {
@@ -184,8 +195,8 @@ func (w *Writer) checkPuts(
 	return size, nil
 }
 
-// allowedAt reports whether a level lets a value of some length replace old, which is
-// nil for a new key.
+// allowedAt reports whether a member at the given space level accepts a put whose value has the
+// given length. old is the key's current key-value pair, or nil for a new key.
 func allowedAt(level member.SpaceLevel, old *mvccpb.KeyValue, length int) bool {
 	switch level {
 	case member.SpaceAvailable:

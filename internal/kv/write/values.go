@@ -8,8 +8,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// sharedValues hands the values of keys from one transaction to the next. The state
-// cache has no values, so it cannot tell a transaction that its value compare has lost.
+// sharedValues passes the values of keys between concurrent transactions. The state cache stores
+// no values, so it cannot tell a transaction that its compare of a value will fail.
 //
 // For example, 40 callers read that /id is 7, and each sends "if Value(/id) = 7, put 8".
 // The first commits, and records 8 here. The other 39 then fail without a stamp.
@@ -28,7 +28,7 @@ type sharedValue struct {
 	rev   int64           // rev is a member revision at which the key had that state, or 0 if none is known.
 }
 
-// hold gives keys their entries until release is called for them.
+// hold makes v remember the values of keys until the caller calls release.
 func (v *sharedValues) hold(keys [][]byte) (release func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -76,9 +76,9 @@ func (v *sharedValues) learn(key []byte, s translate.State, rev int64) {
 	}
 }
 
-// applyWrite records a committed put or delete of one key. pinned is the state that
-// the write has replaced. A put that has replaced another state than the entry's is
-// ignored, because the key's exact version is then unknown.
+// applyWrite records a committed put or delete of one key. pinned is the state that the write has
+// replaced. If a put has replaced an existing state that differs from the state stored here,
+// applyWrite ignores the put, because the key's exact version is then unknown.
 func (v *sharedValues) applyWrite(step translate.Step, pinned translate.State, at member.CommittedWrite) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -98,9 +98,9 @@ func (v *sharedValues) applyWrite(step translate.Step, pinned translate.State, a
 	e.rev = at.Rev
 }
 
-// swapHasLost reports whether another process has written a key of the transaction's
-// compare-and-swap since the key was read. The feed shows no values, so any write counts as
-// evidence that the swap has lost, as in crosstxn.Predictor. The member would reject the pin
+// swapHasLost reports whether the transaction is a compare-and-swap that will probably fail,
+// because another process has written the key since its value was read. The feed shows no values,
+// so any write counts as evidence, as in crosstxn.Predictor. The member would reject the pin
 // anyway. This saves up to a third if three processes swap by value.
 //
 // This process's own puts do not count, because they could make every new read stale in turn.
