@@ -13,8 +13,8 @@ func (l *Log) MarkAbandoned(stamps []int64) {
 	l.advanceLocked()
 }
 
-// RecordedIn returns the highest stamp or fence of the members whose streams are in the
-// given epoch. Every later epoch allocates only higher stamps.
+// RecordedIn returns the highest stamp or fence that is stored on the members whose streams are in
+// the given epoch, or 0 if there are none. Every later epoch allocates only higher stamps.
 func (l *Log) RecordedIn(epoch int64) (highest int64) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -7,10 +7,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// Append adds the next revisions of a member's stream. It takes ownership of
-// revs and converts their user events in place. After ErrForeignWrite the log
-// has the revisions before the foreign one, and the member's stream must end. Any
-// other error fails the log.
+// Append adds the next revisions of a member's stream. It takes ownership of revs, and converts the
+// events of users' keys in place to the form that users see. ErrForeignWrite means that metaetcd
+// did not write one of the revisions. The log then has the revisions before that one, and the
+// caller must end the member's stream. Any other error fails the log.
 func (l *Log) Append(member int, revs []MemberRevision) error {
 	m := l.members[member]
 	m.append.Lock()
@@ -43,7 +43,8 @@ func (l *Log) Append(member int, revs []MemberRevision) error {
 	return nil
 }
 
-// integrateLocked applies the member revision that m's parser holds.
+// integrateLocked adds the member revision that m.parser has just parsed to the log, and advances
+// the closed revisions.
 func (l *Log) integrateLocked(m *member) error {
 	p := &m.parser
 	if p.rev <= m.Rev {
@@ -63,8 +64,8 @@ func (l *Log) integrateLocked(m *member) error {
 		m.index.add(p.rev, p.highest, m.closing.all)
 	}
 	l.noteLocksLocked(m, p.locks)
-	// Apply the marks before the fence, because they belong to the epoch in which the revision
-	// began.
+	// Apply the marks before the fence. The fence record may begin a new epoch, but the marks
+	// belong to the epoch that the member was in before this revision.
 	if err := l.noteMarksLocked(m); err != nil {
 		return err
 	}
@@ -80,8 +81,8 @@ func (l *Log) integrateLocked(m *member) error {
 	return nil
 }
 
-// noteMarksLocked records the marks of the parsed revision, each with its
-// events.
+// noteMarksLocked stores the stamps and events of the revision that m.parser has just parsed, until
+// W reaches them. It fails with ErrClockBroken if a stamp that is already closed has events.
 func (l *Log) noteMarksLocked(m *member) error {
 	p := &m.parser
 	l.cfg.InDoubt.recordMarks(m.id, m.generation, p.rev, p.marks)
@@ -169,10 +170,10 @@ func (l *Log) noteReachedLocked(m *member) {
 	m.waiters.wake(m.Rev)
 }
 
-// advanceLocked advances W and the members' closed revisions as far as marks
-// and fences allow, and releases events. Its cost depends on the marks passed,
-// not on how far a fence jumps. A fence never closes a transaction with missing
-// parts.
+// advanceLocked advances W and the members' closed revisions as far as marks and fences allow, and
+// releases events. Its cost depends on the number of marks that become closed, not on how far a
+// fence jumps. A fence never closes a cross-member transaction of which only some parts have
+// arrived.
 func (l *Log) advanceLocked() {
 	if l.err != nil {
 		return
@@ -183,7 +184,8 @@ func (l *Log) advanceLocked() {
 	l.closeMembersLocked()
 }
 
-// advanceAllLocked advances W.
+// advanceAllLocked advances W over the stamps that have marks or are fenced on all members, and
+// releases their events. It stops below the first cross-member transaction with missing parts.
 func (l *Log) advanceAllLocked() {
 	was := l.closed.Load()
 	if l.window.bytes > l.memory.max/backlogDivisor {

@@ -44,8 +44,17 @@
 // A key range depends only on the members that hold it, so the log also keeps a
 // closed revision for each member ([Log.ClosedFor]).
 //
-// [Log.Since] returns events in stamp order up to W, with all events of a stamp
-// together.
+// [Log.Since] returns events in stamp order up to W, with all events of a stamp together. An event
+// is called released once W has reached its stamp. Memory is limited, so the log evicts old events,
+// and readers then get them from the members' histories.
+//
+// # Cross-member transactions
+//
+// A transaction that writes on several members has one stamp. It first locks slots (hash buckets of
+// keys) or whole members, and then takes its stamp. One member, its primary, stores the decision to
+// commit. The writes commit in parts, each in one revision of one member. Fences can stop the
+// decision, but not the parts that follow it. The transaction's stamp is closed once all parts have
+// arrived.
 //
 // # Base and tail
 //
@@ -63,13 +72,22 @@
 //
 // # Requirements on streams
 //
-// A member's stream must deliver, in order, every revision after the revision passed
-// to [Log.Open]. The stream may deliver the events of users' keys, with their
-// previous values, for only some ranges ([MemberRevision.Covered]), and only the
-// deletes for others. The log then knows of the other writes only from the manifests,
-// which name keys but hold no values.
+// A member's stream must deliver, in order, every revision after the revision passed to [Log.Open].
+// The stream's position is the last member revision that it has delivered. Each revision must
+// include the changes of the records (metaetcd's own keys, such as the manifests) that every
+// process watches. The stream may deliver the events of users' keys, with their previous values,
+// for only some ranges ([MemberRevision.Covered]), and only the deletes for others. Such a revision
+// is called scoped. The log then knows of the other writes only from the manifests, which name keys
+// but hold no values. It stores these writes as unread events ([Event.Unread]).
 //
-// The log relies on a fence only once the stream has reached a revision that has the
-// fence. A response that reports the fence is not enough, because writes that
-// committed before the fence may still be on their way in the stream.
+// The log relies on a fence only once the stream has reached a revision that has the fence. A
+// response that reports the fence is not enough, because writes that committed before the fence may
+// still be on their way in the stream.
+//
+// # Epochs and writes in doubt
+//
+// The clock that allocates stamps begins a new epoch whenever it is rebuilt. A member stores its
+// epoch with its fence, and rejects the stamps of other epochs. A write is in doubt from when this
+// process sends it until the process learns its outcome. [InDoubtWrites] learns such outcomes from
+// the marks and fences in the streams.
 package mergedlog

@@ -78,8 +78,8 @@ func (rs runs) stamps() (n int) {
 	return n
 }
 
-// evictDivisor makes an eviction go 1/evictDivisor below the memory limit. That keeps
-// evictions rare, because each scans all waiting events.
+// evictDivisor sets how much an eviction frees: it continues until 1/evictDivisor of the memory
+// limit is unused. That keeps evictions rare, which matters because each scans all events above W.
 const evictDivisor = 8
 
 // evict drops the events of the lowest stamps if the window exceeds maxBytes,

@@ -33,8 +33,9 @@ type Outcome struct {
 // Sent describes a write that is about to be sent to a member.
 type Sent struct {
 	Stamp int64
-	// Txn is the request, or the write's share of it. It may be nil, which
-	// leaves less evidence if the member is compacted.
+	// Txn is the etcd request, or the portion of it that performs this write. If compaction removes
+	// the write's mark, the keys that Txn puts can still show the outcome. Txn may be nil, which
+	// makes ErrForgotten more likely.
 	Txn *pb.TxnRequest
 
 	// SharesClock means that the batch may set a slot clock (the record of the latest stamp
@@ -47,12 +48,11 @@ type Sent struct {
 // does not know yet. The logs that share it report what their streams deliver.
 // It is safe for concurrent use.
 //
-// A write can no longer commit if a fence at or above its stamp arrives before its
-// mark. To be sure that there was no mark, the process must have seen every member
-// revision since before the write was sent. A log that was opened because compaction
-// overtook the previous log has missed some revisions (see Unseen). The write then
-// stays in doubt until ObserveState and ObserveRevision have supplied those
-// revisions.
+// A write can no longer commit if a fence at or above its stamp arrives before its mark. To be sure
+// that there was no mark, the process must have seen every member revision since before the write
+// was sent. If compaction overtakes a stream, the process opens a new log, and neither log receives
+// the revisions in between (see Unseen). The write then stays in doubt until the caller has
+// supplied those revisions through ObserveState and ObserveRevision.
 type InDoubtWrites struct {
 	slotOf  func(key []byte) int
 	members []*memberView
@@ -70,7 +70,7 @@ type memberView struct {
 	now        MemberState // now is the position of the newest log's stream.
 	from       int64       // The newest log's stream has delivered the member revisions (from, now.Rev].
 	sent       map[writeID]*inDoubtWrite
-	changed    *notify.Notifier // fires when any field changes
+	changed    *notify.Notifier // fires when a waiter's result may have changed
 }
 
 // writeID identifies a write. The stamp alone is not enough: after the
@@ -88,7 +88,8 @@ type inDoubtWrite struct {
 	sharesClock bool // sharesClock is a copy of Sent.SharesClock.
 }
 
-// NewInDoubtWrites returns an empty set. Its arguments are as in Config.
+// NewInDoubtWrites returns an InDoubtWrites that tracks no writes yet. Its arguments are like
+// Config.Members and Config.SlotOf.
 func NewInDoubtWrites(members int, slotOf func(key []byte) int) *InDoubtWrites {
 	d := &InDoubtWrites{slotOf: slotOf, members: make([]*memberView, members)}
 	for i := range d.members {
@@ -97,7 +98,8 @@ func NewInDoubtWrites(members int, slotOf func(key []byte) int) *InDoubtWrites {
 	return d
 }
 
-// Reached records that a response has shown the member at revision rev.
+// Reached records that a response has shown the member at member revision rev. The marks of writes
+// that are tracked afterwards need to be searched for only above rev.
 func (d *InDoubtWrites) Reached(member int, rev int64) {
 	known := &d.members[member].known
 	for {
@@ -160,8 +162,8 @@ func (d *InDoubtWrites) wait(ctx context.Context, member int, of writeID, rev in
 	}
 }
 
-// check returns the result if it is certain, and otherwise a channel to wait
-// on.
+// check returns the result for Outcome or Seen, with a nil channel, if that result is certain.
+// Otherwise it returns a channel that is closed when the caller should check again.
 func (d *InDoubtWrites) check(o *memberView, of writeID, rev int64) (Outcome, <-chan struct{}, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -190,8 +192,9 @@ func (o *memberView) dead(of writeID) bool { return o.now.Epoch > of.epoch || o.
 
 func (o *memberView) wake() { o.changed.Notify() }
 
-// open registers a new log whose stream starts after s, and returns the log's
-// generation.
+// open registers a new log whose stream starts after s.Rev, and returns the log's generation: a
+// number that identifies the log in later calls. It first saves what the previous log has shown
+// about each write in doubt.
 func (d *InDoubtWrites) open(member int, s MemberState) (log int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -227,8 +230,9 @@ func (d *InDoubtWrites) advance(member, log int, s MemberState) {
 	o.wake()
 }
 
-// recordMarks records the marks of the stream's next revision. They belong to
-// the epoch in which that revision began.
+// recordMarks resolves the tracked writes that have marks in rev, the stream's next revision. The
+// marks belong to the epoch that the member was in before rev. recordMarks ignores the call unless
+// log is the newest generation.
 func (d *InDoubtWrites) recordMarks(member, log int, rev int64, marks []mark) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

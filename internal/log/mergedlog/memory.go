@@ -12,9 +12,9 @@ const perEvent = 320
 // memory holds the most recent released events, in stamp order, up to max bytes. An event is
 // released, and visible to readers, once W has reached its stamp.
 //
-// A backlog that has waited above W is released at once and can be much larger
-// than max. It is retained until the watchers have received it, as long as all
-// events, including those now above W, fit into hardMax.
+// While W is stuck, events accumulate above it. This backlog is released at once when W advances,
+// and can be much larger than max. It is retained until the watchers have received it, as long as
+// all events, including those still above W, fit into hardMax.
 //
 // One revision that is larger than max, such as a delete of a large range, does not
 // count against hardMax. A watcher needs a revision in memory as a whole, so evicting
@@ -70,9 +70,9 @@ func (m *memory) release(evs []Event) {
 	}
 }
 
-// evict drops the oldest stamps, each with all its events, until the rest fits.
-// waiting is the size of the events above W. It reports whether it dropped
-// anything.
+// evict drops the oldest stamps, each with all its events, until the rest fits into m.max. It keeps
+// a backlog that watchers need, if that fits into m.hardMax together with waiting, the size of the
+// events above W. It reports whether it dropped anything.
 func (m *memory) evict(waiting int64) bool {
 	was := m.floor
 	for m.bytes > m.max {
@@ -86,15 +86,17 @@ func (m *memory) evict(waiting int64) bool {
 	return m.floor != was
 }
 
-// held reports whether a stamp was part of a backlog and a watcher still needs its events.
+// held reports whether a stamp's events should stay in memory beyond m.max, because they were part
+// of a backlog and a watcher still needs them.
 func (m *memory) held(stamp int64) bool {
 	needed := m.needed.Load()
 	return needed > 0 && needed <= stamp && stamp <= m.backlogEnd
 }
 
-// Needs records that no reader of the log needs events below rev. It ignores a lower rev
-// than before. The log retains no backlog before the first call. Needs takes no lock unless
-// a backlog is retained.
+// Needs records that readers need the events from rev on, and none below rev. If W releases more
+// events at once than fit into Config.MaxBytes, the log retains the needed events beyond that
+// limit. It retains no such backlog before the first call. Needs ignores a lower rev than before,
+// and takes no lock unless a backlog is retained.
 func (l *Log) Needs(rev int64) {
 	needed := &l.memory.needed
 	for {
@@ -125,8 +127,9 @@ func (l *Log) ReplayTo() int64 {
 	return l.closed.Load()
 }
 
-// evictLocked evicts released events and trims the tails. forgotten means that
-// the caller has already dropped events that the tails still hold.
+// evictLocked evicts released events that exceed the memory limit, and removes them from the
+// members' tails too. forgotten means that the caller has already dropped events from l.memory that
+// the tails still hold.
 func (l *Log) evictLocked(forgotten bool) {
 	if l.memory.evict(l.window.bytes) || forgotten {
 		l.trimTailsLocked()
@@ -144,11 +147,11 @@ func (m *memory) forget(r int64) {
 	}
 }
 
-// Since returns released events with stamps >= from, in stamp order, and the
-// revision to continue from, which is W+1 at the end. It returns at most
-// maxEvents (0 means no limit), but always whole stamps and at least one. It
-// fails with ErrEvicted below Floor, and with the log's error at the end of a
-// failed log.
+// Since returns released events with stamps >= from, in stamp order, and the revision to continue
+// from, which is W+1 after the last event. It returns at most maxEvents events (0 means no limit).
+// But it never splits a stamp, so the events of the first stamp may exceed that limit. It fails
+// with ErrEvicted if from is below Floor, and with the log's error if from is above W and the log
+// has failed.
 func (l *Log) Since(from int64, maxEvents int) (evs []*Event, next int64, err error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -16,8 +16,8 @@ type mark struct {
 	kind  format.MarkKind
 }
 
-// parser converts one member revision at a time into marks and events. The next
-// parse overwrites everything but the events.
+// parser converts one member revision at a time into marks and events, which it leaves in its
+// fields. The next call of parse reuses the memory of all results except the events.
 type parser struct {
 	member        int
 	onRecord      func(member int, rev int64, kv *mvccpb.KeyValue)
@@ -38,9 +38,9 @@ type parser struct {
 	epoch, fence int64
 
 	locks    []Lock // locks acquired or released
-	followed bool   // the revision has one of the records that every stream watches
-	// exclusive is the stamp of a transaction that may have raised the fence to its own
-	// stamp (see member.ordered), or 0.
+	followed bool   // the revision changes a record that every stream watches, as all of metaetcd's writes do
+	// exclusive is the stamp of a transaction that may have raised the fence to its own stamp (see
+	// member.txnFence), or 0.
 	exclusive int64
 	// part is the revision's first mark of a part of a cross-member transaction, or nil.
 	part  *format.Mark
@@ -171,8 +171,9 @@ func (p *parser) readManifests() error {
 	return nil
 }
 
-// parseEvents converts the user events. A manifest has one name, a key or range, for each
-// operation. The events are in the order of those names, except that an operation that
+// parseEvents converts the events of users' keys, of which there are users, for a revision that is
+// not scoped. It finds each event's stamp in the manifests, which list one name (a key or a range)
+// for each operation. The events are in the order of those names, except that an operation that
 // changed nothing has no event.
 func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 	if users > 0 {
@@ -208,14 +209,15 @@ func (p *parser) parseEvents(evs []*mvccpb.Event, users int) error {
 	return nil
 }
 
-// cursor iterates over the names in a revision's marks.
+// cursor iterates over the keys and ranges (the names) that a revision's marks list, one for each
+// operation.
 type cursor struct {
 	entries []format.Mark
 	entry   int
 	name    int
 	put     bool // put is set if the current name is a put, and its event has been found.
-	// missing is a put without an event. Some etcd versions drop the event at
-	// the compacted revision.
+	// missing is a put that a manifest lists but for which the revision has no event, or nil. Some
+	// etcd versions drop the event at the compacted revision.
 	missing *format.Name
 }
 
@@ -259,8 +261,9 @@ func (c *cursor) next() {
 	c.put = false
 }
 
-// parseEvent converts a user event in place and adds it under stamp. If stamp
-// is 0, it uses the stamp in the put's header.
+// parseEvent converts the event of a user's key, in place, to the form that users see, and appends
+// it to p.evs with the given stamp and Event.Order. If stamp is 0, it uses the stamp in the header
+// of the put's value.
 func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 	e := Event{
 		Rev:       stamp,
@@ -311,9 +314,9 @@ func (p *parser) parseEvent(ev *mvccpb.Event, stamp int64, order int) error {
 	return nil
 }
 
-// createdHere reports whether an earlier event of the same member revision
-// created the key. Only older releases wrote such revisions. It keeps a map
-// because a revision can delete any number of keys.
+// createdHere reports whether an earlier event of the same member revision created the key. A
+// delete of such a key has no previous value. Only older releases wrote such revisions. createdHere
+// keeps the created keys in a map, because a revision can delete any number of keys.
 func (p *parser) createdHere(key []byte) bool {
 	for ; p.indexed < len(p.evs); p.indexed++ {
 		p.steps++
@@ -344,8 +347,8 @@ func (p *parser) foreign(ev *mvccpb.Event, err error) error {
 	return fmt.Errorf("%w: key %q at revision %d: %w", ErrForeignWrite, ev.Kv.Key, p.rev, err)
 }
 
-// Began returns the revision at which the log began tracking a member, or 0 if
-// it has not.
+// Began returns the revision at which Begin or Start began to track the member's closed revision,
+// or 0 if neither has been called for the member.
 func (l *Log) Began(member int) int64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -361,8 +364,8 @@ func NewParser(member int) *Parser {
 	return &Parser{parser{member: member, allowNoPrevKV: true}}
 }
 
-// NewKeyParser is like NewParser for revisions that contain only the events of
-// some keys. They must include the manifests of deletes.
+// NewKeyParser is like NewParser for revisions that contain only the events of some keys. A
+// revision with a delete must include its manifests, because the delete's event has no stamp.
 func NewKeyParser(member int) *Parser {
 	return &Parser{parser{member: member, allowNoPrevKV: true, allowMissingEvents: true}}
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// Interest names events whose contents a reader of the log needs.
+// Interest describes the events that a reader of the log needs with their values: all writes in a
+// key range, or only the deletes.
 type Interest struct {
 	Keys        keyspace.Range
 	DeletesOnly bool
@@ -25,8 +26,10 @@ func (r *MemberRevision) CoveredFor(deletes bool) keyspace.Set {
 	return r.Covered
 }
 
-// parseScoped builds the events of a scoped revision, in manifest order. Writes
-// for which the stream delivered no event become unread events.
+// parseScoped builds the events of a revision for which the stream delivered only some keys' events
+// (see MemberRevision.Scoped). It puts them in the order of the manifests. Writes for which the
+// stream delivered no event become unread events. users is the number of events of users' keys in
+// evs.
 func (p *parser) parseScoped(evs []*mvccpb.Event, users int, r *MemberRevision) error {
 	events := deliveredOf(evs, users)
 	for i := range p.manifest.Entries {
@@ -84,7 +87,8 @@ func from(all []delivered, key []byte) []delivered {
 	return all[i:]
 }
 
-// parseDelivered builds the delivered events of one operation.
+// parseDelivered converts the events in all that belong to n, one operation of the mark e, and
+// flags them as matched.
 func (p *parser) parseDelivered(e *format.Mark, n *format.Name, all []delivered) error {
 	keys := n.Keys()
 	some := from(all, keys.Key)
@@ -137,7 +141,8 @@ type unreadKey struct {
 	name format.Name
 }
 
-// unread adds an unread event, which takes ownership of the name's keys.
+// unread appends to p.evs an event without values for the operation n, for which the stream
+// delivered no event. The event refers to n's keys without copying them.
 func (p *parser) unread(stamp int64, n *format.Name) {
 	if len(p.unreadBuf) == 0 {
 		names := 0

@@ -9,9 +9,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/keyspace"
 )
 
-// SinceFor is like Since for a key range on some members, above W. It returns
-// those members' events from stamp from up to the range's closed revision, and
-// the revision to continue from. from must be above W.
+// SinceFor is like Since, but reads above W, where only some members are closed. It returns the
+// given members' events with stamps from from up to the key range's closed revision (see
+// ClosedFor), and the revision to continue from. The events may include keys outside the range.
+// from must be above W.
 func (l *Log) SinceFor(
 	members []int, key, end []byte, from int64, maxEvents int,
 ) (evs []*Event, next int64, err error) {
@@ -22,7 +23,9 @@ func (l *Log) SinceFor(
 	if from > to {
 		return nil, from, l.err
 	}
-	upTo := to // The loop lowers upTo to a stamp that the first maxEvents events do not exceed.
+	// To limit the work, the loop lowers upTo to a stamp that still includes the first maxEvents
+	// events.
+	upTo := to
 	for _, id := range members {
 		m := l.members[id]
 		lo, _, ok := m.index.bounds(from-1, m.Rev)
@@ -87,8 +90,8 @@ func (l *Log) UnchangedWithin(members []int, key, end []byte, from, to int64, ma
 	return true
 }
 
-// enough returns a stamp s <= to such that more than n events after member
-// revision lo have stamps in [from, s]. It returns to if there are fewer.
+// stampBound returns a stamp s <= to such that more than n events after member revision lo have
+// stamps in [from, s]. It returns to if there is no such stamp.
 func (t *tail) enough(lo, from, to int64, n int) int64 {
 	highest := from
 	for _, e := range t.after(lo) {
@@ -122,8 +125,8 @@ func (t *tail) after(lo int64) []tailEvent {
 	return all[sort.Search(len(all), func(i int) bool { return all[i].rev > lo }):]
 }
 
-// lacksFrom reports whether an event after lo with a stamp in [from, to] may
-// have been evicted.
+// lacksFrom reports whether an event after member revision lo, with a stamp in [from, to], may have
+// been evicted.
 func (t *tail) lacksFrom(lo, from, to int64) bool {
 	inHole := t.hole.to > lo && t.hole.lowest <= to && t.hole.highest >= from
 	return lo < t.droppedRev || inHole

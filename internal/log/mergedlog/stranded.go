@@ -7,21 +7,23 @@ import "slices"
 // hold back the closed revision of the other members for as long as the outage lasts. A
 // backup must continue meanwhile, so it assumes that such a transaction has aborted.
 
-// assumption is what AssumeClosed has assumed of one member.
+// assumption records up to which revision AssumeClosed has treated one member as closed, and how
+// often that has proved wrong.
 type assumption struct {
 	closed int64 // the highest revision that AssumeClosed has reported as closed
 	broken int   // broken counts the writes at or below a.closed that have arrived despite the assumption.
 }
 
-// note counts a committed write if it breaks the assumption.
+// note counts a committed write if its stamp was assumed to be closed already.
 func (a *assumption) note(stamp int64) {
 	if stamp <= a.closed {
 		a.broken++
 	}
 }
 
-// AssumeClosed reports whether rev is closed on the members, if the transactions whose
-// primary is one of the members in out never commit. It changes no closed revision.
+// AssumeClosed reports whether rev is closed on the given members, assuming that no transaction
+// commits whose primary is in out, the members that are out of service. If it returns true, it
+// remembers rev for BrokenAssumptions. It changes no closed revision.
 func (l *Log) AssumeClosed(members, out []int, rev int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -18,9 +18,10 @@ type Unseen struct {
 	Keys [][]byte
 }
 
-// Unseen returns the member revisions that the caller must supply next. The caller passes
-// the member's state at After to ObserveState, and then each later revision to
-// ObserveRevision. ok is false if nothing is missing.
+// Unseen returns the member revisions that no stream has delivered, and that the caller must read
+// from the member to resolve the writes in doubt. The caller passes the member's state at After to
+// ObserveState, and then each later revision to ObserveRevision. ok is false if no write needs such
+// revisions.
 func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -49,18 +50,19 @@ func (d *InDoubtWrites) Unseen(member int) (u Unseen, ok bool) {
 // missing reports whether q's outcome depends on revisions that no stream has delivered.
 func (o *memberView) missing(q *inDoubtWrite) bool { return q.Kind == 0 && !q.lost && !o.covers(q) }
 
-// MarkRecords returns the single keys and the range of manifests that
-// ObserveState needs in addition to Unseen.Keys.
+// MarkRecords returns the records whose values ObserveState needs in addition to Unseen.Keys: some
+// single keys, and the range [from, end) of the nested manifests.
 func MarkRecords() (keys [][]byte, from, end []byte) {
 	from, end = format.NestedRange()
 	return [][]byte{[]byte(format.KeyFence), []byte(format.KeyClock), []byte(format.KeyManifest)}, from, end
 }
 
-// ObserveState resolves in-doubt writes from the values of Unseen.Keys and MarkRecords at
-// member revision rev. rev is Unseen.After or, if that is compacted, a later revision. These
-// values resolve most writes even after compaction: a stamp above the member's clock has not
-// arrived, and a committed put leaves its stamp or a higher one in its value and slot clock.
-// Writes that remain undecided fail with ErrForgotten.
+// ObserveState resolves in-doubt writes from kvs, the values of Unseen.Keys and MarkRecords at
+// member revision rev. rev is Unseen.After or, if that is compacted, a later revision. These values
+// resolve most writes even after compaction: a stamp above the member's highest stamp has not
+// arrived, and a committed put leaves its stamp or a higher one in its value and slot clock (see
+// Sent.SharesClock). If the values do not show whether a write had arrived by rev, Outcome fails
+// with ErrForgotten for that write.
 func (d *InDoubtWrites) ObserveState(member int, rev int64, kvs []*mvccpb.KeyValue) {
 	e := evidenceOf(kvs)
 	e.slotOf = d.slotOf
@@ -117,11 +119,12 @@ type evidence struct {
 	clock        int64
 	clockEpoch   int64
 	// clockIsExact is set if a manifest has a mark that is not a part of a cross-member
-	// transaction. That shows that the `clock` record has not gone back.
+	// transaction. Only a late part can have lowered the `clock` record, which holds the member's
+	// highest stamp, so the record can then be trusted (see applyState).
 	clockIsExact bool
 	marks        map[int64]foundMark
-	// slotClocks maps a stamp to the member revision that set a slot clock to
-	// it.
+	// slotClocks maps a stamp to the member revision that set a slot clock (the record of the
+	// latest stamp in a slot) to that stamp.
 	slotClocks map[int64]int64
 	stamps     map[string]int64 // stamps maps each existing user key or slot clock to its stamp.
 	slotOf     func(key []byte) int
@@ -165,9 +168,9 @@ func evidenceOf(kvs []*mvccpb.KeyValue) evidence {
 	return e
 }
 
-// markOf returns the mark that the evidence gives an in-doubt write. A slot
-// clock at the write's stamp proves a commit, unless its batch shared that
-// clock.
+// markOf returns the mark of the in-doubt write q, whose stamp is given, and reports whether the
+// evidence has one. A slot clock at the write's stamp counts as a commit mark, unless the write's
+// batch may have set that slot clock anyway (see Sent.SharesClock).
 func (e *evidence) markOf(q *inDoubtWrite, stamp int64) (foundMark, bool) {
 	if mk, ok := e.marks[stamp]; ok || q.sharesClock {
 		return mk, ok
@@ -176,8 +179,9 @@ func (e *evidence) markOf(q *inDoubtWrite, stamp int64) (foundMark, bool) {
 	return foundMark{mark{stamp, format.MarkCommitted}, rev}, ok
 }
 
-// mark records a mark. A manifest's kind takes precedence over one inferred
-// from a value.
+// mark records that mk was found at member revision rev. If a stamp has several marks, it keeps the
+// earliest revision. A manifest's kind takes precedence over a commit that was inferred from a
+// value.
 func (e *evidence) mark(mk mark, rev int64) {
 	if old, ok := e.marks[mk.stamp]; ok {
 		mk.kind = max(mk.kind, old.kind)
@@ -213,8 +217,8 @@ func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 	fresh := rev > q.after
 	q.after = max(q.after, rev)
-	// Look for the mark before checking the epoch, because a mark belongs to the epoch in which its
-	// revision began.
+	// Look for the mark before checking the epoch. Even if this revision begins a new epoch, its
+	// marks belong to the previous one.
 	if mk, ok := e.markOf(q, of.stamp); ok && fresh {
 		q.resolve(mk.mark, rev)
 	} else if e.epoch > of.epoch {
@@ -222,10 +226,10 @@ func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 	}
 }
 
-// leftNothing reports whether the write provably did not commit, because a key that it would
-// have put still has a lower stamp. Stamps ascend on each key and slot clock. For a key that
-// does not exist, the slot clock is checked instead, because a delete raises the key's slot
-// clock or the fence.
+// provenUncommitted reports whether the write provably did not commit, because a key that it would
+// have put still has a lower stamp. Stamps ascend on each key and slot clock. A key that does not
+// exist may have been put and then deleted. Such a delete raises the key's slot clock or the fence,
+// so both must be below the stamp instead.
 func (q *inDoubtWrite) leftNothing(stamp int64, e evidence) (proven bool) {
 	eachPut(q.txn, func(key []byte) {
 		at, exists := e.stamps[string(key)]
@@ -239,8 +243,8 @@ func (q *inDoubtWrite) leftNothing(stamp int64, e evidence) (proven bool) {
 	return proven
 }
 
-// eachPut calls f with each stamped key that txn, or a transaction nested in
-// it, puts on success.
+// eachPut calls f with each key that txn, or a transaction nested in it, puts on success and whose
+// value contains a stamp: users' keys, slot clocks and transactions' decisions.
 func eachPut(txn *pb.TxnRequest, f func(key []byte)) {
 	for _, op := range txn.GetSuccess() {
 		if nested := op.GetRequestTxn(); nested != nil {

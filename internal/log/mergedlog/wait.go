@@ -74,8 +74,8 @@ func (l *Log) WaitReached(ctx context.Context, member int, rev int64) error {
 	return l.wait(ctx, &m.waiters, rev, func() int64 { return m.Rev })
 }
 
-// wait blocks in queue until current, which runs with mu held, returns at least
-// rev.
+// wait blocks until current returns at least rev, ctx is done or the log fails. current runs with
+// mu held. queue must be the waiters that are woken when current's result grows.
 func (l *Log) wait(ctx context.Context, queue *waiters, rev int64, current func() int64) error {
 	l.mu.Lock()
 	if current() >= rev {

@@ -1,7 +1,7 @@
 package mergedlog
 
-// pending is a marked stamp above W, with its events. The same stamp can be
-// pending more than once.
+// pending is a stamp above W whose mark has arrived, with its events. A stamp that is marked more
+// than once has one pending for each mark.
 type pending struct {
 	stamp int64
 	evs   []Event
