@@ -11,10 +11,10 @@ import (
 // coordinator. It is short because the next attempt to raise the fence waits for the read.
 const abandonedTimeout = time.Second
 
-// fenceElsewhere makes the fencer close rev on all members, after a full member has refused
-// the fence. If another member has space, it stores rev as its fence, which learnAbandoned
-// requires. Otherwise the process finds that all members are full, and reads the clock from
-// the members instead of the coordinator.
+// fenceElsewhere asks the fencer to close rev on all members, after a full member has refused the
+// fence. If another member has space, it stores rev as its fence. That allows learnAbandoned to
+// close the abandoned stamps up to rev. If no member has space, the attempts show the process that
+// all are full, and it then reads the clock from the members instead of the coordinator.
 func (f *Feed) fenceElsewhere(epoch, rev int64) { f.Fencer.Await(epoch, rev, nil) }
 
 // learnAbandoned reads from the coordinator which stamps >= from their writers have

@@ -18,7 +18,8 @@ type Compacted struct {
 	readers map[*pastReader]struct{}
 }
 
-// pastReader is a reader that a compaction above rev must interrupt.
+// pastReader is a read at rev, a revision of a past period. A compaction above rev cancels the
+// read.
 type pastReader struct {
 	rev    int64
 	cancel context.CancelCauseFunc

@@ -26,7 +26,8 @@ type cutPeriod struct {
 	ring func() (*keyspace.Ring, error)
 }
 
-// CutsOf returns the cuts of a topology, given the function that builds rings.
+// CutsOf returns the past periods of t in which some member can no longer be read. ringOf builds a
+// period's ring, and is called only when that ring is first needed.
 func CutsOf(t format.TopologyRecord, ringOf func(format.Layout) (*keyspace.Ring, error)) (cuts Cuts) {
 	for _, p := range t.State().Past {
 		names := p.Layout.Names()
@@ -63,13 +64,15 @@ func (c Cuts) latest(keys keyspace.Range, from, to int64) (since int64) {
 	return since
 }
 
-// IsCut reports whether a cut keeps a range from being read at rev.
+// IsCut reports whether a range cannot be read at rev, because a member that may have held its keys
+// has had its history cut since, by a repair or a replacement.
 func (f *Feed) IsCut(keys keyspace.Range, rev int64) bool {
 	return f.cfg.Cuts.latest(keys, rev, rev) > 0
 }
 
-// CutAbove returns 0 if no cut prevents a watch of the range from starting at revision from.
-// Otherwise it returns the first later revision at which the watch can start.
+// CutAbove returns 0 if a watch of the range can start at revision from without needing a member's
+// history that has been cut (see IsCut). Otherwise it returns the first later revision at which the
+// watch can start.
 func (f *Feed) CutAbove(keys keyspace.Range, from int64) int64 {
 	return f.cfg.Cuts.latest(keys, from, math.MaxInt64)
 }

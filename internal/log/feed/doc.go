@@ -5,15 +5,21 @@
 // that fill it. If a feed cannot continue, package engine opens a new feed. [Current]
 // holds the feed in use, and the state that is kept from one feed to the next.
 //
-// A write reserves its revision, called a stamp, before it commits. The member stores the
-// stamp's outcome, called its mark, in a record called the manifest. A revision is closed,
-// and can be read, once the outcome of every stamp up to it is known. W is the highest
+// A write reserves its revision, called a stamp, from the coordinator's clock before it commits.
+// The clock begins a new epoch whenever it is rebuilt. The member stores the stamp's outcome,
+// called its mark, in the manifest, which is one of its records (metaetcd's own keys). A revision
+// is closed, and can be read, once the outcome of every stamp up to it is known. W is the highest
 // revision that is closed on all members.
 //
 // Suppose the streams have delivered stamps 8 and 10, and the writer of 9 has crashed. Stamp
 // 9 is then a gap. After a grace period, the feed's fencer raises each member's fence to 10,
 // which makes the member reject every stamp up to 10. When the streams have delivered those
 // fences, 9 can no longer commit, and revision 10 is closed.
+//
+// The topology is the record that says which members exist, and its ring maps keys to them. A
+// period is the span of revisions for which one version of the topology is in force. When a member
+// is repaired or replaced, a new version cuts its history: the member can no longer be read at
+// earlier revisions.
 //
 // The files divide the work:
 //
@@ -30,13 +36,14 @@
 //
 // # Streams
 //
-// A stream receives the watched records of every member revision, but the values of
-// only those ranges that the process's own clients watch. Any other write is known from
-// its manifest, and enters the log as an unread event, without a value. A reader that
-// needs the value fetches it, so the watched ranges affect speed, never results. If the
-// clients watch very many ranges, the stream joins the closest ones. For a watch that
-// filters puts, it receives only the deletes. The stream watches all keys only if a client
-// does, or if the etcd server is so old that its progress notifications are unreliable.
+// A stream receives the manifests and some other small records (the watched records) of every
+// member revision, but the values of only those ranges that the process's own clients watch. Such a
+// range is covered once the stream delivers all its events. Any other write is known from its
+// manifest, and enters the log as an unread event, without a value. A reader that needs the value
+// fetches it, so the watched ranges affect speed, never results. If the clients watch very many
+// ranges, the stream joins the closest ones. For a watch that filters puts, it receives only the
+// deletes. The stream watches all keys only if a client does, if the previous stream skipped a
+// revision, or if the etcd server is so old that its progress notifications are unreliable.
 //
 // If a stream skips a revision, a new stream asks for it again. If that stream skips it
 // too, the process opens a new feed.

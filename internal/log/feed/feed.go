@@ -30,7 +30,9 @@ type Feed struct {
 	view    *View
 	streams []*stream // by member
 
-	passed    syncutil.Watermark // passed is the revision up to which the synced watchers need no more events.
+	// passed is the revision up to which the clients' synced watchers have been given their events;
+	// see Passed.
+	passed    syncutil.Watermark
 	forgotten syncutil.Watermark // forgotten is the last compacted revision that Forget has passed to the log.
 	floors    floors             // floors holds the compacted revision at the start of each Retention that is in use.
 
@@ -112,8 +114,8 @@ func (f *Feed) Lo(ctx context.Context, index int, r int64) (int64, error) {
 	return f.view.history.Lo(ctx, index, r)
 }
 
-// Forget drops compacted events from the log, except those that synced watchers
-// or Retentions still need.
+// Forget drops compacted events from the log, except those that a Retention keeps, or that clients'
+// synced watchers have not been given yet.
 func (f *Feed) Forget() {
 	r := min(f.cfg.Feeds.Compacted.Load(), f.passed.Load()+1)
 	if r <= f.forgotten.Load() {
@@ -125,7 +127,8 @@ func (f *Feed) Forget() {
 	}
 }
 
-// Grace returns the current grace period for slow writers.
+// Grace returns how long a live writer may currently take to commit: the longest grace period of
+// any member, and at least MinGrace.
 func (f *Feed) Grace() time.Duration {
 	if f.Fencer == nil { // Tests create feeds that have no fencer.
 		return MinGrace
@@ -133,8 +136,8 @@ func (f *Feed) Grace() time.Duration {
 	return f.Fencer.Grace()
 }
 
-// learnCompacted reads the compacted revision, so that it can be reported to
-// the watchers that compaction cancels.
+// learnCompacted reads the compacted revision from the members, so that it can be reported to the
+// clients' watchers that compaction cancels.
 func (f *Feed) learnCompacted() {
 	// Ignore an error. The watchers then get the compacted revision that is already known.
 	_ = member.ReadCompacted(f.stopper.Context(), f.cfg.Members, func(rev int64) { f.cfg.Feeds.Compacted.Raise(rev) })

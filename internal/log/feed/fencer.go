@@ -21,8 +21,9 @@ const (
 	// maxRecheck is the longest interval between checks of an overdue gap for which the
 	// fencer has not raised a fence yet.
 	maxRecheck = 50 * time.Millisecond
-	// unevenFor is how long Uneven stays true after its cause has ended. It keeps the result
-	// from changing often, because the watch hub visits every watcher on each change.
+	// unevenFor is how long gapFencer.Uneven stays true after the last member was seen ahead of W.
+	// It keeps the result from changing often, because package watch visits every client's watcher
+	// on each change.
 	unevenFor = time.Second
 )
 
@@ -46,14 +47,15 @@ type fencerHost interface {
 	// lowestHeld returns the lowest stamp >= from that this process is about to commit on a
 	// member, or math.MaxInt64.
 	lowestHeld(member int, epoch, from int64) int64
-	// wanted reports whether a caller or watcher needs a member to close the
-	// missing stamp.
+	// wanted reports whether a request or a client's watcher is waiting for a missing stamp to be
+	// closed on a member.
 	wanted(member int, missing int64) bool
 	// readFence reads a member's fence linearizably. raiseFence raises it to
 	// rev, unless the fence is already higher or the member is in another epoch.
 	readFence(ctx context.Context, member int) (member.Fence, error)
 	raiseFence(ctx context.Context, member int, epoch, rev int64) (member.Fence, error)
-	// becameUneven is called when Uneven becomes true.
+	// becameUneven is called when gapFencer.Uneven becomes true, that is, when a member has closed
+	// more revisions than W while a gap is overdue.
 	becameUneven()
 	// stalled receives the highest stamp on any member. It is called at each check for gaps
 	// while a gap is older than stalledAfter.
@@ -110,8 +112,9 @@ func newFencer(log fencerLog, host fencerHost, members int, least time.Duration)
 // Kick makes the fencer check for gaps. It never blocks.
 func (f *gapFencer) Kick() { syncutil.Wake(f.woken) }
 
-// Await records that a caller waits for rev, a clock reading in epoch, to close
-// on some members. nil stands for all members.
+// Await tells the fencer that a caller waits for rev to close on some members, or on all if members
+// is nil. The fencer then closes the gaps up to rev as soon as their grace period ends. rev must
+// have been allocated in the given epoch.
 func (f *gapFencer) Await(epoch, rev int64, members []int) {
 	f.mu.Lock()
 	if f.sightLocked(time.Now(), epoch, rev) {
@@ -141,7 +144,7 @@ func (f *gapFencer) sightLocked(now time.Time, epoch, rev int64) bool {
 }
 
 // arrived adapts a member's grace period to the marks that its stream has just delivered. It
-// returns how long the oldest of their stamps had been known to be allocated.
+// returns how long the process had known that the oldest of their stamps was allocated.
 func (f *gapFencer) arrived(member int, marks mergedlog.Marks) time.Duration {
 	epoch := f.host.epoch()
 	highest := f.log.Highest()
@@ -199,7 +202,8 @@ func (f *gapFencer) Run(ctx context.Context) {
 	}
 }
 
-// gap describes a missing stamp as one member sees it.
+// gap describes a stamp that has no mark yet. age is how long the process has known that the stamp
+// is allocated, and grace is the grace period of the member on which it is to be closed.
 type gap struct {
 	epoch      int64
 	age, grace time.Duration
@@ -222,8 +226,9 @@ func (f *gapFencer) gapAt(member int, stamp int64) (g gap, ok bool) {
 	return g, ok
 }
 
-// check starts the raisers of members that have an overdue gap. It returns the
-// delay until the next check, or 0 if no check is needed before the next Kick.
+// check starts an attempt to raise the fence of each member that has an overdue gap, and adds the
+// attempts to raising. It returns the delay until the next check, or 0 if no check is needed before
+// the next Kick.
 func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait time.Duration) {
 	epoch := f.host.epoch()
 	highest := f.log.Highest()
@@ -233,8 +238,9 @@ func (f *gapFencer) check(ctx context.Context, raising *sync.WaitGroup) (wait ti
 	f.mu.Unlock()
 	ahead := false
 	for i, r := range f.raisers {
-		// No member's gap is older than the gap just above W. With many processes there is
-		// always a recent gap, and the check ends here without locking the log.
+		// Look first at the gap just above W, because no member's gap is older. If that gap is
+		// within the member's grace period, skip the member without locking the log. With many
+		// processes, this is the usual case.
 		g, ok := f.gapAt(i, closed+1)
 		if !ok {
 			break

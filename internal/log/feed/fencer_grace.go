@@ -12,13 +12,14 @@ const (
 	// maxGrace limits a member's grace period.
 	maxGrace = 2 * time.Second
 	// minHalfLife is the shortest half-life of grace.peak, the highest recent delay of a member's
-	// writes. It lets the low peak of a fast member last from one write to the next.
+	// writes. The half-life is otherwise proportional to the peak, so a fast member's peak would
+	// vanish between two writes.
 	minHalfLife = 100 * time.Millisecond
-	// peakMarks sets how quickly faster writes lower grace.peak. Each write's mark closes
-	// 1/peakMarks of the distance between the peak and its own delay.
+	// peakMarks sets how quickly faster writes lower grace.peak. Each delivery of marks lowers the
+	// peak by 1/peakMarks of the difference between the peak and the marks' delay.
 	peakMarks = 16
-	// retryPeaks is how long the peak is held for the retry of a writer that a fence has
-	// rejected, as a multiple of the peak. That is eight of the writer's round trips: a put
+	// retryPeaks is how long grace.peak is kept from decaying after a fence has rejected a writer,
+	// as a multiple of the peak. This gives the writer eight of its round trips to retry: a put
 	// needs two or three, and a guarded write that takes its locks again needs six.
 	retryPeaks = 4
 	// freeLateness is the value to which a single late write can always raise grace.peak, even if
@@ -41,10 +42,10 @@ type grace struct {
 	at   time.Time // at is when the peak begins to decay.
 }
 
-// observe updates the peak with the lateness of newly delivered marks. late can at most
-// double the peak, because a single late mark may only show that this process was paused.
-// fenced is the lateness of a stamp that a fence has rejected, or 0. The peak rises to twice
-// fenced, without that limit, so that the writer's next attempt gets through.
+// observe updates the peak with late, the lateness of newly delivered marks. late can at most
+// double the peak, or raise it to freeLateness, because a single late mark may only show that this
+// process was paused. fenced is the lateness of a stamp that a fence has rejected, or 0. The peak
+// rises to twice fenced, without that limit, so that the writer's next attempt gets through.
 func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 	peak := g.decayed(now)
 	late = min(max(min(late, max(2*peak, freeLateness)), 2*fenced), maxGrace)
@@ -53,10 +54,10 @@ func (g *grace) observe(now time.Time, late, fenced time.Duration) {
 		g.at = now
 	}
 	g.peak = max(late, peak)
-	// Hold the peak for the rejected writer's retry, but only if that writer has set the
-	// peak, and a grace period can help it. None can help a writer that is later than
-	// maxGrace. The limit here is twice maxGrace, because a second request stores the mark
-	// of a rejected batch, so the mark can be twice as late as the write.
+	// Keep the peak from decaying until the rejected writer has retried, but only if that writer
+	// has set the peak and a grace period can help it. No grace period can help a write that is
+	// later than maxGrace. The limit here is twice maxGrace, because a second request stores the
+	// mark of a rejected batch, so the mark can be twice as late as the write.
 	if 2*fenced >= g.peak && fenced <= 2*maxGrace {
 		g.at = now.Add(retryPeaks * g.peak)
 	}
@@ -72,8 +73,8 @@ func (g *grace) period(now time.Time, least time.Duration) time.Duration {
 	return min(max(g.decayed(now)*5/4, least), maxGrace)
 }
 
-// sightings records when the stamps of one epoch were first known to be
-// allocated. Both fields ascend.
+// sightings records when the process first knew that the stamps of one epoch were allocated. Its
+// entries ascend in both time and revision.
 type sightings []sighting
 
 // sighting records that the stamps up to rev were allocated by a time.
@@ -95,7 +96,8 @@ func (ss *sightings) add(now time.Time, rev int64) {
 	*ss = append(s, sighting{now, rev})
 }
 
-// age returns how long a stamp has been known. ok is false if it is not known.
+// age returns how long the process has known that a stamp is allocated. ok is false if it does not
+// know that yet.
 func (ss sightings) age(now time.Time, stamp int64) (age time.Duration, ok bool) {
 	i := sort.Search(len(ss), func(i int) bool { return ss[i].rev >= stamp })
 	if i == len(ss) {
@@ -104,7 +106,7 @@ func (ss sightings) age(now time.Time, stamp int64) (age time.Duration, ok bool)
 	return now.Sub(ss[i].at), true
 }
 
-// knownBy returns the highest stamp that was known at a time, or 0.
+// knownBy returns the highest stamp that was known to be allocated at time t, or 0.
 func (ss sightings) knownBy(t time.Time) int64 {
 	i := sort.Search(len(ss), func(i int) bool { return ss[i].at.After(t) })
 	if i == 0 {

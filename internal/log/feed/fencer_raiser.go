@@ -93,7 +93,8 @@ func (r *raiser) target(g gap, missing int64) int64 {
 	return min(g.overdue, r.f.host.lowestHeld(r.member, g.epoch, missing)-1)
 }
 
-// attempt closes the stamps up to target on the member.
+// attempt tries once to close the stamps up to target on the member. It waits for a random time,
+// reads the fence, and raises the fence only if the stamps are still not closed.
 func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	f := r.f
 	if err := syncutil.Pause(ctx, r.jitter/2+rand.N(r.jitter/2)); err != nil || r.closed(target) {
@@ -131,8 +132,8 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	return err
 }
 
-// closed reports whether the stamps up to target have been closed on the member
-// since the attempt began. If a fence has closed them, it also calls yield.
+// closed reports whether the stamps up to target have been closed on the member since the attempt
+// began. If another process's fence has closed them, it also calls increaseJitter.
 func (r *raiser) closed(target int64) bool {
 	if r.f.log.Position(r.member).Fence >= target {
 		r.yield()
@@ -140,7 +141,7 @@ func (r *raiser) closed(target int64) bool {
 	return r.f.log.MissingOn(r.member) > target
 }
 
-// yield lengthens the random wait of later attempts, after another process has raised the
+// increaseJitter lengthens the random wait of later attempts, after another process has raised the
 // fence first.
 func (r *raiser) yield() {
 	r.jitter = min(2*r.jitter, jitterRoundTrips*max(r.roundTrip, minJitter), maxJitter)

@@ -16,10 +16,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A full member refuses the fence with which a feed begins. The refusal proves
-// nothing, because a delayed write can commit once the alarm is disarmed. But a
-// fence is needed only for stamps whose outcome is unknown. A stamp is settled on the
-// member if
+// A full member refuses to store the fence that a feed raises when it opens. Being full is no
+// substitute for the fence, because a delayed write can commit once the alarm is disarmed. But a
+// fence is needed only for stamps whose outcome is unknown. A stamp is settled on the member, and
+// needs no fence, if
 //
 //   - it is at or below the member's own fence,
 //   - some process has closed it, as a clock record or the coordinator shows,
@@ -32,24 +32,25 @@ import (
 // at that reading, once the stream has reached a member revision that was read after the
 // evidence.
 //
-// Each kind of evidence implies that a member has recorded the stamp or a higher
-// one. So a rebuilt clock does not allocate the stamp again, and epochs do not matter.
+// Each kind of evidence implies that a member has stored the stamp or a higher one. A rebuilt clock
+// resumes above what the members have stored, so it does not allocate the stamp again, and epochs
+// do not matter.
 
 const (
-	// markHorizon is how far a member's history is searched for the first unsettled stamp:
-	// the search stops at a stamp that is this much higher. The limit bounds the work for a
-	// stamp that has no mark. If the mark does come later, a writer that has seen it records
-	// a higher closed revision, which settles the stamp too.
+	// markHorizon limits the search of a member's history for the mark of the first unsettled
+	// stamp: the search stops at a stamp that is this much higher. The limit bounds the work for a
+	// stamp that has no mark. If the mark does come later, a writer that has seen it records a
+	// higher closed revision, which settles the stamp too.
 	markHorizon = 1 << 14
 	// scanRevisions is how many member revisions one request reads; see
 	// history.Member.Manifests.
 	scanRevisions = 16
 )
 
-// fenceOrSettle is like fence, but does not fail while the member is full. It
-// waits until the member has space, or the stamps up to now are settled there. It
-// does fail after a CORRUPT alarm, because that member's data cannot be trusted. It
-// returns false if the caller must read the clock again.
+// fenceOrSettle is like Feed.fence, but does not fail while the member is full. It waits until the
+// member has space, or until the stamps up to now, a reading of the clock, are settled there. It
+// does fail after a CORRUPT alarm, because that member's data cannot be trusted. It returns false
+// if the caller must read the clock again.
 func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
 	s := &settlement{f: f, full: m, marked: map[int64]bool{}, scans: make([]scan, len(f.cfg.Members))}
 	for retry := (syncutil.Backoff{}); ; {
@@ -78,8 +79,9 @@ func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now i
 	return true, nil
 }
 
-// outOfReach reports whether a reading of the clock may never close, because the clock
-// was rebuilt, or because all members have filled up below it.
+// outOfReach reports whether now, a reading of the clock in the given epoch, may never close. That
+// is so if the clock has been rebuilt since, or if all members are full and none has stored a stamp
+// or fence as high as now.
 func (f *Feed) outOfReach(ctx context.Context, epoch, now int64) bool {
 	clock := f.cfg.Clock
 	if clock.Epoch() != epoch {
@@ -109,8 +111,8 @@ type scan struct {
 	highest int64 // highest is the highest stamp in the manifests that have been read.
 }
 
-// reach reads the evidence that has appeared since its last call, and reports whether the
-// stamps up to goal are settled. It ignores a cluster that cannot be read.
+// collect reads the evidence that has appeared since its last call, and reports whether the stamps
+// up to goal are settled. It ignores a cluster that cannot be read.
 func (s *settlement) reach(ctx context.Context, goal int64) bool {
 	s.add(s.f.Log.MissingOn(s.full.Index) - 1)
 	records := make([]member.Records, len(s.scans))
@@ -167,8 +169,9 @@ func (s *settlement) readCoordinator(ctx context.Context) {
 	s.add(closed)
 }
 
-// readMarks continues to scan a member's manifests for marks, at most up to r.Rev, the
-// member revision at which its records were read.
+// readMarks continues to scan a member's manifests, and settles the stamps that have marks there.
+// It stops once the stamps up to goal are settled, at markHorizon, or at r.Rev, the member revision
+// at which the records r were read.
 func (s *settlement) readMarks(ctx context.Context, m *member.Member, r member.Records, goal int64) (err error) {
 	at := &s.scans[m.Index]
 	if r.Clock <= s.settled() {
@@ -216,7 +219,7 @@ func markedStamps(ctx context.Context, past history.Member, from, to int64) (sta
 	return stamps, nil
 }
 
-// add records that all stamps up to upTo are settled, and those in marked.
+// add records that the stamps up to upTo, and the single stamps in marked, are settled.
 func (s *settlement) add(upTo int64, marked ...int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -257,9 +260,9 @@ func (f *Feed) noteFence(m *member.Member, err error) {
 	}
 }
 
-// NameFull explains why a wait for rev to close on some members has failed with err. If err
-// is a context's error, and one of the members is full and has not closed rev, NameFull
-// returns an error that names that member. Otherwise it returns err.
+// ExplainFull explains why a wait for rev to close on some members has failed with err. If err is a
+// context's error, and one of the members is full and has not closed rev, ExplainFull returns an
+// error that names that member. Otherwise it returns err.
 func (f *Feed) NameFull(members []int, rev int64, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return err

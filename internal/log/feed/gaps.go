@@ -10,11 +10,12 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// manyWaiting limits how many events behind a gap the fencer compares with the watchers. If
-// there are more, it assumes that a watcher waits for one of them.
+// manyWaiting limits how many events above a gap are checked for whether a client's watcher wants
+// them. If there are more, the fencer assumes that a watcher waits for one of them.
 const manyWaiting = 1024
 
-// onMarks reports the marks of a member's stream to the fencer.
+// onMarks passes the marks that a member's stream has delivered to the fencer, and reports their
+// lateness to Config.OnMarks.
 func (f *Feed) onMarks(member int, marks mergedlog.Marks) {
 	f.cfg.OnMarks(member, f.Fencer.arrived(member, marks))
 }

@@ -16,8 +16,9 @@ import (
 )
 
 // This file finds the revision at which a revoked lease lost its last key, for the case that
-// another process may have deleted the key. A grant is one lifetime of a lease ID, which can
-// be granted again after it has been revoked.
+// another process may have deleted the key. A grant is one lifetime of a lease ID, which can be
+// granted again after it has been revoked. A detachment is a write that deletes or overwrites a key
+// of the lease.
 
 // LastDetached returns the last closed revision, at or above from, that deleted or overwrote a
 // key attached to the given grant of r's lease. It returns 0 if it finds none. The result whole
@@ -94,11 +95,10 @@ func (s *detachSearch) searchMembers(ctx context.Context, v *View, from int64, u
 	})
 }
 
-// keepLastOwn records the last of a member's detachments that belongs to s.grant, and not to
-// a later grant of the same ID. An event names only the lease's ID, so keepLastOwn reads the
-// member's lease record at the event's revision. That record identifies the grant, because a
-// member keeps it until the grant has no keys there, and attaches no key of the next grant
-// before then.
+// keepLastOwn raises s.last to the last of the writes in found that detached a key of s.grant, and
+// not of a later grant of the same ID. An event names only the lease's ID, so keepLastOwn reads the
+// member's lease record at the event's revision. That record identifies the grant, because a member
+// keeps it until the grant has no keys there, and attaches no key of the next grant before then.
 func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found []detachment) error {
 	for _, d := range slices.Backward(found) {
 		// The key was attached before any later grant of the ID existed, so it belonged to this
@@ -123,8 +123,8 @@ func (s *detachSearch) keepLastOwn(ctx context.Context, m history.Member, found 
 	return nil
 }
 
-// detachQuery asks where a lease has lost keys on one member, in the revisions
-// [from, to].
+// detachQuery asks which of the revisions [from, to] deleted or overwrote a key of revoke's lease
+// on one member.
 type detachQuery struct {
 	revoke   *Revoke
 	from, to int64
@@ -138,7 +138,7 @@ type detachAnswer struct {
 	compacted bool // some of the revisions could not be searched
 }
 
-// detachment is a write that took one or more keys from a lease.
+// detachment is a write that deleted or overwrote one or more keys of a lease.
 type detachment struct {
 	rev, memberRev int64
 	attached       int64 // attached is the revision that had put one of the keys that the write detached.
@@ -147,8 +147,8 @@ type detachment struct {
 // detachments are in the order of their revisions.
 type detachments []detachment
 
-// collect appends a detachment for e, if e took a key from the query's lease within the
-// query's revisions. It keeps one detachment for each revision.
+// collect appends a detachment for e, if e deleted or overwrote a key of the query's lease within
+// the query's revisions. It keeps one detachment for each revision.
 func (ds detachments) collect(q detachQuery, e *mergedlog.Event) detachments {
 	known := len(ds) > 0 && ds[len(ds)-1].rev >= e.Rev
 	if known || e.PrevKv.GetLease() != q.revoke.lease || !q.covers(e.Rev) {
@@ -157,8 +157,9 @@ func (ds detachments) collect(q detachQuery, e *mergedlog.Event) detachments {
 	return append(ds, detachment{rev: e.Rev, memberRev: e.MemberRev, attached: e.PrevKv.ModRevision})
 }
 
-// detached answers a query from the log, if the log has the revisions and at most maxUnread
-// of their events are unread. Otherwise it replays the member's history.
+// detached finds the writes on a member that deleted or overwrote a key of q's lease. It uses the
+// log if the log has q's revisions, and lacks the values of at most maxUnread of their events.
+// Otherwise it replays the member's history.
 func (v *View) detached(ctx context.Context, member int, q detachQuery) (answer detachAnswer, err error) {
 	evs, _, err := v.Log.Since(q.from, 0)
 	evs = slices.DeleteFunc(evs, func(e *mergedlog.Event) bool { return e.Member != member || e.Rev > q.to })

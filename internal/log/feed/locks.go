@@ -19,19 +19,19 @@ type Resolver interface {
 }
 
 const (
-	// MinLockTTL is how long other processes initially leave a transaction's
-	// locks alone. Most transactions finish sooner.
+	// MinLockTTL is the shortest time that other processes wait before they abort a transaction
+	// that holds locks. Most transactions finish sooner.
 	MinLockTTL = 100 * time.Millisecond
-	// MaxLockTTL limits the TTL that a transaction requests for its locks, unless the transaction
-	// keeps losing them.
+	// MaxLockTTL limits the TTL that a transaction requests for its locks, unless other processes
+	// keep aborting the transaction.
 	MaxLockTTL = 2 * time.Second
 )
 
-// AwaitUnlocked waits while cross-member transactions lock the keys' slots, because
-// the member would reject a write to them. If whole is set, it waits for all locks on
-// the member. It waits at most MaxLockTTL, or MinLockTTL if whole is set. It returns
-// false on a timeout or if ctx is done, and leaves it to the write to fail. It
-// returns an error only if Wait fails.
+// AwaitUnlocked waits while cross-member transactions lock the keys' slots (their hash buckets),
+// because the member would reject a write to them. If whole is set, it waits for all locks on the
+// member. It waits at most MaxLockTTL, or MinLockTTL if whole is set. free is false on a timeout or
+// if ctx is done. That is not an error, and the caller may still attempt its write. AwaitUnlocked
+// returns an error only if Current.Wait fails.
 func (c *Current) AwaitUnlocked(
 	ctx context.Context, ring *keyspace.Ring, member int, whole bool, keys ...[]byte,
 ) (free bool, err error) {

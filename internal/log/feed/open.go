@@ -81,10 +81,9 @@ type openResult struct {
 // has responded.
 const unavailableAfter = 2 * time.Second
 
-// start opens the members' streams and starts the log at the clock's revision,
-// as the package comment describes. If some members are unavailable or have no
-// space for a fence, it begins with the others, and the rest join later; see also
-// full.go.
+// start opens the members' streams and starts the log at the clock's revision, as the package
+// comment describes. If some members are unavailable or have no space for a fence, it returns once
+// the other members can be read, and the rest join in the background; see also full.go.
 func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck // the streams are bound to the feed, not to the call
 	opened := make(chan openResult, len(f.cfg.Members))
 	openCtx, cancelOpen := context.WithCancel(f.stopper.Context())
@@ -131,8 +130,7 @@ func (f *Feed) start(ctx context.Context) (err error) { //nolint:contextcheck //
 
 func hasForeignWrites(g *damage.Guard) bool { return g.Damage().Lasting() }
 
-// knownUnavailable counts the unopened members that were already known to be
-// unavailable.
+// knownUnavailable counts the members that have not been opened yet and are marked as down.
 func (f *Feed) knownUnavailable() (n int) {
 	for _, m := range f.cfg.Members {
 		if !f.opened[m.Index].Load() && !m.Up() {
@@ -142,8 +140,9 @@ func (f *Feed) knownUnavailable() (n int) {
 	return n
 }
 
-// openMember reads a member's records and starts its stream there. It may be
-// called again after an error.
+// openMember reads a member's records, and starts its stream after the revision of that read. It
+// then reads any earlier revisions that are needed to resolve this process's in-doubt writes. It
+// may be called again after an error.
 func (f *Feed) openMember(ctx context.Context, m *member.Member) error {
 	if f.Log.Position(m.Index).Rev == 0 { // Start the member's stream, unless an earlier call has started it.
 		if err := f.followMember(ctx, m); err != nil {
@@ -211,9 +210,10 @@ func (f *Feed) startAll(ctx context.Context, fence fenceFunc) error {
 	}
 }
 
-// startDegraded begins to serve the members that are open. In the background, it adds the
-// members that are out of space, and the missing members as their results arrive on opened.
-// Once all have been added, it starts the log.
+// startDegraded begins to serve the members that are open. missing is the number of members whose
+// results have not arrived on opened yet. In the background, startDegraded adds each of them when
+// its result arrives, and the members that are out of space. Once all have been added, it starts
+// the log.
 func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, missing int) error {
 	full, err := f.beginAvailable(ctx)
 	if err != nil {
@@ -254,8 +254,8 @@ func (f *Feed) startDegraded(ctx context.Context, opened <-chan openResult, miss
 	return nil
 }
 
-// beginAvailable calls begin for the open members, and returns those that are
-// out of space.
+// beginAvailable makes the open members readable with Feed.begin. It returns the members for which
+// that failed because they are out of space.
 func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err error) {
 	errs := make([]error, len(f.cfg.Members))
 	g, gctx := errgroup.WithContext(ctx)
@@ -281,8 +281,9 @@ func (f *Feed) beginAvailable(ctx context.Context) (full []*member.Member, err e
 	return full, nil
 }
 
-// addLateMember opens a member that was unavailable or out of space, if necessary, and calls
-// begin for it. It retries both steps until they succeed.
+// addLateMember makes a member readable that was unavailable or out of space. It opens the member
+// again if o has an error, and then fences it with Feed.begin. It retries both steps with
+// retryStep.
 func (f *Feed) addLateMember(ctx context.Context, o openResult) error {
 	open := func(ctx context.Context) error { return f.noteError(o.m, f.openMember(ctx, o.m)) }
 	begin := func(ctx context.Context) error { return f.noteError(o.m, f.begin(ctx, o.m, f.fenceOrSettle)) }
@@ -311,10 +312,11 @@ func (f *Feed) retryStep(ctx context.Context, step func(ctx context.Context) err
 	}
 }
 
-// begin fences one open member at the clock's revision, so that the member can be read
-// before the whole log has started. That closes everything that has committed there or that
-// callers may have seen. begin must read the clock after the stream has started, because a
-// stream opened later could begin after stamps above the reading.
+// begin fences one open member at the clock's revision, so that the member can be read before the
+// whole log has started. That revision is at least as high as every write that has committed there,
+// and every revision that callers may have seen. begin must read the clock after the stream has
+// started. Otherwise stamps above the reading could commit before the stream's start, and the log
+// would miss them.
 func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) error {
 	for {
 		now, epoch, err := f.cfg.Clock.Read(ctx)
@@ -337,9 +339,9 @@ func (f *Feed) begin(ctx context.Context, m *member.Member, fence fenceFunc) err
 	}
 }
 
-// initialGrace returns how long writes in flight get before Open fences them
-// off. It is the previous feed's grace period, or several request latencies if
-// that is more. A commit takes about as long as a linearizable read plus a disk
+// initialGrace returns how long Open lets writes in flight finish before it raises the fences that
+// would reject them. It is the previous feed's grace period or, if that is more, a multiple of the
+// time of Open's slowest read. A commit takes about as long as a linearizable read plus a disk
 // write.
 func (f *Feed) initialGrace() time.Duration {
 	return min(max(MinGrace, f.cfg.Feeds.lastGrace(), requestsPerGrace*time.Duration(f.slowestRequest.Load())), maxGrace)
@@ -367,8 +369,9 @@ func (f *Feed) closeUpToClock(ctx context.Context, fence fenceFunc) (bool, error
 	return true, f.Log.Start(now)
 }
 
-// raiseOn fences members at a clock reading. If a member is in another epoch, it
-// syncs the clock and returns false.
+// raiseOn calls fence concurrently to raise the members' fences to now, a reading of the clock in
+// the given epoch. If a call returns false, as it does for a member in another epoch, raiseOn syncs
+// the clock and returns false. The caller must then read the clock again.
 func (f *Feed) raiseOn(ctx context.Context, fence fenceFunc, members []*member.Member, epoch, now int64) (bool, error) {
 	inEpoch := make([]bool, len(members))
 	err := syncutil.FanOut(ctx, len(members), func(ctx context.Context, i int) (err error) {
@@ -388,8 +391,9 @@ func (f *Feed) raiseOn(ctx context.Context, fence fenceFunc, members []*member.M
 // fenceFunc is Feed.fence, or Feed.fenceOrSettle for a caller that can wait.
 type fenceFunc func(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error)
 
-// fence raises a member's fence to a clock reading, and waits until its stream
-// delivers the fence. It has no effect if the member is in another epoch.
+// fence raises a member's fence to now, a reading of the clock in the given epoch, and waits until
+// the member's stream delivers the fence. If the member is in another epoch, the request has no
+// effect and inEpoch is false.
 func (f *Feed) fence(ctx context.Context, m *member.Member, epoch, now int64) (inEpoch bool, err error) {
 	timeout := wire.RetryTimeout{First: f.cfg.Timeout}
 	r, err := wire.RetryTransient(ctx, func(ctx context.Context) (member.Raised, error) {

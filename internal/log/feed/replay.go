@@ -63,11 +63,13 @@ func countUnread(evs []*mergedlog.Event, keys keyspace.Set) (n int) {
 	return n
 }
 
-// ReplayKey is like Replay for a single key; see history.History.ReplayKey.
+// ReplayKey is like Replay for a single key, which can be faster. If it returns false, it has not
+// called fn, and the caller must use Replay. See history.History.ReplayKey.
 func (f *Feed) ReplayKey(
 	ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error,
 ) (bool, error) {
-	// Before this period, the key may have been on another member, so the caller must use Replay.
+	// Make the caller use Replay for earlier topologies, in which the key may have been on another
+	// member.
 	if from <= f.cfg.Period.First {
 		return false, nil
 	}
@@ -83,8 +85,8 @@ func (f *Feed) ReplayKey(
 	return ok, f.view.history.WithEarliest(ctx, keys, err)
 }
 
-// replayPast replays the revisions of earlier periods, and returns the revision
-// to continue from.
+// replayPast replays those of the revisions [from, to] that belong to earlier versions of the
+// topology, and returns the revision to continue from.
 func (f *Feed) replayPast(
 	ctx context.Context, keys keyspace.Set, from, to int64, fn func([]*mergedlog.Event) error,
 ) (int64, error) {

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// retainLinger is how long the streams keep following the ranges of a released
-	// Retention, so that the next attempt to take a busy lock need not wait for them.
+	// retainLinger is how long the streams keep watching the ranges of a released Retention. A
+	// transaction that tries again to take a busy lock then need not wait for new watchers.
 	retainLinger = time.Second
 	// maxRetainedRanges limits the watchers that one Retention opens on a member.
 	maxRetainedRanges = 8
@@ -28,7 +28,9 @@ type Retention struct {
 	floor    *list.Element
 }
 
-// Retain starts a Retention. The caller must release it.
+// Retain makes the streams deliver the events of the keys, and keeps the log from dropping events
+// because of later compactions. The streams may need time for that; see Retention.Wait. The caller
+// must call Release.
 func (f *Feed) Retain(keys keyspace.Set) *Retention {
 	r := &Retention{f: f, followed: make([][]keyspace.Range, len(f.streams)), floor: f.floors.add(&f.cfg.Feeds.Compacted)}
 	for _, k := range keys.Ranges() {
@@ -50,8 +52,9 @@ func (f *Feed) Retain(keys keyspace.Set) *Retention {
 // Ready reports whether Wait would return at once.
 func (r *Retention) Ready() bool { return r.pending() == nil }
 
-// Wait waits until the Retention applies to every stamp that is allocated from then on.
-// It returns the feed's error if the feed ends.
+// Wait waits until the streams deliver the events of the retained keys. The log then keeps those
+// events for every stamp that is allocated after Wait returns. Wait returns the feed's error if the
+// feed ends.
 func (r *Retention) Wait(ctx context.Context) error {
 	for changed := r.pending(); changed != nil; changed = r.pending() {
 		select {
@@ -65,7 +68,8 @@ func (r *Retention) Wait(ctx context.Context) error {
 	return nil
 }
 
-// pending returns the result of stream.pending for the first stream that is not ready.
+// pending returns nil if the Retention need not wait for any stream. Otherwise it returns a channel
+// that is closed when the first such stream may have become ready.
 func (r *Retention) pending() <-chan struct{} {
 	for m, ranges := range r.followed {
 		if len(ranges) == 0 {
@@ -91,8 +95,9 @@ func (r *Retention) Release() {
 	})
 }
 
-// wantSoon is like want, for a caller that will wait until the ranges are covered. It sends
-// the progress request along with the new watchers, which saves a round trip.
+// wantSoon makes the stream deliver the events of the ranges, like stream.want, for a caller that
+// will wait until it does. Only a progress notification may show that the new watchers are synced,
+// so wantSoon requests one along with the watchers, which saves a round trip.
 func (s *stream) wantSoon(ranges []keyspace.Range) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,9 +109,9 @@ func (s *stream) wantSoon(ranges []keyspace.Range) {
 	s.perform(actions)
 }
 
-// pending returns nil if the stream covers all of the given ranges, which must be wanted.
-// Otherwise it returns a channel that is closed when the coverage may have changed. It also
-// returns nil if the server has rejected a watcher on this stream, because waiting would not
+// pending returns nil if the stream delivers all events of the given ranges, which must have been
+// passed to wantSoon. Otherwise it returns a channel that is closed when that may have changed. It
+// also returns nil if the server has rejected a watcher on this stream, because waiting would not
 // help.
 func (s *stream) pending(ranges []keyspace.Range) <-chan struct{} {
 	s.mu.Lock()

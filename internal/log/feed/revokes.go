@@ -12,34 +12,37 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// This file lets concurrent calls of Revoke share one replay of a member's history. When an
-// unavailable member returns, the calls that have waited for it search its history one after
-// another. To avoid a replay for each, a replay collects the detachments of every call in
-// progress, whether or not that call has asked for them yet.
+// This file lets concurrent lease revocations share one replay of a member's history. Each searches
+// that history for its detachments: the writes that deleted or overwrote a key of its lease. When
+// an unavailable member returns, the calls that have waited for it search one after another. To
+// avoid a replay for each, a replay collects the detachments of every call in progress, whether or
+// not that call has asked for them yet.
 
-// Revokes holds a process's calls of Revoke that are in progress. The zero value is
-// ready to use. It is safe for concurrent use.
+// Revokes holds a process's lease revocations (calls of clientv3.Lease.Revoke) that are in
+// progress. The zero value is ready to use. It is safe for concurrent use.
 type Revokes struct {
 	mu    sync.Mutex // mu guards rs.calls, and the field Revoke.replayed of each call.
 	calls map[*Revoke]struct{}
 }
 
-// Revoke is a call of Revoke that may have to search for its lease's last delete.
+// Revoke is a lease revocation in progress, which may have to search the members' histories for the
+// revision that deleted the lease's last key. See Feed.LastDetached.
 type Revoke struct {
 	lease    int64
 	before   int64 // the call searches only the revisions above this one
 	replayed map[*detachReplays]replayed
 }
 
-// replayed is what the replays of one member, in one view, have found for a Revoke.
+// replayed is what the replays of one member's history, in one period, have found so far for a
+// Revoke.
 type replayed struct {
 	found     detachments
 	to        int64 // the last revision that the replays have covered
 	compacted int64 // the revisions below this one could not be searched
 }
 
-// Begin registers a call of Revoke that will search only the revisions above before. The
-// caller must call End.
+// Begin registers a revocation of the lease, so that replays of the members' histories also search
+// for the deletes of its keys, in the revisions above before. The caller must call End.
 func (rs *Revokes) Begin(lease, before int64) *Revoke {
 	r := &Revoke{lease: lease, before: before, replayed: map[*detachReplays]replayed{}}
 	if lease == 0 { // Do not register the ID 0. No lease has it, and it would match every write without a lease.
@@ -54,14 +57,15 @@ func (rs *Revokes) Begin(lease, before int64) *Revoke {
 	return r
 }
 
-// End forgets a call.
+// End unregisters a revocation that Begin has returned.
 func (rs *Revokes) End(r *Revoke) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	delete(rs.calls, r)
 }
 
-// detachReplays replays one member's history in one view, one replay at a time.
+// detachReplays searches one member's history, in one period, for the writes that deleted or
+// overwrote keys of the leases that are being revoked. It runs one replay at a time.
 type detachReplays struct {
 	revokes *Revokes
 	history *history.History
@@ -94,7 +98,8 @@ func (c *Config) newDetachReplays(h *history.History, member int, first int64) *
 	return d
 }
 
-// answer answers a query from the member's history.
+// answer waits until a shared replay has read the member's history up to q.to, and returns what the
+// replays have found for q.
 func (d *detachReplays) answer(ctx context.Context, q detachQuery) (detachAnswer, error) {
 	// Use Start and Wait instead of Batcher.Do. Do would cancel the replay when ctx ends, and so
 	// lose what the replay has found for the other calls.

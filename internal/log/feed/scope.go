@@ -37,7 +37,9 @@ type streamActions struct {
 	Open            []watchSpec
 	Close           []int64
 	RequestProgress bool // RequestProgress tells the caller to request a progress notification now.
-	Waits           bool // Waits tells the caller to request progress shortly, if Waits is still set then.
+	// Waits means that the scope needs a progress notification. The caller must request one after a
+	// short delay, if Actions still sets Waits then.
+	Waits bool
 }
 
 // streamScope decides what a process watches on one member, and assembles
@@ -45,14 +47,14 @@ type streamActions struct {
 // responses and performs the returned actions. It is not safe for concurrent
 // use.
 //
-// A process needs the watched records of every member revision: metaetcd's own small
-// keys, such as the manifests, which name the keys that were written. It needs values
-// only for the ranges that its clients watch. So a stream has a leading watcher,
-// which delivers every revision, with either only the watched records or all keys. In
-// the first case, further watchers deliver the watched ranges, as a rangePlan decides. A
-// revision is released to the log once all writes that its manifests name in those ranges
-// have arrived. The other writes become unread events, for which the log has the key but
-// no value. So do the puts in a range of which only the deletes are watched.
+// A process needs the watched records of every member revision: metaetcd's own small keys, such as
+// the manifests, which name the keys that were written. It needs values only for the ranges that
+// its clients watch (the wanted ranges). So a stream has a leading watcher, which delivers every
+// revision, with either only the watched records or all keys. In the first case, range watchers
+// deliver the wanted ranges, as a rangePlan decides. A revision is released to the log once all
+// writes that its manifests name in those ranges have arrived. The other writes become unread
+// events, for which the log has the key but no value. So do the puts in a range of which only the
+// deletes are watched.
 //
 // For example, clients watch only /pods/, and that range's watcher is synced:
 //
@@ -91,8 +93,9 @@ type streamScope struct {
 	start      int64 // start is the revision after which the stream began.
 	last       int64 // last is the last revision that the leading watcher has delivered.
 	released   int64 // released is the last revision that was passed on to the log.
-	// quiet is the value that s.last had when a progress notification was last ahead of it, or 0.
-	// If that happens twice at one value, the stream has skipped a revision.
+	// lastAtProgress is the value that s.last had when a progress notification last reported a
+	// higher revision, or 0. If that happens twice at one value, the leading watcher has skipped a
+	// revision.
 	quiet int64
 
 	ids int64 // last watcher ID assigned
@@ -103,7 +106,7 @@ type streamScope struct {
 	leading   *scopeWatcher
 	next      *scopeWatcher // next replaces the leading watcher once it has caught up. It may be nil.
 	since     int64         // since is the last revision that the previous leading watcher delivered.
-	ranged    bool          // ranged is true while the wanted ranges have watchers of their own.
+	ranged    bool          // ranged is true while range watchers are in use.
 	synced    bool          // synced is true once all range watchers have caught up.
 	queue     []revision
 	// rangeEvents holds the range watchers' events, by revision, until the revision is released.
@@ -120,15 +123,17 @@ type streamScope struct {
 type scopeWatcher struct {
 	watchSpec
 	everything bool // everything is set if the watcher watches all keys.
-	resumes    bool // resumes is set if the watcher must deliver all revisions after the stream's start.
-	created    bool
-	since      int64 // The watcher delivers the revisions after w.since.
+	// resumes is set if the watcher was opened with the stream, and must continue where the
+	// previous stream stopped.
+	resumes bool
+	created bool
+	since   int64 // The watcher delivers the revisions after w.since.
 	// createdAt is the member's revision when the server created a watcher that starts in the past.
 	createdAt int64
 	complete  int64 // The watcher has delivered all its events up to the revision w.complete.
 	from      int64 // from is the revision from which a range watcher is known to be synced, or 0.
-	// ahead holds the revisions that the watcher has delivered before it becomes the leading
-	// watcher.
+	// ahead holds the revisions that the watcher has delivered while it waits, as streamScope.next,
+	// to become the leading watcher.
 	ahead []revision
 }
 
@@ -144,9 +149,10 @@ func newScope() *streamScope {
 	return &streamScope{writes: newRangePlan(false), deletes: newRangePlan(true)}
 }
 
-// Begin starts a new stream after rev, the last released revision. Revisions
-// that the previous stream had not released arrive again. If the server's
-// progress notifications are not reliable, the stream watches everything.
+// Begin starts a new stream after rev, the last member revision that the log has received, and
+// returns the watchers to open. Revisions that the previous stream had not released arrive again.
+// reliable says whether the server's progress notifications can be trusted. If not, the stream
+// watches all keys.
 func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	s.unreliable = !reliable
 	s.begun = true
@@ -181,8 +187,8 @@ func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	return s.Actions()
 }
 
-// openLeading opens a leading watcher, for everything or for the watched
-// records.
+// openLeading opens a watcher that delivers every revision. It watches all keys if everything is
+// set, and otherwise only metaetcd's watched records.
 func (s *streamScope) openLeading(everything bool) *scopeWatcher {
 	if !everything {
 		return s.open(watchSpec{Keys: format.FollowedRange()})
@@ -226,7 +232,8 @@ func (s *streamScope) Actions() streamActions {
 	return o
 }
 
-// Created handles the creation of a watcher at member revision rev.
+// Created handles the server's response that it has created watcher id at member revision rev. It
+// returns the revisions that are ready for the log as a result.
 func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	s.lastAcked = id
 	w := s.byID[id]
@@ -251,9 +258,10 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 	return s.release()
 }
 
-// Rejected handles the server's rejection of a watcher. The response has no ID,
-// so it applies to the oldest unacknowledged watcher. Revisions do not wait for
-// a rejected range, and the next stream requests it again.
+// Rejected handles the server's refusal to create a watcher, and returns the revisions that are
+// ready for the log as a result. The response has no ID, so it applies to the oldest unacknowledged
+// watcher. Revisions do not wait for a rejected range, and the next stream requests it again.
+// Rejected fails with errWatcherLost for the leading watcher.
 func (s *streamScope) Rejected() ([]mergedlog.MemberRevision, error) {
 	s.lastAcked++
 	w := s.byID[s.lastAcked]
@@ -273,10 +281,10 @@ func (s *streamScope) Rejected() ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// resume handles the creation of a watcher that must continue after the
-// stream's start. Such a watcher first opens at the current revision, and is
-// reopened from the start if it missed anything. Opening it at a future
-// revision would stop the server from reporting progress.
+// resume handles the creation, at member revision rev, of a watcher that must deliver every
+// revision after s.start. Such a watcher is first opened at the server's current revision. If that
+// turns out to be above s.start, resume reopens it from s.start+1. Asking for s.start+1 at once
+// could name a future revision, which would stop the server from reporting progress.
 func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	w.created = w.From > 0 || rev <= s.start
 	if !w.created {
@@ -287,8 +295,8 @@ func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	}
 }
 
-// Events handles whole revisions from one watcher, and returns the revisions
-// that can be released.
+// Events handles the events of one or more whole revisions from watcher id, and returns the
+// revisions that are ready for the log as a result.
 func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberRevision, error) {
 	w := s.byID[id]
 	for w != nil && len(evs) > 0 {
@@ -351,9 +359,10 @@ func (s *streamScope) markSynced(w *scopeWatcher) {
 	}
 }
 
-// Progress handles a notification that all created watchers have delivered
-// everything up to rev. A premature notification is harmless: it only changes
-// which ranges a revision waits for.
+// Progress handles a notification that all created watchers have delivered everything up to rev,
+// and returns the revisions that are ready for the log as a result. It fails with
+// errRevisionSkipped if the leading watcher has missed a revision. A premature notification is
+// harmless: it only changes which ranges a revision waits for.
 func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	for _, w := range s.byID {
 		if !w.created {
@@ -384,7 +393,9 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// Lost handles the server's cancellation of a watcher.
+// Lost handles the server's cancellation of a watcher, and returns the revisions that are ready for
+// the log as a result. It reopens the watcher if it is still needed, but fails with errWatcherLost
+// for the leading watcher.
 func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 	w := s.byID[id]
 	if w == nil {
@@ -409,7 +420,8 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 	return s.release(), nil
 }
 
-// promoteNext makes next the leading watcher if it has caught up.
+// promoteNext makes s.next the leading watcher, once it has caught up with the current one. If
+// s.next does not watch all keys, the range watchers must be synced too.
 func (s *streamScope) promoteNext() {
 	w := s.next
 	if w == nil || !w.created {
@@ -433,8 +445,8 @@ func (s *streamScope) promoteNext() {
 	w.ahead = nil
 }
 
-// allSynced reports whether every range that needs its own watcher is covered
-// from rev on.
+// allSynced reports whether all range watchers are synced from rev on. It returns true if the
+// stream watches all keys or is switching to that, because it then needs no range watchers.
 func (s *streamScope) allSynced(rev int64) bool {
 	if s.target().everything {
 		return true

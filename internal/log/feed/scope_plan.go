@@ -12,22 +12,24 @@ const (
 	// maxPlannedRanges limits how many ranges a rangePlan watches. The member visits each watcher
 	// for every progress request, and a resumed stream waits until all watchers have caught up.
 	maxPlannedRanges = 1024
-	// plannedPerCredit limits how often a plan is recomputed, which takes time in proportion
-	// to the wanted ranges. A new plan requires one credit for this many wanted ranges. Each
-	// range that is no longer wanted earns a credit, and so does each progress notification
-	// after that.
+	// plannedPerCredit limits how often a plan is recomputed to drop the ranges that are no longer
+	// wanted, which takes time in proportion to the wanted ranges. A new plan requires one credit
+	// (see rangePlan.credit) for every plannedPerCredit wanted ranges. Each range that stops being
+	// wanted earns a credit, and so does each progress notification after that.
 	plannedPerCredit = 64
 )
 
-// rangePlan chooses the ranges that a stream follows so that they include all wanted ranges.
-// It does not open or close watchers.
+// rangePlan chooses the key ranges for which a stream has watchers (the followed ranges), so that
+// they include all ranges that the process's readers have asked for (the wanted ranges). It does
+// not open or close watchers.
 //
-// A plan is the union of the wanted ranges. If the union has too many ranges, the plan joins
-// the closest ranges, and the stream also receives the keys between them. A wanted range
-// that the plan does not include gets its own watcher until the next plan. The next plan is
-// made when more than maxPlanned/2 ranges have been added, or some time after a range has
-// been left. It retires the ranges that it does not use. Similar sets of wanted ranges give
-// similar plans, so a change opens few watchers.
+// A plan is the union of the wanted ranges. If the union has too many ranges, the plan joins the
+// closest ranges, and the stream also receives the keys between them. A wanted range that the plan
+// does not include gets its own watcher until the next plan. The next plan is made when more than
+// maxPlanned/2 ranges have been added, or some time after a range has stopped being wanted. The
+// followed ranges that a new plan does not use are retired: they stay only until the new plan's
+// watchers are synced. Similar sets of wanted ranges give similar plans, so a change opens few
+// watchers.
 type rangePlan struct {
 	deletesOnly bool
 	maxPlanned  int
@@ -56,8 +58,8 @@ type wantedRange struct {
 type followedRange struct {
 	keys        keyspace.Range
 	deletesOnly bool
-	// retired is set if the current plan does not use this range. It is then kept only until the
-	// plan's ranges are covered.
+	// retired is set if the current plan does not use this range. The range is then kept only until
+	// the watchers of the plan's ranges are synced.
 	retired bool
 	watch   *scopeWatcher // watch is the range's watcher, or nil if none is open.
 }
@@ -71,7 +73,8 @@ func newRangePlan(deletesOnly bool) *rangePlan {
 	}
 }
 
-// want adds a reference to a range, and reports whether that has caused a new plan.
+// want counts one more user of a wanted range, and follows the range unless a followed range
+// already includes it. It reports whether that has caused a new plan.
 func (p *rangePlan) want(keys keyspace.Range) (replanned bool) {
 	name := keys.String()
 	if p.wanted[name] == nil {
@@ -86,8 +89,8 @@ func (p *rangePlan) want(keys keyspace.Range) (replanned bool) {
 	if p.added <= p.maxPlanned/2 {
 		return false
 	}
-	// Make the new plan from the followed ranges instead of the wanted ranges, because their number
-	// is limited.
+	// Make the new plan from the followed ranges, whose number is limited, instead of the wanted
+	// ranges, of which there may be many more.
 	var ranges []keyspace.Range
 	for _, r := range p.list {
 		if !r.retired {
@@ -98,7 +101,7 @@ func (p *rangePlan) want(keys keyspace.Range) (replanned bool) {
 	return true
 }
 
-// leave undoes a want.
+// leave undoes one call of want. The range remains followed until a later plan drops it.
 func (p *rangePlan) leave(keys keyspace.Range) {
 	name := keys.String()
 	w := p.wanted[name]
@@ -143,7 +146,8 @@ func (p *rangePlan) keep(keys keyspace.Range) *followedRange {
 	return r
 }
 
-// plan follows the union of some ranges, and retires all others.
+// plan makes a new plan from the union of the given ranges, joined into at most p.maxPlanned
+// ranges. It retires all other followed ranges.
 func (p *rangePlan) plan(ranges []keyspace.Range) {
 	for _, r := range p.list {
 		r.retired = true
@@ -155,7 +159,8 @@ func (p *rangePlan) plan(ranges []keyspace.Range) {
 	}
 }
 
-// planWanted makes a plan without the ranges that have been left.
+// planWanted makes a new plan from the ranges that are currently wanted, which drops those that are
+// no longer wanted.
 func (p *rangePlan) planWanted() {
 	ranges := make([]keyspace.Range, 0, len(p.wanted))
 	for _, w := range p.wanted {
@@ -178,7 +183,9 @@ func (p *rangePlan) tick() {
 	}
 }
 
-// dropRetired removes the retired ranges that no revision from rev on needs, and returns them.
+// dropRetired removes and returns the retired ranges whose watchers can be closed. That is all of
+// them once the current plan's watchers are synced from rev on, and otherwise those whose own
+// watchers are not synced.
 func (p *rangePlan) dropRetired(rev int64) (dropped []*followedRange) {
 	replaced := !slices.ContainsFunc(p.planned, func(r *followedRange) bool { return !r.covers(rev) })
 	unneeded := func(r *followedRange) bool { return r.retired && (replaced || !r.covers(anyRevision)) }
@@ -222,7 +229,7 @@ func (p *rangePlan) await(keys keyspace.Range, rev int64) bool {
 	return slices.ContainsFunc(p.ranged, awaits)
 }
 
-// coveredAt returns the ranges whose watchers deliver rev.
+// coveredAt returns the followed ranges whose watchers are synced from member revision rev on.
 func (p *rangePlan) coveredAt(rev int64) (ranges []keyspace.Range) {
 	for _, r := range p.list {
 		if r.covers(rev) {

@@ -45,7 +45,7 @@ func contains(evs []*mvccpb.Event, key []byte) bool {
 	return false
 }
 
-// namedWrite is a put or a delete in a manifest.
+// namedWrite is a put or a delete that a manifest lists, with the keys that it may have changed.
 type namedWrite struct {
 	keys    keyspace.Range
 	deletes bool
@@ -60,6 +60,8 @@ type names struct {
 	asked   int64 // asked is the last revision for which a progress notification was requested.
 }
 
+// of returns the writes that r's manifests list. The result is valid until the next call for
+// another revision.
 func (n *names) of(r *revision) []namedWrite {
 	if n.rev == r.rev {
 		return n.writes

@@ -18,9 +18,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// recoverUnseen reads what a member committed before this feed's stream began
-// and that no earlier stream delivered. Without those revisions, a missing mark
-// would prove nothing about writes that were in flight at the time.
+// recoverUnseen resolves the writes that this process sent to a member before the feed opened, and
+// whose outcome is still unknown. It reads the member revisions that precede this feed's stream and
+// that no earlier stream delivered. A write's mark could be in those revisions, so its absence from
+// the streams proves nothing.
 func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 	past := m.History()
 	inDoubt := f.cfg.InDoubt
@@ -56,7 +57,8 @@ func (f *Feed) recoverUnseen(ctx context.Context, m *member.Member) error {
 	}
 }
 
-// observeState reports the member's state at rev to the in-doubt writes.
+// observeState reads, at member revision rev, the keys that can show the outcomes of the in-doubt
+// writes, and passes their values to InDoubtWrites.ObserveState.
 func (f *Feed) observeState(ctx context.Context, m *member.Member, u mergedlog.Unseen, rev int64) error {
 	keys, marks, marksEnd := mergedlog.MarkRecords()
 	reads := []*pb.RequestOp{request.Range(&pb.RangeRequest{Key: marks, RangeEnd: marksEnd, Revision: rev})}

@@ -22,9 +22,9 @@ import (
 
 const (
 	serviceInterval = 2 * time.Second
-	// unservedChecks is how many checks in a row must fail before a member is reported.
-	// Together with the last successful check, which chose the revision, they take less than
-	// 30 s.
+	// unservedChecks is how many checks in a row must fail before a member is reported. The checks
+	// use the revision that the last successful check chose, so a member is reported less than 30 s
+	// after that check.
 	unservedChecks = 12
 )
 
@@ -82,7 +82,8 @@ func (f *Feed) checkMember(m *member.Member) {
 	}
 }
 
-// obstacle returns why the member's unlocked keys cannot be read at rev, or "".
+// unservedReason returns why the member cannot be read at rev, or "" if it can. It ignores the keys
+// that transactions have locked.
 func (f *Feed) obstacle(m *member.Member, rev int64) string {
 	// The cases follow the steps by which a member joins the feed, so the result names the first
 	// step that is missing.

@@ -14,7 +14,8 @@ type Watchers interface {
 	// Wants reports whether a watcher that depends on the given member is waiting for any of the
 	// events.
 	Wants(member int, evs []*mergedlog.Event) bool
-	// Wake reports that Feed.Uneven has become true.
+	// Wake is called when Feed.Uneven becomes true. Watchers whose members have closed more
+	// revisions than W can then continue.
 	Wake()
 }
 
@@ -26,7 +27,8 @@ func (f *Feed) MembersOf(keys keyspace.Range) []int {
 	return nil
 }
 
-// Follow makes the streams deliver the events of an interest, until Leave.
+// Follow makes the streams deliver the writes in a key range with their values, or only the deletes
+// if in.DeletesOnly is set, until a matching call of Leave.
 func (f *Feed) Follow(in mergedlog.Interest) {
 	for _, m := range f.cfg.Ring.MembersOf(in.Keys.Key, in.Keys.End) {
 		f.streams[m].want(in)
@@ -40,13 +42,13 @@ func (f *Feed) Leave(in mergedlog.Interest) {
 	}
 }
 
-// coverTimeout limits how long a watch from the current revision waits for its
-// keys to be covered, because a member may be unavailable.
+// coverTimeout limits how long a watch from the current revision waits until the streams deliver
+// the events of its keys, because a member may be unavailable.
 const coverTimeout = time.Second
 
-// Covered waits until the streams deliver the events of an interest that was passed to
-// Follow. It returns a revision above which the log has all those events, or 0 if a stream
-// is disconnected or the wait times out.
+// Covered waits until the streams deliver the events that the caller has requested with Follow(in).
+// It returns a revision above which the log has all those events, or 0 if a stream is disconnected
+// or the wait times out.
 func (f *Feed) Covered(ctx context.Context, in mergedlog.Interest) (above int64) {
 	ctx, cancel := context.WithTimeout(ctx, coverTimeout)
 	defer cancel()
@@ -65,14 +67,14 @@ func (f *Feed) Covered(ctx context.Context, in mergedlog.Interest) (above int64)
 // so until all members have joined the feed, because there is no W before then.
 func (f *Feed) Uneven() bool { return f.Log.Closed() == 0 || f.Fencer.Uneven() }
 
-// Await makes the fencer close the revisions up to rev, but none above Current.Known,
-// because those may not be allocated yet.
+// Await asks the fencer to close the revisions up to rev, and does not block. It leaves out the
+// revisions above Current.Known, because those may not be allocated yet.
 func (f *Feed) Await(rev int64) {
 	f.Fencer.Await(f.cfg.Clock.Epoch(), min(rev, f.cfg.Feeds.Known()), nil)
 }
 
-// Passed records that the synced watchers need no events up to rev, so that the log can drop
-// those that are compacted.
+// Passed records that the clients' synced watchers have been given all events up to rev, so that
+// the log can drop those that are compacted.
 func (f *Feed) Passed(rev int64) {
 	f.passed.Raise(rev)
 	f.Forget()
