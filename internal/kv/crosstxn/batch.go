@@ -14,7 +14,8 @@ import (
 
 // This file commits one batch. batcher.go chooses its transactions.
 
-// runBatch commits a batch. Transactions that it does not commit run alone.
+// runBatch commits the transactions txns, whose plans are combined in batch. It tells the callers
+// of the transactions that it does not commit to run them alone. It calls notify at the end.
 func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
@@ -46,17 +47,18 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 			t.runAlone <- func() {}
 		}
 	}
-	// A serial batcher cannot lock again before the gap has passed (turns.go). Waiting here lets
-	// the next batch include all transactions that arrive meanwhile.
+	// If the batch is giving other processes a turn at its locks (turns.go), wait until that turn
+	// is over. A serial batcher could not lock any sooner, and waiting here lets its next batch
+	// include all transactions that arrive meanwhile.
 	if b.serial {
 		x.standingBack.Wait()
 	}
 }
 
-// awaitCommonLatch looks for a latch that every transaction of the batch needs. It waits,
-// without a time limit, until that latch is free, but does not keep it. Breaking the batch up
-// would not shorten that wait. Each transaction would then have to win the lock from other
-// processes by itself, and later batches would time out behind them; see
+// awaitCommonLatch looks for a latch that every transaction of the batch needs. It waits, without a
+// time limit, until that latch is free, but does not keep it. A time limit would only make the
+// transactions run alone, and they would still wait for the same latch. Each would then have to win
+// the lock from other processes by itself, and later batches would time out behind them; see
 // TestWritersOfTwoZonesDoNotStarve.
 func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns []*queuedTxn) {
 	for _, claim := range x.claims() {
@@ -75,8 +77,8 @@ func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns
 	}
 }
 
-// commitBatch commits the transactions that write. If serial is set, it waits for other
-// transactions' locks, and repeats an attempt that has lost to another writer.
+// commitBatch commits those of txns that write. If serial is set, it waits for other transactions'
+// locks, and retries after a conflict with another writer. Otherwise it makes only one attempt.
 func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial bool) error {
 	defer x.unlatch()
 	for {
@@ -105,10 +107,10 @@ func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool) (err error) {
 	return err
 }
 
-// attemptBatch locks the keys of all transactions, and commits those that write in one decision.
-// If it meets a lock and wait is set, it waits for the release and returns errRetry. It does not
-// wait after it has given up a reservation, because most of its transactions may not need the
-// slots that stayed locked.
+// attemptBatch locks the keys of all transactions, and commits those that write in one decision. If
+// it meets another transaction's lock and wait is set, it waits for the release and returns
+// errRetry. It does not wait if it needed a whole member and gave up waiting for that member's
+// slots (see reserveMember), because most of its transactions may not need those slots.
 func (x *twoPhaseTxn) attemptBatch(ctx context.Context, txns []*queuedTxn, wait bool) error {
 	f, err := x.runner.cfg.Feeds.Wait(ctx)
 	if err != nil {
@@ -146,8 +148,9 @@ func (x *twoPhaseTxn) attemptBatch(ctx context.Context, txns []*queuedTxn, wait 
 	return nil
 }
 
-// evaluateBatch returns the transactions that write and whose leases are live, and their runs.
-// It confirms the leases concurrently, because each may need a round trip to the coordinator.
+// evaluateBatch evaluates each transaction on the locked keys. It returns the transactions that
+// write and whose leases are live, and their runs. It confirms the leases concurrently, because
+// each may need a round trip to the coordinator.
 func (x *twoPhaseTxn) evaluateBatch(
 	ctx context.Context, locked *translate.Cross, txns []*queuedTxn,
 ) (writers []*queuedTxn, runs []*translate.Run) {

@@ -14,10 +14,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
-// values caches, by key, the values that a transaction has read from a
-// participant. Each attempt reads only those that have changed. The transaction
-// therefore makes progress even if reading them all takes longer than the lock
-// TTL.
+// values caches, by key, the values that a transaction has read from a participant. Each attempt
+// reads only the values that have changed since the last attempt. The transaction therefore makes
+// progress even if reading all values takes longer than the lock TTL.
 type values map[string]value
 
 type value struct {
@@ -32,8 +31,9 @@ const (
 	firstChunkLen = 4
 )
 
-// readChunked reads the keys of a locked participant in separate requests:
-// first without values, and then the values that are not cached.
+// readChunked reads the keys of the locked participant i into l, for a transaction whose values may
+// not fit into the response to a lock request. It first reads the keys without values, and then, in
+// chunks, the values that are not cached.
 func (x *twoPhaseTxn) readChunked(ctx context.Context, i int, l *translate.Locked) error {
 	s := &x.participants[i]
 	reads := s.ReadsAt(l.MemberRev)
@@ -61,7 +61,8 @@ func (x *twoPhaseTxn) readChunked(ctx context.Context, i int, l *translate.Locke
 	return s.FillReads(l, heads)
 }
 
-// readValues caches the values of kvs at member revision rev.
+// readValues reads the values of kvs from participant i at member revision rev, and stores them in
+// x.values. It skips the values that are already cached.
 func (x *twoPhaseTxn) readValues(ctx context.Context, i int, kvs []*mvccpb.KeyValue, rev int64) error {
 	if x.values[i] == nil {
 		x.values[i] = values{}

@@ -19,18 +19,18 @@ import (
 // removes many.
 const cleanInterval = 100 * time.Millisecond
 
-// maxUndecided limits how many undecided transactions are remembered. For most
-// of them, no lock is ever seen again.
+// maxUndecided limits the size of decisionCleaner.undecided. Its entries need a limit because most
+// of those transactions have left no lock, so nothing signals that they can be forgotten.
 const maxUndecided = 1024
 
-// decisionCleaner removes fully applied decisions, and the abort records of
-// this process's transactions. Both are useless but harmless. For those that a
-// dead process leaves, see resolver.sweepDecisions. It is safe for concurrent
-// use.
+// decisionCleaner deletes the records that this process's transactions leave on their primaries:
+// fully applied decisions, and abort records. Both are useless but harmless.
+// resolver.sweepDecisions finds the decisions that a dead process has left. A decisionCleaner is
+// safe for concurrent use.
 type decisionCleaner struct {
 	runner *Runner
-	// undecided maps transactions that a resolver may still abort to their
-	// primaries; see unlocked.
+	// undecided holds the primary of each transaction that this process has given up, and for which
+	// a resolver may still write an abort record; see the unlocked method.
 	undecided *syncutil.LRU[format.TxnID, int]
 
 	mu      sync.Mutex
@@ -43,17 +43,18 @@ func newDecisionCleaner(r *Runner) *decisionCleaner {
 	return &decisionCleaner{runner: r, undecided: undecided, done: map[int][]format.TxnID{}, running: map[int]bool{}}
 }
 
-// addUndecided queues the removal of a transaction's abort record. No decision
-// for it may be in flight. A resolver may have written the record already, or
-// may write it later when it finds leftover locks.
+// addUndecided queues the removal of the abort record of a transaction that this process has given
+// up. No decision for the transaction may be in flight. A resolver may have written the record
+// already, or may write it later when it finds leftover locks, so addUndecided also remembers the
+// transaction for the unlocked method.
 func (s *decisionCleaner) addUndecided(primary int, id format.TxnID) {
 	s.undecided.Add(id, primary)
 	s.add(primary, id)
 }
 
-// unlocked is called when a transaction's last lock is gone. If the transaction
-// is undecided, a resolver has written an abort record, which can now be
-// removed.
+// unlocked is called when a transaction's last lock is gone. If the transaction was passed to
+// addUndecided, a resolver has written an abort record to release its locks, so unlocked queues
+// that record for removal.
 func (s *decisionCleaner) unlocked(id format.TxnID) {
 	if primary, ok := s.undecided.Get(id); ok {
 		s.add(primary, id)
@@ -70,8 +71,8 @@ func (s *decisionCleaner) add(primary int, ids ...format.TxnID) {
 	}
 }
 
-// take removes and returns the queued records of a primary. If there are none,
-// clean must return.
+// take removes and returns the queued records of a primary. If there are none, it marks the
+// primary's clean goroutine as stopped, and that goroutine must then return.
 func (s *decisionCleaner) take(primary int) []format.TxnID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,8 +133,9 @@ func (rs *resolver) sweepDecisions(ctx context.Context) {
 	}
 }
 
-// addClosed queues the decisions on m at or below the closed revision, whose
-// parts are all applied. It reports whether m has no other decisions.
+// addClosed reads the decisions on m, and queues for removal those whose stamps are all at or below
+// the closed revision, which proves that their parts are applied. It reports whether the read
+// succeeded and left no decision for a later sweep.
 func (s *decisionCleaner) addClosed(ctx context.Context, m *member.Member, closed int64) bool {
 	ctx, cancel := context.WithTimeout(ctx, s.runner.cfg.Timeout)
 	defer cancel()

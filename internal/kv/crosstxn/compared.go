@@ -35,7 +35,7 @@ import (
 // member.
 const severalMembers = -1
 
-// soleWritten returns the only member on which a plan may write.
+// soleWritten returns the only member on which a plan may write, or severalMembers.
 func (r *Runner) soleWritten(plan *translate.Plan) int {
 	if written := plan.Written(r.cfg.Ring); len(written) == 1 {
 		return written[0]
@@ -43,8 +43,9 @@ func (r *Runner) soleWritten(plan *translate.Plan) int {
 	return severalMembers
 }
 
-// writeOnly makes the only written member the primary, and sets NoPart on the other
-// participants unless they are locked as a whole. member is a result of soleWritten.
+// setSoleWritten makes member, the only one that the transaction writes, the primary. It marks the
+// other participants as getting no part, unless they are locked as a whole. It does nothing if
+// member is severalMembers.
 func (x *twoPhaseTxn) writeOnly(member int) {
 	if member == severalMembers {
 		return
@@ -55,7 +56,8 @@ func (x *twoPhaseTxn) writeOnly(member int) {
 	}
 }
 
-// earlyRelease is the unlocking of an attempt's participants that have no part.
+// earlyRelease tracks the requests that unlock the participants on which an attempt only compares
+// keys. Those requests run concurrently with the decision; see releaseCompared.
 type earlyRelease struct {
 	requests     sync.WaitGroup
 	maybeAborted atomic.Bool // maybeAborted is set if a resolver may write an abort record for the attempt.
@@ -87,9 +89,10 @@ func (x *twoPhaseTxn) releaseCompared() {
 	}
 }
 
-// releaseOn unlocks a member, and reports whether the first request succeeded. If that request
-// is lost, releaseOn repeats it in the background. It does not leave that to the resolvers,
-// which can do nothing while the primary is down; see TestALostReleaseIsRepeated.
+// releaseOn releases the attempt's locks and leases on m, which held lists, and reports whether its
+// first request succeeded. If that request is lost, releaseOn repeats it in the background. It does
+// not leave the locks to the resolvers, which can do nothing while the primary is down; see
+// TestALostReleaseIsRepeated.
 func (x *twoPhaseTxn) releaseOn(m *member.Member, held heldState) bool {
 	r := x.runner
 	holder := x.holder
@@ -114,9 +117,10 @@ func (x *twoPhaseTxn) releaseOn(m *member.Member, held heldState) bool {
 	return unlocked
 }
 
-// awaitRelease waits for releaseCompared. settled says that the decision will never commit, or
-// that all its parts are applied. Only then may an abort record be removed, because it has the
-// same key as the decision.
+// awaitRelease waits for the requests that releaseCompared has started. If settled is true, it then
+// queues the removal of any abort record that a resolver may write for the attempt. settled means
+// that the decision will never commit, or that all its parts are applied. Any earlier removal would
+// be unsafe, because the abort record has the same key as the decision.
 func (x *twoPhaseTxn) awaitRelease(settled bool) {
 	if x.release == nil {
 		return

@@ -13,8 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// decide commits the decision together with the primary's part. Each run gets
-// its own stamp.
+// decide allocates a stamp for each run, and commits the decision together with the primary's part.
+// locked is the state on which the runs were evaluated. decide returns errRetry if the transaction
+// must start a new attempt, and commit.ErrUnknown if it may have committed.
 func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*translate.Decided, error) {
 	for {
 		stamps, err := x.runner.cfg.Commit.Take(x.callers.In(x.runner.cfg.Stopper.Context()), x.primary(), len(runs))
@@ -70,9 +71,10 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 }
 
 // cacheWrites records the writes of a decided run in the state cache, before any caller gets a
-// response or a latch. The feed shows a write only once its part is applied, which is too late
-// for the Predictor. It would not notice that the waiting compare-and-swaps have lost, and
-// would later take the write as evidence that the caller's next compare-and-swap has lost.
+// response or a latch. The feed shows a write only once its part is applied, which is too late for
+// the Predictor. The Predictor would not notice that the waiting compare-and-swaps on the key are
+// bound to fail. When the write did arrive, it would mistake it for a competitor of the caller's
+// next compare-and-swap.
 func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
 	cfg := &x.runner.cfg
 	for _, step := range run.Steps {
@@ -91,8 +93,9 @@ func (x *twoPhaseTxn) cacheWrites(run *translate.Run, stamp int64) {
 	}
 }
 
-// send sends the decision and determines its outcome. Its stamps commit
-// together or not at all, so tracking the lowest is enough.
+// send sends the decision to the primary, and returns nil if it has committed. A decision's stamps
+// commit together or not at all, so if the response is lost, send looks up only the outcome of the
+// lowest stamp.
 func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	primary := x.primary()
 	s := stamps[0]
@@ -124,7 +127,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Abandon(stamps...)
 		return err
 	}
-	if out.Kind == mergedlog.Dead { // A dead stamp has no mark on the member, so abandon it to have it marked.
+	if out.Kind == mergedlog.Dead { // The stamp was fenced off and has no mark. Abandon has one written.
 		x.runner.cfg.Commit.Abandon(s)
 	} else {
 		x.runner.cfg.Commit.Release(s)
@@ -133,7 +136,8 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 		x.runner.cfg.Commit.Release(stamps[1:]...)
 		return nil
 	}
-	// Abandon the other stamps too, because the fence that closed the lowest stamp may be below them.
+	// Abandon the other stamps too, so that they get marks. The fence that stopped the lowest stamp
+	// may be below them, in which case nothing has closed them.
 	x.runner.cfg.Commit.Abandon(stamps[1:]...)
 	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
 		return translate.ErrStale
@@ -141,8 +145,8 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	return translate.ErrLost
 }
 
-// finish applies the remaining parts in the background, so that the caller need
-// not wait for them.
+// finish applies the parts that did not commit with the decision d, releases the latches, and
+// queues the decision for removal. It works in the background, so that the caller need not wait.
 func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	for range d.Results {
 		x.runner.cfg.OnDecided()

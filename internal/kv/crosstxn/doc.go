@@ -4,11 +4,18 @@
 // one request, puts and deletes the same key, or has conflicted with other writers
 // too often.
 //
-// The process that runs a transaction is its writer, and the members that hold its
-// keys are its participants. A part is a set of the transaction's writes that one
-// participant applies in one request. The decision is a stored record which says that
-// the transaction has committed, and lets any process apply the remaining parts. The
-// participant that stores the decision is the primary.
+// The process that runs a transaction is its writer, and the members that hold its keys are its
+// participants. A part is a set of the transaction's writes that one participant applies in one
+// request. The decision is a stored record which says that the transaction has committed, and lets
+// any process apply the remaining parts. The participant that stores the decision is the primary.
+// If a writer dies, the resolver of any process applies the remaining parts. If there is no
+// decision, the resolver stores an abort record in its place, and releases the locks.
+//
+// A lock is stored on a member, and covers either the whole member or one slot, a hash bucket of
+// keys. A latch is the counterpart of a lock in a process's memory. A plan is the analyzed request
+// of a transaction, and a run is the list of operations that the plan executes on a given state.
+// The feed is the process's watch streams on the members, together with the log into which it
+// merges them. A member is full if etcd refuses its writes for lack of space.
 //
 // docs/architecture/protocol.md has the protocol, with a diagram.
 //
@@ -23,7 +30,7 @@
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
 //   - Transactions that write on one member, and only compare on others: compared.go.
 //   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
-//   - Waits that a full member cannot end: full.go.
+//   - Failing the transactions that wait for a full member: full.go.
 //
 // The primary is normally not locked. Instead, the request that writes the decision
 // has pins: compares which check that the primary's keys have not changed since they

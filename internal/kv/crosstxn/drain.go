@@ -15,11 +15,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// Fate says what has become of a member's data, when a freeze proceeds without some lost
-// members.
+// DataState says what has become of a member's data. Drain needs it when the members are frozen for
+// a change of the topology although some of them are lost.
 type Fate int
 
-// These are the values of Fate.
+// These are the values of DataState. Survived means that the member was not lost.
 const (
 	Gone      Fate = iota // Gone means that an empty etcd, or one that was loaded with data, takes the member's place.
 	TakenAsIs             // TakenAsIs means that the member keeps its data, but may have lost some of it.
@@ -32,18 +32,19 @@ type Loss struct {
 	Locks int // Locks counts the transactions that held locks, and whose decisions may be lost.
 }
 
-// Drain finishes the transactions of all processes while every member is in the
-// epoch of a freeze, in which none can lock or decide. It applies those that are
-// decided, and removes the locks and lease holds of the others. It takes no
-// stamp: an unlocked slot gets the result of start, the highest stamp on any
-// member. Without such transactions, it takes one round trip.
+// Drain finishes the transactions of all processes while the members are frozen for a change of the
+// topology. Every member must be in the given epoch, in which no transaction can lock or decide.
+// Drain applies the transactions that are decided, and removes the locks of the others, and the
+// holds with which they keep leases alive. It allocates no stamp. Instead, it sets the clock of
+// each slot that it unlocks to the result of start, which must be the highest stamp on any member.
+// If no transaction is unfinished, Drain takes one round trip.
 //
-// If the freeze proceeds without some lost members, fates holds the Fate of each member, by
-// member number. Otherwise it is nil. Drain drops the parts for the members that are Gone,
-// which takes another round trip.
+// If the freeze proceeds without some lost members, fates holds the DataState of each member, by
+// member number. Otherwise it is nil. Drain drops the parts for the members that are Gone, which
+// takes another round trip.
 //
-// After Drain, no user key changes in this epoch. drained is false if a member has left
-// the epoch. Only the Stopper, Members, Ring, MaxTxnOps, Timeout and Logger of cfg are used.
+// After Drain, no user key changes in this epoch. drained is false if a member has left the epoch.
+// Only the Stopper, Members, Ring, MaxTxnOps, Timeout and Logger of cfg are used.
 func Drain(
 	ctx context.Context, cfg Config, epoch int64, start func() (int64, error), fates map[int]Fate,
 ) (loss Loss, drained bool, err error) {
@@ -52,8 +53,9 @@ func Drain(
 	decided := make([]map[format.TxnID]format.Decision, len(cfg.Members))
 	err = r.eachMember(ctx, func(ctx context.Context, m *member.Member) error {
 		var reading errgroup.Group
-		// Read the decisions first, and then the records, which contain the epoch. Otherwise Drain
-		// could drop the parts of a decision from a later epoch.
+		// If parts may be dropped, read the decisions first, and only then the member's records,
+		// which contain its epoch. Otherwise Drain could drop the parts of a decision from a later
+		// epoch.
 		if fates != nil {
 			reading.SetLimit(1)
 		}
@@ -94,7 +96,9 @@ func Drain(
 	return loss, !slices.Contains(unlocked, false), err
 }
 
-// dropParts removes the parts for members that are gone from the decisions.
+// dropParts removes from the decisions, in place, the parts for members that are Gone. It returns
+// the number of those parts, and the number of transactions that hold locks but whose decision may
+// have been lost with their primary.
 func dropParts(decided []map[format.TxnID]format.Decision, records []member.Records, fates map[int]Fate) (loss Loss) {
 	orphans := map[format.TxnID]bool{}
 	for _, r := range records {
@@ -127,7 +131,8 @@ func dropParts(decided []map[format.TxnID]format.Decision, records []member.Reco
 	return loss
 }
 
-// unlockAll removes the locks and lease holds on a member in the given epoch.
+// unlockAll removes the locks that records lists, and all lease holds, from m. It sets the clock of
+// each unlocked slot to the result of start. It returns false if m is not in the given epoch.
 func (r *Runner) unlockAll(
 	ctx context.Context, m *member.Member, records member.Records, epoch int64, start func() (int64, error),
 ) (bool, error) {

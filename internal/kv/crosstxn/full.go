@@ -18,11 +18,11 @@ import (
 // member has space. A full etcd rejects a write at once, so this file makes the waiting write
 // fail with ErrNoSpace too.
 
-// UntilFull returns the context for a transaction's wait for a lock, a latch, a turn or a
-// snapshot. The context ends if one of the transaction's members is full, or if a lock that
+// UntilFull returns the context for a transaction's wait for a lock, a latch, its place in a queue,
+// or a snapshot. The context ends if one of the transaction's members is full, or if a lock that
 // the transaction needs cannot be released because its primary is full. done then replaces the
-// wait's error with the full member's error. The caller must call done, and must pass it nil
-// if the transaction may have committed.
+// wait's error with the full member's error. The caller must call done, and must pass it nil if the
+// transaction may have committed.
 //
 // UntilFull sends no request to healthy members. A process learns that a member is full when
 // the member refuses one of its writes. That happens soon, because its resolver tries to
@@ -53,7 +53,9 @@ func (r *Runner) UntilFull(ctx context.Context, plan *translate.Plan) (_ context
 	}
 }
 
-// blockedByFullMember returns the refusal of a full member on which a transaction depends.
+// blockedByFullMember returns the "no space" error of a full member that the plan needs, or of the
+// full primary of a transaction whose locks block the plan. It returns nil if there is no such
+// member.
 func (r *Runner) blockedByFullMember(ctx context.Context, plan *translate.Plan) error {
 	for _, m := range slices.Concat(plan.Members, r.fullPrimaries(plan)) {
 		if err := r.cfg.Members[m].StillFull(ctx); err != nil {
@@ -63,7 +65,8 @@ func (r *Runner) blockedByFullMember(ctx context.Context, plan *translate.Plan) 
 	return nil
 }
 
-// fullPrimaries returns the primaries of the transactions in r.unabortable whose locks a plan needs.
+// fullPrimaries returns the primaries of the transactions that hold a lock which the plan needs,
+// and that cannot be aborted because their primary is full (see Runner.unabortable).
 func (r *Runner) fullPrimaries(plan *translate.Plan) (primaries []int) {
 	f := r.cfg.Feeds.Now()
 	if f == nil {
@@ -83,10 +86,10 @@ func (r *Runner) fullPrimaries(plan *translate.Plan) (primaries []int) {
 	return primaries
 }
 
-// noteRefusedAbort records that a full member has kept the resolver from aborting a
-// transaction since began. The writes that wait for the transaction's locks then fail. It
-// records nothing until feed.MaxLockTTL has passed, because a writer that is only slow still
-// releases its locks on the healthy members.
+// noteRefusedAbort records that a full member has kept the resolver from aborting the transaction
+// h, which it has been trying since began. The writes that wait for the transaction's locks then
+// fail. It records nothing until feed.MaxLockTTL has passed, because a writer that is only slow
+// still releases its locks on the healthy members.
 func (r *Runner) noteRefusedAbort(h format.Holder, began time.Time) {
 	if primary, err := r.cfg.Ring.Member(h.Primary); err == nil && time.Since(began) > feed.MaxLockTTL {
 		r.unabortable.Store(h.ID, primary)

@@ -15,9 +15,10 @@ import (
 // file keeps them from locking that key's slot one after another. It affects speed, never
 // results.
 
-// contendedGuard returns the batcher's key for a slot in which the plan only compares
-// a key, if other transactions of this process are using that slot. The shared batcher
-// gives 16 workers five times the throughput.
+// contendedGuard looks for a key that the plan only compares, and whose slot other transactions of
+// this process are using. If it finds one, it returns the batchKey of the batcher that all such
+// transactions share. written is the plan's result of soleWritten. The shared batcher gives 16
+// workers five times the throughput.
 func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey, found bool) {
 	for _, k := range plan.OnlyCompared() {
 		key = batchKey{guarded: true, guardMember: r.cfg.Ring.MemberOf(k), guardSlot: r.cfg.Ring.Slot(k), written: written}
@@ -28,11 +29,11 @@ func (r *Runner) contendedGuard(plan *translate.Plan, written int) (key batchKey
 	return batchKey{}, false
 }
 
-// TakeTurn is for a write that compares keys without locking them. It waits for this process's
-// earlier transactions that lock the slots of those keys, and keeps later transactions waiting
-// until done is called. The write would otherwise keep losing to them until it fell back to
-// locks, and so would the writes after it. Both waits have a time limit, because either side
-// may need a member that hangs.
+// TakeTurn queues a write that compares keys without locking them among this process's transactions
+// that lock the slots of those keys. It waits for the earlier transactions, and keeps later
+// transactions waiting until done is called. The write would otherwise keep failing on their locks
+// until it fell back to locks itself, and so would the writes after it. Both waits have a time
+// limit, because either side may need a member that hangs.
 //
 // With eight workers that lock a key and eight that compare it without a lock, TakeTurn lets
 // the comparing workers commit 70% more and the locking workers 40% less. Each write then

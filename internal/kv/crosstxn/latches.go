@@ -12,10 +12,10 @@ import (
 // A latch is a lock within the process. Transactions of one process queue for it, so that they
 // do not meet each other's locks on the members. It affects speed, never results.
 
-// claims returns the latches that the transaction needs. If it has a slow participant, it
-// claims no slots on the quick participants. It may wait a long time for the slow
-// participant's latch, and holding the other latches meanwhile would starve other
-// transactions; see TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne.
+// claims returns the latches that the transaction needs. If some participants are much slower than
+// the others (see splitBySpeed), it claims no slots on the quick participants. The transaction may
+// wait a long time for a slow participant's latch, and holding the other latches meanwhile would
+// starve other transactions; see TestAQueueForASlowMemberHoldsNoLatchOfAQuickOne.
 //
 // With latches, 16 writers of the same two keys cost 3 Raft entries a transaction instead
 // of 22, and the slowest takes 0.14 s instead of 0.35 s.
@@ -48,8 +48,9 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 				return err
 			}
 		}
-		// Note whether the members count as available before the wait for the latches. A member
-		// whose stream is down does not, although it may still respond.
+		// Note whether the members count as available before the wait for the latches, so that the
+		// check below reacts only to a change. A member whose watch stream is down counts as
+		// unavailable even if it has just responded to WaitAvailable.
 		wereAvailable := x.runner.allAvailable(x.plan.Members)
 		x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
 		if err != nil || !wereAvailable || x.runner.allAvailable(x.plan.Members) {
@@ -62,12 +63,11 @@ func (x *twoPhaseTxn) latch(ctx context.Context) (err error) {
 	}
 }
 
-// releaseLatches releases a guard's latches on one member.
+// releaseLatches releases those latches of held that belong to one member.
 func (x *twoPhaseTxn) releaseLatches(held *syncutil.LatchGuard, member int) {
 	held.ReleaseClaim(slices.Index(x.plan.Members, member))
 }
 
-// unlatch releases the latches.
 func (x *twoPhaseTxn) unlatch() {
 	x.latches.Release()
 	x.latches = nil

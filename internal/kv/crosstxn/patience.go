@@ -13,9 +13,9 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// awaitWriter waits for as long as a live writer needs to lock and decide on the primary, and
-// then to apply its parts. It measures that time with empty writes, which queue behind the
-// writer's requests. It affects speed, never results.
+// awaitWriter delays the recovery of the transaction h for as long as a live writer needs to lock
+// and decide on the primary, and then to apply its parts. It measures that time with empty writes,
+// which change nothing but queue behind the writer's requests. It affects speed, never results.
 //
 // On busy disks, locks outlive their TTL. Every process would then repeat the writer's
 // requests, which makes the disks busier still. In TestIdleProcessesLeaveALiveWriterAlone, the
@@ -52,7 +52,8 @@ func (rs *resolver) membersLockedBy(h format.Holder) (locked []*member.Member) {
 	return locked
 }
 
-// emptyWrites sends one empty write at a time to a member. Concurrent callers share it.
+// emptyWrites lets callers wait for one commit on a member. It sends writes that pass through the
+// member's Raft log but change nothing, one at a time. Concurrent callers share a write.
 type emptyWrites struct {
 	batcher *syncutil.Batcher[struct{}, struct{}]
 }

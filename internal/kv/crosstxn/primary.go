@@ -17,8 +17,9 @@ func (x *twoPhaseTxn) decideOn(member int) {
 	x.participants[0], x.participants[i] = x.participants[i], x.participants[0]
 }
 
-// decideOnAQuickMember changes the primary if that is slow. The locks on the other members
-// stay until the primary has committed the decision; see TestASlowMemberKeepsNoLockOnAQuickOne.
+// decideOnAQuickMember makes a quick participant the primary if the current primary is slow (see
+// splitBySpeed). The locks on the other members stay until the primary has committed the decision,
+// so a slow primary would prolong them; see TestASlowMemberKeepsNoLockOnAQuickOne.
 func (x *twoPhaseTxn) decideOnAQuickMember() {
 	if slow, quick := x.splitBySpeed(); len(quick) > 0 && slices.Contains(slow, x.primary()) {
 		x.decideOn(quick[0])

@@ -12,9 +12,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// loadHeaders fills in the headers of keys in compared ranges that were read
-// without values. This can be slow while other writers wait for the locks, so
-// it returns errUnavailable if a member stops responding.
+// loadHeaders completes the keys of compared ranges that were read without values. A key's
+// revisions, as clients see them, are stored in a header in its value. Loading the headers can be
+// slow while other writers wait for the locks, so loadHeaders returns errUnavailable if a member
+// stops responding.
 func (x *twoPhaseTxn) loadHeaders(ctx context.Context) error {
 	for i, l := range x.locked {
 		if len(l.KeysOnly) == 0 {
@@ -26,8 +27,8 @@ func (x *twoPhaseTxn) loadHeaders(ctx context.Context) error {
 		switch {
 		case err == nil:
 		case errors.Is(err, rpctypes.ErrGRPCCompacted):
-			// The member was compacted after it was locked. The user asked for
-			// no revision, so retry.
+			// The member was compacted after it was locked. Retry instead of reporting the
+			// compaction, because the user did not ask for a past revision.
 			err = errRetry
 		case ctx.Err() == nil && readCtx.Err() != nil:
 			err = errUnavailable
@@ -58,9 +59,9 @@ func (x *twoPhaseTxn) whileAvailable(ctx context.Context, m *member.Member) (ava
 	return availCtx, stop
 }
 
-// checkReads checks the revisions that the transaction's reads ask for. The check may
-// have to wait for an unavailable member. If it is slow, checkReads releases the
-// locks and latches, finishes waiting, and restarts the transaction.
+// checkReads checks that the revisions which the run's reads ask for can be read. The check may
+// have to wait for an unavailable member. If it is slow, checkReads releases the locks and latches,
+// finishes waiting, and returns errRetry to restart the transaction.
 func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *translate.Run) error {
 	waitCtx, cancel := context.WithTimeout(ctx, feed.MinLockTTL)
 	defer cancel()
@@ -81,7 +82,7 @@ func (x *twoPhaseTxn) checkReads(ctx context.Context, f *feed.Feed, run *transla
 	return err
 }
 
-// leasesLive reports whether the run may attach keys to its leases.
+// leasesLive reports whether every lease to which the run attaches a key is still alive.
 func (x *twoPhaseTxn) leasesLive(ctx context.Context, locked *translate.Cross, run *translate.Run) (bool, error) {
 	attachments, live := locked.Attachments(run)
 	for _, a := range attachments {

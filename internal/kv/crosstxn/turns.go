@@ -22,16 +22,18 @@ import (
 // TestConflictingWritersOfTwoZonesTakeTurns.
 
 const (
-	// minZoneDistance is the least difference between the times of two members that is not noise.
+	// minZoneDistance is the least difference between two members' response times that is taken to
+	// mean that they are in different zones. A smaller difference counts as noise.
 	minZoneDistance = 20 * time.Millisecond
-	// maxStandBack limits the wait for a gap, because another process may never leave the lock
-	// free for that long.
+	// maxGapWait limits how long awaitGap waits for a contended lock to stay free, because another
+	// process may never leave the lock free for that long.
 	maxStandBack = time.Second
 	// contestLife is how long a lock counts as contended after another process was seen to hold it.
 	contestLife = 2 * maxStandBack
 )
 
-// contest is the last lock on a member for which this process has competed.
+// contest records the last lock on a member that this process needed and found held by another
+// transaction, and when it saw that lock.
 type contest struct {
 	slots []int // slots lists the locked slots. It is empty if the lock covers the whole member.
 	seen  time.Time
@@ -73,9 +75,9 @@ func (x *twoPhaseTxn) contended() bool {
 	return false
 }
 
-// standBack gives other processes a turn at the locks of a decided transaction, if turnGap
-// calls for that. It keeps the transaction's latches in the background until awaitGap returns,
-// so that no transaction of this process takes the locks meanwhile.
+// yieldTurn gives other processes a turn at the locks of a decided transaction, unless turnGap
+// returns 0. It keeps the transaction's latches in the background until awaitGap returns, so that
+// no transaction of this process takes the locks meanwhile.
 func (x *twoPhaseTxn) standBack() {
 	gap := x.turnGap()
 	if gap == 0 {
@@ -94,8 +96,8 @@ func (x *twoPhaseTxn) standBack() {
 	}
 }
 
-// awaitGap waits until the transaction's locks are released, and no other process holds them
-// one gap later. It gives up after maxStandBack.
+// awaitGap waits until the transaction's locks are released, and no other process holds them one
+// gap later. It gives up after maxGapWait.
 func (x *twoPhaseTxn) awaitGap(gap time.Duration) {
 	f := x.runner.cfg.Feeds.Now()
 	if f == nil {

@@ -24,8 +24,9 @@ import (
 // Without a slow member, a transaction holds nothing while it waits for a lock. Wait-die would not
 // help it to win that lock: it gives the older transaction no precedence when the lock is released.
 
-// lockOrWait is lockParticipant, but waits for other transactions' locks until waiting ends,
-// unless the transaction must yield to their holders.
+// lockOrWait locks participant i like lockParticipant. If it meets another transaction's lock, it
+// waits for the release and tries again, without releasing its own locks. It returns the conflict
+// once the context waiting ends, or if mustYield forbids the wait.
 func (x *twoPhaseTxn) lockOrWait(ctx, waiting context.Context, f *feed.Feed, i int) error {
 	for {
 		err := x.lockParticipant(ctx, f, i)
@@ -52,8 +53,9 @@ func (x *twoPhaseTxn) mustYield(f *feed.Feed, held *lockConflictError) bool {
 	})
 }
 
-// mayBlock reports whether another transaction may need one of this transaction's locks. It
-// needs none on a member on which it has locked its slots, because one request locks them all.
+// mayBlock reports whether the transaction other may need one of this transaction's locks. other
+// needs no more locks on a member on which it already holds slots, because one request locks all
+// its slots there.
 //
 // If 32 transactions share a key on a quick member, each takes 1.3 commits of the slow member. If
 // they yielded to every older holder, each would take 11.
