@@ -11,28 +11,29 @@ import (
 )
 
 const (
-	// chunkEvents is how many events the sender reads before it checks the
-	// queue again.
+	// chunkEvents is how many events the sender reads for the watchers that are behind, before it
+	// checks its queue again.
 	chunkEvents = 512
 	// noLimit is the limit that lets catchUp read all the way to the closed revision.
 	noLimit = math.MaxInt64 - 1
 	// noRevision is above every revision.
 	noRevision = math.MaxInt64
-	// maxSparseUnread is the most unread events (those without a value in the log) that a
-	// key may have in a chunk and still count as rarely written. See setAsideUnread.
+	// maxSparseUnread is the most events that a watcher may have in a chunk, from its first unread
+	// event (one without a value in the log) on, for its key to count as rarely written. See
+	// setAsideUnread.
 	maxSparseUnread = 16
 	// reportedPerTurn limits how many watchers stream.report visits, on average, in one iteration
 	// of the sender's loop.
 	reportedPerTurn = 32
 	// skipPause is how long a stream that catches up pauses for each event that none of its
-	// watchers needs. Skipping an event takes about a tenth of that time. maxSkipBurst
-	// limits both a single pause, and how much of it an idle stream has already served. See
-	// laggards.skipped.
+	// watchers needs. Skipping an event takes about a tenth of that time. maxSkipBurst limits the
+	// length of a single pause, and also how much of a stream's past idle time counts toward its
+	// next pauses. See behindWatchers.skipped.
 	skipPause    = time.Microsecond
 	maxSkipBurst = 10 * time.Millisecond
 )
 
-// laggards holds the watchers of a stream that catch up from the log.
+// behindWatchers holds the watchers of a stream that are behind, and catch up from the log.
 type laggards struct {
 	watchers []*watcher
 	index    *index    // index finds the entries of l.watchers by key.
@@ -40,13 +41,13 @@ type laggards struct {
 	resume   time.Time // when the next chunk may be read
 
 	reported int64 // reported is the lowest needed revision that the stream last reported to the hub.
-	// processed counts the items of stream.queuedBehind that the sender has processed since its
-	// last report to the hub.
+	// processed counts the queue items that put a watcher behind (see stream.queuedBehind) and that
+	// the sender has processed since its last report to the hub.
 	processed int
 	turns     int // turns counts the calls of stream.report since it last visited the watchers.
 }
 
-// add adds a watcher that has been sent everything below cursor, unless it is canceled.
+// add adds w, unless w is canceled. w must have been sent all its events below the revision cursor.
 func (l *laggards) add(w *watcher, cursor int64) {
 	if w.canceled.Load() {
 		return
@@ -71,7 +72,8 @@ func (l *laggards) remove(w *watcher) {
 	l.watchers = l.watchers[:last]
 }
 
-// next picks the next watcher, round-robin, that lacks revisions up to limit.
+// next picks the next watcher, round-robin, whose cursor is at or below limit. It returns nil if
+// there is none.
 func (l *laggards) next(limit int64) *watcher {
 	for range l.watchers {
 		l.turn = (l.turn + 1) % len(l.watchers)
@@ -106,10 +108,10 @@ func (l *laggards) pause() time.Duration {
 	return max(time.Until(l.resume), 0)
 }
 
-// catchUp reads one chunk of the log, up to limit, from the cursor of a watcher
-// that is behind, and delivers it to every watcher that can use it. The
-// watchers take turns, so that one far behind does not delay the others.
-// worked is false if no watcher lacked a revision up to limit.
+// catchUp reads one chunk of the log, up to the revision limit, from the cursor of a watcher that
+// is behind. It delivers the chunk to every watcher whose cursor is in it. The watchers take turns
+// to start a chunk, so that a watcher that is far behind does not delay the others. worked is false
+// if no watcher lacked a revision up to limit.
 func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	w := s.behind.next(limit)
 	if w == nil {
@@ -141,7 +143,8 @@ func (s *stream) catchUp(limit int64) (worked bool, err error) {
 	return true, nil
 }
 
-// setAsideEvicted moves the matching watchers from s.behind to s.replays.
+// setAsideEvicted moves watchers from s.behind to s.replays. The function which selects them. The
+// caller has found that the log has evicted their next events.
 func (s *stream) setAsideEvicted(which func(w *watcher) bool) {
 	for _, w := range slices.Backward(s.behind.watchers) {
 		if which(w) {
@@ -152,9 +155,10 @@ func (s *stream) setAsideEvicted(which func(w *watcher) bool) {
 	s.replays.planSoon()
 }
 
-// deliverLogged sends the log's events below next to the matching watchers in s.behind,
-// and advances their cursors. A watcher that needs an unread event gets only the events
-// before it, and is replayed from there.
+// deliverLogged sends those of evs that are below the revision next to watchers in s.behind, and
+// advances their cursors to next. The function which selects the watchers. A watcher that needs an
+// unread event, whose contents the log lacks, gets only the events before it, and is replayed from
+// there.
 func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w *watcher) bool) error {
 	evs = before(evs, next)
 	unmatched := len(evs)
@@ -185,12 +189,12 @@ func (s *stream) deliverLogged(evs []*mergedlog.Event, next int64, which func(w 
 	return nil
 }
 
-// setAsideUnread moves a watcher that needs an unread event to s.replays. own holds the
-// watcher's events, from the first unread event to the end of the chunk. next is the
-// revision after the chunk.
+// setAsideUnread moves w to s.replays, because it needs an unread event, whose contents the log
+// lacks. own holds the watcher's events, from the first unread event to the end of the chunk. next
+// is the revision after the chunk.
 //
-// Different single keys do not share a replay, so thousands of them would each scan the rest
-// of the log. The replay of a key with few events therefore ends with this chunk, and its
+// Watchers of different single keys do not share a replay, so thousands of replays would each scan
+// the rest of the log. The replay of a key with few events therefore ends with this chunk, and its
 // watcher then catches up together with the others.
 func (s *stream) setAsideUnread(w *watcher, own []*mergedlog.Event, next int64) {
 	limit := int64(noLimit)
@@ -205,16 +209,17 @@ func (s *stream) setAsideUnread(w *watcher, own []*mergedlog.Event, next int64) 
 	s.replays.planNow()
 }
 
-// rejoin syncs the watchers that have caught up with the dispatcher.
+// rejoin hands the watchers that have caught up with the dispatcher back to it, which makes them
+// synced.
 func (s *stream) rejoin() {
 	if len(s.behind.watchers) > 0 {
 		s.hub.join(s)
 	}
 }
 
-// oneChunk truncates evs to about the size of one response, and returns the revision to
-// continue from. The limit is needed because a client that does not read keeps the chunk in
-// memory, even after the log has evicted its events.
+// oneChunk truncates evs to about the size of one response. It returns the events that fit, and the
+// revision to continue from, which is next if nothing was cut. The limit is needed because a client
+// that does not read keeps the chunk in memory, even after the log has evicted its events.
 func (s *stream) oneChunk(evs []*mergedlog.Event, next int64) ([]*mergedlog.Event, int64) {
 	n := wholeRevisions(evs, s.hub.opts.MaxRequestBytes)
 	if n == len(evs) {
@@ -223,7 +228,8 @@ func (s *stream) oneChunk(evs []*mergedlog.Event, next int64) ([]*mergedlog.Even
 	return slices.Clone(evs[:n]), evs[n].Rev
 }
 
-// deliver sends events below next to the watchers of a replay, and advances their cursors.
+// deliver sends evs, whose revisions are all below next, to the watchers of the replay r, and
+// advances their cursors to next.
 func (s *stream) deliver(r *replay, evs []*mergedlog.Event, next int64) error {
 	for _, g := range r.index.match(evs) {
 		evs := g.take()
@@ -239,10 +245,11 @@ func (s *stream) deliver(r *replay, evs []*mergedlog.Event, next int64) error {
 	return nil
 }
 
-// report tells the hub the lowest revision that the stream's watchers need, so that the log
-// retains it. It visits all watchers that are behind, and each of them can cause a turn of
-// the sender. To avoid quadratic work, report skips turns while very many are behind. That
-// is safe, because the hub then keeps an earlier, lower revision.
+// report tells the hub the lowest revision that the stream's watchers need, so that the log retains
+// it. The sender calls report in each iteration of its loop. A report visits all watchers that are
+// behind, and each of those watchers can cause an iteration. To avoid quadratic work, most calls do
+// nothing while very many watchers are behind. That is safe, because the hub then keeps an earlier,
+// lower revision.
 func (s *stream) report() {
 	l := &s.behind
 	l.turns++
@@ -261,16 +268,16 @@ func (s *stream) report() {
 	}
 }
 
-// isCut reports whether a watcher that is behind needs a member's events from
-// before that member's cut.
+// isCut reports whether w, which is behind, needs events that are gone because a member has since
+// been repaired or replaced.
 func (s *stream) isCut(w *watcher) bool {
 	return s.hub.source().CutAbove(w.keys(), w.sender.cursor) > 0
 }
 
-// cancelCompacted cancels a watcher that needs events which a compaction or a cut has
-// removed. It reports a CompactRevision at which neither prevents a new watcher from
-// starting. As in etcd, the id stays in use until the client cancels it, and the header has
-// no revision.
+// cancelCompacted cancels a watcher whose events are gone, because of a compaction or because a
+// member was repaired or replaced. compacted is the compacted revision. The response's
+// CompactRevision is a revision at which a new watcher of the same keys can start. As in etcd, the
+// id stays in use until the client cancels it, and the header has no revision.
 func (s *stream) cancelCompacted(w *watcher, compacted int64) error {
 	if !w.sender.created || w.sender.dead || w.canceled.Load() {
 		return nil

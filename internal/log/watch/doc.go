@@ -67,10 +67,13 @@
 //     the stream that lack about the same revisions or watch the same single
 //     key (replay.go).
 //
-// So a slow client costs only its stream's queue and one cursor for each watcher, and
-// delays no other client. Each queue has a size limit, and another limit applies to
-// all queues together (queue.go). While a client is not receiving, its replay drops
-// the events that it has read ahead.
+// The log does not have every value. If the process was not watching a key when it was written, the
+// log has an unread event, which names the write but lacks its contents. A watcher that needs an
+// unread event is replayed too.
+//
+// A slow client costs only its stream's queue and one cursor for each watcher, and delays no other
+// client. Each queue has a size limit, and another limit applies to all queues together (queue.go).
+// While a client is not receiving, its replay drops the events that it has read ahead.
 //
 // The hub tells the log which revision the slowest watcher needs next. After a burst
 // of writes, the log keeps those events, as far as its memory limit allows, until the
@@ -81,8 +84,8 @@
 // watchers read the revisions between the two logs from the members' history
 // (source.go).
 //
-// A requested progress notification covers every revision that the process has
-// returned.
+// The response to a progress request has a revision at least as high as any that the process had
+// returned to a client when the request arrived.
 //
 // Over gRPC, only a whole stream can fail. If some watchers of a stream with
 // WithRequireLeader need a member without a leader, the stream serves the others, and

@@ -6,10 +6,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// group holds the synced watchers that need the same subset of members. While another member
-// is slow or unavailable and holds up the closed revision, the dispatcher advances the group
-// to the closed revision of its own members. The group ends when no member holds up the
-// closed revision any more, and the hub's position has reached the group's.
+// group holds the synced watchers whose keys are on the same subset of members. Groups form while a
+// slow or unavailable member keeps the closed revision from advancing. The dispatcher then advances
+// each group to the closed revision of its own members, so that its watchers need not wait for the
+// other members. The group ends when no member delays the closed revision any more, and the hub's
+// position has reached the group's position.
 type group struct {
 	members memberSet
 	// position is the revision up to which events are queued for the group's watchers. It is never
@@ -18,8 +19,8 @@ type group struct {
 	synced   *index
 }
 
-// groupKeyOf returns the key for a set of members. It is empty for a watcher
-// that needs all members, which never joins a group.
+// groupKeyOf returns the key in Hub.groups for a set of members. The key is empty for the set of
+// all members, because a watcher that needs all members never joins a group.
 func groupKeyOf(members memberSet) string {
 	if members.indexes == nil {
 		return ""
@@ -31,9 +32,9 @@ func groupKeyOf(members memberSet) string {
 	return string(name)
 }
 
-// route sets the members that may hold a watcher's keys. Only the goroutine that creates the
-// watcher may call it, or later the stream's sender. Hub.mu must be held, and the watcher
-// must not be synced.
+// route looks up the members that may hold w's keys, and stores them in w. Only the goroutine that
+// creates the watcher may call it, or later the stream's sender. Hub.mu must be held, and the
+// watcher must not be synced.
 func (h *Hub) route(w *watcher) {
 	w.members = memberSet{h.source().Version, h.source().MembersOf(w.keys())}
 	w.groupKey = groupKeyOf(w.members)
@@ -55,8 +56,8 @@ func (h *Hub) positionOf(g *group) int64 {
 	return h.position.Load()
 }
 
-// closedFor returns the closed revision of a watcher's members while groups
-// exist, and the overall closed revision otherwise.
+// closedFor returns the revision up to which events can be delivered to w. That is the overall
+// closed revision, except while groups exist, when only the members that hold w's keys count.
 func (h *Hub) closedFor(w *watcher) int64 {
 	if w.groupKey == "" || !h.hasGroups.Load() {
 		return h.source().Closed()
@@ -64,8 +65,8 @@ func (h *Hub) closedFor(w *watcher) int64 {
 	return max(h.source().Closed(), h.source().ClosedOn(w.members))
 }
 
-// formGroups moves the synced watchers that do not need all members into
-// groups, if some members hold up the closed revision (see Members.Uneven).
+// formGroups moves the synced watchers that do not need all members into groups, if some members
+// are keeping the closed revision from advancing (see Members.Uneven).
 func (h *Hub) formGroups() {
 	if !h.source().Uneven() {
 		return
@@ -89,9 +90,9 @@ func (h *Hub) formGroups() {
 	}
 }
 
-// mergeGroupsLocked ends the groups whose position the hub reaches when it advances to rev,
-// and returns their watchers to the hub's index. If keep is set, it ends only empty groups,
-// because the others would form again at once.
+// mergeGroupsLocked ends the groups whose position the hub reaches when it advances to rev, and
+// returns their watchers to the hub's index. The caller sets keep while a member still delays the
+// closed revision. Only empty groups end then, because the others would form again at once.
 func (h *Hub) mergeGroupsLocked(rev int64, keep bool) {
 	for name, g := range h.groups {
 		if g.position > rev || (keep && g.synced.len() > 0) {
@@ -121,8 +122,8 @@ func (h *Hub) carryGroupsLocked(evs []*mergedlog.Event, rev int64) {
 	}
 }
 
-// stepGroups advances every group by one step and reports whether more events
-// are ready.
+// stepGroups dispatches one batch of events to every group, and reports whether more events are
+// ready.
 func (h *Hub) stepGroups() (more bool) {
 	if !h.hasGroups.Load() {
 		return false
@@ -169,8 +170,8 @@ func (h *Hub) stepGroup(g *group) (more bool) {
 	return next <= h.source().ClosedOn(g.members)
 }
 
-// positions records the revisions up to which events are queued for a stream's
-// synced watchers.
+// positions is a snapshot of the revisions up to which the dispatcher has queued events for a
+// stream's synced watchers.
 type positions struct {
 	groupsCreated int64              // groupsCreated is the value of Hub.groupsCreated when the positions were read.
 	position      int64              // the hub's position
@@ -212,7 +213,8 @@ func (h *Hub) positions(s *stream) positions {
 	return r
 }
 
-// lowest returns the lowest position of the stream's live, synced watchers.
+// lowest returns the lowest position in r of the stream's synced watchers that are not canceled, or
+// the hub's position if there is no such watcher.
 func (s *stream) lowest(r positions) int64 {
 	if len(r.grouped) == 0 {
 		return r.position
@@ -243,9 +245,9 @@ func (h *Hub) movedLocked(r positions) bool {
 	return false
 }
 
-// catchUpGroup is like catchUp for a watcher that is behind its group. It reads
-// the events of the watcher's members, and delivers them to all lagging
-// watchers of the same members.
+// catchUpGroup is like catchUp for a watcher whose cursor is above the overall closed revision, but
+// behind the position of its group. It reads only the events of the watcher's members, and delivers
+// them to all watchers that are behind and need the same members.
 func (s *stream) catchUpGroup(w *watcher, limit int64) (worked bool, err error) {
 	from := w.sender.cursor
 	isPeer := func(o *watcher) bool { return o.groupKey == w.groupKey && o.sender.cursor >= from }

@@ -15,19 +15,19 @@ import (
 // long it holds Hub.mu.
 const dispatchEvents = 1024
 
-// Hub serves the watches of a process, from one Source after another. It
+// Hub serves the watches of a process. It reads events from the Source that was attached last. It
 // implements pb.WatchServer and is safe for concurrent use.
 //
-// Hub.mu guards the index of synced watchers and every move of a watcher into
-// or out of it. Acquire it before a stream's locks. attached and position are
-// written under Hub.mu and may be read without it.
+// Hub.mu guards the index of synced watchers and every move of a watcher into or out of it. Acquire
+// it before a stream's locks. The fields attached and position are written under Hub.mu and may be
+// read without it.
 type Hub struct {
 	pb.UnsafeWatchServer
 
 	stopper *syncutil.Stopper
 	opts    Options
 	queued  *queueTotal
-	wake    chan struct{} // wakes the dispatcher although the log has not moved
+	wake    chan struct{} // wakes the dispatcher even if the log has no new events
 
 	attached      atomic.Pointer[source]
 	position      atomic.Int64 // position is the revision up to which events are queued for the synced watchers.
@@ -40,7 +40,7 @@ type Hub struct {
 	mu        sync.Mutex
 	synced    *index
 	groupable int                   // groupable counts the watchers in h.synced that do not need all members.
-	groups    map[string]*group     // groups holds, by groupKey, the watchers that may advance beyond h.position.
+	groups    map[string]*group     // groups holds the groups by groupKey. They may advance beyond h.position.
 	watchers  map[*watcher]struct{} // watchers holds all watchers. The source receives the events of their keys.
 	waiting   map[*stream]int64     // waiting maps each stream to the revision that h.position must reach to wake it.
 	behind    map[*stream]int64     // lowest revision that each stream's lagging watchers need
@@ -48,9 +48,9 @@ type Hub struct {
 
 var _ pb.WatchServer = (*Hub)(nil)
 
-// New returns a hub that serves from the first call of Attach until stopper
-// stops. Its streams then end with the cause, except that a stream whose client
-// does not read ends only with the client's context.
+// New returns a hub that serves from the first call of Attach until stopper stops. Its streams then
+// end with the stopper's cause, except that a stream whose client does not read ends only with the
+// client's context.
 func New(stopper *syncutil.Stopper, opts Options) *Hub {
 	opts = opts.withDefaults()
 	return &Hub{
@@ -78,8 +78,8 @@ func (h *Hub) Stats() (watchers, lagging int, events uint64) {
 	return len(h.watchers), len(h.watchers) - synced, h.events.Load()
 }
 
-// Wants reports whether a synced watcher that waits for a member watches any of
-// the events.
+// Wants reports whether any of evs concerns a synced watcher whose progress depends on the given
+// member. Every synced watcher depends on it, except those in a group of other members.
 func (h *Hub) Wants(member int, evs []*mergedlog.Event) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -92,14 +92,15 @@ func (h *Hub) Wants(member int, evs []*mergedlog.Event) bool {
 	return slices.ContainsFunc(evs, h.synced.wants)
 }
 
-// header returns a response header for rev, and records rev as returned.
+// header returns a response header for rev, and records that a client may have seen rev.
 func (h *Hub) header(rev int64) *pb.ResponseHeader { return h.source().HeaderAt(rev) }
 
-// Wake makes the dispatcher check its source again. Call it when Members.Uneven
-// becomes true.
+// Wake makes the dispatcher check its source again. Call it when Members.Uneven becomes true, so
+// that the watchers of the other members stop waiting for a slow member.
 func (h *Hub) Wake() { syncutil.Wake(h.wake) }
 
-// dispatch follows the sources until the hub stops.
+// dispatch is the dispatcher's loop. It queues the log's events for the synced watchers until the
+// hub stops.
 func (h *Hub) dispatch() {
 	for !h.stopper.Stopped() {
 		moved := h.source().Moved()
@@ -155,9 +156,9 @@ func (h *Hub) skip() bool {
 	return true
 }
 
-// deliverLocked queues events for the watchers of an index. rev is the position
-// after these events. A watcher falls behind if its queue is full or it needs
-// an unread event.
+// deliverLocked queues evs for the matching watchers of the index synced. rev is the position after
+// these events. A watcher falls behind instead if its stream's queue is full, or if it needs an
+// unread event, whose contents the log lacks.
 func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	for _, g := range synced.match(evs) {
 		b := &batch{rev: rev, events: g.take()}
@@ -173,10 +174,10 @@ func (h *Hub) deliverLocked(synced *index, evs []*mergedlog.Event, rev int64) {
 	}
 }
 
-// overrun handles events that were evicted before the dispatcher read them. It marks the
-// synced watchers that need those events as behind. It does the same for watchers from an
-// earlier version of the topology, whose members are looked up again when they are next
-// synced.
+// overrun moves the position to the closed revision, after the log has evicted the events at from
+// before the dispatcher read them. It marks the synced watchers that need the skipped events as
+// behind. It does the same for watchers from an earlier version of the topology, whose members are
+// looked up again when they are next synced.
 func (h *Hub) overrun(from int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -254,8 +255,8 @@ func (h *Hub) advanceLocked(rev int64) {
 	}
 }
 
-// await wakes a stream when the position reaches rev. If the stream waits for
-// several revisions, the lowest applies.
+// await arranges for the sender of s to be woken when the position reaches rev. It does not block.
+// If the stream waits for several revisions, the lowest applies.
 func (h *Hub) await(s *stream, rev int64) {
 	h.source().Await(rev)
 	h.mu.Lock()
@@ -282,8 +283,8 @@ func (h *Hub) create(w *watcher, start int64) bool {
 	return h.register(w, start, covered)
 }
 
-// follow makes the source follow a new watcher's keys, unless its stream has
-// ended.
+// follow registers a new watcher, and asks the source to receive the events of its keys. It returns
+// false if the watcher's stream has ended.
 func (h *Hub) follow(w *watcher) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -295,8 +296,9 @@ func (h *Hub) follow(w *watcher) bool {
 	return true
 }
 
-// register does the work of create once the watcher's keys are followed.
-// covered is the result of Members.Covered, or 0.
+// register queues the Created response of a watcher that was passed to follow, and makes the
+// watcher synced or behind. start and the result are as for create. covered is a revision above
+// which the log has all the watcher's events (see Members.Covered), or 0.
 func (h *Hub) register(w *watcher, start, covered int64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -327,8 +329,9 @@ func (h *Hub) register(w *watcher, start, covered int64) bool {
 	return true
 }
 
-// syncLocked passes a watcher to the dispatcher. Every event below next that it
-// wants must have been sent, and next must be above the position.
+// syncLocked makes w synced, so that the dispatcher queues its events from the revision next on.
+// All its events below next must have been sent, and next must be above the position of its group
+// or, without a group, of the hub.
 func (h *Hub) syncLocked(w *watcher, next int64) {
 	w.next = next
 	w.synced = true

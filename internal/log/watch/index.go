@@ -142,9 +142,9 @@ func (x *index) wants(ev *mergedlog.Event) (yes bool) {
 	return slices.ContainsFunc(x.ranges, func(g *bucket) bool { return g.contains(keys.Key) })
 }
 
-// eachIn calls f for each bucket that overlaps a range. It scans all buckets,
-// which is acceptable because only some unread events cover a range, and those
-// are rare.
+// eachIn calls f for each bucket that overlaps a range. It scans all buckets, which is acceptable
+// because events rarely cover a range. Only an unread event can, such as a range delete whose keys
+// the log does not know.
 func (x *index) eachIn(keys keyspace.Range, f func(g *bucket)) {
 	for _, g := range x.points {
 		if keys.Contains(g.key) {

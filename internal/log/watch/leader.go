@@ -24,9 +24,9 @@ type Leaders interface {
 const (
 	// leaderPollInterval is how often a stream checks that its members have leaders, as in etcd.
 	leaderPollInterval = time.Second
-	// minReconnectAge is the age that a stream must reach before it makes its client
-	// reconnect. It also limits how long the stream waits for a client to resume its
-	// watchers.
+	// minReconnectAge is the age that a stream must reach before it makes its client reconnect
+	// because a member has no leader. Up to that age, the stream also withholds ErrNoLeader while
+	// its client is still resuming watchers; see checkLeaders.
 	minReconnectAge = 30 * time.Second
 )
 
@@ -42,7 +42,8 @@ type leaderCheck struct {
 	resuming atomic.Bool
 }
 
-// newLeaderCheck returns nil if the stream does not require a leader.
+// newLeaderCheck returns the leaderCheck for a new stream with the context ctx, or nil if the
+// stream does not require a leader.
 func (h *Hub) newLeaderCheck(ctx context.Context) *leaderCheck {
 	if h.opts.Leaders == nil || !h.opts.Leaders.Required(ctx) {
 		return nil

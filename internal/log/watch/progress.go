@@ -16,7 +16,7 @@ type progress struct {
 	requests int // number of requests so far
 
 	tickDue bool  // the progress interval has passed
-	tickRev int64 // tickRev is the value of source.Returned when the progress interval last passed.
+	tickRev int64 // tickRev is the revision that the periodic notifications must reach; see tick.
 	ticks   int   // number of intervals so far
 }
 
@@ -50,9 +50,9 @@ func (p *progress) tick(rev int64) {
 	p.ticks++
 }
 
-// progressDue reports whether the synced watchers, which have everything up to
-// sent, are far enough to satisfy the pending progress request. As in etcd, a
-// request on a stream without watchers is dropped.
+// progressDue reports whether the synced watchers, which have been sent everything up to the
+// revision sent, are far enough to satisfy the pending progress request. If they are not, it has
+// the sender woken when they are. As in etcd, a request on a stream without watchers is dropped.
 func (s *stream) progressDue(sent int64) bool {
 	want := s.progress.rev
 	live := false
@@ -72,10 +72,11 @@ func (s *stream) progressDue(sent int64) bool {
 	return false
 }
 
-// alignAndNotify catches the watchers that are behind up to sent, the revision that the
-// synced watchers have reached. It then responds to the progress request at that revision.
-// It leaves the queue alone meanwhile. Draining the queue would advance the synced watchers,
-// and on a busy log all watchers might never be at the same revision.
+// alignAndNotify answers the pending progress request. One response applies to all watchers of the
+// stream, so it first delivers to the watchers that are behind their events up to sent, the
+// revision that the synced watchers have reached. It does not process the queue meanwhile. That
+// would advance the synced watchers, and on a busy log all watchers might never be at the same
+// revision.
 func (s *stream) alignAndNotify(sent int64) error {
 	for worked := true; worked; {
 		var err error
@@ -111,8 +112,9 @@ func (s *stream) alignAndNotify(sent int64) error {
 	return nil // The response is not due yet. If a replay is running, its chunks will wake the sender.
 }
 
-// handleTick sends the periodic progress notifications once the watchers have
-// reached tickRev.
+// handleTick sends the periodic progress notifications once sent, the revision that all synced
+// watchers have reached, is at least progress.tickRev. While groups exist, it notifies the watchers
+// that have reached that revision without waiting for the others.
 func (s *stream) handleTick(sent int64) error {
 	if sent >= s.progress.tickRev {
 		s.progress.tickDue = false
@@ -148,8 +150,8 @@ func (s *stream) respondEach() (err error) {
 	return err
 }
 
-// notify sends progress to the watchers with progress_notify that have had no
-// event since the last tick and have reached tickRev. As in etcd, it skips
+// notify sends a periodic progress notification to each watcher with progress_notify that has had
+// no event during the last interval, and has reached progress.tickRev. As in etcd, it skips
 // watchers that are not synced.
 func (s *stream) notify() (err error) {
 	s.eachLive(func(w *watcher) {

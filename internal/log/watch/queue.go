@@ -33,8 +33,8 @@ type item struct {
 	rev    int64
 }
 
-// control reports whether the item responds to a request, and so occupies one
-// of stream.responseSlots.
+// control reports whether the item responds to a client's request. Such an item holds a place in
+// the semaphore stream.responseSlots until the sender processes it.
 func (it *item) control() bool { return it.kind >= itemCreated }
 
 // batch holds the events that one step of the dispatcher matched for one range.
@@ -47,7 +47,8 @@ type batch struct {
 }
 
 const (
-	// itemOverhead is charged for each item in addition to its events.
+	// itemOverhead is the number of bytes that each item counts against the queues' limits, in
+	// addition to its events.
 	itemOverhead = 96
 	// queueReserve is how many bytes a queue may hold even if the limit for all queues has
 	// been reached. Without it, stalled streams could make the watchers of all other streams
@@ -64,7 +65,8 @@ type queueTotal struct {
 	bytes atomic.Int64
 }
 
-// fits reports whether there is room for an item. b is the item's batch field.
+// fits reports whether the limit for all queues leaves room for one more item. b is the batch whose
+// events the item adds to its queue, or nil.
 func (t *queueTotal) fits(b *batch) bool {
 	need := int64(itemOverhead)
 	if b != nil && b.queues.Load() == 0 {
@@ -110,8 +112,8 @@ func newQueue(limit int, total *queueTotal) queue {
 	return queue{limit: int64(limit), total: total, wake: make(chan struct{}, 1)}
 }
 
-// offer queues a watcher's events from a batch. It returns false if that would exceed this
-// queue's limit, or the limit for all queues.
+// offer queues own, the events of the batch b that w needs. It returns false if that would exceed
+// this queue's limit, or the limit for all queues.
 func (q *queue) offer(w *watcher, b *batch, own []*mergedlog.Event) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -164,7 +166,8 @@ func (q *queue) take() []item {
 	return q.taken
 }
 
-// sent refunds an item's charge and clears the item.
+// sent subtracts a processed item's bytes from the sizes of this queue and of all queues, and
+// clears the item.
 func (q *queue) sent(it *item) {
 	if it.charge > 0 {
 		q.bytes.Add(-it.charge)
@@ -173,8 +176,8 @@ func (q *queue) sent(it *item) {
 	*it = item{}
 }
 
-// discard refunds the items that were not sent. The consumer calls it once the
-// stream has no synced watchers.
+// discard drops the items that were not sent, so that they stop counting against the limit for all
+// queues. The consumer calls it once the stream has no synced watchers.
 func (q *queue) discard() {
 	for i := range q.taken {
 		q.sent(&q.taken[i])

@@ -54,8 +54,8 @@ type replay struct {
 	live     int    // live counts the watchers that are not canceled.
 }
 
-// chunk is a message from a replay to the sender. It holds events with revisions below next,
-// or reports that the replay has ended (done) or stalled.
+// chunk is a message from a replay to the sender. It holds events with revisions below next, or
+// reports that the replay has ended (done) or has yielded nothing for replayStall (stalled).
 type chunk struct {
 	replay  *replay
 	events  []*mergedlog.Event
@@ -87,8 +87,8 @@ type replays struct {
 	reading      sync.WaitGroup
 }
 
-// add makes a watcher wait for a replay. The replay of a single key ends at limit or
-// earlier. The caller then schedules plan.
+// add makes a watcher wait for a replay. If it watches a single key, it asks for a replay up to the
+// revision limit at most. The caller must then call planSoon or planNow.
 func (rs *replays) add(w *watcher, limit int64) {
 	w.sender.replayLimit = limit
 	if w.keys().Single() {
@@ -111,8 +111,8 @@ func (rs *replays) planSoon() {
 	}
 }
 
-// plan creates one replay for each key with waiting single-key watchers, and
-// starts as many replays as it may.
+// plan creates one replay for each key with waiting single-key watchers. It then starts replays of
+// keys and of ranges, as many as maxKeyReplays and maxReplays allow.
 func (rs *replays) plan() {
 	rs.due = nil
 	of := map[string]*replay{}
@@ -187,8 +187,8 @@ func (rs *replays) release(r *replay) {
 	}
 }
 
-// needs returns the lowest revision that the watchers will need from the log,
-// or noRevision.
+// needs returns the lowest revision that the waiting and replaying watchers will need from the log,
+// or noRevision if there are no such watchers.
 func (rs *replays) needs() int64 {
 	lowest := int64(noRevision)
 	for _, waiting := range [][]*watcher{rs.rangeWaiters, rs.keyWaiters} {
@@ -207,9 +207,10 @@ func (rs *replays) needs() int64 {
 	return lowest
 }
 
-// replayTo returns the revision up to which a watcher is replayed. That is normally
-// Log.ReplayTo, after which the watcher reads the log. If the watcher's cursor is already
-// past it, as for unread events, the replay runs up to the watcher's closed revision.
+// replayTo returns the revision up to which a watcher is replayed. That is normally Log.ReplayTo,
+// after which the watcher reads the log. The watcher's cursor may already be past that revision, if
+// the log has its events but not their contents. The replay then runs up to the closed revision of
+// the watcher's members.
 func (rs *replays) replayTo(w *watcher) int64 {
 	if to := rs.hub.source().ReplayTo(); to >= w.sender.cursor {
 		return to
@@ -217,12 +218,13 @@ func (rs *replays) replayTo(w *watcher) int64 {
 	return rs.hub.closedFor(w)
 }
 
-// nextRange creates a replay for the waiting watcher with the lowest cursor
-// and all others near it. It returns nil if none is waiting.
+// nextRange creates a replay for the waiting range watcher with the lowest cursor, and for all
+// others whose cursors are near that cursor (see nearDivisor). It returns nil if no watcher is
+// waiting.
 //
 // The watchers of a replay must need the same members. Otherwise a watcher could wait for an
-// unavailable member that only another watcher needs. Also, a revision above Closed is
-// closed only for one group's members.
+// unavailable member that only another watcher needs. Also, a replay for a group may run beyond the
+// overall closed revision, and those revisions are closed only for that group's members.
 func (rs *replays) nextRange() *replay {
 	var first *watcher
 	for _, w := range rs.rangeWaiters {
@@ -265,8 +267,8 @@ func (r *replay) add(w *watcher) {
 	r.live++
 }
 
-// leave records that a watcher was canceled, and stops the replay if it was the
-// last.
+// leave records that one of the replay's watchers was canceled, and stops the replay if no watcher
+// remains.
 func (r *replay) leave() {
 	r.live--
 	if r.live == 0 && r.stop != nil {
@@ -366,8 +368,9 @@ func (rs *replays) read(ctx context.Context, r *replay) {
 	}
 }
 
-// run reads from the source. It sets fallback if a single key must be
-// replayed as a range.
+// run reads the replay's events, from the revision from on, from src, and passes them to fn. It
+// sets *fallback if src cannot replay a single key by point reads, so that the key must be replayed
+// as a range.
 func (r *replay) run(
 	ctx context.Context, src History, from int64, fallback *bool, fn func([]*mergedlog.Event) error,
 ) error {
@@ -392,9 +395,9 @@ func (rs *replays) sendChunk(p chunk) error {
 // handleChunk processes a chunk of a replay in the sender.
 func (s *stream) handleChunk(p chunk) error {
 	r := p.replay
-	// Cancel the watchers that need events from before a cut (the start of a repaired or replaced
-	// member's history), because the chunk omits those events. The current source knows every cut
-	// that the chunk's source knew.
+	// Cancel the watchers that need a member's events from before it was repaired or replaced,
+	// because the chunk silently omits those events. Asking the current source is enough, because
+	// it knows of every repair or replacement that the chunk's source knew of.
 	for _, w := range r.watchers {
 		if w.sender.replay == r && !w.canceled.Load() && s.isCut(w) {
 			w.sender.replay = nil

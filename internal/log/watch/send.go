@@ -20,7 +20,8 @@ var always = func() chan struct{} {
 	return c
 }()
 
-// send runs the sender until the stream ends, and returns the stream's status.
+// send runs the sender until the stream ends, and returns the stream's status. broken delivers the
+// error of the goroutine that receives the client's requests.
 func (s *stream) send(broken <-chan error) error {
 	ticker := time.NewTicker(s.hub.opts.progressInterval())
 	defer ticker.Stop()
@@ -84,8 +85,9 @@ func (h *Hub) stopError() error {
 	return status.Error(codes.FailedPrecondition, err.Error())
 }
 
-// turn sends the queued items and one chunk for the watchers that are behind.
-// It reports whether any are still behind.
+// turn is one iteration of the sender's loop. It sends the queued items, one chunk for the watchers
+// that are behind, and the progress notifications that are due. busy is true if any watchers are
+// still behind.
 func (s *stream) turn() (busy bool, err error) {
 	defer s.report()
 	// Read the positions before taking the items, so that all events up to these positions
@@ -102,9 +104,9 @@ func (s *stream) turn() (busy bool, err error) {
 	if aligning {
 		err = s.alignAndNotify(sent)
 	}
-	// While a progress request aligns the watchers at one revision, do not catch up beyond it. The
-	// exception is while groups exist, because aligning may then take as long as a member is
-	// unavailable.
+	// A pending progress request needs all watchers at one revision, so do not let the watchers
+	// that are behind catch up beyond that revision. The exception is while groups exist, because
+	// the request may then stay pending for as long as a member is unavailable.
 	mayCatchUp := !aligning || (s.progress.wanted && s.positions.grouped != nil)
 	if err == nil && mayCatchUp && s.behind.pause() == 0 {
 		_, err = s.catchUp(noLimit)

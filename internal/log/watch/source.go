@@ -40,8 +40,8 @@ type Log interface {
 	Err() error
 }
 
-// History has the events that the log has evicted or not read, and those from
-// before it began.
+// History reads events from the members' etcd history. The hub uses it for events that precede the
+// log, that the log has evicted, or whose contents the log lacks.
 type History interface {
 	// Replay reads the events of the keys with stamps in [from, to], in order.
 	// All events of a stamp arrive in one call of fn, which may keep the events
@@ -53,29 +53,31 @@ type History interface {
 	// key's changes. It returns false, without calling fn, if the key cannot be
 	// replayed this way.
 	ReplayKey(ctx context.Context, key []byte, from, to int64, fn func([]*mergedlog.Event) error) (bool, error)
-	// CutAbove returns 0 if no member's cut prevents a watch of the keys from starting at
-	// from. Otherwise it returns the first revision at which the watch can start. Replay
-	// does not fail at a cut, because other watchers may share the replay. It omits the
-	// member's events instead. So the hub must call CutAbove for each watcher before it
-	// moves the watcher's cursor.
+	// CutAbove returns 0 unless a watch of the keys from the revision from would need events from
+	// before a cut, the point at which a member was repaired or replaced. In that case it returns
+	// the first revision at which the watch can start. Replay does not fail at a cut, because other
+	// watchers may share the replay. It omits the member's events instead. So the hub must call
+	// CutAbove for each watcher before it moves the watcher's cursor.
 	CutAbove(keys keyspace.Range, from int64) int64
 }
 
-// Members fills the log, and learns from the hub what the watchers need.
+// Members controls the process's watches on the members, which fill the log. The hub tells it which
+// events and revisions the watchers need.
 type Members interface {
 	// MembersOf returns the members that may hold keys of a range, or nil for
 	// all members.
 	MembersOf(keys keyspace.Range) []int
-	// Follow makes the log receive the events that a watcher needs, with their values, until a
-	// matching call of Leave. Calls for the same interest are counted.
+	// Follow makes the log receive the events that the argument describes, with their values, until
+	// a matching call of Leave. Calls with equal arguments are counted, so each needs its own
+	// Leave.
 	Follow(in mergedlog.Interest)
 	Leave(in mergedlog.Interest)
-	// Covered waits briefly until the log receives all events of a followed
-	// interest, and returns a revision above which it has them. It returns 0 if
-	// that does not happen in time.
+	// Covered waits briefly until the log receives all events that the argument describes, and
+	// returns a revision above which the log has them. It returns 0 if that does not happen in
+	// time. The caller must have passed the same argument to Follow.
 	Covered(ctx context.Context, in mergedlog.Interest) int64
-	// Uneven reports whether some members hold up the closed revision, so that the other members
-	// may have closed later revisions.
+	// Uneven reports whether some slow or unavailable members keep the closed revision from
+	// advancing. The other members may then have closed later revisions.
 	Uneven() bool
 	// Await signals that a stream is waiting for a revision to close.
 	Await(rev int64)
@@ -85,7 +87,8 @@ type Members interface {
 	Passed(rev int64)
 }
 
-// Revisions knows what the process has told its clients.
+// Revisions tracks the revisions that the process has returned to its clients, and the compacted
+// revision.
 type Revisions interface {
 	// Known returns the highest revision that a client may have seen, whether
 	// closed or not. It is at least CompactedRevision.
@@ -119,8 +122,9 @@ func (h *Hub) Attach(ctx context.Context, src Source) {
 	if ctx.Err() != nil {
 		return
 	}
-	// It is safe to read the previous log's closed revision only once. That log may still advance,
-	// but not into the new version.
+	// Count everything that the previous log has closed as preceding the new log. It is safe to
+	// read that closed revision only once. The previous log may still advance, but not into the
+	// revisions of the new topology version.
 	next.before = max(next.before, previous.Closed())
 	for w := range h.watchers {
 		next.Follow(w.interest())
@@ -160,9 +164,9 @@ func (h *Hub) WaitSynced(ctx context.Context) {
 
 func (h *Hub) source() *source { return h.attached.Load() }
 
-// source is an attached Source. Its methods treat the revisions up to before, which precede
-// the log, as closed and evicted. They ignore the error with which the log ends, because
-// another log follows unless the hub stops.
+// source is an attached Source. Its field before is the last revision that precedes the log, and
+// its methods treat the revisions up to there as closed and evicted. They ignore the error with
+// which the log ends, because another log follows unless the hub stops.
 type source struct {
 	Source
 	ctx      context.Context
@@ -174,7 +178,8 @@ type source struct {
 // next.
 func (s *source) Closed() int64 { return max(s.Log.Closed(), s.before) }
 
-// Returned returns the revision that a progress notification must reach.
+// Returned returns the highest revision that a client may have seen, or the closed revision if that
+// is higher. A progress notification must reach it.
 func (s *source) Returned() int64 { return max(s.Known(), s.Closed()) }
 
 func (s *source) Floor() int64 { return max(s.Log.Floor(), s.before+1) }
@@ -206,7 +211,8 @@ type memberSet struct {
 // anyKey, as both key and end, is the range of all keys.
 var anyKey = []byte{0}
 
-// ClosedOn returns the closed revision of some members alone.
+// ClosedOn returns the revision up to which the outcome of every write on the given members is
+// known, whatever is still pending on other members.
 func (s *source) ClosedOn(members memberSet) int64 {
 	if members.version != s.Version {
 		return s.Closed()
@@ -214,7 +220,8 @@ func (s *source) ClosedOn(members memberSet) int64 {
 	return max(s.ClosedFor(members.indexes, anyKey, anyKey), s.before)
 }
 
-// SinceOn is like Since for the events of some members above Closed.
+// SinceOn is like Since, but returns only the events of the given members, and reads up to their
+// own closed revision (see ClosedOn). The hub uses it for revisions above Closed.
 func (s *source) SinceOn(members memberSet, from int64, maxEvents int) ([]*mergedlog.Event, int64, bool) {
 	if from <= s.before || members.version != s.Version {
 		return nil, from, from <= s.before

@@ -19,9 +19,9 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// maxPendingResponses limits a stream's requests whose response has not been
-// sent. clientv3 sends and handles responses in one goroutine, so a small limit
-// could deadlock both sides.
+// maxPendingResponses limits a stream's requests whose response has not been sent. At the limit,
+// the stream stops receiving requests. clientv3 sends requests and handles responses in one
+// goroutine, so a small limit could deadlock both sides.
 const maxPendingResponses = 1 << 14
 
 // stream is one call of Watch, served by two goroutines. The receiver registers
@@ -54,8 +54,9 @@ type stream struct {
 	scratch   []*watcher
 }
 
-// behindItems summarizes the items in a stream's queue, or about to enter it,
-// that put a watcher behind: their number and their lowest revision.
+// behindItems summarizes the items in a stream's queue, or about to enter it, that tell the sender
+// that a watcher is behind. It holds their number, and the lowest revision from which those
+// watchers must catch up.
 type behindItems struct {
 	items  int
 	lowest int64
@@ -195,7 +196,8 @@ func (s *stream) add(req *pb.WatchCreateRequest) (*watcher, bool) {
 	return w, true
 }
 
-// cancel ends a watcher. A request for an unknown id gets no response.
+// cancel ends the watcher with the given id, and reports whether it queued a response. A request
+// for an unknown id gets no response.
 func (s *stream) cancel(id int64) bool {
 	s.watchersMu.Lock()
 	w := s.watchers[id]
@@ -213,7 +215,7 @@ func (s *stream) cancel(id int64) bool {
 	return true
 }
 
-// snapshot appends the watchers to ws.
+// snapshot appends the stream's current watchers to ws, and returns the result.
 func (s *stream) snapshot(ws []*watcher) []*watcher {
 	s.watchersMu.Lock()
 	defer s.watchersMu.Unlock()

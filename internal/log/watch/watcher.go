@@ -31,8 +31,8 @@ type watcher struct {
 	// response. No progress notification for the watcher is below floor. It is set before
 	// Created is queued.
 	floor int64
-	// compacted is the compacted revision at creation, set together with floor.
-	// As in etcd, events up to it have no previous value.
+	// compacted is the compacted revision at the time when the watcher was created. It is set
+	// together with floor. As in etcd, events up to it have no previous value.
 	compacted int64
 
 	canceled atomic.Bool // canceled is set once the client has canceled the watcher, which then gets no more events.
@@ -44,7 +44,7 @@ type watcher struct {
 
 	// Hub.mu guards the next three fields.
 	synced bool   // synced is true while the watcher is in the index of the hub or of a group.
-	group  *group // group is the group of a synced watcher, or nil if it is in the hub's index.
+	group  *group // group is set while the watcher advances without waiting for other members; see group.go.
 	next   int64  // next is the first revision to deliver to a synced watcher.
 
 	sender senderState
@@ -56,14 +56,14 @@ type senderState struct {
 	dead     bool  // dead is set if the server has canceled the watcher. The client may still cancel it too.
 	behind   bool  // behind is true while the watcher is not synced, and catches up from its cursor.
 	cursor   int64 // cursor is the next revision that a watcher needs while it is behind.
-	place    int   // place is the watcher's index in laggards.watchers while it is behind.
+	place    int   // place is the watcher's index in behindWatchers.watchers while it is behind.
 	returned int64 // highest header revision sent with events or progress
 
 	announced int64 // revision of the last progress notification
-	// lastRequest is the number of the last progress request that was answered for this watcher
-	// alone.
+	// lastRequest is the value of progress.requests when respondEach last answered the stream's
+	// progress requests for this watcher alone.
 	lastRequest int
-	lastTick    int     // lastTick is the number of the last progress interval that was handled for this watcher.
+	lastTick    int     // lastTick is the value of progress.ticks when stream.notify last handled this watcher.
 	notifyDue   bool    // notifyDue is true if the watcher has had no events since the last progress interval.
 	replay      *replay // the replay in progress, if any
 	replayLimit int64   // replayLimit is the last revision to replay, for a watcher that waits for a single-key replay.
@@ -91,7 +91,8 @@ func newWatcher(s *stream, id int64, req *pb.WatchCreateRequest) *watcher {
 // keys returns the watched range.
 func (w *watcher) keys() keyspace.Range { return keyspace.RangeOf(w.key, w.end) }
 
-// interest returns the events whose contents the watcher needs from the log.
+// interest describes the events whose contents the watcher needs from the log: all writes to its
+// range, or only the deletes if it filters out puts.
 func (w *watcher) interest() mergedlog.Interest {
 	return mergedlog.Interest{Keys: w.keys(), DeletesOnly: w.noPut}
 }
@@ -115,7 +116,8 @@ func (w *watcher) filtered(ev *mergedlog.Event) bool {
 	return (w.noPut && ev.Type == mvccpb.Event_PUT) || (w.noDelete && ev.Type == mvccpb.Event_DELETE)
 }
 
-// needsContents reports whether an event of the watcher's keys is unread, and passes its filters.
+// needsContents reports whether ev, an event of the watcher's keys, passes the watcher's filters
+// but lacks its contents in the log, so that the watcher must get it from a replay.
 func (w *watcher) needsContents(ev *mergedlog.Event) bool { return isUnread(ev) && !w.filtered(ev) }
 
 // cell and prevCell hold a watcher's copy of an event in one allocation.
