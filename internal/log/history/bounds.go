@@ -9,8 +9,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// memberHistory finds revisions in one member's history and caches what it
-// learns.
+// memberHistory translates stamps into one member's own revisions, and reads that member's history.
+// It caches what it learns.
 type memberHistory struct {
 	Member
 	h  *History
@@ -20,16 +20,17 @@ type memberHistory struct {
 	watches   sharedWatches
 	index     atomic.Pointer[index]
 	extending chan struct{} // extending is a semaphore, which a caller holds while it extends the index.
-	// busyKey is the last key that had too many changes for ReplayKey to read one by one. The next
-	// reader of that key clears it.
+	// busyKey is the last key that had too many changes for ReplayKey to read one by one. It tells
+	// the next reader of that key to watch values from the start, and that reader clears it; see
+	// newReader.
 	busyKey atomic.Pointer[[]byte]
 
 	recentEvents recent[eventID, *mergedlog.Event]
 }
 
-// bracket returns lo(r), and hi(r) or a later revision. It does not extend the
-// index. It bisects over the `clock` record for bounds that neither the log nor
-// the index has exactly.
+// bracket returns lo(r), and hi(r) or a later revision (see the package comment). For a bound that
+// neither the log nor the index has exactly, it does a binary search over the member's `clock`
+// record. It does not extend the index.
 func (p *memberHistory) bracket(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -65,9 +66,10 @@ func (p *memberHistory) recordHi(ctx context.Context, rev, r int64) error {
 	return err
 }
 
-// findHi returns a revision in [from, to] after which no stamp <= r committed. The caller
-// guarantees that to is such a revision. The result need not be the first such revision,
-// because the closed revisions that writers record do not always ascend.
+// findHi returns a member revision in [from, to] after which no stamp <= r committed. The caller
+// guarantees that to is such a revision. The result need not be the first such revision, because
+// findHi does a binary search over the closed revisions in the `clock` record, and those do not
+// always ascend.
 func (p *memberHistory) findHi(ctx context.Context, from, to, r int64) (int64, error) {
 	from, to = p.samples.hi(from, to, r)
 	for from < to {
@@ -85,7 +87,7 @@ func (p *memberHistory) findHi(ctx context.Context, from, to, r int64) (int64, e
 	return to, nil
 }
 
-// clockAt calls Clock and caches the result.
+// clockAt reads the `clock` record at member revision rev, and caches it for later searches.
 func (p *memberHistory) clockAt(ctx context.Context, rev int64) (format.ClockRecord, error) {
 	clock, err := p.Clock(ctx, rev)
 	if err == nil {
@@ -94,8 +96,8 @@ func (p *memberHistory) clockAt(ctx context.Context, rev int64) (format.ClockRec
 	return clock, err
 }
 
-// bounds is like bracket, but extends the index to cover r and takes hi(r) from
-// it. It suits callers that read many revisions.
+// bounds returns lo(r), and hi(r) or a later revision. Unlike bracket, it extends the index back to
+// r and takes hi(r) from it. It suits callers that need hi for many stamps.
 func (p *memberHistory) bounds(ctx context.Context, r int64) (lo, hi int64, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -133,8 +135,8 @@ func (p *memberHistory) lo(ctx context.Context, r int64) (lo int64, err error) {
 	return lo, err
 }
 
-// hi returns hi(r) or a later revision. bounds must have been called with r or
-// a lower revision.
+// hi returns hi(r) or a later revision, without a request to the member. The caller must have
+// called the bounds method with r or a lower stamp, so that the index covers r.
 func (p *memberHistory) hi(r int64) (int64, error) {
 	if r < p.h.log.Began(p.id) {
 		return p.index.Load().hi(r), nil
@@ -143,8 +145,8 @@ func (p *memberHistory) hi(r int64) (int64, error) {
 	return hi, err
 }
 
-// logBounds returns the bounds from the log's index, for r at or above the
-// log's start.
+// logBounds returns lo(r) and hi(r) from the merged log, for a stamp r at or above the log's start.
+// It fails with a *CompactedError if the log does not have them.
 func (p *memberHistory) logBounds(r int64) (lo, hi int64, err error) {
 	lo, hi, ok := p.h.log.Lo(p.id, r)
 	if !ok {
@@ -160,13 +162,15 @@ func (p *memberHistory) loOf(ctx context.Context, x *index, r int64) (int64, err
 		return p.bisect(ctx, from, to, r)
 	}
 	// The index has no stamp above r, and all stamps after the index are above the log's start. So
-	// use the base of the log's start, or the end of the index if that is later.
+	// lo(r) equals lo of the stamp at which the log started, or the end of the index if that is
+	// later.
 	lo, _, err := p.logBounds(p.h.log.Began(p.id))
 	return max(lo, x.upTo), err
 }
 
-// currentIndex returns the index. If there is none yet, it returns an empty one
-// at hi of the log's start.
+// currentIndex returns the index. If there is none yet, it returns an empty index that ends at hi
+// of the stamp at which the log started. r is the stamp that the caller needs, and is used only for
+// the error.
 func (p *memberHistory) currentIndex(r int64) (*index, error) {
 	if x := p.index.Load(); x != nil {
 		return x, nil
@@ -178,8 +182,8 @@ func (p *memberHistory) currentIndex(r int64) (*index, error) {
 	return &index{after: hi, upTo: hi, base: none}, nil
 }
 
-// cover returns an index that covers r, for r below the log's start. One caller
-// extends it at a time while the others wait.
+// cover returns an index that reaches back to the stamp r, which must be below the log's start. One
+// caller extends the index at a time while the others wait.
 func (p *memberHistory) cover(ctx context.Context, r int64) (*index, error) {
 	for {
 		if x := p.index.Load(); x != nil && x.base <= r {
@@ -225,8 +229,8 @@ func (p *memberHistory) extend(ctx context.Context, r int64) error {
 	return nil
 }
 
-// readStamps builds x's entries from the member's manifests. A delete that matched
-// no key counts as an event, which can only overestimate hi.
+// readStamps builds x's entries from the manifests of the member revisions (x.after, x.upTo]. A
+// delete that matched no key counts as an event, which can only overestimate hi.
 func (p *memberHistory) readStamps(ctx context.Context, x *index) error {
 	if x.after >= x.upTo {
 		return nil
@@ -261,9 +265,9 @@ func (p *memberHistory) find(ctx context.Context, later *index, r int64) (lo, cl
 	return lo, min(at.Highest, r), err
 }
 
-// bisect returns the last revision in [from, to] by which no stamp above r had
-// arrived, or from if there is none. If that revision is compacted, it returns
-// the result of compactedAbove.
+// bisect returns the last member revision in [from, to] by which no stamp above r had arrived, or
+// from if there is none. If that revision is compacted, it returns the member's compacted revision
+// instead, or fails if a stamp above r had arrived by then.
 func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, error) {
 	compacted := false // compacted is true while the revision in the variable from is known to be compacted.
 	last := to
@@ -299,10 +303,11 @@ func (p *memberHistory) bisect(ctx context.Context, from, to, r int64) (int64, e
 	}
 }
 
-// compactedAbove returns the member's compacted revision, given that rev is below it. The
-// compacted revision can replace lo(r) if no stamp above r had arrived by then. Otherwise
-// compactedAbove fails. The result may be ahead of the member's stream, if the revisions in
-// between have no stamps.
+// compactedAbove returns the member's compacted revision, given that the member revision rev is
+// below it. The compacted revision can replace lo(r) if no stamp above r had arrived by then.
+// Otherwise compactedAbove fails with a *CompactedError. The result may be ahead of the revision
+// that the process's live watch of the member has reached, if the revisions in between have no
+// stamps.
 //
 // Only a watch reports the compacted revision. A watch that succeeded would read the whole
 // history, so compactedAbove opens one only at a revision known to be compacted.
@@ -344,10 +349,11 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 	return ok, err
 }
 
-// inVersion completes rebase for a revision without stamps above r. It fails with a
-// *CompactedError if rev belongs to a later version of the topology. Resharding copies and
-// deletes keys without new stamps, so the member's state at such a revision may differ from
-// its state at r.
+// inVersion reports whether the member revision rev, by which no stamp above r had arrived, can
+// serve as lo(r). It fails with a *CompactedError if rev belongs to a later version of the
+// topology. Resharding copies and deletes keys without new stamps, so the member's state at such a
+// revision may differ from its state at r. It returns false without an error if rev has been
+// compacted.
 func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, error) {
 	if p.h.cfg.Version == 0 {
 		return true, nil
@@ -367,8 +373,8 @@ func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, erro
 	return true, nil
 }
 
-// firstClock is the clock of a new cluster. All stamps are above it, so the
-// revisions before a member's initialization precede every lo.
+// firstClock is the value of a new cluster's clock. All stamps are above it. The searches raise a
+// lower r to firstClock, so that lo(r) is never a revision from before the member was initialized.
 const firstClock = 1
 
 func isCompacted(err error) bool { return errors.As(err, new(*MemberCompactedError)) }

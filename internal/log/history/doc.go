@@ -43,8 +43,13 @@
 //     index that all callers share. The index reaches back only as far as
 //     requested, because a watch from the distant past is expensive for etcd.
 //
-// A single key needs neither bound: [History.Snapshot] and [History.ReplayKey]
-// use point reads for it.
+// An event that is known only from a manifest is unread: it names the write but lacks its contents.
+// To fill it is to read those contents from the member. A stamp has arrived at a member once a
+// manifest there lists it. In a snapshot, lo(R) is a member's base, and the events that are added
+// to the state there are its tail.
+//
+// A single key needs neither bound: [History.Snapshot] and [History.ReplayKey] use point reads for
+// it.
 //
 // A replay receives the manifests of all writes, but needs values only for the keys
 // that it was asked for (scope.go).

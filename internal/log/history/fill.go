@@ -17,9 +17,10 @@ import (
 // maxConcurrentFills limits the concurrent reads of one call of Fill.
 const maxConcurrentFills = 64
 
-// Fill returns the events in evs that belong to keys, reading the contents of
-// unread events from the members. It keeps the stamps in order and does not
-// modify evs. Other callers may get the same events. It fails as Replay does.
+// Fill returns the events in evs that belong to keys. It replaces each unread event, which is known
+// only from a manifest, with the full events that it reads from the member. It keeps the stamps in
+// order and does not modify evs. Other callers may get the same events. It fails with a
+// *CompactedError if a member has compacted an event.
 func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspace.Set) ([]*mergedlog.Event, error) {
 	var groups []*group
 	for _, e := range evs {
@@ -46,8 +47,9 @@ func (h *History) Fill(ctx context.Context, evs []*mergedlog.Event, keys keyspac
 	return out, nil
 }
 
-// Complete fills the unread events in the tails of a log's snapshots of a
-// range. It fails as Snapshot does.
+// Complete updates snaps, the members' shares of a snapshot of keys, so that their tails contain no
+// unread events (those known only from a manifest). It reads the missing contents from the members,
+// and fails with etcd's ErrCompacted if they are compacted.
 func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot, keys keyspace.Range) error {
 	for i := range snaps {
 		s := &snaps[i]
@@ -62,8 +64,8 @@ func (h *History) Complete(ctx context.Context, snaps []mergedlog.MemberSnapshot
 			continue
 		}
 		if keys.Single() {
-			// The key's last change is within the snapshot, so the key can be
-			// read at that change's member revision.
+			// The key's last event in the tail gives it its state in the snapshot. So move the base
+			// to that event's member revision, where the caller can read the key without a tail.
 			s.Lo = s.Tail[len(s.Tail)-1].MemberRev
 			s.Tail = nil
 			continue
@@ -92,8 +94,9 @@ func addTo(groups []*group, e *mergedlog.Event) []*group {
 	return append(groups, &group{events: []*mergedlog.Event{e}})
 }
 
-// fill reads the group's unread events. It reads single keys one by one, and
-// the whole revision if an event has a range or a truncated key.
+// fill starts reads in g that replace the group's unread events with full events. An entry becomes
+// nil if it turns out to have changed nothing. fill reads single keys one by one, and the whole
+// member revision if an event names a range or a truncated key.
 func (gr *group) fill(ctx context.Context, p *memberHistory, keys keyspace.Set, g *errgroup.Group) {
 	for _, e := range gr.events {
 		if e.Unread != nil && !e.Unread.Keys().Single() {
@@ -168,8 +171,8 @@ func (p *memberHistory) event(ctx context.Context, e *mergedlog.Event) (*mergedl
 	return &full, err
 }
 
-// revision reads the contents of the given events, which share one stamp and member
-// revision. It returns only the events that concern keys.
+// revision returns the full events for the given events, which share one stamp and member revision
+// and may be unread. It returns only the events that concern keys.
 func (p *memberHistory) revision(
 	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
 ) (out []*mergedlog.Event, err error) {
@@ -191,11 +194,11 @@ func (p *memberHistory) revision(
 	return out, p.readError(of[0], err)
 }
 
-// written reads the member revision of the given events. The result has at least the changes
-// of those keys that are in keys and that the events name. written normally compares the
-// named ranges before and after the revision, because a watch makes the member read
-// everything since then. It uses a watch only for a truncated name, which can match very
-// many keys.
+// written reads the member revision to which the given events belong. The result has at least the
+// changes of those keys that are in keys and that the events name. written normally compares the
+// named ranges before and after the revision, because a watch makes the member read everything
+// since then. It uses a watch only if a manifest has truncated a key to a prefix, which can match
+// very many keys.
 func (p *memberHistory) written(
 	ctx context.Context, of []*mergedlog.Event, keys keyspace.Set,
 ) (r mergedlog.MemberRevision, err error) {
@@ -233,8 +236,8 @@ func (p *memberHistory) written(
 	return r, nil
 }
 
-// changes returns the events that turn before into after, in no particular
-// order.
+// changes returns the events of member revision rev, in no particular order. It derives them from
+// before and after, the keys of one range at rev-1 and at rev.
 func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) {
 	gone := map[string]*mvccpb.KeyValue{}
 	for _, kv := range before {

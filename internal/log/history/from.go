@@ -10,9 +10,10 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// From returns m as if it were compacted at its revision start. It is for a member whose
-// history was cut by a repair or replacement. The searches of this package then never read
-// the revisions before the cut, which may hold foreign writes, or the past of another etcd.
+// From returns m as if it were compacted at its revision start, or m itself if start is 0. It is
+// for a member that was repaired or replaced at that revision. The searches of this package then
+// never read the earlier revisions, which may hold writes that bypassed metaetcd, or the past of
+// another etcd.
 func From(m Member, start int64) Member {
 	if start == 0 {
 		return m

@@ -10,18 +10,18 @@ import (
 // none is above every stamp.
 const none = math.MaxInt64
 
-// index summarizes the stamps in a member's revisions (after, upTo]. Its
-// entries cover that interval without gaps. It is immutable once built.
+// index summarizes the stamps in a member's revisions (after, upTo], so that lo and hi can be
+// looked up in memory. Its entries cover that interval without gaps. It is immutable once built.
 type index struct {
 	after, upTo int64
 	base        int64 // base is the highest stamp up to the member revision x.after.
 	entries     []entry
 }
 
-// entry summarizes consecutive member revisions: those above the previous entry's to, up to
-// its own to. An entry begins at a revision that raised the highest stamp. It contains
-// several such revisions only if thin has merged it. lowest ascends between entries, and
-// highest ascends strictly from the first entry above base.
+// entry summarizes a run of consecutive member revisions, which starts after the previous entry and
+// ends at the revision e.to. A run begins at a revision that raised the member's highest stamp. It
+// contains several such revisions only if index.thin has merged entries. From one entry to the
+// next, e.lowest never falls, and e.highest rises strictly once it is above index.base.
 type entry struct {
 	to      int64
 	grown   int64 // grown is the entry's last revision that raised the highest stamp.
@@ -31,7 +31,8 @@ type entry struct {
 	lowest int64
 }
 
-// add appends a revision.
+// add appends the member revision rev, whose manifests list stamps up to highest. evs are its
+// events, sorted by stamp.
 func (x *index) add(rev, highest int64, evs []mergedlog.Event) {
 	lowest := int64(none)
 	if len(evs) > 0 {
@@ -51,7 +52,8 @@ func (x *index) add(rev, highest int64, evs []mergedlog.Event) {
 	last.lowest = min(last.lowest, lowest)
 }
 
-// thin halves the number of entries. The bounds become wider but stay correct.
+// thin halves the number of entries by merging neighbors. The results of the lo and hi methods
+// become less tight, but stay correct.
 func (x *index) thin() {
 	n := 0
 	for i := 0; i < len(x.entries); i += 2 {
@@ -66,8 +68,8 @@ func (x *index) thin() {
 	x.entries = x.entries[:n]
 }
 
-// seal lowers each entry's lowest to cover all later entries, and then appends the index
-// later, which must begin where x ends.
+// seal finishes building x. It lowers each entry's lowest stamp to the minimum over that entry and
+// all later ones, and then appends the entries of later, which must begin where x ends.
 func (x *index) seal(later *index) {
 	lowest := int64(none)
 	if len(later.entries) > 0 {
@@ -81,8 +83,8 @@ func (x *index) seal(later *index) {
 	x.upTo = later.upTo
 }
 
-// lo returns an interval [from, to] that contains lo(r), for r >= base. grew is
-// false if no stamp is above r.
+// lo returns an interval [from, to] of member revisions that contains lo(r), for r >= x.base. grew
+// is false if the index has no stamp above r, in which case lo(r) may be beyond the index.
 func (x *index) lo(r int64) (from, to int64, grew bool) {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].highest > r })
 	if i == len(x.entries) {

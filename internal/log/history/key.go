@@ -14,28 +14,29 @@ import (
 // to it.
 type KeyState struct {
 	Kv     *mvccpb.KeyValue // Kv is the key as the member stores it, or nil if the key does not exist.
-	Slot   int64            // Slot is the slot clock: the record of the latest stamp in the key's slot.
+	Slot   int64            // Slot is the slot clock: the highest stamp that deleted or compared a key in this hash bucket.
 	Fence  int64
 	Clock  int64
 	Locked bool // a transaction has locked the slot or the member
 
 	ClockEpoch int64 // epoch of the `clock` record
 
-	// Occupied means that a process of release 0.2 had locked the member
-	// for all its transactions. Their parts raise the slot clock when they
-	// delete a key, but fences do not stop them.
+	// Occupied means that a process of release 0.2 had locked the whole member once for all its
+	// transactions. The writes of those transactions raise the slot clock when they delete a key,
+	// but may commit with stamps below the fence.
 	Occupied bool
 
-	// Changed is the last revision that changed the slot clock, the fence or
-	// the member's lock, or 0. No delete of the key is later than that.
+	// Changed is the last member revision that changed the slot clock, the fence or the member's
+	// lock, or 0. Every delete changes one of those records, so no delete of the key is later than
+	// Changed.
 	Changed int64
 }
 
 const (
-	// fewChanges is how many changes of a key the search steps over before it
-	// bisects.
+	// fewChanges is how many of a key's latest changes search.run steps back over before it starts
+	// a binary search.
 	fewChanges = 2
-	// maxSteps limits the revisions that the search reads one by one.
+	// maxSteps limits the member revisions that search.steps reads one by one.
 	maxSteps = 64
 )
 
@@ -54,12 +55,11 @@ const (
 //     nothing above r has committed, because a delete would have raised one of
 //     them. If either is above r, nothing at or below r can still commit.
 //
-// The second rule requires that the slot and the member are unlocked. A
-// transaction that holds the lock may have deleted the key in one part, while
-// only its last part sets the slot clock. It may also have a stamp below the
-// fence, which does not stop it. A transaction that locks later has a later
-// stamp, because it allocates the stamp after locking. On an occupied member
-// the slot clock still counts, but the fence does not.
+// The second rule requires that the slot and the member are unlocked. A transaction that holds the
+// lock may have deleted the key in one part, while only its last part sets the slot clock. It may
+// also have a stamp below the fence, which does not stop it. A transaction that locks later has a
+// later stamp, because it allocates the stamp after locking. On an occupied member (see
+// KeyState.Occupied), the slot clock still counts, but the fence does not.
 func (p *memberHistory) atKey(ctx context.Context, r int64, key []byte) (rev int64, ok bool, err error) {
 	r = max(r, firstClock)
 	if err := p.check(r); err != nil {
@@ -82,8 +82,9 @@ func (p *memberHistory) atKey(ctx context.Context, r int64, key []byte) (rev int
 	return s.run(ctx)
 }
 
-// search finds the member revision for atKey. At from, nothing above r has
-// committed on the key. After to, nothing at or below r commits.
+// search finds a member revision at which key has its state as of the stamp r, by narrowing the
+// interval [from, to] of member revisions; see atKey. At from, no write of the key above r has
+// committed. After to, no write of the key at or below r commits.
 type search struct {
 	*memberHistory
 	r    int64
@@ -116,7 +117,8 @@ func (s *search) run(ctx context.Context) (int64, bool, error) {
 	return s.steps(ctx)
 }
 
-// around probes mid, and then nearby revisions until one is conclusive.
+// around probes the member revision mid, and then revisions at growing distances from it, until one
+// probe is conclusive. Its results are as for probe.
 func (s *search) around(ctx context.Context, mid int64) (done, known bool, err error) {
 	if done, known, err = s.probe(ctx, mid); known || err != nil {
 		return done, known, err
@@ -134,9 +136,9 @@ func (s *search) around(ctx context.Context, mid int64) (done, known bool, err e
 	return false, false, nil
 }
 
-// probe reads the state at rev and narrows [from, to]. known is false if the
-// state is inconclusive. done means that rev is the result, and from is set to
-// it.
+// probe reads the key's state at member revision rev, and narrows [s.from, s.to] accordingly. known
+// is false if the state does not show on which side of rev the result lies. done means that rev is
+// the result of the search, and that s.from is set to it.
 func (s *search) probe(ctx context.Context, rev int64) (done, known bool, err error) {
 	state, err := s.State(ctx, rev, s.key, s.slot)
 	if isCompacted(err) {

@@ -8,23 +8,23 @@ import (
 	"github.com/metaetcd/metaetcd/internal/format"
 )
 
-// The `clock` record equals the highest stamp that manifests have named, and
-// bisection relies on that. Release 0.2 can break the rule in two ways,
-// both with a part of a transaction that it sends without locks. This file
-// keeps reads correct on a member with such a history.
+// A member's `clock` record equals the highest stamp that its manifests have listed, and the binary
+// searches rely on that. A history that release 0.2 has written can break the rule in two ways.
+// Both involve a part, one member's share of a cross-member transaction, that was sent without
+// locks. This file keeps reads correct on a member with such a history.
 //
-// Too low: the part is the first stamp to arrive in a new epoch, although it was
-// allocated in an older one. Records compare by epoch first, so the part replaces a
-// higher stamp, and other late parts no longer raise the record. The record stays too
-// low until a stamp of the new epoch arrives. See corrected.
+// Too low: the part is the first stamp to arrive in a new epoch (one begins whenever the
+// coordinator's clock is rebuilt), although it was allocated in an older epoch. Records compare by
+// epoch first, so the part replaces a higher stamp, and other late parts do not raise the record.
+// The record stays too low until a stamp of the new epoch arrives. See corrected.
 //
-// Too high: the part's batch is rejected, and raises the record to the part's stamp
-// without naming it. The record stays too high until the part or a higher stamp
-// arrives. See memberHistory.skipUnnamed and memberHistory.raisedEarly.
+// Too high: the part's batch is rejected, and raises the record to the part's stamp without listing
+// that stamp in a manifest. The record stays too high until the part or a higher stamp arrives. See
+// memberHistory.skipUnnamed and memberHistory.raisedEarly.
 
-// legacyBound is how many member revisions are searched for the end of a span in which the
-// record is too low or too high. The spans are short: only late parts and revisions without
-// a stamp keep the record too low, and it is too high only until the next higher stamp.
+// legacyBound is how many member revisions are searched for the end of a span in which the `clock`
+// record is too low or too high. The spans are short: only late parts and revisions without a stamp
+// keep the record too low, and it is too high only until the next higher stamp.
 const legacyBound = 1024
 
 // Highest returns the highest stamp that had arrived at a member by member
@@ -34,8 +34,9 @@ func Highest(ctx context.Context, m Member, rev int64) (int64, error) {
 	return clock.Highest, err
 }
 
-// corrected is a Member whose `clock` record is never too low. It reads the
-// manifests at the start of each epoch once, on demand.
+// corrected wraps a Member, and raises the stamp in its `clock` record wherever that is too low
+// (see the top of this file). To find those revisions, it reads the manifests at the start of each
+// epoch once, on demand.
 type corrected struct {
 	Member
 
@@ -45,7 +46,8 @@ type corrected struct {
 
 func correct(m Member) *corrected { return &corrected{Member: m, starts: map[int64]epochStart{}} }
 
-// epochStart describes the first revisions at which `clock` has some epoch.
+// epochStart holds what is known of the first member revisions at which the `clock` record has a
+// given epoch. Only at those revisions can the record be too low.
 type epochStart struct {
 	first, next int64 // the revisions in [first, next) were read
 	ended       bool  // ended is set once the `clock` record is known to be correct from the revision s.next on.
@@ -57,7 +59,7 @@ type epochStart struct {
 	parts []named
 }
 
-// named is the highest stamp that the manifests of a revision name.
+// named pairs a member revision with the highest stamp that its manifests list.
 type named struct{ rev, stamp int64 }
 
 // Clock implements Member.
@@ -82,9 +84,10 @@ func (c *corrected) State(ctx context.Context, rev int64, key []byte, slot int) 
 	return s, err
 }
 
-// floor returns a lower bound for the highest stamp at rev, where the `clock` record has the
-// given epoch. The bound is the highest stamp of older epochs, which the record may be
-// below. floor may return 0 if the record needs no correction.
+// floor returns a lower bound for the highest stamp that had arrived by member revision rev, at
+// which the `clock` record has the given epoch. The bound is the highest stamp of older epochs,
+// because the record may have fallen below that stamp. floor may return 0 if the record needs no
+// correction.
 func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) {
 	// These epochs need no correction. No stamp is older than the first epoch, and release 0.2
 	// cannot write in the epochs that follow a change of the topology.
@@ -125,8 +128,8 @@ func (c *corrected) floor(ctx context.Context, epoch, rev int64) (int64, error) 
 	return floor, nil
 }
 
-// findStart bisects for the first readable revision at which the record has
-// the epoch that it has at rev.
+// findStart returns a new epochStart for epoch, which the `clock` record has at member revision
+// rev. It finds the epoch's first revision that is not compacted by binary search.
 func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart, error) {
 	s := epochStart{first: rev}
 	for older := int64(1); older+1 < s.first; {
@@ -153,7 +156,8 @@ func (c *corrected) findStart(ctx context.Context, epoch, rev int64) (epochStart
 	return s, err
 }
 
-// readMore reads the next manifests of an epoch's start, up to rev at most.
+// readMore extends s by reading the next batch of manifests, from s.next up to member revision rev
+// at most.
 func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) error {
 	to := min(s.next+manifestBatch-1, rev)
 	revs, err := c.Manifests(ctx, s.next, to)
@@ -170,8 +174,9 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 			return err
 		}
 		for i := range entries {
-			// Any mark other than a transaction's later part ends the correction. A member accepts
-			// such a mark only with a stamp of its current epoch, which is above all older stamps.
+			// Stop at any mark other than the second or a later part of a cross-member transaction,
+			// because the `clock` record is correct from there on. A member accepts such a mark
+			// only with a stamp of its current epoch, which is above all older stamps.
 			if e := &entries[i]; e.Kind != format.MarkPart || e.Part.Index == 0 {
 				s.ended = true
 				return nil
@@ -182,11 +187,12 @@ func (c *corrected) readMore(ctx context.Context, s *epochStart, rev int64) erro
 	return nil
 }
 
-// skipUnnamed returns the last revision in [from, to] before a manifest names a stamp above
-// r. No manifest up to from may name such a stamp. The result is from, unless the `clock`
-// record is too high after from. A process whose stream has delivered the manifests finds
-// the later revision, and compacts the member there, so every reader must compute that same
-// revision.
+// skipUnnamed corrects from, a candidate for lo(r) that was found from the `clock` record. It
+// returns the last member revision in [from, to] before a manifest lists a stamp above r. No
+// manifest up to from may list such a stamp. The result is from, unless the `clock` record is too
+// high after from (see the top of this file). The correction matters because a process that has
+// seen the manifests live takes the later revision as lo(r), and compacts the member there, so
+// every reader must compute that same revision.
 func (p *memberHistory) skipUnnamed(ctx context.Context, from, to, r int64) (int64, error) {
 	if from >= to || p.samples.namesAbove(from+1, r) {
 		return from, nil
@@ -203,10 +209,11 @@ func (p *memberHistory) skipUnnamed(ctx context.Context, from, to, r int64) (int
 	return rev - 1, nil
 }
 
-// raisedEarly reports whether stamp, the value of the `clock` record at the member's
-// compacted revision rev, is above r only because the record is too high. The manifests
-// before rev are gone, so raisedEarly checks two other facts: the stamp belongs to a part
-// that arrived after rev, and the user has compacted nothing above r.
+// raisedEarly reports whether stamp, the value of the `clock` record at the member's compacted
+// revision rev, is above r only because a rejected batch raised the record (see the top of this
+// file). The manifests before rev are gone, so raisedEarly checks two other facts: the stamp
+// belongs to a part of a cross-member transaction that arrived after rev, and the user has
+// compacted nothing above r.
 func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (bool, error) {
 	if p.h.cfg.ReadCompacted == nil || r < p.h.cfg.Compacted()-1 {
 		return false, nil
@@ -231,8 +238,8 @@ func (p *memberHistory) raisedEarly(ctx context.Context, rev, stamp, r int64) (b
 	return err == nil && r >= compacted-1, err
 }
 
-// firstNaming returns the first revision in [from, to] whose manifests have a
-// matching entry, and the entry's stamp. It returns 0 if there is none.
+// firstNaming returns the first member revision in [from, to] whose manifests have a mark that
+// match accepts, and that mark's stamp. It returns 0 if there is none.
 func (p *memberHistory) firstNaming(
 	ctx context.Context, from, to int64, match func(*format.Mark) bool,
 ) (rev, stamp int64, err error) {
@@ -263,15 +270,16 @@ func highestOf(entries []format.Mark) (stamp int64) {
 	return stamp
 }
 
-// HighestReader is Highest for a caller that asks repeatedly. It searches for
-// the start of each epoch only once. It is safe for concurrent use.
+// HighestReader answers the same question as Highest, for a caller that asks repeatedly about one
+// member. It caches the searches with which it corrects the `clock` record. It is safe for
+// concurrent use.
 type HighestReader struct{ member *corrected }
 
 // NewHighestReader returns a HighestReader for one member.
 func NewHighestReader(m Member) *HighestReader { return &HighestReader{correct(m)} }
 
-// At returns the highest stamp that had arrived by member revision rev, at
-// which the caller has read the `clock` record.
+// At returns the highest stamp that had arrived by member revision rev. clock is the `clock` record
+// that the caller has read at that revision.
 func (h *HighestReader) At(ctx context.Context, rev int64, clock format.ClockRecord) (int64, error) {
 	floor, err := h.member.floor(ctx, clock.Epoch, rev)
 	return max(clock.Highest, floor), err

@@ -27,9 +27,9 @@ type Member interface {
 	// fails with a *MemberCompactedError if from is compacted, or with the
 	// error of ctx or fn.
 	Watch(ctx context.Context, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (more bool, err error)) error
-	// WatchRange is like Watch for the revisions that change a range. It passes a
-	// progress notification as a revision without events. Old servers may send
-	// one ahead of the events.
+	// WatchRange is like Watch, but only for the revisions that change a key in keys. It passes a
+	// progress notification as a revision without events. Old etcd servers may send such a
+	// notification ahead of events that it covers.
 	WatchRange(
 		ctx context.Context, keys keyspace.Range, from int64, prevKV bool, fn func(r mergedlog.MemberRevision) (more bool, err error),
 	) error
@@ -42,8 +42,8 @@ type Member interface {
 	Point(ctx context.Context, rev int64, key []byte) (*mvccpb.KeyValue, error)
 	// Range returns the keys of a range as stored at rev. It fails like Clock.
 	Range(ctx context.Context, rev int64, keys keyspace.Range) ([]*mvccpb.KeyValue, error)
-	// State returns the state at rev of a key in the given slot. It fails like
-	// Clock.
+	// State returns key, which is in the given slot, and the records that guard writes to it, as of
+	// rev. It fails like Clock.
 	State(ctx context.Context, rev int64, key []byte, slot int) (KeyState, error)
 	// Manifests returns the manifests of each revision in [from, to] that has
 	// any. The interval may span at most manifestBatch revisions. It fails like
@@ -131,7 +131,8 @@ func (c *client) WatchRange(
 	}
 }
 
-// eachRevision groups the events of a response by member revision.
+// eachRevision calls fn with the events of each member revision in a response, until fn returns
+// false or an error. It passes a progress notification as a revision without events.
 func eachRevision(a wire.WatchResponse, fn func(r mergedlog.MemberRevision) (bool, error)) (more bool, err error) {
 	if a.IsProgress() {
 		return fn(mergedlog.MemberRevision{Rev: a.Rev})

@@ -15,9 +15,9 @@ const (
 	maxRecent = 256
 )
 
-// recent lets callers share a read of the past that they all need at about the same
-// time, as the watch streams of a process do. The past does not change, so any
-// successful read serves all. The zero value is ready to use.
+// recent lets callers share a read of the past that they all need at about the same time, as the
+// watch streams of a process do. The past does not change, so one caller's successful read is valid
+// for every caller. The zero value is ready to use.
 type recent[K comparable, V any] struct {
 	mu    sync.Mutex
 	reads map[K]*recentRead[V]
@@ -29,8 +29,8 @@ type recentRead[V any] struct {
 	err   error
 }
 
-// get returns the result of a recent read with the same key, or else calls read. The
-// caller must not modify it.
+// get returns the result of a recent read with the same key, or else calls read. The caller must
+// not modify the result.
 func (r *recent[K, V]) get(ctx context.Context, key K, read func() (V, error)) (value V, _ error) {
 	for {
 		x, first := r.enter(key)

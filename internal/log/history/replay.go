@@ -100,8 +100,8 @@ func (m merge) close() {
 	}
 }
 
-// next reads until the lowest remaining stamp is complete, and returns it. It
-// returns math.MaxInt64 at the end.
+// next returns the lowest stamp that the replay has yet to deliver. It first reads each member far
+// enough that all events of that stamp are buffered. It returns math.MaxInt64 at the end.
 func (m merge) next(ctx context.Context) (int64, error) {
 	for {
 		stamp := m.lowest()
@@ -128,7 +128,8 @@ func (m merge) next(ctx context.Context) (int64, error) {
 	}
 }
 
-// lowest returns the lowest buffered stamp, which may be incomplete.
+// lowest returns the lowest stamp that any reader has buffered, or math.MaxInt64. Some events of
+// that stamp, or of lower stamps, may not have been read yet.
 func (m merge) lowest() int64 {
 	stamp := int64(math.MaxInt64)
 	for _, t := range m {

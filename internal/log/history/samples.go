@@ -43,8 +43,8 @@ func (s *samples) add(rev int64, clock format.ClockRecord) {
 	}
 }
 
-// noteNamed records that a revision names a stamp, if the revision has a
-// sample.
+// noteNamed records that the manifests of member revision rev list stamp. It does nothing unless
+// the revision has a sample.
 func (s *samples) noteNamed(rev, stamp int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +53,8 @@ func (s *samples) noteNamed(rev, stamp int64) {
 	}
 }
 
-// namesAbove reports whether a revision is known to name a stamp above r.
+// namesAbove reports whether the manifests of member revision rev are known to list a stamp above
+// r.
 func (s *samples) namesAbove(rev, r int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,11 +12,11 @@ import (
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
-// A watch of the past has a scope: the range of user keys whose values it receives.
-// It always receives the watched records, and the manifests among them name every
-// write of every release. A write whose value has not arrived becomes an unread
-// event, as in the log, and a reader that needs the event fills it. So the scope
-// affects the cost, never the result.
+// A watch of the past has a scope: the range of user keys whose values it receives. Whatever its
+// scope, it receives metaetcd's own records in format.FollowedRange. They include the manifests,
+// which name every write, whichever release made it. A write whose value has not arrived becomes an
+// unread event, as in the log, and a reader that needs the event reads the value separately. So the
+// scope affects the cost, never the result.
 
 var (
 	firstUserKey = []byte(format.FirstUserKey)
@@ -37,13 +37,13 @@ func scopeOf(keys keyspace.Set) keyspace.Range {
 // errNeedsAllEvents means that a revision cannot be parsed from its manifests.
 var errNeedsAllEvents = errors.New("the revision needs a watch of all keys")
 
-// watchScope is like Member.Watch, but its revisions may lack some user events (see
-// mergedlog.MemberRevision.Scoped). Unless the scope is empty, it can also fail with
-// errOutOfReach.
+// watchScope is like Member.Watch, but receives the events of user keys only within scope. The
+// manifests name the other writes (see mergedlog.MemberRevision.Scoped). Unless the scope is empty,
+// it can also fail with errOutOfReach, in which case the caller should try another watch.
 //
-// It switches to a watch of all keys in two cases: at a revision that has none of the
-// watched records, so that the parser reports the foreign write, and at a revision that
-// writes a key twice (see writesTwice).
+// It switches to a watch of all keys in two cases. One is a revision that changed none of
+// metaetcd's watched records, so that the parser can report a write that bypassed metaetcd. The
+// other is a revision that writes a key twice (see writesTwice).
 func (p *memberHistory) watchScope(
 	ctx context.Context, scope keyspace.Range, from int64, prevKV bool, fn func(mergedlog.MemberRevision) (bool, error),
 ) error {
@@ -126,9 +126,10 @@ func writesIn(scope keyspace.Range, marks []format.Mark) bool {
 	return false
 }
 
-// writesTwice reports whether a mark may both put and delete a key. A scoped revision
-// has only one event for each key. Today such a transaction is split into parts, but
-// the history of an upgraded cluster can have it in one revision.
+// writesTwice reports whether a mark may both put and delete the same key. A watch with a scope
+// cannot represent that, because its revisions have only one event for each key. Writers split such
+// a transaction over several member revisions, but the history of an upgraded cluster can have it
+// in one revision.
 func writesTwice(mark format.Mark) bool {
 	var ranges []keyspace.Range
 	for _, n := range mark.Names {
@@ -140,8 +141,8 @@ func writesTwice(mark format.Mark) bool {
 	return slices.ContainsFunc(mark.Names, func(n format.Name) bool { return n.Touch == format.TouchPut && deleted.Overlaps(n.Keys()) })
 }
 
-// valueWatch receives the events of a scope. It has its own stream, so that the process can
-// stop reading it while it is ahead of the watch of the manifests.
+// valueWatch receives the events, with values, of the user keys in a scope. It has its own gRPC
+// stream, so that the process can stop reading it while it is ahead of the watch of the manifests.
 type valueWatch struct {
 	scope keyspace.Set
 	stop  context.CancelFunc
@@ -178,10 +179,10 @@ func (w *valueWatch) close() {
 	}
 }
 
-// addTo waits until the watch has reached r's revision, and adds the scope's events to r. A
-// delete may have matched no key, so a progress notification ends the wait too. But old
-// servers send those early, so addTo marks the scope as covered only if an event has ended
-// the wait.
+// addTo waits until the watch has reached r's revision, and adds the scope's events to r. A delete
+// may have matched no key, and then has no event, so a progress notification ends the wait too. But
+// old etcd servers send progress notifications too early. So addTo sets r.Covered, which promises
+// that r has all events of the scope, only if an event has ended the wait.
 func (w *valueWatch) addTo(r *mergedlog.MemberRevision) error {
 	for w.last.Rev < r.Rev {
 		next, open := <-w.revs

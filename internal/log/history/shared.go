@@ -13,26 +13,25 @@ import (
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
-// A watch of the past is expensive: etcd reads everything since its start, and
-// sends up to nearRevisions revisions at once. So a reader keeps its watch from
-// one page to the next, and readers at about the same revision share one. After a
-// change of the topology or a restart of the process, all watchers are such
-// readers.
+// A watch of the past is expensive: etcd reads everything since its start, and sends up to
+// nearRevisions revisions at once. So a reader keeps its watch between reads, and readers at about
+// the same revision share one watch. That matters after a change of the topology or a restart of
+// the process, when all watchers replay about the same revisions.
 
 const (
 	// nearRevisions is how many revisions a reader may be ahead of a running watch and still join
 	// it.
 	nearRevisions = 1000
-	// maxScopes is how many watches with different scopes may read the same revision. A
-	// further watch receives all values, so that every later reader can share it. Each watch
-	// receives all manifests, so a watch for each of very many ranges would cost more than
+	// maxScopes is how many watches may read the same revision with values for different key ranges
+	// (scopes). A further watch receives all values, so that every later reader can share it. Each
+	// watch receives all manifests, so a watch for each of very many ranges would cost more than
 	// one shared watch.
 	maxScopes = 8
 	// A shared watch advances in steps of about pageBytes/stepsPerPage bytes.
 	stepsPerPage = 8
-	// maxIdle is how long in all a watch may wait for its readers before it is
-	// closed. Meanwhile the member goes on collecting responses for it, one every
-	// 100 ms, and holds up to 128 of them in memory.
+	// maxIdle is how long in all a watch may wait for its readers before it is closed. The limit
+	// exists because etcd goes on collecting responses for a waiting watch, one every 100 ms, and
+	// keeps up to 128 of them in memory.
 	maxIdle = 2 * time.Second
 )
 
@@ -75,14 +74,16 @@ type sharedWatch struct {
 	err        error // err says why the watch cannot deliver the revision w.next.
 }
 
-// step is one advance of a watch.
+// step tracks one advance of a sharedWatch, in which the watch receives further revisions while its
+// readers wait.
 type step struct {
 	ended   chan struct{}
 	waiting sync.WaitGroup // waiting counts the readers that have not yet noticed the end of the step.
 }
 
-// join returns a watch for a reader of the revisions in [from, target]. The watch's scope
-// includes the given scope. The caller must call leave.
+// join returns a shared watch for a reader of the member revisions in [from, target], and opens a
+// new watch if no running one fits. The watch delivers values at least for the keys in scope. The
+// caller must call leave.
 func (p *memberHistory) join(ctx context.Context, scope keyspace.Range, from, target int64) *sharedWatch {
 	p.watches.mu.Lock()
 	defer p.watches.mu.Unlock()
@@ -128,8 +129,8 @@ func (p *memberHistory) openWatch(ctx context.Context, scope keyspace.Range, fro
 	return w
 }
 
-// run receives the member's revisions, a step at a time, until the watch fails,
-// is idle or is stopped.
+// run receives the member's revisions, a step at a time, until the watch fails, has waited maxIdle
+// for its readers, or is stopped.
 func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
 	var revs []parsedRevision
 	var bytes int64
@@ -155,7 +156,7 @@ func (w *sharedWatch) run(ctx context.Context, p *memberHistory, from int64) {
 	w.endStep(revs, p.h.pageBytes, err)
 }
 
-// perRevision is a revision's memory beyond its events.
+// perRevision estimates the bytes that a parsedRevision occupies in addition to its events.
 const perRevision = 64
 
 func parseRevision(parser *mergedlog.Parser, r mergedlog.MemberRevision) (parsedRevision, error) {
@@ -170,7 +171,8 @@ func parseRevision(parser *mergedlog.Parser, r mergedlog.MemberRevision) (parsed
 	return parsed, err
 }
 
-// awaitGoal waits until a reader asks for a step.
+// awaitGoal waits until a reader asks for a step, and returns the member revision at which the step
+// must end at the latest. It fails with errOutOfReach once the watch has waited maxIdle in all.
 func (w *sharedWatch) awaitGoal(ctx context.Context) (int64, error) {
 	began := time.Now()
 	select {
@@ -195,8 +197,9 @@ func (w *sharedWatch) endStep(revs []parsedRevision, maxBytes int64, err error) 
 	}
 }
 
-// publish adds revisions to the window, and drops earlier ones beyond maxBytes. It
-// returns the step that was running.
+// publish adds revs to the window, and drops earlier revisions while the window exceeds maxBytes.
+// If err is not nil, the watch can deliver nothing more. publish returns the step that was running,
+// or nil.
 func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) *step {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -217,16 +220,17 @@ func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) 
 	return ended
 }
 
-// passes reports whether the watch has a revision in its window, or will soon reach it for
-// its current readers. The caller holds sharedWatches.mu.
+// canServe reports whether the watch has a revision in its window, or will soon reach it for its
+// current readers. The caller holds sharedWatches.mu.
 func (w *sharedWatch) passes(rev int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err == nil && w.from <= rev && rev <= min(w.next+nearRevisions, w.target+1)
 }
 
-// read returns one or more revisions from a given one on. The member must have all
-// revisions up to target. read fails like Member.Watch, or with errOutOfReach.
+// read returns one or more member revisions, starting at from. It may advance the watch up to
+// target, so the member must have all revisions up to target. read fails like Member.Watch, or with
+// errOutOfReach.
 func (w *sharedWatch) read(ctx context.Context, from, target int64) ([]parsedRevision, error) {
 	for {
 		revs, running, err := w.readOrStep(from, target)
@@ -241,8 +245,9 @@ func (w *sharedWatch) read(ctx context.Context, from, target int64) ([]parsedRev
 	}
 }
 
-// readOrStep is read without waiting. If the watch has yet to come to the
-// revision, it returns the running step, and counts the caller as waiting for it.
+// readOrStep is read without waiting. If the watch has not reached the revision from, readOrStep
+// starts a step unless one is running, and returns that step. The caller must wait for the step's
+// end, and then call running.waiting.Done.
 func (w *sharedWatch) readOrStep(from, target int64) (_ []parsedRevision, running *step, _ error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
