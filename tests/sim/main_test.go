@@ -98,7 +98,7 @@ var rareViolations = []string{
 //	awRead                  -n 50000 -x 30 -loss 3 -maxloss 4
 //	awRebuildE              disable awRebuild too
 //	cWhole                  very rare; a model test of the library's merged log covers it
-//	pEpoch                  very rare; a test of the library's package write covers it
+//	pEpoch                  no violation is known; a test of the library's package write covers it
 //	xPartEpoch              very rare; races_test.go spells out its race
 //	fEpoch                  no violation is known; a test of the library's merged log covers it
 //	xAbortEpoch             no violation is known; mMarkEpoch shows the same guard on another request
