@@ -17,7 +17,7 @@ func TestASuspensionLeavesAForeignClockAlone(t *testing.T) {
 	w, ctx := newClockHarness(t, 1), testContext(t)
 	w.open(nil).Close()
 	s := &clock.Suspension{Coordinator: w.coordinator.Client(nil), ClusterID: clusterID + 1}
-	standing, err := clock.ReadStanding(ctx, s.Coordinator)
+	standing, err := clock.ReadCoordinatorState(ctx, s.Coordinator)
 	require.NoError(t, err)
 	before := w.coordinator.Revision()
 	require.ErrorAs(t, s.Begin(ctx, &standing), new(*clock.ForeignCoordinatorError))

@@ -33,7 +33,7 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 		epoch  int64
 	}
 	members := len(c.cfg.Members)
-	first := int(c.prover.Load())
+	first := int(c.lastResponder.Load())
 	r, failures := syncutil.Quickest(ctx, members, func(ctx context.Context, n int) (reply, error) {
 		ctx, cancel := context.WithTimeout(ctx, heldReadTimeout)
 		defer cancel()
@@ -44,7 +44,7 @@ func (c *Clock) quickestEpoch(ctx context.Context) (epoch int64, err error) {
 	if len(failures) > 0 {
 		return 0, failures[len(failures)-1]
 	}
-	c.prover.Store(uint32(r.member))
+	c.lastResponder.Store(uint32(r.member))
 	return r.epoch, nil
 }
 

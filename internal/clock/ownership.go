@@ -108,14 +108,14 @@ func (c *Clock) runOwnership() {
 	for {
 		select {
 		case <-c.stopper.Context().Done():
-			if acquired := c.hold.claim(); acquired != nil {
+			if acquired := c.hold.takeRecords(); acquired != nil {
 				// A hold that began during shutdown must still be released.
 				c.runHold(acquired)
 			}
 			return
 		case <-c.wakeOwnership:
 		}
-		if acquired := c.hold.claim(); acquired != nil {
+		if acquired := c.hold.takeRecords(); acquired != nil {
 			c.runHold(acquired)
 		} else if err := c.acquire(); err != nil {
 			c.log.Debug("failed to acquire the clock", zap.Error(err))
@@ -128,7 +128,7 @@ func (c *Clock) runOwnership() {
 // the clock. If a holder and a member failed together, no other process could write until
 // one of the two returned.
 func (c *Clock) alone(ctx context.Context) (bool, error) {
-	if c.cfg.Alone == nil || c.cfg.Tuning.BesideOthers {
+	if c.cfg.Alone == nil || c.cfg.Tuning.IgnoreOthers {
 		return true, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -401,7 +401,7 @@ type Tuning struct {
 	// also run under holds.
 	AcquireEagerly bool
 	// IgnoreOthers lets a process hold the clock even if Config.Alone reports other processes.
-	BesideOthers bool
+	IgnoreOthers bool
 	// LeaveHolds disables EndOtherHold while it returns true. It may be nil.
 	LeaveHolds func() bool
 }

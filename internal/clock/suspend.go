@@ -44,7 +44,7 @@ const (
 
 // CoordinatorState is the state of a coordinator as a freezer reads it. The coordinator may have
 // no clock.
-type Standing struct {
+type CoordinatorState struct {
 	EtcdID  uint64 // etcd's own cluster id
 	Cluster uint64 // the meta cluster that it serves, or 0
 	Version int64  // the version of the clock's topology, or 0 if there is no clock
@@ -62,15 +62,15 @@ type Standing struct {
 }
 
 // ReadCoordinatorState reads the state of a coordinator in one transaction.
-func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error) {
+func ReadCoordinatorState(ctx context.Context, coordinator pb.KVClient) (CoordinatorState, error) {
 	ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 	defer cancel()
 	resp, err := coordinator.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{request.Get(keyLayout), request.Get(keyFrozen), readRecords}})
 	found, err := recordsFrom(resp, wire.WithMember("", err))
 	if err != nil {
-		return Standing{}, err
+		return CoordinatorState{}, err
 	}
-	s := Standing{
+	s := CoordinatorState{
 		EtcdID:  resp.Header.GetClusterId(),
 		Cluster: found.cluster(),
 		Layout:  request.Found(resp.Responses[0]).GetValue(),
@@ -92,7 +92,7 @@ func ReadStanding(ctx context.Context, coordinator pb.KVClient) (Standing, error
 // If the coordinator has a clock that is not behind the members, the result is the freeze epoch
 // that follows the clock's epoch. Otherwise FreezeEpoch skips a freeze epoch, because another
 // freezer may have deleted the clock and be using that epoch.
-func (s Standing) FreezeEpoch(members int64) int64 {
+func (s CoordinatorState) FreezeEpoch(members int64) int64 {
 	if s.Epoch > 0 && s.Epoch >= members {
 		return format.FreezeEpoch(s.Epoch)
 	}
@@ -102,13 +102,13 @@ func (s Standing) FreezeEpoch(members int64) int64 {
 
 // MemberProgress is the highest epoch, and the highest stamp or fence, that a caller has read from
 // the members.
-type Shown struct{ Epoch, Stamp int64 }
+type MemberProgress struct{ Epoch, Stamp int64 }
 
 // KeepsUpWith reports whether the coordinator's records are at least as recent as the members'
 // epoch and stamps, so that there is no sign that the coordinator has lost data. s must have been
 // read after the members. The coordinator's value of a held clock does not advance, so for a held
 // clock KeepsUpWith compares only the epochs, as the revocation of a hold does.
-func (s Standing) KeepsUpWith(members Shown) bool {
+func (s CoordinatorState) KeepsUpWith(members MemberProgress) bool {
 	r := s.found
 	if r.epochRaw != nil {
 		coversStamps := r.ownership.Held || s.Now >= members.Stamp
@@ -147,8 +147,8 @@ type Suspension struct {
 	// IntactEpoch tells the next rebuild that the coordinator has lost no data. A freezer that
 	// knows this sets it to the epoch of its freeze. If it is 0, the next rebuild calls
 	// Config.Restore.
-	Intact int64
-	Intent []byte // Intent describes how another process can finish the freezer's work. It may be nil.
+	IntactEpoch int64
+	Intent      []byte // Intent describes how another process can finish the freezer's work. It may be nil.
 
 	// note is the random prefix of the value that this Suspension has stored at keyFrozen. It is
 	// empty if there is no such value.
@@ -160,7 +160,7 @@ type Suspension struct {
 // Begin deletes the clock and stores the note that asks other processes to wait. Unless from is
 // nil, it fails with ErrOvertaken if the coordinator is frozen, or has changed since from was
 // read. The caller must call Thaw afterwards, also after an error.
-func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
+func (s *Suspension) Begin(ctx context.Context, from *CoordinatorState) error {
 	s.note = rand.Text()
 	// Writing a new incarnation record makes every rebuild in progress fail its guard. The
 	// record also tells starting processes which meta cluster the coordinator serves.
@@ -198,9 +198,9 @@ func (s *Suspension) Begin(ctx context.Context, from *Standing) error {
 // recordEnd returns the operation that stores the ended epoch and the intent at keyRevoked, or
 // deletes that key if there is neither. The next rebuild learns from the key whether the
 // coordinator has lost data; see records.intact.
-func (s *Suspension) recordEnd(from *Standing) *pb.RequestOp {
-	ended := max(s.Intact-1, 0)
-	if from != nil && s.Intact == format.FreezeEpoch(from.Epoch) {
+func (s *Suspension) recordEnd(from *CoordinatorState) *pb.RequestOp {
+	ended := max(s.IntactEpoch-1, 0)
+	if from != nil && s.IntactEpoch == format.FreezeEpoch(from.Epoch) {
 		// Record the clock's own epoch, which has ended even if the freezer dies before it raises a
 		// member's epoch.
 		ended = from.Epoch

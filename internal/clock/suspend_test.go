@@ -35,11 +35,11 @@ func TestASuspensionStoresWhatEveryReleaseReads(t *testing.T) {
 					w.coordinator = etcdfake.New(coordinatorID)
 				}
 				s := &clock.Suspension{Coordinator: w.coordinator.Client(nil), ClusterID: clusterID, Intent: []byte(c.intent)}
-				before, err := clock.ReadStanding(ctx, s.Coordinator)
+				before, err := clock.ReadCoordinatorState(ctx, s.Coordinator)
 				require.NoError(t, err)
 				require.Equal(t, c.epoch, before.FreezeEpoch(1))
 				if c.intact {
-					s.Intact = c.epoch
+					s.IntactEpoch = c.epoch
 				}
 				require.NoError(t, s.Begin(ctx, &before))
 				require.Equal(t, c.want, string(w.coordinator.Get(ended)))

@@ -107,7 +107,7 @@ func (c *Clock) renewTrust() {
 func (c *Clock) checkEpoch(ctx context.Context) error {
 	sent := time.Now()
 	members := c.cfg.Members
-	first := int(c.prover.Load())
+	first := int(c.lastResponder.Load())
 	epoch, failures := syncutil.Quickest(ctx, len(members), func(ctx context.Context, n int) (int64, error) {
 		ctx, cancel := context.WithTimeout(ctx, rpcTimeout)
 		defer cancel()

@@ -60,7 +60,7 @@ func (c *Compactor) isShortOfSpace(ctx context.Context, m *member.Member) bool {
 		quota := wire.Quota(r.Value.Status)
 		return quota > 0 && r.Value.Status.GetDbSize() >= quota/2
 	}
-	return slices.ContainsFunc(c.ServersOf(m.Name).Survey(ctx, wire.Briefly), halfFull) || m.Full(ctx)
+	return slices.ContainsFunc(c.ServersOf(m.Name).Survey(ctx, wire.ShortWait), halfFull) || m.Full(ctx)
 }
 
 // errLarge ends the reads of isLarge.

@@ -32,7 +32,7 @@ func (e *Engine) authView() authstore.View {
 		ClusterID:   e.id.ClusterID,
 		Leases:      e.Leases,
 		Keys:        e.Reads,
-		Unprotected: e.unprotected() && !e.Stopper.Stopped(),
+		Unprotected: e.authStaysOff() && !e.Stopper.Stopped(),
 		Superseded:  e.superseded,
 	}
 }
@@ -41,4 +41,4 @@ func (e *Engine) authView() authstore.View {
 // so that requests need no check of permissions. That is the case in the first version of the
 // topology, because enabling authentication first commits a later version. The exception is a meta
 // cluster that was imported with authentication on.
-func (e *Engine) unprotected() bool { return !e.record.HasChanged() && !e.record.NeedsAuth }
+func (e *Engine) authStaysOff() bool { return !e.record.HasChanged() && !e.record.NeedsAuth }

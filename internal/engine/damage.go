@@ -132,10 +132,10 @@ func (e *Engine) Damage() error {
 // UntilNewDamage returns a child of ctx that also ends when any member is found to have new damage,
 // with a *damage.Error as its cause. The caller must call done with the error of its work; see
 // syncutil.Until.
-func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(error) error) {
+func (e *Engine) UntilNewDamage(ctx context.Context) (_ context.Context, done func(error) error) {
 	var harmed []context.Context
 	for _, g := range e.guards {
-		harmed = append(harmed, g.UntilHarmed())
+		harmed = append(harmed, g.UntilNewDamage())
 	}
 	return syncutil.Until(ctx, harmed...)
 }
@@ -146,7 +146,7 @@ func (e *Engine) UntilHarmed(ctx context.Context) (_ context.Context, done func(
 // read them from at least one.
 func (e *Engine) restartOnDamage(ctx context.Context, step func(context.Context) error) error {
 	for {
-		within, done := e.UntilHarmed(ctx)
+		within, done := e.UntilNewDamage(ctx)
 		if e.Process.Now() == nil && !slices.ContainsFunc(e.guards, (*damage.Guard).HasRecords) {
 			_ = done(nil)
 			return e.Damage()

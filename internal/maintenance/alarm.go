@@ -73,7 +73,7 @@ type clusterAlarms struct {
 const alarmTimeout = 2 * wire.CommitTimeout
 
 func (s *Service) alarmsOf(ctx context.Context, c Cluster, r *pb.AlarmRequest) (found clusterAlarms) {
-	if replies := c.Survey(ctx, wire.Briefly); !HasLeader(replies) { // alarms go through raft
+	if replies := c.Survey(ctx, wire.ShortWait); !HasLeader(replies) { // alarms go through raft
 		for _, reply := range replies {
 			found.problems = append(found.problems, c.Problem(reply.Endpoint, cmp.Or(reply.Err, rpctypes.ErrNoLeader)))
 		}

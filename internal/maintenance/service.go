@@ -69,7 +69,7 @@ func anyHasLeader(ctx context.Context, clusters []Cluster) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	found := syncutil.OnEach(clusters, func(c Cluster) bool {
-		hasLeader := HasLeader(c.Survey(ctx, wire.Briefly))
+		hasLeader := HasLeader(c.Survey(ctx, wire.ShortWait))
 		if hasLeader {
 			cancel()
 		}

@@ -83,7 +83,7 @@ type clusterStatus struct {
 }
 
 func (c Cluster) status(ctx context.Context) clusterStatus {
-	replies := c.Survey(ctx, wire.Briefly)
+	replies := c.Survey(ctx, wire.ShortWait)
 	st := clusterStatus{Space: SpaceOf(replies), responds: responds(replies), hasLeader: HasLeader(replies)}
 	restricted := false
 	for _, r := range replies {

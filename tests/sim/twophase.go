@@ -281,7 +281,8 @@ func (t *Task) slotsWereFree(m *Member, lock LockResponse) bool {
 	return !m.slotsLockedAt(s.pos)
 }
 
-var claimsEnd = newRule("xClaimEnd", "a claimed member is released if its slots stay locked, because they may wait for an unavailable member")
+var claimsEnd = newRule("xClaimEnd",
+	"a claimed member is released if its slots stay locked, because they may wait for an unavailable member")
 
 // readWhenFree waits until the slots of a claimed member, one that is locked as a whole,
 // are released, and reads it. If that takes long, it releases the member, because

@@ -77,7 +77,7 @@ func (f *freeze) run(ctx context.Context) error {
 			f.result.Paused = time.Since(began)
 		}
 	}()
-	if err := current.Begin(ctx, &f.Standing); err != nil {
+	if err := current.Begin(ctx, &f.Coordinator); err != nil {
 		return err
 	}
 	f.result.Frozen = true
@@ -106,13 +106,13 @@ func (f *freeze) plan(ctx context.Context) (s *clock.Suspension, err error) {
 			return nil, err
 		}
 	}
-	f.epoch = f.Standing.FreezeEpoch(f.shown().Epoch)
+	f.epoch = f.Coordinator.FreezeEpoch(f.memberProgress().Epoch)
 	if len(f.Lost) == len(f.Members) {
 		f.epoch += 2 * blindMargin
 	}
 	intact, err := f.intact(ctx)
 	if intact {
-		s.Intact = f.epoch
+		s.IntactEpoch = f.epoch
 	}
 	return s, err
 }
@@ -160,7 +160,7 @@ func (f *freeze) commit(ctx context.Context) error {
 func (f *freeze) announce(ctx context.Context, next format.TopologyRecord) error {
 	var copying sync.WaitGroup
 	defer copying.Wait()
-	if f.Succession != nil || f.Standing.Epoch == 0 { // The coordinator is new, or may have lost them.
+	if f.Succession != nil || f.Coordinator.Epoch == 0 { // The coordinator is new, or may have lost them.
 		copying.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, clock.FreezeTimeout)
 			defer cancel()
@@ -236,7 +236,7 @@ func (f *freeze) drain(ctx context.Context) (last int64, records []*pb.RequestOp
 	}
 	g.Go(func() (err error) {
 		var drained bool
-		f.result.Loss, drained, err = crosstxn.Drain(ctx, cfg, f.epoch, start, f.fates())
+		f.result.Loss, drained, err = crosstxn.Drain(ctx, cfg, f.epoch, start, f.dataStates())
 		if err == nil && !drained {
 			return clock.ErrOvertaken
 		}
@@ -252,21 +252,21 @@ func (f *freeze) drain(ctx context.Context) (last int64, records []*pb.RequestOp
 	return last, records, err
 }
 
-// fates returns what has become of each member's data, or nil if none is given up.
-func (f *freeze) fates() map[int]crosstxn.Fate {
+// dataStates returns what has become of each member's data, or nil if none is given up.
+func (f *freeze) dataStates() map[int]crosstxn.DataState {
 	if !f.cuts() {
 		return nil
 	}
-	fates := map[int]crosstxn.Fate{}
+	states := map[int]crosstxn.DataState{}
 	for i, m := range f.Members {
 		switch number := f.Topology.Layout().Number(m.Name); {
 		case !slices.Contains(f.Lost, m.Name):
-			fates[number] = crosstxn.Survived
+			states[number] = crosstxn.Survived
 		case f.States[i].Claim.Replaces.AsIs:
-			fates[number] = crosstxn.TakenAsIs
+			states[number] = crosstxn.TakenAsIs
 		}
 	}
-	return fates
+	return states
 }
 
 // lastRevision returns an upper bound of every revision that a process has returned.

@@ -54,7 +54,7 @@ func Resume(ctx context.Context, c Change, t format.TopologyRecord, timers pb.Le
 	defer next.Close()
 	err := next.Resume(ctx)
 	if err != nil { // Another process may have been first.
-		if now, _ := clock.ReadStanding(ctx, c.Coordinator); now.Version >= t.Version() {
+		if now, _ := clock.ReadCoordinatorState(ctx, c.Coordinator); now.Version >= t.Version() {
 			return nil
 		}
 	}

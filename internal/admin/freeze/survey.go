@@ -16,13 +16,13 @@ import (
 
 // Survey is the state of all clusters. The members were read last.
 type Survey struct {
-	Standing  clock.Standing
-	Witnesses damage.Witnesses
-	States    []State // of the members, sorted by name
+	Coordinator clock.CoordinatorState
+	Witnesses   damage.Witnesses
+	States      []State // of the members, sorted by name
 }
 
-// shown returns what the members show, or have shown to their witnesses.
-func (s Survey) shown() (all clock.Shown) {
+// memberProgress returns what the members show, or have shown to their witnesses.
+func (s Survey) memberProgress() (all clock.MemberProgress) {
 	for _, state := range s.States {
 		all.Epoch, all.Stamp = max(all.Epoch, state.Epoch), max(all.Stamp, state.Highest)
 	}
@@ -34,11 +34,11 @@ func (s Survey) shown() (all clock.Shown) {
 
 // Highest returns the highest revision that any cluster knows of, or with which t begins.
 func (s Survey) Highest(t format.TopologyRecord) int64 {
-	return max(s.Standing.Now, t.State().First, s.shown().Stamp)
+	return max(s.Coordinator.Now, t.State().First, s.memberProgress().Stamp)
 }
 
 // Copy returns the coordinator's copy of the topology, or nil.
-func Copy(standing clock.Standing) *format.TopologyRecord {
+func Copy(standing clock.CoordinatorState) *format.TopologyRecord {
 	if t, err := format.ParseTopology(standing.Layout); err == nil {
 		return &t
 	}
@@ -52,7 +52,7 @@ func (f *freeze) survey(ctx context.Context) error {
 		if err := f.readCoordinator(ctx); err != nil {
 			return err
 		}
-		if !f.Standing.Frozen {
+		if !f.Coordinator.Frozen {
 			break
 		}
 		if err := clock.AwaitThaw(ctx, f.Coordinator, f.Logger); err != nil {
@@ -67,7 +67,7 @@ func (f *freeze) survey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t, copied := f.Topology, Copy(f.Standing)
+	t, copied := f.Topology, Copy(f.Coordinator)
 	for _, s := range append(slices.Clip(f.States), State{Topology: copied}) {
 		if has := s.Known(); has != nil && has.ClusterID == t.ClusterID && has.Version() > t.Version() {
 			return &topology.LaterVersionError{Record: *has}
@@ -77,7 +77,7 @@ func (f *freeze) survey(ctx context.Context) error {
 	switch {
 	case !f.cuts() && slices.ContainsFunc(f.States, incomplete): // A replacement has begun since the Install.
 		return clock.ErrOvertaken
-	case f.InUse != 0 && (f.Standing.Epoch != f.InUse || f.shown().Epoch != f.InUse):
+	case f.InUse != 0 && (f.Coordinator.Epoch != f.InUse || f.memberProgress().Epoch != f.InUse):
 		return clock.ErrOvertaken
 	}
 	return nil
@@ -104,7 +104,7 @@ func (f *freeze) readCoordinator(ctx context.Context) (err error) {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {
-		f.Standing, err = clock.ReadStanding(ctx, f.Coordinator)
+		f.Coordinator, err = clock.ReadCoordinatorState(ctx, f.Coordinator)
 		return err
 	})
 	if !f.cuts() {
@@ -133,8 +133,8 @@ func (f *freeze) intact(ctx context.Context) (bool, error) {
 	if f.InUse != 0 {
 		return true, nil
 	}
-	now, err := clock.ReadStanding(ctx, f.Coordinator)
-	return err == nil && now.KeepsUpWith(f.shown()), err
+	now, err := clock.ReadCoordinatorState(ctx, f.Coordinator)
+	return err == nil && now.KeepsUpWith(f.memberProgress()), err
 }
 
 func (f *freeze) eachMember(ctx context.Context, do func(ctx context.Context, i int, m clock.Member) error) error {

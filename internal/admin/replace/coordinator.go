@@ -19,7 +19,7 @@ import (
 type adoption struct{ from, to uint64 } // etcd cluster IDs
 
 // adopt checks a coordinator that r.newest does not name, and sets r.adoption.
-func (r *Replacement) adopt(ctx context.Context, standing clock.Standing) error {
+func (r *Replacement) adopt(ctx context.Context, standing clock.CoordinatorState) error {
 	t := r.newest
 	if standing.EtcdID == t.CoordinatorID {
 		if standing.Cluster == 0 { // Otherwise an earlier run has adopted it.
@@ -54,8 +54,8 @@ func (c *cutter) checkCoordinator(v *view) error {
 	if c.intent.committedIn(c.newest) {
 		t = c.newest
 	}
-	if v.Standing.EtcdID != t.CoordinatorID {
-		return topology.WrongCoordinator(t, hex(v.Standing.EtcdID))
+	if v.Coordinator.EtcdID != t.CoordinatorID {
+		return topology.WrongCoordinator(t, hex(v.Coordinator.EtcdID))
 	}
 	return nil
 }

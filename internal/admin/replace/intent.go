@@ -63,7 +63,7 @@ func (in intent) committedIn(t format.TopologyRecord) bool {
 // for lost, and both would commit.
 func (s *surveyor) checkCompetitors(v *view) error {
 	var givenUp []string
-	if other, err := parseIntent(v.Standing.Intent); err == nil && !other.committedIn(s.newest) {
+	if other, err := parseIntent(v.Coordinator.Intent); err == nil && !other.committedIn(s.newest) {
 		givenUp = other.names()
 	}
 	for _, state := range v.States {
@@ -89,7 +89,7 @@ func Finish(ctx context.Context, cfg Config, t format.TopologyRecord) error {
 	s := newSurveyor(cfg)
 	s.follow(t)
 	return syncutil.RetryPolicy{Retryable: overtaken}.Do(ctx, func(ctx context.Context) error {
-		standing, err := clock.ReadStanding(ctx, s.coordinator)
+		standing, err := clock.ReadCoordinatorState(ctx, s.coordinator)
 		if err != nil || len(standing.Intent) == 0 {
 			return err
 		}

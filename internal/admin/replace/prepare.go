@@ -199,8 +199,8 @@ func (r *Replacement) connectTargets(ctx context.Context) (map[string]holding, e
 // discover finds the meta cluster, and the newest version of its topology that any
 // cluster has. Configured members may have left, so it does not wait for all.
 func (r *Replacement) discover(ctx context.Context, held map[string]holding) error {
-	standing, err := syncutil.Retry(ctx, bulk.Persist, func(ctx context.Context) (clock.Standing, error) {
-		return clock.ReadStanding(ctx, r.coordinator)
+	standing, err := syncutil.Retry(ctx, bulk.Persist, func(ctx context.Context) (clock.CoordinatorState, error) {
+		return clock.ReadCoordinatorState(ctx, r.coordinator)
 	})
 	if err != nil {
 		return err
@@ -225,7 +225,7 @@ func (r *Replacement) discover(ctx context.Context, held map[string]holding) err
 
 // search sets r.newest. The coordinator decides between meta clusters, if it can. What
 // the targets hold comes last, because they may be wrong.
-func (r *Replacement) search(ctx context.Context, standing clock.Standing, held map[string]holding) (err error) {
+func (r *Replacement) search(ctx context.Context, standing clock.CoordinatorState, held map[string]holding) (err error) {
 	search := directory.Search{Skip: slices.Sorted(maps.Keys(held))}
 	known := []*format.TopologyRecord{freeze.Copy(standing)}
 	for _, name := range search.Skip {
@@ -272,10 +272,10 @@ const repairFirst = "if another client has deleted its records, run `metaetcd re
 // be finished. A target that is taken as it is may have been restored again since, so
 // that run never counts.
 func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
-	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.Standing.Version != 0 {
+	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.Coordinator.Version != 0 {
 		return in, false
 	}
-	recorded, _ := parseIntent(v.Standing.Intent)
+	recorded, _ := parseIntent(v.Coordinator.Intent)
 	in.Targets = map[string]intendedEtcd{}
 	for i, m := range v.members {
 		if r.targets[m.Name] == nil {

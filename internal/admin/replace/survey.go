@@ -70,7 +70,7 @@ var errLater = errors.New("the topology has a later version")
 // topology. It does not wait for unavailable clusters.
 func (s *surveyor) survey(ctx context.Context) (*view, error) {
 	for {
-		standing, err := clock.ReadStanding(ctx, s.coordinator)
+		standing, err := clock.ReadCoordinatorState(ctx, s.coordinator)
 		if err != nil {
 			return nil, err
 		}
@@ -79,7 +79,7 @@ func (s *surveyor) survey(ctx context.Context) (*view, error) {
 		if err != nil {
 			return nil, err
 		}
-		v := &view{Survey: freeze.Survey{Standing: standing, Witnesses: witnesses}}
+		v := &view{Survey: freeze.Survey{Coordinator: standing, Witnesses: witnesses}}
 		if err := s.surveyMembers(ctx, v); !errors.Is(err, errLater) {
 			return v, err
 		}

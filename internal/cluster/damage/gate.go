@@ -102,7 +102,7 @@ func recordsOnly(ctx context.Context) bool { return ctx.Value(recordsOnlyKey{}) 
 // await waits until done is closed or nil. It fails if the member is damaged first.
 func (g *Guard) await(ctx context.Context, done <-chan struct{}) error {
 	for done != nil && !isClosed(done) {
-		harmed := g.UntilHarmed()
+		harmed := g.UntilNewDamage()
 		if d := g.Damage(); d != nil {
 			return d.Refusal()
 		}

@@ -107,9 +107,9 @@ func (g *Guard) HasRecords() bool {
 	return g.refused == nil
 }
 
-// UntilHarmed returns a context that ends, with an *Error as its cause, when the
+// UntilNewDamage returns a context that ends, with an *Error as its cause, when the
 // member is next found to have a kind of damage that it does not have now.
-func (g *Guard) UntilHarmed() context.Context {
+func (g *Guard) UntilNewDamage() context.Context {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.next

@@ -30,8 +30,8 @@ const (
 type availability struct {
 	mu       sync.Mutex
 	health   health
-	silence  wire.Silence    // lasts while it is down
-	up       context.Context // ends when the member goes down
+	silence  wire.OutageTimer // lasts while it is down
+	up       context.Context  // ends when the member goes down
 	cancelUp context.CancelCauseFunc
 	timeout  context.Context // ends when it has been down for AwayTimeout
 	expire   context.CancelCauseFunc

@@ -207,7 +207,7 @@ func (r *Reserve) read(ctx context.Context) (fullest spaceReading, responded boo
 	defer cancel()
 	fullest.credit = math.MaxInt64
 	fullest.idleCredit = math.MaxInt64
-	for _, reply := range r.cfg.Survey(ctx, wire.Briefly) {
+	for _, reply := range r.cfg.Survey(ctx, wire.ShortWait) {
 		if !reply.Value.HasLeader { // A server that is cut off from its peers applies no compaction.
 			continue
 		}

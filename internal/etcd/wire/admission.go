@@ -185,7 +185,7 @@ func (a *admission) confirm(resp any) error {
 }
 
 // wrap returns a wrapper of via that sends calls only to servers that the gate has accepted.
-func (g *gate) around(via *grpc.ClientConn) grpc.ClientConnInterface {
+func (g *gate) wrap(via *grpc.ClientConn) grpc.ClientConnInterface {
 	return gatedConn{g, via}
 }
 
@@ -243,7 +243,7 @@ func (s gatedStream) RecvMsg(m any) error {
 
 // kv returns a KV service whose calls pass through the gate. It retries reads as clientv3 does.
 func (g *gate) kv(cli *clientv3.Client) pb.KVClient {
-	return gatedKV{pb.NewKVClient(g.around(cli.ActiveConnection())), g, clientv3.RetryKVClient(cli)}
+	return gatedKV{pb.NewKVClient(g.wrap(cli.ActiveConnection())), g, clientv3.RetryKVClient(cli)}
 }
 
 type gatedKV struct {

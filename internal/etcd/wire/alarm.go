@@ -34,7 +34,7 @@ func (s *Servers) Alarm(ctx context.Context, in *pb.AlarmRequest) (*pb.AlarmResp
 // empty if the user may not list alarms either.
 func (s *Servers) ListAlarms(ctx context.Context) ([]string, error) {
 	resp, err := s.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
-	if withheld(err) {
+	if deniedOrUnimplemented(err) {
 		return nil, nil
 	}
 	var alarms []string

@@ -24,9 +24,9 @@ import (
 // responded.
 const (
 	// ShortWait is for a caller that asks again soon, and so can afford to miss a slow server.
-	Briefly = minSuspectDelay
+	ShortWait = minSuspectDelay
 	// LongWait is for a caller that acts on the result.
-	Patiently = time.Second
+	LongWait = time.Second
 )
 
 // Reply is the response of one server, or the reason why there is none.

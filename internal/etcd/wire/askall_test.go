@@ -133,7 +133,7 @@ func TestOneServerHoldsUpNoOther(t *testing.T) {
 		delay time.Duration
 	}{
 		"off":     {func(v *voter) *atomic.Bool { return &v.off }, 0},
-		"hangs":   {func(v *voter) *atomic.Bool { return &v.hangs }, wire.Briefly},
+		"hangs":   {func(v *voter) *atomic.Bool { return &v.hangs }, wire.ShortWait},
 		"cut off": {func(v *voter) *atomic.Bool { return &v.cutOff }, 0},
 		"cut off, and the user is not root": {func(v *voter) *atomic.Bool {
 			v.restricted.Store(true)
@@ -154,19 +154,19 @@ func TestOneServerHoldsUpNoOther(t *testing.T) {
 				require.EqualValues(t, 6, voters[0].writes.Load()+voters[2].writes.Load())
 
 				// A write waits for the first server that answers, and a survey for each: after it, all are connected.
-				servers.Survey(t.Context(), wire.Briefly)
+				servers.Survey(t.Context(), wire.ShortWait)
 				synctest.Wait()
 				connections := voters[0].connections.Load()
 				for range 30 {
 					begin := time.Now()
-					require.Equal(t, []bool{true, false, true}, votes(servers.Survey(t.Context(), wire.Briefly)))
+					require.Equal(t, []bool{true, false, true}, votes(servers.Survey(t.Context(), wire.ShortWait)))
 					require.Equal(t, c.delay, time.Since(begin))
 					time.Sleep(10 * time.Second)
 				}
 				require.Equal(t, connections, voters[0].connections.Load(), "connections are kept")
 
 				c.fault(voters[1]).Store(false)
-				require.Equal(t, []bool{true, true, true}, votes(servers.Survey(t.Context(), wire.Briefly)), "no backoff hides its return")
+				require.Equal(t, []bool{true, true, true}, votes(servers.Survey(t.Context(), wire.ShortWait)), "no backoff hides its return")
 			})
 		})
 	}

@@ -105,7 +105,7 @@ func (r HedgedRequest[T]) Do(ctx context.Context) (T, error) {
 		case <-late.C:
 			wait += wait / 2
 			late.Reset(wait)
-			if c.inFlight < maxAttempts && (!c.spread.everywhere() || time.Since(c.lastStart) >= maxHedgeDelay) {
+			if c.inFlight < maxAttempts && (!c.spread.coversAllServers() || time.Since(c.lastStart) >= maxHedgeDelay) {
 				c.start(ctx)
 			}
 		case <-ctx.Done():

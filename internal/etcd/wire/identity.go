@@ -77,7 +77,7 @@ func (s *Servers) Only(id Identity) *Servers {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.only[id] == nil {
-		s.only[id] = s.behind(newGate(s.cli, id, s.onRefused, s.hangUp))
+		s.only[id] = s.withGate(newGate(s.cli, id, s.onRefused, s.hangUp))
 	}
 	return s.only[id]
 }
@@ -165,7 +165,7 @@ const refusalMemory = 5 * time.Second
 func Identify(ctx context.Context, cli *clientv3.Client, id Identity) ([]Reply[*pb.ResponseHeader], error) {
 	s := ServersOf(cli)
 	defer s.Close()
-	replies := AskAll(ctx, s, Patiently, func(ctx context.Context, c *grpc.ClientConn) (*pb.ResponseHeader, error) {
+	replies := AskAll(ctx, s, LongWait, func(ctx context.Context, c *grpc.ClientConn) (*pb.ResponseHeader, error) {
 		resp, err := pb.NewKVClient(c).Range(ctx, id.Probe(), callOptions()...)
 		if err != nil {
 			return nil, asUnavailable(err)

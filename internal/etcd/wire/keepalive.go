@@ -53,7 +53,7 @@ func (r keepAliveRoutes) count() int { return len(r.servers.cli.Endpoints()) }
 // generation implements keepAliveServers. Its result changes with the Raft term, because a follower
 // that has forwarded a keep-alive keeps waiting for the old leader. The result also changes when
 // the client's only endpoint is dialed again, which may lead to another server.
-func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.servers.left.Load() }
+func (r keepAliveRoutes) generation() uint64 { return r.servers.term.Load() + r.servers.redials.Load() }
 
 func (r keepAliveRoutes) refresh() { r.servers.refreshTerm(keepAliveHedgeDelay) }
 
@@ -77,7 +77,7 @@ func (r keepAliveRoutes) open(ctx context.Context, attempt int) (pb.Lease_LeaseK
 			s.leaveOnlyServer()
 		}
 	})
-	via := s.gate.around(conns[(r.offset+attempt)%len(conns)].conn)
+	via := s.gate.wrap(conns[(r.offset+attempt)%len(conns)].conn)
 	return newLease(conn{via, leave}).LeaseKeepAlive(ctx, r.opts...)
 }
 

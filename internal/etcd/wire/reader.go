@@ -44,7 +44,7 @@ func (c *readingConn) Invoke(ctx context.Context, method string, args, reply any
 		resp := kind.New().Interface() // Each attempt needs its own response, because attempts run concurrently.
 		return resp, c.conn.Invoke(clientv3.WithRequireLeader(ctx), method, in, resp, slices.Clone(opts)...)
 	}
-	resp, err := syncutil.Retry(ctx, throughAnElection(), func(ctx context.Context) (proto.Message, error) {
+	resp, err := syncutil.Retry(ctx, electionRetryPolicy(), func(ctx context.Context) (proto.Message, error) {
 		return read(ctx, c.cli, &c.latency, args.(proto.Message), send)
 	})
 	if err == nil {

@@ -64,7 +64,7 @@ type conn struct {
 
 // connOf returns a wrapper of cli's connection that sends calls only to servers that g accepts.
 func connOf(cli *clientv3.Client, g *gate) conn {
-	return conn{g.around(cli.ActiveConnection()), reconnectOnFailure(cli)}
+	return conn{g.wrap(cli.ActiveConnection()), reconnectOnFailure(cli)}
 }
 
 func (c conn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {

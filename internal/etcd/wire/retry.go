@@ -23,7 +23,7 @@ var (
 // electionRetryPolicy returns a policy, for use by one read only, that retries for long enough to
 // outlast a leader election. It gives up once NoLeaderAfter has passed since the first failure, so
 // that the user learns of a lost quorum.
-func throughAnElection() syncutil.RetryPolicy {
+func electionRetryPolicy() syncutil.RetryPolicy {
 	firstFailure := sync.OnceValue(time.Now)
 	return syncutil.RetryPolicy{Retryable: func(err error) bool {
 		return IsTransient(err) && time.Since(firstFailure()) < NoLeaderAfter

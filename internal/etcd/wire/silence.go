@@ -10,7 +10,7 @@ import (
 // OutageTimer reports when a cluster has been unavailable for NoLeaderAfter. It does not count the
 // time in which this process was stopped or starved of CPU. The zero value is ready to use. It is
 // safe for concurrent use.
-type Silence struct {
+type OutageTimer struct {
 	noLeader atomic.Bool
 
 	mu    sync.Mutex
@@ -19,7 +19,7 @@ type Silence struct {
 
 // Begin records that the cluster is not responding. It starts the timer, unless the timer has
 // been started since the last call of End.
-func (s *Silence) Begin() {
+func (s *OutageTimer) Begin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.timer != nil {
@@ -37,7 +37,7 @@ func (s *Silence) Begin() {
 }
 
 // End records that the cluster has responded.
-func (s *Silence) End() {
+func (s *OutageTimer) End() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.timer != nil {
@@ -48,4 +48,4 @@ func (s *Silence) End() {
 }
 
 // NoLeader reports whether the cluster has not responded for NoLeaderAfter.
-func (s *Silence) NoLeader() bool { return s.noLeader.Load() }
+func (s *OutageTimer) NoLeader() bool { return s.noLeader.Load() }

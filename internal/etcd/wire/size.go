@@ -25,7 +25,7 @@ func (s *Servers) CheckSize(ctx context.Context, size int) error {
 				via = responsive
 			}
 		}
-		_, err := pb.NewKVClient(s.gate.around(via)).Txn(ctx, &pb.TxnRequest{}, append(callOptions(), grpc.ForceCodecV2(zerosCodec{size: size}))...)
+		_, err := pb.NewKVClient(s.gate.wrap(via)).Txn(ctx, &pb.TxnRequest{}, append(callOptions(), grpc.ForceCodecV2(zerosCodec{size: size}))...)
 		return err
 	})
 	if TooLarge(err) || (err != nil && ctx.Err() != nil) {

@@ -16,7 +16,7 @@ type spread struct {
 }
 
 // coversAllServers reports whether the request has as many attempts in flight as there are servers.
-func (s *spread) everywhere() bool {
+func (s *spread) coversAllServers() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.servers > 0 && len(s.inUse) >= s.servers

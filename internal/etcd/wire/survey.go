@@ -45,10 +45,10 @@ func report(ctx context.Context, c *grpc.ClientConn) (Report, error) {
 	r := Report{Status: resp, HasLeader: !slices.Contains(resp.GetErrors(), rpctypes.ErrNoLeader.Error())}
 	// This user may not call Status. Ask again and require a leader: etcd checks for a leader
 	// before it checks the user, so the error shows whether the server has one.
-	if withheld(err) {
+	if deniedOrUnimplemented(err) {
 		_, err = maintenance.Status(clientv3.WithRequireLeader(ctx), &pb.StatusRequest{})
 		r.HasLeader = !errors.Is(rpctypes.Error(err), rpctypes.ErrNoLeader)
-		if withheld(err) || !r.HasLeader {
+		if deniedOrUnimplemented(err) || !r.HasLeader {
 			err = nil
 		}
 	}
@@ -101,7 +101,7 @@ func (s *Servers) Recent(ctx context.Context) []Reply[Report] {
 		r.handshakes = time.Now()
 		defer via.Close()
 	}
-	r.replies = via.Survey(ctx, Briefly)
+	r.replies = via.Survey(ctx, ShortWait)
 	for i := range r.replies {
 		reply := &r.replies[i]
 		if seen := reply.Value.Expires; !seen.IsZero() && (via != s || r.expires[reply.Endpoint].IsZero()) {

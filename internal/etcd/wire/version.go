@@ -55,7 +55,7 @@ func Version(cli *clientv3.Client) func(context.Context) (string, error) {
 
 // deniedOrUnimplemented reports whether a server has responded, but has denied the call to this
 // user or does not implement it.
-func withheld(err error) bool {
+func deniedOrUnimplemented(err error) bool {
 	code := status.Code(err)
 	return code == codes.PermissionDenied || code == codes.Unimplemented
 }
@@ -111,7 +111,7 @@ func (k *knownVersions) of(endpoints []string) (byEndpoint map[string]string, co
 func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, err error) {
 	if endpoints := Endpoints(s.cli); len(endpoints) < 2 {
 		resp, err := Status(s.cli)(ctx)
-		if err != nil && !withheld(err) {
+		if err != nil && !deniedOrUnimplemented(err) {
 			return nil, cmp.Or(connectionError(ctx, s.cli), err)
 		}
 		return map[string]string{strings.Join(endpoints, ""): resp.GetVersion()}, nil
@@ -119,7 +119,7 @@ func (s *Servers) askVersions(ctx context.Context) (reported map[string]string, 
 	// Start to connect the client for later requests, because Survey uses its own connections.
 	s.cli.ActiveConnection().Connect()
 	reported = map[string]string{}
-	for _, r := range s.Survey(ctx, Briefly) {
+	for _, r := range s.Survey(ctx, ShortWait) {
 		if r.Err != nil {
 			err = r.Err
 		} else {
@@ -137,7 +137,7 @@ func connectionError(ctx context.Context, cli *clientv3.Client) error {
 	if conn.GetState() != connectivity.TransientFailure {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), Briefly)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ShortWait)
 	defer cancel()
 	if _, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}); status.Code(err) == codes.Unavailable {
 		return err

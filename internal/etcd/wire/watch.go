@@ -78,7 +78,7 @@ func (w *watches) connect(ctx context.Context) pb.WatchClient {
 	w.servers.awaitSearch(ctx, openTimeout)
 	var via grpc.ClientConnInterface = w.conn
 	if c := w.servers.detour(); c != nil {
-		via = w.servers.gate.around(c)
+		via = w.servers.gate.wrap(c)
 	}
 	return pb.NewWatchClient(via)
 }

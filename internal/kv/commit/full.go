@@ -49,11 +49,11 @@ func (q *writeQueue) canMark() bool {
 }
 
 // recordAbandoned stores abandoned stamps on the coordinator after a full member has refused
-// their marks, because the other members may be full too. The queues still try to mark the
-// stamps on a member, since earlier releases read only those marks. Each refused attempt calls
-// recordAbandoned again, so it needs no retry loop of its own.
+// their marks, because the other members may be full too. The queues keep trying to mark the
+// stamps on a member. Each refused attempt calls recordAbandoned again, so it needs no retry loop
+// of its own.
 func (p *Pipeline) recordAbandoned(epoch int64, stamps []int64) {
-	if p.cfg.RecordAbandoned == nil || p.stopped() {
+	if p.cfg.RecordAbandoned == nil || p.aborted() {
 		return
 	}
 	stamps = p.unrecorded(epoch, stamps)

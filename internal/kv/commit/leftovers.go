@@ -20,7 +20,7 @@ func (p *Pipeline) markLeftovers() {
 		slices.Sort(stamps)
 		marks := translate.Batch{Epoch: epoch, Closed: p.cfg.Closed(), Abandoned: slices.Compact(stamps)}
 		for _, q := range p.queues {
-			if p.stopped() || p.ctx.Err() != nil {
+			if p.aborted() || p.ctx.Err() != nil {
 				return
 			}
 			_, err := q.member.Txn(p.ctx, marks.Request())

@@ -22,7 +22,7 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	if b.guarded {
 		x.decideOn(b.guardMember)
 	}
-	x.writeOnly(b.written)
+	x.setSoleWritten(b.written)
 	for _, t := range txns {
 		x.callers.Add(t.ctx)
 	}
@@ -51,7 +51,7 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	// is over. A serial batcher could not lock any sooner, and waiting here lets its next batch
 	// include all transactions that arrive meanwhile.
 	if b.serial {
-		x.standingBack.Wait()
+		x.yielding.Wait()
 	}
 }
 

@@ -34,7 +34,7 @@ const (
 // readChunked reads the keys of the locked participant i into l, for a transaction whose values may
 // not fit into the response to a lock request. It first reads the keys without values, and then, in
 // chunks, the values that are not cached.
-func (x *twoPhaseTxn) readChunked(ctx context.Context, i int, l *translate.Locked) error {
+func (x *twoPhaseTxn) readChunked(ctx context.Context, i int, l *translate.LockResult) error {
 	s := &x.participants[i]
 	reads := s.ReadsAt(l.MemberRev)
 	valued := make([]bool, len(reads))

@@ -46,7 +46,7 @@ func (r *Runner) soleWritten(plan *translate.Plan) int {
 // setSoleWritten makes member, the only one that the transaction writes, the primary. It marks the
 // other participants as getting no part, unless they are locked as a whole. It does nothing if
 // member is severalMembers.
-func (x *twoPhaseTxn) writeOnly(member int) {
+func (x *twoPhaseTxn) setSoleWritten(member int) {
 	if member == severalMembers {
 		return
 	}

@@ -31,7 +31,7 @@ func TestASlowReleaseKeepsTheDecision(t *testing.T) {
 		}
 		x := p.newTwoPhaseTxn(translate.NewPlan(req, w.ring), false)
 		x.participants[2].Whole, x.participants[2].Slots = true, nil // as for a compared range
-		x.writeOnly(0)
+		x.setSoleWritten(0)
 		x.begin(w.feed)
 		require.NoError(t, x.lock(t.Context(), w.feed))
 		time.Sleep(x.holder.TTL)

@@ -52,7 +52,7 @@ func (x *twoPhaseTxn) decide(locked *translate.Cross, runs ...*translate.Run) (*
 			if _, err := x.runner.cfg.Clock.Sync(x.runner.cfg.Stopper.Context()); err != nil {
 				return nil, err
 			}
-		case errors.Is(err, translate.ErrLost):
+		case errors.Is(err, translate.ErrLocksLost):
 			x.locksLost()
 			// The transaction has lost its locks and will not be decided, so its abort record can
 			// be removed.
@@ -142,7 +142,7 @@ func (x *twoPhaseTxn) send(d *translate.Decided, stamps []commit.Stamp) error {
 	if out.Kind == mergedlog.Dead || out.Reason == format.MarkFenced {
 		return translate.ErrStale
 	}
-	return translate.ErrLost
+	return translate.ErrLocksLost
 }
 
 // finish applies the parts that did not commit with the decision d, releases the latches, and
@@ -151,7 +151,7 @@ func (x *twoPhaseTxn) finish(d *translate.Decided) {
 	for range d.Results {
 		x.runner.cfg.OnDecided()
 	}
-	x.standBack()
+	x.yieldTurn()
 	holder := x.holder
 	held := x.latches
 	x.latches = nil

@@ -17,12 +17,12 @@ import (
 
 // DataState says what has become of a member's data. Drain needs it when the members are frozen for
 // a change of the topology although some of them are lost.
-type Fate int
+type DataState int
 
 // These are the values of DataState. Survived means that the member was not lost.
 const (
-	Gone      Fate = iota // Gone means that an empty etcd, or one that was loaded with data, takes the member's place.
-	TakenAsIs             // TakenAsIs means that the member keeps its data, but may have lost some of it.
+	Gone      DataState = iota // Gone means that an empty etcd, or one that was loaded with data, takes the member's place.
+	TakenAsIs                  // TakenAsIs means that the member keeps its data, but may have lost some of it.
 	Survived
 )
 
@@ -39,14 +39,14 @@ type Loss struct {
 // each slot that it unlocks to the result of start, which must be the highest stamp on any member.
 // If no transaction is unfinished, Drain takes one round trip.
 //
-// If the freeze proceeds without some lost members, fates holds the DataState of each member, by
+// If the freeze proceeds without some lost members, states holds the DataState of each member, by
 // member number. Otherwise it is nil. Drain drops the parts for the members that are Gone, which
 // takes another round trip.
 //
 // After Drain, no user key changes in this epoch. drained is false if a member has left the epoch.
 // Only the Stopper, Members, Ring, MaxTxnOps, Timeout and Logger of cfg are used.
 func Drain(
-	ctx context.Context, cfg Config, epoch int64, start func() (int64, error), fates map[int]Fate,
+	ctx context.Context, cfg Config, epoch int64, start func() (int64, error), states map[int]DataState,
 ) (loss Loss, drained bool, err error) {
 	r := New(cfg)
 	records := make([]member.Records, len(cfg.Members))
@@ -56,7 +56,7 @@ func Drain(
 		// If parts may be dropped, read the decisions first, and only then the member's records,
 		// which contain its epoch. Otherwise Drain could drop the parts of a decision from a later
 		// epoch.
-		if fates != nil {
+		if states != nil {
 			reading.SetLimit(1)
 		}
 		reading.Go(func() (err error) {
@@ -74,8 +74,8 @@ func Drain(
 	if err != nil || slices.ContainsFunc(records, func(r member.Records) bool { return r.Epoch != epoch }) {
 		return loss, false, err
 	}
-	if fates != nil {
-		loss = dropParts(decided, records, fates)
+	if states != nil {
+		loss = dropParts(decided, records, states)
 	}
 	g, applying := errgroup.WithContext(ctx)
 	for primary, decisions := range decided {
@@ -99,11 +99,11 @@ func Drain(
 // dropParts removes from the decisions, in place, the parts for members that are Gone. It returns
 // the number of those parts, and the number of transactions that hold locks but whose decision may
 // have been lost with their primary.
-func dropParts(decided []map[format.TxnID]format.Decision, records []member.Records, fates map[int]Fate) (loss Loss) {
+func dropParts(decided []map[format.TxnID]format.Decision, records []member.Records, states map[int]DataState) (loss Loss) {
 	orphans := map[format.TxnID]bool{}
 	for _, r := range records {
 		for _, l := range r.Held {
-			if fates[l.Primary] != Survived {
+			if states[l.Primary] != Survived {
 				orphans[l.ID] = true
 			}
 		}
@@ -111,7 +111,7 @@ func dropParts(decided []map[format.TxnID]format.Decision, records []member.Reco
 	keep := func(id format.TxnID, parts []format.DecidedPart) []format.DecidedPart {
 		delete(orphans, id)
 		all := len(parts)
-		parts = slices.DeleteFunc(parts, func(p format.DecidedPart) bool { return fates[p.Member] == Gone })
+		parts = slices.DeleteFunc(parts, func(p format.DecidedPart) bool { return states[p.Member] == Gone })
 		loss.Parts += all - len(parts)
 		return parts
 	}

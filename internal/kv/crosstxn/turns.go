@@ -27,9 +27,9 @@ const (
 	minZoneDistance = 20 * time.Millisecond
 	// maxGapWait limits how long awaitGap waits for a contended lock to stay free, because another
 	// process may never leave the lock free for that long.
-	maxStandBack = time.Second
+	maxGapWait = time.Second
 	// contestLife is how long a lock counts as contended after another process was seen to hold it.
-	contestLife = 2 * maxStandBack
+	contestLife = 2 * maxGapWait
 )
 
 // contest records the last lock on a member that this process needed and found held by another
@@ -78,16 +78,16 @@ func (x *twoPhaseTxn) contended() bool {
 // yieldTurn gives other processes a turn at the locks of a decided transaction, unless turnGap
 // returns 0. It keeps the transaction's latches in the background until awaitGap returns, so that
 // no transaction of this process takes the locks meanwhile.
-func (x *twoPhaseTxn) standBack() {
+func (x *twoPhaseTxn) yieldTurn() {
 	gap := x.turnGap()
 	if gap == 0 {
 		return
 	}
 	held := x.latches
 	x.latches = nil
-	x.standingBack.Add(1)
+	x.yielding.Add(1)
 	wait := func() {
-		defer x.standingBack.Done()
+		defer x.yielding.Done()
 		defer held.Release()
 		x.awaitGap(gap)
 	}
@@ -103,7 +103,7 @@ func (x *twoPhaseTxn) awaitGap(gap time.Duration) {
 	if f == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(x.runner.cfg.Stopper.Context(), maxStandBack)
+	ctx, cancel := context.WithTimeout(x.runner.cfg.Stopper.Context(), maxGapWait)
 	defer cancel()
 	isForeign := func(id format.TxnID) bool { return !x.runner.isActive(id) && id != x.holder.ID }
 	for taken := true; taken; {

@@ -20,7 +20,7 @@ const (
 // bookmarkKey identifies the remainder of a list after a page: the range from key to end, at the
 // closed revision at. The contents of a closed revision never change, so any caller that asks for
 // the same remainder may use the bookmark.
-type page struct {
+type bookmarkKey struct {
 	view       *feed.View
 	at         int64
 	key, end   string
@@ -31,7 +31,7 @@ type page struct {
 // bookmark holds the position of a paginated list after a page, and the keys that were
 // already read beyond that position.
 type bookmark struct {
-	next   page
+	next   bookmarkKey
 	pager  *pager
 	snaps  []mergedlog.MemberSnapshot
 	expiry *time.Timer
@@ -60,7 +60,7 @@ func (bs *bookmarks) save(b bookmark) {
 }
 
 // take removes the bookmark for p and passes its ownership to the caller.
-func (bs *bookmarks) take(p page) (_ bookmark, found bool) {
+func (bs *bookmarks) take(p bookmarkKey) (_ bookmark, found bool) {
 	bs.mu.Lock()
 	defer bs.mu.Unlock()
 	if i := slices.IndexFunc(bs.all, func(b bookmark) bool { return b.next == p }); i >= 0 {

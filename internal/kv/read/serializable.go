@@ -20,7 +20,7 @@ func (r *Reader) serializableRevision(
 ) (at int64, header headerRevision, err error) {
 	set := r.readSetOf(keyspace.RangeOf(req.Key, req.RangeEnd))
 	if req.Revision <= 0 {
-		at, err = r.serialize(ctx, f, set)
+		at, err = r.chooseSerializable(ctx, f, set)
 		return at, constant(at), err
 	}
 	if req.Revision > r.cfg.Feeds.Known() {
@@ -40,7 +40,7 @@ func constant(rev int64) headerRevision {
 
 // chooseSerializable returns the revision for a serializable read. That revision is closed for
 // the read set, and is at or above every revision that this process returned before the call.
-func (r *Reader) serialize(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
+func (r *Reader) chooseSerializable(ctx context.Context, f *feed.Feed, set readSet) (int64, error) {
 	// Known is the highest revision that callers may have seen, and Present normally equals it.
 	// While the closed revision is stalled, as by a member that is down, Present follows the
 	// highest stamp on any member instead, so that reads of healthy members do not stay stale. Read

@@ -44,10 +44,10 @@ func TestOldestBookmarkIsEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var bs bookmarks
 		for at := range int64(maxBookmarks + 1) {
-			bs.save(bookmark{next: page{at: at}})
+			bs.save(bookmark{next: bookmarkKey{at: at}})
 		}
 		for at := range int64(maxBookmarks + 1) {
-			_, found := bs.take(page{at: at})
+			_, found := bs.take(bookmarkKey{at: at})
 			require.Equal(t, at > 0, found)
 		}
 		require.Empty(t, bs.all)

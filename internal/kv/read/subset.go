@@ -112,7 +112,7 @@ func (s *Subset) Revision(ctx context.Context) (int64, error) {
 		case closed:
 			return rev, nil
 		case !retry.Wait(ctx):
-			return 0, s.feed.NameFull(s.members, rev, ctx.Err())
+			return 0, s.feed.ExplainFull(s.members, rev, ctx.Err())
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // HeldLocks describes the locks that a cross-member transaction has on one member, either on the
 // whole member or on some slots. It contains what any process needs to release them.
-type Hold struct {
+type HeldLocks struct {
 	Holder format.Holder
 	Whole  bool
 	Slots  []int
@@ -59,7 +59,7 @@ func DecodeAbort(resp *pb.TxnResponse) (*format.Decision, error) {
 // of a participant that writes nothing (Participant.NoPart). A slot's lock has replaced its
 // clock, so the request sets the slots' clocks to stamp. closed is a revision that the sender
 // knows to be closed. There must be at most MaxCompares slots.
-func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
+func (hold HeldLocks) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnRequest {
 	cs := append(heldBy(hold.Holder, hold.Whole, hold.Slots), request.InEpoch(epoch)...)
 	ops := releaseLeases(hold.Holder, hold.Leases)
 	if hold.Whole {
@@ -76,6 +76,6 @@ func (hold Hold) Release(epoch, stamp, closed int64, maxTxnOps int) *pb.TxnReque
 // DecodeRejectedRelease parses the response to a Release whose guards have failed. It returns
 // nil if the locks were gone already, and can fail with *WrongEpochError.
 func DecodeRejectedRelease(epoch int64, resp *pb.TxnResponse) error {
-	_, err := new(Locked).decodeRejection(epoch, resp)
+	_, err := new(LockResult).decodeRejection(epoch, resp)
 	return err
 }

@@ -127,7 +127,7 @@ func TestCapacityFitsMaxTxnOps(t *testing.T) {
 	for _, ops := range []int{20, 21, 24, 29, 32, 128} {
 		limit := translate.Capacity(ops)
 		t.Logf("%d operations with max-txn-ops %d", limit, ops)
-		h := translate.Hold{Whole: true, Leases: make([]int64, limit-1)}
+		h := translate.HeldLocks{Whole: true, Leases: make([]int64, limit-1)}
 		for i := range h.Leases {
 			h.Leases[i] = int64(i) // the lease IDs must be distinct
 		}

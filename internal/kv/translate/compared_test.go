@@ -37,6 +37,6 @@ func TestSwapped(t *testing.T) {
 			want = [][]byte{key}
 		}
 		plan := Plan{Req: &pb.TxnRequest{Compare: []*pb.Compare{c.compare}, Success: put, Failure: c.failure}}
-		require.Equal(t, want, plan.Swapped(), name)
+		require.Equal(t, want, plan.CompareAndSwapKeys(), name)
 	}
 }

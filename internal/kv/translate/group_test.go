@@ -30,7 +30,7 @@ func TestPlanGroupsMatchEtcd(t *testing.T) {
 			}
 			for range rapid.IntRange(1, 6).Draw(t, "transactions") {
 				if req := w.draw(); req != nil {
-					if p := translate.NewPlan(req, w.ring); p.Simple() && (whole || !p.Exclusive()) {
+					if p := translate.NewPlan(req, w.ring); p.Groupable() && (whole || !p.Exclusive()) {
 						group.Add(p)
 					}
 				}
@@ -124,7 +124,7 @@ func (x *lockedTxn) changePinnedSlot(cross *translate.Cross, runs []*translate.R
 	m.put(slot, format.Number(math.MaxInt64-1))
 	d, err := cross.Decide(runs[:1], x.holder, w.skip(), w.epoch, knownClosed)
 	require.NoError(w.t, err)
-	require.ErrorIs(w.t, d.Decode(w.send(s.Member, d.Txn)), translate.ErrLost)
+	require.ErrorIs(w.t, d.Decode(w.send(s.Member, d.Txn)), translate.ErrLocksLost)
 	m.put(slot, clock)
 }
 

@@ -147,11 +147,11 @@ func (s *Participant) Pinnable() bool {
 
 // Pin returns the LockResult for a Pinned participant, which sends no lock request. states holds
 // the known state of each of its Keys.
-func (s *Participant) Pin(states []State) *Locked { return &Locked{states: states} }
+func (s *Participant) Pin(states []State) *LockResult { return &LockResult{states: states} }
 
 // pins returns compares that hold while the keys are unchanged, the member is
 // unlocked and the slot clocks are below stamp.
-func (s *Participant) pins(l *Locked, stamp int64) []*pb.Compare {
+func (s *Participant) pins(l *LockResult, stamp int64) []*pb.Compare {
 	cs := []*pb.Compare{request.ValueIs([]byte(format.KeyLock), nil)}
 	for i, k := range s.Keys {
 		cs = append(cs, request.ModIs(k, l.states[i].MemberMod))
@@ -226,7 +226,7 @@ func (s *Participant) ReadsAt(rev int64) []*pb.RangeRequest {
 }
 
 // FillReads completes l with the responses to ReadsAt.
-func (s *Participant) FillReads(l *Locked, rs []*pb.RangeResponse) error {
+func (s *Participant) FillReads(l *LockResult, rs []*pb.RangeResponse) error {
 	ops := make([]*pb.ResponseOp, len(rs))
 	for i, r := range rs {
 		ops[i] = &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}}
@@ -282,7 +282,7 @@ func readFenceAndLock() []*pb.RequestOp {
 
 // LockResult is the result of an attempt to lock a participant, including the state that was read
 // under the locks.
-type Locked struct {
+type LockResult struct {
 	Rejected  bool
 	Holder    format.Holder // Holder owns the member's lock, if Rejected and Held are set.
 	Held      bool          // Held is set if a transaction has locked the whole member.
@@ -306,7 +306,7 @@ type Locked struct {
 }
 
 // DecodeLock parses the response to Lock.
-func (s *Participant) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
+func (s *Participant) DecodeLock(epoch int64, resp *pb.TxnResponse) (*LockResult, error) {
 	puts := len(s.Slots)
 	if s.Whole {
 		puts = 1
@@ -316,7 +316,7 @@ func (s *Participant) DecodeLock(epoch int64, resp *pb.TxnResponse) (*Locked, er
 
 // DecodeRead parses the response to Read. A rejection means that a slot is
 // still locked, or that another transaction now holds the member.
-func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, error) {
+func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*LockResult, error) {
 	return s.decode(epoch, resp, 0, 0)
 }
 
@@ -324,8 +324,8 @@ func (s *Participant) DecodeRead(epoch int64, resp *pb.TxnResponse) (*Locked, er
 // lock's puts, of the reads, and of the remaining operations, which end with the put of the
 // manifest. puts and rest are the lengths of the first and last of those groups. decode can
 // fail with *WrongEpochError.
-func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*Locked, error) {
-	l := &Locked{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]Attachment{}}
+func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) (*LockResult, error) {
+	l := &LockResult{Rejected: !resp.Succeeded, MemberRev: resp.Header.GetRevision(), liveLeases: map[int64]Attachment{}}
 	if l.Rejected {
 		_, err := l.decodeRejection(epoch, resp)
 		return l, err
@@ -356,7 +356,7 @@ func (s *Participant) decode(epoch int64, resp *pb.TxnResponse, puts, rest int) 
 }
 
 // fill stores the responses to the reads in l.
-func (s *Participant) fill(l *Locked, rs []*pb.ResponseOp) error {
+func (s *Participant) fill(l *LockResult, rs []*pb.ResponseOp) error {
 	for range s.Keys {
 		state, err := StateOf(rs[0].GetResponseRange())
 		if err != nil {
@@ -393,7 +393,7 @@ func (s *Participant) fill(l *Locked, rs []*pb.ResponseOp) error {
 
 // convertRange converts the pairs of a compared range to the user's view, or
 // adds them to KeysOnly if they have no values.
-func (l *Locked) convertRange(kvs []*mvccpb.KeyValue, values bool) error {
+func (l *LockResult) convertRange(kvs []*mvccpb.KeyValue, values bool) error {
 	if !values {
 		l.KeysOnly = append(l.KeysOnly, kvs...)
 		return nil
@@ -408,7 +408,7 @@ func (l *Locked) convertRange(kvs []*mvccpb.KeyValue, values bool) error {
 
 // decodeRejection parses the response to readFenceAndLock. It stores the lock's
 // holder in l and returns the fence. It can fail with *WrongEpochError.
-func (l *Locked) decodeRejection(epoch int64, resp *pb.TxnResponse) (fence int64, err error) {
+func (l *LockResult) decodeRejection(epoch int64, resp *pb.TxnResponse) (fence int64, err error) {
 	if len(resp.Responses) != 2 || len(resp.Responses[0].GetResponseRange().GetKvs()) != 1 {
 		return 0, errShape
 	}
@@ -428,7 +428,7 @@ func (l *Locked) decodeRejection(epoch int64, resp *pb.TxnResponse) (fence int64
 // Unlock builds the request that restores the participant to its state before
 // Lock. Only the process that runs the transaction may send it, and only before
 // the decision.
-func (s *Participant) Unlock(h format.Holder, l *Locked) *pb.TxnRequest {
+func (s *Participant) Unlock(h format.Holder, l *LockResult) *pb.TxnRequest {
 	ops := releaseLeases(h, s.Leases)
 	if s.Whole {
 		ops = append(ops, freeMember())

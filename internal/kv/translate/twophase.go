@@ -21,7 +21,7 @@ type Cross struct {
 	plan         *Plan
 	ring         *keyspace.Ring
 	participants []Participant
-	locked       []*Locked
+	locked       []*LockResult
 
 	ranges map[string][]*mvccpb.KeyValue // ranges holds the pairs of each compared range, keyed by Range.String.
 	// deleted maps, for each participant, the String of a range to its index in Participant.Deleted.
@@ -29,7 +29,7 @@ type Cross struct {
 }
 
 // NewCross combines the state that was read under the participants' locks.
-func (p *Plan) NewCross(r *keyspace.Ring, participants []Participant, locked []*Locked) *Cross {
+func (p *Plan) NewCross(r *keyspace.Ring, participants []Participant, locked []*LockResult) *Cross {
 	x := &Cross{plan: p, ring: r, participants: participants, locked: locked}
 	if !p.Exclusive() {
 		return x
@@ -405,7 +405,7 @@ func (p *part) apply(h format.Holder, at commitInfo, index int) *pb.TxnRequest {
 // which contains the other parts, and so commits the whole transaction. The primary rejects it if
 // the transaction was aborted, its locks or pins no longer hold, or the epoch or the fence has
 // passed its stamps. l is the result of locking the primary.
-func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format.DecidedPart) *pb.TxnRequest {
+func (p *part) decide(h format.Holder, at commitInfo, l *LockResult, others []format.DecidedPart) *pb.TxnRequest {
 	fence := []byte(format.KeyFence)
 	key := format.TxnKey(h.ID)
 	below := request.ValueBelow(fence, format.Pair(at.epoch, at.first))
@@ -437,7 +437,7 @@ func (p *part) decide(h format.Holder, at commitInfo, l *Locked, others []format
 // ErrLocksLost reports that another process presumed this process dead and aborted the
 // transaction. It also reports that the keys of a Pinned primary, which takes no locks, have
 // changed.
-var ErrLost = errors.New("locks were lost")
+var ErrLocksLost = errors.New("locks were lost")
 
 // Decode parses the primary's response to Txn. It returns ErrStale if the fence rejected the
 // stamp, in which case the caller may try a new one. It can also fail with ErrLocksLost or
@@ -452,5 +452,5 @@ func (d *Decided) Decode(resp *pb.TxnResponse) error {
 	if rs := resp.Responses[0].GetResponseTxn().GetResponses(); len(rs) > 0 && !rs[0].GetResponseTxn().GetSucceeded() {
 		return ErrStale
 	}
-	return ErrLost
+	return ErrLocksLost
 }

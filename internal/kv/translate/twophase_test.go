@@ -93,7 +93,7 @@ func (w *crossWorld) run(req *pb.TxnRequest) {
 		require.Equal(w.t, records, w.all((*member).protected), "unlocking must restore the records")
 	case w.rarely("abort"):
 		x.abort()
-		x.tryDecide(run, cross, w.skip(), w.epoch, translate.ErrLost)
+		x.tryDecide(run, cross, w.skip(), w.epoch, translate.ErrLocksLost)
 	default:
 		w.commit(x, run, cross)
 	}
@@ -259,7 +259,7 @@ func TestPartsThatDoNotFitAreNotDecided(t *testing.T) {
 		for ops, want := range map[int]error{20: rpctypes.ErrGRPCTooManyOps, 26: nil} {
 			plan := translate.NewPlan(req, r)
 			participants, h := plan.Participants(r, ops), format.Holder{ID: format.NewTxnID()}
-			locked := make([]*translate.Locked, len(participants))
+			locked := make([]*translate.LockResult, len(participants))
 			for i, s := range participants {
 				resp, err := kv[s.Member].Txn(t.Context(), s.Lock(1, h))
 				require.NoError(t, err)

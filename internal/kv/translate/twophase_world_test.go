@@ -208,7 +208,7 @@ type lockedTxn struct {
 	plan         *translate.Plan
 	participants []translate.Participant
 	holder       format.Holder
-	locked       []*translate.Locked
+	locked       []*translate.LockResult
 }
 
 // begin locks all participants of a transaction.
@@ -238,7 +238,7 @@ func (x *lockedTxn) fillHeaders(s *translate.Participant, bare []*mvccpb.KeyValu
 }
 
 // lock locks a participant and checks that no other transaction can lock it.
-func (x *lockedTxn) lock(s *translate.Participant) *translate.Locked {
+func (x *lockedTxn) lock(s *translate.Participant) *translate.LockResult {
 	w := x.w
 	l, err := s.DecodeLock(w.epoch, w.send(s.Member, s.Lock(w.epoch, x.holder)))
 	require.NoError(w.t, err)
@@ -268,7 +268,7 @@ func (m *member) dropStale() {
 
 // claim locks a whole member while another transaction holds one of its slots,
 // and reads the member once the slot is free.
-func (x *lockedTxn) claim(s *translate.Participant) *translate.Locked {
+func (x *lockedTxn) claim(s *translate.Participant) *translate.LockResult {
 	w, m := x.w, x.w.members[s.Member]
 	slot := string(format.SlotKey(w.ring.SlotsOf(s.Member)[0]))
 	clock := m.get(slot, "").Kvs[0].Value
@@ -312,7 +312,7 @@ func (x *lockedTxn) abort() {
 	w := x.w
 	x.writeAbortRecord()
 	for _, s := range x.participants {
-		hold := translate.Hold{Holder: x.holder, Whole: s.Whole, Leases: s.Leases}
+		hold := translate.HeldLocks{Holder: x.holder, Whole: s.Whole, Leases: s.Leases}
 		for hold.Slots = range slices.Chunk(slices.Clone(s.Slots), translate.MaxCompares(w.ops)-1) {
 			stamp := w.skip()
 			require.False(w.t, w.send(s.Member, hold.Release(w.epoch+1, stamp, knownClosed, w.ops)).Succeeded, "in another epoch")
@@ -350,7 +350,7 @@ func (x *lockedTxn) writeAbortRecord() {
 	}
 	cross := x.plan.NewCross(w.ring, x.participants, x.locked)
 	if run, writes, err := cross.Run(); err == nil && writes {
-		x.tryDecide(run, cross, w.stamp(), w.epoch, translate.ErrLost)
+		x.tryDecide(run, cross, w.stamp(), w.epoch, translate.ErrLocksLost)
 	}
 }
 

@@ -48,12 +48,12 @@ type spaceNeed struct {
 // runaway writer does not delay the clients that clean up.
 func (t *transaction) checkSpace(ctx context.Context) error {
 	w := t.writer
-	for _, i := range t.whole.Members {
+	for _, i := range t.fullPlan.Members {
 		m := w.cfg.Members[i]
 		if m.Reserve == nil {
 			continue
 		}
-		need, needed := w.spaceNeedOn(m, t.whole.Req)
+		need, needed := w.spaceNeedOn(m, t.fullPlan.Req)
 		if !needed {
 			continue
 		}
@@ -113,7 +113,7 @@ func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 			taken.end()
 			return nil, err
 		}
-		taken = append(taken, t.writer.holdCharge(t.whole, need.member, need.size))
+		taken = append(taken, t.writer.holdCharge(t.fullPlan, need.member, need.size))
 	}
 	return taken, nil
 }

@@ -14,11 +14,11 @@ func (t *transaction) retain(ctx context.Context, known translate.Known) error {
 	if t.retained.Lapsed() {
 		t.retainedSteps = 0
 	}
-	steps := t.whole.MayReplay(known)
+	steps := t.fullPlan.MayReplay(known)
 	if len(steps) <= t.retainedSteps {
 		return nil
 	}
-	waiting, done := t.writer.cfg.Cross.UntilFull(ctx, t.whole)
+	waiting, done := t.writer.cfg.Cross.UntilFull(ctx, t.fullPlan)
 	retained, err := t.writer.cfg.Reads.Retain(waiting, steps)
 	t.retained.Release()
 	t.retained = retained

@@ -119,5 +119,5 @@ func (t *transaction) swapHasLost() bool {
 		stillAbsent := read.KV == nil && cached.MemberCreate == 0
 		return !cached.Own && !stillAbsent
 	}
-	return slices.ContainsFunc(t.plan.Keys, changed) && slices.ContainsFunc(t.plan.Swapped(), changed)
+	return slices.ContainsFunc(t.plan.Keys, changed) && slices.ContainsFunc(t.plan.CompareAndSwapKeys(), changed)
 }

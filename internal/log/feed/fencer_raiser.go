@@ -127,7 +127,7 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 	case fence.Raised:
 		r.jitter = minJitter
 	case err == nil:
-		r.yield()
+		r.increaseJitter()
 	}
 	return err
 }
@@ -136,14 +136,14 @@ func (r *raiser) attempt(ctx context.Context, epoch, target int64) error {
 // began. If another process's fence has closed them, it also calls increaseJitter.
 func (r *raiser) closed(target int64) bool {
 	if r.f.log.Position(r.member).Fence >= target {
-		r.yield()
+		r.increaseJitter()
 	}
 	return r.f.log.MissingOn(r.member) > target
 }
 
 // increaseJitter lengthens the random wait of later attempts, after another process has raised the
 // fence first.
-func (r *raiser) yield() {
+func (r *raiser) increaseJitter() {
 	r.jitter = min(2*r.jitter, jitterRoundTrips*max(r.roundTrip, minJitter), maxJitter)
 }
 

@@ -57,7 +57,7 @@ func (f *Feed) fenceOrSettle(ctx context.Context, m *member.Member, epoch, now i
 		if inEpoch, err := f.fence(ctx, m, epoch, now); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 			return inEpoch, err
 		}
-		if s.reach(ctx, now) {
+		if s.collect(ctx, now) {
 			break
 		}
 		f.fenceElsewhere(epoch, now)
@@ -113,7 +113,7 @@ type scan struct {
 
 // collect reads the evidence that has appeared since its last call, and reports whether the stamps
 // up to goal are settled. It ignores a cluster that cannot be read.
-func (s *settlement) reach(ctx context.Context, goal int64) bool {
+func (s *settlement) collect(ctx context.Context, goal int64) bool {
 	s.add(s.f.Log.MissingOn(s.full.Index) - 1)
 	records := make([]member.Records, len(s.scans))
 	s.eachMember(ctx, func(ctx context.Context, m *member.Member) (err error) {
@@ -263,7 +263,7 @@ func (f *Feed) noteFence(m *member.Member, err error) {
 // ExplainFull explains why a wait for rev to close on some members has failed with err. If err is a
 // context's error, and one of the members is full and has not closed rev, ExplainFull returns an
 // error that names that member. Otherwise it returns err.
-func (f *Feed) NameFull(members []int, rev int64, err error) error {
+func (f *Feed) ExplainFull(members []int, rev int64, err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return err
 	}

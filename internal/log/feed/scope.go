@@ -96,7 +96,7 @@ type streamScope struct {
 	// lastAtProgress is the value that s.last had when a progress notification last reported a
 	// higher revision, or 0. If that happens twice at one value, the leading watcher has skipped a
 	// revision.
-	quiet int64
+	lastAtProgress int64
 
 	ids int64 // last watcher ID assigned
 	// lastAcked is the last watcher that the server created or rejected. The
@@ -156,8 +156,11 @@ func newScope() *streamScope {
 func (s *streamScope) Begin(rev int64, reliable bool) streamActions {
 	s.unreliable = !reliable
 	s.begun = true
-	s.start, s.last, s.released, s.since = rev, rev, rev, rev
-	s.quiet = 0
+	s.start = rev
+	s.last = rev
+	s.released = rev
+	s.since = rev
+	s.lastAtProgress = 0
 	s.byID = map[int64]*scopeWatcher{}
 	s.ids, s.lastAcked = 0, 0
 	s.next = nil
@@ -380,13 +383,13 @@ func (s *streamScope) Progress(rev int64) ([]mergedlog.MemberRevision, error) {
 		}
 	}
 	if rev > s.last && s.leading.created && !s.leading.everything {
-		if s.quiet == s.last && s.last > 0 {
+		if s.lastAtProgress == s.last && s.last > 0 {
 			// The member has later revisions, but they changed no record that the leading watcher
 			// watches.
 			s.sawSkip = true
 			return nil, errRevisionSkipped
 		}
-		s.quiet = s.last
+		s.lastAtProgress = s.last
 	}
 	s.dropUnused()
 	s.promoteNext()
@@ -407,7 +410,7 @@ func (s *streamScope) Lost(id int64) ([]mergedlog.MemberRevision, error) {
 		return nil, errWatcherLost
 	case s.next:
 		s.next = nil
-		s.reconsider()
+		s.switchLeading()
 		s.follow()
 	default:
 		for r := range s.followed() {

@@ -62,7 +62,7 @@ func (f *Feed) checkMember(m *member.Member) {
 	s := &f.service[m.Index]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	reason := f.obstacle(m, s.rev)
+	reason := f.unservedReason(m, s.rev)
 	if reason == "" {
 		if s.failures >= unservedChecks {
 			f.cfg.Logger.Info("this process serves a member again", zap.String("member", m.Name))
@@ -84,7 +84,7 @@ func (f *Feed) checkMember(m *member.Member) {
 
 // unservedReason returns why the member cannot be read at rev, or "" if it can. It ignores the keys
 // that transactions have locked.
-func (f *Feed) obstacle(m *member.Member, rev int64) string {
+func (f *Feed) unservedReason(m *member.Member, rev int64) string {
 	// The cases follow the steps by which a member joins the feed, so the result names the first
 	// step that is missing.
 	switch {
@@ -108,7 +108,7 @@ func (f *Feed) Unserved(m *member.Member) error {
 	s := &f.service[m.Index]
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	reason := f.obstacle(m, s.rev)
+	reason := f.unservedReason(m, s.rev)
 	if s.failures < unservedChecks || reason == "" {
 		return nil
 	}

@@ -150,7 +150,7 @@ func (p *memberHistory) hi(r int64) (int64, error) {
 func (p *memberHistory) logBounds(r int64) (lo, hi int64, err error) {
 	lo, hi, ok := p.h.log.Lo(p.id, r)
 	if !ok {
-		return 0, 0, p.h.overtaken(r)
+		return 0, 0, p.h.compactedError(r)
 	}
 	return lo, hi, nil
 }
@@ -177,7 +177,7 @@ func (p *memberHistory) currentIndex(r int64) (*index, error) {
 	}
 	_, hi, ok := p.h.log.Lo(p.id, p.h.log.Began(p.id))
 	if !ok {
-		return nil, p.h.overtaken(r)
+		return nil, p.h.compactedError(r)
 	}
 	return &index{after: hi, upTo: hi, base: none}, nil
 }
@@ -344,7 +344,7 @@ func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err 
 	case isCompacted(err):
 		return false, nil
 	case err == nil && !ok:
-		err = p.h.overtaken(r)
+		err = p.h.compactedError(r)
 	}
 	return ok, err
 }
@@ -368,7 +368,7 @@ func (p *memberHistory) inVersion(ctx context.Context, rev, r int64) (bool, erro
 	// Accept a topology record that does not parse, because it was written before an upgrade of the
 	// format.
 	if t, err := format.ParseTopology(kv.Value); err == nil && t.Version() > p.h.cfg.Version {
-		return false, p.h.overtaken(r)
+		return false, p.h.compactedError(r)
 	}
 	return true, nil
 }

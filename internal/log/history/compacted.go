@@ -26,7 +26,7 @@ func (e *CompactedError) Error() string {
 // compactedError returns the error for a reader that needs the events after stamp r, some of which
 // are compacted. A compaction at R keeps the events with stamps >= R. So the user must have
 // compacted at r+2 or later, even if this process has not learned of it yet.
-func (h *History) overtaken(r int64) error {
+func (h *History) compactedError(r int64) error {
 	return &CompactedError{Rev: max(h.cfg.Compacted(), r+2)}
 }
 

@@ -263,7 +263,7 @@ func changes(rev int64, before, after []*mvccpb.KeyValue) (evs []*mvccpb.Event) 
 // e. It returns any other error unchanged.
 func (p *memberHistory) readError(e *mergedlog.Event, err error) error {
 	if isCompacted(err) || errors.Is(err, mergedlog.ErrOverrun) {
-		return p.h.overtaken(e.Rev - 1)
+		return p.h.compactedError(e.Rev - 1)
 	}
 	return err
 }

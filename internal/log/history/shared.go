@@ -88,7 +88,7 @@ func (p *memberHistory) join(ctx context.Context, scope keyspace.Range, from, ta
 	p.watches.mu.Lock()
 	defer p.watches.mu.Unlock()
 	var w *sharedWatch
-	passing := slices.DeleteFunc(slices.Clone(p.watches.all), func(w *sharedWatch) bool { return !w.passes(from) })
+	passing := slices.DeleteFunc(slices.Clone(p.watches.all), func(w *sharedWatch) bool { return !w.canServe(from) })
 	if i := slices.IndexFunc(passing, func(w *sharedWatch) bool { return w.scope.Includes(scope) }); i >= 0 {
 		w = passing[i]
 	} else {
@@ -222,7 +222,7 @@ func (w *sharedWatch) publish(revs []parsedRevision, maxBytes int64, err error) 
 
 // canServe reports whether the watch has a revision in its window, or will soon reach it for its
 // current readers. The caller holds sharedWatches.mu.
-func (w *sharedWatch) passes(rev int64) bool {
+func (w *sharedWatch) canServe(rev int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err == nil && w.from <= rev && rev <= min(w.next+nearRevisions, w.target+1)

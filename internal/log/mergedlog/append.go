@@ -72,7 +72,7 @@ func (l *Log) integrateLocked(m *member) error {
 	if p.fenced {
 		l.noteFenceLocked(m, p.epoch, p.fence)
 		if p.exclusive == p.fence {
-			m.ordered = p.fence
+			m.txnFence = p.fence
 		}
 	}
 	l.noteReachedLocked(m)
@@ -94,7 +94,7 @@ func (l *Log) noteMarksLocked(m *member) error {
 		}
 		own := evs[:n:n]
 		evs = evs[n:]
-		if mk.kind == format.MarkFenced && !m.locks.whole() && mk.stamp > m.ordered {
+		if mk.kind == format.MarkFenced && !m.locks.whole() && mk.stamp > m.txnFence {
 			l.fenced.Add(1)
 			m.marks.LowestFenced = min(m.marks.LowestFenced, mk.stamp)
 		}

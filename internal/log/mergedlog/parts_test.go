@@ -207,7 +207,7 @@ func (w waiting) returned() (ok bool, err error) {
 
 func TestWaitersForLocksShareTheMutex(t *testing.T) {
 	l := New(Config{Members: 1})
-	_, err := l.unlockedUnless(func() bool {
+	_, err := l.nextUnlock(func() bool {
 		require.True(t, l.mu.TryRLock(), "another waiter must get in")
 		l.mu.RUnlock()
 		return true

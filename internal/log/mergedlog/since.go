@@ -33,7 +33,7 @@ func (l *Log) SinceFor(
 			return nil, from, ErrEvicted
 		}
 		if maxEvents > 0 {
-			upTo = m.tail.enough(lo, from, upTo, maxEvents)
+			upTo = m.tail.stampBound(lo, from, upTo, maxEvents)
 		}
 	}
 	for _, id := range members {
@@ -92,7 +92,7 @@ func (l *Log) UnchangedWithin(members []int, key, end []byte, from, to int64, ma
 
 // stampBound returns a stamp s <= to such that more than n events after member revision lo have
 // stamps in [from, s]. It returns to if there is no such stamp.
-func (t *tail) enough(lo, from, to int64, n int) int64 {
+func (t *tail) stampBound(lo, from, to int64, n int) int64 {
 	highest := from
 	for _, e := range t.after(lo) {
 		if from <= e.stamp && e.stamp <= to {

@@ -199,7 +199,7 @@ func (q *inDoubtWrite) applyState(of writeID, rev int64, e evidence) {
 	// record of a later epoch, which release 0.2 may have lowered with a late part.
 	notArrived := e.clock < of.stamp && (e.clockEpoch <= of.epoch || e.clockIsExact)
 	switch {
-	case q.after == rev, notArrived, e.epoch <= of.epoch && !marked && q.leftNothing(of.stamp, e):
+	case q.after == rev, notArrived, e.epoch <= of.epoch && !marked && q.provenUncommitted(of.stamp, e):
 		q.after = rev
 		if e.epoch > of.epoch {
 			q.Outcome = Outcome{Kind: Dead, Rev: rev}
@@ -230,7 +230,7 @@ func (q *inDoubtWrite) applyRevision(of writeID, rev int64, e evidence) {
 // have put still has a lower stamp. Stamps ascend on each key and slot clock. A key that does not
 // exist may have been put and then deleted. Such a delete raises the key's slot clock or the fence,
 // so both must be below the stamp instead.
-func (q *inDoubtWrite) leftNothing(stamp int64, e evidence) (proven bool) {
+func (q *inDoubtWrite) provenUncommitted(stamp int64, e evidence) (proven bool) {
 	eachPut(q.txn, func(key []byte) {
 		at, exists := e.stamps[string(key)]
 		if !exists && format.KindOf(key) == format.KindUser && e.fence < stamp {

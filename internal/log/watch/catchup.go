@@ -34,7 +34,7 @@ const (
 )
 
 // behindWatchers holds the watchers of a stream that are behind, and catch up from the log.
-type laggards struct {
+type behindWatchers struct {
 	watchers []*watcher
 	index    *index    // index finds the entries of l.watchers by key.
 	turn     int       // round-robin position in watchers
@@ -48,7 +48,7 @@ type laggards struct {
 }
 
 // add adds w, unless w is canceled. w must have been sent all its events below the revision cursor.
-func (l *laggards) add(w *watcher, cursor int64) {
+func (l *behindWatchers) add(w *watcher, cursor int64) {
 	if w.canceled.Load() {
 		return
 	}
@@ -62,7 +62,7 @@ func (l *laggards) add(w *watcher, cursor int64) {
 // remove removes a watcher by moving the last watcher into its place. That takes constant
 // time, which matters because very many may be removed at once. A loop that removes watchers
 // must therefore run backward.
-func (l *laggards) remove(w *watcher) {
+func (l *behindWatchers) remove(w *watcher) {
 	l.index.remove(w)
 	i := w.sender.place
 	last := len(l.watchers) - 1
@@ -74,7 +74,7 @@ func (l *laggards) remove(w *watcher) {
 
 // next picks the next watcher, round-robin, whose cursor is at or below limit. It returns nil if
 // there is none.
-func (l *laggards) next(limit int64) *watcher {
+func (l *behindWatchers) next(limit int64) *watcher {
 	for range l.watchers {
 		l.turn = (l.turn + 1) % len(l.watchers)
 		if w := l.watchers[l.turn]; w.sender.cursor <= limit {
@@ -88,7 +88,7 @@ func (l *laggards) next(limit int64) *watcher {
 // that no watcher needed. Without the pause, watchers that arrive one by one would each scan
 // the log alone. With it, the watchers that arrive meanwhile share the next chunks, as in
 // etcd.
-func (l *laggards) skipped(n int) {
+func (l *behindWatchers) skipped(n int) {
 	if earliest := time.Now().Add(-maxSkipBurst); l.resume.Before(earliest) {
 		l.resume = earliest
 	}
@@ -101,7 +101,7 @@ func (l *laggards) skipped(n int) {
 }
 
 // pause returns how long the next chunk must wait, or 0.
-func (l *laggards) pause() time.Duration {
+func (l *behindWatchers) pause() time.Duration {
 	if len(l.watchers) == 0 {
 		return 0
 	}

@@ -75,7 +75,7 @@ func TestFilteredEventsNeedNoReplay(t *testing.T) {
 
 func TestChunksWithoutPausesDoNotDelayLaterWatchers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		behind := laggards{watchers: []*watcher{{}}}
+		behind := behindWatchers{watchers: []*watcher{{}}}
 		for range 100_000 {
 			behind.skipped(500)
 		}

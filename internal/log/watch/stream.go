@@ -49,7 +49,7 @@ type stream struct {
 	// turn.
 	positions positions
 	progress  progress
-	behind    laggards
+	behind    behindWatchers
 	replays   replays
 	scratch   []*watcher
 }
@@ -72,7 +72,7 @@ func (h *Hub) newStream(ctx context.Context, g pb.Watch_WatchServer) *stream {
 		leader:        h.newLeaderCheck(ctx),
 		queuedBehind:  behindItems{lowest: noRevision},
 		watchers:      map[int64]*watcher{},
-		behind:        laggards{index: newIndex(), reported: noRevision},
+		behind:        behindWatchers{index: newIndex(), reported: noRevision},
 		replays:       replays{hub: h, ctx: ctx, running: map[*replay]struct{}{}, chunks: make(chan chunk)},
 	}
 }

@@ -27,7 +27,7 @@ func Tuning() engine.Tuning {
 	return engine.Tuning{
 		Clock: clock.Tuning{
 			AcquireEagerly: eager,
-			BesideOthers:   eager || holdBesideOthers.Load(),
+			IgnoreOthers:   eager || holdBesideOthers.Load(),
 			LeaveHolds:     func() bool { return holdBesideOthers.Load() && !endOtherHolds.Load() },
 		},
 		FenceEagerly: Slow(),

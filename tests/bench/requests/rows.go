@@ -329,7 +329,8 @@ func leaseRows() []row {
 		})
 	}
 	revoke := func(keys int) row {
-		r := onLease(fmt.Sprintf("Revoke with %d keys", keys), keys, func(ctx context.Context, c *clientv3.Client, id clientv3.LeaseID) error {
+		name := fmt.Sprintf("Revoke with %d keys", keys)
+		r := onLease(name, keys, func(ctx context.Context, c *clientv3.Client, id clientv3.LeaseID) error {
 			return errOf(c.Revoke(ctx, id))
 		})
 		r.repeatable = false

@@ -17,14 +17,14 @@ type piece struct {
 	bundled []string
 }
 
-// grain says how finely to divide the keys. Its unit is a member's fair share.
-type grain struct {
+// granularity says how finely to divide the keys. Its unit is a member's fair share.
+type granularity struct {
 	divide  float64 // a larger prefix is divided at its next separator
 	ownRule float64 // a larger part of a divided prefix gets a rule of its own
 }
 
-// grains lists the grains that a planner tries, those with fewer rules first.
-var grains = []grain{
+// granularities lists the granularities that a planner tries, those with fewer rules first.
+var granularities = []granularity{
 	{1, 1},
 	{1, 1. / 2},
 	{1, 1. / 4},
@@ -41,14 +41,14 @@ const negligible = 1. / 16
 // divider cuts the keys into pieces.
 type divider struct {
 	model
-	grain
+	granularity
 	fair   float64 // the fullness of a member if all were equal
 	pieces []piece
 }
 
 // divide returns the pieces of all keys. One of them has the empty prefix.
-func (m model) divide(g grain, fair float64) []piece {
-	d := divider{model: m, grain: g, fair: fair}
+func (m model) divide(g granularity, fair float64) []piece {
+	d := divider{model: m, granularity: g, fair: fair}
 	d.addPiece("", d.cut("", m.loose), true)
 	for _, b := range m.bundled {
 		d.pieces = append(d.pieces, piece{prefix: b.prefixes[0], items: b.items, Usage: sum(b.items), bundled: b.prefixes})
@@ -69,7 +69,7 @@ func (d *divider) cut(prefix string, items []item) (rest []item) {
 		switch shares := d.shares(below); {
 		case part == prefix:
 			rest = append(rest, below...)
-		case d.kube.containsRoot(part), shares > d.grain.divide && !d.kube.mustStayWhole(part):
+		case d.kube.containsRoot(part), shares > d.granularity.divide && !d.kube.mustStayWhole(part):
 			if left := d.cut(part, below); needsRule || d.shares(left) > negligible {
 				d.addPiece(part, left, true)
 			} else {

@@ -10,7 +10,7 @@ import (
 )
 
 // This file gives the pieces their members. It is a greedy packing, which is tried with
-// each grain. Whatever it finds is judged by the real ring, so a poor choice here can
+// each granularity. Whatever it finds is judged by the real ring, so a poor choice here can
 // cost balance, but cannot make a prediction wrong.
 
 // tolerance is how much fuller than necessary the fullest member may be, for the sake
@@ -43,7 +43,7 @@ func (m model) predict(ring *keyspace.Ring) plan {
 	return p
 }
 
-// plans returns a plan for each grain, except those that need too many slots. The first
+// plans returns a plan for each granularity, except those that need too many slots. The first
 // name gets the leases and the last the events. There must be at least two.
 func (m model) plans(names []string, slots int) (all []plan) {
 	bare, err := keyspace.NewRing(names, slots, keyspace.Policy{})
@@ -51,7 +51,7 @@ func (m model) plans(names []string, slots int) (all []plan) {
 		return nil
 	}
 	fair := m.limits.fullness(m.total) / float64(len(names))
-	for _, g := range grains {
+	for _, g := range granularities {
 		rules := m.newPacker(names, fair).pack(m.divide(g, fair))
 		if ring, err := bare.WithRules(m.withoutRedundant(rules), m.separator); err == nil {
 			all = append(all, m.predict(ring))

@@ -123,7 +123,7 @@ func Survey(ctx context.Context, cli *clientv3.Client) (*wire.Servers, []wire.Re
 	reset := func(r wire.Reply[wire.Report]) bool { return mentions(r.Err, "broken pipe", "reset by peer") }
 	for i := 1; ; i++ {
 		servers := wire.ServersOf(cli)
-		replies := servers.Survey(ctx, wire.Patiently)
+		replies := servers.Survey(ctx, wire.LongWait)
 		if i == attempts || !slices.ContainsFunc(replies, reset) {
 			return servers, replies
 		}

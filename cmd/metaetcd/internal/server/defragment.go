@@ -92,7 +92,7 @@ var errAfterFailure = errors.New("not tried after that failure, to keep the quor
 // space.LeaderLast. It returns why it has skipped the others.
 func (d *defragmenter) cluster(ctx context.Context, c maintenance.Cluster) (skipped []string) {
 	failed := false
-	for _, r := range space.LeaderLast(c.Survey(ctx, wire.Patiently)) {
+	for _, r := range space.LeaderLast(c.Survey(ctx, wire.LongWait)) {
 		var err error
 		switch {
 		case r.Err != nil:

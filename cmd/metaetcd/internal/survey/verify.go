@@ -60,7 +60,7 @@ func Identify(
 	all := each(Clusters(clusters.Coordinator, members), func(c Cluster) (found []Server) {
 		servers := wire.ServersOf(c.Client)
 		defer servers.Close()
-		for _, r := range wire.AskAll(ctx, servers, wire.Patiently, readTopology) {
+		for _, r := range wire.AskAll(ctx, servers, wire.LongWait, readTopology) {
 			s := Server{Cluster: c, Endpoint: r.Endpoint}
 			if r.Err != nil {
 				s.fail(ctx, r.Err)

@@ -18,8 +18,8 @@ import (
 
 const askTimeout = 3 * time.Second
 
-// greeting is the outcome of a handshake with a server.
-type greeting struct {
+// handshakeResult is the outcome of a handshake with a server.
+type handshakeResult struct {
 	certificate *x509.Certificate
 	rejectsNew  bool // it is known to refuse the clients of the new CA
 }
@@ -48,10 +48,10 @@ func (i *issuer) trialCertificate() (*tls.Certificate, error) {
 // greet presents a certificate of the new CA to a server. The names of the CAs that
 // the server lists prove no trust, since the new CA may have the old one's name.
 // greet does not verify the server, because it sends no request.
-func greet(ctx context.Context, address string, newCA *issuer, trial *tls.Certificate) (greeting, error) {
+func greet(ctx context.Context, address string, newCA *issuer, trial *tls.Certificate) (handshakeResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	var g greeting
+	var g handshakeResult
 	var listed [][]byte
 	dialer := tls.Dialer{Config: &tls.Config{
 		InsecureSkipVerify: true,
@@ -94,7 +94,7 @@ func isUnknownCA(err error) bool {
 }
 
 // isReadyFor reports whether the server keeps working after a step, whose new issuer is a.current.
-func (g greeting) isReadyFor(s step, a *authority) bool {
+func (g handshakeResult) isReadyFor(s step, a *authority) bool {
 	if s == stepSwitch {
 		return !g.rejectsNew
 	}

@@ -112,7 +112,7 @@ func (r *reclaimer) awaitIdle(ctx context.Context, conn *directory.Conn, progres
 	announced := ""
 	for deadline := time.Now().Add(rewriteTimeout); ; {
 		asking, cancel := context.WithTimeout(ctx, r.clusters.Timeout())
-		servers := conn.Survey(asking, wire.Patiently)
+		servers := conn.Survey(asking, wire.LongWait)
 		cancel()
 		i := slices.IndexFunc(servers, isBusy)
 		if i < 0 || ctx.Err() != nil || time.Now().After(deadline) {

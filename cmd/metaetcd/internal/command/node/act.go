@@ -40,7 +40,7 @@ func (s *server) act(ctx context.Context, d rules.Decision, now rules.Situation)
 		}
 		s.endIdleness(ctx, now)
 	}
-	return s.setback.try(d.Action, changePace, func() error { return s.change(ctx, d, now) })
+	return s.backoff.try(d.Action, changePace, func() error { return s.change(ctx, d, now) })
 }
 
 // endIdleness makes the cluster commit an entry while our etcd runs, but does not serve. An etcd

@@ -55,7 +55,7 @@ func idleServer(t *testing.T) *server {
 	if os.Geteuid() == 0 {
 		require.NoError(t, os.Chown(n.dir, serviceUser, serviceUser))
 	}
-	s := &server{cluster: c, node: n, disk: n.diskOf(c), etcd: n.newChild("ash", zap.NewNop()), setback: n.metrics.newSetback("ash")}
+	s := &server{cluster: c, node: n, disk: n.diskOf(c), etcd: n.newChild("ash", zap.NewNop()), backoff: n.metrics.newActionBackoff("ash")}
 	s.published.Store(&health{})
 	n.local = []*server{s}
 	t.Cleanup(s.closePlaceholder)

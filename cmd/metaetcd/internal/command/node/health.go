@@ -89,11 +89,11 @@ func newMetrics() metrics {
 	}
 }
 
-// newSetback returns a setback for one loop of a cluster's server.
-func (m metrics) newSetback(cluster string) setback {
+// newActionBackoff returns an actionBackoff for one loop of a cluster's server.
+func (m metrics) newActionBackoff(cluster string) actionBackoff {
 	failing := m.failing.MustCurryWith(prometheus.Labels{"etcd": cluster})
 	failing.WithLabelValues(string(rules.Defragment)) // so that the metric exists before the first failure
-	return setback{failing: failing}
+	return actionBackoff{failing: failing}
 }
 
 // watch adds the gauges of a server.

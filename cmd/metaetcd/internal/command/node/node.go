@@ -65,7 +65,8 @@ func (n *node) addServer(ctx context.Context, c *cluster, lg *zap.Logger) error 
 	}
 	s := &server{
 		cluster: c, node: n, self: c.indexOf(n.host), disk: n.diskOf(c), looked: make(chan struct{}, 1),
-		settings: settings, lg: lg.With(zap.String("etcd", c.name)), etcd: n.newChild(c.name, lg), setback: n.metrics.newSetback(c.name),
+		settings: settings, lg: lg.With(zap.String("etcd", c.name)), etcd: n.newChild(c.name, lg),
+		backoff: n.metrics.newActionBackoff(c.name),
 	}
 	s.published.Store(&health{why: "the node is starting", expires: time.Now().Add(stallTime)})
 	n.metrics.watch(s)

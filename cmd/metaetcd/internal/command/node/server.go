@@ -46,7 +46,7 @@ type server struct {
 	etcd        *child.Program
 	placeholder *placeholder // nil unless it listens
 	memory
-	setback setback
+	backoff actionBackoff
 	journal journal
 }
 

@@ -45,13 +45,13 @@ type upkeep struct {
 	queue        []int        // likewise
 	due, idle    streak
 	defragmented time.Time
-	setback      setback
+	backoff      actionBackoff
 	journal      journal
 }
 
 // keepUp looks and acts until ctx ends.
 func (s *server) keepUp(ctx context.Context) {
-	u := &upkeep{server: s, setback: s.metrics.newSetback(s.name)}
+	u := &upkeep{server: s, backoff: s.metrics.newActionBackoff(s.name)}
 	for syncutil.Pause(ctx, upkeepInterval) == nil {
 		u.step(ctx)
 	}
@@ -74,7 +74,7 @@ func (u *upkeep) step(ctx context.Context) {
 		return
 	}
 	now.Resting = time.Since(u.defragmented) < restTime
-	now.Failing = u.setback.pauses(rules.Defragment)
+	now.Failing = u.backoff.pauses(rules.Defragment)
 	d := rules.DecideSpace(now)
 	confirmed := d.Action == u.last
 	u.last = d.Action
@@ -88,16 +88,16 @@ func (u *upkeep) step(ctx context.Context) {
 		}
 		return
 	case d.Action == rules.Wait:
-		u.setback.note(rules.Defragment, errors.New(d.Why))
+		u.backoff.note(rules.Defragment, errors.New(d.Why))
 	case d.Action != rules.Run:
 		u.last = rules.Run
 		d = u.act(ctx, d, own)
 	case overdue:
 		d = rules.Because(rules.Run, "cannot defragment: this server has been waiting for its turn for hours").
 			Advise("check that the other hosts are up, and that their servers have no other alarm")
-		u.setback.note(rules.Defragment, errors.New(d.Why))
+		u.backoff.note(rules.Defragment, errors.New(d.Why))
 	case !now.IsDue(own):
-		u.setback.end()
+		u.backoff.end()
 		if space.HasAlarm(own) {
 			_ = s.settle(ctx) // The next look tries again.
 		}
@@ -109,7 +109,7 @@ func (u *upkeep) step(ctx context.Context) {
 
 // act carries out a decision, and returns what is to be said if that fails.
 func (u *upkeep) act(ctx context.Context, d rules.Decision, own *pb.StatusResponse) rules.Decision {
-	err := u.setback.try(d.Action, upkeepPaces[d.Action], func() error { return u.server.actOnSpace(ctx, d, own) })
+	err := u.backoff.try(d.Action, upkeepPaces[d.Action], func() error { return u.server.actOnSpace(ctx, d, own) })
 	switch {
 	case status.Code(err) == codes.PermissionDenied:
 		return d.Failed(err).Advise("give the node's etcd user the role root")

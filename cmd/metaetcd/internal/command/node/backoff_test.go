@@ -26,7 +26,7 @@ func TestFailedActionBacksOffAndIsReported(t *testing.T) {
 			}
 			return sum
 		}
-		b, cause := m.newSetback("ash"), errors.New("no space left on device")
+		b, cause := m.newActionBackoff("ash"), errors.New("no space left on device")
 		attemptsIn := func(d time.Duration) (n int) {
 			for range d / time.Minute {
 				require.Equal(t, cause, b.try(rules.Defragment, upkeepPaces[rules.Defragment], func() error {

@@ -8,9 +8,9 @@ import (
 	"github.com/metaetcd/metaetcd/cmd/metaetcd/internal/command/node/rules"
 )
 
-// setback is an action that keeps failing. It spaces the attempts, and reports the action
+// actionBackoff spaces the attempts of an action that keeps failing, and reports the action
 // for the alert MetaetcdNodeActionFails. It is not safe for concurrent use.
-type setback struct {
+type actionBackoff struct {
 	failing *prometheus.GaugeVec // by action
 
 	action           rules.Action // empty unless one fails
@@ -23,7 +23,7 @@ type setback struct {
 type pace struct{ shortest, longest time.Duration }
 
 // try runs do, unless the action has failed too recently. It then returns that error again.
-func (b *setback) try(a rules.Action, p pace, do func() error) error {
+func (b *actionBackoff) try(a rules.Action, p pace, do func() error) error {
 	if b.pauses(a) {
 		return b.err
 	}
@@ -36,10 +36,12 @@ func (b *setback) try(a rules.Action, p pace, do func() error) error {
 }
 
 // pauses reports whether an action has failed too recently to be tried.
-func (b *setback) pauses(a rules.Action) bool { return a == b.action && time.Now().Before(b.notBefore) }
+func (b *actionBackoff) pauses(a rules.Action) bool {
+	return a == b.action && time.Now().Before(b.notBefore)
+}
 
 // note records the outcome of an action, or the reason why it cannot be tried.
-func (b *setback) note(a rules.Action, err error) {
+func (b *actionBackoff) note(a rules.Action, err error) {
 	if err == nil || a != b.action {
 		b.end()
 	}
@@ -55,9 +57,9 @@ func (b *setback) note(a rules.Action, err error) {
 }
 
 // end forgets the failures, because the action has succeeded or is no longer needed.
-func (b *setback) end() {
+func (b *actionBackoff) end() {
 	if b.action != "" {
 		b.failing.WithLabelValues(string(b.action)).Set(0)
 	}
-	*b = setback{failing: b.failing}
+	*b = actionBackoff{failing: b.failing}
 }
