@@ -269,8 +269,6 @@ func (r *Reader) StartHeader(ctx context.Context) (header func(ctx context.Conte
 // WaitAllClosed waits until every write acknowledged before the call is closed
 // on all members.
 func (r *Reader) WaitAllClosed(ctx context.Context) error {
-	return r.Serve(ctx, func(f *feed.Feed) error {
-		_, err := r.linearize(ctx, f, r.allKeys())
-		return err
-	})
+	_, err := r.Revision(ctx)
+	return err
 }
