@@ -103,7 +103,7 @@ func (e *Engine) anyHasLeader() bool {
 // the coordinator. Key-value requests need no coordinator while this process holds the clock, which
 // means that it allocates revisions by itself.
 func (e *Engine) needs(req proto.Message) (members []int, coordinator bool) {
-	_, held := e.Clock.Counted()
+	held, _ := e.Clock.Held()
 	all := e.Reads.MembersOf([]byte{0}, []byte{0})
 	switch r := req.(type) {
 	case *pb.RangeRequest:
