@@ -264,7 +264,8 @@ func (s *streamScope) Created(id, rev int64) []mergedlog.MemberRevision {
 // Rejected handles the server's refusal to create a watcher, and returns the revisions that are
 // ready for the log as a result. The response has no ID, so it applies to the oldest unacknowledged
 // watcher. Revisions do not wait for a rejected range, and the next stream requests it again.
-// Rejected fails with errWatcherLost for the leading watcher.
+// Rejected fails with errWatcherLost if the server has refused the leading watcher, the one that
+// delivers every revision, because the stream cannot continue without it.
 func (s *streamScope) Rejected() ([]mergedlog.MemberRevision, error) {
 	s.lastAcked++
 	w := s.byID[s.lastAcked]
