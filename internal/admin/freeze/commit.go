@@ -77,7 +77,7 @@ func (f *freeze) run(ctx context.Context) error {
 			f.result.Paused = time.Since(began)
 		}
 	}()
-	if err := current.Begin(ctx, &f.Coordinator); err != nil {
+	if err := current.Begin(ctx, &f.Clock); err != nil {
 		return err
 	}
 	f.result.Frozen = true
@@ -106,7 +106,7 @@ func (f *freeze) plan(ctx context.Context) (s *clock.Suspension, err error) {
 			return nil, err
 		}
 	}
-	f.epoch = f.Coordinator.FreezeEpoch(f.memberProgress().Epoch)
+	f.epoch = f.Clock.FreezeEpoch(f.memberProgress().Epoch)
 	if len(f.Lost) == len(f.Members) {
 		f.epoch += 2 * blindMargin
 	}
@@ -160,7 +160,7 @@ func (f *freeze) commit(ctx context.Context) error {
 func (f *freeze) announce(ctx context.Context, next format.TopologyRecord) error {
 	var copying sync.WaitGroup
 	defer copying.Wait()
-	if f.Succession != nil || f.Coordinator.Epoch == 0 { // The coordinator is new, or may have lost them.
+	if f.Succession != nil || f.Clock.Epoch == 0 { // The coordinator is new, or may have lost them.
 		copying.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, clock.FreezeTimeout)
 			defer cancel()

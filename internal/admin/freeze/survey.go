@@ -16,9 +16,9 @@ import (
 
 // Survey is the state of all clusters. The members were read last.
 type Survey struct {
-	Coordinator clock.CoordinatorState
-	Witnesses   damage.Witnesses
-	States      []State // of the members, sorted by name
+	Clock     clock.CoordinatorState
+	Witnesses damage.Witnesses
+	States    []State // of the members, sorted by name
 }
 
 // memberProgress returns what the members show, or have shown to their witnesses.
@@ -34,7 +34,7 @@ func (s Survey) memberProgress() (all clock.MemberProgress) {
 
 // Highest returns the highest revision that any cluster knows of, or with which t begins.
 func (s Survey) Highest(t format.TopologyRecord) int64 {
-	return max(s.Coordinator.Now, t.State().First, s.memberProgress().Stamp)
+	return max(s.Clock.Now, t.State().First, s.memberProgress().Stamp)
 }
 
 // Copy returns the coordinator's copy of the topology, or nil.
@@ -52,7 +52,7 @@ func (f *freeze) survey(ctx context.Context) error {
 		if err := f.readCoordinator(ctx); err != nil {
 			return err
 		}
-		if !f.Coordinator.Frozen {
+		if !f.Clock.Frozen {
 			break
 		}
 		if err := clock.AwaitThaw(ctx, f.Coordinator, f.Logger); err != nil {
@@ -67,7 +67,7 @@ func (f *freeze) survey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t, copied := f.Topology, Copy(f.Coordinator)
+	t, copied := f.Topology, Copy(f.Clock)
 	for _, s := range append(slices.Clip(f.States), State{Topology: copied}) {
 		if has := s.Known(); has != nil && has.ClusterID == t.ClusterID && has.Version() > t.Version() {
 			return &topology.LaterVersionError{Record: *has}
@@ -77,7 +77,7 @@ func (f *freeze) survey(ctx context.Context) error {
 	switch {
 	case !f.cuts() && slices.ContainsFunc(f.States, incomplete): // A replacement has begun since the Install.
 		return clock.ErrOvertaken
-	case f.InUse != 0 && (f.Coordinator.Epoch != f.InUse || f.memberProgress().Epoch != f.InUse):
+	case f.InUse != 0 && (f.Clock.Epoch != f.InUse || f.memberProgress().Epoch != f.InUse):
 		return clock.ErrOvertaken
 	}
 	return nil
@@ -104,7 +104,7 @@ func (f *freeze) readCoordinator(ctx context.Context) (err error) {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {
-		f.Coordinator, err = clock.ReadCoordinatorState(ctx, f.Coordinator)
+		f.Clock, err = clock.ReadCoordinatorState(ctx, f.Coordinator)
 		return err
 	})
 	if !f.cuts() {

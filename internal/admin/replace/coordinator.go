@@ -54,8 +54,8 @@ func (c *cutter) checkCoordinator(v *view) error {
 	if c.intent.committedIn(c.newest) {
 		t = c.newest
 	}
-	if v.Coordinator.EtcdID != t.CoordinatorID {
-		return topology.WrongCoordinator(t, hex(v.Coordinator.EtcdID))
+	if v.Clock.EtcdID != t.CoordinatorID {
+		return topology.WrongCoordinator(t, hex(v.Clock.EtcdID))
 	}
 	return nil
 }

@@ -91,9 +91,9 @@ func (c *cutter) attempt(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case c.finishing && len(v.Coordinator.Intent) == 0:
+	case c.finishing && len(v.Clock.Intent) == 0:
 		return nil
-	case c.intent.committedIn(c.newest) && v.Coordinator.Version >= c.newest.Version():
+	case c.intent.committedIn(c.newest) && v.Clock.Version >= c.newest.Version():
 		return nil
 	case c.intent.committedIn(c.newest):
 		return c.resume(ctx, v, c.newest)
@@ -173,7 +173,7 @@ func (c *cutter) check(v *view) error {
 	if c.placementIn(v) != c.intent.Placement {
 		return ErrChanged
 	}
-	if recorded, _ := parseIntent(v.Coordinator.Intent); c.finishing && !sameTargets(recorded, c.intent) {
+	if recorded, _ := parseIntent(v.Clock.Intent); c.finishing && !sameTargets(recorded, c.intent) {
 		return clock.ErrOvertaken
 	}
 	return cmp.Or(c.checkSurvivors(v), c.checkCompetitors(v))

@@ -20,7 +20,7 @@ import (
 func (r *Replacement) checkDistinct(v *view) error {
 	for i, m := range v.members {
 		id, other := v.States[i].EtcdID, ""
-		if id == v.Coordinator.EtcdID {
+		if id == v.Clock.EtcdID {
 			other = "the coordinator"
 		}
 		for j, s := range v.States {

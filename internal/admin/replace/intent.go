@@ -63,7 +63,7 @@ func (in intent) committedIn(t format.TopologyRecord) bool {
 // for lost, and both would commit.
 func (s *surveyor) checkCompetitors(v *view) error {
 	var givenUp []string
-	if other, err := parseIntent(v.Coordinator.Intent); err == nil && !other.committedIn(s.newest) {
+	if other, err := parseIntent(v.Clock.Intent); err == nil && !other.committedIn(s.newest) {
 		givenUp = other.names()
 	}
 	for _, state := range v.States {

@@ -272,10 +272,10 @@ const repairFirst = "if another client has deleted its records, run `metaetcd re
 // be finished. A target that is taken as it is may have been restored again since, so
 // that run never counts.
 func (r *Replacement) unfinished(v *view) (in intent, ok bool) {
-	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.Coordinator.Version != 0 {
+	if r.cfg.AsIs || len(r.cfg.Keep) > 0 || v.Clock.Version != 0 {
 		return in, false
 	}
-	recorded, _ := parseIntent(v.Coordinator.Intent)
+	recorded, _ := parseIntent(v.Clock.Intent)
 	in.Targets = map[string]intendedEtcd{}
 	for i, m := range v.members {
 		if r.targets[m.Name] == nil {
