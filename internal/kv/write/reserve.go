@@ -29,8 +29,7 @@ const (
 	putOverhead = 256
 )
 
-// spaceNeed describes the space that a transaction will occupy on one member. size is the estimate
-// in bytes.
+// spaceNeed describes the space that a transaction will occupy on one member.
 type spaceNeed struct {
 	member *member.Member
 	// puts holds the transaction's puts on the member. It is empty if the transaction only
@@ -39,7 +38,7 @@ type spaceNeed struct {
 	puts []*pb.PutRequest
 
 	level member.SpaceLevel // level is the member's space level when the need was last checked.
-	size  int64
+	size  int64             // size estimates the bytes of the puts, without the values that they keep; see keptBytes.
 }
 
 // checkSpace fails with etcd's ErrNoSpace if a member is too close to its quota for the
@@ -109,29 +108,56 @@ func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
 	// t.space is sorted by member, so all transactions take credit in the same order and cannot deadlock.
 	for i := range t.space {
 		need := &t.space[i]
-		if err := t.charge(ctx, need); err != nil {
+		size, err := t.charge(ctx, need)
+		if err != nil {
 			taken.end()
 			return nil, err
 		}
-		taken = append(taken, t.writer.holdCharge(t.fullPlan, need.member, need.size))
+		taken = append(taken, t.writer.holdCharge(t.fullPlan, need.member, size))
 	}
 	return taken, nil
 }
 
-// charge takes need.size bytes of credit from need's member, waiting if necessary. Whenever the
-// member has reached a stricter space level since need was checked, charge first checks that the
-// puts are still allowed.
-func (t *transaction) charge(ctx context.Context, need *spaceNeed) error {
+// charge takes credit for need from its member, waiting if necessary, and returns how many bytes
+// it took. Whenever the member has reached a stricter space level since need was checked, charge
+// first checks that the puts are still allowed.
+func (t *transaction) charge(ctx context.Context, need *spaceNeed) (int64, error) {
+	kept, err := t.keptBytes(ctx, need)
+	if err != nil {
+		return 0, err
+	}
 	flow := t.flow(ctx)
 	for {
-		charged, err := need.member.Reserve.Charge(ctx, flow, need.size, need.level)
+		size := need.size + kept
+		charged, err := need.member.Reserve.Charge(ctx, flow, size, need.level)
 		if charged || err != nil {
-			return err
+			return size, err
 		}
 		if err := t.writer.checkNeed(ctx, need); err != nil {
-			return err
+			return 0, err
 		}
 	}
+}
+
+// keptBytes returns the length of the values that need's puts keep with IgnoreValue. The member
+// stores another copy of each. keptBytes reads only the keys that the transaction has not read yet.
+func (t *transaction) keptBytes(ctx context.Context, need *spaceNeed) (size int64, err error) {
+	var unread []*pb.PutRequest
+	for _, put := range need.puts {
+		if !put.IgnoreValue {
+			continue
+		}
+		if state, _, found := t.lastRead(put.Key); found {
+			size += int64(len(state.KV.GetValue()))
+		} else {
+			unread = append(unread, put)
+		}
+	}
+	old, err := t.writer.readOverwritten(ctx, need.member, unread)
+	for _, kv := range old {
+		size += int64(len(kv.GetValue()))
+	}
+	return size, err
 }
 
 // holdCharge returns the function that tells m's Reserve that a write, which took size bytes of
@@ -167,9 +193,9 @@ func (w *Writer) checkNeed(ctx context.Context, need *spaceNeed) error {
 	return err
 }
 
-// checkPuts returns the bytes that puts will occupy on m, or ErrNoSpace if level, which says how
-// close m is to its quota, forbids one of them. It reads the keys' current values only if the
-// result depends on them.
+// checkPuts returns the bytes that puts will occupy on m, without the values that they keep. It
+// returns ErrNoSpace if level, which says how close m is to its quota, forbids one of them. It
+// reads the keys' current values only if the member is within its reserve.
 func (w *Writer) checkPuts(
 	ctx context.Context, m *member.Member, puts []*pb.PutRequest, level member.SpaceLevel,
 ) (size int64, err error) {
@@ -177,7 +203,7 @@ func (w *Writer) checkPuts(
 		return 0, wire.WithMember(m.Name, wire.ErrInReserve)
 	}
 	old := make([]*mvccpb.KeyValue, len(puts))
-	if level != member.SpaceAvailable || slices.ContainsFunc(puts, (*pb.PutRequest).GetIgnoreValue) {
+	if level != member.SpaceAvailable {
 		if old, err = w.readOverwritten(ctx, m, puts); err != nil {
 			return 0, err
 		}
@@ -190,7 +216,7 @@ func (w *Writer) checkPuts(
 		if !allowedAt(level, old[i], length) {
 			return 0, wire.WithMember(m.Name, wire.ErrInReserve)
 		}
-		size += int64(2*len(put.Key) + length + putOverhead)
+		size += int64(2*len(put.Key) + len(put.Value) + putOverhead)
 	}
 	return size, nil
 }
