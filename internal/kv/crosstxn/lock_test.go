@@ -103,14 +103,33 @@ func TestAWholeMemberIsLockedWithoutLoadingItsSlots(t *testing.T) {
 	}
 }
 
+// While a stream resumes, waiting for it and reading again would keep other writers out for longer.
+func TestAWholeMemberIsLockedInOneRequestWhileItsStreamResumes(t *testing.T) {
+	within(t, func(t *testing.T, w *txnHarness) {
+		defer w.hold(1)()
+		w.feed.Log.SetResuming(1, true)
+		w.start().revision(w.plan("old"))
+		synctest.Wait()
+		w.forget()
+		var reads atomic.Int64
+		w.setRead(func(int, int) { reads.Add(1) })
+		x := w.start().locked(w.removal(), 1)
+		require.Zero(t, reads.Load())
+		require.Len(t, w.tried(), 1)
+		require.True(t, comparesSlots(w.tried()[0]))
+		x.abandon()
+	})
+}
+
 // The holder of a slot creates a key just after the member was locked and read. The log
 // may show that the slot is free because it is behind the slot's lock, or past its release.
 func TestAWholeMemberIsReadAfterItsSlotsAreReleased(t *testing.T) {
-	for _, lagging := range []bool{false, true} {
+	for _, stream := range []string{"current", "lagging", "resuming"} {
 		within(t, func(t *testing.T, w *txnHarness) {
-			if lagging {
+			if stream != "current" {
 				defer w.hold(1)()
 			}
+			w.feed.Log.SetResuming(1, stream == "resuming")
 			other := w.start().locked(w.plan("new"), 0, 1)
 			d, err := other.decideNow(t)
 			require.NoError(t, err)
@@ -128,7 +147,7 @@ func TestAWholeMemberIsReadAfterItsSlotsAreReleased(t *testing.T) {
 			require.NoError(t, x.lockParticipant(t.Context(), w.feed, 0))
 			deleted, err := x.decideNow(t)
 			require.NoError(t, err)
-			require.EqualValues(t, 2, deleted.Results[0][0].Deleted, "lagging: %t", lagging)
+			require.EqualValues(t, 2, deleted.Results[0][0].Deleted, "the stream is %s", stream)
 		})
 	}
 }

@@ -137,6 +137,15 @@ func (s *Participant) Lock(epoch int64, h format.Holder) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: cs, Success: grouped(then, s.maxOps), Failure: readFenceAndLock()}
 }
 
+// LockIfFree is Lock for a whole member, with a request that is also rejected if any slot is locked.
+// The state that it reads is therefore always valid. The member must load all its slot records,
+// which takes milliseconds.
+func (s *Participant) LockIfFree(epoch int64, h format.Holder) *pb.TxnRequest {
+	req := s.Lock(epoch, h)
+	req.Compare = append(req.Compare, slotsFree(format.SlotRange()))
+	return req
+}
+
 // Pinnable reports whether the participant can go without locks if it is the primary.
 // Pins then replace the locks, so the pins of all its keys must fit into the request
 // that writes the decision.

@@ -78,11 +78,14 @@ func TestStreamsAreReopened(t *testing.T) {
 		synctest.Wait()
 		seen := f.Log.Position(1).Rev
 		require.Equal(t, w.members[1].Revision(), seen)
+		require.False(t, f.Log.Resuming(1))
 		w.streams[1].disconnect(0)
 		synctest.Wait()
+		require.True(t, f.Log.Resuming(1))
 		stamp := w.write(1, "l")
 		time.Sleep(2 * streamRetry)
 		synctest.Wait()
+		require.False(t, f.Log.Resuming(1))
 		asked := w.streams[1].startRevs
 		require.Equal(t, seen+1, asked[len(asked)-1])
 		require.Equal(t, w.members[1].Revision(), f.Log.Position(1).Rev)

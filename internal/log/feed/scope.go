@@ -299,6 +299,10 @@ func (s *streamScope) resume(w *scopeWatcher, rev int64) {
 	}
 }
 
+// Resuming reports whether the leading watcher has yet to deliver revisions from before its
+// creation. It must be called after Begin.
+func (s *streamScope) Resuming() bool { return !s.leading.created || s.last < s.leading.createdAt }
+
 // Events handles the events of one or more whole revisions from watcher id, and returns the
 // revisions that are ready for the log as a result.
 func (s *streamScope) Events(id int64, evs []*mvccpb.Event) ([]mergedlog.MemberRevision, error) {

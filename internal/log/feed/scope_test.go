@@ -368,6 +368,21 @@ func TestRangesOfAQuietMemberAreCovered(t *testing.T) {
 	require.EqualValues(t, 7, rev)
 }
 
+func TestAStreamResumesUntilItHasCaughtUp(t *testing.T) {
+	s := newScope()
+	first := s.Begin(7, true).Open[0]
+	require.True(t, s.Resuming())
+	s.Created(first.ID, 9)
+	reopened := s.Actions().Open[0]
+	s.Created(reopened.ID, 9)
+	for rev := int64(8); rev <= 9; rev++ {
+		require.True(t, s.Resuming(), "before revision %d", rev)
+		_, err := s.Events(reopened.ID, []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte(format.KeyFence), ModRevision: rev}}})
+		require.NoError(t, err)
+	}
+	require.False(t, s.Resuming())
+}
+
 // A resumed stream may report progress before the server creates its watchers,
 // and their creation responses may overtake that report. A delete that they
 // have yet to deliver must not be mistaken for one that matched no key.
