@@ -328,8 +328,20 @@ func (p *memberHistory) compactedAbove(ctx context.Context, rev, r int64) (int64
 // rebase reports whether a reader of the events after stamp r can continue at rev, the
 // member's compacted revision. It can if all stamps up to rev are at most r. Otherwise
 // rebase fails with a *CompactedError. It returns false without an error if the member was
-// compacted again.
-func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (ok bool, err error) {
+// compacted again, so that the caller can try the new compacted revision.
+//
+// If compactions come faster than this process's round trips, every such attempt is too late. So
+// rebase also fails once the process knows that the user has compacted the events after r.
+func (p *memberHistory) rebase(ctx context.Context, rev, r int64) (bool, error) {
+	ok, err := p.canContinueAt(ctx, rev, r)
+	if !ok && err == nil && p.h.cfg.Compacted() > r+1 {
+		return false, p.h.compactedError(r)
+	}
+	return ok, err
+}
+
+// canContinueAt is rebase, but judges only by what the member shows at rev.
+func (p *memberHistory) canContinueAt(ctx context.Context, rev, r int64) (ok bool, err error) {
 	clock, err := p.Clock(ctx, rev)
 	switch {
 	case isCompacted(err):

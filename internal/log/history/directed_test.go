@@ -101,6 +101,19 @@ func TestReplayOutlivesCompaction(t *testing.T) {
 		func([]*mergedlog.Event) error { return boom }))
 }
 
+// A near process may compact several times in each of this process's round trips.
+func TestReplayDoesNotChaseCompactions(t *testing.T) {
+	for name, from := range map[string]int64{"before the log's start": 5, "in the log": 25} {
+		p := directed(t, 1, puts(10), puts(300))
+		for tick := range 200 {
+			p.plan = append(p.plan, compaction{tick: tick + 1, rev: from + 10 + 2*int64(tick)})
+		}
+		err := p.h.Replay(t.Context(), everything, from, from+5, func([]*mergedlog.Event) error { return nil })
+		require.ErrorAs(t, err, new(*CompactedError), name)
+		require.Less(t, p.tick, 20, "requests, %s", name)
+	}
+}
+
 // Revisions that the user has compacted are gone, even if the members are not
 // compacted yet.
 func TestCompactedByRecord(t *testing.T) {
