@@ -1,6 +1,7 @@
 package progress
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -304,6 +305,13 @@ func (w *worker) grant(ttl int64) (id clientv3.LeaseID, ok bool) {
 func (w *worker) revoke(id clientv3.LeaseID) {
 	w.track(&request{name: "Revoke", process: w.process, everyMember: func() bool { return true }}, func() error {
 		_, err := w.process.client.Revoke(w.process.ctx, id)
+		if errors.Is(err, rpctypes.ErrTimeout) && w.compacting.Load() {
+			// As docs/compatibility.md says, the revision of the delete may be lost. The lease must be gone.
+			if _, err = w.process.client.Revoke(w.process.ctx, id); errors.Is(err, rpctypes.ErrLeaseNotFound) {
+				return nil
+			}
+			return cmp.Or(err, errors.New("the lease has outlived a Revoke that timed out"))
+		}
 		return err
 	})
 }
