@@ -243,3 +243,40 @@ func overlap(a, b []LatchClaim) bool {
 	}
 	return false
 }
+
+func TestAcquireWithinLimitsOnlyTheOtherWaits(t *testing.T) {
+	const limit = 2 * time.Second
+	common := claim(0, 5)
+	for name, c := range map[string]struct {
+		holders map[time.Duration]LatchClaim // by when they release
+		exempt  *LatchClaim
+		took    time.Duration
+		err     error
+	}{
+		"exempt slot":            {map[time.Duration]LatchClaim{time.Minute: common}, &common, time.Minute, nil},
+		"member of that slot":    {map[time.Duration]LatchClaim{time.Minute: claim(0)}, &common, time.Minute, nil},
+		"nothing is exempt":      {map[time.Duration]LatchClaim{time.Minute: common}, nil, limit, context.DeadlineExceeded},
+		"another slot":           {map[time.Duration]LatchClaim{time.Minute: claim(0, 3)}, &common, limit, context.DeadlineExceeded},
+		"a short wait afterward": {map[time.Duration]LatchClaim{time.Minute: common, 61 * time.Second: claim(1)}, &common, 61 * time.Second, nil},
+		"two waits add up": {
+			map[time.Duration]LatchClaim{time.Second: claim(0, 3), time.Minute: common, time.Hour: claim(1, 5)},
+			&common, 61 * time.Second, context.DeadlineExceeded,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := NewLatches(2)
+				for until, held := range c.holders {
+					time.AfterFunc(until, take(s, held).held.Release)
+				}
+				began := time.Now()
+				held, err := s.AcquireWithin(t.Context(), []LatchClaim{claim(0, 3, 5), claim(1, 5)}, limit, c.exempt)
+				require.ErrorIs(t, err, c.err)
+				require.Equal(t, c.took, time.Since(began))
+				held.Release()
+				time.Sleep(2 * time.Hour)
+				require.True(t, s.idle())
+			})
+		})
+	}
+}

@@ -27,8 +27,12 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 		x.callers.Add(t.ctx)
 	}
 	ctx, done := b.r.UntilFull(b.r.cfg.Stopper.Context(), x.plan)
-	b.awaitCommonLatch(ctx, x, txns)
-	err := x.commitBatch(ctx, txns, b.serial)
+	common := b.commonLatch(x, txns)
+	if common != nil { // Wait for it first without holding any other latch.
+		held, _ := b.r.latches.Acquire(ctx, []syncutil.LatchClaim{*common})
+		held.Release()
+	}
+	err := x.commitBatch(ctx, txns, b.serial, common)
 	// Ignore the error of a full member here. Each transaction checks for itself whether it needs
 	// that member.
 	_ = done(nil)
@@ -55,12 +59,12 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 	}
 }
 
-// awaitCommonLatch looks for a latch that every transaction of the batch needs. It waits, without a
-// time limit, until that latch is free, but does not keep it. A time limit would only make the
-// transactions run alone, and they would still wait for the same latch. Each would then have to win
-// the lock from other processes by itself, and later batches would time out behind them; see
+// commonLatch returns a latch that every transaction of the batch needs, or nil. The batch waits
+// for that latch without a time limit. A time limit would only make the transactions run alone, and
+// they would still wait for the same latch. Each would then have to win the lock from other
+// processes by itself, and later batches would time out behind them; see
 // TestWritersOfTwoZonesDoNotStarve.
-func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns []*queuedTxn) {
+func (b *planBatcher) commonLatch(x *twoPhaseTxn, txns []*queuedTxn) *syncutil.LatchClaim {
 	for _, claim := range x.claims() {
 		lacksRange := func(t *queuedTxn) bool { return !t.plan.HasRangeOn(b.r.cfg.Ring, claim.Member) }
 		switch {
@@ -71,18 +75,18 @@ func (b *planBatcher) awaitCommonLatch(ctx context.Context, x *twoPhaseTxn, txns
 		case slices.ContainsFunc(txns, lacksRange):
 			continue
 		}
-		held, _ := b.r.latches.Acquire(ctx, []syncutil.LatchClaim{claim})
-		held.Release()
-		return
+		return &claim
 	}
+	return nil
 }
 
 // commitBatch commits those of txns that write. If serial is set, it waits for other transactions'
 // locks, and retries after a conflict with another writer. Otherwise it makes only one attempt.
-func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial bool) error {
+// common is the result of commonLatch.
+func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial bool, common *syncutil.LatchClaim) error {
 	defer x.unlatch()
 	for {
-		if err := x.latchBatch(ctx, serial); err != nil {
+		if err := x.latchBatch(ctx, serial, common); err != nil {
 			return err
 		}
 		err := x.attemptBatch(ctx, txns, serial)
@@ -92,8 +96,9 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial
 	}
 }
 
-// latchBatch acquires the batch's latches, unless it still holds them.
-func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool) (err error) {
+// latchBatch acquires the batch's latches, unless it still holds them. It limits the time that it
+// waits for all latches but the common one.
+func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool, common *syncutil.LatchClaim) (err error) {
 	if x.latches != nil {
 		return nil
 	}
@@ -101,9 +106,7 @@ func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool) (err error) {
 	if serial {
 		limit = feed.MaxLockTTL
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	x.latches, err = x.runner.latches.Acquire(ctx, x.claims())
+	x.latches, err = x.runner.latches.AcquireWithin(ctx, x.claims(), limit, common)
 	return err
 }
 
