@@ -97,7 +97,9 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial
 }
 
 // latchBatch acquires the batch's latches, unless it still holds them. It limits the time that it
-// waits for all latches but the common one.
+// waits for all latches but the common one. While it waits for that one, it holds only slots that
+// its transactions would also hold if they ran alone. A batch that claims a whole member would
+// block other transactions instead, so all its waits are limited.
 func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool, common *syncutil.LatchClaim) (err error) {
 	if x.latches != nil {
 		return nil
@@ -106,7 +108,12 @@ func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool, common *syncu
 	if serial {
 		limit = feed.MaxLockTTL
 	}
-	x.latches, err = x.runner.latches.AcquireWithin(ctx, x.claims(), limit, common)
+	claims := x.claims()
+	isWhole := func(c syncutil.LatchClaim) bool { return len(c.Slots) == 0 && !c.Shared }
+	if slices.ContainsFunc(claims, isWhole) {
+		common = nil
+	}
+	x.latches, err = x.runner.latches.AcquireWithin(ctx, claims, limit, common)
 	return err
 }
 

@@ -145,6 +145,33 @@ func TestLockConflictDoesNotBlockTheBatch(t *testing.T) {
 	})
 }
 
+func TestABatchKeepsItsPlaceForTheCommonLatch(t *testing.T) {
+	for name, whole := range map[string]bool{"slots": false, "whole members": true} {
+		t.Run(name, func(t *testing.T) {
+			within(t, func(t *testing.T, w *txnHarness) {
+				p := w.start()
+				plan := w.plan("v")
+				if whole {
+					plan = w.removal()
+				}
+				x := p.newTwoPhaseTxn(plan, true)
+				common := x.claims()[1]
+				other, err := p.latches.Acquire(t.Context(), []syncutil.LatchClaim{common})
+				require.NoError(t, err)
+				defer other.Release()
+				defer time.AfterFunc(time.Minute, other.Release).Stop()
+				err = x.latchBatch(t.Context(), true, &common)
+				x.unlatch()
+				if whole {
+					require.ErrorIs(t, err, context.DeadlineExceeded, "the batch has blocked the first member for a minute")
+				} else {
+					require.NoError(t, err)
+				}
+			})
+		})
+	}
+}
+
 // Each transaction takes effect once, even if the network loses requests.
 func TestBatchesOverALossyNetwork(t *testing.T) {
 	within(t, func(t *testing.T, w *txnHarness) {
