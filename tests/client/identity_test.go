@@ -127,7 +127,7 @@ func TestOneWrongServerAsDeployed(t *testing.T) {
 
 // behindProxy returns a client that reaches a node through etcd's gRPC proxy.
 func behindProxy(t *testing.T, n *metaetcdtest.Node) *clientv3.Client {
-	upstream := n.Client(t)
+	upstream := n.DirectClient(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	kv, _ := grpcproxy.NewKvProxy(upstream)
 	watch, ended := grpcproxy.NewWatchProxy(ctx, zap.NewNop(), upstream)
@@ -177,8 +177,10 @@ func TestGRPCProxyIsRefusedByName(t *testing.T) {
 	}, waitTimeout, tick)
 
 	direct.SetEndpoints(proxied.Endpoints()...)
-	cluster.Members[0].Refuse() // ends the stream, which then reaches the proxy
-	cluster.Members[0].Heal()
+	// End the stream, and keep it from returning to the old address before the library has
+	// noticed the new one.
+	cluster.Members[0].Refuse()
+	defer cluster.Members[0].Heal()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		assert.ErrorContains(c, cli.Health(within(t, slack)), name)
 	}, waitTimeout, tick)
