@@ -3,7 +3,7 @@ module github.com/metaetcd/metaetcd/kube
 go 1.26.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20270105172413-82c7a8b462a2
+	github.com/metaetcd/metaetcd v0.0.0-20270105210111-0aebe3fbf30b
 	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20270105134724-874fa7414135
 	github.com/prometheus/client_golang v1.23.2
 	github.com/spf13/pflag v1.0.10
