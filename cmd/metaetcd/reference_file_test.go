@@ -64,7 +64,7 @@ func fileSections() []fileSection {
 			{"coordinator", "[a cluster](#a-cluster)", "The etcd cluster that allocates revisions. Required"},
 			{"members", "list of [members](#a-member)", "The etcd clusters that hold the keys. At least one is required"},
 			{"spares", "list of [members](#a-member)", "Clusters that nodes run, but that hold no keys until you run ~metaetcd member add~"},
-			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is the placement that the meta cluster has recorded. A new meta cluster gets [default rules](../operations/placement.md#keep-kubernetes-leases-on-one-member)"},
+			{"placement", "list of [rules](#a-placement-rule)", "Which members hold which keys. The default is the placement that the meta cluster has recorded. The commands and package ~kube~ give a new meta cluster [default rules](../operations/placement.md#keep-kubernetes-leases-on-one-member)"},
 			{"shards", "list of [shards](#a-shard)", "Replaces ~members~ and ~placement~ in a file written for etcd-sharding-proxy"},
 			{"serve", "[flags](#serve)", "Flags of ~metaetcd serve~"},
 			{"etcd-flags", "[flags](#etcd-flags)", "Flags for all etcd servers that nodes run"},
@@ -82,7 +82,7 @@ func fileSections() []fileSection {
 		intro:  "Each item of ~members~ and of ~spares~ is [a cluster](#a-cluster) with a name.",
 		places: []string{"members: [{x: 1}]", "spares: [{x: 1}]"},
 		keys: []fileKey{
-			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins, and may contain letters, digits and ~._-~. Required"},
+			{"name", "text", "Identifies the member in rules, commands, errors and metrics. It is recorded when the member joins, and may contain letters, digits and ~._-~, but may not begin with ~.~ or ~-~. Required"},
 		},
 		inherited: slices.Concat(clusterKeys, credentialKeys),
 	}, {

@@ -136,7 +136,7 @@ func TestPowerCutAfterASnapshotFromTheLeader(t *testing.T) {
 				// Now and then, the log reaches a new block before the cut, which persists the rename.
 				// After a join, the removal of the node's marker usually does.
 				for done, round := false, 1; !done; round++ {
-					require.Less(t, round, 10, "no cut undoes the rename; if etcd syncs it now, remove installReceived")
+					require.Less(t, round, 10, "no cut undoes the rename; if etcd syncs it now, remove datadir.InstallReceived")
 					h.stop()
 					if joins {
 						h.replaceDrive()

@@ -178,7 +178,7 @@ func TestTransactionOfManyGets(t *testing.T) {
 	})
 }
 
-// The tests below measure rows of the table of slow requests in docs/library.md.
+// The tests below measure rows of the tables of slow requests in docs/library.md and docs/performance.md.
 
 func TestOldVersionsOfAKeyInANewProcess(t *testing.T) {
 	tier.Set(t, tier.Long)
