@@ -52,6 +52,15 @@ linters:
               desc: an embedded server is for the nested modules; the library's users must not pay for it
             - pkg: k8s.io
               desc: Kubernetes is for the nested modules; the library's users must not pay for it
+        copied:
+          list-mode: lax
+          files:
+            - ${config-path}/tests/kubernetes/testserver/**
+          deny:
+            - pkg: github.com/metaetcd/metaetcd/internal
+              desc: this package is copied into k8s.io/apiserver, where internal packages cannot be imported
+            - pkg: github.com/metaetcd/metaetcd/tests/internal
+              desc: this package is copied into k8s.io/apiserver, where internal packages cannot be imported
     errcheck:
       exclude-functions:
         - fmt.Fprint

@@ -14,8 +14,8 @@ import (
 )
 
 // RunEtcd starts a meta cluster of three members for the duration of the test.
-// It returns a client with the meta cluster installed and with the recorders
-// that Kubernetes' tests expect. A nil cfg selects the default.
+// It returns a client of the meta cluster, wrapped in the recorders that
+// Kubernetes' tests expect. A nil cfg selects the default.
 func RunEtcd(t testing.TB, cfg *embed.Config) *kubernetes.Client {
 	t.Helper()
 	return record(runMeta(t, cfg))
