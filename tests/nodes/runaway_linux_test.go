@@ -83,6 +83,29 @@ func (a *apiServer) kubectl(args ...string) (output string) {
 	return output
 }
 
+// list returns the names of the ConfigMaps that match a selector.
+func (a *apiServer) list(selector string) []string {
+	a.Helper()
+	return strings.Fields(a.kubectl("get", "configmaps", "--selector="+selector, "--output=name"))
+}
+
+// deleteJunk deletes the runaway's objects. kubectl deletes them one at a time, which takes
+// minutes on a busy machine, so the wait starts over whenever an attempt has deleted some.
+func (a *apiServer) deleteJunk() {
+	a.Helper()
+	for left := len(a.list("junk")); left > 0; {
+		before := left
+		a.await("some junk to go", func() bool {
+			if output, err := a.tryKubectl("delete", "configmaps", "--selector=junk", "--wait=false", "--ignore-not-found"); err != nil {
+				require.Contains(a, output, "etcdserver: ")
+			}
+			left = len(a.list("junk"))
+			return left < before
+		})
+		a.Logf("kubectl has deleted %d objects, and %d are left", before-left, left)
+	}
+}
+
 // create creates a large ConfigMap. metadata has more fields of that.
 func (a *apiServer) create(ctx context.Context, metadata string) error {
 	object := fmt.Sprintf(`{"metadata": {"generateName": "map-", %s}, "data": {"x": %q}}`, metadata, largeValue)
@@ -148,13 +171,12 @@ func TestKubectlCleansUpAfterARunaway(t *testing.T) {
 
 		// These come first, because each needs a put while the store is still full.
 		a.kubectl("delete", "configmaps", "--selector=junk=held", "--wait=false")
-		held := strings.Fields(a.kubectl("get", "configmaps", "--selector=junk=held", "--output=name"))
+		held := a.list("junk=held")
 		require.Len(t, held, finalized)
 		for _, name := range held {
 			a.kubectl("patch", name, "--type=merge", `--patch={"metadata": {"finalizers": null}}`)
 		}
-		a.kubectl("delete", "configmaps", "--selector=junk", "--wait=false", "--ignore-not-found")
-		w.await("the junk to go", func() bool { return a.kubectl("get", "configmaps", "--selector=junk", "--output=name") == "" })
+		a.deleteJunk()
 
 		w.await("writes to resume", func() bool {
 			return syncutil.FanOutAll(everyone, func(int) error { return a.create(t.Context(), `"labels": {}`) }) == nil
