@@ -1,7 +1,7 @@
 # The metaetcd command, without a shell and for a user other than root:
 #
 #   docker build --build-arg VERSION="$(scripts/version.sh)" --tag metaetcd .
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 ARG TARGETOS
 ARG TARGETARCH
 ARG VERSION

@@ -8,7 +8,7 @@ PACKAGES = $(shell go list -m -f '{{.Dir}}/...')
 # module, and its first build takes minutes.
 IN_KUBE_APISERVER := cd cmd/kube-apiserver && GOWORK=off
 
-GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+GOLANGCI_LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 
 # The runner finds the tests, and docs/maturity.md says what each part checks.
 # RUN chooses among them by directory and name, and ARGS are the runner's flags.

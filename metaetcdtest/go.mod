@@ -1,6 +1,6 @@
 module github.com/metaetcd/metaetcd/metaetcdtest
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/metaetcd/metaetcd v0.0.0-20270105210111-0aebe3fbf30b

@@ -66,7 +66,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26" # its latest patch release
+          go-version: "1.27" # its latest patch release
           check-latest: true
           cache: false
       - run: make release

@@ -25,10 +25,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26" # its latest patch release, as in release.yml
+          go-version: "1.27" # its latest patch release, as in release.yml
           check-latest: true
           cache: false
-      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
+      - run: go run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
         working-directory: ${{ matrix.module }}
         env:
           GOWORK: "off" # the workspace has higher versions than a release

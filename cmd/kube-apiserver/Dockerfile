@@ -1,6 +1,6 @@
 # The linked kube-apiserver, as a replacement for Kubernetes' own image. Build it
 # in the root of the repository: make image-kube-apiserver
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 ARG TARGETOS
 ARG TARGETARCH
 WORKDIR /src

@@ -24,8 +24,8 @@ func newModel(t *testing.T) *model {
 	m := &model{now: time.Now().Add(-time.Hour), shell: shell{t: t, dir: t.TempDir()}.with(
 		"GOPROXY=off", "GOFLAGS=-modcacherw", "GOMODCACHE="+t.TempDir(), "GOWORK=").with(committer...)}
 	require.NoError(t, os.CopyFS(filepath.Join(m.dir, "scripts"), scripts))
-	m.write("go.work", "go 1.26.0\n\nuse (\n\t.\n\t./cmd/metaetcd\n\t./metaetcdtest\n)\n")
-	m.write("go.mod", "module "+repository+"\n\ngo 1.26.0\n")
+	m.write("go.work", "go 1.27.0\n\nuse (\n\t.\n\t./cmd/metaetcd\n\t./metaetcdtest\n)\n")
+	m.write("go.mod", "module "+repository+"\n\ngo 1.27.0\n")
 	m.write("library.go", "package metaetcd\n\nimport _ \"embed\"\n\n//go:embed text\nvar Text string\n")
 	m.write("text", "first")
 	m.module("metaetcdtest", "")
@@ -39,7 +39,7 @@ func newModel(t *testing.T) *model {
 // module writes a module that imports and replaces others, which are named by
 // the suffixes of their paths.
 func (m *model) module(dir string, suffixes ...string) {
-	mod, code := "module "+repository+"/"+dir+"\n\ngo 1.26.0\n", "package "+filepath.Base(dir)+"\n"
+	mod, code := "module "+repository+"/"+dir+"\n\ngo 1.27.0\n", "package "+filepath.Base(dir)+"\n"
 	for _, suffix := range suffixes {
 		path := repository + suffix
 		mod += "\nrequire " + path + " v0.0.0-00010101000000-000000000000\n"

@@ -15,7 +15,7 @@ import (
 // in root.
 func WriteWorkspace(dir, root string, modules ...string) (string, error) {
 	file := filepath.Join(dir, "go.work")
-	text := fmt.Sprintf("go 1.26.0\n\nuse (\n\t%s\n)\n", strings.Join(modules, "\n\t"))
+	text := fmt.Sprintf("go 1.27.0\n\nuse (\n\t%s\n)\n", strings.Join(modules, "\n\t"))
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		return "", err
 	}

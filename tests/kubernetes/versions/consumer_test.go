@@ -20,31 +20,22 @@ const (
 	apiserver  = "k8s.io/apiserver"
 )
 
-// release is a version of k8s.io/apiserver.
-type release struct {
-	version   string
-	toolchain string // if it needs a later Go than this repository
-}
-
 // consumer is a module that builds an API server.
 type consumer struct {
-	release
 	t   *testing.T
 	dir string
 	env []string
 }
 
-// newConsumer returns a module that does not use metaetcd yet.
-func newConsumer(t *testing.T, r release) consumer {
+// newConsumer returns a module that requires a version of k8s.io/apiserver, and does not
+// use metaetcd yet.
+func newConsumer(t *testing.T, version string) consumer {
 	t.Helper()
-	c := consumer{release: r, t: t, dir: t.TempDir(), env: []string{"GOWORK=off", tier.Switch + "=" + string(tier.CI)}}
-	if r.toolchain != "" {
-		c.env = append(c.env, "GOTOOLCHAIN="+r.toolchain, "GOROOT=")
-	}
+	c := consumer{t: t, dir: t.TempDir(), env: []string{"GOWORK=off", tier.Switch + "=" + string(tier.CI)}}
 	// With -trimpath, the build cache also serves copies in temporary directories.
 	c.env = append(c.env, "GOFLAGS=-trimpath -vet=off "+c.goCommand("env", "GOFLAGS"))
 	c.goCommand("mod", "init", "example.com/consumer")
-	c.goCommand("mod", "edit", "-require="+apiserver+"@"+r.version)
+	c.goCommand("mod", "edit", "-require="+apiserver+"@"+version)
 	c.addImport(apiserver + "/pkg/server/options")
 	return c
 }

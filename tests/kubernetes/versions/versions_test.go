@@ -16,30 +16,22 @@ import (
 
 // These are the rows of the table in docs/kubernetes/fork.md. The first release
 // of a minor version has the lowest requirements.
-var (
-	v134 = release{version: "v0.34.0"}
-	v135 = release{version: "v0.35.0"}
-	v136 = release{version: "v0.36.0"}
-	v137 = release{version: "v0.37.0"}
-	v138 = release{version: "v0.38.0", toolchain: "go1.27.3"}
-
-	releases = []release{v134, v135, v136, v137, v138}
-)
+var versions = []string{"v0.34.0", "v0.35.0", "v0.36.0", "v0.37.0", "v0.38.0"}
 
 // Before 1.37, Kubernetes has etcd's client 3.6, and 3.7 raises other modules.
 func TestAddingKubeKeepsVersions(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for _, r := range releases {
-		t.Run(r.version, func(t *testing.T) {
-			c := newConsumer(t, r)
+	for _, version := range versions {
+		t.Run(version, func(t *testing.T) {
+			c := newConsumer(t, version)
 			before := c.modules()
-			require.Equal(t, r.version, before[apiserver])
+			require.Equal(t, version, before[apiserver])
 			c.addKube()
 			after := c.modules()
-			for module, version := range before {
+			for module, was := range before {
 				isKubernetes := strings.Contains(module, "k8s.io/") && module != "k8s.io/utils" // etcd requires that one too
-				if isKubernetes || r.version >= v137.version {
-					assert.Equal(t, version, after[module], module)
+				if isKubernetes || version >= "v0.37.0" {
+					assert.Equal(t, was, after[module], module)
 				}
 			}
 		})
@@ -50,9 +42,9 @@ func TestAddingKubeKeepsVersions(t *testing.T) {
 // storage and watch cache, also during outages.
 func TestKube(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for _, r := range releases {
-		t.Run(r.version, func(t *testing.T) {
-			c := newConsumer(t, r)
+	for _, version := range versions {
+		t.Run(version, func(t *testing.T) {
+			c := newConsumer(t, version)
 			c.addKube()
 			c.test(repository+"/kube", findTests(t, filepath.Join(top, "kube"), ""))
 		})
@@ -66,12 +58,12 @@ const callsStorageTests = `storagetesting\.Run|correctness\.Run|testWatch\(`
 // tests or, from 1.38, its storage model. Package upstream does more on 1.37.
 func TestStorage(t *testing.T) {
 	tier.Set(t, tier.Long)
-	for r, suites := range map[release][]string{
-		v136: {"etcd3", "cacher"},
-		v138: {"etcd3", "cacher", "cacher/delegator"},
+	for version, suites := range map[string][]string{
+		"v0.36.0": {"etcd3", "cacher"},
+		"v0.38.0": {"etcd3", "cacher", "cacher/delegator"},
 	} {
-		t.Run(r.version, func(t *testing.T) {
-			c := newConsumer(t, r)
+		t.Run(version, func(t *testing.T) {
+			c := newConsumer(t, version)
 			c.addKube()
 			tree := t.TempDir()
 			require.NoError(t, os.CopyFS(tree, os.DirFS(c.goCommand("list", "-m", "-f", "{{.Dir}}", apiserver))))
@@ -81,7 +73,7 @@ func TestStorage(t *testing.T) {
 			// The copy's tests start a meta cluster instead of an etcd.
 			server := filepath.Join(tree, "pkg/storage/etcd3/testserver")
 			write(t, filepath.Join(server, "cluster.go"), read(t, "../testserver/cluster.go"))
-			write(t, filepath.Join(server, "test_server.go"), read(t, filepath.Join("testdata", r.version, "testserver.go")))
+			write(t, filepath.Join(server, "test_server.go"), read(t, filepath.Join("testdata", version, "testserver.go")))
 			for _, suite := range suites {
 				t.Run(filepath.Base(suite), func(t *testing.T) {
 					dir := "/pkg/storage/" + suite
@@ -97,16 +89,10 @@ func TestPatchApplies(t *testing.T) {
 	tier.Set(t, tier.Long)
 	patch, err := filepath.Abs(filepath.Join(top, "cmd/kube-apiserver/fork/kubernetes.patch"))
 	require.NoError(t, err)
-	for _, r := range []release{
-		{version: "v0.34.4"},
-		{version: "v0.35.12"},
-		{version: "v0.36.8"},
-		{version: "v0.37.2"},
-		{version: "v0.38.0-rc.0", toolchain: v138.toolchain},
-	} {
-		t.Run(r.version, func(t *testing.T) {
-			c := newConsumer(t, r)
-			kubernetes := "k8s.io/kubernetes@v1" + strings.TrimPrefix(r.version, "v0")
+	for _, version := range []string{"v0.34.4", "v0.35.12", "v0.36.8", "v0.37.3", "v0.38.0-rc.0"} {
+		t.Run(version, func(t *testing.T) {
+			c := newConsumer(t, version)
+			kubernetes := "k8s.io/kubernetes@v1" + strings.TrimPrefix(version, "v0")
 			c.goCommand("mod", "download", kubernetes)
 			tree := t.TempDir()
 			for dir, source := range map[string]string{

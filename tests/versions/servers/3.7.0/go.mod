@@ -1,7 +1,7 @@
 // The etcd server that tests/versions runs.
 module github.com/metaetcd/metaetcd/tests/versions/servers/3.7.0
 
-go 1.26.0
+go 1.27.0
 
 tool go.etcd.io/etcd/server/v3
 
