@@ -3,6 +3,7 @@ package deploy
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +25,8 @@ import (
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 	"github.com/metaetcd/metaetcd/metaetcdtest"
 )
+
+var promQL = parser.NewParser(parser.Options{})
 
 // healthy describes a healthy meta cluster in promtool's notation, with one
 // sample per minute.
@@ -239,7 +242,7 @@ func memberRequests(t *testing.T, reg prometheus.Gatherer) (all []string) {
 
 func rules(t *testing.T) (all []rulefmt.Rule) {
 	t.Helper()
-	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation)
+	groups, errs := rulefmt.ParseFile(alerts, false, model.LegacyValidation, promQL, slog.New(slog.DiscardHandler))
 	require.Empty(t, errs)
 	for _, group := range groups.Groups {
 		all = append(all, group.Rules...)
@@ -274,7 +277,7 @@ func recorded(t *testing.T, symptom []string) storage.Queryable {
 	t.Helper()
 	var all []promql.Series
 	for _, desc := range slices.Concat(symptom, healthy) {
-		metric, values, err := parser.ParseSeriesDesc(desc)
+		metric, values, err := promQL.ParseSeriesDesc(desc)
 		require.NoError(t, err, desc)
 		if slices.ContainsFunc(all, func(s promql.Series) bool { return labels.Equal(s.Metric, metric) }) {
 			continue

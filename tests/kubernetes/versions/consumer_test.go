@@ -22,16 +22,17 @@ const (
 
 // consumer is a module that builds an API server.
 type consumer struct {
-	t   *testing.T
-	dir string
-	env []string
+	version string // of k8s.io/apiserver
+	t       *testing.T
+	dir     string
+	env     []string
 }
 
 // newConsumer returns a module that requires a version of k8s.io/apiserver, and does not
 // use metaetcd yet.
 func newConsumer(t *testing.T, version string) consumer {
 	t.Helper()
-	c := consumer{t: t, dir: t.TempDir(), env: []string{"GOWORK=off", tier.Switch + "=" + string(tier.CI)}}
+	c := consumer{version: version, t: t, dir: t.TempDir(), env: []string{"GOWORK=off", tier.Switch + "=" + string(tier.CI)}}
 	// With -trimpath, the build cache also serves copies in temporary directories.
 	c.env = append(c.env, "GOFLAGS=-trimpath -vet=off "+c.goCommand("env", "GOFLAGS"))
 	c.goCommand("mod", "init", "example.com/consumer")
