@@ -15,7 +15,7 @@ base=(systemd systemd-sysv dbus curl iproute2 procps openssh-server openssh-clie
 # The docs name these versions. Debian replaces its own revisions, so those are open.
 tools=(
 	'prometheus=2.53.*' 'podman=5.4.*' 'docker-compose=2.26.*' runc netavark aardvark-dns nftables catatonit make git openssl
-	'patroni=4.0.*' 'postgresql=17+*' python3-etcd 'python3-etcd3=0.12.0-*' 'nodejs=20.*'
+	'patroni=4.0.*' 'postgresql=17+*' python3-etcd 'python3-etcd3=0.12.0-*'
 )
 
 # These units would act on the kernel that all hosts share, or only cost time.

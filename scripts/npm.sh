@@ -7,4 +7,4 @@ cd "$(dirname "$0")/../tests/ecosystem/testdata/npm"
 prefix=${XDG_CACHE_HOME:-$HOME/.cache}/metaetcd/npm
 mkdir -p "$prefix"
 cp package.json package-lock.json "$prefix"
-npm ci --prefix "$prefix" --ignore-scripts --prefer-offline --no-audit --no-fund
+npm ci --prefix "$prefix" --engine-strict --ignore-scripts --prefer-offline --no-audit --no-fund

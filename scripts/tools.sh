@@ -15,6 +15,7 @@ readonly kubernetes=1.34.3
 # Each entry is a program, the package that has it, and its version.
 ci=("helm kubernetes-helm 4.2.0")
 nightly=(
+	"node nodejs 26.10.0"
 	"rclone rclone 1.73.3"
 	"kube-apiserver kubernetes-server $kubernetes" # with kubelet and kubeadm
 	"kubectl kubernetes-client $kubernetes"

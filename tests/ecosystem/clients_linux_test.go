@@ -25,15 +25,19 @@ func TestClients(t *testing.T) {
 	if _, err := os.Stat(modules); err != nil {
 		tier.Missing(t, fmt.Sprintf("%v; run `make client-tools` as root", err))
 	}
+	// Debian's Node.js is too old, so the host gets the installation that is in PATH.
+	node, err := filepath.EvalSymlinks(tier.Tool(t, "node"))
+	require.NoError(t, err)
 
 	withSite(t, nil, func(s *site) {
 		s.enableAuth("patroni", "python", "npm")
 		app := s.lab.NewHost("app", hosts.Tools)
 		app.MountReadOnly(modules, "/node_modules")
+		app.MountReadOnly(filepath.Dir(filepath.Dir(node)), "/node")
 		app.Boot()
-		t.Log(app.Run("dpkg-query --show patroni postgresql python3-etcd3 nodejs"))
+		t.Log(app.Run("dpkg-query --show patroni postgresql python3-etcd3 && /node/bin/node --version"))
 		testLibraries := func(t *testing.T) {
-			for _, script := range []string{"python3 /share/client.py --verbose", "node --test-force-exit /share/npm/client.js"} {
+			for _, script := range []string{"python3 /share/client.py --verbose", "/node/bin/node --test-force-exit /share/npm/client.js"} {
 				output, err := app.Command(stepContext(t), script).CombinedOutput()
 				t.Logf("%s\n%s", script, output)
 				assert.NoError(t, err, script)
