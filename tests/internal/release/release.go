@@ -135,6 +135,12 @@ func (t *Tree) Tests(tb testing.TB, pkg string, helpers ...string) string {
 		require.NoError(tb, os.RemoveAll(filepath.Join(t.Dir, dir)))
 		require.NoError(tb, os.CopyFS(filepath.Join(t.Dir, dir), os.DirFS(filepath.Join(t.checkout, dir))))
 	}
+	// Today's tests may use a newer version of the language than the release did.
+	today := exec.CommandContext(tb.Context(), "go", "list", "-m", "-f", "-go={{.GoVersion}}", "github.com/metaetcd/metaetcd/tests")
+	goFlag := strings.TrimSpace(string(output(tb, today)))
+	output(tb, exec.CommandContext(tb.Context(), "go", "work", "edit", goFlag, filepath.Join(t.Dir, "go.work")))
+	output(tb, exec.CommandContext(tb.Context(), "go", "mod", "edit", goFlag, filepath.Join(t.Dir, "tests", "go.mod")))
+
 	binary := filepath.Join(tb.TempDir(), "today.test")
 	output(tb, t.Go(tb, "test", "-c", "-vet=off", "-buildvcs=false", "-ldflags=-s -w", "-o", binary, "github.com/metaetcd/metaetcd/"+pkg))
 	return binary
