@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apiserver/pkg/registry/generic"
@@ -179,7 +178,7 @@ type clusterScoped struct {
 func (clusterScoped) NamespaceScoped() bool { return false }
 
 func create(ctx context.Context, store storage.Interface, resource, name string, ttl uint64) error {
-	return store.Create(ctx, "/"+resource+"/"+name, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, nil, ttl)
+	return store.Create(ctx, "/"+resource+"/"+name, &corev1.ConfigMap{Name: name}, nil, ttl)
 }
 
 // logBuffer collects klog's output.

@@ -177,7 +177,7 @@ func TestAdviceOnSeveralEtcds(t *testing.T) {
 	got := printed[placement.Plain](t, 0, "placement", "--watch=100ms",
 		"--from="+urls(first), "--from-prefix=/r/s/b/="+urls(second), "--from-prefix=/r/e/="+third)
 	require.Equal(t, []placement.Prefix{
-		{Prefix: "/r/s/", Size: placement.Size{Keys: 3, Bytes: 24}}, {Prefix: "/r/e/", Size: placement.Size{Keys: 1, Bytes: 6}},
+		{Prefix: "/r/s/", Keys: 3, Bytes: 24}, {Prefix: "/r/e/", Keys: 1, Bytes: 6},
 	}, got.Prefixes)
 	require.Contains(t, got.Advice.Verdict, "your 3 etcds are enough")
 }

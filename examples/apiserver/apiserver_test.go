@@ -142,7 +142,7 @@ func define(t *testing.T, config *rest.Config) {
 	crds := cli.ApiextensionsV1().CustomResourceDefinitions()
 	preserve := true
 	_, err = crds.Create(t.Context(), &apiextensionsv1.CustomResourceDefinition{
-		ObjectMeta: metav1.ObjectMeta{Name: widgets.GroupResource().String()},
+		Name: widgets.GroupResource().String(),
 		Spec: apiextensionsv1.CustomResourceDefinitionSpec{
 			Group: widgets.Group,
 			Scope: apiextensionsv1.NamespaceScoped,

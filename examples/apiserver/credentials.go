@@ -34,9 +34,9 @@ func newCredentials() (*credentials, error) {
 // client returns a client configuration for the server at address.
 func (c *credentials) client(address string) *rest.Config {
 	return &rest.Config{
-		Host:            "https://" + address,
-		BearerToken:     c.token,
-		TLSClientConfig: rest.TLSClientConfig{CAData: c.ca},
+		Host:        "https://" + address,
+		BearerToken: c.token,
+		CAData:      c.ca,
 	}
 }
 

@@ -36,8 +36,8 @@ func TestReshardedTopologyGolden(t *testing.T) {
 		TopologyRecord{
 			Format: 5, ClusterID: 7, Member: "b", Members: to.Members, Compacted: 2, Slots: 32, Separator: '/', CoordinatorID: 1,
 			Resharding: &Resharding{
-				Period: Period{Version: 3, First: 21, Start: map[int]int64{2: 9}, Other: &from}, Stage: StagePurging, LayoutFormat: 2, CompactedRevision: 15,
-				Past:      []PastPeriod{{Period: Period{Version: 2, First: 11, Start: map[int]int64{1: 30}, Other: &to}, Layout: from, Last: 20, End: map[int]int64{1: 50}}},
+				Version: 3, First: 21, Start: map[int]int64{2: 9}, Other: &from, Stage: StagePurging, LayoutFormat: 2, CompactedRevision: 15,
+				Past:      []PastPeriod{{Version: 2, First: 11, Start: map[int]int64{1: 30}, Other: &to, Layout: from, Last: 20, End: map[int]int64{1: 50}}},
 				Endpoints: map[string][]string{"a": {"a:2379"}, "b": {"b:2379"}}, Removed: []string{"a"}, Digests: []string{digest}, LastNumber: 2,
 			},
 		})

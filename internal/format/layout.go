@@ -138,7 +138,7 @@ func (t TopologyRecord) State() Resharding {
 	if t.Resharding != nil {
 		return *t.Resharding
 	}
-	r := Resharding{Period: Period{Version: 1}, LayoutFormat: t.Format}
+	r := Resharding{Version: 1, LayoutFormat: t.Format}
 	for _, m := range t.Members {
 		r.LastNumber = max(r.LastNumber, m.Number)
 	}

@@ -222,7 +222,7 @@ func TestALeaseOutlivesARestoreOfTheCoordinator(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newLeaseHarness(t, 1)
-			restored := &restoredClock{rebuiltClock: rebuiltClock{Clock: w}}
+			restored := &restoredClock{Clock: w}
 			l := w.open(nil, func(cfg *Config) { cfg.Clock = restored })
 			restored.rebuild = func() { require.NoError(t, l.Restore(t.Context(), nil)) }
 			etcdfake.Seed(t, w.members[0], format.LeaseKey(7), liveRecord(newPlainGrant(), 3600).Encode())

@@ -111,13 +111,13 @@ func (w *world) acquire(p *process) change {
 		require.NoError(w.t, p.DeleteGroup(w.t.Context(), w.load.Groups[0]+"k"))
 	}
 	p.pause() // Pause so that each put belongs to one change.
-	return change{Span: workload.Span{Begin: begin, End: time.Now()}, kind: acquired}
+	return change{Begin: begin, End: time.Now(), kind: acquired}
 }
 
 // contest has other processes write while the holder does, and then stops all
 // writers. If fails is set, the holder first freezes or crashes.
 func (w *world) contest(holder *process, others []*process, fails bool) change {
-	c := change{Span: workload.Span{Begin: time.Now()}, kind: released}
+	c := change{Begin: time.Now(), kind: released}
 	taken := holder.count("clock_holds", "taken")
 	w.write(holder)
 	time.Sleep(seed.N(w.t, 2*pace)) // Let it get some writes in flight.

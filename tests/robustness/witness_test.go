@@ -216,7 +216,7 @@ func TestLaterRevocationIsNotTheCauseOfADelete(t *testing.T) {
 	revisions, _ := w.happened()
 	deleted := revisions.of(3)
 	responded := func(call, back, rev int64, q model.EtcdRequest) porcupine.Operation {
-		resp := model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{Revision: rev}}
+		resp := model.MaybeEtcdResponse{Revision: rev}
 		return porcupine.Operation{Call: call, Return: back, Input: q, Output: resp}
 	}
 	read := model.EtcdRequest{Type: model.Range, Range: &model.RangeRequest{}}

@@ -27,7 +27,7 @@ func TestRaftEntriesAreSmallOnAverage(t *testing.T) {
 			time.Sleep(roundTrip)
 			return do()
 		})
-		w := &bulk.Writer{Etcd: bulk.Etcd{Name: "a", KV: kv}, Guard: "guard"}
+		w := &bulk.Writer{Name: "a", KV: kv, Guard: "guard"}
 		put := func(size int) {
 			entries.Store(0)
 			bytes.Store(0)
@@ -55,7 +55,7 @@ func TestPaddingThatHangsDoesNotBlockTheWriter(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		})
-		w, begun := &bulk.Writer{Etcd: bulk.Etcd{Name: "a", KV: kv}, Guard: "guard"}, time.Now()
+		w, begun := &bulk.Writer{Name: "a", KV: kv, Guard: "guard"}, time.Now()
 		_, err := w.Send(t.Context(), request.Only(request.Set("key", make([]byte, 1<<20))), nil)
 		require.NoError(t, err)
 		require.Less(t, time.Since(begun), time.Second)

@@ -40,7 +40,7 @@ func TestAWritersLateRequestsChangeNothing(t *testing.T) {
 			resp, err := etcd.Client(nil).Txn(t.Context(), request.Only(request.Set("guard", []byte(run))))
 			return resp.GetHeader().GetRevision(), err
 		}
-		w := &bulk.Writer{Etcd: bulk.Etcd{Name: "a", KV: kv}, Guard: "guard", Renew: func(context.Context) (int64, error) {
+		w := &bulk.Writer{Name: "a", KV: kv, Guard: "guard", Renew: func(context.Context) (int64, error) {
 			if string(etcd.Get("guard")) == "other" {
 				return 0, errTakenOver
 			}

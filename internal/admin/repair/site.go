@@ -68,7 +68,9 @@ func newSite(
 	s := &site{
 		cfg:         cfg,
 		clusters:    c,
-		Writer:      bulk.Writer{Etcd: bulk.Etcd{Name: name, Patience: cfg.Timeout}, Guard: format.KeyMove},
+		Name:        name,
+		Patience:    cfg.Timeout,
+		Guard:       format.KeyMove,
 		number:      c.Topology.NumberOf(name),
 		owns:        func(key []byte) bool { return ring.MemberOf(key) == index },
 		start:       start,

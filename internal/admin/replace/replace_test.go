@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
-	"github.com/metaetcd/metaetcd/internal/admin/bulk"
 	"github.com/metaetcd/metaetcd/internal/admin/freeze"
 	"github.com/metaetcd/metaetcd/internal/format"
 )
@@ -17,11 +16,11 @@ import (
 // home. other names the members of a move's next layout.
 func threeMembers(lost []string, other ...string) (*cutter, *view) {
 	c := &cutter{surveyor: &surveyor{targets: map[string]*etcd{}}, intent: intent{Targets: map[string]intendedEtcd{}}}
-	state := &format.Resharding{Period: format.Period{Version: 2}, LastNumber: 3}
+	state := &format.Resharding{Version: 2, LastNumber: 3}
 	v := &view{base: format.TopologyRecord{Compacted: 1, Resharding: state}}
 	for i, name := range []string{"a", "b", "c"} {
 		v.base.Members = append(v.base.Members, format.TopologyMember{Number: i + 1, Name: name})
-		v.members = append(v.members, &etcd{Etcd: bulk.Etcd{Name: name}})
+		v.members = append(v.members, &etcd{Name: name})
 	}
 	if len(other) > 0 {
 		state.Other = &format.Layout{}

@@ -79,7 +79,7 @@ func (s *surveyor) survey(ctx context.Context) (*view, error) {
 		if err != nil {
 			return nil, err
 		}
-		v := &view{Survey: freeze.Survey{Clock: standing, Witnesses: witnesses}}
+		v := &view{Clock: standing, Witnesses: witnesses}
 		if err := s.surveyMembers(ctx, v); !errors.Is(err, errLater) {
 			return v, err
 		}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	"github.com/metaetcd/metaetcd/internal/cluster/topology"
 	"github.com/metaetcd/metaetcd/internal/syncutil"
 )
 
@@ -46,7 +45,7 @@ func TestSlowCompactionsDoNotPileUp(t *testing.T) {
 		etcd := &largeMember{pass: 25 * time.Minute}
 		core, warnings := observer.New(zap.WarnLevel)
 		stopper := syncutil.NewStopper(t.Context())
-		c := newCompactor(stopper, &Member{Member: topology.Member{Name: "ash", KV: etcd}}, zap.New(core))
+		c := newCompactor(stopper, &Member{Name: "ash", KV: etcd}, zap.New(core))
 		for rev := range int64(60) {
 			time.Sleep(time.Minute)
 			c.wrote(compactBytes, rev+1)

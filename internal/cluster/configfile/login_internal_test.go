@@ -42,7 +42,7 @@ func TestPasswordThatAnOldServerDoesNotNeed(t *testing.T) {
 	defer g.Stop()
 
 	dialer := Dialer{Options: []grpc.DialOption{wire.PreferPassword()}}
-	to := Cluster{Endpoints: []string{lis.Addr().String()}, Credentials: Credentials{User: "ann:secret"}}
+	to := Cluster{Endpoints: []string{lis.Addr().String()}, User: "ann:secret"}
 	cli, err := dialer.Dial(t.Context(), to)
 	require.NoError(t, err)
 	defer cli.Close()

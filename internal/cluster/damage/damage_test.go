@@ -66,8 +66,8 @@ func version(n, cut int64) format.TopologyRecord {
 	return format.TopologyRecord{
 		Members: []format.TopologyMember{{Number: 1, Name: "ash"}},
 		Resharding: &format.Resharding{
-			Period: format.Period{Version: n},
-			Cuts:   map[string]format.Cut{"ash": {Start: cut}},
+			Version: n,
+			Cuts:    map[string]format.Cut{"ash": {Start: cut}},
 		},
 	}
 }

@@ -74,8 +74,7 @@ func (s *site) start(host, name string, t format.TopologyRecord) {
 // version returns a topology with members that are each given as NAME=HOST. The name
 // is a letter, which gives the number.
 func version(n int64, members ...string) format.TopologyRecord {
-	state := format.Resharding{LayoutFormat: format.TopologyFormat, LastNumber: 26, Endpoints: map[string][]string{}}
-	state.Version = n
+	state := format.Resharding{Version: n, LayoutFormat: format.TopologyFormat, LastNumber: 26, Endpoints: map[string][]string{}}
 	t := format.TopologyRecord{Format: format.TopologyFormatResharded, ClusterID: 7, Slots: 8, Resharding: &state}
 	for _, m := range members {
 		name, host, _ := strings.Cut(m, "=")

@@ -61,7 +61,7 @@ func (m *Member) readWith(ctx context.Context, more ...*pb.RequestOp) (Records, 
 		}
 		values[i] = kvs[0].Value
 	}
-	r := Records{MemberState: mergedlog.MemberState{Rev: resp.Header.Revision}}
+	r := Records{Rev: resp.Header.Revision}
 	var errs [3]error
 	r.Epoch, r.Fence, errs[0] = format.ParsePair(values[0])
 	clock, err := format.ParseClock(values[1])

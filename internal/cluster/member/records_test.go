@@ -64,7 +64,7 @@ func TestRecords(t *testing.T) {
 	h := format.Holder{ID: format.NewTxnID()}
 	etcdfake.Seed(t, s, format.SlotKey(7), h.Value())
 	etcdfake.Seed(t, s, format.SlotKey(8), format.Number(4))
-	want := Records{MemberState: mergedlog.MemberState{Rev: s.Revision(), Epoch: 3, Fence: 10, Clock: 12}, Compacted: 5}
+	want := Records{Rev: s.Revision(), Epoch: 3, Fence: 10, Clock: 12, Compacted: 5}
 	got, err := m.ReadRecords(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, want, got)

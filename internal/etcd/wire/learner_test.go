@@ -35,7 +35,7 @@ func (s *rejecting) LeaseKeepAlive(pb.Lease_LeaseKeepAliveServer) error {
 }
 
 func TestStreamsMoveOnFromALearner(t *testing.T) {
-	s := &rejecting{watchServer: watchServer{responses: []*pb.WatchResponse{response(false, 1, 5)}}}
+	s := &rejecting{responses: []*pb.WatchResponse{response(false, 1, 5)}}
 	cli := (&server{addr: serve(t, func(g *grpc.Server) {
 		pb.RegisterWatchServer(g, s)
 		pb.RegisterLeaseServer(g, s)

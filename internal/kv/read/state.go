@@ -13,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/cluster/member"
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/kv/translate"
-	"github.com/metaetcd/metaetcd/internal/log/feed"
 	"github.com/metaetcd/metaetcd/internal/log/mergedlog"
 )
 
@@ -95,7 +94,7 @@ func (r *Reader) FillHeaders(
 	}
 	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) })
 	b := &baseReader{
-		Layout:  feed.Layout{Members: r.cfg.Members, Ring: r.cfg.Ring, Cache: r.cfg.Cache},
+		Members: r.cfg.Members, Ring: r.cfg.Ring, Cache: r.cfg.Cache,
 		cfg:     &r.cfg,
 		members: []int{m.Index},
 		snaps:   []mergedlog.MemberSnapshot{{Lo: rev}},

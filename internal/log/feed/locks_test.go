@@ -43,7 +43,7 @@ func TestAwaitUnlocked(t *testing.T) {
 				f.Log = mergedlog.New(mergedlog.Config{Members: 1, SlotOf: r.Slot})
 				var held []mergedlog.Lock
 				for _, slot := range tt.lock {
-					held = append(held, mergedlog.Lock{Slot: slot, Held: true, Holder: format.Holder{ID: format.TxnID{1}, Primary: 1}})
+					held = append(held, mergedlog.Lock{Slot: slot, Held: true, ID: format.TxnID{1}, Primary: 1})
 				}
 				f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1, Fence: 1, Clock: 1}, held...)
 				require.NoError(t, f.Log.Start(1))
@@ -81,7 +81,7 @@ func TestAwaitUnlockedEnds(t *testing.T) {
 		r, err := keyspace.NewRing([]string{"a"}, 16, keyspace.Policy{})
 		require.NoError(t, err)
 		f := newIdleFeed(t)
-		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.WholeMember, Held: true, Holder: format.Holder{Primary: 1}})
+		f.Log.Open(0, mergedlog.MemberState{Rev: 9, Epoch: 1}, mergedlog.Lock{Slot: mergedlog.WholeMember, Held: true, Primary: 1})
 		c := new(Shared).NewCurrent(f.cfg.Stopper, Identity{})
 		c.Set(f)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -23,7 +23,7 @@ func (m withTopology) Point(context.Context, int64, []byte) (*mvccpb.KeyValue, e
 func TestOnlyALaterVersionOvertakesAReader(t *testing.T) {
 	first := format.TopologyRecord{Format: format.TopologyFormat, Member: "a", Members: []format.TopologyMember{{Number: 1, Name: "a"}}, Compacted: 1, Slots: 8}
 	later := first
-	later.Format, later.Resharding = format.TopologyFormatResharded, &format.Resharding{Period: format.Period{Version: 2}, LayoutFormat: first.Format}
+	later.Format, later.Resharding = format.TopologyFormatResharded, &format.Resharding{Version: 2, LayoutFormat: first.Format}
 	h := &History{cfg: Config{Version: 1, Compacted: func() int64 { return 0 }}}
 	for record, want := range map[string]bool{string(first.Encode()): true, `{"format":1}`: true, string(later.Encode()): false} {
 		ok, err := (&memberHistory{Member: withTopology{record: []byte(record)}, h: h}).inVersion(t.Context(), 5, 5)

@@ -25,7 +25,6 @@ import (
 
 	"github.com/metaetcd/metaetcd/internal/engine"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/settings"
 	"github.com/metaetcd/metaetcd/internal/testutil/etcdfake"
 	"github.com/metaetcd/metaetcd/internal/testutil/kvtest"
 	"github.com/metaetcd/metaetcd/internal/testutil/mode"
@@ -63,7 +62,7 @@ func New(t testing.TB, members int) *Cluster {
 	}
 	c.cfg = engine.Config{
 		Coordinator: c.dial(c.Coordinator, c.Clock), Logger: zap.NewNop(),
-		Values: settings.Values{MemberTimeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute},
+		MemberTimeout: 5 * time.Second, LogBytes: 1 << 20, ProgressInterval: time.Minute,
 	}
 	c.cfg.Placement.Policy = keyspace.Policy{Segments: 1}
 	t.Cleanup(func() { require.NoError(t, errors.Join(c.TakeClockFaults()...)) })

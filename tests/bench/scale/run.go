@@ -107,7 +107,7 @@ type run struct {
 // run measures a plain etcd, if members is 0, or a meta cluster.
 func (o *options) run(ctx context.Context, l limit, members int) (_ *result, err error) {
 	defer func() { err = errors.Join(err, l.Remove()) }()
-	r := &run{result: result{members: members, disks: max(members, 1), elapsed: o.duration}, limit: l}
+	r := &run{members: members, disks: max(members, 1), elapsed: o.duration, limit: l}
 	if members == 0 {
 		r.cluster, err = o.layout.Plain()
 	} else {

@@ -50,7 +50,7 @@ var allSeries = slices.Concat(steadyRuns, realDisks, slowEtcds)
 func onP10(name string, atLeast float64, change func(*series)) series {
 	s := series{
 		name: name, members: []int{4}, disk: throttle.P10, syncDelay: throttle.SSDSync,
-		Workload: Workload{Aged: true, Compact: 10 * time.Second, Probed: true}, writers: 200, fixed: true, keys: 60_000,
+		Aged: true, Compact: 10 * time.Second, Probed: true, writers: 200, fixed: true, keys: 60_000,
 		warmup: time.Minute, duration: 2 * time.Minute, floor: always(atLeast),
 	}
 	change(&s)
@@ -99,12 +99,12 @@ var realDisks = []series{
 	{
 		// The cores are the limit here. It has ten runs, because a stream that lags does so by chance.
 		name: "P10, fresh", members: slices.Repeat([]int{4}, 10), disk: throttle.P10, oneProgram: true,
-		Workload: Workload{Probed: true}, writers: 200, fixed: true,
+		Probed: true, writers: 200, fixed: true,
 		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.7), readLatency: floor.AtMost(3),
 	},
 	{
 		name: "slow syncs", members: []int{4}, syncDelay: 20 * time.Millisecond,
-		Workload: Workload{Probed: true}, writers: 32, fixed: true,
+		Probed: true, writers: 32, fixed: true,
 		warmup: 2 * time.Second, duration: 8 * time.Second, floor: always(0.6),
 	},
 	{
@@ -128,12 +128,12 @@ var slowEtcds = []series{
 	},
 	{
 		name: "guarded writes", members: []int{1, 2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 128,
-		Workload: Workload{Guarded: true},
-		warmup:   6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
+		Guarded: true,
+		warmup:  6 * time.Second, duration: 12 * time.Second, floor: perMember(0.8),
 	},
 	{
 		name: "two members in each write", members: []int{2, 4, 8}, disk: throttle.Limits{Bytes: 1 << 20}, writers: 16, keys: 60_000,
-		Workload: Workload{Pairs: true}, warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.4),
+		Pairs: true, warmup: 6 * time.Second, duration: 12 * time.Second, floor: perMember(0.4),
 	},
 	{
 		// This series and the next have slower disks, so that two cores can serve more etcds.
@@ -153,7 +153,7 @@ var slowEtcds = []series{
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 	{
-		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, Workload: Workload{Mixed: true},
+		name: "CPUs, with reads", members: []int{1, 2, 4, 8}, cores: 0.1, writers: 128, Mixed: true,
 		warmup: 4 * time.Second, duration: 8 * time.Second, floor: perMember(1.2),
 	},
 }

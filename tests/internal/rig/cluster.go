@@ -94,7 +94,7 @@ func MemberNames(members int) []string {
 }
 
 func (l Layout) run(coordinator string, names ...string) (_ *Cluster, err error) {
-	c := &Cluster{Target: Target{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Placement: l.Placement}}
+	c := &Cluster{MaxTxnOps: l.MaxTxnOps, Sharding: l.Sharding, Placement: l.Placement}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Stop())

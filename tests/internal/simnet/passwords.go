@@ -140,8 +140,7 @@ func (a currentLogin) Authenticate(ctx context.Context, name, _ string) (*client
 // newClient creates a client. It does not log in yet, because its cluster may be down.
 func (e *Etcd) newClient(t *testing.T, endpoints []string, use PasswordUse, options []grpc.DialOption) *clientv3.Client {
 	if use == ConnectPassword {
-		to := configfile.Cluster{Endpoints: endpoints}
-		to.User = "user:" + e.password.current()
+		to := configfile.Cluster{Endpoints: endpoints, User: "user:" + e.password.current()}
 		cli, err := configfile.Dialer{Options: options}.Dial(t.Context(), to)
 		require.NoError(t, err)
 		return cli

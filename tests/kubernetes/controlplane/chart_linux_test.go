@@ -300,7 +300,7 @@ func (s *chartSite) command(t *testing.T, args string) string {
 	t.Helper()
 	serve, err := s.client.AppsV1().Deployments(chartNamespace).Get(t.Context(), "metaetcd-serve", metav1.GetOptions{})
 	require.NoError(t, err)
-	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{GenerateName: "command-"}, Spec: serve.Spec.Template.Spec}
+	pod := &corev1.Pod{GenerateName: "command-", Spec: serve.Spec.Template.Spec}
 	pod.Spec.RestartPolicy, pod.Spec.NodeName, pod.Spec.TopologySpreadConstraints = corev1.RestartPolicyNever, s.hosts[0].name, nil
 	c := &pod.Spec.Containers[0]
 	c.Args, c.LivenessProbe, c.ReadinessProbe = strings.Fields(args), nil, nil

@@ -217,7 +217,7 @@ func configMapStore(client kubernetes.Interface) store {
 	configMaps := client.CoreV1().ConfigMaps(metav1.NamespaceDefault)
 	return store{
 		create: func(ctx context.Context, name string) (int64, error) {
-			created, err := configMaps.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
+			created, err := configMaps.Create(ctx, &corev1.ConfigMap{Name: name}, metav1.CreateOptions{})
 			if err != nil {
 				return 0, err
 			}

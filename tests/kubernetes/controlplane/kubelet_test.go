@@ -90,7 +90,7 @@ func (k *kubelet) register(t *testing.T) {
 	version, err := k.client.Discovery().ServerVersion()
 	require.NoError(t, err)
 	node := &corev1.Node{
-		ObjectMeta: metav1.ObjectMeta{Name: k.node, Labels: map[string]string{corev1.LabelHostname: k.node, corev1.LabelOSStable: "linux"}},
+		Name: k.node, Labels: map[string]string{corev1.LabelHostname: k.node, corev1.LabelOSStable: "linux"},
 		Status: corev1.NodeStatus{
 			Capacity: corev1.ResourceList{
 				corev1.ResourceCPU:              resource.MustParse("64"),

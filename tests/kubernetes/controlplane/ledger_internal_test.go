@@ -11,9 +11,9 @@ import (
 )
 
 func pod(version, request string) *metav1.PartialObjectMetadata {
-	return &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
+	return &metav1.PartialObjectMetadata{
 		Name: "a", ResourceVersion: version, Annotations: map[string]string{requestAnnotation: request},
-	}}
+	}
 }
 
 func TestLedgerAllowsOnlyWhatRequestsExplain(t *testing.T) {

@@ -124,10 +124,10 @@ func (p *Plane) NewLoad(ctx context.Context, writers, namespaces int) (*Load, er
 // CreateNamespace creates a namespace with the service account that pods need,
 // which kube-controller-manager may or may not have created first.
 func CreateNamespace(ctx context.Context, client kubernetes.Interface, name string) error {
-	if _, err := client.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{}); err != nil {
+	if _, err := client.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{Name: name}, metav1.CreateOptions{}); err != nil {
 		return fmt.Errorf("create namespace %s: %w", name, err)
 	}
-	account := &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: "default"}}
+	account := &corev1.ServiceAccount{Name: "default"}
 	if _, err := client.CoreV1().ServiceAccounts(name).Create(ctx, account, metav1.CreateOptions{}); err != nil && !apierrors.IsAlreadyExists(err) {
 		return fmt.Errorf("create the service account of %s: %w", name, err)
 	}

@@ -10,8 +10,8 @@ import (
 // NewLease returns the lease of a node, as its kubelet would create it.
 func NewLease(node string) *coordinationv1.Lease {
 	return &coordinationv1.Lease{
-		ObjectMeta: metav1.ObjectMeta{Namespace: corev1.NamespaceNodeLease, Name: node},
-		Spec:       coordinationv1.LeaseSpec{HolderIdentity: &node, LeaseDurationSeconds: new(int32(40)), RenewTime: new(metav1.NowMicro())},
+		Namespace: corev1.NamespaceNodeLease, Name: node,
+		Spec: coordinationv1.LeaseSpec{HolderIdentity: &node, LeaseDurationSeconds: new(int32(40)), RenewTime: new(metav1.NowMicro())},
 	}
 }
 
@@ -19,7 +19,7 @@ func NewLease(node string) *coordinationv1.Lease {
 func NewEvent(namespace, name string) *corev1.Event {
 	now := metav1.Now()
 	return &corev1.Event{
-		ObjectMeta:     metav1.ObjectMeta{Namespace: namespace, Name: name},
+		Namespace: namespace, Name: name,
 		InvolvedObject: corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: namespace, Name: name, FieldPath: "spec.containers{app}"},
 		Type:           corev1.EventTypeNormal,
 		Reason:         "Pulled",
@@ -48,7 +48,7 @@ func PodSpec() corev1.PodSpec {
 // newPod returns a pod that no scheduler binds, so that only its writer changes
 // it.
 func newPod(namespace, name string) *corev1.Pod {
-	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name, Labels: map[string]string{"app": "load"}}, Spec: PodSpec()}
+	pod := &corev1.Pod{Namespace: namespace, Name: name, Labels: map[string]string{"app": "load"}, Spec: PodSpec()}
 	pod.Spec.SchedulerName = "none"
 	return pod
 }

@@ -64,7 +64,7 @@ func testCompactionDuringOutage(t *testing.T, p procedure) {
 
 func (w *world) createDefaultEvent(ctx context.Context, name string) error {
 	event := &corev1.Event{
-		ObjectMeta:     metav1.ObjectMeta{Name: name},
+		Name:           name,
 		InvolvedObject: corev1.ObjectReference{Kind: "Pod", Namespace: metav1.NamespaceDefault, Name: name},
 	}
 	_, err := w.plane.Servers[0].Client.CoreV1().Events(metav1.NamespaceDefault).Create(ctx, event, metav1.CreateOptions{})

@@ -66,7 +66,7 @@ func TestMigrationFromOverrides(t *testing.T) {
 		w.startClients(t)
 		w.runWorkloads(t, "before")
 		_, err := w.client().CoreV1().Secrets(appNamespace).Create(t.Context(),
-			&corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "imported"}}, metav1.CreateOptions{})
+			&corev1.Secret{Name: "imported"}, metav1.CreateOptions{})
 		require.NoError(t, err)
 	})
 	importer := w.start(t, "import", w.command(t, w.page["import"]+" "+flags, old))

@@ -103,12 +103,13 @@ func (p *Plane) writeCredentials(addresses []string) error {
 
 func (p *Plane) clientConfig(address string) *rest.Config {
 	return &rest.Config{
-		Host:            "https://" + address,
-		BearerToken:     p.token,
-		TLSClientConfig: rest.TLSClientConfig{CAFile: p.file("serving.crt"), ServerName: loopback},
-		ContentConfig:   rest.ContentConfig{ContentType: runtime.ContentTypeProtobuf},
-		QPS:             -1, // no limit
-		WarningHandler:  rest.NoWarnings{},
+		Host:           "https://" + address,
+		BearerToken:    p.token,
+		CAFile:         p.file("serving.crt"),
+		ServerName:     loopback,
+		ContentType:    runtime.ContentTypeProtobuf,
+		QPS:            -1, // no limit
+		WarningHandler: rest.NoWarnings{},
 	}
 }
 

@@ -170,7 +170,7 @@ func (w *world) serveOthers(t *testing.T) {
 		require.NoError(t, s.Probe(t.Context(), live))
 		configMaps := s.Client.CoreV1().ConfigMaps(appNamespace)
 		eventually(t, "other members serve", func() error {
-			written, err := configMaps.Create(t.Context(), &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{GenerateName: "outage-"}}, metav1.CreateOptions{})
+			written, err := configMaps.Create(t.Context(), &corev1.ConfigMap{GenerateName: "outage-"}, metav1.CreateOptions{})
 			if err != nil {
 				return err
 			}
@@ -218,7 +218,7 @@ func (w *world) killServer(t *testing.T) {
 // managedFields would take it beyond gRPC's limit on a member, so the server
 // must notice that and drop them.
 func (w *world) writeLargeObject(t *testing.T) {
-	large := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "large"}, Data: map[string]string{}}
+	large := &corev1.ConfigMap{Name: "large", Data: map[string]string{}}
 	for i := range 15_000 {
 		large.Data[fmt.Sprintf("%076d", i)] = "v"
 	}

@@ -47,7 +47,7 @@ func TestStockRestoredObjectsAreCheckedAndUndone(t *testing.T) {
 	services := w.client().CoreV1().Services("shop")
 	create := func(name string) {
 		_, err := services.Create(t.Context(), &corev1.Service{
-			ObjectMeta: metav1.ObjectMeta{Name: name},
+			Name: name,
 			Spec: corev1.ServiceSpec{Type: corev1.ServiceTypeNodePort, Ports: []corev1.ServicePort{
 				{Name: "tcp", Port: 80, NodePort: 30080}, {Name: "udp", Port: 80, NodePort: 30080, Protocol: corev1.ProtocolUDP},
 			}},

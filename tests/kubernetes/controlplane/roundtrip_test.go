@@ -139,7 +139,7 @@ func (w *world) startCounter(t *testing.T) *counter {
 	t.Helper()
 	const name, pause = "counter", 50 * time.Millisecond
 	configMaps := w.plane.Servers[0].Client.CoreV1().ConfigMaps(appNamespace)
-	_, err := configMaps.Create(t.Context(), &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
+	_, err := configMaps.Create(t.Context(), &corev1.ConfigMap{Name: name}, metav1.CreateOptions{})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup

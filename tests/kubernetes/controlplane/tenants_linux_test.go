@@ -219,7 +219,7 @@ func (c *configMap) write(ctx context.Context) (err error) {
 	data, objects := map[string][]byte{"data": make([]byte, c.size)}, c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	_, _ = rand.Read(data["data"]) // it never fails
 	if c.last == nil {
-		c.last, err = objects.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: c.name}, BinaryData: data},
+		c.last, err = objects.Create(ctx, &corev1.ConfigMap{Name: c.name, BinaryData: data},
 			metav1.CreateOptions{})
 		return err
 	}

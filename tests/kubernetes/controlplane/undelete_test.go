@@ -98,7 +98,7 @@ func (w *world) createOwnedSecret(t *testing.T, widget string) {
 	t.Helper()
 	owner := metav1.OwnerReference{APIVersion: "example.com/v1", Kind: "Widget", Name: widget, UID: w.objectsOfApp(t)["widgets/"+widget]}
 	_, err := w.client().CoreV1().Secrets(appNamespace).Create(t.Context(), &corev1.Secret{
-		ObjectMeta: metav1.ObjectMeta{Name: "a-password", OwnerReferences: []metav1.OwnerReference{owner}},
+		Name: "a-password", OwnerReferences: []metav1.OwnerReference{owner},
 		StringData: map[string]string{"password": "sesame"},
 	}, metav1.CreateOptions{})
 	require.NoError(t, err)

@@ -76,7 +76,7 @@ func (w *world) runWorkloads(t *testing.T, name string) {
 		return err
 	})
 	create(t, "the Deployment", func() error {
-		template := corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Labels: labels}, Spec: controlplane.PodSpec()}
+		template := corev1.PodTemplateSpec{Labels: labels, Spec: controlplane.PodSpec()}
 		spec := appsv1.DeploymentSpec{Replicas: new(int32(replicas)), Selector: &metav1.LabelSelector{MatchLabels: labels}, Template: template}
 		_, err := client.AppsV1().Deployments(appNamespace).Create(ctx, &appsv1.Deployment{ObjectMeta: meta, Spec: spec}, opts)
 		return err

@@ -51,7 +51,7 @@ func TestEnvtestOnThreeMembers(t *testing.T) {
 	defer watcher.Stop()
 	var last *corev1.ConfigMap
 	for i := range 50 {
-		last, err = maps.Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("map-", i)}}, metav1.CreateOptions{})
+		last, err = maps.Create(ctx, &corev1.ConfigMap{Name: fmt.Sprint("map-", i)}, metav1.CreateOptions{})
 		require.NoError(t, err)
 		require.Equal(t, last, (<-watcher.ResultChan()).Object)
 	}

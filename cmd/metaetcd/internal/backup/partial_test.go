@@ -41,7 +41,7 @@ func withPartial(t *testing.T, from store.Store) *Catalog {
 // prunePartial applies the main backup's retention, and returns the partial spans that are left.
 func prunePartial(t *testing.T, target *memory, refused time.Duration) (left []string) {
 	t.Helper()
-	r := &runner{Config: Config{Keep: time.Hour}, partial: &runner{Config: Config{Store: target.Sub(partialDir)}}}
+	r := &runner{Keep: time.Hour, partial: &runner{Store: target.Sub(partialDir)}}
 	require.NoError(t, r.deleteExpiredPartial(t.Context(), catalogOf(t, target), refused))
 	for _, s := range withPartial(t, target).List().Partial {
 		left = append(left, fmt.Sprintf("%d-%d", s.FromRevision, s.ToRevision)+map[bool]string{true: " kept"}[s.Kept])
@@ -141,7 +141,7 @@ func TestRetentionOfThePartialBackup(t *testing.T) {
 		before := target.sub.names("")
 		other := &writer{t: t, target: newMemory()}
 		other.store(header{Format: formatVersion, Chain: chainName(0xdef, minute(50)), Kind: kindSnapshot, Revision: 99, Time: minute(50)}, nil)
-		r := &runner{partial: &runner{Config: Config{Store: target.sub}}}
+		r := &runner{partial: &runner{Store: target.sub}}
 		require.ErrorContains(t, r.deleteExpiredPartial(t.Context(), catalogOf(t, other.target), time.Hour), "meta cluster abc")
 		require.Equal(t, before, target.sub.names(""))
 	})

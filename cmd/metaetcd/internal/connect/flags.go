@@ -95,7 +95,7 @@ func (f *Flags) overrideMembers(file *configfile.File) (err error) {
 		file.Members = nil
 		for _, url := range unnamed {
 			file.Members = append(file.Members,
-				configfile.Member{Cluster: configfile.Cluster{Endpoints: []string{url}}})
+				configfile.Member{Endpoints: []string{url}})
 		}
 	}
 	return nil

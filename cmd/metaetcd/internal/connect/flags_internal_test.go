@@ -22,8 +22,8 @@ func TestMemberFlagForms(t *testing.T) {
 		members, err := given.parse()
 		require.NoError(t, err, given)
 		require.Equal(t, []configfile.Member{
-			{Name: "ash", Cluster: configfile.Cluster{Endpoints: []string{"a:1", "b:2"}}},
-			{Name: "birch", Cluster: configfile.Cluster{Endpoints: []string{"c:3"}}},
+			{Name: "ash", Endpoints: []string{"a:1", "b:2"}},
+			{Name: "birch", Endpoints: []string{"c:3"}},
 		}, members, given)
 	}
 }

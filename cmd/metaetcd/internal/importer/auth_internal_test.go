@@ -63,7 +63,7 @@ func TestSurveyOfUsers(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder
-			j := &job{Config: Config{SkipPasswords: true, Out: &out}, etcd: &clientv3.Client{Auth: &c.source}}
+			j := &job{SkipPasswords: true, Out: &out, etcd: &clientv3.Client{Auth: &c.source}}
 			if err := j.surveyAuth(t.Context()); c.fails != "" {
 				require.ErrorContains(t, err, c.fails)
 			} else {
@@ -77,7 +77,7 @@ func TestSurveyOfUsers(t *testing.T) {
 
 func TestAuthenticationEnabledDuringTheImport(t *testing.T) {
 	source := &fakeAuth{login: rpctypes.ErrAuthNotEnabled, users: []string{"root"}}
-	j := &job{Config: Config{SkipPasswords: true, Out: io.Discard}, etcd: &clientv3.Client{Auth: source}}
+	j := &job{SkipPasswords: true, Out: io.Discard, etcd: &clientv3.Client{Auth: source}}
 	require.NoError(t, j.surveyAuth(t.Context()))
 	source.login = rpctypes.ErrAuthFailed
 	require.ErrorContains(t, j.importAuth(t.Context()), "switched on or off")

@@ -113,8 +113,8 @@ func (h handshaken) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthIn
 		return h.TransportCredentials.ServerHandshake(conn)
 	}
 	return conn, credentials.TLSInfo{
-		State:          *addr.conn.tls,
-		CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity},
+		State:         *addr.conn.tls,
+		SecurityLevel: credentials.PrivacyAndIntegrity,
 	}, nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protojson"
 
 	etcdgw "go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -24,8 +23,8 @@ func newGateway(
 	ctx context.Context, conn *grpc.ClientConn, maxBytes int64, in *intake, clients senders,
 ) (http.Handler, error) {
 	marshaler := &runtime.HTTPBodyMarshaler{Marshaler: limitedJSON{Marshaler: &runtime.JSONPb{
-		MarshalOptions:   etcdJSON,
-		UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
+		MarshalOptions: etcdJSON,
+		DiscardUnknown: true,
 	}}}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, marshaler),
 		runtime.WithForwardResponseOption(writeManyKeys), runtime.WithForwardResponseRewriter(omitManyKeys),

@@ -83,7 +83,7 @@ func (r *run) flood(ctx context.Context, store string) error {
 // time is when the renewal was due.
 func (r *run) renew(ctx context.Context, times *renewals, i int) error {
 	leases := r.plane.Servers[i%servers].Client.CoordinationV1().Leases(renewedNamespace)
-	lease := &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("node-", i)}}
+	lease := &coordinationv1.Lease{Name: fmt.Sprint("node-", i)}
 	lease, err := leases.Create(ctx, lease, metav1.CreateOptions{})
 	due := time.Now().Add(renewInterval * time.Duration(i) / renewedLeases)
 	for ; err == nil && sleep(ctx, time.Until(due)) == nil; due = due.Add(renewInterval) {

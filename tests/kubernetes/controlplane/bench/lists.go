@@ -92,7 +92,7 @@ func (r *run) createListed(ctx context.Context) error {
 		return err
 	}
 	for i := range listedObjects {
-		object := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("object-", i)}}
+		object := &corev1.ConfigMap{Name: fmt.Sprint("object-", i)}
 		if _, err := client.CoreV1().ConfigMaps(listedNamespace).Create(ctx, object, metav1.CreateOptions{}); err != nil {
 			return err
 		}

@@ -108,7 +108,7 @@ func (a *author) fillSmall(ctx context.Context) error {
 	}
 	configMap := func(ctx context.Context, i int) error {
 		object := &corev1.ConfigMap{
-			ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("config-", i)}, Data: map[string]string{"file": strings.Repeat("c", 16_000)},
+			Name: fmt.Sprint("config-", i), Data: map[string]string{"file": strings.Repeat("c", 16_000)},
 		}
 		_, err := a.client(i).CoreV1().ConfigMaps(team(i%teams)).Create(ctx, object, metav1.CreateOptions{})
 		return err

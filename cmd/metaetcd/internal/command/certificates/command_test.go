@@ -12,8 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
-
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 const file = `coordinator: {endpoints: ["https://192.0.2.1:12400", "[2001:db8::1]:12400"]}
@@ -220,7 +218,7 @@ func TestRenewalLeavesForeignCertificatesAlone(t *testing.T) {
 	trustAlso(t, "pki/users-ca.crt", public)
 	var out changes
 	for _, path := range []string{"pki/serve.pem", "pki/guest.pem"} {
-		l := leaf{Credentials: configfile.Credentials{Cert: path, Key: path}, usages: []x509.ExtKeyUsage{forServers}}
+		l := leaf{Cert: path, Key: path, usages: []x509.ExtKeyUsage{forServers}}
 		require.NoError(t, l.issue(public, public.end(), &out))
 	}
 	require.NoError(t, out.apply())

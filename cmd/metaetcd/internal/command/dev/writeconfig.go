@@ -50,7 +50,7 @@ func (c *command) writeConfig(running *etcds) error {
 	file := given.OnlySettings()
 	file.Coordinator.Endpoints = running.coordinator.Endpoints()
 	for _, m := range running.members {
-		file.Members = append(file.Members, configfile.Member{Name: m.Name, Cluster: configfile.Cluster{Endpoints: m.Client.Endpoints()}})
+		file.Members = append(file.Members, configfile.Member{Name: m.Name, Endpoints: m.Client.Endpoints()})
 	}
 	text, err := file.Marshal()
 	if err != nil {

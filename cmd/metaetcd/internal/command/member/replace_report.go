@@ -118,12 +118,12 @@ func (r *replacement) conclude(report replace.Report) error {
 		if r.targets[name] == nil {
 			continue
 		}
-		m := ReplacedMember{Member: Member{
+		m := ReplacedMember{
 			Number:    report.Topology.NumberOf(name),
 			Name:      name,
 			Slots:     len(r.protocol.Ring.SlotsOf(i)),
 			Endpoints: r.targets[name].Endpoints(),
-		}}
+		}
 		if r.part != nil {
 			m.LoadedKeys = r.part.Keys[name]
 		}

@@ -16,7 +16,7 @@ func flagsWithoutTLS(t *testing.T, host string) *nodeFlags {
 	config := filepath.Join(t.TempDir(), "metaetcd.yaml")
 	text := fmt.Sprintf("coordinator: {endpoints: 'http://%s:12400'}\nmembers: [{name: ash, endpoints: 'http://%[1]s:12410'}]\n", host)
 	require.NoError(t, os.WriteFile(config, []byte(text), 0o600))
-	return &nodeFlags{siteFlags: siteFlags{config: config, host: host, dir: t.TempDir()}}
+	return &nodeFlags{config: config, host: host, dir: t.TempDir()}
 }
 
 func TestLocalhostListensOnLoopback(t *testing.T) {

@@ -100,7 +100,7 @@ type offlineHost struct {
 
 func newOfflineHost(t *testing.T) *offlineHost {
 	const file = "coordinator: {endpoints: 'http://127.0.0.1:1'}\nmembers: [{name: ash, endpoints: 'http://127.0.0.1:3'}]\n"
-	return &offlineHost{T: t, site: site{dir: t.TempDir()}, config: nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.yaml"), file)}
+	return &offlineHost{T: t, dir: t.TempDir(), config: nodetest.WriteFile(t, filepath.Join(t.TempDir(), "file.yaml"), file)}
 }
 
 func (h *offlineHost) run(args ...string) error {

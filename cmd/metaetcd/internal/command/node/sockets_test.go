@@ -8,8 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
-
-	"github.com/metaetcd/metaetcd/internal/cluster/configfile"
 )
 
 func TestWhichServersCanSeparateHTTP(t *testing.T) {
@@ -17,7 +15,7 @@ func TestWhichServersCanSeparateHTTP(t *testing.T) {
 	require.NoError(t, os.Mkdir(tooLong, 0o700))
 	separates := func(endpoint string, flags ...string) bool {
 		s := &server{
-			cluster:  &cluster{name: "ash", Cluster: configfile.Cluster{Endpoints: []string{endpoint}}},
+			cluster:  &cluster{name: "ash", Endpoints: []string{endpoint}},
 			node:     &node{site: &site{dir: tooLong}},
 			settings: append([]string{"--enable-grpc-gateway=false"}, flags...),
 			lg:       zap.NewNop(),

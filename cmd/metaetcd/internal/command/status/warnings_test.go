@@ -63,7 +63,7 @@ func TestWarnings(t *testing.T) {
 		var servers []survey.Server
 		for _, p := range peers {
 			servers = append(servers, survey.Server{
-				Cluster: survey.Cluster{Member: "ash"}, Endpoint: fmt.Sprint("http://", p.ID), Peers: peers, Expires: now.AddDate(0, 0, 31),
+				Member: "ash", Endpoint: fmt.Sprint("http://", p.ID), Peers: peers, Expires: now.AddDate(0, 0, 31),
 				Status: &clientv3.StatusResponse{Header: &pb.ResponseHeader{MemberId: p.ID}, Leader: 1, RaftAppliedIndex: 100},
 			})
 		}

@@ -88,7 +88,7 @@ func openSpool(path string, cluster uint64, create bool) (*spool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--spool %s cannot be opened as a spool: %w", path, err)
 	}
-	s := &spool{path: path, db: db, spoolHeader: spoolHeader{ID: rand.Text(), Cluster: cluster}}
+	s := &spool{path: path, db: db, ID: rand.Text(), Cluster: cluster}
 	err = db.View(func(tx *bolt.Tx) error {
 		if b := tx.Bucket(headerBucket); b != nil {
 			return json.Unmarshal(b.Get(headerKey), &s.spoolHeader)

@@ -88,7 +88,7 @@ func inspect(ctx context.Context, clusters *connect.Clusters) (*site, error) {
 }
 
 func inspectMember(ctx context.Context, name string, kv pb.KVClient) (*member, error) {
-	m := &member{Etcd: bulk.Etcd{Name: name, KV: kv}}
+	m := &member{Name: name, KV: kv}
 	keys := scan.UserKeys()
 	resp, err := m.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{
 		request.Get(format.KeyTopology), request.Get(format.KeyImport), request.Get(format.KeyFence),
