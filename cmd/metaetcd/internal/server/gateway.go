@@ -27,6 +27,9 @@ func newGateway(
 		DiscardUnknown: true,
 	}}}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, marshaler),
+		// As in etcd, Grpc-Metadata-* headers become metadata. Clients use them to log in and
+		// to require a leader, and recipients.announce uses one to identify the call.
+		runtime.WithLegacyHeaderMatching(),
 		runtime.WithForwardResponseOption(writeManyKeys), runtime.WithForwardResponseRewriter(omitManyKeys),
 		runtime.WithErrorHandler(func(ctx context.Context, mux *runtime.ServeMux, m runtime.Marshaler, w http.ResponseWriter, r *http.Request, err error) {
 			runtime.DefaultHTTPErrorHandler(ctx, mux, m, w, r, explain(ctx, err))
