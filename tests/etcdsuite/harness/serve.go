@@ -28,6 +28,8 @@ type Server struct {
 // first. tls may be nil.
 func Serve(clusters []string, authToken string, tls *transport.TLSInfo) (*Server, error) {
 	s := &Server{flags: []string{"--bcrypt-cost=4", "--auth-token=" + authToken, "--coordinator=" + clusters[0]}}
+	// TestAuthAlarm writes until an alarm is raised, which the reserve exists to prevent.
+	s.flags = append(s.flags, "--space-reserve=0")
 	for i, url := range clusters[1:] {
 		s.flags = append(s.flags, fmt.Sprintf("--member=m%d=%s", i, url))
 	}
