@@ -107,7 +107,7 @@ func TestStopEndsWatchesAtOnce(t *testing.T) {
 		defer open.Add(-1)
 		return handler(server, stream)
 	}
-	onLog := func(e zapcore.Entry) error { //nolint:unparam // zap's hooks return an error
+	onLog := func(e zapcore.Entry) error {
 		if e.Message == "closing etcd server" {
 			assert.Eventually(t, func() bool { return open.Load() == 0 }, waitTimeout, time.Millisecond)
 			atClose.Store(open.Load())
