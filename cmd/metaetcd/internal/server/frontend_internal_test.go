@@ -74,12 +74,15 @@ func TestHTTP2WithDefaultSettings(t *testing.T) {
 		if eager {
 			get()
 		}
+		var priorities []uint32
 		for alive := false; !alive; {
 			frame, err := frames.ReadFrame()
 			require.NoError(t, err)
 			switch f := frame.(type) {
 			case *http2.SettingsFrame:
 				if !f.IsAck() {
+					value, _ := f.Value(http2.SettingNoRFC7540Priorities)
+					priorities = append(priorities, value)
 					require.NoError(t, frames.WriteSettingsAck())
 					get()
 				}
@@ -92,6 +95,8 @@ func TestHTTP2WithDefaultSettings(t *testing.T) {
 				alive = true
 			}
 		}
+		// Node ends a connection on which this setting changes.
+		require.Equal(t, []uint32{1, 1}, priorities, "the sniffer's setting, and net/http's")
 		require.NoError(t, conn.Close())
 	}
 }

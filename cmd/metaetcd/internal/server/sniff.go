@@ -78,7 +78,12 @@ func (s *sniffer) isGRPCLibrary(maxStreams uint32, awaitStart func() error) (boo
 	if err := awaitStart(); err != nil {
 		return false, err
 	}
-	if err := frames.WriteSettings(http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: maxStreams}); err != nil {
+	err = frames.WriteSettings(
+		http2.Setting{ID: http2.SettingMaxConcurrentStreams, Val: maxStreams},
+		// net/http sends this setting too, and RFC 9218 forbids changing it after the first frame.
+		http2.Setting{ID: http2.SettingNoRFC7540Priorities, Val: 1},
+	)
+	if err != nil {
 		return false, err
 	}
 	var acknowledged, decided, library bool
