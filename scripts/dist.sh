@@ -12,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
 
-readonly nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
+readonly nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1
 platforms=${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}
 version=${VERSION:-$(scripts/version.sh)}
 
