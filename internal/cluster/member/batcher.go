@@ -53,6 +53,8 @@ func (m *Member) newReadBatcher(
 		TargetBytes: targetBatchBytes,
 		SendOne:     readOne,
 		SendBatch:   readMany,
+		// A compaction can fail a full batch. In turn, its reads would take a round trip each.
+		ConcurrentRetries: true,
 	})
 }
 

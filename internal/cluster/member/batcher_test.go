@@ -190,13 +190,14 @@ func TestReadBatchSizeAdaptsToValueSize(t *testing.T) {
 	})
 }
 
-// A failing read does not fail the other reads in its batch.
+// A failing read does not fail the other reads in its batch, and delays them by only one round trip.
 func TestFailedReadBatchIsRetriedIndividually(t *testing.T) {
 	withGatedServer(t, func(t *testing.T, s *gatedServer, m *Member) {
 		s.bad = "bad"
 		errs := s.reads(t, t.Context(), m, "1", "2", "a", "bad", "b")
-		s.release(2 + 1 + 3)
-		require.Equal(t, []string{"1", "2", "a", "bad", "b"}, s.singles)
+		s.release(2 + 1)
+		require.ElementsMatch(t, []string{"1", "2", "a", "bad", "b"}, s.singles)
+		s.release(3)
 		require.Len(t, errs, 5)
 		for key, err := range errs {
 			if key == s.bad {

@@ -63,7 +63,8 @@ func (m *Member) newInspectBatcher() *inspectBatcher {
 			}
 			return gs[0], nil
 		},
-		SendBatch: m.inspect,
+		SendBatch:         m.inspect,
+		ConcurrentRetries: true,
 	})
 }
 
