@@ -96,6 +96,7 @@ func TestHelpFitsEightyColumns(t *testing.T) {
 		}
 	})
 	require.Regexp(t, `\n      --dial-timeout duration\n {10}timeout for [^-]+\(default\s+10s\)\n`, succeed(t, "status", "--help"))
+	require.Contains(t, succeed(t, "wipe", "--help"), "\n  -y, --yes\n")
 }
 
 // Operators export the variable once, and then run all commands.
