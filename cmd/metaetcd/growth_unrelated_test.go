@@ -98,6 +98,12 @@ func TestNothingGrowsWhileTheRevisionStandsStill(t *testing.T) {
 	}
 	vacant := clientv3.Compare(clientv3.CreateRevision("/leader"), "=", 0)
 	for i := range rounds {
+		if i == rounds/2 {
+			// A grant's receipt stays for a few minutes, and the quota is too small for all of them.
+			// About a thousand receipts are not worth a sweep.
+			direct := cluster.Coordinator.DirectClient(t)
+			require.Eventually(t, func() bool { return countReceipts(t, direct) < 1100 }, 6*time.Minute, time.Second)
+		}
 		c := standbys[i%len(standbys)]
 		lease, err := c.Grant(ctx, 60)
 		require.NoError(t, err, "round %d", i)
@@ -125,8 +131,22 @@ func TestNothingGrowsWhileTheRevisionStandsStill(t *testing.T) {
 	}
 }
 
+// receipts is the prefix of the coordinator's record of each recent grant.
+const receipts = "\x00metaetcd/receipt/"
+
+// countRecords counts all keys of a cluster except for the receipts.
 func countRecords(t *testing.T, node *metaetcdtest.Node) int64 {
-	resp, err := node.DirectClient(t).Get(t.Context(), "\x00", clientv3.WithFromKey(), clientv3.WithCountOnly())
+	direct := node.DirectClient(t)
+	resp, err := direct.Txn(t.Context()).Then(
+		clientv3.OpGet("\x00", clientv3.WithFromKey(), clientv3.WithCountOnly()),
+		clientv3.OpGet(receipts, clientv3.WithPrefix(), clientv3.WithCountOnly()),
+	).Commit()
+	require.NoError(t, err)
+	return resp.Responses[0].GetResponseRange().Count - resp.Responses[1].GetResponseRange().Count
+}
+
+func countReceipts(t *testing.T, direct *clientv3.Client) int64 {
+	resp, err := direct.Get(t.Context(), receipts, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	return resp.Count
 }
