@@ -176,5 +176,6 @@ func TestRestoringKeysStopsAtTheReserve(t *testing.T) {
 	require.Zero(t, c.call("snapshot", "save", file).code)
 	c = newTightCluster(t)
 	c.Client(t) // creates the meta cluster
-	require.Contains(t, c.call("backup", "restore", file, "--prefix=/", "--yes", "--space-reserve=50").stderr, "space exceeded")
+	restored := c.call("backup", "restore", file, "--prefix=/", "--yes", "--skip-origin-check", "--space-reserve=50")
+	require.Contains(t, restored.stderr, "space exceeded")
 }
