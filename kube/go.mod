@@ -3,8 +3,8 @@ module github.com/metaetcd/metaetcd/kube
 go 1.27.0
 
 require (
-	github.com/metaetcd/metaetcd v0.0.0-20270105210111-0aebe3fbf30b
-	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20270105134724-874fa7414135
+	github.com/metaetcd/metaetcd v0.0.0-20270108113519-2f6b8abb71ee
+	github.com/metaetcd/metaetcd/metaetcdtest v0.0.0-20270108113519-2f6b8abb71ee
 	github.com/prometheus/client_golang v1.23.2
 	github.com/spf13/pflag v1.0.10
 	github.com/stretchr/testify v1.11.1
