@@ -106,7 +106,7 @@ func launch(t *testing.T, args ...string) *program {
 		}
 	})
 	p.Clientset, err = kubernetes.NewForConfig(&rest.Config{
-		Host: "https://" + address.String(), BearerToken: token, TLSClientConfig: rest.TLSClientConfig{Insecure: true}, QPS: -1,
+		Host: "https://" + address.String(), BearerToken: token, Insecure: true, QPS: -1,
 	})
 	require.NoError(t, err)
 	return p

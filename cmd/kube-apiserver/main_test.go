@@ -41,8 +41,8 @@ func TestServesAndReleasesTheClock(t *testing.T) {
 
 	// The port allocator creates its storage without a RESTOptionsGetter.
 	service, err := p.CoreV1().Services("default").Create(ctx, &corev1.Service{
-		ObjectMeta: metav1.ObjectMeta{Name: "web"},
-		Spec:       corev1.ServiceSpec{Type: corev1.ServiceTypeNodePort, Ports: []corev1.ServicePort{{Port: 80}}},
+		Name: "web",
+		Spec: corev1.ServiceSpec{Type: corev1.ServiceTypeNodePort, Ports: []corev1.ServicePort{{Port: 80}}},
 	}, metav1.CreateOptions{})
 	require.NoError(t, err)
 	require.NotZero(t, service.Spec.Ports[0].NodePort)
@@ -50,7 +50,7 @@ func TestServesAndReleasesTheClock(t *testing.T) {
 	created := 0
 	for p.metric(t, "metaetcd_clock_held") != "1" || created == 0 {
 		for range 100 {
-			_, err := p.CoreV1().ConfigMaps("default").Create(ctx, &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{GenerateName: "map-"}}, metav1.CreateOptions{})
+			_, err := p.CoreV1().ConfigMaps("default").Create(ctx, &corev1.ConfigMap{GenerateName: "map-"}, metav1.CreateOptions{})
 			require.NoError(t, err)
 			created++
 		}
