@@ -18,7 +18,11 @@ var timed = &mode{env: []string{"GOGC=100"}}
 var (
 	// With several processors, timers in testing/synctest can crash the race detector
 	// (golang/go#78156). It finds races with one too.
-	race = &mode{flags: []string{"-race", "-cpu=1"}, except: regexp.MustCompile(`^Example`)}
+	race = &mode{
+		flags: []string{"-race", "-cpu=1"},
+		// The race detector makes sync.Pool drop items, so regexp allocates far more than that test allows.
+		except: regexp.MustCompile(`^(Example|TestFilesBeyondALimitAreRefusedInBoundedMemory$)`),
+	}
 	// Outside the workspace, the library gets the versions in its own go.mod.
 	lowest = &mode{env: []string{"GOWORK=off"}}
 	secure = &mode{env: []string{"METAETCDTEST_SECURE=1"}}
