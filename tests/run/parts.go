@@ -20,7 +20,7 @@ var (
 	// (golang/go#78156). It finds races with one too.
 	race = &mode{
 		flags: []string{"-race", "-cpu=1"},
-		// The race detector makes sync.Pool drop items, so regexp allocates far more than that test allows.
+		// The race detector makes sync.Pool drop items, so package regexp exceeds this test's memory limit.
 		except: regexp.MustCompile(`^(Example|TestFilesBeyondALimitAreRefusedInBoundedMemory$)`),
 	}
 	// Outside the workspace, the library gets the versions in its own go.mod.

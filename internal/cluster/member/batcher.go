@@ -53,7 +53,7 @@ func (m *Member) newReadBatcher(
 		TargetBytes: targetBatchBytes,
 		SendOne:     readOne,
 		SendBatch:   readMany,
-		// A compaction can fail a full batch. In turn, its reads would take a round trip each.
+		// A compaction fails the whole batch. Sequential retries would take a round trip for each read.
 		ConcurrentRetries: true,
 	})
 }

@@ -63,8 +63,7 @@ func (m *Member) newInspectBatcher() *inspectBatcher {
 			}
 			return gs[0], nil
 		},
-		SendBatch:         m.inspect,
-		ConcurrentRetries: true,
+		SendBatch: m.inspect,
 	})
 }
 

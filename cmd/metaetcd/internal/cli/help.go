@@ -36,7 +36,7 @@ func describeFlags(fs *pflag.FlagSet) string {
 		alone.AddFlag(f)
 		shorthand, rest, _ := strings.Cut(alone.FlagUsages(), "--")
 		name, description, _ := strings.Cut(rest, "  ")
-		name = strings.TrimSuffix(name, "[=true|false]") // pflag would mark only some of the boolean flags
+		name = strings.TrimSuffix(name, "[=true|false]") // pflag adds this suffix to only some boolean flags
 		fmt.Fprintf(&text, "%s--%s\n%s", shorthand, name, wrap(description, "          "))
 	})
 	return text.String()
