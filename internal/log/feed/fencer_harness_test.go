@@ -25,16 +25,21 @@ type fencerHarness struct {
 	processes []*process
 	rtt       time.Duration
 	epoch     int64
-	raises    int
-	reads     int
-	rejected  int
+	counted   counts
+}
+
+// counts holds the numbers of requests that the members have received.
+type counts struct {
+	reads    int
+	raises   int
+	raisesOn map[int]int // by member
+	rejected int         // commits that a fence rejected
 }
 
 // fakeMember is a member whose revisions are the effects in its log.
 type fakeMember struct {
 	log         []effect
 	fence       int64
-	raises      int
 	unavailable bool
 	full        bool // rejects fences
 }
@@ -61,7 +66,7 @@ type process struct {
 }
 
 func newFencerHarness(t *testing.T, members, processes int) *fencerHarness {
-	w := &fencerHarness{rtt: 2 * time.Millisecond, epoch: 1}
+	w := &fencerHarness{rtt: 2 * time.Millisecond, epoch: 1, counted: counts{raisesOn: map[int]int{}}}
 	for range members {
 		w.members = append(w.members, &fakeMember{})
 	}
@@ -106,7 +111,7 @@ func (p *process) readFence(ctx context.Context, m int) (member.Fence, error) {
 		return member.Fence{}, ctx.Err()
 	}
 	return w.request(ctx, m, func(c *fakeMember) member.Fence {
-		w.reads++
+		w.counted.reads++
 		return member.Fence{Epoch: w.epoch, Fence: c.fence, Rev: int64(len(c.log))}
 	})
 }
@@ -114,8 +119,8 @@ func (p *process) readFence(ctx context.Context, m int) (member.Fence, error) {
 func (p *process) raiseFence(ctx context.Context, m int, epoch, rev int64) (member.Fence, error) {
 	w, full := p.w, false
 	f, err := w.request(ctx, m, func(c *fakeMember) member.Fence {
-		w.raises++
-		c.raises++
+		w.counted.raises++
+		w.counted.raisesOn[m]++
 		if full = c.full; full {
 			return member.Fence{}
 		}
@@ -139,7 +144,7 @@ func (w *fencerHarness) commit(m int, stamp int64) {
 	e := effect{committed: stamp}
 	if w.members[m].fence >= stamp {
 		e = effect{rejected: stamp}
-		w.rejected++
+		w.counted.rejected++
 	}
 	w.appendLocked(m, e)
 }
@@ -251,6 +256,16 @@ func (p *process) wanted(m int, _ int64) bool {
 func (*process) becameUneven() {}
 
 func (*process) stalled(int64) {}
+
+// takeCounts returns the counts since its last call. Attempts to raise a fence can outlast
+// their gap, so a test must not read the counts without the lock.
+func (w *fencerHarness) takeCounts() counts {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	taken := w.counted
+	w.counted = counts{raisesOn: map[int]int{}}
+	return taken
+}
 
 // set runs f with the harness locked.
 func (w *fencerHarness) set(f func()) {

@@ -19,7 +19,7 @@ func TestADeadStampIsFencedOff(t *testing.T) {
 		w := newFencerHarness(t, 3, 1)
 		w.commit(1, 2)
 		require.Less(t, w.untilClosed(t, 2), oneFence)
-		require.Equal(t, 3, w.raises)
+		require.Equal(t, 3, w.takeCounts().raises)
 	})
 }
 
@@ -39,11 +39,12 @@ func TestFewProcessesRaiseEachFence(t *testing.T) {
 				return longest
 			}
 			gaps(60) // let the jitter adapt
-			w.set(func() { w.raises, w.reads = 0, 0 })
+			w.takeCounts()
 			const count = 100
 			require.Less(t, gaps(count), oneFence+jitterRoundTrips*w.rtt, "of %d processes", n)
-			require.LessOrEqual(t, w.raises, 2*3*count, "of %d processes", n)
-			require.LessOrEqual(t, w.reads, 4*3*count, "of %d processes", n)
+			got := w.takeCounts()
+			require.LessOrEqual(t, got.raises, 2*3*count, "of %d processes", n)
+			require.LessOrEqual(t, got.reads, 4*3*count, "of %d processes", n)
 		})
 	}
 }
@@ -69,12 +70,13 @@ func TestASlowMemberDelaysOnlyItself(t *testing.T) {
 				time.Sleep(w.rtt)
 			}
 			round()
-			w.set(func() { w.rejected, w.members[slow].raises = 0, 0 })
+			w.takeCounts()
 			for range 20 {
 				round()
 			}
-			require.Zero(t, w.rejected)
-			require.Zero(t, w.members[slow].raises)
+			got := w.takeCounts()
+			require.Zero(t, got.rejected)
+			require.Zero(t, got.raisesOn[slow])
 			p := w.processes[0]
 			require.Equal(t, leastGrace, p.f.graceOf(quick))
 			require.Greater(t, p.f.graceOf(slow), time.Second)
@@ -100,7 +102,7 @@ func TestGracePeriodGrowsWithCommitLatency(t *testing.T) {
 			w.commit(1, stamp-1)
 			w.untilClosed(t, stamp)
 		}
-		require.Zero(t, w.members[1].raises)
+		require.Zero(t, w.takeCounts().raisesOn[1])
 	})
 }
 
@@ -174,7 +176,7 @@ func TestFencedWriterGetsThroughNextTime(t *testing.T) {
 				w.commit(1, stamp-1)
 				time.Sleep(delay)
 			}
-			require.Equal(t, 1, w.rejected)
+			require.Equal(t, 1, w.takeCounts().rejected)
 		})
 	}
 }
@@ -222,8 +224,9 @@ func TestASlowProcessFencesNothing(t *testing.T) {
 			w.commit(0, 1)
 			p.f.Await(1, 1, nil)
 			w.untilClosed(t, 1)
-			require.Zero(t, w.raises)
-			require.NotZero(t, w.reads)
+			got := w.takeCounts()
+			require.Zero(t, got.raises)
+			require.NotZero(t, got.reads)
 			p.f.Await(1, 2, nil) // a real gap
 			w.untilClosed(t, 2)
 		})
@@ -241,7 +244,7 @@ func TestUnobservedRaiseIsRateLimited(t *testing.T) {
 				w.set(func() { p.late, p.lag = late, time.Hour })
 				p.f.Await(1, 1, nil)
 				time.Sleep(5 * time.Second)
-				w.set(func() { require.LessOrEqual(t, w.raises, 1) })
+				require.LessOrEqual(t, w.takeCounts().raises, 1)
 			})
 		})
 	}
@@ -321,7 +324,7 @@ func TestFullMemberDoesNotBlockOtherMembersGaps(t *testing.T) {
 		w.commit(0, 2)
 		require.Less(t, p.untilClosedOn(t, 0, 2), oneFence)
 		time.Sleep(20 * retryInterval)
-		w.set(func() { require.LessOrEqual(t, w.members[1].raises, 21) })
+		require.LessOrEqual(t, w.takeCounts().raisesOn[1], 21)
 	})
 }
 
@@ -335,6 +338,6 @@ func TestUnevenWithoutAFence(t *testing.T) {
 		w.commit(0, 1)
 		time.Sleep(oneFence)
 		require.True(t, p.f.Uneven())
-		require.Zero(t, w.raises)
+		require.Zero(t, w.takeCounts().raises)
 	})
 }
