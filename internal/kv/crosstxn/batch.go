@@ -15,7 +15,8 @@ import (
 // This file commits one batch. batcher.go chooses its transactions.
 
 // runBatch commits the transactions txns, whose plans are combined in batch. It tells the callers
-// of the transactions that it does not commit to run them alone. It calls notify at the end.
+// of the transactions that it neither commits nor requeues to run them alone. It calls notify at
+// the end.
 func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, notify func()) {
 	defer notify()
 	x := b.r.newTwoPhaseTxn(batch.Plan(), true)
@@ -27,19 +28,26 @@ func (b *planBatcher) runBatch(batch *translate.PlanGroup, txns []*queuedTxn, no
 		x.callers.Add(t.ctx)
 	}
 	ctx, done := b.r.UntilFull(b.r.cfg.Stopper.Context(), x.plan)
-	common := b.commonLatch(x, txns)
-	if common != nil { // Wait for it first without holding any other latch.
-		held, _ := b.r.latches.Acquire(ctx, []syncutil.LatchClaim{*common})
-		held.Release()
+	var err error
+	if earlier := txns[0].earlier; earlier != nil { // Requeued transactions come first.
+		x.retryState = *earlier
+		err = b.awaitGuard(ctx)
 	}
-	err := x.commitBatch(ctx, txns, b.serial, common)
+	if err == nil {
+		err = x.commitBatch(ctx, txns, b.serial, b.commonLatch(x, txns))
+	}
+	size := len(txns)
+	if b.guarded && ctx.Err() == nil {
+		txns = b.requeueUnblocked(x, txns, err)
+	}
+	requeued := len(txns) < size
 	// Ignore the error of a full member here. Each transaction checks for itself whether it needs
 	// that member.
 	_ = done(nil)
 	unknown := errors.Is(err, commit.ErrUnknown)
 	if err == nil {
 		b.cooldown.Succeed()
-	} else if !unknown {
+	} else if !unknown && !requeued {
 		b.cooldown.Fail()
 	}
 	for _, t := range txns {
@@ -85,6 +93,10 @@ func (b *planBatcher) commonLatch(x *twoPhaseTxn, txns []*queuedTxn) *syncutil.L
 // common is the result of commonLatch.
 func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial bool, common *syncutil.LatchClaim) error {
 	defer x.unlatch()
+	if common != nil { // Wait for it first without holding any other latch.
+		held, _ := x.runner.latches.Acquire(ctx, []syncutil.LatchClaim{*common})
+		held.Release()
+	}
 	for {
 		if err := x.latchBatch(ctx, serial, common); err != nil {
 			return err
@@ -95,6 +107,9 @@ func (x *twoPhaseTxn) commitBatch(ctx context.Context, txns []*queuedTxn, serial
 		}
 	}
 }
+
+// errLatchTimeout ends a batch that has waited too long for its latches.
+var errLatchTimeout = errors.New("another transaction holds a latch")
 
 // latchBatch acquires the batch's latches, unless it still holds them. It limits the time that it
 // waits for all latches but the common one. While it waits for that one, it holds only slots that
@@ -114,6 +129,9 @@ func (x *twoPhaseTxn) latchBatch(ctx context.Context, serial bool, common *syncu
 		common = nil
 	}
 	x.latches, err = x.runner.latches.AcquireWithin(ctx, claims, limit, common)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errLatchTimeout
+	}
 	return err
 }
 

@@ -163,7 +163,7 @@ func TestABatchKeepsItsPlaceForTheCommonLatch(t *testing.T) {
 				err = x.latchBatch(t.Context(), true, &common)
 				x.unlatch()
 				if whole {
-					require.ErrorIs(t, err, context.DeadlineExceeded, "the batch has blocked the first member for a minute")
+					require.ErrorIs(t, err, errLatchTimeout, "the batch has blocked the first member for a minute")
 				} else {
 					require.NoError(t, err)
 				}

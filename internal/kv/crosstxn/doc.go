@@ -28,6 +28,7 @@
 //   - Writing the decision, which is the commit point: decide.go.
 //   - Applying the other parts, and removing the decision: apply.go, cleaner.go.
 //   - Sharing requests among simple transactions: batcher.go, batch.go.
+//   - Transactions that all compare the same key, such as a leader's: guards.go.
 //   - Transactions that write on one member, and only compare on others: compared.go.
 //   - Finishing or aborting a dead writer's transactions: resolver.go, recovery.go.
 //   - Failing the transactions that wait for a full member: full.go.
