@@ -216,18 +216,10 @@ func values(t *testing.T, text string) string {
 // awaitPods waits until every pod is up to date and ready, and none is being deleted.
 func (s *chartSite) awaitPods(t *testing.T) {
 	t.Helper()
-	apps, all := s.client.AppsV1(), metav1.ListOptions{}
-	sets, err := apps.StatefulSets(chartNamespace).List(t.Context(), all)
+	apps := s.client.AppsV1()
+	sets, err := apps.StatefulSets(chartNamespace).List(t.Context(), metav1.ListOptions{})
 	require.NoError(t, err)
-	eventually(t, "no pod is being deleted", func() error {
-		pods, err := s.client.CoreV1().Pods(chartNamespace).List(t.Context(), all)
-		for _, pod := range pods.Items {
-			if pod.DeletionTimestamp != nil {
-				return fmt.Errorf("%s is", pod.Name)
-			}
-		}
-		return err
-	})
+	s.awaitDeletions(t)
 	for _, listed := range sets.Items {
 		s.kubectl(t, "rollout status statefulset "+listed.Name+" --timeout=10m")
 		eventually(t, listed.Name+" is ready", func() error {
@@ -239,6 +231,22 @@ func (s *chartSite) awaitPods(t *testing.T) {
 		})
 	}
 	s.kubectl(t, "rollout status deployment --timeout=2m")
+	// A Deployment counts as rolled out while its old pods are still stopping, and the Service may
+	// still lead to them.
+	s.awaitDeletions(t)
+}
+
+func (s *chartSite) awaitDeletions(t *testing.T) {
+	t.Helper()
+	eventually(t, "no pod is being deleted", func() error {
+		pods, err := s.client.CoreV1().Pods(chartNamespace).List(t.Context(), metav1.ListOptions{})
+		for _, pod := range pods.Items {
+			if pod.DeletionTimestamp != nil {
+				return fmt.Errorf("%s is", pod.Name)
+			}
+		}
+		return err
+	})
 }
 
 func settled(set *appsv1.StatefulSet) bool {
