@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +13,6 @@ import (
 	"github.com/metaetcd/metaetcd/internal/etcd/request"
 	"github.com/metaetcd/metaetcd/internal/etcd/wire"
 	"github.com/metaetcd/metaetcd/internal/keyspace"
-	"github.com/metaetcd/metaetcd/internal/kv/translate"
 )
 
 const (
@@ -39,6 +37,9 @@ type spaceNeed struct {
 
 	level member.SpaceLevel // level is the member's space level when the need was last checked.
 	size  int64             // size estimates the bytes of the puts, without the values that they keep; see keptBytes.
+
+	charged int64       // charged is the credit that the current attempt has taken from the member.
+	overdue *time.Timer // overdue ends that charge if the attempt takes too long. It may be nil.
 }
 
 // checkSpace fails with etcd's ErrNoSpace if a member is too close to its quota for the
@@ -86,14 +87,15 @@ func (w *Writer) spaceNeedOn(m *member.Member, txn *pb.TxnRequest) (need spaceNe
 	return need, len(need.puts) > 0 || (putsElsewhere && !deletesHere)
 }
 
-// charges holds one function for each member from which a transaction has taken credit, the bytes
-// that this process may put before it checks the member's size again. Each function tells its
-// member's Reserve that the attempt has ended; see holdCharge.
-type charges []func()
+// charges lists the needs for which an attempt has taken credit.
+type charges []spaceNeed
 
+// end tells each member's Reserve that the attempt has ended. It must be called only once.
 func (cs charges) end() {
-	for _, end := range cs {
-		end()
+	for _, c := range cs {
+		if c.overdue == nil || c.overdue.Stop() {
+			c.member.Reserve.End(c.charged)
+		}
 	}
 }
 
@@ -104,18 +106,17 @@ func (cs charges) end() {
 // takeCredit must be called after the attempt's other waits. Otherwise the transactions that are
 // stuck in those waits would hold all the credit.
 func (t *transaction) takeCredit(ctx context.Context) (charges, error) {
-	var taken charges
 	// t.space is sorted by member, so all transactions take credit in the same order and cannot deadlock.
 	for i := range t.space {
 		need := &t.space[i]
 		size, err := t.charge(ctx, need)
 		if err != nil {
-			taken.end()
+			charges(t.space[:i]).end()
 			return nil, err
 		}
-		taken = append(taken, t.writer.holdCharge(t.fullPlan, need.member, size))
+		t.holdCharge(need, size)
 	}
-	return taken, nil
+	return t.space, nil
 }
 
 // charge takes credit for need from its member, waiting if necessary, and returns how many bytes
@@ -160,19 +161,17 @@ func (t *transaction) keptBytes(ctx context.Context, need *spaceNeed) (size int6
 	return size, err
 }
 
-// holdCharge returns the function that tells m's Reserve that a write, which took size bytes of
-// credit, has ended. If the transaction involves other members too, that also happens after a
-// timeout, so that an outage of another member does not stop all puts on m.
-func (w *Writer) holdCharge(plan *translate.Plan, m *member.Member, size int64) (end func()) {
-	endOnce := sync.OnceFunc(func() { m.Reserve.End(size) })
+// holdCharge records that the attempt has taken size bytes of credit for need. If the transaction
+// involves other members too, the charge ends by itself after a timeout, so that an outage of
+// another member does not stop all puts on need's member.
+func (t *transaction) holdCharge(need *spaceNeed, size int64) {
+	cfg := &t.writer.cfg
+	m := need.member
+	need.charged = size
+	need.overdue = nil
 	isOther := func(i int) bool { return i != m.Index }
-	if !slices.ContainsFunc(w.cfg.Reads.MembersOfPlan(plan), isOther) {
-		return endOnce
-	}
-	overdue := time.AfterFunc(w.cfg.Timeout, endOnce)
-	return func() {
-		overdue.Stop()
-		endOnce()
+	if slices.ContainsFunc(cfg.Reads.MembersOfPlan(t.fullPlan), isOther) {
+		need.overdue = time.AfterFunc(cfg.Timeout, func() { m.Reserve.End(size) })
 	}
 }
 
