@@ -57,7 +57,7 @@ func (b *planBatcher) requeueUnblocked(x *twoPhaseTxn, txns []*queuedTxn, err er
 	f := b.r.cfg.Feeds.Now()
 	switch {
 	case errors.Is(err, errLatchTimeout) && slices.ContainsFunc(txns, b.busy):
-		// If no slot is busy, the latch was that of a whole member, and would delay the next batch too.
+		// If no slot is busy, a whole member is latched, which would delay the next batch too.
 		isBlocked = b.busy
 	case errors.Is(err, errLockTimeout) && f != nil:
 		// Every transaction must wait for the guard's holders, so their other locks do not count.

@@ -19,6 +19,7 @@ func TestMembersOfPlan(t *testing.T) {
 	r := &Reader{cfg: Config{Ring: ring}}
 	own, other := kvtest.KeyOn(ring, 0, "k%d"), kvtest.KeyOn(ring, 2, "k%d")
 	nested := request.Txn(&pb.TxnRequest{Failure: []*pb.RequestOp{request.Get(other)}})
+	list := request.Range(&pb.RangeRequest{Key: []byte(own), RangeEnd: []byte("z")})
 	for name, c := range map[string]struct {
 		failure []*pb.RequestOp
 		want    []int
@@ -26,7 +27,7 @@ func TestMembersOfPlan(t *testing.T) {
 		"a put":                  {nil, []int{0}},
 		"an update":              {[]*pb.RequestOp{request.Get(own)}, []int{0}},
 		"a nested get elsewhere": {[]*pb.RequestOp{nested}, []int{0, 2}},
-		"a list":                 {[]*pb.RequestOp{request.Range(&pb.RangeRequest{Key: []byte(own), RangeEnd: []byte("z")})}, []int{0, 1, 2}},
+		"a list":                 {[]*pb.RequestOp{list}, []int{0, 1, 2}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			plan := translate.NewPlan(&pb.TxnRequest{Success: []*pb.RequestOp{kvtest.Put(own, "v")}, Failure: c.failure}, ring)
