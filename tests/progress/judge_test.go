@@ -162,13 +162,24 @@ func (tr *trial) needsWhatFails(r *request) bool {
 	}
 }
 
-// twoPhaseMembers returns the members of a request that writes on several. No other request
-// excuses a lock.
+// twoPhaseMembers returns the members of a request that writes on several. Only such a request,
+// or the reap of a lease (see attach), excuses a lock.
 func (tr *trial) twoPhaseMembers(r *request) []int {
 	if len(tr.membersOf(r.writes)) < 2 {
 		return nil
 	}
 	return tr.membersOf(r.compares, r.writes)
+}
+
+// attach notes the members on which a request puts keys with a lease that will end. The reap
+// deletes all of the lease's keys in one transaction, which can strand locks like any other.
+func (l *ledger) attach(lease *grantedLease, members []int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lease.members = slices.Compact(slices.Sorted(slices.Values(slices.Concat(lease.members, members))))
+	if len(lease.members) > 1 {
+		l.entangleLocked(lease.members)
+	}
 }
 
 func (l *ledger) entangleLocked(members []int) {

@@ -61,11 +61,12 @@ type team struct {
 type grantedLease struct {
 	id       clientv3.LeaseID
 	earliest time.Time // of its end
+	members  []int     // that may have its keys; the ledger's mutex guards it
 }
 
-func (g *grantedLease) mayHaveEnded() bool {
-	return !g.earliest.IsZero() && !time.Now().Before(g.earliest)
-}
+func (g *grantedLease) ends() bool { return !g.earliest.IsZero() }
+
+func (g *grantedLease) mayHaveEnded() bool { return g.ends() && !time.Now().Before(g.earliest) }
 
 // worker is one goroutine of a team.
 type worker struct {
@@ -230,6 +231,9 @@ func (w *worker) write(name string, ops ...clientv3.Op) {
 	r := &request{name: name, process: w.process, everyMember: w.carried.mayHaveEnded}
 	for _, op := range ops {
 		r.writes = append(r.writes, spanOf(op))
+		if op.IsPut() && w.carried.ends() {
+			w.ledger.attach(w.carried, w.membersOf([]span{spanOf(op)}))
+		}
 	}
 	if w.writesRead {
 		r.reads = prefixSpan(w.prefix(0))
@@ -342,7 +346,7 @@ func (w *worker) grantAndEnd() {
 		return
 	}
 	latestEnd := time.Now().Add(shortTTL * time.Second) // Grant may have waited for a fault to end.
-	w.carried = &grantedLease{id, earliestEnd}
+	w.carried = &grantedLease{id: id, earliest: earliestEnd}
 	keys := []string{w.prefix(0) + "leased", w.prefix(1) + "leased"}
 	for _, key := range keys {
 		w.write("put", w.put(key))
