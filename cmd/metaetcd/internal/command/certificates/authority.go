@@ -28,6 +28,8 @@ type authority struct {
 	leaves  []*leaf  // the first is its servers' certificate
 	trust   []string // the files that must trust it
 	servers []string // the URLs of those that trust it
+
+	daysOfNew int // for a leaf that does not exist yet
 }
 
 // The endings of the issuers' paths.
@@ -60,6 +62,13 @@ func (a *authority) hasSigned(c *x509.Certificate) bool {
 	return slices.ContainsFunc(a.issuers(), func(i *issuer) bool { return i.hasSigned(c) })
 }
 
+func (a *authority) hasIssued(l *leaf) bool { return l.exists() && a.hasSigned(l.previous) }
+
+// isInUse reports whether any of its trust files or certificates exists.
+func (a *authority) isInUse() bool {
+	return slices.ContainsFunc(a.trust, fileutil.Exist) || slices.ContainsFunc(a.leaves, (*leaf).exists)
+}
+
 // add makes l one of the leaves, unless another has its file.
 func (a *authority) add(l *leaf) {
 	if !slices.Contains(a.trust, l.CACert) {
@@ -87,7 +96,7 @@ func (a *authority) want(files configfile.Credentials, name string, hosts []stri
 // reject what this one signs.
 func (a *authority) check() error {
 	if a.current == nil {
-		if slices.ContainsFunc(a.trust, fileutil.Exist) || slices.ContainsFunc(a.leaves, (*leaf).exists) {
+		if a.isInUse() {
 			return cli.Usagef("there are certificates, but their CA %[1]s.crt is missing: name its directory with --authorities. "+
 				"If it is lost, copy %[2]s to %[1]s.crt, and use `metaetcd certificates replace-authority`", a.path, a.trust[0])
 		}
@@ -159,12 +168,11 @@ func (a *authority) isFromPredecessor(l *leaf) bool {
 }
 
 // daysOf returns for how many days l was issued, or 0 if that was as long as its issuer.
-// A new leaf follows the servers'.
 func (a *authority) daysOf(l *leaf) int {
 	if !l.exists() {
-		l = a.leaves[0]
+		return a.daysOfNew
 	}
-	if !l.exists() || !a.hasSigned(l.previous) {
+	if !a.hasSigned(l.previous) {
 		return 0
 	}
 	if slices.ContainsFunc(a.issuers(), func(i *issuer) bool { return i.end().Equal(l.previous.NotAfter) }) {

@@ -3,12 +3,15 @@ package certificates
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"go.etcd.io/etcd/client/pkg/v3/tlsutil"
@@ -287,4 +290,42 @@ func TestNewKeyKeepsTheNames(t *testing.T) {
 	require.NotEqual(t, before["pki/serve.pem"].PublicKey, after["pki/serve.pem"].PublicKey)
 	require.Contains(t, after["pki/serve.pem"].DNSNames, "balancer")
 	require.Equal(t, before["pki/clusters.pem"].PublicKey, after["pki/clusters.pem"].PublicKey)
+}
+
+// The manual removes a host name by deleting the servers' certificates.
+func TestIssuingDeletedCertificatesGrantsNothingMore(t *testing.T) {
+	for name, c := range map[string]struct {
+		config  string
+		deleted []string
+	}{
+		"files":       {singleFiles("a:1", "a:2"), []string{"pki/clusters.pem", "pki/serve.pem"}},
+		"directories": {file, []string{"pki/" + etcd, "pki/" + serve}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			setUpWith(t, c.config)
+			succeed(t, "--users=acme", "--hosts=retired", "--days=30")
+			before := slices.Sorted(maps.Keys(leavesOf(t)))
+			for _, path := range c.deleted {
+				require.NoError(t, os.RemoveAll(path))
+			}
+			succeed(t)
+			after := leavesOf(t)
+			assert.Equal(t, before, slices.Sorted(maps.Keys(after)), "no further user gets a certificate")
+			for path, leaf := range after {
+				assert.NotContains(t, leaf.DNSNames, "retired", path)
+				assert.WithinDuration(t, time.Now().Add(30*day), leaf.NotAfter, time.Hour, path)
+			}
+		})
+	}
+}
+
+func TestOnlyTheFirstRunHasADefaultUser(t *testing.T) {
+	setUpWith(t, singleFiles("a:1", "a:2"))
+	succeed(t)
+	for _, path := range []string{"pki/user.pem", "pki/serve.pem"} {
+		require.NoError(t, os.Remove(path))
+	}
+	succeed(t)
+	require.FileExists(t, "pki/serve.pem")
+	require.NoFileExists(t, "pki/user.pem")
 }
