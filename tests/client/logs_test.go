@@ -72,7 +72,8 @@ func exercise(t *testing.T, cli *metaetcd.Client) {
 }
 
 // TestLogsAreQuiet checks that normal operation, including invalid requests,
-// logs no warnings or errors.
+// logs no warnings or errors. The exception is one warning for each member that has
+// no space reserve, because it runs etcd 3.5.
 func TestLogsAreQuiet(t *testing.T) {
 	tier.Set(t, tier.CI)
 	t.Parallel()
@@ -81,14 +82,28 @@ func TestLogsAreQuiet(t *testing.T) {
 	cfg.MemberTimeout = waitTimeout // Avoid timeouts on a busy machine.
 	cli, logs := openWithLogs(t, cfg)
 	exercise(t, cli)
+	const noReserve = "space-reserve has no effect"
+	for _, m := range cluster.Members {
+		direct := m.DirectClient(t)
+		status, err := direct.Status(within(t, waitTimeout), direct.Endpoints()[0])
+		require.NoError(t, err)
+		want := 0
+		if strings.HasPrefix(status.Version, "3.5.") {
+			want = 1
+		}
+		require.Eventually(t, func() bool {
+			return logs.FilterMessageSnippet(noReserve).FilterField(zap.String("member", m.Name())).Len() == want
+		}, waitTimeout, tick, "%s must cause %d warnings", m.Name(), want)
+	}
 	require.NoError(t, cli.Close())
+	require.NotContains(t, logText(t, logs), secret)
+	logs = logs.Filter(func(e observer.LoggedEntry) bool { return !strings.HasPrefix(e.Message, noReserve) })
 	loud := logs.Filter(func(e observer.LoggedEntry) bool { return e.Level > zapcore.InfoLevel })
 	require.Empty(t, logText(t, loud))
 	reported := logs.Filter(func(e observer.LoggedEntry) bool {
 		return e.Level >= zapcore.InfoLevel && !strings.HasSuffix(e.Message, "holds the clock")
 	})
 	require.LessOrEqual(t, reported.Len(), 3, logText(t, reported))
-	require.NotContains(t, logText(t, logs), secret)
 }
 
 // TestLogsReportFailures checks that failures of the coordinator and of members
