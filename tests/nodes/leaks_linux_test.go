@@ -12,11 +12,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/metaetcd/metaetcd/internal/clock"
 	"github.com/metaetcd/metaetcd/internal/testutil/tier"
 )
 
@@ -30,7 +32,10 @@ func TestResourcesLevelOff(t *testing.T) {
 		churn, stopChurn := s.startChurn()
 		defer stopChurn()
 		used := usage{}
-		defer used.assertLevel(w.T) // also if a round fails
+		began := time.Now()
+		defer func() { // also if a round fails
+			used.assertLevel(w.T, float64(churn.begun.Load())/time.Since(began).Minutes())
+		}()
 		var completed int64
 		s.run(*soakLength, func() {
 			require.Greater(w, churn.completed.Load(), completed, "no cycle has succeeded in a whole round")
@@ -77,10 +82,10 @@ var (
 		goroutines,
 		{"open files", "process_open_fds", 1, 5},
 	}
-	etcdResources = []resource{
-		{"database MB", "etcd_mvcc_db_total_size_in_bytes", 1e6, 4},
-		{"keys", "etcd_debugging_mvcc_keys_total", 1, 200},
-	}
+	storedKeys    = resource{"keys", "etcd_debugging_mvcc_keys_total", 1, 200}
+	etcdResources = []resource{{"database MB", "etcd_mvcc_db_total_size_in_bytes", 1e6, 4}, storedKeys}
+	// The coordinator's receipts of leases rise and fall, so they have a limit instead of a level.
+	receipts = resource{name: "receipts"}
 	// An etcd collects five snapshots and five segments of its log before it deletes any.
 	dataFiles = resource{name: "data files", slack: 10}
 	// startTime shows that all samples are of one process.
@@ -117,7 +122,25 @@ func (u usage) sample(s *soak) {
 		_, text := h.get("/metrics/coordinator")
 		all[len(all)-1] += goroutines.valueIn(s.world, text, "the coordinator on "+h.id)
 	}
+	count := s.spared.countReceipts()
+	u.add(series{"coordinator", receipts}, count)
+	keys := u[series{"coordinator", storedKeys}]
+	keys[len(keys)-1] -= count
 }
+
+func (h *host) countReceipts() float64 {
+	ctx, cancel := context.WithTimeout(h.Context(), longWait)
+	defer cancel()
+	client := h.etcd("coordinator")
+	defer client.Close()
+	resp, err := client.Get(ctx, clock.Prefix+"receipt/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	require.NoError(h, err)
+	return float64(resp.Count)
+}
+
+// maxReceipts is the number of receipts that starts a sweep, plus the grants of three minutes:
+// one until a process counts them, one until they are old enough, and one for a fault.
+func maxReceipts(grantsPerMinute float64) float64 { return 1024 + 3*grantsPerMinute }
 
 func (u usage) add(to series, value float64) { u[to] = append(u[to], value) }
 
@@ -139,7 +162,7 @@ func (r resource) valueIn(w *world, metrics, process string) float64 {
 }
 
 // assertLevel compares the last quarter of the run with the second, since caches fill in the first.
-func (u usage) assertLevel(t *testing.T) {
+func (u usage) assertLevel(t *testing.T, grantsPerMinute float64) {
 	const maxGrowth = 1.25
 	byName := func(a, b series) int { return cmp.Compare(a.process+a.name, b.process+b.name) }
 	t.Log("the median of each quarter:")
@@ -157,6 +180,11 @@ func (u usage) assertLevel(t *testing.T) {
 			medians[i] = quarter[len(quarter)/2]
 		}
 		t.Logf("%-12s %-13s %5.0f", s.process, s.name, medians)
-		assert.LessOrEqual(t, medians[3], maxGrowth*medians[1]+s.slack, "%s: %s", s.process, s.name)
+		limit := maxGrowth*medians[1] + s.slack
+		if s.resource == receipts {
+			t.Logf("with %.0f grants per minute, the receipts were %.0f", grantsPerMinute, samples)
+			limit = maxReceipts(grantsPerMinute)
+		}
+		assert.LessOrEqual(t, medians[3], limit, "%s: %s", s.process, s.name)
 	}
 }
