@@ -280,7 +280,9 @@ func (s *soak) disturb(h *host) {
 		s.begin()
 		s.bringBack(h)
 	case 6:
-		if twin := s.twins[h]; !twin.runs() {
+		// While a spoiled host has no raft ID, its twin could join, which is a limit of package node.
+		mayLoseID := h == s.victim && s.spoiled
+		if twin := s.twins[h]; !twin.runs() && !mayLoseID {
 			twin.start()
 			s.note(h, "a second machine takes its name")
 		}
